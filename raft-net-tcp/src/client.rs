@@ -6,9 +6,11 @@
 //!
 //! If the response to a command is lost, the command may have been committed:
 //!
-//! * [`Client::submit`] does not retry, and reports that the outcome is unknown.
+//! * [`Client::submit`] does not send the command again, and reports that the outcome is unknown.
 //! * [`Client::submit_idempotent`] retries. The state machine must apply only the first copy, as the key-value machine
 //!   does (fault C1).
+//!
+//! A refusal means that this copy of the request will never take effect, so every request can be retried after one.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -47,7 +49,10 @@ pub struct Client {
     connections: BTreeMap<NodeId, CachedConnection>,
     tls: Option<Tls>,
     pool: Option<ConnectionPool>,
+    /// The server for the next request.
     target: Option<NodeId>,
+    /// The newest block that this client has verified. With [`ClientOptions::check_history`], each server must prove that
+    /// its chain contains this block.
     trusted_head: Option<ChainHead>,
 }
 
@@ -94,7 +99,7 @@ impl Client {
         Self { identity, servers, options, connections, tls: None, pool: None, target: None, trusted_head: None }
     }
 
-    /// Encrypts and authenticates the connections.
+    /// Encrypts and authenticates the connections, except those of a [pool](Self::with_pool), which has its own certificate.
     #[must_use]
     pub fn with_tls(mut self, tls: impl Into<Option<Tls>>) -> Self {
         self.tls = tls.into();
@@ -154,7 +159,11 @@ impl Client {
             // Without a retry, a shorter timeout would only make the outcome unknown.
             search.attempt_timeout = Duration::MAX;
         }
-        self.send_with_retries(body, delivery, &mut search).await
+        match self.send_with_retries(body, delivery, &mut search).await {
+            // The refusal concerns only the last copy.
+            Err(_) if search.outcome_unknown => Err(search.final_error()),
+            result => result,
+        }
     }
 
     /// Returns the status of one server.
@@ -374,6 +383,7 @@ impl Client {
         }
     }
 
+    /// Also returns the current time, which is later than `now` if it had to connect.
     async fn connection(
         &mut self,
         server: NodeId,
@@ -428,7 +438,8 @@ impl Client {
     }
 }
 
+/// At most 30 years from now, because an `Instant` cannot represent every time.
 pub(crate) fn deadline_after(duration: Duration) -> Instant {
     let now = Instant::now();
-    now.checked_add(duration).unwrap_or(now)
+    now.checked_add(duration.min(Duration::from_hours(30 * 365 * 24))).unwrap_or(now)
 }

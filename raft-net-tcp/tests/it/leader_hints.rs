@@ -1,4 +1,4 @@
-//! Servers that name the wrong leader.
+//! The retries of a client, with servers that name the wrong leader or refuse requests.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -81,4 +81,21 @@ async fn servers_that_name_each_other_do_not_trap_the_client() {
 async fn a_hint_leads_to_the_leader_past_stopped_servers() {
     let servers = [server(1, not_leader(Some(4))).await, stopped().await, stopped().await, server(4, REPLY).await];
     assert_eq!(replying_server(servers).await, NodeId(4));
+}
+
+/// The first server may have committed the command, so the client must not report that nothing was done.
+#[tokio::test]
+async fn a_refused_retry_leaves_the_outcome_unknown() {
+    let too_large = ResponseBody::Refused(Refusal::TooLarge { limit: 1 });
+    let servers = [(NodeId(1), server(1, ResponseBody::Unknown).await), (NodeId(2), server(2, too_large).await)];
+    let mut client = Client::new(servers, identity(7001), ClientOptions::default());
+    let error = client.submit_idempotent(b"command", client.deadline()).await.unwrap_err();
+    assert!(error.is_unknown(), "{error}");
+}
+
+#[tokio::test]
+async fn a_request_without_a_time_limit_is_sent() {
+    let options = ClientOptions { deadline: Duration::MAX, ..ClientOptions::default() };
+    let mut client = Client::new([(NodeId(1), server(1, REPLY).await)], identity(7001), options);
+    assert_eq!(client.query(b"?").await.unwrap().reply, "reply");
 }
