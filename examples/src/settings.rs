@@ -1,4 +1,4 @@
-//! The options of `server`, from three sources: the command line, then the environment, then a file.
+//! Options from three sources: the command line, then the environment, then a file. Only `server` has the file.
 //!
 //! The option `--data-dir` is also the environment variable `RAFT_DATA_DIR`, and `data-dir` in the TOML file of `--config`.
 
@@ -7,21 +7,18 @@ use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser};
 use toml::{Table, Value};
 
 use crate::server::ServerArgs;
 use crate::terminal::print_line;
 
-/// Parses the options. Exits if they are invalid, or after `--help` and `--print-config`.
+/// Parses the options of a server. Exits if they are invalid, or after `--help` and `--print-config`.
 #[must_use]
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ServerArgs {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let mut command = ServerArgs::command()
-        .mut_args(|arg| {
-            let variable = format!("RAFT_{}", arg.get_id().as_str().to_uppercase());
-            arg.env(variable).hide_env(true)
-        })
+        .mut_args(|arg| with_variable(arg).hide_env(true))
         .after_help("Each option can also be set in the environment: RAFT_DATA_DIR is --data-dir");
     // The first pass only finds the file.
     let found = command.clone().ignore_errors(true).get_matches_from(&arguments);
@@ -40,12 +37,36 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ServerArgs {
         std::process::exit(0);
     }
     let mut args = ServerArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
-    if !is_typed("peers") && (is_typed("servers") || is_typed("base_port")) {
-        // They replace the peers from another source.
+    if names_local_cluster(&matches) {
         args.shared.peers.clear();
     }
     args
+}
+
+/// Parses the options of a client. Those that describe the cluster may come from the environment.
+#[must_use]
+pub fn parse_client<A: Parser>(arguments: impl IntoIterator<Item = OsString>) -> A {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let command = A::command().mut_args(|arg| match arg.get_id().as_str() {
+        "peers" | "servers" | "base_port" | "moved" | "cluster" | "tls" => with_variable(arg),
+        _ => arg,
+    });
+    let mut matches = command.clone().get_matches_from(&arguments);
+    if names_local_cluster(&matches) {
+        matches = command.mut_arg("peers", |arg| arg.env(None)).get_matches_from(arguments);
+    }
+    A::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+}
+
+fn with_variable(arg: Arg) -> Arg {
+    let variable = format!("RAFT_{}", arg.get_id().as_str().to_uppercase());
+    arg.env(variable)
+}
+
+/// `--servers` and `--base-port` on the command line replace the peers from another source.
+fn names_local_cluster(matches: &ArgMatches) -> bool {
+    let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+    !is_typed("peers") && (is_typed("servers") || is_typed("base_port"))
 }
 
 /// Settings from a file become the defaults of the options.
@@ -76,10 +97,10 @@ fn text(value: &Value) -> String {
 fn describe(command: &Command, matches: &ArgMatches) -> Vec<String> {
     let defaults = ServerArgs::command();
     let own = |id: &str| matches!(id, "config" | "print_config");
-    let line = |arg: &clap::Arg| {
+    let line = |arg: &Arg| {
         let id = arg.get_id().as_str();
         let values = matches.get_raw(id)?.map(|value| value.to_string_lossy().into_owned()).collect::<Vec<_>>();
-        let default = defaults.get_arguments().find(|own| own.get_id() == id).map(clap::Arg::get_default_values);
+        let default = defaults.get_arguments().find(|own| own.get_id() == id).map(Arg::get_default_values);
         let source = match matches.value_source(id)? {
             ValueSource::CommandLine => "command line",
             ValueSource::EnvVariable => "environment",

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use raft_examples::settings::parse_client;
 use raft_examples::terminal::exit_code;
 use raft_examples::{bench, client};
 
@@ -11,7 +11,7 @@ fn main() -> ExitCode {
     if arguments.first().is_some_and(|argument| argument == "bench") {
         // clap shows the first argument as the name of the program.
         let arguments = std::iter::once("client bench".into()).chain(arguments.into_iter().skip(1));
-        return exit_code(bench::main(&bench::BenchArgs::parse_from(arguments)));
+        return exit_code(bench::main(&parse_client(arguments)));
     }
-    exit_code(client::main(&client::ClientArgs::parse()))
+    exit_code(client::main(&parse_client(std::env::args_os())))
 }

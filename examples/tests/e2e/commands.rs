@@ -317,3 +317,13 @@ fn the_unit_for_systemd_runs_a_server_without_a_terminal() {
     kill_process(Pid::from_child(&server), Signal::TERM).unwrap();
     assert!(server.wait().unwrap().success());
 }
+
+#[test]
+fn a_client_takes_the_peers_from_the_environment_unless_its_options_name_others() {
+    let cluster = Cluster::start(1);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_client"));
+    command.env("RAFT_PEERS", format!("1=127.0.0.1:{}", cluster.base_port + 1));
+    run_program(command.args(["1", "put", "1", "4711"]), "");
+    let read = run_program(cluster.client_command(1).env("RAFT_PEERS", "1=127.0.0.1:1").args(["get", "1"]), "");
+    assert!(read.stdout.contains("4711"), "{}{}", read.stdout, read.stderr);
+}
