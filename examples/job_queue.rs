@@ -64,7 +64,7 @@ impl Application for Jobs {
     }
 }
 
-type Failure = (StatusCode, String);
+type HttpError = (StatusCode, String);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -80,20 +80,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(raft.shutdown().await?)
 }
 
-async fn push(State(raft): State<Raft<Jobs>>, task: String) -> Result<Json<Option<Job>>, Failure> {
+async fn push(State(raft): State<Raft<Jobs>>, task: String) -> Result<Json<Option<Job>>, HttpError> {
     raft.write(JobCommand::Push { task }).await.map(Json).map_err(failure)
 }
 
-async fn take(State(raft): State<Raft<Jobs>>) -> Result<Json<Option<Job>>, Failure> {
+async fn take(State(raft): State<Raft<Jobs>>) -> Result<Json<Option<Job>>, HttpError> {
     raft.write(JobCommand::Take).await.map(Json).map_err(failure)
 }
 
-async fn list(State(raft): State<Raft<Jobs>>) -> Result<Json<VecDeque<Job>>, Failure> {
+async fn list(State(raft): State<Raft<Jobs>>) -> Result<Json<VecDeque<Job>>, HttpError> {
     raft.read(()).await.map(Json).map_err(failure)
 }
 
 /// If the outcome is unknown, the job may have been pushed or taken.
-fn failure(error: RequestError) -> Failure {
+fn failure(error: RequestError) -> HttpError {
     let status = if error.is_unknown() { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, error.to_string())
 }

@@ -53,7 +53,7 @@ pub enum ClientCommand {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsageError(pub String);
 
-/// The names of all commands.
+/// The names of all commands, for tab completion.
 pub const NAMES: [&str; 17] = [
     "get", "put", "del", "cas", "scan", "verify", "prove", "status", "members", "add", "promote", "remove", "transfer",
     "snapshot", "backup", "help", "exit",
@@ -67,16 +67,16 @@ del <key>                   delete a key
 cas <key> <expected> <new>  set the value to <new> if it is <expected>
 scan [prefix] [limit]       list keys and values in order, up to the limit
 verify                      check that the cluster still has the history that this client has seen
-prove <key>                 print a proof of the block that last wrote a key, for: chain check
+prove <key>                 print a proof of the block (log entry) that last wrote a key; `chain check` verifies it
 status                      show the role, term and log of each server
 members                     list the members of the cluster
-add <id> <host:port>        add a server to the cluster; start it first, with: server <id> --join
+add <id> <host:port>        add a server to the cluster; start it first with `server <id> --join`
                             with the word learner at the end, it receives all data but does not vote
 promote <id>                make a learner a voter
 remove <id>                 remove a server from the cluster; it stops by itself
 transfer <id>               make a server the leader
 snapshot                    take a snapshot on every server, which shortens the logs
-backup <file>               save all data in a new file, for: server <id> --restore <file>
+backup <file>               save all data in a new file; `server <id> --restore <file>` reads it
 help                        show this help
 exit                        leave this prompt
 Keys and values are Python literals: 1  'text'  [1, (2, 3), None]  {'a': 1.5}";
@@ -150,6 +150,7 @@ impl ClientCommand {
     }
 }
 
+/// Parses exactly `N` literals.
 fn literals<const N: usize>(text: &str, usage: &str) -> Result<[Literal; N], UsageError> {
     let mut rest = text.trim_start();
     let mut found = Vec::with_capacity(N);
@@ -214,6 +215,7 @@ fn backup(text: &str) -> Result<ClientCommand, UsageError> {
     }
 }
 
+/// Ids of servers begin at 1.
 fn server_id(word: &str) -> Option<NodeId> {
     word.parse().ok().filter(|id| *id > 0).map(NodeId)
 }

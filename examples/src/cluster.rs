@@ -165,10 +165,10 @@ impl DemoCommand {
             ["pause", a] => Self::Pause(id(a)?),
             ["resume", a] => Self::Resume(id(a)?),
             ["cut", a, b] => Self::Cut(id(a)?, id(b)?),
-            ["restore" | "mend", a, b] => Self::Restore(id(a)?, id(b)?),
+            ["restore", a, b] => Self::Restore(id(a)?, id(b)?),
             ["servers"] => Self::Servers,
             [name @ ("kill" | "start" | "pause" | "resume"), ..] => return Err(format!("usage: {name} <id>")),
-            [name @ ("cut" | "restore" | "mend"), ..] => return Err(format!("usage: {name} <id> <id>")),
+            [name @ ("cut" | "restore"), ..] => return Err(format!("usage: {name} <id> <id>")),
             _ => return Ok(None),
         }))
     }

@@ -110,7 +110,6 @@ mod snapshot;
 mod state;
 mod state_digest;
 mod state_machine;
-mod status;
 mod storage;
 #[cfg(feature = "suite")]
 pub mod suite;
@@ -132,12 +131,12 @@ pub use message::{
 };
 pub use new_cluster::force_new_cluster;
 pub use node::Node;
+pub use node::status::Status;
 pub use progress::{Progress, ProgressState};
 pub use quorum::{Configuration, Member, VoteResult};
 pub use replica::{MachineTask, Replica};
 pub use request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
 pub use state_machine::{Position, RestoreError, StateMachine};
-pub use status::Status;
 pub use storage::{MemStorage, Snapshot, Storage};
 pub use transport::Transport;
 pub use types::{Digest, Entries, Entry, Incarnation, LogIndex, NodeId, Payload, ReadId, Term, WriteId};

@@ -1,12 +1,13 @@
 //! One Raft server as a deterministic state machine: [`Node::step`] takes an event and returns actions.
 //!
 //! This file has the state of Figure 2 and passes each event to the file of its section of the paper: `election.rs`,
-//! `replication.rs` and so on. These section files never call each other. What they share is in the folder `node/`:
+//! `replication.rs` and so on. These section files never call each other. Their shared code is in the folder `node/`:
 //!
 //! * `roles.rs`: the only code that changes the role.
 //! * `log_changes.rs`: the only code that changes the log, and with it the configuration in effect.
 //! * `output.rs`: messages and writes. No message leaves before the writes that it depends on are durable.
 //! * `settle.rs`: follow-ups across sections, in a fixed order. For example, a commit releases reads that wait for it.
+//! * `status.rs`: conditions that several sections test, and the status for operators.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -39,6 +40,7 @@ mod log_changes;
 mod output;
 mod roles;
 mod settle;
+pub(crate) mod status;
 
 /// The protocol state of one server. The documentation of the crate explains how to use it.
 #[derive(Clone, Debug)]

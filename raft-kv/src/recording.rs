@@ -1,6 +1,9 @@
 //! Record and replay: records the inputs of a node in production, and replays them for debugging.
 //!
-//! A node is deterministic, so a recording needs only the inputs of its steps:
+//! To record a node, wrap its storage in a [`Recorder`], as `server --record` does.
+//!
+//! In one *step*, a node handles one event and returns actions, such as messages to send. A node is deterministic, so a
+//! recording needs only the inputs of its steps:
 //!
 //! 1. the [`Config`], which includes the seed of the random timeouts;
 //! 2. all [`Event`]s, in order;
@@ -13,17 +16,20 @@
 //!
 //! # File format
 //!
+//! A file has a header, then frames. Each field is followed by its size in bytes, and numbers in headers are little-endian.
+//! The checksum of a frame header covers the frame's offset in the file (8 bytes) and the two fields before it.
+//!
 //! ```text
 //! file header   magic 8 | version 4 | crc32c 4 (of the 12 bytes before)
-//! frame header  body length 4 | body crc32c 4 | header crc32c 4 (of the frame's offset, 8 bytes, and the 8 bytes before)
+//! frame header  body length 4 | body crc32c 4 | header crc32c 4
 //! body          0 start   config, time, whether the storage is a chain, reads: the first frame
 //!               1 steps   milliseconds since the start, then for each step: event, reads, number of actions, crc32c
 //!               2 ending  reason: the last frame, if the recording was completed
 //! ```
 //!
-//! A frame is written at each tick, or earlier if it is large. The file is never synced, so a power failure may lose
-//! the last steps. An invalid frame at the end is a [torn write](RecordingTail::Torn), and everything before it can be
-//! replayed. An invalid frame with others after it is damage.
+//! A frame is written at each tick of the node's clock, or earlier if it is large. The file is never synced, so a power
+//! failure may lose the last steps. An invalid frame at the end is a [torn write](RecordingTail::Torn), and everything
+//! before it can be replayed. An invalid frame with others after it is damage.
 
 mod format;
 mod reader;
@@ -47,11 +53,11 @@ pub use replay::{Difference, RecordedStorage, Replay, ReplayError, ReplayedStep,
 /// The first frame of a recording.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordingStart {
-    /// Configuration.
+    /// The settings of the node.
     pub config: Config,
     /// Milliseconds since 1970.
     pub unix_millis: u64,
-    /// Whether the storage links entries as [`link`](crate::link) does.
+    /// Whether each entry has a hash that covers the previous one, as in [`link`](crate::link).
     pub is_chain: bool,
     /// Reads during the start.
     pub answers: BTreeMap<StorageQuery, StorageAnswer>,
@@ -62,7 +68,7 @@ pub struct RecordingStart {
 pub struct RecordedStep {
     /// Number of the step, from 1.
     pub number: u64,
-    /// Milliseconds between the start and the first step in the same frame.
+    /// Milliseconds since the start. All steps of a frame have the time of its first step.
     pub millis: u64,
     /// The input.
     pub event: Event,
@@ -81,7 +87,7 @@ pub struct Fingerprint {
     pub crc: u32,
 }
 
-/// A read from the storage, which does not change during a step.
+/// A read from the storage. The storage does not change during a step, so each step records one answer per query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StorageQuery {
     /// Term and vote.
@@ -96,13 +102,13 @@ pub enum StorageQuery {
     SnapshotChunk(LogIndex, u64, u64),
     /// The term at an index.
     Term(LogIndex),
-    /// The digest at an index.
+    /// The hash of the entry at an index.
     Digest(LogIndex),
-    /// The entries between two indexes, up to a number of bytes.
+    /// The entries between two indexes, both included, up to a number of bytes.
     Entries(LogIndex, LogIndex, u64),
     /// The membership entries.
     Configurations,
-    /// The incarnation.
+    /// The random identifier of the disk.
     Incarnation,
     /// The stored commit index.
     CommitIndex,

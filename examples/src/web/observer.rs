@@ -20,7 +20,7 @@ pub(super) struct Observer {
     cluster: String,
     processes: SharedProcesses,
     clients: Vec<(NodeId, Client)>,
-    servers: BTreeMap<NodeId, ObservedServer>,
+    servers: BTreeMap<NodeId, PolledServer>,
     cut: Vec<(u16, u16)>,
     /// Newest first.
     blocks: Vec<Value>,
@@ -34,7 +34,7 @@ pub(super) struct Observer {
     latencies: Arc<Mutex<Vec<f64>>>,
 }
 
-struct ObservedServer {
+struct PolledServer {
     is_up: bool,
     status: ServerStatus,
 }
@@ -108,7 +108,7 @@ impl Observer {
         running.filter(|status| status.role == RoleName::Leader).max_by_key(|status| status.term)
     }
 
-    fn server(&self, ObservedServer { is_up, status }: &ObservedServer) -> Value {
+    fn server(&self, PolledServer { is_up, status }: &PolledServer) -> Value {
         let followers = self.leader().map(|leader| leader.followers.as_slice()).unwrap_or_default();
         let known = followers.iter().find(|(id, _)| *id == status.id).map(|(_, match_index)| *match_index);
         // The leader knows how far the log of a follower equals its own.
@@ -133,11 +133,11 @@ impl Observer {
         let server = id.0;
         let was_up = before.as_ref().is_some_and(|before| before.is_up);
         let Some(status) = status else {
-            if let Some(ObservedServer { status, .. }) = before {
+            if let Some(PolledServer { status, .. }) = before {
                 if was_up {
                     self.report("stopped", json!({ "server": server, "led": status.role == RoleName::Leader }));
                 }
-                self.servers.insert(id, ObservedServer { is_up: false, status });
+                self.servers.insert(id, PolledServer { is_up: false, status });
             }
             return;
         };
@@ -153,7 +153,7 @@ impl Observer {
                 self.writes = self.writes.saturating_add(applied);
             }
         }
-        self.servers.insert(id, ObservedServer { is_up: true, status });
+        self.servers.insert(id, PolledServer { is_up: true, status });
     }
 
     fn report_role(&mut self, before: Option<&ServerStatus>, now: &ServerStatus) {

@@ -298,7 +298,7 @@ fn n2_invalid_input_closes_only_its_own_connection() {
 /// Client libraries send a whole pipeline before they read any reply. Here the replies are larger than the socket
 /// buffers.
 #[test]
-fn n5_a_long_pipeline_is_answered_although_the_client_reads_late() {
+fn c4_a_long_pipeline_is_answered_although_the_client_reads_late() {
     let cluster = cluster();
     let (port, value) = (cluster.redis_port(1), "v".repeat(100_000));
     let mut sent = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n{value}\r\n").into_bytes();

@@ -91,7 +91,7 @@ pub enum Defect {
 
 /// Three servers with the bounds of the exploration.
 #[derive(Clone, Copy, Debug)]
-pub struct Cluster {
+pub struct ClusterModel {
     /// The limits.
     pub bounds: Bounds,
     /// The initial voters.
@@ -123,7 +123,7 @@ pub enum ModelStep {
     Tick(usize),
 }
 
-impl Model for Cluster {
+impl Model for ClusterModel {
     type State = ClusterState;
     type Action = ModelStep;
 
@@ -231,7 +231,7 @@ impl Model for Cluster {
     }
 }
 
-impl Cluster {
+impl ClusterModel {
     /// Returns whether no server with a lower id has the same role before and after the membership change.
     fn is_first_of_its_kind(&self, at: usize) -> bool {
         let kind = |id: u32| (self.initial_voters.contains(&id), self.target_voters.contains(&id));

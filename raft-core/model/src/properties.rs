@@ -3,7 +3,7 @@
 use raft_core::{Body, Configuration, Entry, LogIndex, NodeId, RoleName};
 use stateright::Property;
 
-use crate::Cluster;
+use crate::ClusterModel;
 use crate::membership::{configurations, quorums_meet};
 use crate::state::ClusterState;
 
@@ -25,8 +25,8 @@ pub const CONSECUTIVE_QUORUMS: &str = "Consecutive quorums overlap";
 /// A log has at most one uncommitted configuration.
 pub const ONE_CHANGE: &str = "One change at a time";
 
-pub(crate) fn all(cluster: &Cluster) -> Vec<Property<Cluster>> {
-    let Cluster { bounds, initial_voters, .. } = cluster;
+pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property<ClusterModel>> {
+    let ClusterModel { bounds, initial_voters, .. } = cluster;
     let mut properties = vec![
         Property::always(ELECTION_SAFETY, |_, state: &ClusterState| state.election_safety()),
         Property::always(LOG_MATCHING, |_, state: &ClusterState| state.log_matching()),
@@ -34,10 +34,10 @@ pub(crate) fn all(cluster: &Cluster) -> Vec<Property<Cluster>> {
         Property::always(STATE_MACHINE_SAFETY, |_, state: &ClusterState| state.state_machine_safety()),
         Property::always(COMMIT_EVIDENCE, |_, state: &ClusterState| state.history.broken != Some(COMMIT_EVIDENCE)),
         Property::always(PROMISES, |_, state: &ClusterState| state.history.broken != Some(PROMISES)),
-        Property::always(CONSECUTIVE_QUORUMS, |model: &Cluster, state: &ClusterState| {
+        Property::always(CONSECUTIVE_QUORUMS, |model: &ClusterModel, state: &ClusterState| {
             state.configurations(model).all(|held| held.windows(2).all(|two| quorums_meet(&two[0].1, &two[1].1)))
         }),
-        Property::always(ONE_CHANGE, |model: &Cluster, state: &ClusterState| {
+        Property::always(ONE_CHANGE, |model: &ClusterModel, state: &ClusterState| {
             let committed = state.history.committed.len() as u64;
             state.configurations(model).all(|held| held.iter().filter(|(index, _)| *index > committed).count() <= 1)
         }),
@@ -57,10 +57,13 @@ pub(crate) fn all(cluster: &Cluster) -> Vec<Property<Cluster>> {
             .push(Property::sometimes("an entry is replaced", |_, state: &ClusterState| state.history.entry_removed));
     }
     if bounds.proposals > 0 {
-        properties.push(Property::sometimes("all commands are committed", |model: &Cluster, state: &ClusterState| {
-            let commands = state.history.committed.iter().filter(|(_, kind, _)| *kind == COMMAND);
-            commands.count() == usize::from(model.bounds.proposals)
-        }));
+        properties.push(Property::sometimes(
+            "all commands are committed",
+            |model: &ClusterModel, state: &ClusterState| {
+                let commands = state.history.committed.iter().filter(|(_, kind, _)| *kind == COMMAND);
+                commands.count() == usize::from(model.bounds.proposals)
+            },
+        ));
     }
     if bounds.changes > 0 {
         properties.extend(of_a_change(cluster));
@@ -68,15 +71,15 @@ pub(crate) fn all(cluster: &Cluster) -> Vec<Property<Cluster>> {
     properties
 }
 
-fn of_a_change(cluster: &Cluster) -> Vec<Property<Cluster>> {
+fn of_a_change(cluster: &ClusterModel) -> Vec<Property<ClusterModel>> {
     let mut properties = vec![
-        Property::sometimes("the change is committed", |model: &Cluster, state: &ClusterState| {
+        Property::sometimes("the change is committed", |model: &ClusterModel, state: &ClusterState| {
             let target = Configuration::new(model.target_voters.iter().copied().map(NodeId)).to_bytes();
             state.history.committed.iter().any(|(_, _, payload)| **payload == *target)
         }),
         Property::sometimes(
             "a leader that the change removes stays leader until the end",
-            |model: &Cluster, state: &ClusterState| {
+            |model: &ClusterModel, state: &ClusterState| {
                 state.servers.iter().zip(state.configurations(model)).any(|(server, held)| {
                     let status = server.node.status();
                     status.role == RoleName::Leader
@@ -107,7 +110,7 @@ const COMMAND: u8 = 1;
 const CONFIGURATION: u8 = 2;
 
 impl ClusterState {
-    fn configurations(&self, model: &Cluster) -> impl Iterator<Item = Vec<(u64, Configuration)>> {
+    fn configurations(&self, model: &ClusterModel) -> impl Iterator<Item = Vec<(u64, Configuration)>> {
         self.servers.iter().map(|server| configurations(model.initial_voters, &server.log()))
     }
 

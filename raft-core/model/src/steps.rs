@@ -6,9 +6,9 @@ use raft_core::{
 };
 
 use crate::state::{ClusterState, ModelServer, SentMessage};
-use crate::{Cluster, Defect};
+use crate::{ClusterModel, Defect};
 
-impl Cluster {
+impl ClusterModel {
     pub(crate) fn deliver(&self, state: &mut ClusterState, message: &Message) {
         let mut message = message.clone();
         match &mut message.body {

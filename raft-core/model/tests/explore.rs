@@ -19,7 +19,9 @@
 use std::num::NonZero;
 use std::time::{Duration, Instant};
 
-use raft_model::{Bounds, COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, Cluster, Defect, ELECTION_SAFETY, LEADER_COMPLETENESS};
+use raft_model::{
+    Bounds, COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ClusterModel, Defect, ELECTION_SAFETY, LEADER_COMPLETENESS,
+};
 use stateright::{Checker, HasDiscoveries, Model};
 
 const ONE_TERM: Bounds = Bounds {
@@ -37,23 +39,23 @@ const ONE_TERM: Bounds = Bounds {
 
 const TWO_TERMS: Bounds = Bounds { max_term: 2, campaigns: 2, ..ONE_TERM };
 
-const SAME: Cluster =
-    Cluster { bounds: ONE_TERM, initial_voters: &[1, 2, 3], target_voters: &[], defect: Defect::None };
+const SAME: ClusterModel =
+    ClusterModel { bounds: ONE_TERM, initial_voters: &[1, 2, 3], target_voters: &[], defect: Defect::None };
 
-const REPLACE: Cluster = Cluster { bounds: CHANGE, initial_voters: &[1, 2], target_voters: &[2, 3], ..SAME };
+const REPLACE: ClusterModel = ClusterModel { bounds: CHANGE, initial_voters: &[1, 2], target_voters: &[2, 3], ..SAME };
 
 /// The quorums before and after the change are disjoint.
-const MOVE: Cluster = Cluster { initial_voters: &[1], target_voters: &[2], ..REPLACE };
+const MOVE: ClusterModel = ClusterModel { initial_voters: &[1], target_voters: &[2], ..REPLACE };
 
 /// A majority of `{1,2,3}` need not overlap with `{1}`.
-const SHRINK: Cluster = Cluster { initial_voters: &[1, 2, 3], target_voters: &[1], ..REPLACE };
+const SHRINK: ClusterModel = ClusterModel { initial_voters: &[1, 2, 3], target_voters: &[1], ..REPLACE };
 
 const CHANGE: Bounds = Bounds { changes: 1, ..ONE_TERM };
 
 const CHANGE_AND_LEADER: Bounds = Bounds { changes: 1, leader_stickiness: false, ..TWO_TERMS };
 
 /// Returns whether all states were explored within `limit`.
-fn explore(name: &str, cluster: Cluster, limit: Duration) -> bool {
+fn explore(name: &str, cluster: ClusterModel, limit: Duration) -> bool {
     let started = Instant::now();
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
     let checker = cluster.checker().threads(threads).timeout(limit);
@@ -75,12 +77,12 @@ fn explore(name: &str, cluster: Cluster, limit: Duration) -> bool {
     all
 }
 
-fn explore_all(name: &str, cluster: Cluster) {
+fn explore_all(name: &str, cluster: ClusterModel) {
     assert!(explore(name, cluster, Duration::from_secs(900)), "{name}: the exploration took too long");
 }
 
-const fn same(bounds: Bounds) -> Cluster {
-    Cluster { bounds, ..SAME }
+const fn same(bounds: Bounds) -> ClusterModel {
+    ClusterModel { bounds, ..SAME }
 }
 
 #[test]
@@ -116,7 +118,7 @@ fn a_membership_change_that_replaces_a_voter() {
 #[test]
 fn a_membership_change_and_a_crash() {
     let bounds = Bounds { crashes: 1, ..CHANGE_AND_LEADER };
-    explore_all("a membership change and a crash", Cluster { bounds, ..MOVE });
+    explore_all("a membership change and a crash", ClusterModel { bounds, ..MOVE });
 }
 
 #[test]
@@ -130,16 +132,16 @@ fn a_membership_change_from_three_voters_to_one() {
 fn a_membership_change_and_a_new_leader() {
     let late = Bounds { crashes: 1, late_writes: true, ..CHANGE_AND_LEADER };
     let (repeat, three_terms) = (Bounds { repeats: 1, ..late }, Bounds { max_term: 3, campaigns: 3, ..late });
-    explore_all("{1} to {2}, a crash, late writes, a repeat", Cluster { bounds: repeat, ..MOVE });
-    explore_all("{1} to {2}, a crash, late writes, three terms", Cluster { bounds: three_terms, ..MOVE });
-    explore_all("{1,2} to {2,3}, two terms", Cluster { bounds: CHANGE_AND_LEADER, ..REPLACE });
+    explore_all("{1} to {2}, a crash, late writes, a repeat", ClusterModel { bounds: repeat, ..MOVE });
+    explore_all("{1} to {2}, a crash, late writes, three terms", ClusterModel { bounds: three_terms, ..MOVE });
+    explore_all("{1,2} to {2,3}, two terms", ClusterModel { bounds: CHANGE_AND_LEADER, ..REPLACE });
 }
 
 #[test]
 #[ignore = "takes a minute in release mode and stops early"]
 fn a_membership_change_from_three_voters_and_a_new_leader() {
     let bounds = Bounds { crashes: 1, ..CHANGE_AND_LEADER };
-    explore("{1,2,3} to {1}, two terms, a crash", Cluster { bounds, ..SHRINK }, Duration::from_secs(60));
+    explore("{1,2,3} to {1}, two terms, a crash", ClusterModel { bounds, ..SHRINK }, Duration::from_secs(60));
 }
 
 #[test]
@@ -170,9 +172,9 @@ fn everything_at_once() {
     explore("everything at once", same(all), Duration::from_secs(300));
 }
 
-fn finds(defect: Defect, property: &'static str, cluster: Cluster) {
+fn finds(defect: Defect, property: &'static str, cluster: ClusterModel) {
     let started = Instant::now();
-    let checker = Cluster { defect, ..cluster }.checker().finish_when(HasDiscoveries::AnyOf([property].into()));
+    let checker = ClusterModel { defect, ..cluster }.checker().finish_when(HasDiscoveries::AnyOf([property].into()));
     let checker = checker.timeout(Duration::from_secs(300)).spawn_bfs().join();
     let states = checker.unique_state_count();
     let path = checker.discovery(property).unwrap_or_else(|| panic!("{defect:?}: not found in {states} states"));
@@ -209,5 +211,5 @@ fn a_membership_change_without_a_joint_step_is_found() {
 #[test]
 fn a_lost_configuration_is_found() {
     let bounds = Bounds { campaigns: 3, crashes: 1, ..CHANGE_AND_LEADER };
-    finds(Defect::ForgetsConfigurations, ELECTION_SAFETY, Cluster { bounds, ..MOVE });
+    finds(Defect::ForgetsConfigurations, ELECTION_SAFETY, ClusterModel { bounds, ..MOVE });
 }

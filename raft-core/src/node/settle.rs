@@ -1,7 +1,7 @@
 //! The consequences that progress in one section of the protocol has in the others.
 //!
-//! A section file changes its own state, then calls a function of this file. All dependencies between sections, and
-//! their order, are therefore here.
+//! A section file changes its own state, then calls a function of this file. The order of the follow-ups is therefore in
+//! one place. The consequences of a change of the log are in `log_changes.rs`.
 
 use super::Node;
 use crate::action::Action;

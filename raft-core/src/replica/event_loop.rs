@@ -1,4 +1,8 @@
 //! Passes events to the [`Node`](crate::Node), and performs the actions that it returns.
+//!
+//! An action may cause another event: `Apply` causes `Applied`. Such events wait in a queue until all actions of the current
+//! step are performed. Every storage error, also that of a read, becomes `WriteFailed`, which halts the node. The remaining
+//! messages of the step are still safe to send, because the node releases a message only after its write is durable.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
@@ -46,6 +50,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     self.events.push_back(Event::WriteFailed(error));
                 }
             }
+            // With `tasks`, the caller runs the state machine, usually on another thread.
             Action::Apply { first, last } => match &mut self.tasks {
                 Some(tasks) => tasks.waiting.push_back(WaitingWork::Apply { first, last }),
                 None => self.apply(first, last),
@@ -70,6 +75,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
+    /// Proposes the queued commands, one entry per batch, and records which requests wait for each entry.
     pub(super) fn propose(&mut self) {
         if !self.has_free_space() {
             self.refuse_queued(Refusal::DiskFull);
@@ -112,6 +118,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             });
         match applied {
             Ok(ControlFlow::Continue(())) => self.events.push_back(Event::Applied(last)),
+            // The state differs from the majority's. The applier has queued an event that halts the node.
             Ok(ControlFlow::Break(())) => {}
             Err(error) => self.events.push_back(Event::WriteFailed(error)),
         }
@@ -126,6 +133,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.events.push_back(event);
     }
 
+    /// Queues a notice: an action that only informs the operator. If it reports the end of the leadership or a halt, all
+    /// waiting commands get their reply.
     pub(super) fn notice(&mut self, notice: Action) {
         const NOTICES_MAX: usize = 100;
         match &notice {

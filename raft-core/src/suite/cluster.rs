@@ -20,8 +20,8 @@ use crate::error::{Refusal, StorageError};
 use crate::event::Event;
 use crate::message::{Message, SnapshotChunk, SnapshotMeta};
 use crate::node::Node;
+use crate::node::status::Status;
 use crate::quorum::Configuration;
-use crate::status::Status;
 use crate::storage::{MemStorage, Snapshot, Storage};
 use crate::types::{Digest, Entry, Incarnation, LogIndex, NodeId, Payload, Term, WriteId};
 

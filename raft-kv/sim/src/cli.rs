@@ -15,7 +15,7 @@ mod tables;
 mod toy;
 mod workers;
 
-use engine::Engine;
+use engine::SimEngine;
 
 /// Runs Raft servers on a simulated network, disk and clock, injects faults, and checks that no invariant breaks
 ///
@@ -40,10 +40,10 @@ pub(crate) fn main() -> ExitCode {
     let SimulatorArgs { command } = SimulatorArgs::parse();
     engine::catch_panics_quietly();
     match command {
-        SimulatorCommand::Run(args) => run::main(&args, Engine::REAL),
-        SimulatorCommand::Replay(args) => replay::main(&args, Engine::REAL),
-        SimulatorCommand::Hunt(args) => hunt::main(&args, Engine::REAL),
-        SimulatorCommand::Search(args) => hunt::search::main(&args, Engine::REAL),
+        SimulatorCommand::Run(args) => run::main(&args, SimEngine::REAL),
+        SimulatorCommand::Replay(args) => replay::main(&args, SimEngine::REAL),
+        SimulatorCommand::Hunt(args) => hunt::main(&args, SimEngine::REAL),
+        SimulatorCommand::Search(args) => hunt::search::main(&args, SimEngine::REAL),
     }
 }
 

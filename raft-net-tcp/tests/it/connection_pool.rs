@@ -68,25 +68,25 @@ async fn each_client_gets_the_response_to_its_own_request() {
     }
 }
 
-async fn hasty_and_patient_client() -> (TcpListener, Client, Client) {
+async fn clients_with_short_and_long_timeout() -> (TcpListener, Client, Client) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let hasty = ClientOptions { deadline: Duration::from_millis(100), ..ClientOptions::default() };
-    let patient = ClientOptions { attempt_max: PATIENCE, deadline: PATIENCE, ..ClientOptions::default() };
-    let [first, second] = clients(&listener, [hasty, patient]);
+    let short = ClientOptions { deadline: Duration::from_millis(100), ..ClientOptions::default() };
+    let long = ClientOptions { attempt_max: PATIENCE, deadline: PATIENCE, ..ClientOptions::default() };
+    let [first, second] = clients(&listener, [short, long]);
     (listener, first, second)
 }
 
 #[tokio::test]
 async fn a_timeout_on_a_working_connection_affects_only_one_client() {
-    let (listener, mut hasty, mut patient) = hasty_and_patient_client().await;
-    let times_out = tokio::spawn(async move { hasty.query(b"first").await });
+    let (listener, mut short, mut long) = clients_with_short_and_long_timeout().await;
+    let times_out = tokio::spawn(async move { short.query(b"first").await });
     let mut server = accept(&listener).await;
     let (unanswered, query) = server.next_request().await.unwrap();
     assert_eq!(query, encoded(b"first"));
     // The second client gets a response first, so the connection is known to work when the first client gives up.
     let waits = tokio::spawn(async move {
-        patient.query(b"second").await.unwrap();
-        patient.query(b"third").await
+        long.query(b"second").await.unwrap();
+        long.query(b"third").await
     });
     let (number, query) = server.next_request().await.unwrap();
     reply(&mut server, number, query).await;
@@ -155,19 +155,19 @@ async fn c1_clients_of_a_pool_lose_and_repeat_no_write_when_the_leader_stops() {
 
 #[tokio::test]
 async fn pending_requests_can_complete_on_a_replaced_connection() {
-    let (listener, mut hasty, mut patient) = hasty_and_patient_client().await;
-    let waits = tokio::spawn(async move { (patient.submit(b"second").await, patient) });
+    let (listener, mut short, mut long) = clients_with_short_and_long_timeout().await;
+    let waits = tokio::spawn(async move { (long.submit(b"second").await, long) });
     let mut slow = accept(&listener).await;
     let (number, _) = slow.next_request().await.unwrap();
-    assert_eq!(hasty.query(b"first").await, Err(ClientError::Timeout { unknown: false }));
+    assert_eq!(short.query(b"first").await, Err(ClientError::Timeout { unknown: false }));
     slow.next_request().await.unwrap();
     let reply_bytes = Bytes::from_static(b"done");
     let applied =
         ResponseBody::Applied { index: LogIndex(1), term: Term(1), hash: None, number: 0, reply: reply_bytes.clone() };
     slow.respond(number, applied).await;
-    let (response, mut patient) = waits.await.unwrap();
+    let (response, mut long) = waits.await.unwrap();
     assert_eq!(response.unwrap().reply, reply_bytes);
-    let third = tokio::spawn(async move { patient.query(b"third").await });
+    let third = tokio::spawn(async move { long.query(b"third").await });
     let mut new = accept(&listener).await;
     let (number, query) = new.next_request().await.unwrap();
     reply(&mut new, number, query.clone()).await;

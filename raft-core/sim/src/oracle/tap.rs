@@ -1,5 +1,8 @@
 //! Follows the storage of one server. Each write must fit the writes before it; messages and applied entries may rely
 //! only on what is durable at that moment.
+//!
+//! The tap keeps two models of the storage: `live` has every write that has begun, and `durable` has those that survive a
+//! crash. The `check_…` methods for writes also record their effects.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -23,19 +26,23 @@ pub(super) struct Tap {
     pub(super) durable: ShadowState,
     pending: VecDeque<(WriteId, ShadowWrite)>,
     pub(super) configurations: VecDeque<(LogIndex, Rc<Configuration>)>,
+    /// The snapshot whose chunks are being written.
     receiving: Option<Box<SnapshotMeta>>,
     pub(super) commit: LogIndex,
+    /// Size of the largest append so far, in bytes.
     pub(super) largest_append: usize,
     pub(super) changes: StepChanges,
     pub(super) applied: Vec<AppliedCommand>,
     /// The entry that is being applied, and a hash of its commands and replies so far.
     applying: Option<(LogIndex, u64)>,
+    /// The first violation. Checks inside calls of the storage or transport cannot return it, so the oracle collects it here.
     pub(super) failure: Option<Failure>,
     pub(super) state: OwnState,
+    /// Whether the disk was full at the end of the previous step.
     pub(super) was_full: bool,
 }
 
-/// Changes in the last step, for the checks that compare servers.
+/// The effects of the last input to the server, such as a message or a tick, for the checks that compare servers.
 #[derive(Debug, Default)]
 pub(super) struct StepChanges {
     pub(super) any: bool,
@@ -47,7 +54,7 @@ pub(super) struct StepChanges {
     pub(super) snapshots: Vec<(LogIndex, EntryMark, Option<Digest>)>,
     /// Applied entries, each with a hash of its commands and replies.
     pub(super) executed: Vec<(LogIndex, u64)>,
-    /// By the number of each group of [`STRIDE`] entries, the digest before its first command.
+    /// Samples of this server's state: the number of a group of [`STRIDE`] entries, and the digest before its first command.
     pub(super) states: Vec<(u64, Digest)>,
     /// Digests of the state that a majority agreed on, as far as the log records them.
     pub(super) majority_states: Vec<MajorityState>,

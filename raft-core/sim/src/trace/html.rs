@@ -76,7 +76,7 @@ impl fmt::Display for HtmlTimeline<'_> {
         write!(f, "</style></head>\n<body>\n")?;
         self.head(f, &view)?;
         controls(f, &kinds)?;
-        write!(f, "<div id=\"story\">\n{}", lanes::names(&view))?;
+        write!(f, "<div id=\"diagram\">\n{}", lanes::names(&view))?;
         let (width, height) = (view.x(view.until), view.height());
         writeln!(
             f,

@@ -8,13 +8,13 @@ use raft_sim::plan::RunPlan;
 use raft_sim::{Failure, Report, Time, kv_simulation};
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Engine {
+pub(crate) struct SimEngine {
     pub(crate) draw: fn(u64) -> RunPlan,
     pub(crate) simulate: fn(RunPlan, bool) -> Report,
     pub(crate) marks: fn() -> Vec<(&'static str, u64)>,
 }
 
-impl Engine {
+impl SimEngine {
     pub(crate) const REAL: Self = Self { draw: RunPlan::draw, simulate, marks };
 
     /// Returns a failure if drawing the plan panics.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use super::engine::Engine;
+use super::engine::SimEngine;
 use super::interrupt::Interrupt;
 use super::parse;
 
@@ -53,7 +53,7 @@ struct HuntedBug<'a> {
     finding: Result<BugFound, String>,
 }
 
-pub(crate) fn main(args: &HuntArgs, engine: Engine) -> ExitCode {
+pub(crate) fn main(args: &HuntArgs, engine: SimEngine) -> ExitCode {
     let interrupt = Interrupt::listen();
     let result = ScratchCopy::create(args.threads).and_then(|scratch| {
         let search = |bug: &_, seeds, time| scratch.search(bug, &seeds, time);
@@ -72,7 +72,7 @@ pub(crate) fn main(args: &HuntArgs, engine: Engine) -> ExitCode {
 pub(crate) fn hunt(
     args: &HuntArgs,
     all: &[SeededBug],
-    engine: Engine,
+    engine: SimEngine,
     mut search: impl FnMut(&SeededBug, Range<u64>, Duration) -> Result<Search, String>,
     interrupt: &Interrupt,
     out: &mut impl io::Write,
@@ -108,7 +108,7 @@ fn choose<'a>(names: &[String], all: &'a [SeededBug]) -> Result<Vec<&'a SeededBu
 }
 
 /// A seed that fails without a bug would catch every bug.
-fn check_baseline(args: &HuntArgs, engine: Engine, interrupt: &Interrupt) -> Result<(), String> {
+fn check_baseline(args: &HuntArgs, engine: SimEngine, interrupt: &Interrupt) -> Result<(), String> {
     let seeds = args.first_seed..args.first_seed.saturating_add(args.baseline);
     match Search::run(engine, seeds, args.threads, Duration::MAX, interrupt).finding {
         Some(BugFound::Seed(seed, rule)) => Err(format!(
@@ -121,7 +121,7 @@ fn check_baseline(args: &HuntArgs, engine: Engine, interrupt: &Interrupt) -> Res
 
 fn hunt_one<'a>(
     args: &HuntArgs,
-    engine: Engine,
+    engine: SimEngine,
     bug: &'a SeededBug,
     search: &mut impl FnMut(&SeededBug, Range<u64>, Duration) -> Result<Search, String>,
 ) -> HuntedBug<'a> {
@@ -146,7 +146,7 @@ fn hunt_one<'a>(
     }
 }
 
-fn passes(seed: u64, engine: Engine) -> bool {
+fn passes(seed: u64, engine: SimEngine) -> bool {
     engine.plan(seed).is_ok_and(|plan| engine.run(plan, false).failure.is_none())
 }
 

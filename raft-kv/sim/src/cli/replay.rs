@@ -8,7 +8,7 @@ use raft_sim::plan::RunPlan;
 use raft_sim::trace::{html, timeline};
 use raft_sim::{Report, Time};
 
-use super::engine::Engine;
+use super::engine::SimEngine;
 use super::{parse, run};
 
 /// Runs one seed or plan again and prints its events
@@ -44,7 +44,7 @@ pub(crate) struct ReplayArgs {
     pub(crate) save: Option<PathBuf>,
 }
 
-pub(crate) fn main(args: &ReplayArgs, engine: Engine) -> ExitCode {
+pub(crate) fn main(args: &ReplayArgs, engine: SimEngine) -> ExitCode {
     match replay(args, engine, &mut io::BufWriter::new(io::stdout().lock())) {
         Ok(report) if report.failure.is_none() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
@@ -55,7 +55,7 @@ pub(crate) fn main(args: &ReplayArgs, engine: Engine) -> ExitCode {
     }
 }
 
-pub(crate) fn replay(args: &ReplayArgs, engine: Engine, out: &mut impl io::Write) -> Result<Report, String> {
+pub(crate) fn replay(args: &ReplayArgs, engine: SimEngine, out: &mut impl io::Write) -> Result<Report, String> {
     let plan = match (&args.plan, args.seed) {
         (Some(file), _) => read(file)?,
         (None, seed) => engine.plan(seed.unwrap_or_default()).map_err(|failure| failure.to_string())?,

@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use raft_sim::plan::RunPlan;
 use raft_sim::{Failure, minimize};
 
-use super::engine::Engine;
+use super::engine::SimEngine;
 use super::interrupt::Interrupt;
 use super::parse;
 use super::tables::RunTotals;
@@ -45,7 +45,7 @@ pub(crate) struct RunArgs {
     pub(crate) save: PathBuf,
 }
 
-pub(crate) fn main(args: &RunArgs, engine: Engine) -> ExitCode {
+pub(crate) fn main(args: &RunArgs, engine: SimEngine) -> ExitCode {
     let (total, text) = run(args, engine, &Interrupt::listen());
     let rare = rare_marks(args, &(engine.marks)());
     // A closed pipe must not change the exit code.
@@ -66,7 +66,7 @@ pub(crate) fn rare_marks(args: &RunArgs, marks: &[(&str, u64)]) -> Result<(), St
     if rare.is_empty() { Ok(()) } else { Err(format!("marks hit fewer than {least} times: {}", rare.join(", "))) }
 }
 
-pub(crate) fn run(args: &RunArgs, engine: Engine, interrupt: &Interrupt) -> (RunTotals, String) {
+pub(crate) fn run(args: &RunArgs, engine: SimEngine, interrupt: &Interrupt) -> (RunTotals, String) {
     let began = Instant::now();
     let bar = bar(&args.seeds);
     let mut total = RunTotals::default();
@@ -115,7 +115,7 @@ fn bar(seeds: &Range<u64>) -> ProgressBar {
     bar.with_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
-fn minimized(args: &RunArgs, engine: Engine, total: &RunTotals, interrupt: &Interrupt) -> String {
+fn minimized(args: &RunArgs, engine: SimEngine, total: &RunTotals, interrupt: &Interrupt) -> String {
     let mut out = String::new();
     let mut rules = BTreeSet::new();
     for (seed, failure) in &total.failures {
@@ -140,7 +140,7 @@ fn minimized(args: &RunArgs, engine: Engine, total: &RunTotals, interrupt: &Inte
     out
 }
 
-fn shrunk(args: &RunArgs, engine: Engine, plan: RunPlan, failure: &Failure, interrupt: &Interrupt) -> RunPlan {
+fn shrunk(args: &RunArgs, engine: SimEngine, plan: RunPlan, failure: &Failure, interrupt: &Interrupt) -> RunPlan {
     let template = "{bar:30} {pos}/{len} runs to shrink seed {prefix}: {msg}";
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     let bar = ProgressBar::new(u64::try_from(args.budget).unwrap_or(u64::MAX)).with_style(style);

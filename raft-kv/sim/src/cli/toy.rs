@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::engine::Engine;
+use super::engine::SimEngine;
 use raft_core::{NodeId, RoleName, Term};
 use raft_sim::plan::{
     ClusterShape, DiskProfile, FaultTarget, InjectedFault, NetworkProfile, RunPlan, ScheduledFault, ServerLimits,
@@ -61,9 +61,9 @@ fn run(plan: RunPlan, with_trace: bool) -> Report {
     Report { plan, simulated: at, faults, steps: 100, operations: 10, committed: 5, fingerprint, failure, trace }
 }
 
-pub(crate) const ENGINE: Engine = Engine { draw, simulate: run, marks };
+pub(crate) const ENGINE: SimEngine = SimEngine { draw, simulate: run, marks };
 
-pub(crate) fn engine_with_bug(bug: Option<&str>) -> Engine {
+pub(crate) fn engine_with_bug(bug: Option<&str>) -> SimEngine {
     let clean: fn(RunPlan, bool) -> Report = |plan, with_trace| {
         let report = run(RunPlan { faults: Vec::new(), ..plan.clone() }, with_trace);
         Report { plan, ..report }
@@ -80,7 +80,7 @@ pub(crate) fn engine_with_bug(bug: Option<&str>) -> Engine {
         },
         _ => clean,
     };
-    Engine { simulate, ..ENGINE }
+    SimEngine { simulate, ..ENGINE }
 }
 
 fn marks() -> Vec<(&'static str, u64)> {

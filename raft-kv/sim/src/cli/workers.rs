@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use raft_sim::{Failure, Report, Time};
 
-use super::engine::Engine;
+use super::engine::SimEngine;
 use super::interrupt::Interrupt;
 
 #[derive(Clone, Debug, Default)]
@@ -31,7 +31,7 @@ impl FinishedRun {
 
 #[derive(Clone, Debug)]
 pub(crate) struct SeedRange {
-    pub(crate) engine: Engine,
+    pub(crate) engine: SimEngine,
     pub(crate) seeds: Range<u64>,
     pub(crate) threads: usize,
     pub(crate) deadline: Option<Instant>,

@@ -127,7 +127,7 @@ pub(crate) const SEEDED_BUGS: &[SeededBug] = &[
         fault: "E6",
         effect: "A server that asks for pre-votes grants none, as if it had a leader: two servers refuse each other forever.",
         edits: &[Edit {
-            file: "raft-core/src/status.rs",
+            file: "raft-core/src/node/status.rs",
             find: "Role::PreCandidate { .. } | Role::Candidate { .. } => false,",
             replace: "Role::PreCandidate { .. } | Role::Candidate { .. } => true,",
         }],
@@ -167,7 +167,7 @@ pub(crate) const SEEDED_BUGS: &[SeededBug] = &[
         fault: "E11",
         effect: "Servers vote against a leader that sends heartbeats: an isolated server deposes it when it returns.",
         edits: &[Edit {
-            file: "raft-core/src/status.rs",
+            file: "raft-core/src/node/status.rs",
             find: "leader.is_some() && self.election_elapsed < self.config.election_timeout_ticks",
             replace: "leader.is_some() && self.election_elapsed == u32::MAX",
         }],

@@ -3,7 +3,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::cli::engine::Engine;
+use crate::cli::engine::SimEngine;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::parse;
 use crate::cli::workers::{SeedRange, work};
@@ -32,7 +32,13 @@ pub(crate) enum BugFound {
 }
 
 impl Search {
-    pub(crate) fn run(engine: Engine, seeds: Range<u64>, threads: u16, time: Duration, interrupt: &Interrupt) -> Self {
+    pub(crate) fn run(
+        engine: SimEngine,
+        seeds: Range<u64>,
+        threads: u16,
+        time: Duration,
+        interrupt: &Interrupt,
+    ) -> Self {
         let deadline = Instant::now().checked_add(time);
         let seeds = SeedRange { engine, seeds, threads: threads.into(), deadline, until_failure: true };
         let (mut ended, mut failed) = (0, None::<(u64, &'static str)>);
@@ -69,7 +75,7 @@ impl Search {
     }
 }
 
-pub(crate) fn main(args: &SearchArgs, engine: Engine) -> ExitCode {
+pub(crate) fn main(args: &SearchArgs, engine: SimEngine) -> ExitCode {
     let search = Search::run(engine, args.seeds.clone(), args.threads, args.seconds_max, &Interrupt::listen());
     let _ = writeln!(io::stdout(), "{}", search.to_line());
     ExitCode::SUCCESS

@@ -2,10 +2,10 @@
 
 use alloc::vec::Vec;
 
+use super::Node;
 use crate::action::RoleName;
 use crate::error::Fault;
 use crate::event::MembershipChange;
-use crate::node::Node;
 use crate::progress::Progress;
 use crate::quorum::Configuration;
 use crate::role::Role;
