@@ -29,11 +29,12 @@ impl<S: Storage> Node<S> {
         false
     }
 
-    /// Sends heartbeats when the interval has passed.
+    /// Sends heartbeats when the interval has passed, or when reads wait for a round that went to some followers only.
     pub(crate) fn tick_heartbeat(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.heartbeat_elapsed = leader.heartbeat_elapsed.saturating_add(1);
-        if leader.heartbeat_elapsed < self.config.heartbeat_ticks {
+        let repeats_round = leader.fastest.tick() && leader.reads.has_unconfirmed_round();
+        if leader.heartbeat_elapsed < self.config.heartbeat_ticks && !repeats_round {
             return;
         }
         leader.heartbeat_elapsed = 0;

@@ -8,7 +8,8 @@
 //! 3. the state machine has applied everything that was committed when that heartbeat was sent (fault R3).
 //!
 //! Reads that arrive during a heartbeat round wait for the next one (`state/read_rounds.rs`). Reads of followers take
-//! part in the rounds (`follower_read.rs`). A valid lease replaces step 2 (`lease.rs`).
+//! part in the rounds (`follower_read.rs`). A valid lease replaces step 2 (`lease.rs`). A busy leader sends most rounds
+//! to a quorum only (`state/fastest_quorum.rs`).
 //!
 //! Invariant: a quorum confirms a pair of term and round, both of which only this leader assigns. An old response
 //! therefore cannot confirm a new read (fault R2).
@@ -76,8 +77,19 @@ impl<S: Storage> Node<S> {
         for pending in leader.followers_mut().filter_map(|(_, progress)| progress.pending_read.as_mut()) {
             pending.round.get_or_insert(round);
         }
-        self.broadcast_heartbeat();
+        self.send_read_round();
         self.confirm_reads();
+    }
+
+    fn send_read_round(&mut self) {
+        for at in 0.. {
+            let Role::Leader(leader) = &self.role else { return };
+            let Some((follower, progress)) = leader.followers().get(at) else { return };
+            // A follower with a read of its own needs the commit index in the heartbeat.
+            if leader.fastest.includes(*follower) || progress.pending_read.is_some() {
+                self.send_heartbeat(*follower);
+            }
+        }
     }
 
     pub(crate) fn confirm_round(&mut self, from: NodeId, round: u64) {
@@ -108,6 +120,11 @@ impl<S: Storage> Node<S> {
             last_confirmed = Some((round, index));
         }
         let Some((round, index)) = last_confirmed else { return };
+        if leader.fastest.count_round() {
+            let responded = leader.followers().iter().filter(|(_, progress)| progress.confirmed_round >= round);
+            let responded = responded.map(|(follower, _)| *follower).collect();
+            leader.fastest.choose(responded);
+        }
         self.release_reads();
         self.respond_to_followers(round, index);
         self.start_read_round();

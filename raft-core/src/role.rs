@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use crate::action::RoleName;
 use crate::event::MembershipChange;
 use crate::progress::Progress;
+use crate::state::fastest_quorum::FastestQuorum;
 use crate::state::read_rounds::ReadRounds;
 use crate::state::state_digests::StateDigests;
 use crate::types::{LogIndex, NodeId, WriteId};
@@ -52,6 +53,7 @@ pub(crate) struct Leader {
     /// Index of this leader's no-op. Entries from here on belong to its term.
     pub(crate) first_index: LogIndex,
     pub(crate) reads: ReadRounds,
+    pub(crate) fastest: FastestQuorum,
     pub(crate) uncommitted: Uncommitted,
     /// A membership change that waits until its new voters have caught up.
     pub(crate) promotion: Option<Promotion>,
@@ -128,6 +130,7 @@ impl Leader {
             heartbeat_elapsed: 0,
             first_index: last.next(),
             reads: ReadRounds::default(),
+            fastest: FastestQuorum::default(),
             uncommitted: Uncommitted::default(),
             promotion: None,
             transfer: None,

@@ -69,6 +69,45 @@ fn elected() -> Cluster {
     cluster
 }
 
+// Reads on a busy leader.
+
+/// The leader has confirmed eight rounds in this tick, and node 3 was always the first to respond.
+fn busy() -> Cluster {
+    let mut cluster = elected();
+    for round in 1..=8 {
+        assert_eq!(cluster.step(1, read(round)), [round_to(2, round), round_to(3, round)]);
+        assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(round))), [ready(round, 1, ReadKind::Quorum)]);
+        assert_eq!(cluster.step(1, message(2, 1, 1, heartbeat_response(round))), []);
+    }
+    cluster
+}
+
+fn round_to(follower: u32, round: u64) -> Action {
+    send(1, follower, 1, Body::Heartbeat(Heartbeat { leader_commit: LogIndex(1), round }))
+}
+
+#[test]
+fn a_busy_leader_asks_only_the_fastest_quorum_until_the_next_tick() {
+    let mut cluster = busy();
+    assert_eq!(cluster.step(1, read(9)), [round_to(3, 9)]);
+    assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(9))), [ready(9, 1, ReadKind::Quorum)]);
+    assert_eq!(cluster.step(1, Event::Tick), []);
+    assert_eq!(cluster.step(1, read(10)), [round_to(2, 10), round_to(3, 10)]);
+}
+
+#[test]
+fn a_read_waits_for_one_tick_if_the_fastest_follower_fails() {
+    let mut cluster = busy();
+    cluster.step(1, read(9));
+    assert_eq!(cluster.step(1, Event::Tick), [round_to(2, 9), round_to(3, 9)]);
+    assert_eq!(cluster.step(1, message(2, 1, 1, heartbeat_response(9))), [ready(9, 1, ReadKind::Quorum)]);
+}
+
+#[test]
+fn a_slower_follower_receives_the_round_of_its_own_read() {
+    assert_eq!(busy().step(1, message(2, 1, 1, read_index(1, 1))), [round_to(2, 9), round_to(3, 9)]);
+}
+
 // Reads on followers.
 
 #[test]
