@@ -235,21 +235,35 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Checks which writes are durable, proposes queued commands if the disk is idle, and writes the next chunk of a
     /// snapshot if it is due. Call it after other inputs, and whenever the storage has completed a write.
     pub fn poll(&mut self) {
+        while self.check_writes() {
+            if self.durable == self.begun && !self.queue.batches.is_empty() {
+                self.propose();
+            } else if self.is_chunk_due() {
+                self.write_chunk();
+            } else {
+                return self.check_free_space();
+            }
+        }
+    }
+
+    /// Only checks which writes are durable. Returns the size in bytes of the commands that [`poll`](Self::poll) would
+    /// propose now. The caller can then send replies and submit more commands first, for a larger batch.
+    pub fn poll_writes(&mut self) -> usize {
+        if self.check_writes() && self.durable == self.begun { self.queue.bytes } else { 0 }
+    }
+
+    /// Returns `false` if the storage has failed.
+    fn check_writes(&mut self) -> bool {
         loop {
             match self.node.storage_mut().persisted() {
                 Ok(durable) if durable > self.durable => {
                     self.durable = durable;
                     self.handle(Event::Persisted(durable));
                 }
-                Ok(_) if self.durable == self.begun && !self.queue.batches.is_empty() => self.propose(),
-                Ok(_) if self.is_chunk_due() => self.write_chunk(),
-                Ok(_) => {
-                    self.check_free_space();
-                    return;
-                }
+                Ok(_) => return true,
                 Err(error) => {
                     self.handle(Event::WriteFailed(error));
-                    return;
+                    return false;
                 }
             }
         }

@@ -32,12 +32,14 @@ mod commit_timer;
 mod connections;
 mod local_requests;
 mod members;
+mod open_batch;
 mod proofs;
 
 use commit_timer::CommitTimer;
 pub(crate) use local_requests::LocalRequest;
 use local_requests::LocalRequests;
 use members::MemberDirectory;
+use open_batch::OpenBatch;
 use proofs::{ProofRequest, Proofs};
 
 pub(crate) struct Hub<S, M> {
@@ -53,6 +55,7 @@ pub(crate) struct Hub<S, M> {
     pub(crate) proofs: Proofs<S>,
     notices: NoticeSink,
     pub(crate) published_status: watch::Sender<Option<Status>>,
+    batch: OpenBatch,
     commit_timer: CommitTimer,
     last_connection: u64,
     last_tick: Option<Instant>,
@@ -78,6 +81,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
             proofs: Proofs::default(),
             notices,
             published_status: watch::Sender::new(None),
+            batch: OpenBatch::default(),
             commit_timer: CommitTimer::default(),
             last_connection: 0,
             last_tick: None,
@@ -314,7 +318,11 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     /// Returns the time of the next iteration if delayed messages are waiting.
     pub(crate) fn run_iteration(&mut self, context: &mut Context<'_>) -> Option<Instant> {
         self.count_lease_ticks();
-        self.replica.poll();
+        if self.batch.stays_open(self.replica.poll_writes(), Instant::now()) {
+            self.waker.wake();
+        } else {
+            self.replica.poll();
+        }
         self.commit_timer.update(self.replica.node());
         while let Some(peer) = self.replica.transport_mut().next_lost() {
             self.replica.unreachable(peer);
