@@ -147,11 +147,11 @@ impl StateMachine for KvMachine {
 
     fn query(&self, query: &[u8]) -> Bytes {
         let reply = match Query::decode(query) {
-            Ok(Query::Get { key }) => return queries::encoded_value(self.value(&key)),
+            Ok(Query::Get { key }) => return codec::encode(&self.answer_get(&key)).into(),
             Ok(query) => self.answer(query),
-            Err(_) => QueryReply::Malformed { what: "not a query".into() },
+            Err(_) => QueryReply::Malformed { what: "not a query".into() }.encode(),
         };
-        reply.encode().into()
+        reply.into()
     }
 
     fn snapshot(&self) -> Vec<u8> {

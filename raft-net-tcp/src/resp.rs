@@ -31,7 +31,8 @@ use std::time::Instant;
 
 use raft_core::{StateMachine, Storage};
 use raft_kv::{
-    KvMachine, Operation, OperationOutcome, Query, QueryReply, SingleOperation, SingleOutcome, SingleQuery, SingleReply,
+    KvMachine, Operation, OperationOutcome, Query, QueryReply, SingleOperation, SingleOutcome, SingleQuery,
+    SingleReply, codec,
 };
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
@@ -142,8 +143,8 @@ impl<S: Storage, M: StateMachine> RedisServer<S, M> {
     }
 
     /// Returns at least one reply, and as many more as fit into a response. All are from the same state.
-    async fn read(&self, queries: Vec<SingleQuery>) -> Result<Vec<SingleReply>, RequestError> {
-        let query = Query::Several { queries }.encode();
+    async fn read(&self, queries: Vec<&SingleQuery>) -> Result<Vec<SingleReply>, RequestError> {
+        let query = codec::encode(&Query::Several { queries });
         let deadline = deadline_after(REQUEST_TIMEOUT);
         let (reply, _) = self.local.request(LocalRequest::Query(&query), Delivery::AtLeastOnce, deadline).await?;
         match QueryReply::decode(&reply).map_err(|_| RequestError::UnexpectedReply)? {

@@ -44,6 +44,13 @@ impl Literal {
         bytes
     }
 
+    /// Reverses [`encode_bytes`](Literal::encode_bytes) without a copy. Returns `None` for every other input.
+    #[must_use]
+    pub fn decode_bytes(encoded: &[u8]) -> Option<&[u8]> {
+        let mut decoder = Decoder { rest: encoded.strip_prefix(&[BYTES])?, length: encoded.len() };
+        decoder.bytes().ok().filter(|_| decoder.rest.is_empty())
+    }
+
     /// Decodes the result of [`encode`](Literal::encode).
     ///
     /// `bytes` may be untrusted: the allocated memory is proportional to their length, and the recursion is limited.

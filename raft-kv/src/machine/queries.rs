@@ -1,6 +1,5 @@
 //! Answers queries.
 
-use bytes::Bytes;
 use serde::Serialize;
 
 use super::store::{Store, owned_value};
@@ -9,25 +8,34 @@ use crate::codec;
 use crate::command::{QUERIES_MAX, Query, QueryReply, SCAN_BYTES_MAX, SingleQuery, SingleReply};
 
 impl KvMachine {
-    pub(super) fn answer(&self, query: Query) -> QueryReply {
-        let sessions = count(self.sessions.len());
-        self.store.answer(query, sessions).unwrap_or_else(|queries| self.answer_several(queries))
+    /// Returns an encoded [`QueryReply`].
+    pub(super) fn answer(&self, query: Query) -> Vec<u8> {
+        let reply = self.store.answer(query, count(self.sessions.len()));
+        reply.map_or_else(|queries| self.answer_several(queries), |reply: QueryReply| reply.encode())
     }
 
-    fn answer_several(&self, queries: Vec<SingleQuery>) -> QueryReply {
+    #[inline]
+    pub(super) fn answer_get(&self, key: &[u8]) -> BorrowedReply<'_> {
+        BorrowedReply::Value { value: self.value(key).map(serde_bytes::Bytes::new) }
+    }
+
+    fn answer_several(&self, queries: Vec<SingleQuery>) -> Vec<u8> {
         if queries.len() > QUERIES_MAX {
-            return QueryReply::Malformed { what: "too many queries: the limit is 1024".into() };
+            return QueryReply::Malformed { what: "too many queries: the limit is 1024".into() }.encode();
         }
-        let (mut replies, mut bytes) = (Vec::new(), 0_usize);
+        let (mut replies, mut bytes) = (Vec::with_capacity(queries.len()), 0_usize);
         for query in queries {
-            let Ok(reply) = self.store.answer(query, count(self.sessions.len()));
-            bytes = bytes.saturating_add(SingleReply::bytes(&reply));
+            let Ok(reply) = match query {
+                Query::Get { key } => Ok(self.answer_get(&key)),
+                query => self.store.answer(query, count(self.sessions.len())).map(BorrowedReply::Other),
+            };
+            bytes = bytes.saturating_add(reply.bytes());
             if !replies.is_empty() && bytes > SCAN_BYTES_MAX {
                 break;
             }
             replies.push(reply);
         }
-        QueryReply::Several { replies }
+        codec::encode(&QueryReply::Several { replies })
     }
 }
 
@@ -44,14 +52,23 @@ impl Store {
     }
 }
 
-/// Encodes a [`QueryReply::Value`] without first copying the value.
-pub(super) fn encoded_value(value: Option<&[u8]>) -> Bytes {
-    /// Like [`QueryReply`], whose first variant is `Value`.
-    #[derive(Serialize)]
-    enum BorrowedReply<'a> {
-        Value { value: Option<&'a serde_bytes::Bytes> },
+/// Has the encoding of a [`SingleReply`], whose first variant is `Value`, but does not copy the value.
+#[derive(Serialize)]
+pub(super) enum BorrowedReply<'a> {
+    Value {
+        value: Option<&'a serde_bytes::Bytes>,
+    },
+    #[serde(untagged)]
+    Other(SingleReply),
+}
+
+impl BorrowedReply<'_> {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Value { value } => value.map_or(0, |value| value.len()),
+            Self::Other(reply) => reply.bytes(),
+        }
     }
-    codec::encode(&BorrowedReply::Value { value: value.map(serde_bytes::Bytes::new) }).into()
 }
 
 #[cfg(test)]
@@ -61,8 +78,9 @@ mod tests {
 
     #[test]
     fn a_borrowed_value_is_encoded_like_an_owned_one() {
-        for value in [None, Some(Value(Bytes::new())), Some(Value(vec![7; 300].into()))] {
-            assert_eq!(encoded_value(value.as_ref().map(Value::as_ref)), QueryReply::Value { value }.encode());
+        for value in [None, Some(Value(Vec::new().into())), Some(Value(vec![7; 300].into()))] {
+            let borrowed = BorrowedReply::Value { value: value.as_ref().map(|value| value.as_ref().into()) };
+            assert_eq!(codec::encode(&borrowed), QueryReply::Value { value }.encode());
         }
     }
 }

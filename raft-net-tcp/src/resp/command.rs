@@ -1,5 +1,7 @@
 //! Translates Redis commands into operations and queries, and their results into replies.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use raft_kv::literal::Literal;
 use raft_kv::{
@@ -326,11 +328,13 @@ fn canonical(key: &[u8]) -> Bytes {
     Literal::key_of_bytes(key).into()
 }
 
-fn text(value: &Value) -> Option<Bytes> {
+fn text(value: &Value) -> Option<Cow<'_, [u8]>> {
+    if let Some(bytes) = Literal::decode_bytes(&value.0) {
+        return Some(bytes.into());
+    }
     match Literal::decode(&value.0).ok()? {
-        Literal::Bytes(bytes) => Some(bytes.into()),
-        Literal::Str(text) => Some(text.into()),
-        Literal::Int(number) => Some(number.to_string().into()),
+        Literal::Str(text) => Some(text.into_bytes().into()),
+        Literal::Int(number) => Some(number.to_string().into_bytes().into()),
         _ => None,
     }
 }

@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Instant;
 
 use raft_core::{Refusal, StateMachine, Storage};
-use raft_kv::{QUERIES_MAX, SingleOperation, SingleQuery, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use raft_kv::{QUERIES_MAX, SingleOperation, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
@@ -264,7 +264,7 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
                 self.transaction = RedisTransaction::default();
                 Ok(())
             }
-            (TransactionCommand::Watch(queries), false) => match self.server.read(queries.clone()).await {
+            (TransactionCommand::Watch(queries), false) => match self.server.read(queries.iter().collect()).await {
                 Ok(replies) => self.transaction.watch(queries, replies),
                 Err(error) => return self.replies.error(&error_reply(&error)),
             },
@@ -296,7 +296,7 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     /// A response of limited size may answer only the first queries, so the others are sent again.
     async fn read(&mut self, mut reads: VecDeque<ReadCommand>) {
         while let Some(first) = reads.front() {
-            let queries: Vec<SingleQuery> = reads.iter().flat_map(|read| read.queries.iter().cloned()).collect();
+            let queries = reads.iter().flat_map(|read| &read.queries).collect();
             let replies = match self.server.read(queries).await {
                 Ok(replies) => replies,
                 Err(error) => {
