@@ -10,7 +10,8 @@ use std::time::Duration;
 use raft_core::{Configuration, Lease, NodeId};
 use raft_kv::KvMachine;
 use raft_net_tcp::{
-    CertificateOwner, Engine, EngineError, Password, RaftOptions, RecordingOptions, ServerAddress, Tls, session_client,
+    CertificateOwner, ConnectionLimits, Engine, EngineError, Password, RaftOptions, RecordingOptions, ServerAddress,
+    Tls, session_client,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -220,8 +221,7 @@ fn options(args: &ServerArgs) -> Result<RaftOptions, String> {
     }
     server.command_owner = Some(session_client);
     server.redis_password = args.resp_password.as_deref().map(|password| Password(password.into()));
-    server.connections.redis_clients_max =
-        raise_open_files_max().saturating_sub(OTHER_FILES_MAX).min(REDIS_CLIENTS_MAX);
+    limit_clients(&mut server.connections, raise_open_files_max());
     let own_address = args.advertise.clone().map_or_else(|| shared.address(NodeId(u32::from(*id))), Ok)?;
     server.listen = listen_address(args, &own_address)?;
     server.advertise = Some(own_address);
@@ -265,10 +265,17 @@ fn raise_open_files_max() -> usize {
     current.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// Files of the log, and connections that are not from Redis clients.
+/// Redis clients get the spare file descriptors first, because each of them needs a connection of its own.
+fn limit_clients(limits: &mut ConnectionLimits, files_max: usize) {
+    let spare = files_max.saturating_sub(OTHER_FILES_MAX);
+    limits.redis_clients_max = spare.min(CLIENTS_MAX);
+    limits.clients_max = (limits.clients_max + (spare - limits.redis_clients_max)).min(CLIENTS_MAX);
+}
+
+/// Files of the log, and connections of servers, operators and the default number of clients.
 const OTHER_FILES_MAX: usize = 512;
 
-const REDIS_CLIENTS_MAX: usize = 10_000;
+const CLIENTS_MAX: usize = 10_000;
 
 async fn stop_signal() {
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Refusal, RequestId};
 
+use crate::buffer_budget::BufferShare;
 use crate::config::ConnectionLimits;
 use crate::connection::{AfterFlush, ConnectionId, OpenConnection};
 use crate::frame::FrameKind;
@@ -30,6 +31,8 @@ struct ConnectedClient {
     client: u64,
     role: Role,
     connection: OpenConnection,
+    /// The responses that the socket has not accepted.
+    unsent: BufferShare,
     pending_requests: usize,
     is_flushing: bool,
 }
@@ -85,9 +88,9 @@ impl ConnectedClients {
         self.connections.next_slot()
     }
 
-    pub(crate) fn connect(&mut self, client: u64, role: Role, connection: OpenConnection) {
+    pub(crate) fn connect(&mut self, client: u64, role: Role, connection: OpenConnection, unsent: BufferShare) {
         let (pending_requests, is_flushing) = (0, false);
-        self.connections.insert(ConnectedClient { client, role, connection, pending_requests, is_flushing });
+        self.connections.insert(ConnectedClient { client, role, connection, unsent, pending_requests, is_flushing });
     }
 
     pub(crate) fn connection_mut(&mut self, id: ConnectionId) -> Option<&mut OpenConnection> {
@@ -174,8 +177,8 @@ impl ConnectedClients {
         }
     }
 
-    pub(crate) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Option<Instant> {
-        let mut due = None;
+    pub(crate) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> (Option<Instant>, Vec<ClosedClient>) {
+        let (mut due, mut closed) = (None, Vec::new());
         let connections = &mut self.connections;
         self.to_flush.retain(|id| {
             let Some(client) = connections.get_mut(*id) else { return false };
@@ -187,9 +190,14 @@ impl ConnectedClients {
                     return false;
                 }
             }
+            if !client.unsent.resize(client.connection.queued_bytes()) {
+                closed.push((client.client, CloseReason::TooSlow));
+                connections.remove(*id);
+                return false;
+            }
             client.is_flushing
         });
-        due
+        (due, closed)
     }
 
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<ClosedClient> {

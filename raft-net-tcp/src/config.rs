@@ -89,6 +89,9 @@ pub struct ConnectionLimits {
     /// Size of the send queue per client, in bytes. A query whose response does not fit is refused. For other
     /// responses, the connection is closed (fault N5).
     pub client_queue_bytes_max: usize,
+    /// Size of the incomplete requests and unread responses of all clients together, in bytes. Beyond it, a connection that
+    /// grows above an equal share is closed.
+    pub client_buffers_bytes_max: usize,
     /// Deadline for connecting to a server, and for each handshake.
     pub handshake_deadline: Duration,
     /// A ping is sent to a server after this time without other messages.
@@ -160,6 +163,7 @@ impl Default for ConnectionLimits {
             requests_max: 1024,
             peer_queue_bytes_max: 32 << 20,
             client_queue_bytes_max: 8 << 20,
+            client_buffers_bytes_max: 256 << 20,
             handshake_deadline: Duration::from_secs(1),
             ping_interval: Duration::from_millis(500),
             peer_idle_max: Duration::from_secs(3),

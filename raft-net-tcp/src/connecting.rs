@@ -191,15 +191,21 @@ async fn read<S: Storage, M: StateMachine>(
     mut socket: ReadHalf<Socket>,
     mut frames: FrameReader,
 ) {
+    let mut share = (!matches!(peer, PeerIdentity::Server(_))).then(|| hub.borrow().buffers.share());
     let what = loop {
         // Handle frames before the first read: the handshake may have read more than the hello.
         let handled = hub.borrow_mut().on_bytes(peer, id, &mut frames);
-        if let Err(reason) = handled {
+        let buffer = frames.read_buffer();
+        let is_too_large = share.as_mut().is_some_and(|share| !share.resize(buffer.len()));
+        let no_memory =
+            || CloseReason::Closed { what: "the server has no memory for this request: retry later".into() };
+        if let Some(reason) = handled.err().or_else(|| is_too_large.then(no_memory)) {
+            drop((frames, share));
             hub.borrow_mut().close(peer, id, &reason);
             drop(timeout(LINGER, discard(socket)).await);
             return;
         }
-        match socket.read_buf(frames.read_buffer()).await {
+        match socket.read_buf(buffer).await {
             Ok(0) => break "by the other side".into(),
             Ok(_) => {}
             // The other side has closed a TLS connection without `close_notify`.

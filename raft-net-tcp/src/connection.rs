@@ -100,7 +100,6 @@ impl OpenConnection {
         }
     }
 
-    #[cfg(test)]
     pub(crate) const fn queued_bytes(&mut self) -> usize {
         self.writer.queue_mut().queued_bytes()
     }

@@ -15,6 +15,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use raft_core::Message;
 use serde::Serialize;
 
+use crate::buffer_budget::IDLE_CAPACITY_MAX;
 use crate::{codec, message};
 
 /// A complete frame with a valid checksum.
@@ -135,7 +136,8 @@ impl FrameReader {
             self.buffer.clear();
         }
         self.at = 0;
-        if self.buffer.is_empty() && self.buffer.capacity() > EMPTY_CAPACITY_MAX {
+        let kept = if self.cap > CLIENT_FRAME_BYTES_MAX { PEER_IDLE_CAPACITY_MAX } else { IDLE_CAPACITY_MAX };
+        if self.buffer.is_empty() && self.buffer.capacity() > kept {
             self.buffer = BytesMut::new();
         }
         self.buffer.reserve(READ_BYTES_MIN.max(self.buffer.len()));
@@ -277,7 +279,7 @@ const POOL_BYTES: usize = 16 << 10;
 const READ_BYTES_MIN: usize = 16 << 10;
 
 /// A larger read buffer is freed when it is empty.
-const EMPTY_CAPACITY_MAX: usize = 256 << 10;
+const PEER_IDLE_CAPACITY_MAX: usize = 256 << 10;
 
 #[cfg(test)]
 mod tests {

@@ -2,6 +2,7 @@
 //!
 //! For an overview, see `server.rs`.
 
+use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use raft_core::{
 };
 use tokio::sync::watch;
 
+use crate::buffer_budget::BufferBudget;
 use crate::clients::ConnectedClients;
 use crate::codec;
 use crate::config::ServerConfig;
@@ -49,6 +51,7 @@ pub(crate) struct Hub<S, M> {
     /// Wakes the task that runs a slow state machine.
     pub(crate) machine_waker: Waker,
     pub(crate) alarm: PanicAlarm,
+    pub(crate) buffers: Arc<BufferBudget>,
     clients: ConnectedClients,
     local_requests: LocalRequests,
     members: MemberDirectory,
@@ -70,6 +73,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         let clients = ConnectedClients::new(config.connections);
         let lease_clock = LeaseClock::new(&config);
         let mut hub = Self {
+            buffers: BufferBudget::new(config.connections.client_buffers_bytes_max),
             replica,
             config,
             waker,
@@ -337,7 +341,8 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         self.resume_deferred_change();
         self.serve_proofs();
         let peers_due = self.flush_peers(context);
-        let clients_due = self.clients.flush(context, Instant::now());
+        let (clients_due, closed) = self.clients.flush(context, Instant::now());
+        self.notice_closed(closed);
         if self.replica.has_task() {
             self.machine_waker.wake();
         }

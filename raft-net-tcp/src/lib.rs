@@ -29,6 +29,7 @@
 
 mod address;
 mod backup;
+mod buffer_budget;
 mod client;
 mod client_connection;
 mod clients;

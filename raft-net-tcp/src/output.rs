@@ -17,6 +17,7 @@ use raft_core::Message;
 use serde::Serialize;
 use tokio::io::{AsyncWrite, WriteHalf};
 
+use crate::buffer_budget::IDLE_CAPACITY_MAX;
 use crate::frame::{self, FrameKind};
 use crate::tls::Socket;
 
@@ -161,7 +162,8 @@ impl SendQueue {
     fn remove_sent(&mut self) {
         if self.sent == self.bytes.len() {
             self.bytes.clear();
-            self.bytes.shrink_to(EMPTY_CAPACITY_MAX);
+            let is_peer = self.frame_bytes_max > frame::CLIENT_FRAME_BYTES_MAX;
+            self.bytes.shrink_to(if is_peer { PEER_IDLE_CAPACITY_MAX } else { IDLE_CAPACITY_MAX });
             (self.sent, self.released) = (0, 0);
         } else if self.sent > REMOVED_BYTES_MIN && self.sent > self.bytes.len() / 2 {
             let mut done = 0;
@@ -197,7 +199,7 @@ fn after(now: Instant, duration: Duration) -> Instant {
     now.checked_add(duration).unwrap_or(now)
 }
 
-const EMPTY_CAPACITY_MAX: usize = 1 << 20;
+const PEER_IDLE_CAPACITY_MAX: usize = 1 << 20;
 
 /// Sent bytes are removed once they exceed this size and half of the queue.
 const REMOVED_BYTES_MIN: usize = 64 << 10;

@@ -55,6 +55,7 @@ mod glob;
 mod inline;
 mod open_connections;
 pub(crate) mod parser;
+mod read_ahead;
 mod reply_buffer;
 mod server_commands;
 mod transaction;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -295,20 +295,35 @@ fn n2_invalid_input_closes_only_its_own_connection() {
     assert_eq!(cmd("GET").arg("k").query::<String>(&mut connection).unwrap(), "v");
 }
 
-/// Client libraries send a whole pipeline before they read any reply. Here the replies are larger than the socket
-/// buffers.
+/// Client libraries send a whole pipeline before they read any reply. Here both the commands and the replies are
+/// larger than the socket buffers and the send queue.
 #[test]
 fn c4_a_long_pipeline_is_answered_although_the_client_reads_late() {
     let cluster = cluster();
     let (port, value) = (cluster.redis_port(1), "v".repeat(100_000));
     let mut sent = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n{value}\r\n").into_bytes();
     let filler = "x".repeat(20_000);
-    for _ in 0..60 {
+    for _ in 0..1000 {
         sent.extend_from_slice(b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
         sent.extend_from_slice(format!("*2\r\n$4\r\nECHO\r\n$20000\r\n{filler}\r\n").as_bytes());
     }
-    let expected = format!("+OK\r\n{}", format!("$100000\r\n{value}\r\n$20000\r\n{filler}\r\n").repeat(60));
+    let expected = format!("+OK\r\n{}", format!("$100000\r\n{value}\r\n$20000\r\n{filler}\r\n").repeat(1000));
     assert!(exchange(port, &sent, Some(expected.len())) == expected.as_bytes());
+}
+
+#[test]
+fn n5_replies_to_a_pipeline_of_large_reads_are_sent_in_parts() {
+    let cluster = cluster();
+    let port = cluster.redis_port(1);
+    cmd("SET").arg("k").arg("v".repeat(1_000_000)).exec(&mut connect(port).unwrap()).unwrap();
+    let before = memory_kib(&cluster);
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket.write_all("GET k\r\n".repeat(200).as_bytes()).unwrap();
+    // The end of the input must not discard replies.
+    socket.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(std::io::copy(&mut socket, &mut std::io::sink()).unwrap(), 200 * 1_000_012);
+    assert!(memory_kib(&cluster) < before + 64 * 1024);
 }
 
 #[test]
@@ -332,9 +347,9 @@ fn n7_four_thousand_connected_redis_clients_are_served() {
     assert!(memory_kib(&cluster) < before + count * 32, "a connection needs less than 32 KiB");
 }
 
-/// Resident memory of server 1.
+/// Peak of the resident memory of server 1.
 fn memory_kib(cluster: &Cluster) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim_end_matches("kB").trim().parse().unwrap()
 }

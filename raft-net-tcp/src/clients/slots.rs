@@ -77,7 +77,8 @@ mod tests {
         let writer = SocketWriter::new(socket, SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, 1 << 20));
         let connection = OpenConnection::new(id, writer, Instant::now());
         let (client, role) = (id.number, Role::Client);
-        ConnectedClient { client, role, connection, pending_requests: 0, is_flushing: false }
+        let unsent = crate::buffer_budget::BufferBudget::new(0).share();
+        ConnectedClient { client, role, connection, unsent, pending_requests: 0, is_flushing: false }
     }
 
     #[tokio::test]

@@ -35,8 +35,8 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
                 // The server may have been removed from the cluster during the handshake.
                 self.close_non_members();
             }
-            PeerIdentity::Client { id, .. } => self.clients.connect(id, Role::Client, connection),
-            PeerIdentity::Admin(client) => self.clients.connect(client, Role::Admin, connection),
+            PeerIdentity::Client { id, .. } => self.clients.connect(id, Role::Client, connection, self.buffers.share()),
+            PeerIdentity::Admin(client) => self.clients.connect(client, Role::Admin, connection, self.buffers.share()),
         }
         self.waker.wake();
         id

@@ -21,11 +21,12 @@ use super::RedisServer;
 use super::command::{ReadCommand, RedisCommand, WriteCommand};
 use super::open_connections::ConnectionUsage;
 use super::parser::{ProtocolError, RespParser};
+use super::read_ahead::ReadAhead;
 use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::transaction::{RedisTransaction, TransactionCommand};
-use crate::client::ClientError;
-use crate::client::RequestError;
+use crate::buffer_budget::BufferShare;
+use crate::client::{ClientError, RequestError};
 use crate::config::ConnectionLimits;
 use crate::connecting::{LINGER, discard};
 use crate::tls::Socket;
@@ -35,6 +36,8 @@ pub(super) struct RedisConnection<S, M> {
     id: u64,
     usage: Rc<ConnectionUsage>,
     socket: Socket,
+    buffers: BufferShare,
+    read_ahead: ReadAhead,
     parser: RespParser,
     next_command: Option<RedisCommand>,
     replies: ReplyBuffer,
@@ -59,6 +62,7 @@ enum CommandBatch {
 impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     pub(super) fn new(server: Rc<RedisServer<S, M>>, socket: Socket, id: u64) -> Self {
         let usage = server.open.insert(id);
+        let buffers = server.local.hub.borrow().buffers.share();
         let (limits, password) = {
             let config = &server.local.hub.borrow().config;
             (config.connections, config.redis_password.clone())
@@ -68,6 +72,8 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
             id,
             usage,
             socket,
+            buffers,
+            read_ahead: ReadAhead::default(),
             parser: RespParser::default(),
             next_command: None,
             replies: ReplyBuffer::default(),
@@ -85,13 +91,15 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     async fn run(&mut self) -> Result<(), ConnectionClosed> {
         loop {
             while let Some(batch) = self.next_batch() {
-                if self.execute(batch).await {
-                    return self.close().await;
-                }
-                self.write_now().await?;
-                self.write_until(self.limits.client_queue_bytes_max).await?;
+                self.execute(batch).await?;
+                self.flush().await?;
             }
-            self.receive().await?;
+            self.check_memory().await?;
+            // A client that sends without a pause must not delay heartbeats on the same thread.
+            consume_budget().await;
+            if !self.read_ahead.pop_into(&mut self.parser) {
+                self.receive().await?;
+            }
         }
     }
 
@@ -101,19 +109,11 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
             if self.replies.unwritten().is_empty() { self.limits.client_idle_max } else { self.limits.stall_max };
         let now = Instant::now();
         let deadline = now.checked_add(time_max).ok_or(ConnectionClosed)?;
-        let buffered_bytes = self.parser.unparsed_bytes().saturating_add(self.replies.unwritten().len());
-        let idle_since = self.replies.unwritten().is_empty().then_some(now);
-        if !self.server.open.update(&self.usage, buffered_bytes, idle_since) {
-            self.replies.error("ERR the server has no memory for this command: try again later");
-            let _ = self.write_now().await;
-            return Err(ConnectionClosed);
-        }
+        self.usage.idle_since.set(self.replies.unwritten().is_empty().then_some(now));
         if deadline < self.timer.deadline().into() {
             self.timer.as_mut().reset(deadline.into());
         }
         loop {
-            // A client that sends without a pause must not delay heartbeats on the same thread.
-            consume_budget().await;
             let Self { socket, replies, parser, timer, usage, .. } = self;
             let progress = poll_fn(|context| {
                 if let written @ Poll::Ready(_) = replies.poll_write_to(socket, context) {
@@ -122,14 +122,15 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
                 match pin!(socket.read_buf(parser.read_buffer())).poll(context) {
                     Poll::Ready(Ok(0) | Err(_)) => Poll::Ready(Err(ConnectionClosed)),
                     Poll::Ready(Ok(_)) => {
-                        usage.set_active();
+                        usage.idle_since.set(None);
                         Poll::Ready(Ok(()))
                     }
                     Poll::Pending => Poll::Pending,
                 }
             });
             tokio::select! {
-                result = progress => return result,
+                // A client that has closed only its sending side still waits for the replies.
+                result = progress => return if result.is_ok() { result } else { self.close().await },
                 () = timer => {
                     if Instant::now() >= deadline {
                         return Err(ConnectionClosed);
@@ -146,15 +147,36 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         if let Poll::Ready(result) = written { result } else { Ok(()) }
     }
 
-    /// Fails if the client does not read its replies (fault N5).
+    /// Backpressure: no command is executed while too many replies are unread.
+    async fn flush(&mut self) -> Result<(), ConnectionClosed> {
+        self.write_now().await?;
+        self.check_memory().await?;
+        self.write_until(self.limits.client_queue_bytes_max).await
+    }
+
+    /// Reads ahead meanwhile (fault C4). Fails if the client neither reads nor sends (fault N5).
     async fn write_until(&mut self, bytes_max: usize) -> Result<(), ConnectionClosed> {
         while self.replies.unwritten().len() > bytes_max {
-            let written = poll_fn(|context| self.replies.poll_write_to(&mut self.socket, context));
-            timeout(self.limits.stall_max, written).await.map_err(|_| ConnectionClosed)??;
+            let progress = poll_fn(|context| match self.replies.poll_write_to(&mut self.socket, context) {
+                Poll::Pending => self.read_ahead.poll_read_from(&mut self.socket, context),
+                written @ Poll::Ready(_) => written,
+            });
+            timeout(self.limits.stall_max, progress).await.map_err(|_| ConnectionClosed)??;
+            self.check_memory().await?;
         }
         Ok(())
     }
 
+    async fn check_memory(&mut self) -> Result<(), ConnectionClosed> {
+        let input = self.read_ahead.len() + self.parser.unparsed_bytes() + self.transaction.bytes();
+        if self.buffers.resize(input + self.replies.unwritten().len()) {
+            return Ok(());
+        }
+        self.replies.error("ERR the server has no memory for this command: try again later");
+        self.write_now().await.and(Err(ConnectionClosed))
+    }
+
+    /// Sends the remaining replies. Always returns the error, which ends the connection.
     async fn close(&mut self) -> Result<(), ConnectionClosed> {
         self.write_until(0).await?;
         drop(timeout(self.limits.stall_max, self.socket.shutdown()).await);
@@ -227,18 +249,20 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         writes
     }
 
-    /// Returns whether the connection must close.
-    async fn execute(&mut self, batch: CommandBatch) -> bool {
+    async fn execute(&mut self, batch: CommandBatch) -> Result<(), ConnectionClosed> {
         match batch {
-            CommandBatch::Reads(reads) => self.read(reads).await,
+            CommandBatch::Reads(reads) => self.read(reads).await?,
             CommandBatch::Writes(writes) => self.write(writes).await,
-            CommandBatch::Other(RedisCommand::Http) => return true,
+            CommandBatch::Other(RedisCommand::Http) => return self.close().await,
             CommandBatch::Other(RedisCommand::Transaction(command)) => {
                 Box::pin(self.control_transaction(command)).await;
             }
             CommandBatch::Other(RedisCommand::Server(spec, words)) if !self.transaction.is_open() || spec.is_quit() => {
                 let server = &self.server;
-                return self.server_commands.execute(spec, &words, || server.info(), &mut self.replies);
+                let quits = self.server_commands.execute(spec, &words, || server.info(), &mut self.replies);
+                if quits {
+                    return self.close().await;
+                }
             }
             CommandBatch::Other(command) if self.transaction.is_open() => {
                 self.transaction.queue(command, &mut self.replies);
@@ -246,11 +270,11 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
             CommandBatch::Other(RedisCommand::Refused(error)) => self.replies.error(&error),
             CommandBatch::Invalid(error) => {
                 self.replies.error(&format!("ERR {error}"));
-                return true;
+                return self.close().await;
             }
             CommandBatch::Other(_) => {}
         }
-        false
+        Ok(())
     }
 
     async fn control_transaction(&mut self, command: TransactionCommand) {
@@ -294,14 +318,14 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     }
 
     /// A response of limited size may answer only the first queries, so the others are sent again.
-    async fn read(&mut self, mut reads: VecDeque<ReadCommand>) {
+    async fn read(&mut self, mut reads: VecDeque<ReadCommand>) -> Result<(), ConnectionClosed> {
         while let Some(first) = reads.front() {
             let queries = reads.iter().flat_map(|read| &read.queries).collect();
             let replies = match self.server.read(queries).await {
                 Ok(replies) => replies,
                 Err(error) => {
                     reads.iter().for_each(|_| self.replies.error(&error_reply(&error)));
-                    return;
+                    break;
                 }
             };
             if replies.len() < first.queries.len() {
@@ -319,7 +343,12 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
                 }
                 rest = others;
             }
+            if !reads.is_empty() {
+                drop(replies);
+                self.flush().await?;
+            }
         }
+        Ok(())
     }
 
     async fn write(&mut self, mut writes: Vec<WriteCommand>) {

@@ -1,36 +1,27 @@
-//! The open connections of Redis clients, and what they share: their number, and the memory of their buffers.
+//! The open connections of Redis clients.
 //!
-//! * If there are too many connections, the one that has been idle for longest is closed. So idle clients cannot lock out
-//!   others (fault N7).
-//! * If the buffers of all connections are too large, a connection that uses more than an equal share is closed (fault N5).
+//! If there are too many, the one that has been idle for longest is closed. So idle clients cannot lock out others (fault N7).
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use metrics::gauge;
 use tokio::task::AbortHandle;
 
+use crate::clients::IDLE_MIN;
+
 #[derive(Debug, Default)]
 pub(super) struct OpenConnections {
     connections: RefCell<BTreeMap<u64, Rc<ConnectionUsage>>>,
-    buffered_bytes: Cell<usize>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ConnectionUsage {
     /// The last input. `None` while a command is executed, or replies are not sent yet.
-    idle_since: Cell<Option<Instant>>,
-    /// Incomplete commands and unread replies.
-    buffered_bytes: Cell<usize>,
+    pub(super) idle_since: Cell<Option<Instant>>,
     task: OnceCell<AbortHandle>,
-}
-
-impl ConnectionUsage {
-    pub(super) fn set_active(&self) {
-        self.idle_since.set(None);
-    }
 }
 
 impl OpenConnections {
@@ -70,33 +61,19 @@ impl OpenConnections {
     }
 
     pub(super) fn remove(&self, id: u64) {
-        if let Some(usage) = self.connections.borrow_mut().remove(&id) {
-            self.buffered_bytes.set(self.buffered_bytes.get().saturating_sub(usage.buffered_bytes.get()));
-        }
+        self.connections.borrow_mut().remove(&id);
         self.record_number();
     }
 
     fn record_number(&self) {
         gauge!("raft_network_redis_connections").set(u32::try_from(self.len()).unwrap_or(u32::MAX));
     }
-
-    /// Records the size of a connection's buffers. Returns `false` if the connection must close.
-    pub(super) fn update(&self, usage: &ConnectionUsage, buffered_bytes: usize, idle_since: Option<Instant>) -> bool {
-        usage.idle_since.set(idle_since);
-        let others = self.buffered_bytes.get().saturating_sub(usage.buffered_bytes.replace(buffered_bytes));
-        let total = others.saturating_add(buffered_bytes);
-        self.buffered_bytes.set(total);
-        total <= BUFFERED_BYTES_MAX || buffered_bytes <= BUFFERED_BYTES_MAX / self.len().max(1)
-    }
 }
-
-/// A connection that is used more often than this is not closed for a new one.
-const IDLE_MIN: Duration = Duration::from_secs(1);
-
-const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[tokio::test]
@@ -107,7 +84,7 @@ mod tests {
         for (id, idle_since) in [(0, None), (1, Some(after(2))), (2, Some(after(1)))] {
             let usage = open.insert(id);
             open.set_task(id, tasks[usize::try_from(id).unwrap()].abort_handle());
-            assert!(open.update(&usage, 0, idle_since));
+            usage.idle_since.set(idle_since);
         }
         assert!(open.make_room(4, after(9)) && !open.make_room(3, after(1)), "all were used within the last second");
         assert!(open.make_room(3, after(9)));
@@ -116,17 +93,5 @@ mod tests {
             ended.push(tokio::time::timeout(Duration::from_millis(100), task).await.is_ok());
         }
         assert_eq!(ended, [false, false, true]);
-    }
-
-    #[test]
-    fn n5_only_connections_with_large_buffers_are_closed_for_lack_of_memory() {
-        let open = OpenConnections::default();
-        let (small, large) = (open.insert(1), open.insert(2));
-        assert!(open.update(&large, BUFFERED_BYTES_MAX, None));
-        assert!(open.update(&small, 1 << 20, None));
-        assert!(!open.update(&large, BUFFERED_BYTES_MAX, None));
-        open.remove(2);
-        assert!(open.update(&small, BUFFERED_BYTES_MAX, None));
-        assert_eq!(open.buffered_bytes.get(), BUFFERED_BYTES_MAX);
     }
 }

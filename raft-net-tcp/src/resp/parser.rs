@@ -14,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use raft_kv::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::inline;
+use crate::buffer_budget::IDLE_CAPACITY_MAX;
 
 /// Append received bytes to [`read_buffer`](Self::read_buffer), then call [`next`](Self::next) until it returns `None`.
 #[derive(Debug, Default)]
@@ -52,7 +53,8 @@ pub(crate) enum ProtocolError {
 
 impl RespParser {
     pub(crate) fn read_buffer(&mut self) -> &mut BytesMut {
-        if self.bytes.is_empty() && self.bytes.capacity() > KEPT_BYTES_MAX {
+        // `capacity` does not count the part of the allocation that was split off.
+        if self.bytes.is_empty() && self.bytes.try_reclaim(IDLE_CAPACITY_MAX + 1) {
             self.bytes = BytesMut::new();
         }
         self.bytes.reserve(READ_BYTES);
@@ -192,9 +194,7 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 
 const LENGTH_BYTES_MAX: usize = 24;
 
-const READ_BYTES: usize = 16 << 10;
-
-const KEPT_BYTES_MAX: usize = 256 << 10;
+pub(super) const READ_BYTES: usize = 16 << 10;
 
 #[cfg(test)]
 mod tests {

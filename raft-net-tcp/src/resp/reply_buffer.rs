@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use tokio::io::AsyncWrite as _;
 
 use super::connection::ConnectionClosed;
+use crate::buffer_budget::IDLE_CAPACITY_MAX;
 use crate::tls::Socket;
 
 #[derive(Debug, Default)]
@@ -88,14 +89,12 @@ impl ReplyBuffer {
         let has_written = self.unwritten().len() < before;
         if self.unwritten().is_empty() {
             self.bytes.clear();
-            self.bytes.shrink_to(KEPT_BYTES_MAX);
+            self.bytes.shrink_to(IDLE_CAPACITY_MAX);
             self.written = 0;
-        } else if self.written > KEPT_BYTES_MAX {
+        } else if self.written > self.unwritten().len() {
             self.bytes.drain(..self.written);
             self.written = 0;
         }
         if has_written { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 }
-
-const KEPT_BYTES_MAX: usize = 256 << 10;

@@ -40,6 +40,10 @@ impl RedisTransaction {
         self.queue.is_some()
     }
 
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn open(&mut self) {
         self.queue = Some(Vec::new());
     }

@@ -150,6 +150,36 @@ async fn n5_a_client_that_does_not_read_uses_its_budget_and_is_disconnected() {
 }
 
 #[tokio::test]
+async fn n5_incomplete_requests_and_unread_responses_share_a_budget() {
+    let cluster = Cluster::tuned(1, |config| {
+        config.connections.client_buffers_bytes_max = 1 << 20;
+        config.connections.stall_max = Duration::MAX;
+        config.connections.client_queue_bytes_max = usize::MAX;
+    });
+    cluster.client(7001).put(key("k"), value(&"v".repeat(1 << 19))).await.unwrap();
+
+    // Each incomplete request fits into the budget, but not both.
+    let request = encoded(FrameKind::Request, &"x".repeat(1 << 20));
+    let mut sockets = Vec::new();
+    for _ in 0..2 {
+        let mut socket = TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap();
+        socket.write_all(&encoded(FrameKind::Hello, &hello(7002, Role::Client))).await.unwrap();
+        socket.write_all(&request[..700_000]).await.unwrap();
+        sockets.push(socket);
+    }
+    cluster.wait_for_notice(|_, notice| matches!(notice, Notice::ClientClosed(7002, CloseReason::Closed { .. }))).await;
+
+    let mut connection = cluster.connect(NodeId(1), 7003).await;
+    let get = Query::Get { key: key("k").canonical }.encode();
+    for _ in 0..100 {
+        connection.enqueue(RequestBody::Query(&get)).unwrap();
+    }
+    connection.flush().await.unwrap();
+    cluster.wait_for_notice(|_, notice| *notice == Notice::ClientClosed(7003, CloseReason::TooSlow)).await;
+    cluster.client(7001).put(key("k"), value("v")).await.unwrap();
+}
+
+#[tokio::test]
 async fn n5_requests_beyond_the_limit_of_a_connection_are_refused() {
     let cluster = Cluster::tuned(1, |config| config.connections.requests_max = 0);
     cluster.leader().await;

@@ -1,0 +1,70 @@
+//! The memory that all clients of a server share for incomplete requests and unread replies (fault N5).
+//!
+//! While the total is within the budget, every buffer may grow. Beyond it, a buffer may have only an equal share, so clients
+//! with small requests are still served. Connections between servers have budgets of their own.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+#[derive(Debug)]
+pub(crate) struct BufferBudget {
+    bytes_max: usize,
+    /// Invariant: the sum of all shares. Atomic, because a server may move to another thread before it runs.
+    bytes: AtomicUsize,
+}
+
+/// The part of the budget that one buffer uses, until this value is dropped.
+#[derive(Debug)]
+pub(crate) struct BufferShare {
+    budget: Arc<BufferBudget>,
+    bytes: usize,
+}
+
+impl BufferBudget {
+    pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0) })
+    }
+
+    pub(crate) fn share(self: &Arc<Self>) -> BufferShare {
+        BufferShare { budget: self.clone(), bytes: 0 }
+    }
+}
+
+impl BufferShare {
+    /// Records the size of the buffer. Returns `false` if it has grown too large: its connection must close.
+    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
+        let (budget, before) = (&self.budget, std::mem::replace(&mut self.bytes, bytes));
+        if bytes <= before {
+            budget.bytes.fetch_sub(before - bytes, Relaxed);
+            return true;
+        }
+        budget.bytes.fetch_add(bytes - before, Relaxed);
+        budget.bytes.load(Relaxed) <= budget.bytes_max || bytes <= budget.bytes_max / Arc::strong_count(budget)
+    }
+}
+
+impl Drop for BufferShare {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+/// An empty buffer of a client keeps at most this capacity, which the budget does not count.
+pub(crate) const IDLE_CAPACITY_MAX: usize = 64 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn n5_only_large_growing_buffers_are_refused_for_lack_of_memory() {
+        let budget = BufferBudget::new(1000);
+        let (mut small, mut large) = (budget.share(), budget.share());
+        assert!(large.resize(1000) && small.resize(100) && large.resize(990));
+        assert!(!large.resize(991));
+        drop(large);
+        assert!(small.resize(1000));
+        assert!(!small.resize(1001));
+    }
+}
