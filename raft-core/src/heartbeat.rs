@@ -33,7 +33,8 @@ impl<S: Storage> Node<S> {
     pub(crate) fn tick_heartbeat(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.heartbeat_elapsed = leader.heartbeat_elapsed.saturating_add(1);
-        let repeats_round = leader.fastest.tick() && leader.reads.has_unconfirmed_round();
+        let has_skipped_followers = leader.fastest.tick();
+        let repeats_round = has_skipped_followers && leader.reads.has_unconfirmed_round();
         if leader.heartbeat_elapsed < self.config.heartbeat_ticks && !repeats_round {
             return;
         }

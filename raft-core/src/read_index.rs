@@ -14,6 +14,8 @@
 //! Invariant: a quorum confirms a pair of term and round, both of which only this leader assigns. An old response
 //! therefore cannot confirm a new read (fault R2).
 
+use alloc::vec::Vec;
+
 use crate::action::ReadKind;
 use crate::message::{Body, ReadIndex, ReadIndexResponse};
 use crate::node::Node;
@@ -56,6 +58,8 @@ impl<S: Storage> Node<S> {
         } else if progress.pending_read.is_none_or(|pending| pending.is_older_than(token)) {
             mark!(ReadForwarded);
             progress.pending_read = Some(PendingReadIndex { token, round: None });
+            // The follower needs the commit index in the heartbeats to serve its read.
+            leader.fastest.add(from);
             if !leader.reads.has_unconfirmed_round() {
                 self.start_read_round();
             }
@@ -84,9 +88,8 @@ impl<S: Storage> Node<S> {
     fn send_read_round(&mut self) {
         for at in 0.. {
             let Role::Leader(leader) = &self.role else { return };
-            let Some((follower, progress)) = leader.followers().get(at) else { return };
-            // A follower with a read of its own needs the commit index in the heartbeat.
-            if leader.fastest.includes(*follower) || progress.pending_read.is_some() {
+            let Some((follower, _)) = leader.followers().get(at) else { return };
+            if leader.fastest.includes(*follower) {
                 self.send_heartbeat(*follower);
             }
         }
@@ -122,8 +125,9 @@ impl<S: Storage> Node<S> {
         let Some((round, index)) = last_confirmed else { return };
         if leader.fastest.count_round() {
             let responded = leader.followers().iter().filter(|(_, progress)| progress.confirmed_round >= round);
-            let responded = responded.map(|(follower, _)| *follower).collect();
-            leader.fastest.choose(responded);
+            for follower in responded.map(|(follower, _)| *follower).collect::<Vec<_>>() {
+                leader.fastest.add(follower);
+            }
         }
         self.release_reads();
         self.respond_to_followers(round, index);

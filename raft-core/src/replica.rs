@@ -246,10 +246,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Only checks which writes are durable. Returns the size in bytes of the commands that [`poll`](Self::poll) would
-    /// propose now. The caller can then send replies and submit more commands first, for a larger batch.
+    /// The first part of [`poll`](Self::poll): handles the writes that have become durable, but proposes nothing. Returns
+    /// the size in bytes of the commands that are ready for the idle disk. The caller may send replies and submit more
+    /// commands before it calls `poll`, for a larger batch. If the result is 0, call `poll` at once.
     pub fn poll_writes(&mut self) -> usize {
-        if self.check_writes() && self.durable == self.begun { self.queue.bytes } else { 0 }
+        // A chunk must not wait: the next task would take the state machine away.
+        if self.check_writes() && self.durable == self.begun && !self.is_chunk_due() { self.queue.bytes } else { 0 }
     }
 
     /// Returns `false` if the storage has failed.

@@ -160,7 +160,7 @@ impl Client {
             search.attempt_timeout = Duration::MAX;
         }
         match self.send_with_retries(body, delivery, &mut search).await {
-            // The refusal concerns only the last copy.
+            // The error concerns only the last copy. An earlier one may have been applied.
             Err(_) if search.outcome_unknown => Err(search.final_error()),
             result => result,
         }

@@ -18,8 +18,8 @@
 //!
 //! 1. `connecting::accept` starts a task that reads from the connection.
 //! 2. [`Hub::on_bytes`] decodes the request, queues its command in the replica, and wakes the event loop.
-//! 3. The event loop runs after all tasks that were ready, so one iteration proposes all queued commands as one log
-//!    entry (**group commit**).
+//! 3. The event loop runs after all tasks that were ready. Once no more commands arrive, it proposes all of them as one
+//!    log entry (**group commit**, `hub/open_batch.rs`).
 //! 4. The storage wakes the loop once the write is durable.
 //! 5. Once a quorum has the entry, the next iteration applies it, encodes the replies, and flushes the sockets.
 //!

@@ -104,8 +104,11 @@ fn a_read_waits_for_one_tick_if_the_fastest_follower_fails() {
 }
 
 #[test]
-fn a_slower_follower_receives_the_round_of_its_own_read() {
-    assert_eq!(busy().step(1, message(2, 1, 1, read_index(1, 1))), [round_to(2, 9), round_to(3, 9)]);
+fn a_slower_follower_that_serves_reads_receives_all_rounds() {
+    let mut cluster = busy();
+    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), [round_to(2, 9), round_to(3, 9)]);
+    cluster.step(1, message(3, 1, 1, heartbeat_response(9)));
+    assert_eq!(cluster.step(1, read(10)), [round_to(2, 10), round_to(3, 10)]);
 }
 
 // Reads on followers.

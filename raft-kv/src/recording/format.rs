@@ -9,8 +9,9 @@ use crate::crc::{crc32c, crc32c_of_both};
 pub(super) const FILE_HEADER_LEN: usize = 16;
 pub(super) const FRAME_HEADER_LEN: usize = 12;
 
-/// Increase the version whenever the encoding of `RecordingStart`, `Event`, `Action` or `StorageAnswer` changes.
-pub(super) const VERSION: u32 = 9;
+/// Increase the version whenever the encoding of `RecordingStart`, `Event`, `Action` or `StorageAnswer` changes, or
+/// a node returns other actions for the same events.
+pub(super) const VERSION: u32 = 10;
 
 /// The longest step, after a frame's worth of shorter ones.
 pub(super) const MAX_BODY_LEN: usize = 2 * codec::ENCODED_BYTES_MAX;

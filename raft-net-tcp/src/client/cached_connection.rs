@@ -45,7 +45,7 @@ impl CachedConnection {
     pub(super) fn version(&self) -> u32 {
         match &self.kind {
             ConnectionKind::Exclusive(connection) => connection.version(),
-            // Operators do not share connections, and only they use other versions.
+            // Only requests of operators need a newer version, and operators do not share connections.
             ConnectionKind::Shared(_) => PROTOCOL_VERSION_MIN,
         }
     }

@@ -73,7 +73,10 @@ impl Client {
     /// Adds the server at `address`, which then receives the log but does not vote. A voter becomes such a server. Requires
     /// an [`operator`](Self::operator).
     pub async fn add_learner(&mut self, id: NodeId, address: &str) -> Result<Vec<MemberStatus>, ClientError> {
-        self.check_new_address(id, address).await?;
+        let members = self.members().await?.members;
+        if !members.iter().any(|member| member.id == id && member.address.as_deref() == Some(address)) {
+            self.check_new_address(id, address).await?;
+        }
         self.find_leader().await?;
         let is_done = |status: &ServerStatus| status.member_role(id) == Some(MemberRole::Learner);
         self.change_members(RequestBody::AddLearner { id, address }, id, is_done, self.deadline()).await
@@ -87,6 +90,7 @@ impl Client {
         match self.send_with_retries(body, Delivery::AtLeastOnce, &mut search).await {
             // It leads already.
             Ok(_) | Err(ClientError::Refused(Refusal::Unchanged)) => {}
+            Err(_) if search.outcome_unknown => return Err(search.final_error()),
             Err(error) => return Err(error),
         }
         while !search.remaining().is_zero() {
@@ -140,6 +144,7 @@ impl Client {
             Ok(response) => response.term,
             // An earlier copy of the request has made the change.
             Err(error) if search.outcome_unknown && is_already_done(&error) => None,
+            Err(_) if search.outcome_unknown => return Err(search.final_error()),
             Err(error) => return Err(error),
         };
         let mut newest: Option<ServerStatus> = None;
