@@ -2,19 +2,36 @@
 groups:
   - name: raft
     rules:
-      - alert: ServerDown # another failure could stop the cluster
+      - alert: ServerDown
         expr: up{job="raft"} == 0
         for: 1m
-      - alert: NoLeader # no writes: start the missing servers
+        labels: {severity: warning}
+        annotations: {summary: Another failure could stop the cluster. Start this server.}
+      - alert: NoLeader
         expr: max by (job) (raft_server_has_leader) == 0 or absent(raft_server_has_leader)
         for: 10s
-      - alert: ServerHalted # the reason is in /readyz
+        labels: {severity: critical}
+        annotations: {summary: The cluster serves no requests. Start the missing servers.}
+      - alert: SeveralLeaders
+        expr: sum by (job) (raft_server_is_leader) > 1
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: The servers form separate clusters. Run client status.}
+      - alert: ServerHalted
         expr: raft_server_is_halted == 1 or raft_disk_is_full == 1
-      - alert: DiskLost # replace this server
+        labels: {severity: critical}
+        annotations: {summary: The server has halted or its disk is full. Run client status.}
+      - alert: DiskLost
         expr: max by (job) (raft_disks_lost) > 0
-      - alert: SlowDisk # each write waits for the disks of a majority
+        labels: {severity: warning}
+        annotations: {summary: A server has lost its disk. Replace it.}
+      - alert: SlowDisk
         expr: histogram_quantile(0.99, rate(raft_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 5m
-      - alert: FollowerBehind # another failure could stop the cluster
+        labels: {severity: warning}
+        annotations: {summary: Each write waits for the disks of a majority. Check this disk.}
+      - alert: FollowerBehind
         expr: raft_follower_lag > 10000
         for: 5m
+        labels: {severity: warning}
+        annotations: {summary: Another failure could stop the cluster. Check this follower.}

@@ -216,8 +216,12 @@ async fn status(client: &mut KvClient) -> CommandOutput {
         Err(error) => json!({"server": id.0, "error": unreachable(error)}),
     };
     let result: Vec<Json> = servers.iter().map(object).collect();
-    let has_leader = servers.iter().flat_map(|(_, status)| status).any(|status| status.role == RoleName::Leader);
-    let fields = [("result", json!(result)), ("ok", json!(has_leader))];
+    let leaders = || servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
+    let has_leader = leaders().next().is_some();
+    // A former leader steps down soon, and is usually still a member.
+    let is_split = leaders()
+        .any(|one| leaders().any(|other| one.id != other.id && one.members.iter().all(|member| member.id != other.id)));
+    let fields = [("result", json!(result)), ("ok", json!(has_leader && !is_split))];
     let mut output = CommandOutput::ok("status", text.join("\n"), fields);
     if !has_leader {
         let leader = servers.iter().flat_map(|(_, status)| status).find_map(|status| status.leader);
@@ -226,6 +230,13 @@ async fn status(client: &mut KvClient) -> CommandOutput {
             None => "status: there is no leader. An election needs a majority of the servers".into(),
         });
         output.exit = Exit::Unreachable;
+    } else if is_split {
+        output.note = Some(
+            "status: there are several leaders with different members. If this persists, the servers form separate \
+                 clusters: stop the servers of all but one"
+                .into(),
+        );
+        output.exit = Exit::Failed;
     }
     output
 }

@@ -62,7 +62,7 @@ pub struct ServerArgs {
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
     /// Create the files of this server from FILE, which `client backup` has written, and exit. The server is then the only
-    /// member of a new cluster: start it again without this option, and add the others
+    /// member of a new cluster: start it again without this option, and add the others. Only for the lowest id
     #[arg(long, value_name = "FILE")]
     pub(crate) restore: Option<PathBuf>,
     /// Store the files in DIR/server-ID
@@ -121,6 +121,8 @@ pub(crate) enum LogStyle {
     Json,
 }
 
+const ADD_OTHERS: &str = "Then start the other servers with --join and empty directories, and add them in a client";
+
 /// With a longer delay, clients would time out.
 pub(crate) const DELAY_MS_MAX: u64 = 500;
 
@@ -159,14 +161,17 @@ fn run(args: &ServerArgs) -> Result<(), String> {
             Some(last) => format!("is now the only member. Writes that were acknowledged after block {last} are lost"),
             None => "was already the only member".into(),
         };
-        print_line(&format!("server {} {message}. Start it again without --force-new-cluster", args.id));
+        print_line(&format!("server {} {message}. Start it again without --force-new-cluster. {ADD_OTHERS}", args.id));
         return Ok(());
     }
     if let Some(path) = &args.restore {
         let failed = |error: &dyn fmt::Display| format!("--restore {}: {error}", path.display());
         let mut file = File::open(path).map_err(|error| failed(&error))?;
         let last = options.restore(&mut file).map_err(|error| failed(&error))?;
-        print_line(&format!("server {} has all data up to block {last}. Start it again without --restore", args.id));
+        print_line(&format!(
+            "server {} has all data up to block {last}. Start it again without --restore. {ADD_OTHERS}",
+            args.id
+        ));
         return Ok(());
     }
     let (engine, handle) = Engine::new(options, KvMachine::default);

@@ -69,6 +69,12 @@ pub enum BackupError {
         /// The directory.
         dir: PathBuf,
     },
+    /// Each restored server is a cluster of its own, so only the initial member with the lowest id may be restored.
+    #[error("restore the backup on server {first} only. The other servers then join it with empty directories")]
+    NotFirst {
+        /// The server to restore.
+        first: NodeId,
+    },
     /// The new files cannot be written.
     #[error(transparent)]
     Engine(#[from] EngineError),
@@ -147,8 +153,13 @@ impl RaftOptions {
     /// block of the backup.
     ///
     /// # Errors
-    /// The directory exists, the backup is incomplete, or another initial member runs. Nothing was changed.
+    /// The directory exists, the backup is incomplete, or another initial member runs or has a lower id. Nothing was
+    /// changed.
     pub fn restore(&self, file: &mut File) -> Result<LogIndex, BackupError> {
+        let first = self.initial_members.members().into_iter().min();
+        if let Some(first) = first.filter(|first| *first != self.server.raft.id) {
+            return Err(BackupError::NotFirst { first });
+        }
         // Read everything once, before any file is created.
         read(file, |_| Ok(()))?;
         file.rewind()?;

@@ -124,7 +124,7 @@ impl RaftOptions {
         let Genesis { cluster, configuration } = context.genesis.clone();
         let mut log = BlockLog::open(disk, cluster, configuration, context.options)?;
         if let Some((_, newest)) = log.configurations().map_err(OpenError::Storage)?.pop() {
-            context = context.with_addresses(&newest);
+            context = context.with_addresses(&newest, &self.server.moved);
         }
         check_stopped(&context.peers)?;
         let forced =
@@ -192,7 +192,8 @@ pub enum EngineError {
     },
     /// [`RaftOptions::force_new_cluster`] is only for the survivor of a lost majority.
     #[error(
-        "server {id} responds, so the cluster is not lost. To continue without it, stop it and delete its files first"
+        "server {id} responds, so the cluster is not lost. Let this server join it. If you want to give up that \
+         cluster, stop all of its servers first"
     )]
     OtherServerRuns {
         /// The other server.

@@ -97,7 +97,9 @@ pub enum HandshakeRefusal {
     #[error("the connection did not begin with a valid hello: check that the port belongs to this cluster")]
     NoHello,
     /// The certificate belongs to somebody else, or to somebody who may not connect in this role.
-    #[error("the certificate does not permit this: use the one of this server or client, or of an operator")]
+    #[error(
+        "the certificate does not permit this: its name must match the id, and administration needs that of an operator"
+    )]
     NotCertified,
 }
 

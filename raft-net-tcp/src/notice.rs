@@ -49,6 +49,9 @@ impl std::fmt::Display for Notice {
         match self {
             Self::Raft(action) => fmt_raft(action, f),
             Self::PeerConnected(peer) => write!(f, "server {peer} is connected"),
+            Self::PeerLost(peer, CloseReason::ShuttingDown) => {
+                write!(f, "server {peer} is disconnected: one side shuts down")
+            }
             Self::PeerLost(peer, reason) => write!(f, "server {peer} is disconnected: {reason}"),
             Self::PeerUnreachable { peer, reason } => write!(f, "cannot connect to server {peer}: {reason}"),
             Self::Refused { from, reason } => write!(f, "refused a connection from {from}: {reason}"),

@@ -198,10 +198,14 @@ impl RecoveryContext {
         RepairError::NoPeers { what, dir: self.dir.clone() }
     }
 
-    /// Adds the addresses that a configuration contains.
-    pub(crate) fn with_addresses(mut self, configuration: &Configuration) -> Self {
+    /// Adds the addresses that a configuration contains. Those in `moved` take precedence.
+    pub(crate) fn with_addresses(
+        mut self,
+        configuration: &Configuration,
+        moved: &BTreeMap<NodeId, ServerAddress>,
+    ) -> Self {
         for member in configuration.members().into_iter().filter(|member| *member != self.id) {
-            if let Some(Ok(address)) = configuration.address(member).map(str::parse) {
+            if let Some(address) = moved.get(&member).cloned().or_else(|| configuration.address(member)?.parse().ok()) {
                 self.peers.insert(member, address);
             }
         }

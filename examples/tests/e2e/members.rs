@@ -367,6 +367,47 @@ fn a_backup_is_restored_as_a_new_cluster() {
 }
 
 #[test]
+fn mistakes_during_a_restore_create_no_second_cluster() {
+    let old = Cluster::start(1);
+    old.client(1, &["put", "1", "2"]).ok();
+    let backup = old.dir.path().join("backup").display().to_string();
+    old.client(1, &["backup", &backup]).ok();
+
+    let mut cluster = Cluster::new(3);
+    let restore = |id| run_program(cluster.server_command(id).args(["--restore", &backup]), "");
+    assert!(restore(1).status.success());
+    assert!(restore(2).stderr.contains("on server 1 only"));
+    cluster.start_server(1);
+    cluster.client(1, &["get", "1"]).ok();
+    // The operator forgets --join.
+    for id in [2, 3] {
+        cluster.start_server(id);
+        cluster.wait_for_log(id, "waiting to be added");
+    }
+    for id in [2, 3] {
+        cluster.client(1, &["--timeout=30s", "add", &id.to_string(), &address(&cluster, id)]).ok();
+    }
+    cluster.converged();
+    cluster.kill(1);
+    assert_eq!(cluster.client(1, &["get", "1"]).ok()["result"], "2");
+}
+
+#[test]
+fn status_fails_if_old_servers_return_after_a_forced_cluster() {
+    let mut cluster = Cluster::start(3);
+    cluster.client(1, &["put", "1", "2"]).ok();
+    cluster.converged();
+    (1..=3).for_each(|id| cluster.kill(id));
+    assert!(run_program(cluster.server_command(3).arg("--force-new-cluster"), "").status.success());
+    cluster.start_server(3);
+    cluster.client(1, &["put", "1", "3"]).ok();
+    (1..=2).for_each(|id| cluster.start_server(id));
+    let status = || cluster.client(1, &["-o", "repr", "status"]);
+    let split = wait_for("two leaders", || Some(status()).filter(|status| status.stderr.contains("several leaders")));
+    assert_eq!(split.status.code(), Some(1));
+}
+
+#[test]
 fn a_backup_without_a_snapshot_is_restored_under_another_name() {
     let mut cluster = Cluster::start(1);
     // After 1,024 blocks, the log has a digest of the state.

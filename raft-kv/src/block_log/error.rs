@@ -23,7 +23,7 @@ pub enum OpenError {
         expected: Box<Genesis>,
     },
     /// There is no log.
-    #[error("{place} is empty: nothing was ever stored there")]
+    #[error("{place} contains no log: check that this is the directory of one server, such as data/server-1")]
     Missing {
         /// The directory.
         place: String,

@@ -3,14 +3,17 @@
 //! A removed server does not receive the entry that removes it. So a server without a leader asks the others who the
 //! members are.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use raft_core::{LogIndex, RoleName, Status};
+use raft_core::{LogIndex, NodeId, RoleName, Status};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::PROBE_TIMEOUT;
+use crate::address::ServerAddress;
 use crate::protocol::ServerStatus;
 use crate::repair::RecoveryContext;
 
@@ -18,6 +21,7 @@ use crate::repair::RecoveryContext;
 /// to be added.
 pub(super) async fn removed(
     context: &RecoveryContext,
+    moved: &BTreeMap<NodeId, ServerAddress>,
     joins: bool,
     is_rejoining: &AtomicBool,
     status: watch::Receiver<Option<Status>>,
@@ -32,7 +36,10 @@ pub(super) async fn removed(
         };
         let is_removed = match may_be_removed() {
             // The server may have been added again while the others responded.
-            Some(own) => is_removed(context, &own).await && may_be_removed().is_some(),
+            Some(own) => {
+                is_removed(&context.clone().with_addresses(&own.configuration, moved), &own).await
+                    && may_be_removed().is_some()
+            }
             None => false,
         };
         if !is_removed {
@@ -46,12 +53,25 @@ pub(super) async fn removed(
     }
 }
 
+/// Whether another server runs in a cluster of which this server is not a member, for example after a restore. Servers with
+/// empty logs must then join: a majority of them would create a second cluster.
+pub(super) async fn cluster_runs_without(context: &RecoveryContext) -> bool {
+    let mut client = context.client();
+    client.options.deadline = PROBE_TIMEOUT;
+    client
+        .statuses()
+        .await
+        .into_iter()
+        .flat_map(|(_, status)| status)
+        .any(|other| other.member_role(context.id).is_none())
+}
+
 fn has_leader(own: &Status) -> bool {
     own.leader.is_some() && own.configuration.is_member(own.id)
 }
 
 async fn is_removed(context: &RecoveryContext, own: &Status) -> bool {
-    let statuses = context.clone().with_addresses(&own.configuration).client().statuses().await;
+    let statuses = context.client().statuses().await;
     let leaders = statuses.into_iter().flat_map(|(_, status)| status).filter(|other| other.role == RoleName::Leader);
     leaders.max_by_key(|leader| leader.term).is_some_and(|leader: ServerStatus| {
         leader.is_settled()

@@ -11,7 +11,7 @@ use tracing::{Span, error, info, warn};
 
 use super::notice_log::NoticeLog;
 use super::recovery::RunEnd;
-use super::removal::removed;
+use super::removal::{cluster_runs_without, removed};
 use super::scrub::Scrubber;
 use super::{Engine, EngineError, EngineLog, EngineState, stopped};
 use crate::config::{ServerConfig, draw_incarnation};
@@ -31,7 +31,9 @@ impl<M: StateMachine + 'static> Engine<M> {
             Err(end) => return Ok(end),
         };
         let (last, contents, is_rejoining) = (log.last_index(), contents(&log), repair::is_rejoining(&context.dir));
-        let config = self.server_config(remarks, is_rejoining);
+        let is_new = last == LogIndex(0) && !is_rejoining;
+        let joins = self.options.join || is_new && runtime()?.block_on(cluster_runs_without(context));
+        let config = self.server_config(remarks, !joins && !is_rejoining);
         let log = self.record(log, &config)?;
         let recording = log.path().map(|path| format!(", recording to {}", path.display())).unwrap_or_default();
         let (end, ended) = watch::channel(None);
@@ -47,7 +49,7 @@ impl<M: StateMachine + 'static> Engine<M> {
         };
         let address = server.address();
         info!("listens on {address}, files in {} ({contents}){recording}", context.dir.display());
-        if last == LogIndex(0) && self.options.join {
+        if last == LogIndex(0) && joins {
             info!(
                 "waiting to be added to a cluster; run this command in a client: add {} {}",
                 context.id, context.address
@@ -58,14 +60,14 @@ impl<M: StateMachine + 'static> Engine<M> {
             self.rejoin(context.clone());
         }
         let scrubber = self.start_scrubber(server.handle(), end);
-        let result = self.serve(server, context, ended);
+        let result = self.serve(server, context, joins, ended);
         drop(scrubber);
         result
     }
 
-    fn server_config(&self, remarks: Vec<String>, is_rejoining: bool) -> ServerConfig {
+    fn server_config(&self, remarks: Vec<String>, is_initial_member: bool) -> ServerConfig {
         let mut config = ServerConfig { remarks, ..self.options.server.clone() };
-        config.raft.is_initial_member = !self.options.join && !is_rejoining;
+        config.raft.is_initial_member = is_initial_member;
         // A replica reduces this limit by itself, but a recording needs the final configuration.
         config.raft.tail_bytes = config.raft.tail_bytes.min(config.requests.snapshot_every_bytes.unwrap_or(usize::MAX));
         config
@@ -100,6 +102,7 @@ impl<M: StateMachine + 'static> Engine<M> {
         &self,
         server: Server<EngineLog, M>,
         context: &RecoveryContext,
+        joins: bool,
         mut ended: watch::Receiver<Option<RunEnd>>,
     ) -> Result<RunEnd, EngineError> {
         let (mut end, stop) = (Ok(RunEnd::Stopped), self.stop.clone());
@@ -107,7 +110,7 @@ impl<M: StateMachine + 'static> Engine<M> {
         let served = runtime.block_on(server.run(async {
             tokio::select! {
                 () = stopped(stop) => {}
-                () = removed(context, self.options.join, &self.is_rejoining, self.status.subscribe()) => {
+                () = removed(context, &self.options.server.moved, joins, &self.is_rejoining, self.status.subscribe()) => {
                     end = Err(EngineError::Removed);
                 }
                 Ok(reason) = ended.wait_for(Option::is_some) => end = Ok(reason.clone().unwrap_or(RunEnd::Stopped)),

@@ -38,7 +38,7 @@ pub enum TlsError {
         source: pem::Error,
     },
     /// The names in the certificate do not state one owner.
-    #[error("{}: the certificate must have one of the DNS names server-N, operator and client-N", path.display())]
+    #[error("{}: this is not a certificate with one of the DNS names server-N, operator and client-N", path.display())]
     NoOwner {
         /// The file.
         path: PathBuf,
