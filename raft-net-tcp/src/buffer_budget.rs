@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::BytesMut;
+
 #[derive(Debug)]
 pub(crate) struct BufferBudget {
     bytes_max: usize,
@@ -50,12 +52,28 @@ impl Drop for BufferShare {
     }
 }
 
+/// Moves the rest of a client's input out of a much larger allocation, because the budget counts only the rest.
+pub(crate) fn shrink(input: &mut BytesMut) {
+    // Unlike `capacity`, this also finds the space before the rest.
+    if input.try_reclaim(IDLE_CAPACITY_MAX.max(3 * input.len()) + 1) {
+        *input = BytesMut::from(&input[..]);
+    }
+}
+
 /// An empty buffer of a client keeps at most this capacity, which the budget does not count.
 pub(crate) const IDLE_CAPACITY_MAX: usize = 64 << 10;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn n5_one_byte_does_not_keep_a_large_allocation() {
+        let mut input = BytesMut::from(&vec![7; 1 << 20][..]);
+        drop(input.split_to(input.len() - 1));
+        shrink(&mut input);
+        assert!(input[..] == [7] && !input.try_reclaim(IDLE_CAPACITY_MAX));
+    }
 
     #[test]
     fn n5_only_large_growing_buffers_are_refused_for_lack_of_memory() {

@@ -70,10 +70,12 @@ impl ConnectedClients {
         if in_role().count() < max {
             return Ok(());
         }
+        let stride = max.div_ceil(SAMPLE_MAX);
+        let sample = in_role().skip(rand::random_range(0..stride)).step_by(stride).collect::<Vec<_>>();
         let mut counts = BTreeMap::<u64, usize>::new();
-        in_role().for_each(|open| *counts.entry(open.client).or_default() += 1);
+        sample.iter().for_each(|open| *counts.entry(open.client).or_default() += 1);
         let count = |client: u64| counts.get(&client).copied().unwrap_or(0);
-        let closable = in_role().filter(|open| {
+        let closable = sample.iter().filter(|open| {
             let is_idle = open.pending_requests == 0 && open.connection.idle_for(now) >= IDLE_MIN;
             let (its, own) = (count(open.client), count(client));
             is_idle && its >= own || its > own.saturating_add(1)
@@ -249,6 +251,9 @@ impl PendingRequests {
         Some(pending)
     }
 }
+
+/// Only this number of connections is compared for a new one, so that many handshakes do not block the loop (fault P4).
+const SAMPLE_MAX: usize = 256;
 
 /// A connection that is used more often than this is not closed for a new one.
 pub(crate) const IDLE_MIN: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use raft_core::Message;
 use serde::Serialize;
 
-use crate::buffer_budget::IDLE_CAPACITY_MAX;
+use crate::buffer_budget::shrink;
 use crate::{codec, message};
 
 /// A complete frame with a valid checksum.
@@ -136,8 +136,9 @@ impl FrameReader {
             self.buffer.clear();
         }
         self.at = 0;
-        let kept = if self.cap > CLIENT_FRAME_BYTES_MAX { PEER_IDLE_CAPACITY_MAX } else { IDLE_CAPACITY_MAX };
-        if self.buffer.is_empty() && self.buffer.capacity() > kept {
+        if self.cap <= CLIENT_FRAME_BYTES_MAX {
+            shrink(&mut self.buffer);
+        } else if self.buffer.is_empty() && self.buffer.capacity() > PEER_IDLE_CAPACITY_MAX {
             self.buffer = BytesMut::new();
         }
         self.buffer.reserve(READ_BYTES_MIN.max(self.buffer.len()));

@@ -20,7 +20,7 @@ use tokio::time::{Sleep, sleep, timeout};
 use super::RedisServer;
 use super::command::{ReadCommand, RedisCommand, WriteCommand};
 use super::open_connections::ConnectionUsage;
-use super::parser::{ProtocolError, RespParser};
+use super::parser::{ProtocolError, READ_BYTES, RespParser};
 use super::read_ahead::ReadAhead;
 use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
@@ -95,11 +95,11 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
                 self.flush().await?;
             }
             self.check_memory().await?;
-            // A client that sends without a pause must not delay heartbeats on the same thread.
-            consume_budget().await;
             if !self.read_ahead.pop_into(&mut self.parser) {
                 self.receive().await?;
             }
+            // A client that sends without a pause must not delay heartbeats on the same thread (fault P4).
+            if self.parser.unparsed_bytes() >= READ_BYTES { yield_now().await } else { consume_budget().await }
         }
     }
 

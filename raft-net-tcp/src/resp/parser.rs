@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use raft_kv::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::inline;
-use crate::buffer_budget::IDLE_CAPACITY_MAX;
+use crate::buffer_budget::shrink;
 
 /// Append received bytes to [`read_buffer`](Self::read_buffer), then call [`next`](Self::next) until it returns `None`.
 #[derive(Debug, Default)]
@@ -53,10 +53,7 @@ pub(crate) enum ProtocolError {
 
 impl RespParser {
     pub(crate) fn read_buffer(&mut self) -> &mut BytesMut {
-        // `capacity` does not count the part of the allocation that was split off.
-        if self.bytes.is_empty() && self.bytes.try_reclaim(IDLE_CAPACITY_MAX + 1) {
-            self.bytes = BytesMut::new();
-        }
+        shrink(&mut self.bytes);
         self.bytes.reserve(READ_BYTES);
         &mut self.bytes
     }

@@ -12,6 +12,7 @@ use tokio::io::AsyncReadExt as _;
 
 use super::connection::ConnectionClosed;
 use super::parser::{READ_BYTES, RespParser};
+use crate::buffer_budget::shrink;
 use crate::tls::Socket;
 
 #[derive(Debug, Default)]
@@ -43,11 +44,10 @@ impl ReadAhead {
     /// Moves the next part to the parser. Returns `false` if there is none.
     pub(super) fn pop_into(&mut self, parser: &mut RespParser) -> bool {
         if self.bytes.is_empty() {
-            // Frees the memory.
-            self.bytes = BytesMut::new();
             return false;
         }
         parser.read_buffer().extend_from_slice(&self.bytes.split_to(self.len().min(READ_BYTES)));
+        shrink(&mut self.bytes);
         true
     }
 }

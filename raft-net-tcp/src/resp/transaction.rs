@@ -62,7 +62,12 @@ impl RedisTransaction {
     fn add(&mut self, operations: Vec<SingleOperation>) -> Result<usize, &'static str> {
         let added = operations.len();
         let bytes = operations.iter().map(SingleOperation::bytes).fold(self.bytes, usize::saturating_add);
-        if self.operations.len().saturating_add(added) > TRANSACTION_OPERATIONS_MAX || bytes > TRANSACTION_BYTES_MAX {
+        // `UNWATCH` has no operation, but a place in the queue.
+        let is_full = self.queue.as_ref().is_some_and(|queue| queue.len() >= TRANSACTION_OPERATIONS_MAX);
+        if is_full
+            || self.operations.len().saturating_add(added) > TRANSACTION_OPERATIONS_MAX
+            || bytes > TRANSACTION_BYTES_MAX
+        {
             return Err("ERR the transaction is too large: it can have at most 1024 keys and 2 MiB, split it");
         }
         self.bytes = bytes;
