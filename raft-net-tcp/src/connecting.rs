@@ -11,7 +11,7 @@ use std::time::Duration;
 use raft_core::{NodeId, StateMachine, Storage};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadHalf, split};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::{JoinHandle, spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 
 use crate::connection::ConnectionId;
@@ -45,6 +45,10 @@ pub(crate) async fn accept<S: Storage, M: StateMachine, H: Future<Output = ()> +
                     oldest.abort();
                 }
                 handshakes.push_back(spawn_local(handshake(socket, from)));
+                if handshakes.len() > handshakes_max / 2 {
+                    // Lets the pending handshakes finish, before new ones displace them.
+                    yield_now().await;
+                }
             }
             Err(error) => {
                 // Usually the process has too many open files. Pause instead of using a whole CPU.

@@ -253,7 +253,11 @@ impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
 }
 
 pub(crate) fn listen(address: SocketAddr) -> Result<StdListener, BindError> {
-    StdListener::bind(address).map_err(|source| match source.kind() {
+    let bound = StdListener::bind(address).and_then(|listener| {
+        rustix::net::listen(&listener, BACKLOG)?;
+        Ok(listener)
+    });
+    bound.map_err(|source| match source.kind() {
         io::ErrorKind::AddrInUse => BindError::AddressInUse { address },
         _ => BindError::Listen { address, source },
     })
@@ -389,6 +393,9 @@ async fn wait_until(deadline: Duration, mut condition: impl FnMut() -> bool) {
     };
     drop(timeout(deadline, waiting).await);
 }
+
+/// Connections that wait to be accepted. Clients beyond this number retry after a second, and the default is only 128.
+const BACKLOG: i32 = 4096;
 
 const BUSY_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
