@@ -217,6 +217,7 @@ fn frame_into(kind: FrameKind, cap: usize, buffer: &mut Vec<u8>, encode: impl Fn
 }
 
 /// CRC-32C, also known as CRC-32/iSCSI.
+#[inline]
 fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }

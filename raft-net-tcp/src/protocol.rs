@@ -147,8 +147,10 @@ pub enum ResponseBody {
     /// The command may have been applied, or may be applied later.
     Unknown,
     /// The current status.
+    #[serde(serialize_with = "rare")]
     Status(Box<ServerStatus>),
     /// The requested blocks.
+    #[serde(serialize_with = "rare")]
     Blocks(FetchedBlocks),
     /// The membership change is in the log. It is complete when [`ServerStatus::is_changing`] is `false`.
     ChangeBegun {
@@ -162,13 +164,22 @@ pub enum ResponseBody {
     /// The head of the chain up to the last applied block.
     Head(ChainHead),
     /// The proof for a block.
+    #[serde(serialize_with = "rare")]
     BlockProof(Box<BlockProof>),
     /// The proof for a prefix, with both heads.
+    #[serde(serialize_with = "rare")]
     PrefixProof(Box<PrefixProof>),
     /// The server cannot provide the head or proof.
     NoProof(NoProof),
     /// A part of the newest snapshot. `None` if there is no snapshot.
+    #[serde(serialize_with = "rare")]
     SnapshotChunk(Option<Box<SnapshotChunk>>),
+}
+
+/// Encodes as usual, but lets the compiler optimize for the other responses (`benches/instructions`).
+#[cold]
+fn rare<S: serde::Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
+    value.serialize(serializer)
 }
 
 /// The requested blocks that a server has.
