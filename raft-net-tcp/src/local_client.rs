@@ -11,6 +11,7 @@ use bytes::Bytes;
 use raft_core::{Refusal, StateMachine, Storage};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use crate::client::{Client, ClientError, ClientOptions, ClientResponse, Delivery, RequestError, deadline_after};
@@ -26,6 +27,8 @@ pub(crate) struct LocalClient<S, M> {
     pub(crate) hub: SharedHub<S, M>,
     pool: ConnectionPool,
     identity: Identity,
+    /// Has [`WRITES_MAX`] permits.
+    writes: Semaphore,
     /// Reused, so that there are at most as many sessions as there were concurrent writes.
     idle_sessions: RefCell<Vec<SessionWriter>>,
     idle_clients: RefCell<Vec<Client>>,
@@ -36,12 +39,24 @@ impl<S: Storage, M: StateMachine> LocalClient<S, M> {
         let (cluster, client) = (hub.borrow().config.cluster, LOCAL_CLIENT_IDS | u64::from(hub.borrow().id().0));
         let identity = Identity { cluster, client, role: Role::Client };
         let pool = ConnectionPool::new(identity).with_tls(hub.borrow().config.tls.clone());
-        Self { hub, pool, identity, idle_sessions: RefCell::default(), idle_clients: RefCell::default() }
+        Self {
+            hub,
+            pool,
+            identity,
+            writes: Semaphore::new(WRITES_MAX),
+            idle_sessions: RefCell::default(),
+            idle_clients: RefCell::default(),
+        }
     }
 
     /// Applies an operation exactly once. The state machine must have sessions.
     pub(crate) async fn write<O: Serialize, R: DeserializeOwned>(&self, operation: &O) -> Result<R, RequestError> {
         let deadline = deadline_after(REQUEST_TIMEOUT);
+        // This needs no timer: permits are granted in order, and the writes before this one have earlier deadlines.
+        let _permit = self.writes.acquire().await;
+        if Instant::now() >= deadline {
+            return Err(ClientError::Timeout { unknown: false }.into());
+        }
         let idle = self.idle_sessions.borrow_mut().pop();
         let mut session = idle.unwrap_or(SessionWriter::new(self.identity.client));
         // The first command may only open the session. The next one then sends the operation.
@@ -131,6 +146,9 @@ impl<S: Storage, M: StateMachine> LocalClient<S, M> {
         client
     }
 }
+
+/// More concurrent writes wait. Each needs one of the cluster's 4,096 sessions, and too many would evict each other's.
+const WRITES_MAX: usize = 512;
 
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(10);
 

@@ -345,9 +345,9 @@ fn n7_four_thousand_connected_redis_clients_are_served() {
     let before = memory_kib(&cluster);
     let mut open: Vec<TcpStream> = (0..count).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
     cluster.client(1, &["put", "1", "2"]).ok();
-    for client in open.iter_mut().step_by(97) {
+    open.iter_mut().for_each(|client| client.write_all(b"SET k v\r\n").unwrap());
+    for client in &mut open {
         client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        client.write_all(b"SET k v\r\n").unwrap();
         let mut reply = [0; 5];
         client.read_exact(&mut reply).unwrap();
         assert_eq!(&reply, b"+OK\r\n");
