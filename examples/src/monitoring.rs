@@ -26,7 +26,7 @@ use tokio::time::sleep;
 
 use crate::execute::status_json;
 
-type EngineState = State<EngineHandle<KvMachine>>;
+type MonitoredEngine = State<EngineHandle<KvMachine>>;
 
 /// Serves the state on this address, from a thread of its own.
 pub fn start(address: SocketAddr, engine: EngineHandle<KvMachine>) -> Result<(), String> {
@@ -39,12 +39,12 @@ pub fn start(address: SocketAddr, engine: EngineHandle<KvMachine>) -> Result<(),
     let rendered = recorded.clone();
     let runtime = crate::runtime()?;
     let router = Router::new()
-        .route("/livez", get(async |State(engine): EngineState| live(&engine).await))
-        .route("/readyz", get(async |State(engine): EngineState| ready(status(&engine).await)))
-        .route("/status", get(async |State(engine): EngineState| as_json(status(&engine).await)))
+        .route("/livez", get(async |State(engine): MonitoredEngine| live(&engine).await))
+        .route("/readyz", get(async |State(engine): MonitoredEngine| ready(status(&engine).await)))
+        .route("/status", get(async |State(engine): MonitoredEngine| as_json(status(&engine).await)))
         .route(
             "/metrics",
-            get(async move |State(engine): EngineState| {
+            get(async move |State(engine): MonitoredEngine| {
                 let raft = engine.status().borrow().clone();
                 respond(status(&engine).await, |status| metrics(status, raft.as_ref()) + &rendered.render())
             }),
