@@ -13,6 +13,9 @@
 //!                                                         one chunk per round trip
 //! ```
 //!
+//! A rejection makes the leader send all appends in flight again. On a network that loses or reorders messages, a large
+//! window would therefore waste bandwidth. As in TCP, a rejection halves the window, and each acknowledgement grows it.
+//!
 //! Invariants: `match_index < next_index`. `match_index` never decreases, unless another disk responds under the
 //! follower's id, or the follower reports that it has lost entries. Appends in flight end after `match_index` and before `next_index`.
 
@@ -33,6 +36,8 @@ pub struct Progress {
     /// Last index and cost of each append in flight, ascending.
     in_flight: VecDeque<(LogIndex, usize)>,
     in_flight_bytes: usize,
+    /// Limits the number of appends in flight after a rejection. `Config::max_inflight` applies too.
+    congestion_window: usize,
     /// Number of bytes of the snapshot that the follower has.
     snapshot_offset: u64,
     /// Tick at which the last chunk was sent.
@@ -89,6 +94,7 @@ impl Progress {
             paused: false,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
+            congestion_window: usize::MAX,
             snapshot_offset: 0,
             chunk_sent: 0,
             chunk_acknowledged: 0,
@@ -144,8 +150,9 @@ impl Progress {
 
     /// Whether the limits for appends in flight are reached.
     pub(crate) fn is_window_full(&self, config: &Config) -> bool {
+        let window = config.max_inflight.min(self.congestion_window);
         self.state == ProgressState::Replicate
-            && (self.in_flight.len() >= config.max_inflight || self.in_flight_bytes >= config.max_inflight_bytes)
+            && (self.in_flight.len() >= window || self.in_flight_bytes >= config.max_inflight_bytes)
     }
 
     /// Whether the responses come from the recorded disk, and not from one that replaced it (fault M10). Other
@@ -230,6 +237,7 @@ impl Progress {
         self.match_index = index;
         self.next_index = self.next_index.max(index.next());
         self.diverged = false;
+        self.congestion_window = self.congestion_window.saturating_add(1);
         if starts_replicating {
             if matches!(self.state, ProgressState::Snapshot { .. }) {
                 (self.failed_snapshots, self.snapshot_retry, self.chunk_acknowledged) = (0, 0, self.last_active);
@@ -249,7 +257,10 @@ impl Progress {
     pub(crate) fn rejected(&mut self, prev_log_index: LogIndex, hint: LogIndex) -> bool {
         let next = match self.state {
             _ if prev_log_index <= self.match_index => return false,
-            ProgressState::Replicate => self.match_index.next(),
+            ProgressState::Replicate => {
+                self.congestion_window = (self.in_flight.len() / 2).max(CONGESTION_WINDOW_MIN);
+                self.match_index.next()
+            }
             ProgressState::Probe if prev_log_index == self.next_index.prev() => prev_log_index.min(hint.next()),
             ProgressState::Probe | ProgressState::Snapshot { .. } => return false,
         };
@@ -382,6 +393,9 @@ impl Progress {
 fn doubled(ticks: u32, times: u32) -> u64 {
     u64::from(ticks) << times.min(10)
 }
+
+/// Appends are still pipelined after many rejections.
+const CONGESTION_WINDOW_MIN: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -555,6 +569,21 @@ mod tests {
         assert!(progress.rejected(LogIndex(6), LogIndex(5)));
         assert_eq!((progress.state(), progress.next_index()), (ProgressState::Probe, LogIndex(5)));
         assert_eq!(progress.in_flight(), 0);
+    }
+
+    #[test]
+    fn a_rejection_halves_the_window_and_acknowledgements_restore_it() {
+        let config = Config { max_inflight: 16, ..window() };
+        let mut progress = replicating(4);
+        let windows = [false, true, true, true, false, false].map(|is_rejected| {
+            assert!(!is_rejected || progress.rejected(progress.next_index().prev(), LogIndex(0)));
+            assert!(progress.accepted(progress.match_index().next(), LogIndex(0)));
+            while !progress.is_paused(&config) {
+                progress.sent(progress.next_index(), 1);
+            }
+            progress.in_flight()
+        });
+        assert_eq!(windows, [16, 9, 5, 5, 6, 7]);
     }
 
     /// A follower with match index 4 that receives the snapshot of entry 9. Its first chunk was sent at tick 20.

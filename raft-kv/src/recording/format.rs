@@ -11,7 +11,7 @@ pub(super) const FRAME_HEADER_LEN: usize = 12;
 
 /// Increase the version whenever the encoding of `RecordingStart`, `Event`, `Action` or `StorageAnswer` changes, or
 /// a node returns other actions for the same events.
-pub(super) const VERSION: u32 = 10;
+pub(super) const VERSION: u32 = 11;
 
 /// The longest step, after a frame's worth of shorter ones.
 pub(super) const MAX_BODY_LEN: usize = 2 * codec::ENCODED_BYTES_MAX;
