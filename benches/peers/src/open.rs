@@ -2,17 +2,15 @@
 //! call from one replica to another.
 
 use std::collections::BTreeMap;
-use std::io::Cursor;
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
-use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
-    VoteResponse,
-};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{BasicNode, Config, Raft, ServerState, SnapshotPolicy};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,16 +31,22 @@ openraft::declare_raft_types!(
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct OpenraftCommand(Bytes);
 
+impl fmt::Display for OpenraftCommand {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} bytes", self.0.len())
+    }
+}
+
 pub(crate) struct Openraft {
     runtime: Runtime,
-    leader: Raft<Types>,
+    leader: Raft<Types, OpenraftMachine>,
     applied: Vec<Arc<Mutex<Applied>>>,
     wires: Arc<Wires>,
 }
 
 #[derive(Default)]
 struct Wires {
-    replicas: OnceLock<Vec<Raft<Types>>>,
+    replicas: OnceLock<Vec<Raft<Types, OpenraftMachine>>>,
     encoded: bool,
     messages: AtomicU64,
 }
@@ -87,7 +91,7 @@ impl BenchCluster for Openraft {
         self.runtime.block_on(async {
             for payload in batch {
                 // Do not wait for the response: the replicas count the applied entries.
-                drop(self.leader.client_write_ff(OpenraftCommand(payload)).await.unwrap());
+                self.leader.client_write_ff(OpenraftCommand(payload), None).await.unwrap();
             }
         });
     }
@@ -117,7 +121,7 @@ struct OpenraftConnection {
 }
 
 impl OpenraftConnection {
-    fn target(&self) -> &Raft<Types> {
+    fn target(&self) -> &Raft<Types, OpenraftMachine> {
         &self.wires.replicas.get().unwrap()[self.to as usize]
     }
 
@@ -136,30 +140,28 @@ impl RaftNetworkFactory<Types> for ConnectionFactory {
     }
 }
 
-impl RaftNetwork<Types> for OpenraftConnection {
+impl RaftNetworkV2<Types> for OpenraftConnection {
+    type SnapshotData = ();
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        let answer = self.target().append_entries(self.sent(request)).await;
-        answer.map(|answer| self.sent(answer)).map_err(|error| RemoteError::new(self.to, error).into())
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        Ok(self.sent(self.target().append_entries(self.sent(request)).await.unwrap()))
     }
 
-    async fn vote(
-        &mut self,
-        request: VoteRequest<u64>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        let answer = self.target().vote(self.sent(request)).await;
-        answer.map(|answer| self.sent(answer)).map_err(|error| RemoteError::new(self.to, error).into())
+    async fn vote(&mut self, vote: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.sent(self.target().vote(self.sent(vote)).await.unwrap()))
     }
 
-    async fn install_snapshot(
+    async fn full_snapshot(
         &mut self,
-        request: InstallSnapshotRequest<Types>,
+        _: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, ()>,
+        _: impl Future<Output = ReplicationClosed>,
         _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, RPCError<u64, BasicNode, RaftError<u64, InstallSnapshotError>>> {
-        panic!("no replica needs a snapshot: {request:?}")
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        panic!("no replica needs a snapshot: {snapshot:?}")
     }
 }

@@ -1,21 +1,17 @@
 //! The log and the state machine for openraft, in memory.
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
-use std::io::Cursor;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage, RaftStateMachine, Snapshot};
-use openraft::{
-    BasicNode, Entry, EntryPayload, LogId, OptionalSend, RaftLogReader, RaftSnapshotBuilder, SnapshotMeta,
-    StorageError, StoredMembership, Vote,
-};
+use futures_util::{Stream, TryStreamExt as _};
+use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine, Snapshot};
+use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StoredMembership};
 
 use super::{OpenraftCommand, Types};
 use crate::cluster::Applied;
-
-type StorageResult<T> = std::result::Result<T, StorageError<u64>>;
 
 #[derive(Clone, Default)]
 pub(super) struct OpenraftLog(Arc<Mutex<OpenraftLogData>>);
@@ -23,9 +19,9 @@ pub(super) struct OpenraftLog(Arc<Mutex<OpenraftLogData>>);
 #[derive(Default)]
 struct OpenraftLogData {
     first: u64,
-    entries: VecDeque<Entry<Types>>,
-    purged: Option<LogId<u64>>,
-    vote: Option<Vote<u64>>,
+    entries: VecDeque<EntryOf<Types>>,
+    purged: Option<LogIdOf<Types>>,
+    vote: Option<VoteOf<Types>>,
 }
 
 impl OpenraftLog {
@@ -35,10 +31,11 @@ impl OpenraftLog {
 }
 
 impl RaftLogReader<Types> for OpenraftLog {
-    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
-        &mut self,
-        range: R,
-    ) -> StorageResult<Vec<Entry<Types>>> {
+    async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
+        Ok(self.kept().vote)
+    }
+
+    async fn try_get_log_entries<R: RangeBounds<u64>>(&mut self, range: R) -> io::Result<Vec<EntryOf<Types>>> {
         let kept = self.kept();
         let offset = |index: u64| (index.saturating_sub(kept.first) as usize).min(kept.entries.len());
         let start = match range.start_bound() {
@@ -58,7 +55,7 @@ impl RaftLogReader<Types> for OpenraftLog {
 impl RaftLogStorage<Types> for OpenraftLog {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> StorageResult<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let kept = self.kept();
         let last_log_id = kept.entries.back().map(|entry| entry.log_id).or(kept.purged);
         Ok(LogState { last_purged_log_id: kept.purged, last_log_id })
@@ -68,33 +65,28 @@ impl RaftLogStorage<Types> for OpenraftLog {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> StorageResult<()> {
+    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
         self.kept().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> StorageResult<Option<Vote<u64>>> {
-        Ok(self.kept().vote)
-    }
-
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> StorageResult<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        I: IntoIterator<Item = EntryOf<Types>>,
     {
         self.kept().entries.extend(entries);
-        callback.log_io_completed(Ok(()));
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<u64>) -> StorageResult<()> {
+    async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
         let mut kept = self.kept();
-        let keep = from.index.saturating_sub(kept.first) as usize;
+        let keep = last.map_or(0, |last| last.index + 1).saturating_sub(kept.first) as usize;
         kept.entries.truncate(keep);
         Ok(())
     }
 
-    async fn purge(&mut self, upto: LogId<u64>) -> StorageResult<()> {
+    async fn purge(&mut self, upto: LogIdOf<Types>) -> io::Result<()> {
         let mut kept = self.kept();
         let gone = ((upto.index + 1).saturating_sub(kept.first) as usize).min(kept.entries.len());
         kept.entries.drain(..gone);
@@ -104,80 +96,63 @@ impl RaftLogStorage<Types> for OpenraftLog {
     }
 }
 
+/// The snapshots are empty, because the state is only a number.
 #[derive(Clone)]
 pub(super) struct OpenraftMachine {
     applied: Arc<Mutex<Applied>>,
-    last: Option<LogId<u64>>,
-    membership: StoredMembership<u64, BasicNode>,
-    snapshot: Arc<Mutex<Option<Meta>>>,
+    meta: SnapshotMetaOf<Types>,
+    snapshot: Arc<Mutex<Option<SnapshotOf<Types, ()>>>>,
 }
-
-type Meta = SnapshotMeta<u64, BasicNode>;
 
 impl OpenraftMachine {
     pub(super) fn new(applied: Arc<Mutex<Applied>>) -> Self {
-        Self { applied, last: None, membership: StoredMembership::default(), snapshot: Arc::default() }
-    }
-
-    /// The state is only a number, which is in the name of the snapshot.
-    fn snapshot(meta: Meta) -> Snapshot<Types> {
-        Snapshot { meta, snapshot: Box::new(Cursor::new(Vec::new())) }
+        Self { applied, meta: Default::default(), snapshot: Arc::default() }
     }
 }
 
 impl RaftSnapshotBuilder<Types> for OpenraftMachine {
-    async fn build_snapshot(&mut self) -> StorageResult<Snapshot<Types>> {
-        let meta = Meta {
-            last_log_id: self.last,
-            last_membership: self.membership.clone(),
-            snapshot_id: self.applied.lock().unwrap().count().to_string(),
-        };
-        *self.snapshot.lock().unwrap() = Some(meta.clone());
-        Ok(Self::snapshot(meta))
+    type SnapshotData = ();
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, ()>> {
+        Ok(self.snapshot.lock().unwrap().insert(Snapshot { meta: self.meta.clone(), snapshot: () }).clone())
     }
 }
 
 impl RaftStateMachine<Types> for OpenraftMachine {
+    type SnapshotData = ();
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> StorageResult<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
-        Ok((self.last, self.membership.clone()))
+    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
+        Ok((self.meta.last_log_id, self.meta.last_membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> StorageResult<Vec<()>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin,
     {
-        let mut applied = self.applied.lock().unwrap();
-        let mut answers = Vec::new();
-        for entry in entries {
+        // No proposal waits for a response.
+        while let Some((entry, _)) = entries.try_next().await? {
             match entry.payload {
-                EntryPayload::Normal(OpenraftCommand(payload)) => applied.apply(&payload),
+                EntryPayload::Normal(OpenraftCommand(payload)) => self.applied.lock().unwrap().apply(&payload),
                 EntryPayload::Membership(members) => {
-                    self.membership = StoredMembership::new(Some(entry.log_id), members);
+                    self.meta.last_membership = StoredMembership::new(Some(entry.log_id), members);
                 }
                 EntryPayload::Blank => {}
             }
-            self.last = Some(entry.log_id);
-            answers.push(());
+            self.meta.last_log_id = Some(entry.log_id);
         }
-        Ok(answers)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> StorageResult<Box<Cursor<Vec<u8>>>> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(&mut self, meta: &Meta, _: Box<Cursor<Vec<u8>>>) -> StorageResult<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, (): ()) -> io::Result<()> {
         panic!("no replica needs a snapshot: {meta:?}")
     }
 
-    async fn get_current_snapshot(&mut self) -> StorageResult<Option<Snapshot<Types>>> {
-        Ok(self.snapshot.lock().unwrap().clone().map(Self::snapshot))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, ()>>> {
+        Ok(self.snapshot.lock().unwrap().clone())
     }
 }
