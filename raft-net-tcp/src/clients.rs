@@ -5,6 +5,7 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use raft_core::{Refusal, RequestId};
+use slab::Slab;
 
 use crate::buffer_budget::BufferShare;
 use crate::config::ConnectionLimits;
@@ -21,7 +22,9 @@ use slots::ConnectionSlots;
 #[derive(Debug)]
 pub(crate) struct ConnectedClients {
     connections: ConnectionSlots,
-    requests: PendingRequests,
+    /// The connection and the client's number of each pending request, by [`RequestId`]. An id can be reused, because the
+    /// replica replies exactly once.
+    requests: Slab<(ConnectionId, u64)>,
     to_flush: Vec<ConnectionId>,
     limits: ConnectionLimits,
 }
@@ -39,20 +42,9 @@ struct ConnectedClient {
 
 pub(crate) type ClosedClient = (u64, CloseReason);
 
-#[derive(Debug, Default)]
-struct PendingRequests {
-    slots: Vec<(ConnectionId, u64)>,
-    free: Vec<usize>,
-}
-
 impl ConnectedClients {
     pub(crate) fn new(limits: ConnectionLimits) -> Self {
-        Self {
-            connections: ConnectionSlots::default(),
-            requests: PendingRequests::default(),
-            to_flush: Vec::new(),
-            limits,
-        }
+        Self { connections: ConnectionSlots::default(), requests: Slab::new(), to_flush: Vec::new(), limits }
     }
 
     /// If there are too many connections, closes one of the client with the most, unless this `client` would then have as many.
@@ -115,11 +107,12 @@ impl ConnectedClients {
         let max = self.limits.requests_max;
         let client = self.connections.get_mut(id).filter(|client| client.pending_requests < max)?;
         client.pending_requests = client.pending_requests.saturating_add(1);
-        Some(self.requests.begin(id, number))
+        Some(RequestId(self.requests.insert((id, number)) as u64))
     }
 
     pub(crate) fn awaits(&self, request: RequestId) -> bool {
-        self.requests.get(request).is_some_and(|(id, _)| self.connections.get(id).is_some())
+        let pending = usize::try_from(request.0).ok().and_then(|slot| self.requests.get(slot));
+        pending.is_some_and(|(id, _)| self.connections.get(*id).is_some())
     }
 
     pub(crate) fn finish(
@@ -128,7 +121,7 @@ impl ConnectedClients {
         body: ResponseBody,
         links: &LinkFaults,
     ) -> Option<ClosedClient> {
-        let (id, number) = self.requests.finish(request)?;
+        let (id, number) = self.requests.try_remove(usize::try_from(request.0).ok()?)?;
         let client = self.connections.get_mut(id)?;
         client.pending_requests = client.pending_requests.saturating_sub(1);
         self.respond(id, number, body, links)
@@ -230,48 +223,8 @@ impl ConnectedClient {
     }
 }
 
-impl PendingRequests {
-    fn begin(&mut self, id: ConnectionId, number: u64) -> RequestId {
-        let slot = self.free.pop().unwrap_or(self.slots.len());
-        match self.slots.get_mut(slot) {
-            Some(free) => *free = (id, number),
-            None => self.slots.push((id, number)),
-        }
-        RequestId(u64::try_from(slot).unwrap_or(u64::MAX))
-    }
-
-    fn get(&self, request: RequestId) -> Option<(ConnectionId, u64)> {
-        self.slots.get(usize::try_from(request.0).ok()?).copied()
-    }
-
-    /// The replica replies to each request exactly once, so no slot is freed twice.
-    fn finish(&mut self, request: RequestId) -> Option<(ConnectionId, u64)> {
-        let pending = self.get(request)?;
-        self.free.push(usize::try_from(request.0).ok()?);
-        Some(pending)
-    }
-}
-
 /// Only this number of connections is compared for a new one, so that many handshakes do not block the loop (fault P4).
 const SAMPLE_MAX: usize = 256;
 
 /// A connection that is used more often than this is not closed for a new one.
 pub(crate) const IDLE_MIN: Duration = Duration::from_secs(1);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_request_id_is_reused_after_the_response() {
-        let mut requests = PendingRequests::default();
-        let id = |number| ConnectionId { number, slot: 0 };
-        let (a, b) = (requests.begin(id(1), 10), requests.begin(id(2), 20));
-        assert_ne!(a, b);
-        assert_eq!(requests.finish(a), Some((id(1), 10)));
-        assert_eq!(requests.begin(id(3), 30), a);
-        assert_eq!(requests.finish(b), Some((id(2), 20)));
-        assert_eq!(requests.finish(a), Some((id(3), 30)));
-        assert_eq!(requests.finish(RequestId(9)), None);
-    }
-}

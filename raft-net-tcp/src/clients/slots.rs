@@ -1,6 +1,7 @@
 //! Connections of clients. Each id contains an index, so no map is needed.
 
 use metrics::gauge;
+use slab::Slab;
 
 use super::ConnectedClient;
 use crate::connection::ConnectionId;
@@ -8,52 +9,45 @@ use crate::connection::ConnectionId;
 /// Slots are reused, but connection ids are not.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionSlots {
-    slots: Vec<Option<ConnectedClient>>,
-    free: Vec<usize>,
+    slots: Slab<ConnectedClient>,
 }
 
 impl ConnectionSlots {
     pub(super) fn next_slot(&self) -> usize {
-        self.free.last().copied().unwrap_or(self.slots.len())
+        self.slots.vacant_key()
     }
 
     pub(super) fn insert(&mut self, client: ConnectedClient) {
-        let id = client.connection.id;
-        debug_assert_eq!(id.slot, self.next_slot(), "the id contains another slot");
-        match self.free.pop().and_then(|slot| self.slots.get_mut(slot)) {
-            Some(free) => *free = Some(client),
-            None => self.slots.push(Some(client)),
-        }
+        debug_assert_eq!(client.connection.id.slot, self.next_slot(), "the id contains another slot");
+        self.slots.insert(client);
         self.record_number();
     }
 
     pub(super) fn get(&self, id: ConnectionId) -> Option<&ConnectedClient> {
-        self.slots.get(id.slot)?.as_ref().filter(|client| client.connection.id == id)
+        self.slots.get(id.slot).filter(|client| client.connection.id == id)
     }
 
     pub(super) fn get_mut(&mut self, id: ConnectionId) -> Option<&mut ConnectedClient> {
-        self.slots.get_mut(id.slot)?.as_mut().filter(|client| client.connection.id == id)
+        self.slots.get_mut(id.slot).filter(|client| client.connection.id == id)
     }
 
     pub(super) fn remove(&mut self, id: ConnectionId) {
-        let slot = self.slots.get_mut(id.slot);
-        if slot.and_then(|slot| slot.take_if(|client| client.connection.id == id)).is_some() {
-            self.free.push(id.slot);
+        if self.get(id).is_some() {
+            self.slots.try_remove(id.slot);
             self.record_number();
         }
     }
 
     fn record_number(&self) {
-        let open = self.slots.len().saturating_sub(self.free.len());
-        gauge!("raft_network_client_connections").set(u32::try_from(open).unwrap_or(u32::MAX));
+        gauge!("raft_network_client_connections").set(u32::try_from(self.slots.len()).unwrap_or(u32::MAX));
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &ConnectedClient> {
-        self.slots.iter().flatten()
+        self.slots.iter().map(|(_, client)| client)
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ConnectedClient> {
-        self.slots.iter_mut().flatten()
+        self.slots.iter_mut().map(|(_, client)| client)
     }
 }
 
