@@ -1,20 +1,19 @@
 //! Entry points for fuzz targets and benchmarks (feature `fuzzing`).
 
-use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use raft_core::{Message, NodeId};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{join, sink};
 
 use crate::codec;
 use crate::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX, WireFrame};
 use crate::handshake::{self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello};
 use crate::message;
 use crate::protocol::{ClientRequest, CloseReason, Response};
-use crate::resp::parser::RespParser;
+use crate::resp::parser::{RespParser, copy_words};
 
 /// The decoded body of a frame.
 #[derive(Debug)]
@@ -49,7 +48,7 @@ pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Byt
     for piece in pieces {
         parser.read_buffer().extend_from_slice(piece);
         loop {
-            match parser.next() {
+            match parser.next(copy_words) {
                 Ok(Some(words)) => commands.push(words),
                 Ok(None) => break,
                 Err(error) => return (commands, Some(error.to_string())),
@@ -73,7 +72,7 @@ pub fn read_value<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, crate
 
 /// Runs the acceptor's side of a handshake on these bytes.
 pub fn admit(sent: &[u8], cluster: [u8; 16], this: NodeId) -> Result<Hello, HandshakeError> {
-    let (mut socket, mut frames) = (FakeSocket(sent), FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX));
+    let (mut socket, mut frames) = (join(sent, sink()), FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX));
     let hello = run_ready(handshake::receive_hello(&mut socket, &mut frames))?;
     let is_expected = |id: NodeId| id.0 < 4;
     HandshakePolicy { cluster, this }.admit(&hello, None, is_expected).map_err(HandshakeError::Refusing)?;
@@ -82,33 +81,8 @@ pub fn admit(sent: &[u8], cluster: [u8; 16], this: NodeId) -> Result<Hello, Hand
 
 /// Runs the dialer's side of a handshake on these bytes.
 pub fn dial(sent: &[u8], hello: &Hello) -> Result<u64, HandshakeError> {
-    let (mut socket, mut frames) = (FakeSocket(sent), FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX));
+    let (mut socket, mut frames) = (join(sent, sink()), FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX));
     run_ready(handshake::dial(&mut socket, &mut frames, hello))
-}
-
-struct FakeSocket<'a>(&'a [u8]);
-
-impl AsyncRead for FakeSocket<'_> {
-    fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (now, later) = self.0.split_at(self.0.len().min(buffer.remaining()));
-        buffer.put_slice(now);
-        self.0 = later;
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for FakeSocket<'_> {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Poll::Ready(Ok(bytes.len()))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
 }
 
 fn run_ready<T>(future: impl Future<Output = Result<T, HandshakeError>>) -> Result<T, HandshakeError> {

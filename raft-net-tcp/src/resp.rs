@@ -29,11 +29,12 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Instant;
 
-use raft_core::{StateMachine, Storage};
+use raft_core::{Bytes, StateMachine, Storage};
 use raft_kv::{
     KvMachine, Operation, OperationOutcome, Query, QueryReply, SingleOperation, SingleOutcome, SingleQuery,
     SingleReply, codec,
 };
+use serde::Serialize;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_local;
@@ -60,6 +61,7 @@ mod reply_buffer;
 mod server_commands;
 mod transaction;
 
+use command::OneOrMore;
 use connection::RedisConnection;
 use cursors::ScanCursors;
 use open_connections::OpenConnections;
@@ -134,18 +136,17 @@ impl<S: Storage, M: StateMachine> RedisServer<S, M> {
         ServerInfo { status: hub.status(), keys, clients: self.open.len() }
     }
 
-    async fn write(&self, mut operations: Vec<SingleOperation>) -> Result<Vec<SingleOutcome>, RequestError> {
-        let is_one = operations.len() == 1;
-        let operation = match operations.pop() {
-            Some(one) if is_one => one.into(),
-            last => Operation::Transaction { operations: operations.into_iter().chain(last).collect() },
+    async fn write(&self, operations: OneOrMore<&SingleOperation>) -> Result<Vec<SingleOutcome>, RequestError> {
+        let operation = match &operations[..] {
+            [one] => BorrowedOperation::Single(one),
+            operations => BorrowedOperation::Transaction(Operation::Transaction { operations }),
         };
-        Ok(self.local.write::<Operation, OperationOutcome>(&operation).await?.into_singles())
+        self.local.write(&operation).await.map(OperationOutcome::into_singles)
     }
 
     /// Returns at least one reply, and as many more as fit into a response. All are from the same state.
-    async fn read(&self, queries: Vec<&SingleQuery>) -> Result<Vec<SingleReply>, RequestError> {
-        let query = codec::encode(&Query::Several { queries });
+    async fn read(&self, queries: OneOrMore<&SingleQuery>) -> Result<Vec<SingleReply>, RequestError> {
+        let query = codec::encode(&Query::Several { queries: &queries[..] });
         let deadline = deadline_after(REQUEST_TIMEOUT);
         let (reply, _) = self.local.request(LocalRequest::Query(&query), Delivery::AtLeastOnce, deadline).await?;
         match QueryReply::decode(&reply).map_err(|_| RequestError::UnexpectedReply)? {
@@ -154,4 +155,12 @@ impl<S: Storage, M: StateMachine> RedisServer<S, M> {
             _ => Err(RequestError::UnexpectedReply),
         }
     }
+}
+
+/// Has the encoding of an [`Operation`].
+#[derive(Serialize)]
+#[serde(untagged)]
+enum BorrowedOperation<'a> {
+    Single(&'a SingleOperation),
+    Transaction(Operation<Bytes, &'a [&'a SingleOperation]>),
 }

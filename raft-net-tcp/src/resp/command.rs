@@ -8,10 +8,12 @@ use raft_kv::{
     Key, Pair, QUERIES_MAX, SingleOperation as Operation, SingleOutcome as OperationOutcome, SingleQuery as Query,
     SingleReply as QueryReply, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, Value,
 };
+use smallvec::SmallVec;
 
 use super::command_table::{self, CommandSpec};
 use super::cursors::ScanCursors;
 use super::glob::{self, Glob, PATTERN_BYTES_MAX};
+use super::parser::copy_words;
 use super::reply_buffer::ReplyBuffer;
 use super::transaction::TransactionCommand;
 
@@ -26,9 +28,12 @@ pub(super) enum RedisCommand {
     Http,
 }
 
+/// Most commands have one key, and then need no allocation for a list.
+pub(super) type OneOrMore<T> = SmallVec<[T; 1]>;
+
 #[derive(Debug)]
 pub(super) struct ReadCommand {
-    pub(super) queries: Vec<Query>,
+    pub(super) queries: OneOrMore<Query>,
     form: ReadReplyForm,
 }
 
@@ -48,7 +53,7 @@ enum ReadReplyForm {
 
 #[derive(Debug)]
 pub(super) struct WriteCommand {
-    pub(super) operations: Vec<Operation>,
+    pub(super) operations: OneOrMore<Operation>,
     form: WriteReplyForm,
 }
 
@@ -69,20 +74,20 @@ enum WriteReplyForm {
 }
 
 impl RedisCommand {
-    pub(super) fn parse(words: Vec<Bytes>, cursors: &ScanCursors) -> Self {
-        let name = words.first().map(|name| &name[..]).unwrap_or_default();
+    pub(super) fn parse(words: &[&[u8]], cursors: &ScanCursors) -> Self {
+        let name = words.first().copied().unwrap_or_default();
         if [&b"post"[..], b"host:"].iter().any(|http| name.eq_ignore_ascii_case(http)) {
             return Self::Http;
         }
-        let Some(spec) = command_table::find(name) else { return Self::Refused(unknown_command(&words)) };
+        let Some(spec) = command_table::find(name) else { return Self::Refused(unknown_command(words)) };
         if !spec.accepts_length(words.len()) {
             return Self::Refused(format!("ERR wrong number of arguments for '{}' command", spec.name));
         }
         let arguments = words.get(1..).unwrap_or_default();
         let command = match spec.name {
-            "get" => read(ReadReplyForm::Value, arguments.iter().map(get)),
-            "mget" => read(ReadReplyForm::Values, arguments.iter().map(get)),
-            "exists" => read(ReadReplyForm::Count, arguments.iter().map(written)),
+            "get" => read(ReadReplyForm::Value, arguments.iter().copied().map(get)),
+            "mget" => read(ReadReplyForm::Values, arguments.iter().copied().map(get)),
+            "exists" => read(ReadReplyForm::Count, arguments.iter().copied().map(written)),
             "dbsize" => read(ReadReplyForm::Size, [Query::Size]),
             "scan" => scan(arguments, cursors),
             "set" => set(arguments),
@@ -99,8 +104,10 @@ impl RedisCommand {
             "exec" => return Self::Transaction(TransactionCommand::Exec),
             "discard" => return Self::Transaction(TransactionCommand::Discard),
             "unwatch" => return Self::Transaction(TransactionCommand::Unwatch),
-            "watch" => return Self::Transaction(TransactionCommand::Watch(arguments.iter().map(written).collect())),
-            _ => return Self::Server(spec, words),
+            "watch" => {
+                return Self::Transaction(TransactionCommand::Watch(arguments.iter().copied().map(written).collect()));
+            }
+            _ => return Self::Server(spec, copy_words(words)),
         };
         command.unwrap_or_else(|error| Self::Refused(error.into()))
     }
@@ -179,7 +186,7 @@ impl WriteCommand {
 }
 
 fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = Query>) -> Result<RedisCommand, &'static str> {
-    let queries: Vec<Query> = queries.into_iter().collect();
+    let queries: OneOrMore<Query> = queries.into_iter().collect();
     if queries.len() > QUERIES_MAX {
         return Err("ERR too many keys: a read can have at most 1024, split it");
     }
@@ -187,7 +194,7 @@ fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = Query>) -> Result
 }
 
 fn write(form: WriteReplyForm, operations: impl IntoIterator<Item = Operation>) -> Result<RedisCommand, &'static str> {
-    let operations: Vec<Operation> = operations.into_iter().collect();
+    let operations: OneOrMore<Operation> = operations.into_iter().collect();
     // Otherwise the machine would refuse the whole transaction, with the commands of the same batch.
     let sizes = operations.iter().map(Operation::bytes);
     if operations.len() > TRANSACTION_OPERATIONS_MAX || sizes.fold(0, usize::saturating_add) > TRANSACTION_BYTES_MAX {
@@ -199,15 +206,15 @@ fn write(form: WriteReplyForm, operations: impl IntoIterator<Item = Operation>) 
     Ok(RedisCommand::Write(WriteCommand { operations, form }))
 }
 
-fn get(key: &Bytes) -> Query {
+fn get(key: &[u8]) -> Query {
     Query::Get { key: canonical(key) }
 }
 
-fn written(key: &Bytes) -> Query {
+fn written(key: &[u8]) -> Query {
     Query::Written { key: canonical(key) }
 }
 
-fn set(arguments: &[Bytes]) -> Result<RedisCommand, &'static str> {
+fn set(arguments: &[&[u8]]) -> Result<RedisCommand, &'static str> {
     let [key, value, options @ ..] = arguments else { return Err(SET_SYNTAX) };
     let (mut exists, mut returns_old) = (None, false);
     for option in options {
@@ -234,7 +241,7 @@ fn set(arguments: &[Bytes]) -> Result<RedisCommand, &'static str> {
     write(form, [operation])
 }
 
-fn mset(arguments: &[Bytes]) -> Result<RedisCommand, &'static str> {
+fn mset(arguments: &[&[u8]]) -> Result<RedisCommand, &'static str> {
     let (pairs, rest) = arguments.as_chunks::<2>();
     if !rest.is_empty() {
         return Err("ERR wrong number of arguments for 'mset' command");
@@ -242,26 +249,26 @@ fn mset(arguments: &[Bytes]) -> Result<RedisCommand, &'static str> {
     write(WriteReplyForm::Ok, pairs.iter().map(|[key, value]| put(key, value)))
 }
 
-fn put(key: &Bytes, value: &Bytes) -> Operation {
+fn put(key: &[u8], value: &[u8]) -> Operation {
     Operation::Put { key: Key::of_bytes(key), value: Value::of_bytes(value) }
 }
 
-fn cas(arguments: &[Bytes]) -> Result<RedisCommand, &'static str> {
+fn cas(arguments: &[&[u8]]) -> Result<RedisCommand, &'static str> {
     let [key, expected, new] = arguments else { return Err("ERR syntax error: use CAS key expected new") };
     let (expected, new) = (Value::of_bytes(expected), Value::of_bytes(new));
     write(WriteReplyForm::Swap, [Operation::CompareAndSwap { key: Key::of_bytes(key), expected, new }])
 }
 
-fn add(arguments: &[Bytes], amount: i64) -> Result<RedisCommand, &'static str> {
+fn add(arguments: &[&[u8]], amount: i64) -> Result<RedisCommand, &'static str> {
     let key = arguments.first().map(|key| Key::of_bytes(key)).ok_or("ERR syntax error")?;
     write(WriteReplyForm::Sum, [Operation::Add { key, amount }])
 }
 
-fn amount(arguments: &[Bytes]) -> Result<i64, &'static str> {
+fn amount(arguments: &[&[u8]]) -> Result<i64, &'static str> {
     arguments.get(1).and_then(|word| number(word)).ok_or(NOT_INTEGER)
 }
 
-fn scan(arguments: &[Bytes], cursors: &ScanCursors) -> Result<RedisCommand, &'static str> {
+fn scan(arguments: &[&[u8]], cursors: &ScanCursors) -> Result<RedisCommand, &'static str> {
     let (mut pattern, mut limit) = (None, SCAN_COUNT);
     let (options, rest) = arguments.get(1..).unwrap_or_default().as_chunks::<2>();
     if !rest.is_empty() {
@@ -269,10 +276,7 @@ fn scan(arguments: &[Bytes], cursors: &ScanCursors) -> Result<RedisCommand, &'st
     }
     for [option, value] in options {
         match &option.to_ascii_lowercase()[..] {
-            b"match" if value.len() <= PATTERN_BYTES_MAX => {
-                // A copy, so that a queued command does not keep the whole read buffer alive.
-                pattern = Some(Bytes::copy_from_slice(value));
-            }
+            b"match" if value.len() <= PATTERN_BYTES_MAX => pattern = Some(Bytes::copy_from_slice(value)),
             b"match" => return Err("ERR the pattern is too long: at most 256 bytes"),
             b"count" => {
                 let count = number(value).filter(|count: &i64| *count > 0).ok_or(NOT_INTEGER)?;
@@ -347,8 +351,8 @@ fn count<T>(all: impl Iterator<Item = T>, matches: impl Fn(&T) -> bool) -> i64 {
     i64::try_from(all.filter(matches).count()).unwrap_or(i64::MAX)
 }
 
-fn unknown_command(words: &[Bytes]) -> String {
-    let show = |word: &Bytes| word.get(..word.len().min(128)).unwrap_or_default().escape_ascii().to_string();
+fn unknown_command(words: &[&[u8]]) -> String {
+    let show = |word: &&[u8]| word.get(..word.len().min(128)).unwrap_or_default().escape_ascii().to_string();
     let name = words.first().map(show).unwrap_or_default();
     let arguments: Vec<String> = words.iter().skip(1).take(8).map(|word| format!("'{}'", show(word))).collect();
     format!("ERR unknown command '{name}', with args beginning with: {}", arguments.join(" "))
@@ -374,8 +378,8 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> RedisCommand {
-        let words = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        RedisCommand::parse(words, &ScanCursors::new(0))
+        let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+        RedisCommand::parse(&words, &ScanCursors::new(0))
     }
 
     fn error(line: &str) -> String {
@@ -426,7 +430,7 @@ mod tests {
         let RedisCommand::Write(WriteCommand { operations, .. }) = parse("SET k 5") else { panic!() };
         let literal = |text| Literal::parse(text).unwrap();
         assert_eq!(
-            operations,
+            operations[..],
             [Operation::Put { key: Key::from(&literal("b'k'")), value: Value::from(&literal("b'5'")) }]
         );
         for (stored, expected) in [("b'5'", "$1\r\n5\r\n"), ("'é'", "$2\r\né\r\n"), ("-12", "$3\r\n-12\r\n")] {
@@ -460,7 +464,7 @@ mod tests {
         let page = QueryReply::Page { pairs: vec![pair("ax"), pair("az")], more: true };
         read.reply(&[page], &mut cursors, &mut out);
         assert_eq!(std::str::from_utf8(out.unwritten()).unwrap(), "*2\r\n$1\r\n1\r\n*1\r\n$2\r\nax\r\n");
-        let next = RedisCommand::parse(["scan", "1"].map(Bytes::from).to_vec(), &cursors);
+        let next = RedisCommand::parse(&[b"scan", b"1"], &cursors);
         let RedisCommand::Read(next) = next else { panic!() };
         let Some(Query::Scan { after: Some(after), .. }) = next.queries.first() else { panic!("{next:?}") };
         assert_eq!(&after[..], b"\x21az");

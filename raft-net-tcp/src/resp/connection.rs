@@ -188,8 +188,7 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         if self.next_command.is_some() {
             return Ok(self.next_command.take());
         }
-        let command = self.parser.next()?.map(|words| RedisCommand::parse(words, &self.server.cursors.borrow()));
-        Ok(command.map(|command| self.server_commands.permit(command)))
+        self.parser.next(|words| self.server_commands.permit(RedisCommand::parse(words, &self.server.cursors.borrow())))
     }
 
     fn next_batch(&mut self) -> Option<CommandBatch> {
@@ -252,7 +251,7 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     async fn execute(&mut self, batch: CommandBatch) -> Result<(), ConnectionClosed> {
         match batch {
             CommandBatch::Reads(reads) => self.read(reads).await?,
-            CommandBatch::Writes(writes) => self.write(writes).await,
+            CommandBatch::Writes(writes) => self.write(&writes).await,
             CommandBatch::Other(RedisCommand::Http) => return self.close().await,
             CommandBatch::Other(RedisCommand::Transaction(command)) => {
                 Box::pin(self.control_transaction(command)).await;
@@ -351,20 +350,14 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         Ok(())
     }
 
-    async fn write(&mut self, mut writes: Vec<WriteCommand>) {
-        let counts: Vec<usize> = writes.iter().map(|write| write.operations.len()).collect();
-        let operations = writes.iter_mut().flat_map(|write| core::mem::take(&mut write.operations)).collect();
-        let result = self.server.write(operations).await;
-        let mut rest = result.as_deref().unwrap_or_default();
-        for (write, count) in writes.iter().zip(counts) {
-            match &result {
-                Ok(_) => {
-                    let (own, others) = rest.split_at_checked(count).unwrap_or_default();
-                    write.reply(own, &mut self.replies);
-                    rest = others;
-                }
-                Err(error) => self.replies.error(&error_reply(error)),
-            }
+    async fn write(&mut self, writes: &[WriteCommand]) {
+        let outcomes = match self.server.write(writes.iter().flat_map(|write| &write.operations).collect()).await {
+            Ok(outcomes) => outcomes,
+            Err(error) => return writes.iter().for_each(|_| self.replies.error(&error_reply(&error))),
+        };
+        let mut rest = &outcomes[..];
+        for write in writes {
+            write.reply(rest.split_off(..write.operations.len()).unwrap_or_default(), &mut self.replies);
         }
     }
 }

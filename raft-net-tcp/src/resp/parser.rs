@@ -10,8 +10,9 @@
 
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use raft_kv::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use smallvec::SmallVec;
 
 use super::inline;
 use crate::buffer_budget::shrink;
@@ -19,16 +20,12 @@ use crate::buffer_budget::shrink;
 /// Append received bytes to [`read_buffer`](Self::read_buffer), then call [`next`](Self::next) until it returns `None`.
 #[derive(Debug, Default)]
 pub(crate) struct RespParser {
+    /// Begins with the next command.
     bytes: BytesMut,
+    /// The end of the parsed part. It never passes an error, so each later call reports the error again.
     at: usize,
-    array: Option<PartialArray>,
-    error: Option<ProtocolError>,
-}
-
-#[derive(Debug)]
-struct PartialArray {
-    missing: usize,
-    length: Option<usize>,
+    /// The number of words in the array, once its header is parsed.
+    array_len: Option<usize>,
     words: Vec<Range<usize>>,
 }
 
@@ -62,90 +59,60 @@ impl RespParser {
         self.bytes.len()
     }
 
-    /// Returns the words of the next complete command, at least one.
-    pub(crate) fn next(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
-        if let Some(error) = self.error {
-            return Err(error);
-        }
-        let parsed = self.parse();
-        self.error = parsed.as_ref().err().copied();
-        parsed
-    }
-
-    fn parse(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+    /// Passes the words of the next complete command, at least one, to `translate`.
+    pub(crate) fn next<T>(&mut self, translate: impl Fn(&[&[u8]]) -> T) -> Result<Option<T>, ProtocolError> {
+        // Redis ignores empty commands, and so does this server.
+        let translate = |words: SmallVec<[&[u8]; 4]>| (!words.is_empty()).then(|| translate(&words));
         loop {
-            let words = match (&self.array, self.bytes.first()) {
-                (Some(_), _) => self.parse_array()?,
-                (None, Some(b'*')) => {
-                    let Some(length) = self.parse_length(ProtocolError::ArrayLength)? else { return Ok(None) };
-                    match usize::try_from(length) {
-                        Ok(missing) if missing > WORDS_MAX => return Err(ProtocolError::ArrayLength),
-                        Ok(missing) if missing > 0 => {
-                            self.array = Some(PartialArray { missing, length: None, words: Vec::new() });
-                        }
-                        // Redis ignores empty arrays, and so does this server.
-                        _ => drop(self.take_parsed()),
-                    }
-                    continue;
-                }
-                (None, Some(_)) => self.parse_line()?,
-                (None, None) => None,
-            };
-            match words {
-                Some(words) if words.is_empty() => {}
-                words => return Ok(words),
-            }
-        }
-    }
-
-    fn parse_array(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
-        loop {
-            let Some(array) = &mut self.array else { return Ok(None) };
-            if array.missing == 0 {
-                let words = core::mem::take(&mut array.words);
-                self.array = None;
-                let command = self.take_parsed();
-                return Ok(Some(words.into_iter().map(|word| command.slice(word)).collect()));
-            }
-            let Some(length) = array.length else {
-                if !self.parse_word_length()? {
+            let command = if self.bytes.first() == Some(&b'*') {
+                if !self.parse_array()? {
                     return Ok(None);
                 }
-                continue;
+                translate(self.words.drain(..).filter_map(|word| self.bytes.get(word)).collect())
+            } else {
+                let Some(words) = self.parse_line()? else { return Ok(None) };
+                translate(words.iter().map(Bytes::as_ref).collect())
             };
-            let end = self.at.saturating_add(length);
-            let Some(rest) = self.bytes.get(end..end.saturating_add(2)) else { return Ok(None) };
-            if rest != b"\r\n" {
-                return Err(ProtocolError::BulkEnd);
+            self.bytes.advance(self.at);
+            (self.at, self.array_len) = (0, None);
+            if command.is_some() {
+                return Ok(command);
             }
-            array.words.push(self.at..end);
-            array.missing = array.missing.saturating_sub(1);
-            array.length = None;
-            self.at = end.saturating_add(2);
         }
     }
 
-    fn parse_word_length(&mut self) -> Result<bool, ProtocolError> {
-        match self.bytes.get(self.at) {
-            None => return Ok(false),
-            Some(b'$') => {}
-            Some(got) => return Err(ProtocolError::NoBulk { got: *got }),
+    /// Returns whether the array is complete.
+    fn parse_array(&mut self) -> Result<bool, ProtocolError> {
+        if self.array_len.is_none() {
+            let Some((length, end)) = self.parse_length(ProtocolError::ArrayLength)? else { return Ok(false) };
+            let length = usize::try_from(length.max(0)).ok().filter(|length| *length <= WORDS_MAX);
+            (self.array_len, self.at) = (Some(length.ok_or(ProtocolError::ArrayLength)?), end);
         }
-        let Some(length) = self.parse_length(ProtocolError::BulkLength)? else { return Ok(false) };
-        let length = usize::try_from(length).map_err(|_| ProtocolError::BulkLength)?;
-        if length > WORD_BYTES_MAX {
-            return Err(ProtocolError::BulkLength);
-        }
-        if self.at.saturating_add(length) > COMMAND_BYTES_MAX {
-            return Err(ProtocolError::LongCommand);
-        }
-        if let Some(array) = &mut self.array {
-            array.length = Some(length);
+        while self.array_len != Some(self.words.len()) {
+            let Some(word) = self.parse_word()? else { return Ok(false) };
+            self.at = word.end.saturating_add(2);
+            self.words.push(word);
         }
         Ok(true)
     }
 
-    fn parse_length(&mut self, error: ProtocolError) -> Result<Option<i64>, ProtocolError> {
+    fn parse_word(&self) -> Result<Option<Range<usize>>, ProtocolError> {
+        if let Some(got) = self.bytes.get(self.at).filter(|got| **got != b'$') {
+            return Err(ProtocolError::NoBulk { got: *got });
+        }
+        let Some((length, start)) = self.parse_length(ProtocolError::BulkLength)? else { return Ok(None) };
+        let length = usize::try_from(length).ok().filter(|length| *length <= WORD_BYTES_MAX);
+        let end = start.saturating_add(length.ok_or(ProtocolError::BulkLength)?);
+        match self.bytes.get(end..end.saturating_add(2)) {
+            _ if end > COMMAND_BYTES_MAX => Err(ProtocolError::LongCommand),
+            Some(b"\r\n") => Ok(Some(start..end)),
+            Some(_) => Err(ProtocolError::BulkEnd),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the number after `*` or `$`, and the start of the next line.
+    fn parse_length(&self, error: ProtocolError) -> Result<Option<(i64, usize)>, ProtocolError> {
         let rest = self.bytes.get(self.at.saturating_add(1)..).unwrap_or_default();
         let Some(count) = rest.iter().take(LENGTH_BYTES_MAX).position(|byte| *byte == b'\r') else {
             return if rest.len() < LENGTH_BYTES_MAX { Ok(None) } else { Err(error) };
@@ -154,30 +121,23 @@ impl RespParser {
         let digits = rest.get(..count).unwrap_or_default();
         let number = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
         let number = number.filter(|_| *end == b'\n' && digits.first() != Some(&b'+')).ok_or(error)?;
-        self.at = self.at.saturating_add(count).saturating_add(3);
-        Ok(Some(number))
+        Ok(Some((number, self.at.saturating_add(count).saturating_add(3))))
     }
 
     fn parse_line(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
-        let rest = self.bytes.get(self.at..).unwrap_or_default();
-        let end = rest.iter().position(|byte| *byte == b'\n').map(|end| self.at.saturating_add(end));
-        if end.unwrap_or(self.bytes.len()) > LINE_BYTES_MAX {
+        self.at += self.bytes.iter().skip(self.at).take_while(|byte| **byte != b'\n').count();
+        if self.at > LINE_BYTES_MAX {
             return Err(ProtocolError::LongLine);
         }
-        let Some(end) = end else {
-            self.at = self.bytes.len();
-            return Ok(None);
-        };
-        self.at = end.saturating_add(1);
-        let line = self.take_parsed();
-        inline::words(&line).filter(|words| words.len() <= WORDS_MAX).ok_or(ProtocolError::Quotes).map(Some)
+        let Some(line) = self.bytes.get(..=self.at) else { return Ok(None) };
+        let words = inline::words(line).filter(|words| words.len() <= WORDS_MAX).ok_or(ProtocolError::Quotes)?;
+        self.at = line.len();
+        Ok(Some(words))
     }
+}
 
-    fn take_parsed(&mut self) -> Bytes {
-        let parsed = self.bytes.split_to(self.at.min(self.bytes.len())).freeze();
-        self.at = 0;
-        parsed
-    }
+pub(crate) fn copy_words(words: &[&[u8]]) -> Vec<Bytes> {
+    words.iter().copied().map(Bytes::copy_from_slice).collect()
 }
 
 pub(super) const WORDS_MAX: usize = 1025;
@@ -205,11 +165,11 @@ mod tests {
         for piece in pieces {
             parser.read_buffer().extend_from_slice(piece);
             loop {
-                match parser.next() {
+                match parser.next(copy_words) {
                     Ok(Some(words)) => commands.push(words),
                     Ok(None) => break,
                     Err(error) => {
-                        assert_eq!(parser.next(), Err(error));
+                        assert_eq!(parser.next(copy_words), Err(error));
                         return (commands, Some(error));
                     }
                 }

@@ -3,7 +3,6 @@
 //! A connection uses version 2 of Redis's protocol until the client asks for version 3 with `HELLO 3`. They differ in how
 //! they encode missing values and maps.
 
-use std::io::Write as _;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -22,20 +21,20 @@ pub(super) struct ReplyBuffer {
 
 impl ReplyBuffer {
     pub(super) fn simple(&mut self, text: &str) {
-        self.line('+', text);
+        self.line(b'+', text);
     }
 
     /// An error: `-ERR message`. Line breaks become blanks, because they would end the reply.
     pub(super) fn error(&mut self, text: &str) {
-        self.line('-', text.replace(['\r', '\n'], " "));
+        self.line(b'-', &text.replace(['\r', '\n'], " "));
     }
 
     pub(super) fn integer(&mut self, number: i64) {
-        self.line(':', number);
+        self.number(b':', number);
     }
 
     pub(super) fn bulk(&mut self, bytes: &[u8]) {
-        self.line('$', bytes.len());
+        self.number(b'$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
     }
@@ -51,17 +50,22 @@ impl ReplyBuffer {
 
     /// The header of an array. The caller appends `len` replies.
     pub(super) fn array(&mut self, len: usize) {
-        self.line('*', len);
+        self.number(b'*', len);
     }
 
     /// The header of a map. The caller appends `len` names, each followed by its value.
     pub(super) fn map(&mut self, len: usize) {
-        if self.is_version_3 { self.line('%', len) } else { self.array(len.saturating_mul(2)) }
+        if self.is_version_3 { self.number(b'%', len) } else { self.array(len.saturating_mul(2)) }
     }
 
-    fn line(&mut self, kind: char, text: impl std::fmt::Display) {
-        // Writing to a vector cannot fail.
-        let _ = write!(self.bytes, "{kind}{text}\r\n");
+    fn number(&mut self, kind: u8, number: impl itoa::Integer) {
+        self.line(kind, itoa::Buffer::new().format(number));
+    }
+
+    fn line(&mut self, kind: u8, text: &str) {
+        self.bytes.push(kind);
+        self.bytes.extend_from_slice(text.as_bytes());
+        self.bytes.extend_from_slice(b"\r\n");
     }
 
     pub(super) fn unwritten(&self) -> &[u8] {

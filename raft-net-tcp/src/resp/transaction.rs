@@ -80,7 +80,7 @@ impl RedisTransaction {
             RedisCommand::Read(read) => {
                 read.queries.drain(..).map(|query| Operation::Read { query: query.into(), expected: None }).collect()
             }
-            RedisCommand::Write(write) => core::mem::take(&mut write.operations),
+            RedisCommand::Write(write) => write.operations.drain(..).collect(),
             RedisCommand::Transaction(TransactionCommand::Unwatch) => Vec::new(),
             RedisCommand::Refused(error) => return self.refuse(error, out),
             _ => return self.refuse("ERR this command is not supported between MULTI and EXEC", out),
