@@ -11,7 +11,7 @@ use std::time::Duration;
 use raft_core::{NodeId, StateMachine, Storage};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadHalf, split};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{JoinHandle, spawn_local, yield_now};
+use tokio::task::{JoinHandle, LocalSet, spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 
 use crate::connection::ConnectionId;
@@ -61,6 +61,7 @@ pub(crate) async fn accept<S: Storage, M: StateMachine, H: Future<Output = ()> +
 
 pub(crate) async fn accept_peer<S: Storage + 'static, M: StateMachine + 'static>(
     hub: SharedHub<S, M>,
+    client_tasks: Rc<LocalSet>,
     socket: TcpStream,
     from: SocketAddr,
 ) {
@@ -69,6 +70,7 @@ pub(crate) async fn accept_peer<S: Storage + 'static, M: StateMachine + 'static>
     let identified = timeout(deadline, accept_handshake(&hub, socket, &mut frames)).await;
     match identified.unwrap_or(Err(HandshakeError::Deadline)) {
         Ok((peer, socket)) => {
+            let _entered = matches!(peer, PeerIdentity::Client { .. }).then(|| client_tasks.enter());
             start_reading(&hub, peer, socket, frames);
         }
         Err(error) => hub.borrow_mut().notice(Notice::Refused { from, reason: error.to_string() }),

@@ -18,7 +18,7 @@
 //!
 //! 1. `connecting::accept` starts a task that reads from the connection.
 //! 2. [`Hub::on_bytes`] decodes the request, queues its command in the replica, and wakes the event loop.
-//! 3. The event loop runs after all tasks that were ready. Once no more commands arrive, it proposes all of them as one
+//! 3. The event loop runs after the tasks that were ready. Once no more commands arrive, it proposes all of them as one
 //!    log entry (**group commit**, `hub/open_batch.rs`).
 //! 4. The storage wakes the loop once the write is durable.
 //! 5. Once a quorum has the entry, the next iteration applies it, encodes the replies, and flushes the sockets.
@@ -28,6 +28,8 @@
 //! * **Backpressure:** requests, connections and send queues have budgets, see [`ServerConfig`].
 //! * An iteration does a limited amount of work and leaves the rest to the next one, so that clients do not delay
 //!   heartbeats (fault P4).
+//! * The tasks of clients have a run queue of their own. Tokio runs a few dozen tasks of each queue in turn, so the clock,
+//!   the event loop and the peers never wait for thousands of clients.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -210,36 +212,30 @@ impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
         let listener = TcpListener::from_std(listener)?;
         let alarm = hub.alarm.clone();
         let hub = Rc::new(RefCell::new(hub));
-        let tasks = LocalSet::new();
-        tasks
-            .run_until(async move {
-                let local = Rc::new(LocalClient::new(hub.clone()));
-                let accepting = start(&hub, listener);
-                if let Some(run_machine) = run_machine {
-                    run_machine(&hub);
-                }
-                alarm.spawn(run_jobs(local.clone(), jobs));
-                let services = services.into_iter().map(|start| start(local.clone()));
-                let services = services.collect::<io::Result<Vec<_>>>()?;
-                let mut shutdown = pin!(shutdown);
-                let mut stopped = pin!(handle.stopped());
-                let mut panicked = pin!(alarm.raised());
-                poll_fn(|context| {
-                    if panicked.as_mut().poll(context).is_ready() {
-                        return Poll::Ready(Err(io::Error::other("the state machine or the storage has panicked")));
-                    }
-                    if shutdown.as_mut().poll(context).is_ready() {
-                        return Poll::Ready(Ok(()));
-                    }
-                    stopped.as_mut().poll(context).map(Ok)
-                })
-                .await?;
-                accepting.abort();
-                services.iter().for_each(JoinHandle::abort);
-                shut_down(&hub).await;
-                Ok(())
-            })
-            .await
+        let (protocol_tasks, client_tasks) = (LocalSet::new(), Rc::new(LocalSet::new()));
+        let local = Rc::new(LocalClient::new(hub.clone()));
+        let accepting = {
+            let _entered = protocol_tasks.enter();
+            if let Some(run_machine) = run_machine {
+                run_machine(&hub);
+            }
+            start(&hub, listener, client_tasks.clone())
+        };
+        let serving = client_tasks.run_until(async {
+            alarm.spawn(run_jobs(local.clone(), jobs));
+            let services = services.into_iter().map(|start| start(local.clone())).collect::<io::Result<Vec<_>>>()?;
+            tokio::select! {
+                biased;
+                () = alarm.raised() => return Err(io::Error::other("the state machine or the storage has panicked")),
+                () = shutdown => {}
+                () = handle.stopped() => {}
+            }
+            accepting.abort();
+            services.iter().for_each(JoinHandle::abort);
+            shut_down(&hub).await;
+            Ok(())
+        });
+        protocol_tasks.run_until(serving).await
     }
 
     /// Like [`run`](Self::run), with its own runtime on the calling thread.
@@ -266,13 +262,14 @@ pub(crate) fn listen(address: SocketAddr) -> Result<StdListener, BindError> {
 fn start<S: Storage + 'static, M: StateMachine + 'static>(
     hub: &SharedHub<S, M>,
     listener: TcpListener,
+    client_tasks: Rc<LocalSet>,
 ) -> JoinHandle<()> {
     let alarm = hub.borrow().alarm.clone();
     alarm.spawn(run_event_loop(hub.clone()));
     alarm.spawn(run_clock(hub.clone()));
     spawn_local(dial_members(hub.clone()));
     let (shared, handshakes_max) = (hub.clone(), hub.borrow().config.connections.handshakes_max);
-    let handshake = move |socket, from| accept_peer(shared.clone(), socket, from);
+    let handshake = move |socket, from| accept_peer(shared.clone(), client_tasks.clone(), socket, from);
     spawn_local(accept(hub.clone(), listener, handshakes_max, handshake))
 }
 
