@@ -11,18 +11,25 @@ use crate::safety::Safety;
 
 pub type Cluster = raft_core::suite::Cluster<BufferedStorage, Safety>;
 
-/// A cluster whose logs contain entries of these terms. The current term of each node is that of its last entry, and at
-/// least `term`.
+/// A cluster with one [`storage`] per log.
 pub fn with_logs(logs: &[&[u64]], term: u64) -> Cluster {
-    let voters = Configuration::new((1..=logs.len() as u32).map(NodeId));
     let mut cluster = Cluster::empty();
     for (terms, id) in logs.iter().zip(1..) {
-        let current_term = Term(terms.last().copied().unwrap_or(0).max(term));
-        let hard_state = HardState { current_term, voted_for: None };
-        let storage = MemStorage::with_log(voters.clone(), hard_state, entries(terms)).unwrap();
+        let storage = storage(logs.len() as u32, terms, term);
         cluster.add(Config { max_inflight: 4, boot_id: Some(1), ..Config::new(NodeId(id)) }, storage);
     }
     cluster
+}
+
+/// A storage with entries of these terms. Its current term is that of its last entry, and at least `term`.
+pub fn storage(voters: u32, terms: &[u64], term: u64) -> MemStorage {
+    let hard_state = HardState { current_term: Term(terms.last().copied().unwrap_or(0).max(term)), voted_for: None };
+    MemStorage::with_log(Configuration::new((1..=voters).map(NodeId)), hard_state, entries(terms)).unwrap()
+}
+
+/// The leader with the highest term.
+pub fn newest_leader(cluster: &Cluster) -> Option<u32> {
+    cluster.leaders().into_iter().max_by_key(|leader| cluster.term(*leader))
 }
 
 /// Commands `c1`, `c2`, … with these terms, from index 1.

@@ -5,167 +5,134 @@
 
 use std::fmt;
 
-use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{TestError, TestRunner};
 
-use crate::script::command::{Command, MessageSelector};
 use crate::script::interpreter::Interpreter;
 
 /// A random script. It ends with a check that the cluster recovers.
-#[derive(Clone)]
-struct RandomScript(Vec<Command>);
+struct RandomScript(String);
 
 impl RandomScript {
-    fn new(start: Vec<Command>, mut events: Vec<Command>) -> Self {
-        for (event, number) in events.iter_mut().zip(0..) {
-            match event {
-                Command::Read { read, .. } => *read = number,
-                Command::Propose { payloads, .. } => {
-                    for (payload, place) in payloads.iter_mut().zip(0..) {
-                        *payload = Bytes::from(format!("{number}.{place}"));
-                    }
-                }
-                _ => {}
-            }
-        }
-        let end = Command::Expect { not: false, fact: "recovery".to_owned() };
-        Self(start.into_iter().chain(events).chain([end]).collect())
-    }
-
     fn run(&self) {
-        let mut interpreter = Interpreter::new(false);
-        for command in &self.0 {
-            interpreter.execute(command).unwrap_or_else(|error| panic!("{command}: {error}"));
-        }
+        Interpreter::new(false).execute_all(&self.0);
     }
 }
 
 impl fmt::Debug for RandomScript {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "a script:\n")?;
-        self.0.iter().try_for_each(|command| writeln!(f, "{command}"))
+        write!(f, "a script:\n\n{}", self.0)
     }
 }
 
-/// The first commands: a new cluster with slow disks, whose node 1 is the leader if `led`.
-fn start(nodes: u32, voters: u32, seed: u64, led: bool) -> Vec<Command> {
-    let mut start = vec![Command::Nodes { nodes, voters }, Command::Seed(seed), limits([("chunk", 8), ("tail", 1)])];
-    if led {
-        start.push(Command::Elect(1));
-    }
-    start.push(Command::Sync { on: false, nodes: Vec::new() });
-    start
+/// Scripts with slow disks. The position of each event replaces its `$`, so that commands and reads are unique.
+fn script(
+    start: impl Strategy<Value = String>,
+    event: impl Strategy<Value = String>,
+) -> impl Strategy<Value = RandomScript> {
+    (start, prop::collection::vec(event, 1..250)).prop_map(|(start, events)| {
+        let events: Vec<_> = events.iter().zip(0..).map(|(event, at)| event.replace('$', &at.to_string())).collect();
+        RandomScript(format!("{start}\nsync off\n{}\nexpect recovery\n", events.join("\n")))
+    })
 }
 
-fn limits<const N: usize>(limits: [(&str, u64); N]) -> Command {
-    Command::Limits(limits.map(|(name, value)| (name.to_owned(), value)).to_vec())
+/// The first commands: a new cluster whose node 1 is the leader.
+fn start(nodes: u32, voters: u32, seed: u64, limits: &str) -> String {
+    format!("nodes {nodes} voters {voters}\nseed {seed}\nlimits {limits}\nelect 1")
 }
 
-fn event(nodes: u32) -> impl Strategy<Value = Command> {
+const LIMITS: &str = "chunk=8 tail=1";
+
+/// Like [`start`]. Node 3 lags behind, and will receive snapshots in chunks of three bytes.
+fn start_with_lag(nodes: u32) -> impl Strategy<Value = String> {
+    (any::<u64>(), 0..3)
+        .prop_map(move |(seed, tail)| start(nodes, 3, seed, &format!("chunk=3 tail={tail}")) + "\nisolate 3")
+}
+
+fn event(nodes: u32) -> impl Strategy<Value = String> {
     let node = move || 1..=nodes;
-    let at = || (0_usize..100).prop_map(MessageSelector::At);
+    let payloads = prop::sample::select(&["$.0", "$.0 $.1", "$.0 $.1 $.2"][..]);
     prop_oneof![
-        6 => (node(), 1_u32..8).prop_map(|(node, times)| Command::Tick { node, times }),
-        24 => at().prop_map(Command::Deliver),
-        2 => at().prop_map(Command::Drop),
-        2 => at().prop_map(Command::Duplicate),
-        4 => (node(), 1_usize..4)
-            .prop_map(|(node, payloads)| Command::Propose { node, payloads: vec![Bytes::new(); payloads] }),
-        2 => node().prop_map(|node| Command::Read { node, read: 0 }),
-        10 => (node(), 1_usize..6).prop_map(|(node, writes)| Command::Persist { node, writes: Some(writes) }),
-        1 => (node(), 0_u64..40).prop_map(|(node, write)| Command::Report { node, write }),
-        2 => node().prop_map(Command::Campaign),
-        1 => (node(), node()).prop_map(|(node, to)| Command::Transfer { node, to }),
-        1 => (node(), node()).prop_map(|(node, peer)| Command::Unreachable { node, peer }),
-        1 => (node(), 0_usize..3).prop_map(|(node, surviving)| Command::Restart { node, surviving }),
-        1 => (node(), 0_usize..3).prop_map(|(node, surviving)| Command::Crash { node, surviving }),
-        1 => (node(), node()).prop_map(|(from, to)| Command::Cut(vec![(from, to)])),
-        2 => node().prop_map(Command::Snapshot),
-        1 => Just(Command::Heal),
-        1 => Just(Command::Settle),
+        6 => (node(), 1..8).prop_map(|(node, times)| format!("tick {node} {times}")),
+        24 => (0..100).prop_map(|at| format!("deliver #{at}")),
+        2 => (0..100).prop_map(|at| format!("drop #{at}")),
+        2 => (0..100).prop_map(|at| format!("duplicate #{at}")),
+        4 => (node(), payloads).prop_map(|(node, payloads)| format!("propose {node} {payloads}")),
+        2 => node().prop_map(|node| format!("read {node} r$")),
+        10 => (node(), 1..6).prop_map(|(node, writes)| format!("persist {node} {writes}")),
+        1 => (node(), 0..40).prop_map(|(node, write)| format!("report {node} {write}")),
+        2 => node().prop_map(|node| format!("campaign {node}")),
+        1 => (node(), node()).prop_map(|(node, to)| format!("transfer {node} {to}")),
+        1 => (node(), node()).prop_map(|(node, peer)| format!("unreachable {node} {peer}")),
+        1 => (node(), 0..3).prop_map(|(node, surviving)| format!("restart {node} {surviving}")),
+        1 => (node(), 0..3).prop_map(|(node, surviving)| format!("crash {node} {surviving}")),
+        1 => (node(), node()).prop_map(|(from, to)| format!("cut {from}->{to}")),
+        2 => node().prop_map(|node| format!("snapshot {node}")),
+        1 => Just("heal".to_owned()),
+        1 => Just("settle".to_owned()),
     ]
 }
 
 /// Like [`event`], with membership changes.
-fn event_or_change(nodes: u32) -> impl Strategy<Value = Command> {
-    let ids = move |count| prop::collection::vec(1..=nodes, count);
-    let change = (1..=nodes, ids(0..5), ids(0..3), any::<bool>())
-        .prop_map(|(node, voters, learners, catch_up)| Command::Change { node, voters, learners, catch_up });
-    prop_oneof![60 => event(nodes), 4 => change, 1 => (1..=nodes).prop_map(Command::Resign)]
-}
-
-fn events<E: Strategy<Value = Command>>(event: E) -> impl Strategy<Value = Vec<Command>> {
-    prop::collection::vec(event, 1..250)
+fn event_or_change(nodes: u32) -> impl Strategy<Value = String> {
+    let list = |ids: Vec<String>| if ids.is_empty() { "none".to_owned() } else { ids.join(",") };
+    let ids = move |count| prop::collection::vec((1..=nodes).prop_map(|id| id.to_string()), count).prop_map(list);
+    let change = (1..=nodes, ids(0..5), ids(0..3), any::<bool>()).prop_map(|(node, voters, learners, catch_up)| {
+        format!("change {node} voters {voters} learners {learners}{}", if catch_up { " catch-up" } else { "" })
+    });
+    prop_oneof![60 => event(nodes), 4 => change, 1 => (1..=nodes).prop_map(|node| format!("resign {node}"))]
 }
 
 fn three_nodes() -> impl Strategy<Value = RandomScript> {
-    (any::<u64>(), events(event(3))).prop_map(|(seed, events)| RandomScript::new(start(3, 3, seed, false), events))
+    script(any::<u64>().prop_map(|seed| format!("nodes 3\nseed {seed}\nlimits {LIMITS}")), event(3))
 }
 
 fn an_established_leader() -> impl Strategy<Value = RandomScript> {
-    let group = (1_u32..=5).prop_flat_map(|nodes| (Just(nodes), events(event(nodes))));
-    (any::<u64>(), group).prop_map(|(seed, (nodes, events))| RandomScript::new(start(nodes, nodes, seed, true), events))
+    let start = |nodes| any::<u64>().prop_map(move |seed| start(nodes, nodes, seed, LIMITS));
+    (1_u32..=5).prop_flat_map(move |nodes| script(start(nodes), event(nodes)))
 }
 
 /// Entries leave the cache early, so the leader reads them from the storage. Appends are small and limited in number.
 fn small_limits() -> impl Strategy<Value = RandomScript> {
-    let drawn = (0_u64..120, 1_u64..120, 1_u64..4);
-    (any::<u64>(), drawn, events(event(3))).prop_map(|(seed, (cache, append, inflight), events)| {
-        let mut start = start(3, 3, seed, true);
-        start[2] = limits([("cache", cache), ("append", append), ("inflight", inflight), ("chunk", 3), ("tail", 0)]);
-        RandomScript::new(start, events)
-    })
+    let start = (any::<u64>(), 0..120, 1..120, 1..4).prop_map(|(seed, cache, append, inflight)| {
+        start(3, 3, seed, &format!("cache={cache} append={append} inflight={inflight} chunk=3 tail=0"))
+    });
+    script(start, event(3))
 }
 
-/// Node 3 lags behind while the log is compacted often. It receives snapshots in chunks of three bytes.
+/// The log is compacted often.
 fn compaction() -> impl Strategy<Value = RandomScript> {
-    let often = prop_oneof![
+    let event = prop_oneof![
         20 => event(3),
-        3 => (1_u32..=3).prop_map(Command::Snapshot),
-        2 => (1_u32..=3).prop_map(|node| Command::Propose { node, payloads: vec![Bytes::new(); 2] }),
-        2 => Just(Command::Settle),
+        3 => (1..=3).prop_map(|node| format!("snapshot {node}")),
+        2 => (1..=3).prop_map(|node| format!("propose {node} $.0 $.1")),
+        2 => Just("settle".to_owned()),
     ];
-    (any::<u64>(), 0_u64..3, events(often)).prop_map(|(seed, tail, events)| {
-        let mut start = start(3, 3, seed, true);
-        start[2] = limits([("chunk", 3), ("tail", tail)]);
-        start.push(Command::Isolate(3));
-        RandomScript::new(start, events)
-    })
+    script(start_with_lag(3), event)
 }
 
 /// Random changes of three voters and three other servers.
 fn membership_changes() -> impl Strategy<Value = RandomScript> {
-    (any::<u64>(), events(event_or_change(6)))
-        .prop_map(|(seed, events)| RandomScript::new(start(6, 3, seed, true), events))
+    script(any::<u64>().prop_map(|seed| start(6, 3, seed, LIMITS)), event_or_change(6))
 }
-
-/// A node hands out committed entries in up to three parts: those already handed out, those in the storage, and those
-/// in the cache.
-const ALL_APPLIED: usize = 3;
 
 /// State machines apply entries and restore snapshots with a delay. Meanwhile, leaders, members and logs change.
 fn slow_state_machines() -> impl Strategy<Value = RandomScript> {
-    let applied = |node| Command::Applied { node, index: u64::MAX };
-    let restored = |node| Command::Restored { node, index: 0 };
-    let some = |commands: Vec<Command>| commands;
-    let often = prop_oneof![
-        30 => event_or_change(4).prop_filter("snapshots are created below", |event| !matches!(event, Command::Snapshot(_)))
-            .prop_map(move |event| some(vec![event])),
-        2 => (1_u32..=4).prop_map(move |node| some(vec![applied(node)])),
-        1 => (1_u32..=4).prop_map(move |node| some(vec![restored(node)])),
-        // A snapshot after all committed entries are applied.
-        2 => (1_u32..=4).prop_map(move |node| some([vec![applied(node); ALL_APPLIED], vec![Command::Snapshot(node)]].concat())),
-        1 => Just(some(vec![Command::Settle])),
+    // A node hands out committed entries in up to three parts: those already handed out, those in the storage, and
+    // those in the cache.
+    let apply_all = |node: u32| format!("applied {node}\n").repeat(3);
+    let event = prop_oneof![
+        30 => event_or_change(4).prop_filter("snapshots are created below", |event| !event.starts_with("snapshot")),
+        2 => (1..=4).prop_map(|node| format!("applied {node}")),
+        1 => (1..=4).prop_map(|node| format!("restored {node}")),
+        2 => (1_u32..=4).prop_map(move |node| format!("{}snapshot {node}", apply_all(node))),
+        1 => Just("settle".to_owned()),
     ];
-    (any::<u64>(), 0_u64..3, prop::collection::vec(often, 1..250)).prop_map(move |(seed, tail, events)| {
-        let mut start = start(4, 3, seed, true);
-        start[2] = limits([("chunk", 3), ("tail", tail)]);
-        start.extend([Command::Apply(false), Command::Isolate(3)]);
-        let prompt = (1..=4).flat_map(|node| [vec![restored(node)], vec![applied(node); ALL_APPLIED]].concat());
-        let end = std::iter::once(Command::Apply(true)).chain(prompt);
-        RandomScript::new(start, events.into_iter().flatten().chain(end).collect())
-    })
+    // The state machines catch up before the cluster has to recover.
+    let catch_up = [1, 2, 3, 4].map(|node| format!("restored {node}\n{}", apply_all(node))).concat();
+    let end = format!("apply on\n{catch_up}expect recovery");
+    script(start_with_lag(4).prop_map(|start| start + "\napply off"), event)
+        .prop_map(move |script| RandomScript(script.0.replace("expect recovery", &end)))
 }
 
 /// Divides the usual number of cases, 256 or `PROPTEST_CASES`, for tests with long cases.
@@ -213,27 +180,11 @@ fn a_failing_script_is_minimized_and_printed() {
     // Independent of the environment variables that configure the other tests.
     let config = ProptestConfig { cases: 256, max_shrink_iters: 1_024, ..ProptestConfig::default() };
     let mut runner = TestRunner::new(ProptestConfig { failure_persistence: None, ..config });
-    let is_transfer = |command: &Command| matches!(command, Command::Resign(_));
     let result = runner.run(&membership_changes(), |script| {
-        prop_assert!(!script.0.iter().any(is_transfer));
+        prop_assert!(!script.0.contains("resign"));
         Ok(())
     });
     let Err(TestError::Fail(_, shortest)) = result else { panic!("no script transfers leadership: {result:?}") };
-    let printed = format!("{shortest:?}");
-    assert_eq!(
-        printed.lines().collect::<Vec<_>>(),
-        [
-            "a script:",
-            "",
-            "nodes 6 voters 3",
-            "seed 0",
-            "limits chunk=8 tail=1",
-            "elect 1",
-            "sync off",
-            "resign 1",
-            "expect recovery"
-        ]
-    );
-    let read_back: Vec<Command> = printed.lines().skip(2).map(|line| Command::parse(line).unwrap()).collect();
-    assert!(read_back == shortest.0, "the printed script has the same commands");
+    let expected = "nodes 6 voters 3\nseed 0\nlimits chunk=8 tail=1\nelect 1\nsync off\nresign 1\nexpect recovery\n";
+    assert_eq!(format!("{shortest:?}"), format!("a script:\n\n{expected}"));
 }

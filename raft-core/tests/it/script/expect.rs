@@ -1,11 +1,11 @@
 //! The facts that `expect` checks. A fact is a name, usually a node, and the expected value.
 
-use raft_core::{Action, Message, Node, RoleName};
+use raft_core::{Action, Message, RoleName};
 
 use super::interpreter::Interpreter;
 use super::notation::{self, number, parse_link};
 use super::trace;
-use crate::cluster::{Cluster, all_entries};
+use crate::cluster::{Cluster, all_entries, newest_leader};
 
 /// Returns an error if a fact is false, or if it is true and `not` is set.
 pub fn check(interpreter: &mut Interpreter, not: bool, fact: &str) -> Result<(), String> {
@@ -18,7 +18,7 @@ pub fn check(interpreter: &mut Interpreter, not: bool, fact: &str) -> Result<(),
         "sent" => sent(interpreter, rest)?,
         "action" => action(interpreter, rest)?,
         "progress" => progress(interpreter, rest)?,
-        "recovery" => return check_recovery(interpreter),
+        "recovery" => return check_recovery(&mut interpreter.cluster),
         _ => {
             let (found, expected) = value(interpreter, name, rest)?;
             (matches(&found, &expected)?, found)
@@ -32,22 +32,22 @@ pub fn check(interpreter: &mut Interpreter, not: bool, fact: &str) -> Result<(),
 }
 
 /// Returns the present and the expected value of a fact about the cluster or about a node.
-fn value(interpreter: &mut Interpreter, name: &str, rest: &str) -> Result<(String, String), String> {
+fn value(interpreter: &Interpreter, name: &str, rest: &str) -> Result<(String, String), String> {
+    let cluster = &interpreter.cluster;
     let of_cluster = match name {
-        "leader" => Some(none_if_empty(&interpreter.cluster()?.leaders())),
-        "pending-reads" => Some(interpreter.cluster()?.observer.unanswered_reads().to_string()),
-        "elections-won" => Some(interpreter.cluster()?.observer.terms_led().len().to_string()),
-        "undelivered" => Some(interpreter.cluster()?.network.len().to_string()),
+        "leader" => Some(trace::or_none(cluster.leaders())),
+        "pending-reads" => Some(cluster.observer.unanswered_reads().to_string()),
+        "elections-won" => Some(cluster.observer.terms_led().len().to_string()),
+        "undelivered" => Some(cluster.network.len().to_string()),
         _ => None,
     };
     if let Some(found) = of_cluster {
         return Ok((found, rest.to_owned()));
     }
     let (node, expected) = rest.split_once(' ').unwrap_or((rest, ""));
-    let id: u32 = number(node)?;
-    let status = interpreter.status(id)?;
-    let cluster = interpreter.cluster_with(id)?;
+    let id = interpreter.node(node)?;
     let node = cluster.node(id);
+    let status = node.status();
     let found = match name {
         "role" => status.role.to_string(),
         "term" => status.term.to_string(),
@@ -61,23 +61,15 @@ fn value(interpreter: &mut Interpreter, name: &str, rest: &str) -> Result<(Strin
         "log" => trace::terms(&status, &all_entries(node)),
         "entries" => notation::entries(&all_entries(node)),
         "same-log" => {
-            let other: u32 = number(expected)?;
-            let entries = all_entries(node);
-            let expected = all_entries(interpreter.cluster_with(other)?.node(other));
-            return Ok((notation::entries(&entries), notation::entries(&expected)));
+            let other = cluster.node(interpreter.node(expected)?);
+            return Ok((notation::entries(&all_entries(node)), notation::entries(&all_entries(other))));
         }
-        "commands" => {
-            let commands: Vec<String> = cluster.applied[id as usize - 1].iter().map(notation::payload).collect();
-            if commands.is_empty() { "none".to_owned() } else { commands.join(" ") }
-        }
+        "commands" => trace::or_none(cluster.applied[id as usize - 1].iter().map(notation::payload)),
         "members" => format!("{{{}}}", status.configuration),
         "snapshot" => status.snapshot_index.to_string(),
         "first" => status.first_index.to_string(),
-        "receiving" => {
-            let received = |(index, bytes)| format!("{index}+{bytes}");
-            status.receiving.map_or_else(|| "none".to_owned(), received)
-        }
-        "lease" => status.lease.map_or_else(|| "none".to_owned(), |ticks| ticks.to_string()),
+        "receiving" => trace::or_none(status.receiving.map(|(index, bytes)| format!("{index}+{bytes}"))),
+        "lease" => trace::or_none(status.lease),
         "uncommitted" => status.uncommitted_bytes.to_string(),
         "transfer" => trace::or_none(status.transfer),
         "promotion" => trace::promotion(&status),
@@ -89,16 +81,12 @@ fn value(interpreter: &mut Interpreter, name: &str, rest: &str) -> Result<(Strin
 
 /// Compares a value with the expected value, which may be a bound: `>4`, `>=4`, `<4` or `<=4`.
 fn matches(found: &str, expected: &str) -> Result<bool, String> {
-    let compare = |bound: &str, holds: fn(u64, u64) -> bool| Ok(holds(number(found)?, number(bound)?));
-    if let Some(bound) = expected.strip_prefix(">=") {
-        return compare(bound, |found, bound| found >= bound);
-    }
-    if let Some(bound) = expected.strip_prefix("<=") {
-        return compare(bound, |found, bound| found <= bound);
-    }
-    match expected.split_at_checked(1) {
-        Some((">", bound)) => compare(bound, |found, bound| found > bound),
-        Some(("<", bound)) => compare(bound, |found, bound| found < bound),
+    let bound = expected.trim_start_matches(['<', '>', '=']);
+    match &expected[..expected.len() - bound.len()] {
+        ">" => Ok(number::<u64>(found)? > number(bound)?),
+        ">=" => Ok(number::<u64>(found)? >= number(bound)?),
+        "<" => Ok(number::<u64>(found)? < number(bound)?),
+        "<=" => Ok(number::<u64>(found)? <= number(bound)?),
         _ if expected.is_empty() => Err("the expected value is missing".to_owned()),
         _ => Ok(found == expected),
     }
@@ -147,29 +135,28 @@ fn begins_with_words(text: &str, words: &str) -> bool {
 }
 
 /// `1 2 match=4 probe`: the progress of node 2, as leader 1 records it, has all of these words.
-fn progress(interpreter: &mut Interpreter, expected: &str) -> Result<(bool, String), String> {
+fn progress(interpreter: &Interpreter, expected: &str) -> Result<(bool, String), String> {
     let words: Vec<&str> = expected.split(' ').collect();
     let [node, follower, words @ ..] = &words[..] else {
         return Err("expected a leader and a follower: progress 1 2 match=4".to_owned());
     };
-    let (node, follower): (u32, u32) = (number(node)?, number(follower)?);
-    let config = interpreter.config().clone();
-    let status = interpreter.status(node)?;
+    let (follower, config) = (number::<u32>(follower)?, &interpreter.setup.config);
+    let status = interpreter.cluster.node(interpreter.node(node)?).status();
     let progress = status.followers.iter().find(|(id, _)| id.0 == follower);
-    let found = progress.map_or_else(|| "unknown".to_owned(), |(_, progress)| notation::progress(progress, &config));
+    let found = progress.map_or_else(|| "unknown".to_owned(), |(_, progress)| notation::progress(progress, config));
     Ok((words.iter().all(|word| found.split(' ').any(|found| found == *word)), found))
 }
 
 /// Ends all faults and checks that the cluster recovers within ten election timeouts: a leader commits a new entry, all
 /// members have applied the same commands, every read has a result, and no node reports an error of another.
-fn check_recovery(interpreter: &mut Interpreter) -> Result<(), String> {
-    interpreter.cluster()?.reconnect();
-    interpreter.cluster()?.down.clear();
-    interpreter.set_sync(true, &[])?;
-    interpreter.settle()?;
-    let cluster = interpreter.cluster()?;
+fn check_recovery(cluster: &mut Cluster) -> Result<(), String> {
+    cluster.reconnect();
+    cluster.down.clear();
+    cluster.hanging.clear();
+    cluster.sync = true;
+    cluster.settle_with_disks();
     for _ in 0..10 * 15 / 6 {
-        let newest = cluster.leaders().into_iter().max_by_key(|leader| cluster.term(*leader));
+        let newest = newest_leader(cluster);
         if let Some(leader) = newest {
             cluster.propose(leader, "after");
         }
@@ -185,8 +172,7 @@ fn check_recovery(interpreter: &mut Interpreter) -> Result<(), String> {
             None => Ok(()),
         };
     }
-    let states: Vec<_> = cluster.nodes.iter().map(Node::status).collect();
-    let reads = cluster.observer.unanswered_reads();
+    let (states, reads) = (cluster.statuses(), cluster.observer.unanswered_reads());
     Err(format!("no recovery within ten election timeouts, {reads} reads without a result: {states:#?}"))
 }
 
@@ -199,9 +185,4 @@ fn is_up_to_date(cluster: &Cluster, leader: u32) -> bool {
         && !status.configuration.is_joint()
         && commands.last().is_some_and(|last| last == "after")
         && members.iter().all(|id| cluster.applied[id.0 as usize - 1] == *commands)
-}
-
-fn none_if_empty(ids: &[u32]) -> String {
-    let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
-    if ids.is_empty() { "none".to_owned() } else { ids.join(" ") }
 }

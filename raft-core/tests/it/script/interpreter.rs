@@ -1,20 +1,18 @@
-//! Executes the commands of a script on a cluster in memory and records the trace.
+//! Executes the commands of a script on a cluster in memory and records the trace. `tests/scripts/README.md` explains
+//! each command.
 
-use raft_core::{
-    Action, Config, Event, LogIndex, MembershipChange, Message, Node, NodeId, ReadId, RoleName, Status, Storage,
-    StorageError, WriteId,
-};
+use raft_core::{Action, Event, LogIndex, Message, NodeId, ReadId, Status, Storage, StorageError, WriteId};
 
-use super::command::{Command, MessageSelector};
+use super::notation::{number, numbers, parse_link, parse_message, parse_payload};
 use super::setup::Setup;
 use super::trace::{self, Detail};
 use super::{expect, notation};
-use crate::cluster::{Cluster, Step, all_entries};
+use crate::cluster::{Cluster, Step, all_entries, change};
 
 pub struct Interpreter {
-    setup: Setup,
-    /// `None` until the first command that is not part of the setup.
-    cluster: Option<Cluster>,
+    pub setup: Setup,
+    /// Empty until the first command that is not part of the setup.
+    pub cluster: Cluster,
     is_tracing: bool,
     /// The status of each node after its last step.
     last_status: Vec<Status>,
@@ -22,193 +20,152 @@ pub struct Interpreter {
     pub last_steps: Vec<Step>,
     /// The trace of the current command.
     trace: Vec<String>,
-    config: Config,
 }
 
 impl Interpreter {
     pub fn new(is_tracing: bool) -> Self {
-        Self {
-            setup: Setup::default(),
-            cluster: None,
-            is_tracing,
-            last_status: Vec::new(),
-            last_steps: Vec::new(),
-            trace: Vec::new(),
-            config: Config::new(NodeId(1)),
-        }
+        let (setup, cluster) = (Setup::new(0, 0), Cluster::empty());
+        Self { setup, cluster, is_tracing, last_status: Vec::new(), last_steps: Vec::new(), trace: Vec::new() }
     }
 
     /// Executes one command and returns its trace.
-    pub fn execute(&mut self, command: &Command) -> Result<Vec<String>, String> {
-        if let Command::Expect { not, fact } = command {
-            expect::check(self, *not, fact)?;
-            return Ok(Vec::new());
+    pub fn execute(&mut self, command: &str) -> Result<Vec<String>, String> {
+        let words: Vec<&str> = command.split_whitespace().collect();
+        if let ["nodes", ..] = words[..] {
+            *self = Self::new(self.is_tracing);
         }
-        self.last_steps.clear();
-        if !self.change_setup(command)? {
-            self.start()?;
-            if !self.change_network(command)? {
-                self.change_nodes(command)?;
-            }
+        let has_started = !self.cluster.nodes.is_empty();
+        if self.setup.apply(&words)? {
+            return if has_started {
+                Err("the cluster has started: nodes 3 begins a new one".into())
+            } else {
+                Ok(vec![])
+            };
+        }
+        if !has_started {
+            self.cluster = self.setup.build()?;
+            self.cluster.steps = self.is_tracing.then(Vec::new);
+            self.last_status = self.cluster.statuses();
+        }
+        match &words[..] {
+            ["expect", "not", fact @ ..] => expect::check(self, true, &fact.join(" "))?,
+            ["expect", fact @ ..] => expect::check(self, false, &fact.join(" "))?,
+            words => self.change_cluster(words)?,
         }
         Ok(std::mem::take(&mut self.trace))
     }
 
-    pub fn cluster(&mut self) -> Result<&mut Cluster, String> {
-        self.cluster.as_mut().ok_or_else(|| "there is no cluster: begin with nodes 3".to_owned())
-    }
-
-    pub fn status(&mut self, node: u32) -> Result<Status, String> {
-        Ok(self.cluster_with(node)?.node(node).status())
-    }
-
-    /// Returns the cluster, or an error if it does not have this node.
-    pub fn cluster_with(&mut self, node: u32) -> Result<&mut Cluster, String> {
-        let cluster = self.cluster()?;
-        if (1..=cluster.nodes.len() as u32).contains(&node) {
-            Ok(cluster)
-        } else {
-            Err(format!("there is no node {node}"))
+    /// Executes commands, one per line. Panics if one fails.
+    pub fn execute_all(&mut self, commands: &str) {
+        for command in commands.lines() {
+            self.execute(command).unwrap_or_else(|error| panic!("{command}: {error}"));
         }
     }
 
-    /// The configuration that all nodes share, except for their ids and seeds.
-    pub const fn config(&self) -> &Config {
-        &self.config
+    /// Parses the id of an existing node.
+    pub fn node(&self, word: &str) -> Result<u32, String> {
+        let node = number(word)?;
+        self.cluster.ids().find(|id| *id == node).ok_or_else(|| format!("there is no node {node}"))
     }
 
-    /// Executes a command that describes the initial state. Returns `false` for other commands.
-    fn change_setup(&mut self, command: &Command) -> Result<bool, String> {
-        if matches!(command, Command::Nodes { .. }) {
-            self.cluster = None;
+    fn change_cluster(&mut self, words: &[&str]) -> Result<(), String> {
+        self.last_steps.clear();
+        match words {
+            ["run", times] => {
+                for tick in 1..=number::<u32>(times)? {
+                    self.cluster.run(1);
+                    self.record(Some(&format!("tick {tick}")), Detail::Changes);
+                }
+            }
+            ["forge", message @ ..] => {
+                let message = parse_message(&message.join(" "))?;
+                self.cluster.step(self.node(&message.to.to_string())?, message);
+            }
+            ["sync", "on"] => {
+                self.cluster.sync = true;
+                self.cluster.hanging.clear();
+                self.persist_all();
+            }
+            ["sync", "off"] => self.cluster.sync = false,
+            ["sync", "off", nodes @ ..] => self.cluster.hanging.extend(numbers(&nodes.join(","))?),
+            ["apply", "on"] => self.cluster.apply = true,
+            ["apply", "off"] => self.cluster.apply = false,
+            ["deliver"] => self.deliver_all()?,
+            ["deliver", selector @ ..] => {
+                // New messages are added at the end, and each removal moves the rest by one position.
+                for (position, removed) in self.select(selector)?.into_iter().zip(0..) {
+                    self.deliver(position - removed);
+                }
+            }
+            ["drop", selector @ ..] => {
+                for position in self.select(selector)?.into_iter().rev() {
+                    self.cluster.network.remove(position);
+                }
+            }
+            ["duplicate", selector @ ..] => {
+                for position in self.select(selector)? {
+                    self.cluster.network.push(self.cluster.network[position].clone());
+                }
+            }
+            ["settle"] => self.settle()?,
+            ["cut", link] => self.cluster.cut.push(parse_link(link)?),
+            ["cut", a, b] => self.cluster.cut.extend([(number(a)?, number(b)?), (number(b)?, number(a)?)]),
+            ["heal"] => self.cluster.reconnect(),
+            [name, node, arguments @ ..] => self.change_node(name, self.node(node)?, arguments)?,
+            _ => return Err(unknown(&words.join(" "))),
         }
-        let is_setup = self.setup.apply(command);
-        if is_setup && self.cluster.is_some() {
-            return Err("the cluster has started: nodes 3 begins a new one".to_owned());
-        }
-        Ok(is_setup)
+        self.record(None, Detail::Everything);
+        Ok(())
     }
 
-    fn start(&mut self) -> Result<(), String> {
-        if self.cluster.is_none() {
-            let (mut cluster, config) = self.setup.build()?;
-            cluster.steps = self.is_tracing.then(Vec::new);
-            self.last_status = cluster.nodes.iter().map(Node::status).collect();
-            self.config = config;
-            self.cluster = Some(cluster);
+    /// Executes a command whose first argument is a node.
+    fn change_node(&mut self, name: &str, node: u32, arguments: &[&str]) -> Result<(), String> {
+        match (name, arguments) {
+            ("elect", []) => {
+                self.cluster.elect(node);
+                self.record(None, Detail::Changes);
+            }
+            ("tick", [] | ["1"]) => self.cluster.tick(node, 1),
+            ("tick", [times]) => {
+                for tick in 1..=number::<u32>(times)? {
+                    self.cluster.tick(node, 1);
+                    self.record(Some(&format!("tick {tick}")), Detail::Everything);
+                }
+            }
+            ("persist", writes) => self.cluster.persist(node, number_or(writes, usize::MAX)?),
+            ("report", [write]) => {
+                let durable = self.cluster.node_mut(node).storage_mut().persisted().unwrap();
+                self.cluster.step(node, Event::Persisted(durable.min(WriteId(number(write)?))));
+            }
+            ("snapshot", []) => drop(self.cluster.create_snapshot(node)),
+            ("restored", index) => report_restored(&mut self.cluster, node, LogIndex(number_or(index, 0)?)),
+            ("crash", surviving) => {
+                self.restart(node, number_or(surviving, 0)?);
+                self.cluster.down.insert(node);
+            }
+            ("restart", surviving) => {
+                let surviving = number_or(surviving, 0)?;
+                if !self.cluster.down.remove(&node) {
+                    self.restart(node, surviving);
+                }
+            }
+            ("wipe", [incarnation]) => {
+                self.cluster.wipe(node, number(incarnation)?);
+                self.last_status[node as usize - 1] = self.cluster.node(node).status();
+            }
+            ("isolate", []) => self.cluster.isolate(node),
+            _ => step(&mut self.cluster, node, parse_event(name, arguments)?),
         }
         Ok(())
     }
 
-    fn change_nodes(&mut self, command: &Command) -> Result<(), String> {
-        match command {
-            Command::Run(times) => {
-                for tick in 1..=*times {
-                    self.record(Some(&format!("tick {tick}")), Detail::Changes, |cluster| cluster.run(1))?;
-                }
-            }
-            Command::Elect(node) => {
-                self.cluster_with(*node)?;
-                self.record(None, Detail::Changes, |cluster| {
-                    cluster.step(*node, Event::Campaign);
-                    cluster.settle();
-                })?;
-                if self.status(*node)?.role != RoleName::Leader {
-                    return Err(format!("node {node} lost the election"));
-                }
-            }
-            Command::Sync { on, nodes } => self.set_sync(*on, nodes)?,
-            Command::Apply(on) => self.cluster()?.apply = *on,
-            Command::Crash { node, surviving } => {
-                self.restart(*node, *surviving)?;
-                self.cluster()?.down.insert(*node);
-            }
-            Command::Restart { node, surviving } => {
-                if !self.cluster_with(*node)?.down.remove(node) {
-                    self.restart(*node, *surviving)?;
-                }
-            }
-            Command::Wipe { node, incarnation } => {
-                self.cluster_with(*node)?.wipe(*node, *incarnation);
-                self.last_status[*node as usize - 1] = self.status(*node)?;
-            }
-            Command::Restored { node, index } => {
-                let (id, index) = (*node, LogIndex(*index));
-                self.cluster_with(id)?;
-                self.record(None, Detail::Everything, |cluster| report_restored(cluster, id, index))?;
-            }
-            Command::Snapshot(node) => {
-                self.cluster_with(*node)?;
-                self.record(None, Detail::Everything, |cluster| drop(cluster.create_snapshot(*node)))?;
-            }
-            Command::Persist { node, writes } => {
-                self.cluster_with(*node)?;
-                let writes = writes.unwrap_or(usize::MAX);
-                self.record(None, Detail::Everything, |cluster| cluster.persist(*node, writes))?;
-            }
-            Command::Tick { node, times } => {
-                self.cluster_with(*node)?;
-                for tick in 1..=*times {
-                    let header = format!("tick {tick}");
-                    let header = (*times > 1).then_some(&*header);
-                    self.record(header, Detail::Everything, |cluster| cluster.tick(*node, 1))?;
-                }
-            }
-            Command::Report { node, write } => {
-                let durable = self.cluster_with(*node)?.node_mut(*node).storage_mut().persisted();
-                let write = WriteId(*write).min(durable.map_err(|error| error.to_string())?);
-                self.record(None, Detail::Everything, |cluster| drop(cluster.step(*node, Event::Persisted(write))))?;
-            }
-            other => {
-                let (node, event) = event(other).ok_or_else(|| format!("\"{other}\" is not an event of a node"))?;
-                self.cluster_with(node)?;
-                self.record(None, Detail::Everything, |cluster| step(cluster, node, event))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Executes a command that concerns the network. Returns `false` for other commands.
-    fn change_network(&mut self, command: &Command) -> Result<bool, String> {
-        match command {
-            Command::Deliver(selector) => self.deliver(selector)?,
-            Command::Drop(MessageSelector::All) => self.cluster()?.network.clear(),
-            Command::Drop(selector) => {
-                let positions = self.positions(selector)?;
-                let network = &mut self.cluster()?.network;
-                for position in positions.into_iter().rev() {
-                    network.remove(position);
-                }
-            }
-            Command::Duplicate(selector) => {
-                let positions = self.positions(selector)?;
-                let network = &mut self.cluster()?.network;
-                let copies: Vec<Message> = positions.into_iter().map(|position| network[position].clone()).collect();
-                network.extend(copies);
-            }
-            Command::Settle => self.settle()?,
-            Command::Cut(links) => self.cluster()?.cut.extend(links),
-            Command::Isolate(node) => self.cluster_with(*node)?.isolate(*node),
-            Command::Heal => self.cluster()?.reconnect(),
-            _ => return Ok(false),
-        }
-        Ok(true)
-    }
-
-    /// Runs `action` and adds the steps that it causes to the trace, below `header`.
-    fn record(
-        &mut self,
-        header: Option<&str>,
-        detail: Detail,
-        action: impl FnOnce(&mut Cluster),
-    ) -> Result<(), String> {
-        let cluster = self.cluster()?;
-        action(cluster);
-        let Some(steps) = cluster.steps.as_mut().map(std::mem::take) else { return Ok(()) };
+    /// Adds the steps since the last call to the trace, below `header`.
+    fn record(&mut self, header: Option<&str>, detail: Detail) {
+        let Some(steps) = self.cluster.steps.as_mut().map(std::mem::take) else { return };
         let mut lines = Vec::new();
         for step in &steps {
             let last_status = &mut self.last_status[step.id as usize - 1];
-            lines.extend(trace::lines(step, last_status, &self.config, detail));
+            lines.extend(trace::lines(step, last_status, &self.setup.config, detail));
             last_status.clone_from(&step.after);
         }
         match header {
@@ -220,138 +177,102 @@ impl Interpreter {
             _ => self.trace.extend(lines),
         }
         self.last_steps.extend(steps);
-        Ok(())
     }
 
-    fn deliver(&mut self, selector: &MessageSelector) -> Result<(), String> {
-        if *selector == MessageSelector::All {
-            for _ in 0..10_000 {
-                if self.cluster()?.network.is_empty() {
-                    return Ok(());
-                }
-                self.deliver_one(0)?;
-            }
-            return Err("the nodes never stop sending messages".to_owned());
-        }
-        // New messages are added at the end, and each removal moves the rest by one position.
-        for (position, removed) in self.positions(selector)?.into_iter().zip(0..) {
-            self.deliver_one(position - removed)?;
-        }
-        Ok(())
-    }
-
-    fn deliver_one(&mut self, position: usize) -> Result<(), String> {
-        let cluster = self.cluster()?;
-        if cluster.steps.is_none() {
-            cluster.deliver(position);
-            return Ok(());
-        }
-        let message = &cluster.network[position];
-        let (from, to) = (message.from.0, message.to.0);
-        let is_lost =
-            cluster.cut.contains(&(from, to)) || to as usize > cluster.nodes.len() || cluster.down.contains(&to);
-        let lost = if is_lost { " lost" } else { "" };
-        let header = format!("{from}->{to} {}{lost}", notation::kind(&message.body));
-        self.record(Some(&header), Detail::Everything, |cluster| cluster.deliver(position))
-    }
-
-    /// Returns the positions of the selected messages in the network, in ascending order.
-    fn positions(&mut self, selector: &MessageSelector) -> Result<Vec<usize>, String> {
-        let network = &self.cluster()?.network;
-        let is_selected = |message: &Message| match selector {
-            MessageSelector::All | MessageSelector::Round => true,
-            MessageSelector::At(_) => false,
-            MessageSelector::Kind(kind) => notation::kind(&message.body) == *kind,
-            MessageSelector::Link { from, to, kind } => {
-                (message.from.0, message.to.0) == (*from, *to)
-                    && kind.as_ref().is_none_or(|kind| notation::kind(&message.body) == *kind)
-            }
-        };
-        let found: Vec<usize> = match selector {
-            MessageSelector::At(index) => index.checked_rem(network.len()).into_iter().collect(),
-            _ => (0..network.len()).filter(|position| is_selected(&network[*position])).collect(),
-        };
-        match selector {
-            MessageSelector::Link { .. } | MessageSelector::Kind(_) if found.is_empty() => {
-                Err("there is no such message to deliver".to_owned())
-            }
-            _ => Ok(found),
-        }
-    }
-
-    /// Delivers messages and completes writes until none are left.
-    pub fn settle(&mut self) -> Result<(), String> {
-        for _ in 0..200 {
-            self.persist_all()?;
-            if self.cluster()?.network.is_empty() {
+    /// Delivers all messages, including those that are sent in response.
+    fn deliver_all(&mut self) -> Result<(), String> {
+        for _ in 0..10_000 {
+            if self.cluster.network.is_empty() {
                 return Ok(());
             }
-            self.deliver(&MessageSelector::All)?;
+            self.deliver(0);
         }
         Err("the nodes never stop sending messages".to_owned())
     }
 
-    /// Switches immediate durability on for all nodes, or off for `nodes`. No nodes means all nodes.
-    pub fn set_sync(&mut self, on: bool, nodes: &[u32]) -> Result<(), String> {
-        let cluster = self.cluster()?;
-        cluster.sync = on || (cluster.sync && !nodes.is_empty());
-        if on {
-            cluster.hanging.clear();
-            self.persist_all()?;
-        } else {
-            cluster.hanging.extend(nodes);
-        }
-        Ok(())
+    fn deliver(&mut self, position: usize) {
+        let Cluster { network, cut, nodes, down, .. } = &self.cluster;
+        let Message { from: NodeId(from), to: NodeId(to), ref body, .. } = network[position];
+        let is_lost = cut.contains(&(from, to)) || to as usize > nodes.len() || down.contains(&to);
+        let lost = if is_lost { " lost" } else { "" };
+        let header = self.is_tracing.then(|| format!("{from}->{to} {}{lost}", notation::kind(body)));
+        self.cluster.deliver(position);
+        self.record(header.as_deref(), Detail::Everything);
     }
 
-    fn persist_all(&mut self) -> Result<(), String> {
-        for id in 1..=self.cluster()?.nodes.len() as u32 {
-            self.record(None, Detail::Everything, |cluster| cluster.persist(id, usize::MAX))?;
+    /// Returns the positions of the selected messages in the network, in ascending order.
+    fn select(&self, selector: &[&str]) -> Result<Vec<usize>, String> {
+        let network = &self.cluster.network;
+        match selector {
+            [] | ["round"] => Ok((0..network.len()).collect()),
+            [at] if at.starts_with('#') => Ok(Vec::from_iter(number::<usize>(&at[1..])?.checked_rem(network.len()))),
+            // A link, a kind, or both.
+            words => {
+                let is_selected = |Message { from, to, body, .. }: &Message| {
+                    words.iter().all(|word| *word == format!("{from}->{to}") || *word == notation::kind(body))
+                };
+                let found: Vec<usize> = (0..network.len()).filter(|at| is_selected(&network[*at])).collect();
+                if found.is_empty() { Err("there is no such message to deliver".to_owned()) } else { Ok(found) }
+            }
         }
-        Ok(())
+    }
+
+    /// Delivers messages and completes writes until none are left.
+    fn settle(&mut self) -> Result<(), String> {
+        for _ in 0..200 {
+            self.persist_all();
+            if self.cluster.network.is_empty() {
+                return Ok(());
+            }
+            self.deliver_all()?;
+        }
+        Err("the nodes never stop sending messages".to_owned())
+    }
+
+    fn persist_all(&mut self) {
+        self.cluster.ids().for_each(|id| self.cluster.persist(id, usize::MAX));
+        self.record(None, Detail::Everything);
     }
 
     /// Restarts a node with its durable state and the oldest `surviving` pending writes.
-    fn restart(&mut self, node: u32, surviving: usize) -> Result<(), String> {
-        let is_tracing = self.is_tracing;
-        let cluster = self.cluster_with(node)?;
-        cluster.crash(node, surviving);
-        let restarted = cluster.node(node);
+    fn restart(&mut self, node: u32, surviving: usize) {
+        self.cluster.crash(node, surviving);
+        let restarted = self.cluster.node(node);
         let status = restarted.status();
-        if is_tracing {
-            let vote = trace::or_none(restarted.voted_for());
-            let log = trace::terms(&status, &all_entries(restarted));
-            self.trace.push(format!("{node}: recovers t{} vote {vote} log {log}", status.term));
-        }
+        let (vote, log) = (trace::or_none(restarted.voted_for()), trace::terms(&status, &all_entries(restarted)));
+        self.trace.push(format!("{node}: recovers t{} vote {vote} log {log}", status.term));
         self.last_status[node as usize - 1] = status;
-        Ok(())
     }
 }
 
-/// Returns the event of a command that consists of a single event.
-fn event(command: &Command) -> Option<(u32, Event)> {
-    let ids = |ids: &[u32]| ids.iter().copied().map(NodeId).collect();
-    Some(match command {
-        Command::Campaign(node) => (*node, Event::Campaign),
-        Command::Propose { node, payloads } => (*node, Event::Propose(payloads.clone())),
-        Command::Read { node, read } => (*node, Event::Read(ReadId(*read))),
-        Command::Change { node, voters, learners, catch_up } => {
-            let change = MembershipChange {
-                voters: ids(voters),
-                learners: ids(learners),
-                catch_up: *catch_up,
-                addresses: Vec::new(),
-            };
-            (*node, Event::ChangeMembership(change))
-        }
-        Command::Transfer { node, to } => (*node, Event::TransferLeadership(NodeId(*to))),
-        Command::Resign(node) => (*node, Event::ResignLeadership),
-        Command::Unreachable { node, peer } => (*node, Event::Unreachable(NodeId(*peer))),
-        Command::Forge(message) => (message.to.0, Event::Message(message.clone())),
-        Command::Fail { node, message } => (*node, Event::WriteFailed(StorageError::Io { what: message.clone() })),
-        Command::Applied { node, index } => (*node, Event::Applied(LogIndex(*index))),
-        _ => return None,
+/// Parses a command that consists of a single event.
+fn parse_event(name: &str, arguments: &[&str]) -> Result<Event, String> {
+    let catch_up = arguments.ends_with(&["catch-up"]);
+    Ok(match (name, arguments) {
+        ("campaign", []) => Event::Campaign,
+        ("propose", words) => Event::Propose(words.iter().copied().map(parse_payload).collect::<Result<_, _>>()?),
+        ("read", [read]) => Event::Read(ReadId(number(read.trim_start_matches('r'))?)),
+        ("change", _) => match arguments.strip_suffix(&["catch-up"]).unwrap_or(arguments) {
+            ["voters", voters] => change(&numbers(voters)?, &[], catch_up),
+            ["voters", voters, "learners", learners] => change(&numbers(voters)?, &numbers(learners)?, catch_up),
+            _ => return Err(unknown(name)),
+        },
+        ("transfer", [to]) => Event::TransferLeadership(NodeId(number(to)?)),
+        ("resign", []) => Event::ResignLeadership,
+        ("unreachable", [peer]) => Event::Unreachable(NodeId(number(peer)?)),
+        ("fail", [_, ..]) => Event::WriteFailed(StorageError::Io { what: arguments.join(" ") }),
+        ("applied", index) => Event::Applied(LogIndex(number_or(index, u64::MAX)?)),
+        _ => return Err(unknown(name)),
     })
+}
+
+/// Parses an optional argument.
+fn number_or<N: std::str::FromStr>(arguments: &[&str], default: N) -> Result<N, String> {
+    if arguments.is_empty() { Ok(default) } else { number(&arguments.join(" ")) }
+}
+
+fn unknown(command: &str) -> String {
+    format!("unknown command or wrong arguments: \"{command}\" (see tests/scripts/README.md)")
 }
 
 /// Completes the restoration of the snapshot at `index`, or of the current one if `index` is 0. Without such a request

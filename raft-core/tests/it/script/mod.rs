@@ -5,7 +5,6 @@
 //! explains the language.
 
 mod cases;
-pub mod command;
 mod expect;
 pub mod interpreter;
 mod notation;
@@ -15,8 +14,8 @@ mod trace;
 use std::fs;
 use std::path::PathBuf;
 
-use command::Command;
 use interpreter::Interpreter;
+use similar::TextDiff;
 
 fn folder() -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts"))
@@ -34,7 +33,7 @@ fn run(name: &str) {
         fs::write(&path, actual).unwrap();
         return;
     }
-    let difference = difference(&expected, &actual);
+    let difference = TextDiff::from_lines(&expected, &actual).unified_diff().to_string();
     panic!(
         "{name}.script: the trace has changed (- file, + actual):\n{difference}\n\
          To accept it: UPDATE=1 cargo test -p raft-core --test it script::cases::{name}"
@@ -55,84 +54,32 @@ fn execute(name: &str, script: &str) -> Result<String, String> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let position = Position { name, number, line };
-        let trace = Command::parse(line).and_then(|command| interpreter.execute(&command));
-        for line in trace.map_err(|error| format!("{position}\n{error}\nafter:\n{}", last_lines(&text)))? {
+        // If a safety property breaks, the output of the test ends with the command that caused it.
+        let position = format!("{name}.script:{number}: {line}");
+        println!("{position}");
+        for line in interpreter.execute(line).map_err(|error| format!("{position}\n{error}"))? {
+            println!("  {line}");
             text += &format!("  {line}\n");
         }
     }
     Ok(text)
 }
 
-fn last_lines(text: &str) -> String {
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(25)..].join("\n")
-}
-
-/// The current line of a script. It is printed if the line panics, as it does when a safety property breaks.
-struct Position<'a> {
-    name: &'a str,
-    number: u32,
-    line: &'a str,
-}
-
-impl std::fmt::Display for Position<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}.script:{}: {}", self.name, self.number, self.line)
-    }
-}
-
-impl Drop for Position<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("at {self}");
-        }
-    }
-}
-
-/// Returns the lines that differ between two texts, each with two lines of context.
-fn difference(before: &str, after: &str) -> String {
-    let (before, after): (Vec<&str>, Vec<&str>) = (before.lines().collect(), after.lines().collect());
-    // The length of the longest common subsequence of the lines from each pair of positions.
-    let mut common = vec![vec![0_u32; after.len() + 1]; before.len() + 1];
-    for (a, b) in (0..before.len()).rev().flat_map(|a| (0..after.len()).rev().map(move |b| (a, b))) {
-        common[a][b] =
-            if before[a] == after[b] { common[a + 1][b + 1] + 1 } else { common[a + 1][b].max(common[a][b + 1]) };
-    }
-    let mut all = Vec::new();
-    let (mut a, mut b) = (0, 0);
-    while a < before.len() || b < after.len() {
-        if a < before.len() && b < after.len() && before[a] == after[b] {
-            all.push((' ', a, before[a]));
-            (a, b) = (a + 1, b + 1);
-        } else if b == after.len() || (a < before.len() && common[a + 1][b] >= common[a][b + 1]) {
-            all.push(('-', a, before[a]));
-            a += 1;
-        } else {
-            all.push(('+', a, after[b]));
-            b += 1;
-        }
-    }
-    let is_near = |at: usize| all[at.saturating_sub(2)..(at + 3).min(all.len())].iter().any(|(sign, ..)| *sign != ' ');
-    let line = |(at, (sign, number, text)): (usize, &(char, usize, &str))| {
-        is_near(at).then(|| format!("{:4} {sign} {text}\n", number + 1))
-    };
-    all.iter().enumerate().filter_map(line).collect()
-}
-
 #[test]
-fn a_difference_has_two_lines_of_context() {
-    let shown = difference("a\nb\nc\nd\ne\nf\n", "a\nb\nc\nx\ne\nf\n");
-    assert_eq!(shown, "   2   b\n   3   c\n   4 - d\n   5 + x\n   5   e\n   6   f\n");
-    assert_eq!(difference("a\n", "a\n"), "");
+fn invalid_commands_are_rejected() {
+    let unknown = ["", "campain 1"];
+    let incomplete = ["campaign", "cut 1", "read 1", "forge 1->2", "expect", "limits x", "fail 1"];
+    let malformed = ["campaign x", "tick 1 2 3", "log 1 1 2", "log 1 [1] 8", "change 1 1,2", "deliver #x", "nodes 3 4"];
+    for command in [&unknown[..], &incomplete, &malformed].concat() {
+        let mut interpreter = Interpreter::new(false);
+        interpreter.execute_all("nodes 3");
+        assert!(interpreter.execute(command).is_err(), "{command}");
+    }
 }
 
 #[test]
 fn an_invalid_command_is_reported_with_its_line() {
-    let error = |script: &str| {
-        let error = execute("bad", script).unwrap_err();
-        error.split_once("\nafter:").unwrap().0.to_owned()
-    };
+    let error = |script: &str| execute("bad", script).unwrap_err();
     assert!(
         error("nodes 3\ncampain 1\n")
             .starts_with("bad.script:2: campain 1\nunknown command or wrong arguments: \"campain\"")
@@ -180,5 +127,5 @@ fn a_failed_expectation_is_reported_with_the_actual_value() {
         script(&format!("expect {fails}")).unwrap_err();
     }
     let error = script("expect term 1 4").unwrap_err();
-    assert!(error.starts_with("it.script:3: expect term 1 4\nexpected term 1 4, found:\n    0\nafter:\nnodes 3\n"));
+    assert_eq!(error, "it.script:3: expect term 1 4\nexpected term 1 4, found:\n    0");
 }

@@ -5,11 +5,12 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft_core::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
 use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Heartbeat,
-    HeartbeatResponse, Incarnation, InstallSnapshotResponse, LogIndex, Message, NodeId, Payload, PreVote,
-    PreVoteResponse, Progress, ProgressState, ReadIndex, ReadIndexResponse, ReadToken, RequestVote,
-    RequestVoteResponse, SnapshotChunk, SnapshotMeta, StateDigest, StateReport, Term,
+    Action, AppendEntries, Body, Config, Configuration, Digest, Entry, Heartbeat, HeartbeatResponse, Incarnation,
+    InstallSnapshotResponse, LogIndex, Message, NodeId, Payload, PreVote, PreVoteResponse, Progress, ProgressState,
+    ReadIndex, ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, SnapshotChunk, SnapshotMeta,
+    StateDigest, StateReport, Term,
 };
 
 use crate::cluster::state_digest;
@@ -70,21 +71,15 @@ fn content(body: &Body) -> String {
             let entries = self::entries(&request.entries);
             format!("AppendEntries prev={index}@{term} commit={} {entries}", request.leader_commit)
         }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Accepted { match_index }) => {
-            format!("Accepted {match_index}")
-        }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term }) => {
-            format!("Rejected prev={prev_log_index} hint={hint_index}@{hint_term}")
-        }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Diverged { prev_log_index }) => {
-            format!("Diverged {prev_log_index}")
-        }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::EntriesLost { last_log_index }) => {
-            format!("EntriesLost {last_log_index}")
-        }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::SnapshotRejected { last_included_index }) => {
-            format!("SnapshotRejected {last_included_index}")
-        }
+        Body::AppendEntriesResponse(_, response) => match response {
+            Accepted { match_index } => format!("Accepted {match_index}"),
+            Rejected { prev_log_index, hint_index, hint_term } => {
+                format!("Rejected prev={prev_log_index} hint={hint_index}@{hint_term}")
+            }
+            Diverged { prev_log_index } => format!("Diverged {prev_log_index}"),
+            EntriesLost { last_log_index } => format!("EntriesLost {last_log_index}"),
+            SnapshotRejected { last_included_index } => format!("SnapshotRejected {last_included_index}"),
+        },
         Body::Heartbeat(request) => format!("Heartbeat commit={} round={}", request.leader_commit, request.round),
         Body::HeartbeatResponse(_, response) => format!("HeartbeatResponse round={}", response.round),
         Body::TimeoutNow => "TimeoutNow".to_owned(),
@@ -113,12 +108,13 @@ fn voter_disk(voter: Incarnation) -> String {
 pub fn parse_body(text: &str) -> Result<Body, String> {
     let (kind, rest) = text.split_once(' ').unwrap_or((text, ""));
     let fields = Fields(rest);
-    let incarnation = fields.value("disk").map_or(Ok(0), number).map(Incarnation)?;
+    let incarnation = fields.disk("disk")?;
+    let append_response = |response| Body::AppendEntriesResponse(incarnation, response);
     Ok(match kind {
         "PreVote" => {
             let (last_log_index, last_log_term) = fields.position("last")?;
             let next_term = Term(fields.number("next")?);
-            Body::PreVote(PreVote { next_term, last_log_index, last_log_term, voter: fields.voter_disk()? })
+            Body::PreVote(PreVote { next_term, last_log_index, last_log_term, voter: fields.disk("voter-disk")? })
         }
         "PreVoteResponse" => {
             let next_term = Term(fields.number("next")?);
@@ -126,7 +122,7 @@ pub fn parse_body(text: &str) -> Result<Body, String> {
         }
         "RequestVote" => {
             let (last_log_index, last_log_term) = fields.position("last")?;
-            let (leadership_transfer, voter) = (fields.has("transfer"), fields.voter_disk()?);
+            let (leadership_transfer, voter) = (fields.has("transfer"), fields.disk("voter-disk")?);
             Body::RequestVote(RequestVote { last_log_index, last_log_term, leadership_transfer, voter })
         }
         "RequestVoteResponse" => {
@@ -143,9 +139,14 @@ pub fn parse_body(text: &str) -> Result<Body, String> {
                 entries: parse_entries(rest)?.into(),
             })
         }
-        "Accepted" | "Rejected" | "Diverged" | "EntriesLost" | "SnapshotRejected" => {
-            Body::AppendEntriesResponse(incarnation, parse_append_response(kind, &fields)?)
+        "Accepted" => append_response(Accepted { match_index: fields.index()? }),
+        "Rejected" => {
+            let (hint_index, hint_term) = fields.position("hint")?;
+            append_response(Rejected { prev_log_index: LogIndex(fields.number("prev")?), hint_index, hint_term })
         }
+        "Diverged" => append_response(Diverged { prev_log_index: fields.index()? }),
+        "EntriesLost" => append_response(EntriesLost { last_log_index: fields.index()? }),
+        "SnapshotRejected" => append_response(SnapshotRejected { last_included_index: fields.index()? }),
         "Heartbeat" => {
             let leader_commit = LogIndex(fields.number("commit")?);
             Body::Heartbeat(Heartbeat { leader_commit, round: fields.number("round")? })
@@ -159,27 +160,12 @@ pub fn parse_body(text: &str) -> Result<Body, String> {
         "StateDigest" => Body::StateDigest(parse_report(rest)?.into()),
         "InstallSnapshot" => Body::InstallSnapshot(parse_chunk(rest)?.into()),
         "InstallSnapshotResponse" => {
-            let last_included_index = LogIndex(fields.first()?);
+            let last_included_index = fields.index()?;
             let (offset, next_offset) = (fields.number("offset")?, fields.number("next")?);
             let response = InstallSnapshotResponse { last_included_index, offset, next_offset };
             Body::InstallSnapshotResponse(incarnation, response)
         }
         _ => return Err(format!("\"{kind}\" is no message")),
-    })
-}
-
-fn parse_append_response(kind: &str, fields: &Fields<'_>) -> Result<AppendEntriesResponse, String> {
-    if kind == "Rejected" {
-        let prev_log_index = LogIndex(fields.number("prev")?);
-        let (hint_index, hint_term) = fields.position("hint")?;
-        return Ok(AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term });
-    }
-    let index = LogIndex(fields.first()?);
-    Ok(match kind {
-        "Accepted" => AppendEntriesResponse::Accepted { match_index: index },
-        "Diverged" => AppendEntriesResponse::Diverged { prev_log_index: index },
-        "EntriesLost" => AppendEntriesResponse::EntriesLost { last_log_index: index },
-        _ => AppendEntriesResponse::SnapshotRejected { last_included_index: index },
     })
 }
 
@@ -242,17 +228,17 @@ impl Fields<'_> {
         Ok(ReadToken { boot_id: self.number("boot")?, sequence: self.number("request")? })
     }
 
-    /// The number at the beginning.
-    fn first(&self) -> Result<u64, String> {
-        number(self.0.split(' ').next().unwrap_or_default())
+    /// The index at the beginning.
+    fn index(&self) -> Result<LogIndex, String> {
+        number(self.0.split(' ').next().unwrap_or_default()).map(LogIndex)
     }
 
     fn has(&self, word: &str) -> bool {
         self.0.split(' ').any(|found| found == word)
     }
 
-    fn voter_disk(&self) -> Result<Incarnation, String> {
-        self.value("voter-disk").map_or(Ok(Incarnation::UNKNOWN), |value| number(value).map(Incarnation))
+    fn disk(&self, name: &str) -> Result<Incarnation, String> {
+        self.value(name).map_or(Ok(Incarnation::UNKNOWN), |value| number(value).map(Incarnation))
     }
 
     fn granted(&self) -> Result<bool, String> {
@@ -285,9 +271,7 @@ fn parse_report(text: &str) -> Result<StateReport, String> {
 fn parse_digest(text: &str) -> Result<StateDigest, String> {
     let (index, byte) =
         text.split_once('=').ok_or_else(|| format!("invalid state digest \"{text}\": expected for example 8=7"))?;
-    let byte: u64 = number(byte)?;
-    let byte = u8::try_from(byte).map_err(|error| error.to_string())?;
-    Ok(StateDigest { index: LogIndex(number(index)?), state: Digest([byte; 32]) })
+    Ok(StateDigest { index: LogIndex(number(index)?), state: Digest([number(byte)?; 32]) })
 }
 
 /// `[1@1 -; 2@1 x; 3@1 {1,2,3}; 4@1 #3=7]`: a no-op, a command, a configuration, a state digest.
@@ -400,18 +384,10 @@ pub fn action(action: &Action) -> String {
 pub fn terse(value: &impl Debug) -> String {
     let mut text = format!("{value:?}");
     for wrapper in ["NodeId(", "LogIndex(", "Term(", "ReadId(", "WriteId(", "Some("] {
+        // The newtypes contain only numbers, and `Some` is removed after them.
         while let Some(at) = text.find(wrapper) {
             let inside = at + wrapper.len();
-            let mut depth = 1;
-            let end = text[inside..].find(|c| {
-                depth += match c {
-                    '(' => 1,
-                    ')' => -1,
-                    _ => 0,
-                };
-                depth == 0
-            });
-            let end = inside + end.expect("Debug closes what it opens");
+            let end = inside + text[inside..].find(')').expect("Debug closes what it opens");
             text = format!("{}{}{}", &text[..at], &text[inside..end], &text[end + 1..]);
         }
     }

@@ -2,85 +2,88 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{Config, Configuration, HardState, Incarnation, Lease, MemStorage, NodeId, Term};
+use raft_core::{Config, Incarnation, Lease, NodeId};
 
-use super::command::Command;
-use crate::cluster::{Cluster, entries};
+use super::notation::number;
+use crate::cluster::{Cluster, storage};
 
-#[derive(Default)]
 pub struct Setup {
     nodes: u32,
     voters: u32,
     seed: u64,
-    limits: Vec<(String, u64)>,
+    /// The configuration that all nodes share, except for their ids and seeds.
+    pub config: Config,
     /// For each node, the terms of its entries and its term.
-    logs: BTreeMap<u32, (Vec<u64>, Option<u64>)>,
+    logs: BTreeMap<u32, (Vec<u64>, u64)>,
     committed: u64,
     incarnations: bool,
 }
 
 impl Setup {
-    /// Executes a command that describes the initial state. Returns `false` for other commands.
-    pub fn apply(&mut self, command: &Command) -> bool {
-        match command {
-            Command::Nodes { nodes, voters } => *self = Self { nodes: *nodes, voters: *voters, ..Self::default() },
-            Command::Seed(seed) => self.seed = *seed,
-            Command::Limits(limits) => self.limits.clone_from(limits),
-            Command::Log { node, terms, term } => drop(self.logs.insert(*node, (terms.clone(), *term))),
-            Command::Committed(index) => self.committed = *index,
-            Command::Incarnations => self.incarnations = true,
-            _ => return false,
-        }
-        true
+    pub fn new(nodes: u32, voters: u32) -> Self {
+        let config = Config { max_inflight: 4, boot_id: Some(1), ..Config::new(NodeId(1)) };
+        Self { nodes, voters, seed: 0, config, logs: BTreeMap::new(), committed: 0, incarnations: false }
     }
 
-    /// Returns the cluster and the configuration that all nodes share.
-    pub fn build(&self) -> Result<(Cluster, Config), String> {
+    /// Executes a command that describes the initial state. Returns `false` for other commands.
+    pub fn apply(&mut self, command: &[&str]) -> Result<bool, String> {
+        match command {
+            ["nodes", nodes] => *self = Self::new(number(nodes)?, number(nodes)?),
+            ["nodes", nodes, "voters", voters] => *self = Self::new(number(nodes)?, number(voters)?),
+            ["seed", seed] => self.seed = number(seed)?,
+            ["limits", limits @ ..] => limits.iter().try_for_each(|limit| set_limit(&mut self.config, limit))?,
+            ["log", node, log @ .., "term", term] => self.set_log(node, &log.join(" "), number(term)?)?,
+            ["log", node, log @ ..] => self.set_log(node, &log.join(" "), 0)?,
+            ["committed", index] => self.committed = number(index)?,
+            ["incarnations"] => self.incarnations = true,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn set_log(&mut self, node: &str, log: &str, term: u64) -> Result<(), String> {
+        let terms = log.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        let terms = terms.ok_or_else(|| format!("invalid log \"{log}\": expected for example [1 1 2]"))?;
+        self.logs.insert(number(node)?, (terms.split_whitespace().map(number).collect::<Result<_, _>>()?, term));
+        Ok(())
+    }
+
+    pub fn build(&self) -> Result<Cluster, String> {
         if self.nodes == 0 {
             return Err("there is no cluster: begin with nodes 3".to_owned());
         }
-        let initial = Configuration::new((1..=self.voters).map(NodeId));
         let mut cluster = Cluster::empty();
-        let mut limits = Config { max_inflight: 4, boot_id: Some(1), ..Config::new(NodeId(1)) };
-        for (name, value) in &self.limits {
-            limit(&mut limits, name, *value)?;
-        }
         for id in 1..=self.nodes {
             let seed = self.seed.wrapping_mul(101).wrapping_add(u64::from(id));
             let (terms, term) = self.logs.get(&id).cloned().unwrap_or_default();
-            let current_term = Term(terms.last().copied().unwrap_or(0).max(term.unwrap_or(0)));
-            let hard_state = HardState { current_term, voted_for: None };
-            let storage = MemStorage::with_log(initial.clone(), hard_state, entries(&terms));
-            let storage = storage.map_err(|error| error.to_string())?;
             let incarnation = Incarnation(if self.incarnations { u64::from(id) * 10 } else { 0 });
-            let config = Config { id: NodeId(id), seed, ..limits.clone() };
-            cluster.add(config, storage.with_incarnation(incarnation));
+            let config = Config { id: NodeId(id), seed, ..self.config.clone() };
+            cluster.add(config, storage(self.voters, &terms, term).with_incarnation(incarnation));
         }
         if self.voters > self.nodes {
             cluster.observer.trust_other_nodes();
         }
         cluster.observer.set_initial_commit(self.committed);
-        Ok((cluster, limits))
+        Ok(cluster)
     }
 }
 
-fn limit(config: &mut Config, name: &str, value: u64) -> Result<(), String> {
-    let size = usize::try_from(value).map_err(|_| format!("{value} is too large"))?;
-    let ticks = u32::try_from(value).map_err(|_| format!("{value} is too large"))?;
+fn set_limit(config: &mut Config, limit: &str) -> Result<(), String> {
+    let (name, value) = limit.split_once('=').ok_or("invalid limit: expected for example inflight=4")?;
     match name {
-        "inflight" => config.max_inflight = size,
-        "append" => config.max_append_bytes = size,
-        "cache" => config.cache_bytes = size,
-        "uncommitted" => config.max_uncommitted_bytes = size,
-        "apply" => config.max_apply_bytes = size,
-        "election" => config.election_timeout_ticks = ticks,
-        "inflight-bytes" => config.max_inflight_bytes = size,
-        "chunk" => config.max_chunk_bytes = size,
-        "tail" => config.tail_entries = value,
+        "inflight" => config.max_inflight = number(value)?,
+        "append" => config.max_append_bytes = number(value)?,
+        "cache" => config.cache_bytes = number(value)?,
+        "uncommitted" => config.max_uncommitted_bytes = number(value)?,
+        "apply" => config.max_apply_bytes = number(value)?,
+        "election" => config.election_timeout_ticks = number(value)?,
+        "inflight-bytes" => config.max_inflight_bytes = number(value)?,
+        "chunk" => config.max_chunk_bytes = number(value)?,
+        "tail" => config.tail_entries = number(value)?,
         // A follower without a boot id refuses reads.
-        "boot-id" => config.boot_id = Some(value).filter(|id| *id > 0),
-        "lease" => config.lease = Some(Lease { drift_ticks: ticks }),
-        "heartbeat" => config.heartbeat_ticks = ticks,
+        "boot-id" => config.boot_id = Some(number(value)?).filter(|id| *id > 0),
+        "lease" => config.lease = Some(Lease { drift_ticks: number(value)? }),
+        "heartbeat" => config.heartbeat_ticks = number(value)?,
         _ => return Err(format!("unknown limit \"{name}\"")),
     }
     Ok(())

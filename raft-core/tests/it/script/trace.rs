@@ -1,6 +1,6 @@
 //! The trace of a step: the actions of the node, and the changes of its status.
 
-use raft_core::{Action, Config, Entry, HardState, NodeId, Status, Write, WriteOp};
+use raft_core::{Action, Config, Entry, HardState, Status, Write, WriteOp};
 
 use super::notation;
 use crate::cluster::Step;
@@ -63,8 +63,10 @@ fn write(write: &Write) -> String {
     format!("write {} {what}", write.id.0)
 }
 
-pub fn or_none(node: Option<NodeId>) -> String {
-    node.map_or_else(|| "none".to_owned(), |node| node.to_string())
+/// Formats a list or an optional value.
+pub fn or_none(values: impl IntoIterator<Item: ToString>) -> String {
+    let words: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
+    if words.is_empty() { "none".to_owned() } else { words.join(" ") }
 }
 
 pub fn promotion(status: &Status) -> String {
