@@ -2,7 +2,7 @@
 
 use raft_core::{Action, Event, MembershipChange, NodeId, Refusal};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, elected, elected_with_spares};
 
 fn change_addresses(voters: &[u32], addresses: &[(u32, &str)]) -> Event {
     let voters = voters.iter().copied().map(NodeId).collect();
@@ -18,8 +18,7 @@ fn addresses(cluster: &Cluster, id: u32) -> Vec<(u32, String)> {
 
 #[test]
 fn a_member_keeps_its_address_until_it_is_removed() {
-    let mut cluster = Cluster::with_spares(3, 4, 0);
-    cluster.elect(1);
+    let mut cluster = elected_with_spares(3, 4);
     cluster.step(1, change_addresses(&[1, 2, 3, 4], &[(4, "d:1"), (1, "a:1"), (9, "nobody")]));
     assert_eq!(addresses(&cluster, 1), [(1, "a:1".into()), (4, "d:1".into())], "already while it is a learner");
     cluster.run(12);
@@ -36,8 +35,7 @@ fn a_member_keeps_its_address_until_it_is_removed() {
 
 #[test]
 fn changing_only_an_address_needs_one_entry() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.step(1, change_addresses(&[1, 2, 3], &[(2, "b:1")]));
     cluster.run(6);
     assert_eq!((cluster.log(1).len(), addresses(&cluster, 3)), (2, vec![(2, "b:1".into())]));
@@ -51,8 +49,7 @@ fn changing_only_an_address_needs_one_entry() {
 
 #[test]
 fn an_address_of_more_than_512_bytes_is_refused() {
-    let mut cluster = Cluster::new(1);
-    cluster.elect(1);
+    let mut cluster = elected(1);
     let refused = [Action::MembershipRefused(Refusal::TooLarge { limit: 512 })];
     assert_eq!(cluster.step(1, change_addresses(&[1], &[(1, &"x".repeat(513))])), refused);
     cluster.step(1, change_addresses(&[1], &[(1, &"x".repeat(512))]));

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use raft_core::suite::BufferedStorage;
 use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Event, HardState,
-    Heartbeat, HeartbeatResponse, Incarnation, InstallSnapshotResponse, LogIndex, MemStorage, MembershipChange,
-    Message, Node, NodeId, Payload, PreVote, PreVoteResponse, ReadId, RequestVote, RequestVoteResponse, SnapshotChunk,
-    SnapshotMeta, StateDigest, StateReport, Storage, Term,
+    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Event, Heartbeat,
+    HeartbeatResponse, Incarnation, InstallSnapshotResponse, LogIndex, MembershipChange, Message, Node, NodeId,
+    Payload, PreVote, PreVoteResponse, ReadId, RequestVote, RequestVoteResponse, SnapshotChunk, SnapshotMeta,
+    StateDigest, StateReport, Storage, Term,
 };
 
-use crate::cluster::entries;
+use crate::cluster::storage;
 
 fn index() -> impl Strategy<Value = LogIndex> {
     prop_oneof![20 => 0_u64..9, 1 => Just(u64::MAX), 1 => Just(u64::MAX - 1)].prop_map(LogIndex)
@@ -204,10 +204,7 @@ proptest! {
     fn n2_no_message_of_a_peer_causes_a_panic(terms in prop::collection::vec(1_u64..4, 0..6), events in prop::collection::vec(event(), 1..60), linked: bool) {
         let mut terms = terms;
         terms.sort_unstable();
-        let hard_state = HardState { current_term: Term(terms.last().copied().unwrap_or(0)), voted_for: None };
-        let voters = Configuration::new([1, 2, 3].map(NodeId));
-        let storage = MemStorage::with_log(voters, hard_state, entries(&terms)).unwrap();
-        let storage = storage.with_incarnation(Incarnation(1));
+        let storage = storage(3, &terms, 0).with_incarnation(Incarnation(1));
         let config = Config { tail_entries: 1, max_chunk_bytes: 2, max_inflight: 2, ..Config::new(NodeId(1)) };
         if linked {
             run_events(Node::new(config, BufferedStorage::from(storage)).unwrap(), events);

@@ -2,11 +2,17 @@
 //! again.
 
 use raft_core::{
-    Action, AppendEntriesResponse, Body, Config, Configuration, Event, HeartbeatResponse, Incarnation, LogIndex,
-    MemStorage, NodeId, PeerFault, PreVote, ReadId, Refusal, RequestVote, RequestVoteResponse, RoleName, Term,
+    Action, Body, Config, Configuration, Event, Incarnation, LogIndex, NodeId, PeerFault, PreVote, ReadId, Refusal,
+    RequestVote, RoleName, Term,
 };
 
-use crate::cluster::{Cluster, all_entries, change, message, sent_to};
+use crate::cluster::{Cluster, all_entries, change, configurations, elected, started, storage};
+use crate::messages::{
+    accepted, append_entries, from_disk, heartbeat_response, message, pre_vote_response, request_vote, sent_to, vote,
+};
+
+/// A response of server 3 is ignored, because it does not come from the recorded disk.
+const OTHER_DISK: Action = Action::MessageDropped { from: NodeId(3), reason: PeerFault::OtherIncarnation };
 
 /// Incarnations of the members in the configuration of a node. 0 if none is recorded.
 fn recorded(cluster: &Cluster, id: u32) -> Vec<u64> {
@@ -34,9 +40,7 @@ fn elect_after_timeout(cluster: &mut Cluster, id: u32) {
 
 /// Three servers with the incarnations 10, 20 and 30, which every configuration records. Server 1 leads.
 fn cluster_of_three() -> Cluster {
-    let mut cluster = Cluster::with_incarnations(3, 3, 0);
-    cluster.elect(1);
-    cluster.run(6);
+    let cluster = started(3, 3);
     for id in 1..=3 {
         assert_eq!(recorded(&cluster, id), [10, 20, 30], "node {id}");
     }
@@ -55,8 +59,7 @@ fn m10_a_leader_records_each_incarnation_once() {
 
 #[test]
 fn m10_nothing_is_recorded_if_storages_have_no_incarnation() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.run(20);
     assert_eq!((kinds(&cluster, 1), recorded(&cluster, 1)), (vec![0], vec![0, 0, 0]));
 }
@@ -81,17 +84,14 @@ fn m10_a_leader_records_nothing_before_it_commits_an_entry_of_its_term() {
         cluster.settle();
     }
     assert_eq!(cluster.node(1).role(), RoleName::Leader);
-    cluster.step(1, message(2, 1, 1, heartbeat_response(20)));
+    cluster.step(1, message(2, 1, 1, from_disk(20, heartbeat_response(0))));
     assert_eq!(kinds(&cluster, 1), [0]);
 }
 
 /// Servers 1 and 3 commit an entry. Then server 3 loses its disk, and server 1 is isolated. Server 2 lacks the entry,
 /// and must not be elected with the vote of server 3.
 fn lose_the_disk_of_a_quorum_member(incarnations: bool) -> Cluster {
-    let mut cluster = if incarnations { cluster_of_three() } else { Cluster::new(3) };
-    if !incarnations {
-        cluster.elect(1);
-    }
+    let mut cluster = if incarnations { cluster_of_three() } else { elected(3) };
     cluster.isolate(2);
     cluster.propose(1, "x");
     cluster.settle();
@@ -110,11 +110,7 @@ fn lose_the_disk_of_a_quorum_member(incarnations: bool) -> Cluster {
 fn m10_d8_a_server_that_lost_its_disk_elects_nobody() {
     let mut cluster = lose_the_disk_of_a_quorum_member(true);
     assert_ne!(cluster.node(2).role(), RoleName::Leader);
-    let reason = PeerFault::OtherIncarnation;
-    assert!(
-        cluster.notices.contains(&(2, Action::MessageDropped { from: NodeId(3), reason })),
-        "the response is reported"
-    );
+    assert!(cluster.notices.contains(&(2, OTHER_DISK)), "the response is reported");
     assert_eq!(cluster.term(2), 1, "its pre-vote does not count either");
     cluster.reconnect();
     cluster.run(60);
@@ -133,25 +129,14 @@ fn m10_a_vote_of_another_disk_is_dropped() {
     let mut cluster = cluster_of_three();
     cluster.isolate(2);
     cluster.tick(2, 30);
-    let granted = |incarnation| {
-        let response = raft_core::PreVoteResponse { next_term: Term(2), vote_granted: true };
-        message(3, 2, 1, Body::PreVoteResponse(Incarnation(incarnation), response))
-    };
+    let granted = |disk| message(3, 2, 1, from_disk(disk, pre_vote_response(2, true)));
     cluster.step(2, granted(31));
     assert_eq!(cluster.node(2).role(), RoleName::PreCandidate);
     cluster.step(2, granted(30));
     assert_eq!(cluster.node(2).role(), RoleName::Candidate);
-    let vote = |incarnation| {
-        let response = RequestVoteResponse { vote_granted: true };
-        message(3, 2, 2, Body::RequestVoteResponse(Incarnation(incarnation), response))
-    };
-    let reason = PeerFault::OtherIncarnation;
-    assert_eq!(cluster.step(2, vote(31)), [Action::MessageDropped { from: NodeId(3), reason }]);
-    assert_eq!(
-        cluster.step(2, vote(0)),
-        [Action::MessageDropped { from: NodeId(3), reason }],
-        "a response without an incarnation does not match either"
-    );
+    let vote = |disk| message(3, 2, 2, from_disk(disk, vote(true)));
+    assert_eq!(cluster.step(2, vote(31)), [OTHER_DISK]);
+    assert_eq!(cluster.step(2, vote(0)), [OTHER_DISK], "a response without an incarnation does not match either");
     assert_eq!(cluster.node(2).role(), RoleName::Candidate);
     cluster.step(2, vote(30));
     assert_eq!(cluster.node(2).role(), RoleName::Leader);
@@ -177,14 +162,8 @@ fn m10_a_server_with_a_replaced_disk_replicates_but_does_not_vote() {
         Body::PreVote(PreVote { next_term: Term(2), last_log_index, last_log_term, voter: Incarnation::UNKNOWN });
     let answers = sent_to(&cluster.step(3, message(2, 3, 1, pre_vote)), 2);
     assert!(matches!(answers[..], [Body::PreVoteResponse(Incarnation(31), answer)] if !answer.vote_granted));
-    let vote = Body::RequestVote(RequestVote {
-        last_log_index,
-        last_log_term,
-        leadership_transfer: false,
-        voter: Incarnation::UNKNOWN,
-    });
-    cluster.step(3, message(2, 3, 2, vote));
-    let answer = Body::RequestVoteResponse(Incarnation(31), RequestVoteResponse { vote_granted: false });
+    cluster.step(3, message(2, 3, 2, request_vote((1, 99))));
+    let answer = from_disk(31, vote(false));
     assert_eq!(cluster.network.pop().map(|message| message.body), Some(answer));
     assert_eq!(cluster.node(3).voted_for(), None);
     cluster.step(3, Event::Campaign);
@@ -209,20 +188,19 @@ fn m5_m10_a_server_with_a_replaced_disk_votes_for_a_candidate_that_has_recorded_
         let pre_vote = Body::PreVote(PreVote { next_term: Term(term), last_log_index, last_log_term, voter });
         let answers = sent_to(&cluster.step(3, message(2, 3, term - 1, pre_vote)), 2);
         assert!(matches!(answers[..], [Body::PreVoteResponse(_, answer)] if answer.vote_granted == granted));
-        let vote = RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter };
-        cluster.step(3, message(2, 3, term, Body::RequestVote(vote)));
-        let answer = RequestVoteResponse { vote_granted: granted };
-        let answer = Body::RequestVoteResponse(Incarnation(31), answer);
+        let request = RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter };
+        cluster.step(3, message(2, 3, term, Body::RequestVote(request)));
+        let answer = from_disk(31, vote(granted));
         assert_eq!(cluster.network.pop().map(|message| message.body), Some(answer));
     }
     assert_eq!(cluster.node(3).voted_for(), Some(NodeId(2)));
     // The opposite case: the voter's own configuration records its disk, but that of the candidate does not.
-    let vote = RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter: Incarnation(21) };
+    let request = RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter: Incarnation(21) };
     cluster.isolate(2);
     cluster.tick(2, 200);
     cluster.network.clear();
-    cluster.step(2, message(1, 2, 9, Body::RequestVote(vote)));
-    let answer = Body::RequestVoteResponse(Incarnation(20), RequestVoteResponse { vote_granted: false });
+    cluster.step(2, message(1, 2, 9, Body::RequestVote(request)));
+    let answer = from_disk(20, vote(false));
     assert_eq!(cluster.network.pop().map(|message| message.body), Some(answer));
     cluster.crash(3, 0);
     cluster.tick(3, 1);
@@ -302,12 +280,10 @@ fn m5_m10_a_new_voter_must_have_responded_first() {
     let waiting = Configuration::joint([1, 2].map(NodeId), [], [NodeId(3)]);
     let held = cluster.node(1).status().configuration;
     assert_eq!((held.voters(), held.learners()), (waiting.voters(), waiting.learners()), "server 3 has not responded");
-    cluster.step(1, message(3, 1, 1, heartbeat_response(31)));
+    cluster.step(1, message(3, 1, 1, from_disk(31, heartbeat_response(0))));
     cluster.run(9);
     assert!(!cluster.node(1).status().configuration.is_voter(NodeId(3)), "the response may come from the lost disk");
-    let match_index = LogIndex(cluster.commit(1));
-    let accepted = AppendEntriesResponse::Accepted { match_index };
-    cluster.step(1, message(3, 1, 1, Body::AppendEntriesResponse(Incarnation(31), accepted)));
+    cluster.step(1, message(3, 1, 1, from_disk(31, accepted(cluster.commit(1)))));
     cluster.run(9);
     let held = cluster.node(1).status().configuration;
     assert!(held.is_joint() && held.is_voter(NodeId(3)), "{held:?}");
@@ -324,8 +300,7 @@ fn m5_m10_a_new_voter_must_have_responded_first() {
 
 #[test]
 fn without_incarnations_a_new_voter_counts_immediately() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.run(6);
     cluster.step(1, change(&[1, 2, 3, 4], &[], false));
     assert!(cluster.node(1).status().configuration.is_joint());
@@ -334,13 +309,10 @@ fn without_incarnations_a_new_voter_counts_immediately() {
 /// With `catch_up`, a new voter is first a learner, and responds as one.
 #[test]
 fn m10_the_incarnation_of_a_new_voter_is_recorded_before_it_votes() {
-    let mut cluster = Cluster::with_incarnations(3, 4, 0);
-    cluster.elect(1);
-    cluster.run(6);
+    let mut cluster = started(3, 4);
     cluster.step(1, change(&[1, 2, 3, 4], &[], true));
     cluster.run(20);
-    let held = all_entries(cluster.node(1)).into_iter().filter(|entry| entry.payload.kind() == 2);
-    let held: Vec<_> = held.filter_map(|entry| Configuration::from_bytes(entry.payload.bytes())).collect();
+    let held = configurations(&cluster, 1);
     let voting: Vec<_> = held.iter().filter(|held| held.is_voter(NodeId(4))).collect();
     assert_eq!(voting.len(), 2, "the joint configuration and the final one");
     assert!(voting.iter().all(|held| held.incarnation(NodeId(4)) == Incarnation(40)), "{held:?}");
@@ -373,15 +345,6 @@ fn m10_a_restart_with_the_same_disk_changes_nothing() {
     assert_eq!((count_replaced(&cluster, 1, 3), count_replaced(&cluster, 3, 3)), (0, 0));
 }
 
-fn heartbeat_response(incarnation: u64) -> Body {
-    Body::HeartbeatResponse(Incarnation(incarnation), HeartbeatResponse { round: 0 })
-}
-
-fn accepted(incarnation: u64, match_index: u64) -> Body {
-    let match_index = LogIndex(match_index);
-    Body::AppendEntriesResponse(Incarnation(incarnation), AppendEntriesResponse::Accepted { match_index })
-}
-
 /// The leader remembers the first incarnation of each member until the log records it.
 #[test]
 fn m10_before_an_incarnation_is_recorded_the_first_disk_that_responds_counts() {
@@ -393,20 +356,20 @@ fn m10_before_an_incarnation_is_recorded_the_first_disk_that_responds_counts() {
     }
     cluster.network.clear();
     cluster.isolate(1);
-    cluster.step(1, message(4, 1, 1, heartbeat_response(40)));
+    cluster.step(1, message(4, 1, 1, from_disk(40, heartbeat_response(0))));
     let replaced = Action::DiskReplaced { id: NodeId(4) };
     let progress = |cluster: &Cluster| cluster.node(1).status().followers[2].1.clone();
-    assert!(cluster.step(1, message(4, 1, 1, accepted(41, 1))).contains(&replaced));
+    assert!(cluster.step(1, message(4, 1, 1, from_disk(41, accepted(1)))).contains(&replaced));
     assert_eq!((progress(&cluster).is_recognized(), progress(&cluster).match_index()), (false, LogIndex(1)));
-    cluster.step(1, message(2, 1, 1, accepted(20, 1)));
+    cluster.step(1, message(2, 1, 1, from_disk(20, accepted(1))));
     assert_eq!(cluster.commit(1), 0, "servers 1 and 2, but not the new disk of server 4");
-    cluster.step(1, message(4, 1, 1, heartbeat_response(40)));
+    cluster.step(1, message(4, 1, 1, from_disk(40, heartbeat_response(0))));
     assert_eq!(
         (progress(&cluster).is_recognized(), progress(&cluster).match_index()),
         (true, LogIndex(0)),
         "the replication progress is reset"
     );
-    cluster.step(1, message(4, 1, 1, accepted(40, 1)));
+    cluster.step(1, message(4, 1, 1, from_disk(40, accepted(1))));
     assert_eq!(cluster.commit(1), 1);
     assert_eq!(recorded(&cluster, 1), [10, 20, 0, 40, 0], "the disk that responded first is recorded");
 }
@@ -423,15 +386,8 @@ fn m10_a_server_obeys_an_uncommitted_record_of_its_old_disk() {
     let payload = raft_core::Payload::Configuration(pin.to_bytes().into());
     let mut entries = all_entries(cluster.node(1));
     entries.push(raft_core::Entry { index: LogIndex(joined + 1), term: Term(1), payload });
-    let request = raft_core::AppendEntries {
-        prev_log_index: LogIndex(0),
-        prev_log_term: Term(0),
-        prev_log_hash: None,
-        leader_commit: LogIndex(0),
-        entries: entries.into(),
-    };
     cluster.observer.trust_other_nodes();
-    cluster.step(3, message(1, 3, 1, Body::AppendEntries(request)));
+    cluster.step(3, message(1, 3, 1, append_entries((0, 0), entries, 0)));
     assert!(cluster.node(3).status().is_replaced && cluster.commit(3) == 0);
     cluster.tick(3, 60);
     assert_eq!(cluster.node(3).role(), RoleName::Follower);
@@ -443,20 +399,16 @@ fn cluster_with_a_late_record() -> Cluster {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
         let config = Config { seed: id.into(), max_append_bytes: 1, boot_id: Some(1), ..Config::new(NodeId(id)) };
-        let disk = MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)));
-        cluster.add(config, disk.with_incarnation(Incarnation(u64::from(id) * 10)));
+        cluster.add(config, storage(3, &[], 0).with_incarnation(Incarnation(u64::from(id) * 10)));
     }
     cluster.isolate(3);
     cluster.elect(1);
     cluster.run(3);
-    let named = |cluster: &Cluster, id| {
-        [1, 2, 3].map(|member| cluster.node(id).status().configuration.incarnation(NodeId(member)).0)
-    };
-    assert_eq!(named(&cluster, 2), [10, 20, 0]);
+    assert_eq!(recorded(&cluster, 2), [10, 20, 0]);
     cluster.reconnect();
     cluster.isolate(2);
     cluster.run(6);
-    assert_eq!(named(&cluster, 3), [10, 20, 30]);
+    assert_eq!(recorded(&cluster, 3), [10, 20, 30]);
     cluster.propose(1, "x");
     cluster.settle();
     cluster.run(2);
@@ -507,9 +459,7 @@ fn a_server_that_may_not_campaign_forgets_a_silent_leader() {
 
 #[test]
 fn a_new_member_does_not_report_a_replaced_disk() {
-    let mut cluster = Cluster::with_incarnations(3, 4, 0);
-    cluster.elect(1);
-    cluster.run(6);
+    let mut cluster = started(3, 4);
     cluster.wipe_to_join(4, 41);
     cluster.step(1, change(&[1, 2, 3, 4], &[], true));
     cluster.run(20);

@@ -1,50 +1,36 @@
 //! Disks that lose acknowledged entries, and slow disks (faults D10, D11, E15).
 
 use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Event, Fault, HardState, Heartbeat,
-    LogIndex, MemStorage, Node, NodeId, Storage as _, Term, Write, WriteId, WriteOp,
+    Action, AppendEntriesResponse, Body, Config, Event, Fault, LogIndex, MemStorage, Node, NodeId, Storage as _, Write,
+    WriteId, WriteOp,
 };
 
-use crate::cluster::{Cluster, entries, message, sent_to};
+use crate::cluster::{Cluster, elected, storage};
+use crate::messages::{append, diverged, heartbeat_of_round, message, sent_to};
 
 /// Node 2 of three, with entries of these terms.
 fn follower(terms: &[u64]) -> Node<MemStorage> {
-    let hard_state = HardState { current_term: Term(*terms.last().unwrap()), voted_for: None };
-    let voters = Configuration::new([1, 2, 3].map(NodeId));
-    Node::new(Config::new(NodeId(2)), MemStorage::with_log(voters, hard_state, entries(terms)).unwrap()).unwrap()
-}
-
-fn append(term: u64, prev: (u64, u64), new: &[u64], leader_commit: u64) -> Event {
-    let request = AppendEntries {
-        prev_log_index: LogIndex(prev.0),
-        prev_log_term: Term(prev.1),
-        prev_log_hash: None,
-        leader_commit: LogIndex(leader_commit),
-        entries: entries(new).split_off(prev.0 as usize).into(),
-    };
-    message(1, 2, term, Body::AppendEntries(request)).into()
+    Node::new(Config::new(NodeId(2)), storage(3, terms, 0)).unwrap()
 }
 
 #[test]
 fn d10_a_server_stops_if_the_others_have_replaced_a_committed_entry() {
     let mut node = follower(&[1, 1, 1]);
-    node.step(append(1, (3, 1), &[1, 1, 1], 3));
+    node.step(message(1, 2, 1, append((1, 3), &[], 3)));
     assert_eq!(node.commit_index(), LogIndex(3));
     // The leader of term 2 lacks entry 3. Perhaps it soon finds out that it is the only one.
-    node.step(append(2, (2, 1), &[1, 1, 2], 2));
+    node.step(message(1, 2, 2, append((1, 2), &[2], 2)));
     let actions = node.step(Event::Persisted(WriteId(1)));
-    let diverged = AppendEntriesResponse::Diverged { prev_log_index: LogIndex(3) };
-    assert!(matches!(sent_to(&actions, 1)[..], [Body::AppendEntriesResponse(_, answer)] if answer == diverged));
+    assert_eq!(sent_to(&actions, 1), [diverged(3)]);
     assert!(!node.is_halted());
-    let actions = node.step(append(2, (2, 1), &[1, 1, 2], 3));
+    let actions = node.step(message(1, 2, 2, append((1, 2), &[2], 3)));
     assert_eq!(actions.last(), Some(&Action::Halt(Fault::CommittedEntryLost { index: LogIndex(3) })));
     assert_eq!(node.storage().last_index(), LogIndex(3), "the entry is still there");
 }
 
 #[test]
 fn d11_a_follower_that_has_lost_its_last_entries_receives_them_again() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     ["x", "y"].into_iter().for_each(|command| drop(cluster.propose(1, command)));
     cluster.run(5);
     let mut storage = cluster.node(2).storage().durable().clone();
@@ -59,7 +45,7 @@ fn d11_a_follower_that_has_lost_its_last_entries_receives_them_again() {
 #[test]
 fn d11_a_follower_reports_that_it_lacks_what_it_has_acknowledged() {
     let mut node = follower(&[1, 1]);
-    let heartbeat = |commit| message(1, 2, 1, Body::Heartbeat(Heartbeat { leader_commit: LogIndex(commit), round: 7 }));
+    let heartbeat = |commit| message(1, 2, 1, heartbeat_of_round(commit, 7));
     assert_eq!(sent_to(&node.step(heartbeat(2)), 1).len(), 1);
     let lost = AppendEntriesResponse::EntriesLost { last_log_index: LogIndex(2) };
     let sent = sent_to(&node.step(heartbeat(3)), 1);

@@ -2,16 +2,13 @@
 
 use raft_core::{LogIndex, MachineTask, Outcome, RoleName};
 
-use crate::replica::{ReplicaCluster, Sum};
+use crate::replica_cluster::{ReplicaCluster, Sum, compacting_cluster};
 
 type Tasks = Vec<Option<MachineTask<Sum>>>;
 
 /// Three servers whose state machines work in tasks. The log keeps two entries below a snapshot.
 fn cluster() -> ReplicaCluster {
-    let mut cluster = ReplicaCluster::with(3, |config, limits| {
-        (config.tail_entries, config.max_chunk_bytes) = (2, 3);
-        limits.snapshot_every_bytes = Some(300);
-    });
+    let mut cluster = compacting_cluster();
     cluster.servers = cluster.servers.into_iter().map(|server| server.with_tasks(Sum::default())).collect();
     cluster
 }

@@ -1,33 +1,23 @@
 //! Adding voters whose disks may have been lost or may be unreachable (fault M10). See also `lost_disks.rs`.
 
-use raft_core::{
-    Action, AppendEntriesResponse, Body, Configuration, Event, HeartbeatResponse, Incarnation, LogIndex, NodeId,
-    Refusal, RoleName,
-};
+use raft_core::{Action, Body, Event, Incarnation, NodeId, Refusal, RoleName};
 
-use crate::cluster::{Cluster, all_entries, change, message, sent_to};
+use crate::cluster::{Cluster, all_entries, change, configuration, configurations, started};
+use crate::messages::{accepted, from_disk, heartbeat_response, message, sent_to};
 
-fn heartbeat_response(incarnation: u64) -> Body {
-    Body::HeartbeatResponse(Incarnation(incarnation), HeartbeatResponse { round: 0 })
-}
-
-fn configuration(cluster: &Cluster, id: u32) -> Configuration {
-    cluster.node(id).status().configuration
-}
-
-fn configurations(cluster: &Cluster, id: u32) -> Vec<Configuration> {
-    let entries = all_entries(cluster.node(id));
-    entries
-        .iter()
-        .filter(|e| e.payload.kind() == 2)
-        .filter_map(|e| Configuration::from_bytes(e.payload.bytes()))
-        .collect()
-}
-
-fn started(voters: u32, nodes: u32) -> Cluster {
-    let mut cluster = Cluster::with_incarnations(voters, nodes, 0);
-    cluster.elect(1);
+/// Three voters, and server 4 as a learner that has caught up.
+fn with_learner() -> Cluster {
+    let mut cluster = started(3, 4);
+    cluster.step(1, change(&[1, 2, 3], &[4], false));
     cluster.run(6);
+    cluster
+}
+
+/// Three voters. A change to `voters` waits, because server 4 is unreachable.
+fn waiting_for_server_4(voters: &[u32], catch_up: bool) -> Cluster {
+    let mut cluster = started(3, 4);
+    cluster.isolate(4);
+    cluster.step(1, change(voters, &[], catch_up));
     cluster
 }
 
@@ -86,8 +76,8 @@ fn m10_a_delayed_response_of_the_lost_disk_promotes_no_learner() {
     cluster.wipe(2, 21);
     cluster.sync = false;
     cluster.step(1, change(&[1, 2], &[], false));
-    cluster.step(1, message(2, 1, 1, heartbeat_response(20)));
-    cluster.step(1, message(2, 1, 1, heartbeat_response(21)));
+    cluster.step(1, message(2, 1, 1, from_disk(20, heartbeat_response(0))));
+    cluster.step(1, message(2, 1, 1, from_disk(21, heartbeat_response(0))));
     cluster.persist(1, usize::MAX);
     cluster.sync = true;
     cluster.run(60);
@@ -97,9 +87,7 @@ fn m10_a_delayed_response_of_the_lost_disk_promotes_no_learner() {
 /// The change appends a joint configuration and the final one.
 #[test]
 fn promoting_a_known_learner_does_not_wait_for_it() {
-    let mut cluster = started(3, 4);
-    cluster.step(1, change(&[1, 2, 3], &[4], false));
-    cluster.run(6);
+    let mut cluster = with_learner();
     let before = configurations(&cluster, 1).len();
     cluster.isolate(4);
     cluster.step(1, change(&[1, 2, 3, 4], &[], false));
@@ -127,9 +115,7 @@ fn another_change_can_exclude_an_unreachable_new_voter() {
 #[test]
 fn a_waiting_change_can_be_replaced() {
     for (first, second) in [(true, false), (false, true)] {
-        let mut cluster = started(3, 4);
-        cluster.isolate(4);
-        cluster.step(1, change(&[1, 2, 3, 4], &[], first));
+        let mut cluster = waiting_for_server_4(&[1, 2, 3, 4], first);
         cluster.run(6);
         cluster.step(1, change(&[1, 2, 3, 4], &[], second));
         cluster.run(6);
@@ -147,9 +133,7 @@ fn a_waiting_change_can_be_replaced() {
 
 #[test]
 fn a_waiting_promotion_can_be_cancelled() {
-    let mut cluster = started(3, 4);
-    cluster.isolate(4);
-    cluster.step(1, change(&[1, 2, 3, 4], &[], false));
+    let mut cluster = waiting_for_server_4(&[1, 2, 3, 4], false);
     cluster.run(6);
     cluster.step(1, change(&[1, 2, 3], &[4], false));
     cluster.run(6);
@@ -161,14 +145,12 @@ fn a_waiting_promotion_can_be_cancelled() {
 /// The new voter responds during the transfer.
 #[test]
 fn a_waiting_promotion_survives_a_failed_leadership_transfer() {
-    let mut cluster = started(3, 4);
-    cluster.isolate(4);
-    cluster.step(1, change(&[1, 2, 3, 4], &[], false));
+    let mut cluster = waiting_for_server_4(&[1, 2, 3, 4], false);
     cluster.run(6);
     cluster.cut.clear();
     cluster.isolate(3);
     cluster.step(1, Event::TransferLeadership(NodeId(3)));
-    cluster.step(1, message(4, 1, 1, heartbeat_response(40)));
+    cluster.step(1, message(4, 1, 1, from_disk(40, heartbeat_response(0))));
     cluster.run(30);
     assert_eq!(cluster.leaders(), [1]);
     assert_eq!(configuration(&cluster, 1).voters().len(), 4, "{}", configuration(&cluster, 1));
@@ -274,8 +256,7 @@ fn an_unreachable_new_voter_does_not_depose_the_leader() {
     cluster.step(1, change(&[1, 2], &[], false));
     cluster.tick(1, 100);
     assert_eq!((cluster.leaders(), configuration(&cluster, 1).is_voter(NodeId(2))), (vec![1], false));
-    let accepted = AppendEntriesResponse::Accepted { match_index: LogIndex(cluster.commit(1)) };
-    cluster.step(1, message(2, 1, 1, Body::AppendEntriesResponse(Incarnation(20), accepted)));
+    cluster.step(1, message(2, 1, 1, from_disk(20, accepted(cluster.commit(1)))));
     assert!(configuration(&cluster, 1).is_joint(), "{}", configuration(&cluster, 1));
     cluster.tick(1, 14);
     assert_eq!(cluster.leaders(), [1]);
@@ -304,13 +285,12 @@ fn a_delayed_acknowledgement_of_the_lost_disk_does_not_count_as_caught_up() {
     let mut cluster = started(3, 3);
     cluster.propose(1, "x");
     cluster.run(3);
-    let matched = LogIndex(cluster.commit(1));
+    let matched = cluster.commit(1);
     cluster.step(1, change(&[1, 2], &[], true));
     cluster.run(6);
     cluster.wipe(3, 31);
     cluster.step(1, change(&[1, 2, 3], &[], true));
-    let late = Body::AppendEntriesResponse(Incarnation(30), AppendEntriesResponse::Accepted { match_index: matched });
-    cluster.step(1, message(3, 1, 1, late));
+    cluster.step(1, message(3, 1, 1, from_disk(30, accepted(matched))));
     cluster.run(40);
     assert!(!configuration(&cluster, 1).is_voter(NodeId(3)), "{:?}", configuration(&cluster, 1));
     // The solution: remove it and add it again.
@@ -331,7 +311,7 @@ fn m10_a_new_voter_must_have_acknowledged_the_entry_that_added_it() {
     cluster.wipe(2, 21);
     cluster.isolate(2);
     cluster.step(1, change(&[1, 2], &[], false));
-    cluster.step(1, message(2, 1, 1, heartbeat_response(20)));
+    cluster.step(1, message(2, 1, 1, from_disk(20, heartbeat_response(0))));
     cluster.reconnect();
     cluster.run(100);
     assert_eq!((cluster.leaders(), configuration(&cluster, 1).is_voter(NodeId(2))), (vec![1], false));
@@ -347,9 +327,7 @@ fn m10_a_new_voter_must_have_acknowledged_the_entry_that_added_it() {
 #[test]
 fn m10_a_waiting_change_is_not_started_if_a_remaining_voter_loses_its_disk() {
     for catch_up in [false, true] {
-        let mut cluster = started(3, 4);
-        cluster.isolate(4);
-        cluster.step(1, change(&[2, 4], &[], catch_up));
+        let mut cluster = waiting_for_server_4(&[2, 4], catch_up);
         cluster.run(6);
         cluster.wipe_to_join(2, 21);
         cluster.run(6);
@@ -398,9 +376,7 @@ fn m10_promoting_a_learner_that_lost_its_disk_is_refused() {
 
 #[test]
 fn m10_a_waiting_change_keeps_the_incarnations_of_leaving_voters() {
-    let mut cluster = started(3, 4);
-    cluster.isolate(4);
-    cluster.step(1, change(&[1, 2, 4], &[], false));
+    let mut cluster = waiting_for_server_4(&[1, 2, 4], false);
     cluster.run(6);
     assert_eq!([1, 2, 3].map(|id| configuration(&cluster, 1).incarnation(NodeId(id)).0), [10, 20, 30]);
 }
@@ -430,9 +406,7 @@ fn m10_a_change_that_needs_an_unreachable_voter_is_refused() {
 #[test]
 fn m10_a_waiting_change_starts_only_when_all_voters_that_it_needs_are_reachable() {
     for catch_up in [false, true] {
-        let mut cluster = started(3, 4);
-        cluster.isolate(4);
-        cluster.step(1, change(&[2, 4], &[], catch_up));
+        let mut cluster = waiting_for_server_4(&[2, 4], catch_up);
         cluster.reconnect();
         cluster.isolate(2);
         cluster.step(1, Event::Unreachable(NodeId(2)));
@@ -456,7 +430,7 @@ fn m10_a_delayed_response_does_not_promote_an_existing_learner() {
     cluster.isolate(2);
     cluster.step(1, change(&[1], &[2], false));
     cluster.run(2);
-    cluster.step(1, message(2, 1, 1, heartbeat_response(20)));
+    cluster.step(1, message(2, 1, 1, from_disk(20, heartbeat_response(0))));
     cluster.step(1, change(&[1, 2], &[], false));
     cluster.reconnect();
     cluster.run(200);
@@ -490,9 +464,7 @@ fn m10_a_change_does_not_start_if_a_new_voter_became_unreachable() {
 #[test]
 fn m10_a_change_does_not_start_if_a_new_voter_lost_its_disk_meanwhile() {
     for catch_up in [false, true] {
-        let mut cluster = started(3, 4);
-        cluster.isolate(4);
-        cluster.step(1, change(&[2, 4], &[], catch_up));
+        let mut cluster = waiting_for_server_4(&[2, 4], catch_up);
         cluster.reconnect();
         cluster.isolate(2);
         cluster.step(1, Event::Unreachable(NodeId(2)));
@@ -527,7 +499,7 @@ fn m10_a_refusal_names_the_server_that_prevents_the_change() {
 fn a_voter_is_unreachable_after_an_election_timeout() {
     for (ticks, is_silent) in [(14, false), (15, true)] {
         let mut cluster = started(3, 3);
-        cluster.step(1, message(2, 1, 1, heartbeat_response(20)));
+        cluster.step(1, message(2, 1, 1, from_disk(20, heartbeat_response(0))));
         cluster.isolate(2);
         cluster.run(ticks);
         let actions = cluster.step(1, change(&[1, 2], &[], true));
@@ -539,9 +511,7 @@ fn a_voter_is_unreachable_after_an_election_timeout() {
 /// All entries are replicated, so no acknowledgement will arrive.
 #[test]
 fn a_heartbeat_response_can_start_a_waiting_change() {
-    let mut cluster = started(3, 4);
-    cluster.step(1, change(&[1, 2, 3], &[4], false));
-    cluster.run(6);
+    let mut cluster = with_learner();
     cluster.isolate(4);
     cluster.step(1, change(&[2, 4], &[], true));
     cluster.run(3);
@@ -562,9 +532,7 @@ fn a_heartbeat_response_can_start_a_waiting_change() {
 /// Its entry would follow the last entry of the target, and the transfer would fail.
 #[test]
 fn a_waiting_change_does_not_start_during_a_leadership_transfer() {
-    let mut cluster = started(3, 4);
-    cluster.step(1, change(&[1, 2, 3], &[4], false));
-    cluster.run(6);
+    let mut cluster = with_learner();
     cluster.isolate(4);
     cluster.step(1, change(&[2, 4], &[], true));
     cluster.run(3);
@@ -577,6 +545,6 @@ fn a_waiting_change_does_not_start_during_a_leadership_transfer() {
     let actions = cluster.step(1, Event::TransferLeadership(NodeId(2)));
     assert!(sent_to(&actions, 2).contains(&Body::TimeoutNow));
     cluster.network.clear();
-    cluster.step(1, message(2, 1, 1, heartbeat_response(20)));
+    cluster.step(1, message(2, 1, 1, from_disk(20, heartbeat_response(0))));
     assert!(!configuration(&cluster, 1).is_joint());
 }

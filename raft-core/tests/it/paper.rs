@@ -5,18 +5,21 @@
 //! becomes a candidate, the first append of a leader contains its no-op, and heartbeats are separate messages.
 
 use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Entry, Event, HardState, Heartbeat,
-    HeartbeatResponse, Incarnation, LogIndex, MemStorage, NodeId, Payload, PeerFault, PreVoteResponse, ReadId, Refusal,
-    RequestVote, RequestVoteResponse, RoleName, Storage, StorageError, Term, WriteOp,
+    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Event, HardState, LogIndex, MemStorage,
+    NodeId, PeerFault, ReadId, Refusal, RoleName, Storage, StorageError, Term, WriteOp,
 };
 
-use crate::cluster::{Cluster, all_entries, change, entries, message, sent_to, with_logs};
-use crate::snapshots::{self, SingleNode};
+use crate::cluster::{
+    Cluster, ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, change, configurations, elected, elected_with_spares, with_logs,
+};
+use crate::messages::{
+    accepted, append, diverged, heartbeat, heartbeat_response, message, pre_vote_response, rejected, request_vote,
+    sent_to, vote,
+};
+use crate::snapshots::{SingleNode, install, meta};
 
-const ELECTION_TIMEOUT: u32 = 15;
 /// Every server times out before this tick: the timeout is random in `[T, 1.75 T)`.
 const LONGEST_TIMEOUT: u32 = 26;
-const HEARTBEAT_INTERVAL: u32 = 3;
 
 /// Server 1 of three, with a log of these terms. The test plays the other two.
 fn server(log: &[u64]) -> Cluster {
@@ -34,7 +37,7 @@ fn candidate(log: &[u64]) -> Cluster {
     let mut cluster = server(log);
     let term = cluster.term(1);
     cluster.step(1, Event::Campaign);
-    cluster.step(1, message(2, 1, term, pre_vote_granted(term + 1)));
+    cluster.step(1, message(2, 1, term, pre_vote_response(term + 1, true)));
     assert_eq!(cluster.node(1).role(), RoleName::Candidate);
     cluster
 }
@@ -51,12 +54,8 @@ fn leader(log: &[u64]) -> Cluster {
 
 /// Server `id` wins an election. Its first messages as a leader are not delivered yet.
 fn win(cluster: &mut Cluster, id: u32) {
-    let is_election = |body: &Body| {
-        matches!(
-            body,
-            Body::PreVote(_) | Body::PreVoteResponse(_, _) | Body::RequestVote(_) | Body::RequestVoteResponse(_, _)
-        )
-    };
+    let is_election =
+        |body: &Body| is_pre_vote(body) || matches!(body, Body::RequestVote(_) | Body::RequestVoteResponse(..));
     // A refused pre-vote contains the term from which the next attempt starts.
     for _ in 0..3 {
         cluster.step(id, Event::Campaign);
@@ -76,48 +75,8 @@ fn time_out(cluster: &mut Cluster, id: u32) {
     cluster.network.clear();
 }
 
-fn request_vote((last_log_term, last_log_index): (u64, u64)) -> Body {
-    Body::RequestVote(RequestVote {
-        last_log_index: LogIndex(last_log_index),
-        last_log_term: Term(last_log_term),
-        leadership_transfer: false,
-        voter: Incarnation::UNKNOWN,
-    })
-}
-
-fn vote(vote_granted: bool) -> Body {
-    Body::RequestVoteResponse(Incarnation::UNKNOWN, RequestVoteResponse { vote_granted })
-}
-
-fn pre_vote_granted(next_term: u64) -> Body {
-    Body::PreVoteResponse(Incarnation::UNKNOWN, PreVoteResponse { next_term: Term(next_term), vote_granted: true })
-}
-
-/// Entries of these terms after the entry (term, index).
-fn append((prev_term, prev_index): (u64, u64), terms: &[u64], leader_commit: u64) -> Body {
-    let before = vec![prev_term; prev_index as usize];
-    Body::AppendEntries(AppendEntries {
-        prev_log_index: LogIndex(prev_index),
-        prev_log_term: Term(prev_term),
-        prev_log_hash: None,
-        leader_commit: LogIndex(leader_commit),
-        entries: entries(&[&before[..], terms].concat())[before.len()..].into(),
-    })
-}
-
-fn accepted(match_index: u64) -> Body {
-    Body::AppendEntriesResponse(
-        Incarnation::UNKNOWN,
-        AppendEntriesResponse::Accepted { match_index: LogIndex(match_index) },
-    )
-}
-
-fn heartbeat(leader_commit: u64) -> Body {
-    Body::Heartbeat(Heartbeat { leader_commit: LogIndex(leader_commit), round: 0 })
-}
-
-fn heartbeat_response(round: u64) -> Body {
-    Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round })
+fn is_pre_vote(body: &Body) -> bool {
+    matches!(body, Body::PreVote(_) | Body::PreVoteResponse(..))
 }
 
 fn is_rejection(body: &Body) -> bool {
@@ -143,8 +102,7 @@ fn reads_ready(cluster: &Cluster) -> Vec<(u32, u64)> {
 /// and lastApplied, starts at 0.
 #[test]
 fn figure_2_state_term_vote_and_log_survive_a_crash_and_the_rest_does_not() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.propose(1, "x");
     cluster.settle();
     assert_eq!((cluster.commit(1), cluster.node(1).last_applied().0), (2, 2));
@@ -318,7 +276,7 @@ fn figure_2_followers_2_an_election_timeout_starts_an_election() {
     assert_eq!(cluster.node(1).role(), RoleName::Follower);
     cluster.tick(1, LONGEST_TIMEOUT - ELECTION_TIMEOUT + 1);
     assert_eq!(cluster.node(1).role(), RoleName::PreCandidate);
-    cluster.step(1, message(2, 1, 0, pre_vote_granted(1)));
+    cluster.step(1, message(2, 1, 0, pre_vote_response(1, true)));
     assert_eq!(cluster.node(1).role(), RoleName::Candidate);
 }
 
@@ -373,7 +331,7 @@ fn figure_2_candidates_4_another_timeout_starts_another_election() {
     let mut cluster = candidate(&[]);
     cluster.tick(1, LONGEST_TIMEOUT);
     assert_eq!((cluster.node(1).role(), cluster.term(1)), (RoleName::PreCandidate, 1));
-    cluster.step(1, message(2, 1, 1, pre_vote_granted(2)));
+    cluster.step(1, message(2, 1, 1, pre_vote_response(2, true)));
     assert_eq!((cluster.node(1).role(), cluster.term(1)), (RoleName::Candidate, 2));
 }
 
@@ -419,12 +377,7 @@ fn figure_2_leaders_3_entries_are_sent_from_next_index_and_success_updates_both_
 #[test]
 fn figure_2_leaders_3_after_a_rejection_the_leader_retries_with_earlier_entries() {
     let mut cluster = leader(&[1, 1]);
-    let rejected =
-        AppendEntriesResponse::Rejected { prev_log_index: LogIndex(2), hint_index: LogIndex(1), hint_term: Term(1) };
-    let sent = appends_in(sent_to(
-        &cluster.step(1, message(2, 1, 2, Body::AppendEntriesResponse(Incarnation::UNKNOWN, rejected))),
-        2,
-    ));
+    let sent = appends_in(sent_to(&cluster.step(1, message(2, 1, 2, rejected(2, (1, 1)))), 2));
     assert_eq!((sent.len(), sent[0].prev_log_index, sent[0].entries[0].index), (1, LogIndex(1), LogIndex(2)));
 }
 
@@ -478,8 +431,7 @@ fn figure_3_log_matching_a_new_leader_makes_all_logs_equal() {
 /// the leaders for all higher-numbered terms."
 #[test]
 fn figure_3_leader_completeness_only_a_server_with_all_committed_entries_is_elected() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.isolate(3);
     cluster.propose(1, "x");
     cluster.settle();
@@ -512,8 +464,7 @@ fn figure_3_state_machine_safety_all_servers_apply_the_same_commands() {
 /// "Five is a typical number, which allows the system to tolerate two failures."
 #[test]
 fn s5_1_five_servers_tolerate_two_failures_and_not_three() {
-    let mut cluster = Cluster::new(5);
-    cluster.elect(1);
+    let mut cluster = elected(5);
     cluster.isolate(4);
     cluster.isolate(5);
     cluster.propose(1, "x");
@@ -540,8 +491,7 @@ fn s5_1_a_follower_sends_only_responses() {
 /// "If a client contacts a follower, the follower redirects it to the leader."
 #[test]
 fn s5_1_a_follower_names_the_leader_to_clients() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.propose(2, "x");
     assert_eq!(cluster.refusals, [Refusal::NotLeader { leader: Some(NodeId(1)) }]);
 }
@@ -573,8 +523,7 @@ fn s5_1_a_server_adopts_a_higher_term() {
 /// "If a candidate or leader discovers that its term is out of date, it immediately reverts to follower state."
 #[test]
 fn s5_1_a_leader_with_an_old_term_becomes_a_follower() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.isolate(1);
     time_out(&mut cluster, 3);
     cluster.elect(2);
@@ -600,8 +549,7 @@ fn s5_1_requests_with_an_old_term_change_nothing() {
 /// performance."
 #[test]
 fn s5_1_lost_requests_are_repeated() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     let sent = cluster.propose(1, "x");
     assert_eq!([2, 3].map(|to| appends_in(sent_to(&sent, to)).len()), [1, 1], "in parallel");
     cluster.network.clear();
@@ -635,8 +583,7 @@ fn s5_2_heartbeats_prevent_elections() {
 /// no viable leader and begins an election to choose a new leader."
 #[test]
 fn s5_2_a_failed_leader_is_replaced() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.isolate(1);
     cluster.run(4 * ELECTION_TIMEOUT);
     assert_eq!(cluster.leaders().len(), 1);
@@ -651,7 +598,7 @@ fn s5_2_a_leader_needs_votes_of_a_majority_of_the_full_cluster_in_one_term() {
     cluster.observer.trust_other_nodes();
     cluster.step(1, Event::Campaign);
     for voter in [2, 3] {
-        cluster.step(1, message(voter, 1, 0, pre_vote_granted(1)));
+        cluster.step(1, message(voter, 1, 0, pre_vote_response(1, true)));
     }
     let votes = [(2, 1, RoleName::Candidate), (3, 0, RoleName::Candidate), (4, 1, RoleName::Leader)];
     for (voter, term, role) in votes {
@@ -694,9 +641,8 @@ fn s5_2_after_a_split_vote_a_later_term_has_a_leader() {
         cluster.step(id, Event::Campaign);
     }
     // All servers grant both pre-votes. Then server 3 votes for server 1, and server 4 for server 2.
-    while cluster.network.iter().any(|message| matches!(message.body, Body::PreVote(_) | Body::PreVoteResponse(_, _))) {
-        let at = cluster.network.iter().position(|m| matches!(m.body, Body::PreVote(_) | Body::PreVoteResponse(_, _)));
-        cluster.deliver(at.unwrap());
+    while let Some(at) = cluster.network.iter().position(|message| is_pre_vote(&message.body)) {
+        cluster.deliver(at);
     }
     assert_eq!([1, 2].map(|id| cluster.node(id).role()), [RoleName::Candidate; 2]);
     cluster.network.retain(|message| [(1, 3), (2, 4)].contains(&(message.from.0, message.to.0)));
@@ -732,8 +678,7 @@ fn s5_2_election_timeouts_are_spread_over_a_fixed_interval() {
 /// state machine." And at the end of §5.3: "a single slow follower will not impact performance."
 #[test]
 fn s5_3_a_command_is_committed_after_one_round_trip_to_a_majority() {
-    let mut cluster = Cluster::new(5);
-    cluster.elect(1);
+    let mut cluster = elected(5);
     cluster.propose(1, "x");
     assert_eq!(cluster.network.len(), 4);
     for _ in 0..2 {
@@ -753,8 +698,7 @@ fn s5_3_a_command_is_committed_after_one_round_trip_to_a_majority() {
 /// indefinitely (even after it has responded to the client) until all followers eventually store all log entries."
 #[test]
 fn s5_3_the_leader_retries_until_every_follower_stores_every_entry() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.isolate(3);
     cluster.propose(1, "x");
     cluster.run(20 * ELECTION_TIMEOUT);
@@ -780,17 +724,14 @@ fn s5_3_a_commit_includes_all_preceding_entries() {
 /// a log entry is committed, it applies the entry to its local state machine (in log order)."
 #[test]
 fn s5_3_followers_learn_the_commit_index_and_apply_entries_in_log_order() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     for command in ["x", "y", "z"] {
         cluster.propose(1, command);
     }
     cluster.run(HEARTBEAT_INTERVAL);
     for follower in [2, 3] {
-        assert_eq!(
-            (cluster.commit(follower), &cluster.applied[follower as usize - 1][..]),
-            (4, &["x", "y", "z"].map(Into::into)[..])
-        );
+        assert_eq!(cluster.commit(follower), 4);
+        assert_eq!(cluster.applied[follower as usize - 1], ["x", "y", "z"]);
     }
 }
 
@@ -798,8 +739,7 @@ fn s5_3_followers_learn_the_commit_index_and_apply_entries_in_log_order() {
 /// position in the log."
 #[test]
 fn s5_3_a_leader_uses_each_index_once() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     for next in 2..10 {
         let appended = Action::ProposalAppended { first: LogIndex(next), last: LogIndex(next), term: Term(1) };
         assert!(cluster.propose(1, "x").contains(&appended));
@@ -917,8 +857,7 @@ fn s5_5_requests_are_idempotent() {
 /// successfully."
 #[test]
 fn s5_5_a_restarted_follower_receives_the_missing_entries() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.sync = false;
     cluster.propose(1, "x");
     cluster.settle();
@@ -958,8 +897,7 @@ fn halves(cluster: &Cluster, id: u32) -> (Vec<u32>, Vec<u32>) {
 
 /// Servers 1 to 3 are the voters, and server 1 is the leader. Only its own log contains the change to {3,4,5}.
 fn joint_at_the_leader() -> Cluster {
-    let mut cluster = Cluster::with_spares(3, 5, 0);
-    cluster.elect(1);
+    let mut cluster = elected_with_spares(3, 5);
     cluster.step(1, change(&[3, 4, 5], &[], false));
     assert_eq!(halves(&cluster, 1), (vec![3, 4, 5], vec![1, 2, 3]));
     cluster
@@ -978,18 +916,12 @@ fn deliver_only_to(cluster: &mut Cluster, id: u32) {
 /// been committed, the system then transitions to the new configuration."
 #[test]
 fn s6_a_change_goes_through_joint_consensus() {
-    let mut cluster = Cluster::with_spares(3, 5, 0);
-    cluster.elect(1);
-    cluster.step(1, change(&[3, 4, 5], &[], false));
+    let mut cluster = joint_at_the_leader();
     assert_eq!(cluster.commit(1), 1);
     cluster.run(2 * LONGEST_TIMEOUT);
     for id in [3, 4, 5] {
         assert_eq!(halves(&cluster, id), (vec![3, 4, 5], vec![]), "server {id}");
-        let configuration = |entry: Entry| match entry.payload {
-            Payload::Configuration(bytes) => Configuration::from_bytes(&bytes),
-            _ => None,
-        };
-        let held: Vec<Configuration> = all_entries(cluster.node(id)).into_iter().filter_map(configuration).collect();
+        let held = configurations(&cluster, id);
         let new = Configuration::new([3, 4, 5].map(NodeId));
         assert_eq!(held, [Configuration::joint([3, 4, 5].map(NodeId), [1, 2, 3].map(NodeId), []), new]);
     }
@@ -1037,7 +969,7 @@ fn s6_a_leader_needs_a_majority_of_each_half() {
         cluster.add(Config::new(NodeId(1)), MemStorage::new(joint.clone()));
         cluster.step(1, Event::Campaign);
         for id in 2..=5 {
-            cluster.step(1, message(id, 1, 0, pre_vote_granted(1)));
+            cluster.step(1, message(id, 1, 0, pre_vote_response(1, true)));
         }
         assert_eq!(cluster.node(1).role(), RoleName::Candidate);
         for id in &votes {
@@ -1101,9 +1033,7 @@ fn s6_after_a_leader_failure_the_old_or_the_joint_configuration_is_used() {
 /// servers not in the new configuration can be shut down."
 #[test]
 fn s6_after_the_change_the_old_servers_can_be_shut_down() {
-    let mut cluster = Cluster::with_spares(3, 5, 0);
-    cluster.elect(1);
-    cluster.step(1, change(&[3, 4, 5], &[], false));
+    let mut cluster = joint_at_the_leader();
     cluster.run(LONGEST_TIMEOUT * 2);
     cluster.isolate(1);
     cluster.isolate(2);
@@ -1117,8 +1047,7 @@ fn s6_after_the_change_the_old_servers_can_be_shut_down() {
 /// considered for majorities). Once the new servers have caught up…"
 #[test]
 fn s6_new_servers_catch_up_as_non_voting_members() {
-    let mut cluster = Cluster::with_spares(3, 5, 0);
-    cluster.elect(1);
+    let mut cluster = elected_with_spares(3, 5);
     cluster.isolate(4);
     cluster.isolate(5);
     cluster.step(1, change(&[1, 2, 3, 4, 5], &[], true));
@@ -1139,8 +1068,7 @@ fn s6_new_servers_catch_up_as_non_voting_members() {
 /// entries but does not count itself in majorities."
 #[test]
 fn s6_a_leader_outside_the_new_configuration_does_not_count_itself_and_steps_down() {
-    let mut cluster = Cluster::with_spares(3, 3, 0);
-    cluster.elect(1);
+    let mut cluster = elected_with_spares(3, 3);
     cluster.step(1, change(&[2, 3], &[], false));
     cluster.network.clear();
     cluster.observer.trust_other_nodes();
@@ -1205,13 +1133,8 @@ fn s7_the_consistency_check_works_for_the_last_included_entry() {
     assert!(sent_to(&solo.step(message(2, 1, 2, append((2, 3), &[2], 3))), 2).contains(&accepted(4)));
     let mut solo = SingleNode::follower(&[1, 1, 2], 3);
     solo.create_snapshot("state");
-    let wrong = AppendEntriesResponse::Diverged { prev_log_index: LogIndex(3) };
     let answers = sent_to(&solo.step(message(2, 1, 2, append((1, 3), &[2], 3))), 2);
-    assert_eq!(
-        answers,
-        [Body::AppendEntriesResponse(Incarnation::UNKNOWN, wrong)],
-        "a committed entry cannot have another term"
-    );
+    assert_eq!(answers, [diverged(3)], "a committed entry cannot have another term");
 }
 
 /// "Once a server completes writing a snapshot, it may delete all log entries up through the last included index, as
@@ -1233,11 +1156,7 @@ fn s7_a_snapshot_replaces_the_log_prefix_and_the_previous_snapshot() {
 #[test]
 fn s7_the_leader_sends_its_snapshot_when_the_next_entry_is_discarded() {
     let mut solo = SingleNode::leader(Config { tail_entries: 0, ..Config::new(NodeId(1)) }, &[1, 2]);
-    let rejected = |prev| {
-        let (prev_log_index, hint_index, hint_term) = (LogIndex(prev), LogIndex(0), Term(0));
-        let answer = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
-        message(3, 1, 3, Body::AppendEntriesResponse(Incarnation::UNKNOWN, answer))
-    };
+    let rejected = |prev| message(3, 1, 3, rejected(prev, (0, 0)));
     let before = sent_to(&solo.step(rejected(2)), 3);
     assert!(matches!(&before[..], [Body::AppendEntries(_)]), "the log still contains the entry: {before:?}");
     solo.create_snapshot("state");
@@ -1256,7 +1175,7 @@ fn s7_the_leader_sends_its_snapshot_when_the_next_entry_is_discarded() {
 fn s7_figure_13_a_log_without_the_last_included_entry_is_discarded() {
     for log in [&[1, 1][..], &[1, 1, 1, 1, 1]] {
         let mut solo = SingleNode::follower(log, 1);
-        solo.step(message(2, 1, 2, whole_snapshot(4, 2)));
+        solo.step(install(&meta(4, 2), 0, "state", true));
         assert_eq!(
             (solo.node.status().last_index, solo.node.last_applied(), solo.terms()),
             (LogIndex(4), LogIndex(4), vec![])
@@ -1272,7 +1191,7 @@ fn s7_figure_13_a_log_without_the_last_included_entry_is_discarded() {
 #[test]
 fn s7_figure_13_entries_after_the_last_included_entry_are_retained() {
     let mut solo = SingleNode::follower(&[1, 1, 2, 2, 2], 1);
-    let actions = solo.step(message(2, 1, 2, whole_snapshot(3, 2)));
+    let actions = solo.step(install(&meta(3, 2), 0, "state", true));
     assert!(sent_to(&actions, 2).contains(&accepted(3)), "{actions:?}");
     assert_eq!((solo.terms(), solo.node.commit_index()), (vec![1, 1, 2, 2, 2], LogIndex(3)));
 }
@@ -1281,7 +1200,7 @@ fn s7_figure_13_entries_after_the_last_included_entry_are_retained() {
 #[test]
 fn s7_figure_13_an_old_term_is_rejected() {
     let mut solo = SingleNode::follower(&[1], 1);
-    let answers = solo.step(message(3, 1, 1, whole_snapshot(4, 1)));
+    let answers = solo.step(message(3, 1, 1, install(&meta(4, 1), 0, "state", true).body));
     let [Action::Send(answer)] = &answers[..] else { panic!("{answers:?}") };
     assert_eq!((answer.term, solo.node.status().receiving), (Term(2), None));
 }
@@ -1293,7 +1212,7 @@ fn s7_figure_13_the_snapshot_is_installed_after_its_last_chunk() {
     let mut solo = SingleNode::follower(&[1], 1);
     for (offset, data, done) in [(0, "abc", false), (3, "de", false), (5, "f", true)] {
         assert_eq!(solo.node.status().snapshot_index, LogIndex(0), "the snapshot is not complete");
-        solo.step(message(2, 1, 2, snapshot_chunk_of(4, 2, offset, data, done)));
+        solo.step(install(&meta(4, 2), offset, data, done));
     }
     assert_eq!(solo.node.status().snapshot_index, LogIndex(4));
     assert_eq!(solo.node.storage().snapshot_chunk(LogIndex(4), 0, 100).unwrap(), "abcdef");
@@ -1307,17 +1226,9 @@ fn s7_figure_13_a_chunk_resets_the_election_timer() {
         for _ in 0..ELECTION_TIMEOUT - 1 {
             solo.step(Event::Tick);
         }
-        solo.step(message(2, 1, 2, snapshot_chunk_of(4, 2, offset, "x", false)));
+        solo.step(install(&meta(4, 2), offset, "x", false));
     }
     assert_eq!((solo.node.role(), solo.node.status().term), (RoleName::Follower, Term(2)));
-}
-
-fn whole_snapshot(index: u64, term: u64) -> Body {
-    snapshot_chunk_of(index, term, 0, "state", true)
-}
-
-fn snapshot_chunk_of(index: u64, term: u64, offset: u64, data: &'static str, done: bool) -> Body {
-    Body::InstallSnapshot(snapshots::chunk(&snapshots::meta(index, term), offset, data, done).into())
 }
 
 // §8 Client interaction.
@@ -1326,8 +1237,7 @@ fn snapshot_chunk_of(index: u64, term: u64, offset: u64, data: &'static str, don
 /// about the most recent leader it has heard from."
 #[test]
 fn s8_a_refusal_contains_the_most_recent_leader() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     time_out(&mut cluster, 2);
     time_out(&mut cluster, 3);
     cluster.propose(3, "x");
@@ -1365,8 +1275,7 @@ fn s8_a_read_waits_for_the_leaders_no_op() {
 /// requests."
 #[test]
 fn s8_a_read_is_answered_after_heartbeats_with_a_majority() {
-    let mut cluster = Cluster::new(5);
-    cluster.elect(1);
+    let mut cluster = elected(5);
     cluster.step(1, Event::Read(ReadId(1)));
     for (follower, ready) in [(2, &[][..]), (3, &[(1, 1)])] {
         cluster.step(1, message(follower, 1, 1, heartbeat_response(1)));
@@ -1377,8 +1286,7 @@ fn s8_a_read_is_answered_after_heartbeats_with_a_majority() {
 /// The opposite case: the deposed leader "might return stale data", so it must not answer.
 #[test]
 fn s8_a_deposed_leader_answers_no_read() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.isolate(1);
     time_out(&mut cluster, 3);
     cluster.elect(2);

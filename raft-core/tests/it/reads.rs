@@ -1,16 +1,18 @@
 //! Reads on followers (dissertation §6.4) and by lease (§6.4.1): faults R1 to R5, lost, duplicated and reordered
 //! messages, elections and restarts.
 
+use raft_core::ReadKind::{ForwardedLease, ForwardedQuorum};
 use raft_core::{
-    Action, Body, Config, Configuration, Event, Heartbeat, HeartbeatResponse, Incarnation, Lease, LogIndex, MemStorage,
-    NodeId, PreVote, PreVoteResponse, ReadId, ReadIndex, ReadIndexResponse, ReadKind, ReadToken, Refusal, RequestVote,
-    RequestVoteResponse, RoleName, StorageError, Term,
+    Action, Body, Config, Event, Incarnation, Lease, LogIndex, NodeId, PreVote, ReadId, ReadIndex, ReadIndexResponse,
+    ReadKind, ReadToken, Refusal, RequestVote, RoleName, StorageError, Term,
 };
 
-use crate::cluster::{Cluster, change, message, sent_to};
-
-const ELECTION_TIMEOUT: u32 = 15;
-const HEARTBEAT_INTERVAL: u32 = 3;
+use crate::cluster::{
+    Cluster, ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, change, commit_on, elected, elected_with_spares, storage,
+};
+use crate::messages::{
+    heartbeat, heartbeat_of_round, heartbeat_response, message, pre_vote_response, send, sent_to, vote,
+};
 
 fn read(id: u64) -> Event {
     Event::Read(ReadId(id))
@@ -34,18 +36,6 @@ fn negative_response(boot_id: u64, sequence: u64) -> Body {
     Body::ReadIndexResponse(ReadIndexResponse { token: token(boot_id, sequence), index: None, lease: false })
 }
 
-fn heartbeat(round: u64) -> Body {
-    Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round })
-}
-
-fn heartbeat_response(round: u64) -> Body {
-    Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round })
-}
-
-fn send(from: u32, to: u32, term: u64, body: Body) -> Action {
-    Action::Send(message(from, to, term, body))
-}
-
 fn ready(read: u64, index: u64, kind: ReadKind) -> Action {
     Action::ReadReady { read: ReadId(read), index: LogIndex(index), kind }
 }
@@ -61,19 +51,27 @@ fn finished_reads(cluster: &Cluster) -> Vec<(u32, Action)> {
 }
 
 /// Three nodes. Node 1 is the leader of term 1, and its no-op is committed on all of them.
-fn elected() -> Cluster {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+fn idle() -> Cluster {
+    let mut cluster = elected(3);
     cluster.run(HEARTBEAT_INTERVAL);
     assert_eq!([1, 2, 3].map(|id| cluster.commit(id)), [1, 1, 1]);
     cluster
+}
+
+/// Node 1 becomes the leader of term 1, but its no-op is not durable anywhere.
+fn win_without_a_commit(cluster: &mut Cluster) {
+    cluster.sync = false;
+    cluster.step(1, Event::Campaign);
+    cluster.step(1, message(2, 1, 1, pre_vote_response(1, true)));
+    cluster.persist(1, usize::MAX);
+    cluster.step(1, message(2, 1, 1, vote(true)));
 }
 
 // Reads on a busy leader.
 
 /// The leader has confirmed eight rounds in this tick, and node 3 was always the first to respond.
 fn busy() -> Cluster {
-    let mut cluster = elected();
+    let mut cluster = idle();
     for round in 1..=8 {
         assert_eq!(cluster.step(1, read(round)), [round_to(2, round), round_to(3, round)]);
         assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(round))), [ready(round, 1, ReadKind::Quorum)]);
@@ -83,7 +81,7 @@ fn busy() -> Cluster {
 }
 
 fn round_to(follower: u32, round: u64) -> Action {
-    send(1, follower, 1, Body::Heartbeat(Heartbeat { leader_commit: LogIndex(1), round }))
+    send(1, follower, 1, heartbeat_of_round(1, round))
 }
 
 #[test]
@@ -115,25 +113,20 @@ fn a_slower_follower_that_serves_reads_receives_all_rounds() {
 
 #[test]
 fn a_follower_gets_the_read_index_from_its_leader_and_serves_the_read() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.sync = false;
     assert_eq!(cluster.step(2, read(7)), [send(2, 1, 1, read_index(1, 1))]);
-    let beat = Body::Heartbeat(Heartbeat { leader_commit: LogIndex(1), round: 1 });
-    let round = [send(1, 2, 1, beat.clone()), send(1, 3, 1, beat)];
-    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), round);
+    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), [round_to(2, 1), round_to(3, 1)]);
     assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(0))), [], "a response to another round");
     assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(1))), [send(1, 2, 1, read_index_response(1, 1, 1))]);
     assert_eq!(cluster.step(1, message(2, 1, 1, heartbeat_response(1))), [], "the request is answered only once");
-    assert_eq!(
-        cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1))),
-        [ready(7, 1, ReadKind::ForwardedQuorum)]
-    );
+    assert_eq!(cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1))), [ready(7, 1, ForwardedQuorum)]);
     assert_eq!(cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1))), []);
 }
 
 #[test]
 fn r3_a_follower_serves_a_read_after_it_has_applied_the_read_index() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.cut.push((1, 2));
     cluster.propose(1, "x");
     cluster.settle();
@@ -148,16 +141,16 @@ fn r3_a_follower_serves_a_read_after_it_has_applied_the_read_index() {
     cluster.network.clear();
     cluster.run(HEARTBEAT_INTERVAL);
     assert_eq!(cluster.commit(2), 2);
-    assert_eq!(finished_reads(&cluster), [(2, ready(7, 2, ReadKind::ForwardedQuorum))]);
+    assert_eq!(finished_reads(&cluster), [(2, ready(7, 2, ForwardedQuorum))]);
 }
 
 #[test]
 fn reads_that_arrive_during_a_request_share_the_next_one() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     assert_eq!(cluster.step(2, read(1)), [send(2, 1, 1, read_index(1, 1))]);
     assert_eq!(cluster.step(2, read(2)), []);
     assert_eq!(cluster.step(2, read(3)), []);
-    let kind = ReadKind::ForwardedQuorum;
+    let kind = ForwardedQuorum;
     let next = [ready(1, 1, kind), send(2, 1, 1, read_index(1, 2))];
     assert_eq!(cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1))), next);
     let rest = [ready(2, 1, kind), ready(3, 1, kind)];
@@ -167,7 +160,7 @@ fn reads_that_arrive_during_a_request_share_the_next_one() {
 
 #[test]
 fn a_follower_repeats_its_request_every_heartbeat_interval() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.tick(2, 1);
     cluster.step(2, read(7));
     for _ in 0..2 {
@@ -177,11 +170,7 @@ fn a_follower_repeats_its_request_every_heartbeat_interval() {
         assert_eq!(cluster.step(2, Event::Tick), [send(2, 1, 1, read_index(1, 1))]);
     }
     cluster.settle();
-    assert_eq!(
-        finished_reads(&cluster),
-        [(2, ready(7, 1, ReadKind::ForwardedQuorum))],
-        "three requests, but one answer"
-    );
+    assert_eq!(finished_reads(&cluster), [(2, ready(7, 1, ForwardedQuorum))], "three requests, but one answer");
     for _ in 0..2 * HEARTBEAT_INTERVAL {
         assert_eq!(cluster.step(2, Event::Tick), [], "no request is open");
     }
@@ -200,7 +189,7 @@ fn tick_with_heartbeats(cluster: &mut Cluster, id: u32, times: u32) -> Vec<Actio
 
 #[test]
 fn an_unanswered_request_times_out_after_an_election_timeout() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.tick(2, 2);
     cluster.step(2, read(7));
     cluster.step(2, read(8));
@@ -215,7 +204,7 @@ fn an_unanswered_request_times_out_after_an_election_timeout() {
 
 #[test]
 fn a_read_on_a_lagging_follower_times_out_after_an_election_timeout() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     for (id, index) in [(7, 2), (8, 3)] {
         cluster.step(2, read(id));
         assert_eq!(cluster.step(2, message(1, 2, 1, read_index_response(1, id - 6, index))), []);
@@ -229,14 +218,8 @@ fn a_read_on_a_lagging_follower_times_out_after_an_election_timeout() {
 
 #[test]
 fn a_read_does_not_time_out_while_it_only_waits_for_the_disk() {
-    let mut cluster = elected();
-    cluster.sync = false;
-    cluster.propose(1, "x");
-    cluster.settle();
-    for id in [1, 3] {
-        cluster.persist(id, usize::MAX);
-    }
-    cluster.settle();
+    let mut cluster = idle();
+    commit_on(&mut cluster, [1, 3]);
     cluster.propose(1, "y");
     cluster.settle();
     assert_eq!((cluster.commit(2), cluster.node(2).last_applied()), (2, LogIndex(1)));
@@ -245,12 +228,12 @@ fn a_read_does_not_time_out_while_it_only_waits_for_the_disk() {
     tick_with_heartbeats(&mut cluster, 2, 2 * ELECTION_TIMEOUT);
     assert_eq!(finished_reads(&cluster), []);
     cluster.persist(2, usize::MAX);
-    assert_eq!(finished_reads(&cluster), [(2, ready(7, 2, ReadKind::ForwardedQuorum))]);
+    assert_eq!(finished_reads(&cluster), [(2, ready(7, 2, ForwardedQuorum))]);
 }
 
 #[test]
 fn r2_a_response_confirms_only_reads_that_arrived_before_its_request() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.step(2, read(1));
     cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1)));
     cluster.step(2, read(2));
@@ -265,30 +248,24 @@ fn r2_a_response_confirms_only_reads_that_arrived_before_its_request() {
     }
     assert_eq!(cluster.step(2, message(3, 2, 1, read_index_response(1, 2, 1))), [], "the request did not go to node 3");
     assert_eq!(cluster.step(2, message(1, 2, 0, read_index_response(1, 2, 1))), [], "a response of another term");
-    assert_eq!(
-        cluster.step(2, message(1, 2, 1, read_index_response(1, 2, 1))),
-        [ready(2, 1, ReadKind::ForwardedQuorum)]
-    );
+    assert_eq!(cluster.step(2, message(1, 2, 1, read_index_response(1, 2, 1))), [ready(2, 1, ForwardedQuorum)]);
 }
 
 /// The delayed heartbeat is from an earlier term of the same leader. The response has the current term, but belongs to
 /// an earlier round.
 #[test]
 fn r2_a_response_to_a_heartbeat_of_an_earlier_term_confirms_no_read() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     for (leader, next) in [(1, 2), (2, 1)] {
         cluster.step(leader, Event::TransferLeadership(NodeId(next)));
         cluster.run(HEARTBEAT_INTERVAL);
     }
     cluster.step(1, read(9));
     cluster.network.clear();
-    for late in cluster.step(2, message(1, 2, 1, heartbeat(7))) {
-        let Action::Send(read_index_response) = late else { panic!("{late:?}") };
-        assert_eq!(
-            (read_index_response.from, read_index_response.to, read_index_response.term),
-            (NodeId(2), NodeId(1), Term(3))
-        );
-        cluster.step(1, Event::Message(read_index_response));
+    for late in cluster.step(2, message(1, 2, 1, heartbeat_of_round(0, 7))) {
+        let Action::Send(response) = late else { panic!("{late:?}") };
+        assert_eq!((response.from, response.to, response.term), (NodeId(2), NodeId(1), Term(3)));
+        cluster.step(1, Event::Message(response));
     }
     assert_eq!(finished_reads(&cluster), []);
     cluster.network.clear();
@@ -298,7 +275,7 @@ fn r2_a_response_to_a_heartbeat_of_an_earlier_term_confirms_no_read() {
 
 #[test]
 fn r2_a_response_from_before_a_restart_confirms_no_read() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.step(2, read(1));
     cluster.step(1, message(2, 1, 1, read_index(1, 1)));
     assert_eq!(cluster.step(1, message(3, 1, 1, heartbeat_response(1))), [send(1, 2, 1, read_index_response(1, 1, 1))]);
@@ -314,12 +291,12 @@ fn r2_a_response_from_before_a_restart_confirms_no_read() {
     );
     assert_eq!(cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1))), []);
     cluster.run(HEARTBEAT_INTERVAL);
-    assert_eq!(finished_reads(&cluster), [(2, ready(2, 2, ReadKind::ForwardedQuorum))]);
+    assert_eq!(finished_reads(&cluster), [(2, ready(2, 2, ForwardedQuorum))]);
 }
 
 #[test]
 fn a_leader_keeps_only_the_latest_request_of_each_follower() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 5))).len(), 2, "a heartbeat round");
     for (boot_id, sequence) in [(1, 5), (1, 4), (1, 6), (1, 5), (9, 1), (9, 1), (9, 2)] {
         assert_eq!(cluster.step(1, message(2, 1, 1, read_index(boot_id, sequence))), []);
@@ -339,7 +316,7 @@ fn a_leader_keeps_only_the_latest_request_of_each_follower() {
 
 #[test]
 fn a_duplicated_request_does_not_delay_its_response() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.step(1, message(2, 1, 1, read_index(1, 5)));
     assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 5))), []);
     assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 4))), [], "an older one");
@@ -348,7 +325,7 @@ fn a_duplicated_request_does_not_delay_its_response() {
 
 #[test]
 fn reads_of_the_leader_and_of_its_followers_share_heartbeat_rounds() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     assert_eq!(cluster.step(1, read(1)).len(), 2);
     assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), []);
     assert_eq!(cluster.step(1, message(3, 1, 1, read_index(1, 1))), []);
@@ -363,22 +340,7 @@ fn reads_of_the_leader_and_of_its_followers_share_heartbeat_rounds() {
 #[test]
 fn r1_a_leader_confirms_no_read_before_the_first_commit_of_its_term() {
     let mut cluster = Cluster::new(3);
-    cluster.sync = false;
-    cluster.step(1, Event::Campaign);
-    cluster.step(
-        1,
-        message(
-            2,
-            1,
-            1,
-            Body::PreVoteResponse(Incarnation::UNKNOWN, PreVoteResponse { next_term: Term(1), vote_granted: true }),
-        ),
-    );
-    cluster.persist(1, usize::MAX);
-    cluster.step(
-        1,
-        message(2, 1, 1, Body::RequestVoteResponse(Incarnation::UNKNOWN, RequestVoteResponse { vote_granted: true })),
-    );
+    win_without_a_commit(&mut cluster);
     assert_eq!((cluster.node(1).role(), cluster.commit(1)), (RoleName::Leader, 0));
     cluster.network.clear();
     assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), []);
@@ -391,12 +353,12 @@ fn r1_a_leader_confirms_no_read_before_the_first_commit_of_its_term() {
         cluster.persist(id, usize::MAX);
     }
     cluster.run(HEARTBEAT_INTERVAL);
-    assert_eq!(finished_reads(&cluster), [(2, ready(1, 1, ReadKind::ForwardedQuorum))]);
+    assert_eq!(finished_reads(&cluster), [(2, ready(1, 1, ForwardedQuorum))]);
 }
 
 #[test]
 fn forwarded_reads_fail_when_the_leader_or_the_term_changes() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.step(2, read(1));
     cluster.step(2, read(2));
     let lost = [1, 2].map(|id| failed(id, Refusal::LeadershipLost));
@@ -416,7 +378,7 @@ fn forwarded_reads_fail_when_the_leader_or_the_term_changes() {
 
 #[test]
 fn forwarded_reads_fail_when_the_follower_campaigns() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.step(2, read(1));
     let actions = cluster.step(2, Event::Campaign);
     assert_eq!(actions[2], failed(1, Refusal::LeadershipLost), "{actions:?}");
@@ -424,7 +386,7 @@ fn forwarded_reads_fail_when_the_follower_campaigns() {
 
 #[test]
 fn a_server_that_is_not_the_leader_responds_negatively() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     assert_eq!(cluster.step(3, message(2, 3, 1, read_index(1, 1))), [send(3, 2, 1, negative_response(1, 1))]);
     for id in [1, 2] {
         cluster.tick(id, ELECTION_TIMEOUT);
@@ -448,13 +410,12 @@ fn a_server_that_is_not_the_leader_responds_negatively() {
 
 #[test]
 fn a_learner_serves_reads() {
-    let mut cluster = Cluster::with_spares(1, 2, 0);
-    cluster.elect(1);
+    let mut cluster = elected_with_spares(1, 2);
     cluster.step(1, change(&[1], &[2], false));
     cluster.run(HEARTBEAT_INTERVAL);
     cluster.step(2, read(1));
     cluster.settle();
-    assert_eq!(finished_reads(&cluster), [(2, ready(1, 2, ReadKind::ForwardedQuorum))]);
+    assert_eq!(finished_reads(&cluster), [(2, ready(1, 2, ForwardedQuorum))]);
 }
 
 #[test]
@@ -468,7 +429,7 @@ fn a_follower_refuses_reads_without_a_leader_or_a_boot_id() {
 
 #[test]
 fn a_halt_fails_forwarded_and_confirmed_reads() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.step(2, read(1));
     cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 5)));
     cluster.step(2, read(2));
@@ -481,8 +442,7 @@ fn a_halt_fails_forwarded_and_confirmed_reads() {
 
 #[test]
 fn a_minority_serves_no_reads() {
-    let mut cluster = Cluster::new(5);
-    cluster.elect(1);
+    let mut cluster = elected(5);
     for (a, b) in [1, 2].into_iter().flat_map(|a| [3, 4, 5].map(|b| (a, b))) {
         cluster.cut.extend([(a, b), (b, a)]);
     }
@@ -506,13 +466,14 @@ fn a_minority_serves_no_reads() {
 // Reads by lease.
 
 const DRIFT_TICKS: u32 = 2;
+const LEASE_TICKS: u32 = ELECTION_TIMEOUT - DRIFT_TICKS;
 
 fn with_lease(voters: u32) -> Cluster {
     Cluster::with_config(voters, |config| config.lease = Some(Lease { drift_ticks: DRIFT_TICKS }))
 }
 
-fn lease(cluster: &Cluster, id: u32) -> Option<u64> {
-    cluster.node(id).status().lease
+fn lease(cluster: &Cluster, id: u32) -> Option<u32> {
+    cluster.node(id).status().lease.map(|ticks| ticks.try_into().unwrap())
 }
 
 /// Three nodes with leases. Node 1 is the leader of term 1. It has just sent the heartbeats of round 1, at its tick 3.
@@ -529,13 +490,13 @@ fn before_lease() -> Cluster {
 fn with_active_lease() -> Cluster {
     let mut cluster = before_lease();
     cluster.settle();
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS)));
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS));
     cluster
 }
 
 #[test]
 fn r4_leases_are_disabled_by_default() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.run(ELECTION_TIMEOUT);
     assert_eq!(lease(&cluster, 1), None);
     assert_eq!(cluster.step(1, read(1)).len(), 2, "a heartbeat round");
@@ -548,8 +509,8 @@ fn r4_a_lease_begins_when_the_heartbeat_is_sent() {
     cluster.network.clear();
     cluster.tick(1, 2);
     cluster.step(1, message(2, 1, 1, heartbeat_response(1)));
-    let left = ELECTION_TIMEOUT - DRIFT_TICKS - 2;
-    assert_eq!(lease(&cluster, 1), Some(u64::from(left)), "sent at tick 3, acknowledged at tick 5");
+    let left = LEASE_TICKS - 2;
+    assert_eq!(lease(&cluster, 1), Some(left), "sent at tick 3, acknowledged at tick 5");
     assert_eq!(cluster.step(1, read(1)), [ready(1, 1, ReadKind::Lease)]);
     cluster.tick(1, left - 1);
     assert_eq!(lease(&cluster, 1), Some(1));
@@ -574,7 +535,7 @@ fn r4_a_delayed_response_does_not_extend_an_expired_lease() {
     }
     cluster.network.clear();
     cluster.isolate(1);
-    cluster.tick(1, ELECTION_TIMEOUT - DRIFT_TICKS - 2);
+    cluster.tick(1, LEASE_TICKS - 2);
     cluster.step(1, message(2, 1, 1, heartbeat_response(1)));
     cluster.tick(1, 2);
     cluster.tick(2, ELECTION_TIMEOUT);
@@ -595,14 +556,10 @@ fn r4_a_repeated_heartbeat_does_not_extend_the_lease_of_its_round() {
     cluster.propose(1, "x");
     cluster.settle();
     assert_eq!(cluster.commit(2), 2, "a heartbeat at tick 5 with the round of tick 3 announced it");
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS - 2)));
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS - 2));
     cluster.tick(1, 1);
     cluster.settle();
-    assert_eq!(
-        lease(&cluster, 1),
-        Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS)),
-        "the heartbeats of tick 6 extend it"
-    );
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS), "the heartbeats of tick 6 extend it");
 }
 
 #[test]
@@ -611,19 +568,15 @@ fn r4_reordered_and_invalid_heartbeat_responses_do_not_change_the_lease() {
     cluster.tick(1, HEARTBEAT_INTERVAL);
     cluster.network.clear();
     cluster.step(1, message(2, 1, 1, heartbeat_response(2)));
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS)));
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS));
     cluster.tick(1, 1);
     cluster.step(1, message(2, 1, 1, heartbeat_response(1)));
     cluster.step(1, message(2, 1, 1, heartbeat_response(0)));
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS - 1)));
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS - 1));
     cluster.step(1, message(2, 1, 1, heartbeat_response(99)));
-    assert_eq!(
-        lease(&cluster, 1),
-        Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS - 1)),
-        "round 99 was never sent, so it counts as the latest"
-    );
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS - 1), "round 99 was never sent, so it counts as the latest");
     cluster.step(1, message(2, 1, 0, heartbeat_response(2)));
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS - 1)), "a response of another term");
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS - 1), "a response of another term");
 }
 
 #[test]
@@ -636,13 +589,9 @@ fn r4_a_lease_needs_a_quorum() {
     assert_eq!(lease(&cluster, 1), None, "two of five");
     cluster.tick(1, HEARTBEAT_INTERVAL);
     cluster.step(1, message(3, 1, 1, heartbeat_response(2)));
-    assert_eq!(
-        lease(&cluster, 1),
-        Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS - HEARTBEAT_INTERVAL)),
-        "the oldest response of the quorum counts"
-    );
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS - HEARTBEAT_INTERVAL), "the oldest response of the quorum counts");
     cluster.step(1, message(4, 1, 1, heartbeat_response(2)));
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS)));
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS));
 }
 
 /// The new disk does not keep the promise of the old one.
@@ -652,8 +601,7 @@ fn r4_m10_a_replaced_disk_does_not_count_for_a_lease() {
     for id in 1..=3 {
         let lease = Some(Lease { drift_ticks: 1 });
         let config = Config { seed: id.into(), lease, ..Config::new(NodeId(id)) };
-        let disk = MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)));
-        cluster.add(config, disk.with_incarnation(Incarnation(u64::from(id) * 10)));
+        cluster.add(config, storage(3, &[], 0).with_incarnation(Incarnation(u64::from(id) * 10)));
     }
     cluster.run(ELECTION_TIMEOUT);
     cluster.elect(1);
@@ -673,7 +621,7 @@ fn r4_the_heartbeat_round_of_a_read_also_begins_a_lease() {
     cluster.step(1, read(1));
     cluster.settle();
     assert_eq!(finished_reads(&cluster), [(1, ready(1, 1, ReadKind::Quorum))]);
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS)));
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS));
 }
 
 #[test]
@@ -689,7 +637,7 @@ fn r4_a_drift_bound_of_a_whole_election_timeout_prevents_leases() {
 fn a_single_voter_always_has_a_lease() {
     let mut cluster = with_lease(1);
     cluster.elect(1);
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS)));
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS));
     assert_eq!(cluster.step(1, read(1)), [ready(1, 1, ReadKind::Lease)]);
 }
 
@@ -701,19 +649,13 @@ fn a_leader_with_a_lease_responds_to_followers_immediately() {
     let body = Body::ReadIndexResponse(response);
     cluster.network.clear();
     assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), [send(1, 2, 1, body.clone())]);
-    assert_eq!(cluster.step(2, message(1, 2, 1, body)), [ready(1, 1, ReadKind::ForwardedLease)]);
+    assert_eq!(cluster.step(2, message(1, 2, 1, body)), [ready(1, 1, ForwardedLease)]);
 }
 
 #[test]
 fn r3_a_read_by_lease_waits_until_all_committed_entries_are_applied() {
     let mut cluster = with_active_lease();
-    cluster.sync = false;
-    cluster.propose(1, "x");
-    cluster.settle();
-    for id in [2, 3] {
-        cluster.persist(id, usize::MAX);
-    }
-    cluster.settle();
+    commit_on(&mut cluster, [2, 3]);
     assert_eq!((cluster.commit(1), cluster.node(1).last_applied()), (2, LogIndex(1)), "not durable on the leader");
     assert_eq!(cluster.step(1, read(1)), []);
     cluster.persist(1, usize::MAX);
@@ -723,22 +665,7 @@ fn r3_a_read_by_lease_waits_until_all_committed_entries_are_applied() {
 #[test]
 fn r1_no_lease_before_the_first_commit_of_the_term() {
     let mut cluster = with_lease(3);
-    cluster.sync = false;
-    cluster.step(1, Event::Campaign);
-    cluster.step(
-        1,
-        message(
-            2,
-            1,
-            1,
-            Body::PreVoteResponse(Incarnation::UNKNOWN, PreVoteResponse { next_term: Term(1), vote_granted: true }),
-        ),
-    );
-    cluster.persist(1, usize::MAX);
-    cluster.step(
-        1,
-        message(2, 1, 1, Body::RequestVoteResponse(Incarnation::UNKNOWN, RequestVoteResponse { vote_granted: true })),
-    );
+    win_without_a_commit(&mut cluster);
     cluster.tick(1, HEARTBEAT_INTERVAL);
     cluster.network.clear();
     cluster.step(1, message(2, 1, 1, heartbeat_response(1)));
@@ -752,10 +679,7 @@ fn r5_a_leadership_transfer_ends_the_lease() {
     let mut cluster = with_active_lease();
     cluster.step(1, Event::TransferLeadership(NodeId(3)));
     assert_eq!(lease(&cluster, 1), None);
-    assert_eq!(
-        sent_to(&cluster.step(1, read(1)), 2),
-        [Body::Heartbeat(Heartbeat { leader_commit: LogIndex(1), round: 2 })]
-    );
+    assert_eq!(sent_to(&cluster.step(1, read(1)), 2), [heartbeat_of_round(1, 2)]);
 }
 
 #[test]
@@ -826,11 +750,10 @@ fn r5_the_lease_does_not_resume_after_an_aborted_transfer_that_sent_timeout_now(
 
 #[test]
 fn in_a_joint_configuration_a_lease_needs_a_quorum_of_both_halves() {
-    let storage = MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)));
     let mut cluster = Cluster::empty();
     for id in 1..=5 {
         let lease = Some(Lease { drift_ticks: DRIFT_TICKS });
-        cluster.add(Config { lease, boot_id: Some(1), ..Config::new(NodeId(id)) }, storage.clone());
+        cluster.add(Config { lease, boot_id: Some(1), ..Config::new(NodeId(id)) }, storage(3, &[], 0));
     }
     cluster.elect(1);
     cluster.tick(1, HEARTBEAT_INTERVAL);
@@ -841,13 +764,9 @@ fn in_a_joint_configuration_a_lease_needs_a_quorum_of_both_halves() {
     cluster.network.clear();
     cluster.tick(1, HEARTBEAT_INTERVAL);
     cluster.step(1, message(4, 1, 1, heartbeat_response(2)));
-    assert_eq!(
-        lease(&cluster, 1),
-        Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS - HEARTBEAT_INTERVAL)),
-        "nodes 2 and 3 at tick 3, node 4 at tick 6"
-    );
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS - HEARTBEAT_INTERVAL), "nodes 2 and 3 at tick 3, node 4 at tick 6");
     cluster.step(1, message(2, 1, 1, heartbeat_response(2)));
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS)));
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS));
 }
 
 #[test]
@@ -861,7 +780,7 @@ fn a_learner_does_not_count_for_a_lease() {
     cluster.step(1, message(3, 1, 1, heartbeat_response(1)));
     assert_eq!(lease(&cluster, 1), None);
     cluster.step(1, message(2, 1, 1, heartbeat_response(1)));
-    assert_eq!(lease(&cluster, 1), Some(u64::from(ELECTION_TIMEOUT - DRIFT_TICKS)));
+    assert_eq!(lease(&cluster, 1), Some(LEASE_TICKS));
 }
 
 // Promises of voters: after a heartbeat, they vote for nobody else for an election timeout.
@@ -875,57 +794,45 @@ fn request_vote(cluster: &mut Cluster, id: u32, term: u64, leadership_transfer: 
     cluster.network.split_off(before).into_iter().filter(|sent| sent.to == NodeId(3)).map(|sent| sent.body).collect()
 }
 
-fn vote_response(vote_granted: bool) -> Vec<Body> {
-    vec![Body::RequestVoteResponse(Incarnation::UNKNOWN, RequestVoteResponse { vote_granted })]
-}
-
 fn pre_vote(cluster: &mut Cluster, id: u32, next_term: u64) -> bool {
     let next_term = Term(next_term);
     let request =
         PreVote { next_term, last_log_index: LogIndex(9), last_log_term: Term(1), voter: Incarnation::UNKNOWN };
-    let read_index_response = sent_to(&cluster.step(id, message(3, id, 1, Body::PreVote(request))), 3);
-    read_index_response
-        == [Body::PreVoteResponse(Incarnation::UNKNOWN, PreVoteResponse { next_term, vote_granted: true })]
+    sent_to(&cluster.step(id, message(3, id, 1, Body::PreVote(request))), 3) == [pre_vote_response(next_term.0, true)]
 }
 
 #[test]
 fn r4_a_voter_keeps_its_promise_after_it_has_learned_of_a_higher_term() {
     let mut cluster = with_active_lease();
-    let refused =
-        Body::PreVoteResponse(Incarnation::UNKNOWN, PreVoteResponse { next_term: Term(2), vote_granted: false });
-    cluster.step(2, message(3, 2, 2, refused));
+    cluster.step(2, message(3, 2, 2, pre_vote_response(2, false)));
     assert_eq!((cluster.term(2), cluster.node(2).leader()), (2, None));
     cluster.tick(2, ELECTION_TIMEOUT - 1);
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), vote_response(false), "in its current term");
+    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(false)], "in its current term");
     assert_eq!(request_vote(&mut cluster, 2, 3, false), [], "a higher term is ignored");
     assert!(!pre_vote(&mut cluster, 2, 3));
     assert_eq!(cluster.term(2), 2);
     cluster.tick(2, 1);
     assert!(pre_vote(&mut cluster, 2, 3));
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), vote_response(true));
+    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(true)]);
 }
 
 #[test]
 fn without_leases_a_voter_votes_after_it_has_learned_of_a_higher_term() {
-    let mut cluster = elected();
-    let refused =
-        Body::PreVoteResponse(Incarnation::UNKNOWN, PreVoteResponse { next_term: Term(2), vote_granted: false });
-    cluster.step(2, message(3, 2, 2, refused));
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), vote_response(true));
+    let mut cluster = idle();
+    cluster.step(2, message(3, 2, 2, pre_vote_response(2, false)));
+    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(true)]);
 }
 
 #[test]
 fn r4_a_promise_lasts_an_election_timeout_after_the_last_heartbeat() {
     let mut cluster = with_active_lease();
     cluster.tick(2, 5);
-    cluster.step(2, message(1, 2, 1, heartbeat(1)));
-    let refused =
-        Body::PreVoteResponse(Incarnation::UNKNOWN, PreVoteResponse { next_term: Term(2), vote_granted: false });
-    cluster.step(2, message(3, 2, 2, refused));
+    cluster.step(2, message(1, 2, 1, heartbeat_of_round(0, 1)));
+    cluster.step(2, message(3, 2, 2, pre_vote_response(2, false)));
     cluster.tick(2, ELECTION_TIMEOUT - 1);
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), vote_response(false));
+    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(false)]);
     cluster.tick(2, 1);
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), vote_response(true));
+    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(true)]);
 }
 
 #[test]
@@ -955,33 +862,33 @@ fn r4_a_restarted_voter_does_not_vote_for_an_election_timeout() {
     assert_eq!((cluster.term(2), cluster.step(2, Event::Campaign)), (1, vec![]));
     cluster.tick(2, 1);
     assert!(pre_vote(&mut cluster, 2, 2));
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), vote_response(true));
+    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(true)]);
 }
 
 #[test]
 fn without_leases_a_restarted_voter_votes_immediately() {
-    let mut cluster = elected();
+    let mut cluster = idle();
     cluster.crash(2, 0);
     assert!(pre_vote(&mut cluster, 2, 2));
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), vote_response(true));
+    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(true)]);
 }
 
 #[test]
 fn a_new_server_has_promised_nothing() {
     let mut cluster = with_lease(3);
     cluster.crash(2, 0);
-    assert_eq!(request_vote(&mut cluster, 2, 1, false), vote_response(true));
+    assert_eq!(request_vote(&mut cluster, 2, 1, false), [vote(true)]);
 }
 
 #[test]
 fn a_promise_does_not_delay_a_leadership_transfer() {
     let mut cluster = with_active_lease();
-    assert_eq!(request_vote(&mut cluster, 2, 2, true), vote_response(true));
+    assert_eq!(request_vote(&mut cluster, 2, 2, true), [vote(true)]);
     let mut cluster = with_active_lease();
     cluster.crash(2, 0);
     assert_eq!(
         request_vote(&mut cluster, 2, 2, true),
-        vote_response(true),
+        [vote(true)],
         "nor does a possible promise from before a restart"
     );
     let mut cluster = with_active_lease();
@@ -993,9 +900,9 @@ fn a_promise_does_not_delay_a_leadership_transfer() {
 #[test]
 fn a_granted_vote_is_confirmed_during_a_promise() {
     let mut cluster = with_active_lease();
-    assert_eq!(request_vote(&mut cluster, 2, 2, true), vote_response(true));
+    assert_eq!(request_vote(&mut cluster, 2, 2, true), [vote(true)]);
     cluster.crash(2, 0);
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), vote_response(true), "for the same candidate in the same term");
+    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(true)], "for the same candidate in the same term");
 }
 
 // Random runs with clocks within the drift bound.
@@ -1048,10 +955,12 @@ fn random_run(seed: u64, steps: u64) -> [u32; 4] {
             _ => {}
         }
     }
-    let count = |wanted| cluster.notices.iter().filter(|(_, action)| is_of_kind(action, wanted)).count() as u32;
-    [ReadKind::Quorum, ReadKind::Lease, ReadKind::ForwardedQuorum, ReadKind::ForwardedLease].map(count)
-}
-
-fn is_of_kind(action: &Action, wanted: ReadKind) -> bool {
-    matches!(action, Action::ReadReady { kind, .. } if *kind == wanted)
+    let count = |wanted| {
+        cluster
+            .notices
+            .iter()
+            .filter(|(_, action)| matches!(action, Action::ReadReady { kind, .. } if *kind == wanted))
+            .count() as u32
+    };
+    [ReadKind::Quorum, ReadKind::Lease, ForwardedQuorum, ForwardedLease].map(count)
 }

@@ -2,36 +2,15 @@
 
 use raft_core::suite::short_hash;
 use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Entries, Entry, Event, HardState,
-    Heartbeat, Incarnation, LogIndex, MemStorage, MembershipChange, Node, NodeId, Payload, PreVoteResponse, ReadId,
-    Refusal, RequestVote, RoleName, StartError, StorageError, Term,
+    Action, Body, Config, Configuration, Entry, Event, HardState, LogIndex, MemStorage, Node, NodeId, Payload, ReadId,
+    Refusal, RoleName, StartError, StorageError, Term,
 };
 
-use crate::cluster::{Cluster, change, entries, message, sent_to, with_logs};
+use crate::cluster::{Cluster, change, commit_on, elected, elected_with_spares, entries, storage, with_logs};
+use crate::messages::{
+    accepted, append, append_entries, diverged, heartbeat, message, pre_vote_response, rejected, request_vote, sent_to,
+};
 use crate::snapshots::SingleNode;
-
-fn heartbeat(commit: u64) -> Body {
-    Body::Heartbeat(Heartbeat { leader_commit: LogIndex(commit), round: 0 })
-}
-
-fn request_vote(last: (u64, u64)) -> Body {
-    Body::RequestVote(RequestVote {
-        last_log_term: Term(last.0),
-        last_log_index: LogIndex(last.1),
-        leadership_transfer: false,
-        voter: Incarnation::UNKNOWN,
-    })
-}
-
-fn append(prev: (u64, u64), entries: Entries) -> Body {
-    Body::AppendEntries(AppendEntries {
-        prev_log_index: LogIndex(prev.1),
-        prev_log_term: Term(prev.0),
-        prev_log_hash: None,
-        leader_commit: LogIndex(0),
-        entries,
-    })
-}
 
 #[test]
 fn a_duplicated_vote_request_of_the_leader_does_not_make_a_follower_forget_it() {
@@ -49,14 +28,13 @@ fn an_overlapping_entry_with_another_digest_is_not_acknowledged() {
     let mut cluster = with_logs(&[&[1, 1, 1], &[], &[]], 0);
     let mut theirs = entries(&[1, 1, 1])[1..].to_vec();
     theirs[1].payload = Payload::Command("other".into());
-    let mut request = append((1, 1), theirs.into());
+    let mut request = append_entries((1, 1), theirs, 0);
     if let Body::AppendEntries(request) = &mut request {
         let digest = short_hash(&raft_core::Digest([0; 32]), &entries(&[1])[0]);
         request.prev_log_hash = Some(std::sync::Arc::new(digest));
     }
     let answer = sent_to(&cluster.step(1, message(2, 1, 1, request)), 2);
-    let diverged = AppendEntriesResponse::Diverged { prev_log_index: LogIndex(3) };
-    assert_eq!(answer, [Body::AppendEntriesResponse(Incarnation::UNKNOWN, diverged)]);
+    assert_eq!(answer, [diverged(3)]);
 }
 
 /// Invariant 15: a disk that hangs for hours must not fill the memory with responses.
@@ -66,8 +44,8 @@ fn the_messages_that_wait_for_a_hanging_disk_are_limited() {
     cluster.sync = false;
     for _ in 0..1_000 {
         cluster.step(1, message(2, 1, 5, heartbeat(0)));
-        cluster.step(1, message(2, 1, 5, append((0, 0), entries(&[5])[..].into())));
-        cluster.step(1, message(2, 1, 5, append((4, 9), Entries::default())));
+        cluster.step(1, message(2, 1, 5, append((0, 0), &[5], 0)));
+        cluster.step(1, message(2, 1, 5, append((4, 9), &[], 0)));
         cluster.step(1, message(3, 1, 5, request_vote((9, 9))));
     }
     for _ in 0..100 {
@@ -79,9 +57,7 @@ fn the_messages_that_wait_for_a_hanging_disk_are_limited() {
 
 #[test]
 fn a_log_with_a_higher_term_than_the_hard_state_is_reported_as_damaged() {
-    let voters = Configuration::new([NodeId(1)]);
-    let hard_state = HardState { current_term: Term(3), voted_for: None };
-    let mut storage = MemStorage::with_log(voters, hard_state, entries(&[1, 3])).unwrap();
+    let mut storage = storage(1, &[1, 3], 3);
     let older = raft_core::WriteOp::HardState(HardState { current_term: Term(2), voted_for: None });
     raft_core::Storage::write(&mut storage, raft_core::Write { id: raft_core::WriteId(1), op: older }).unwrap();
     let started = Node::new(Config::new(NodeId(1)), storage.reopen());
@@ -101,8 +77,7 @@ fn a_server_votes_only_once_in_the_highest_term() {
     assert_eq!(cluster.term(1), u64::MAX);
     cluster.network.clear();
     cluster.step(1, Event::Campaign);
-    let granted = PreVoteResponse { next_term: Term(u64::MAX), vote_granted: true };
-    cluster.step(1, message(3, 1, 0, Body::PreVoteResponse(Incarnation::UNKNOWN, granted)));
+    cluster.step(1, message(3, 1, 0, pre_vote_response(u64::MAX, true)));
     assert_ne!(
         cluster.node(1).role(),
         RoleName::Candidate,
@@ -118,25 +93,19 @@ fn a_follower_that_rejects_acknowledged_entries_is_probed_once_per_heartbeat() {
     cluster.propose(1, "x");
     cluster.settle();
     cluster.step(1, Event::Unreachable(NodeId(2)));
-    let last = cluster.node(1).status().last_index;
-    let rejected =
-        AppendEntriesResponse::Rejected { prev_log_index: last, hint_index: LogIndex(0), hint_term: Term(0) };
-    let sent = cluster.step(1, message(2, 1, 1, Body::AppendEntriesResponse(Incarnation::UNKNOWN, rejected)));
+    let last = cluster.node(1).status().last_index.0;
+    let sent = cluster.step(1, message(2, 1, 1, rejected(last, (0, 0))));
     assert_eq!(sent_to(&sent, 2), [], "otherwise the two servers would send messages without end");
 }
 
 /// A single entry is always sent. Two entries that exceed the limit together are not sent together.
 #[test]
 fn an_append_from_the_storage_respects_the_size_limit() {
-    let voters = Configuration::new((1..=3).map(NodeId));
-    let hard_state = HardState { current_term: Term(1), voted_for: None };
-    let log = entries(&[1, 1, 1, 1, 1]);
-    let limit = log[0].cost() * 2 - 1;
-    let storage = MemStorage::with_log(voters.clone(), hard_state, log).unwrap();
+    let limit = entries(&[1])[0].cost() * 2 - 1;
     let mut cluster = Cluster::empty();
-    cluster.add(Config { max_append_bytes: limit, ..Config::new(NodeId(1)) }, storage);
+    cluster.add(Config { max_append_bytes: limit, ..Config::new(NodeId(1)) }, storage(3, &[1; 5], 1));
     for id in 2..=3 {
-        cluster.add(Config::new(NodeId(id)), MemStorage::new(voters.clone()));
+        cluster.add(Config::new(NodeId(id)), storage(3, &[], 0));
     }
     cluster.step(1, Event::Campaign);
     while !cluster.network.is_empty() {
@@ -157,8 +126,7 @@ fn responses_of_non_members_are_not_stored() {
     let size = |cluster: &Cluster| format!("{:?}", cluster.node(1)).len();
     let before = size(&cluster);
     for sender in 100..1_000 {
-        let granted = PreVoteResponse { next_term: Term(1), vote_granted: true };
-        cluster.step(1, message(sender, 1, 0, Body::PreVoteResponse(Incarnation::UNKNOWN, granted)));
+        cluster.step(1, message(sender, 1, 0, pre_vote_response(1, true)));
     }
     assert_eq!(size(&cluster), before);
     assert_eq!(cluster.notices.iter().filter(|(_, notice)| matches!(notice, Action::Halt(_))).count(), 0);
@@ -182,14 +150,8 @@ fn e8_a_chain_of_servers_elects_a_bounded_number_of_leaders() {
 /// The followers have committed the entry before.
 #[test]
 fn d5_a_leader_applies_an_entry_only_after_it_is_durable_on_its_own_disk() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
-    cluster.sync = false;
-    cluster.propose(1, "x");
-    cluster.settle();
-    cluster.persist(2, usize::MAX);
-    cluster.persist(3, usize::MAX);
-    cluster.settle();
+    let mut cluster = elected(3);
+    commit_on(&mut cluster, [2, 3]);
     assert_eq!((cluster.commit(1), cluster.applied[0].len()), (2, 0));
     cluster.persist(1, 1);
     assert_eq!((cluster.commit(1), cluster.applied[0].len()), (2, 1));
@@ -197,14 +159,8 @@ fn d5_a_leader_applies_an_entry_only_after_it_is_durable_on_its_own_disk() {
 
 #[test]
 fn a_confirmed_read_that_waits_for_its_entries_fails_when_the_node_halts() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
-    cluster.sync = false;
-    cluster.propose(1, "x");
-    cluster.settle();
-    cluster.persist(2, usize::MAX);
-    cluster.persist(3, usize::MAX);
-    cluster.settle();
+    let mut cluster = elected(3);
+    commit_on(&mut cluster, [2, 3]);
     cluster.step(1, Event::Read(ReadId(1)));
     cluster.settle();
     assert_eq!(cluster.observer.unanswered_reads(), 1, "entry 2 is committed, but not durable on the leader");
@@ -218,8 +174,7 @@ fn voters(cluster: &Cluster, id: u32) -> Vec<u32> {
 
 #[test]
 fn a_new_voter_is_promoted_while_an_old_voter_is_down() {
-    let mut cluster = Cluster::with_spares(3, 4, 0);
-    cluster.elect(1);
+    let mut cluster = elected_with_spares(3, 4);
     cluster.isolate(3);
     cluster.propose(1, "x");
     cluster.settle();
@@ -230,8 +185,7 @@ fn a_new_voter_is_promoted_while_an_old_voter_is_down() {
 
 #[test]
 fn a_change_to_the_current_members_cancels_a_waiting_promotion() {
-    let mut cluster = Cluster::with_spares(1, 2, 0);
-    cluster.elect(1);
+    let mut cluster = elected_with_spares(1, 2);
     cluster.isolate(2);
     cluster.step(1, change(&[1, 2], &[], true));
     let actions = cluster.step(1, change(&[1], &[2], false));
@@ -249,8 +203,7 @@ fn a_change_to_the_current_members_cancels_a_waiting_promotion() {
 
 #[test]
 fn a_leadership_transfer_is_aborted_when_its_target_is_removed() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.step(1, change(&[1, 2], &[3], false));
     cluster.isolate(3);
     cluster.step(1, Event::TransferLeadership(NodeId(3)));
@@ -265,8 +218,7 @@ fn a_leadership_transfer_is_aborted_when_its_target_is_removed() {
 
 #[test]
 fn m7_a_removed_leader_transfers_leadership_even_if_an_earlier_target_was_removed_too() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(1);
+    let mut cluster = elected(3);
     cluster.step(1, change(&[2], &[], false));
     cluster.isolate(3);
     cluster.step(1, Event::TransferLeadership(NodeId(3)));
@@ -276,21 +228,15 @@ fn m7_a_removed_leader_transfers_leadership_even_if_an_earlier_target_was_remove
 
 #[test]
 fn a_leader_is_not_deposed_if_only_half_of_the_servers_have_another_log() {
-    let mut cluster = Cluster::new(2);
-    cluster.elect(1);
-    let diverged = Body::AppendEntriesResponse(
-        Incarnation::UNKNOWN,
-        AppendEntriesResponse::Diverged { prev_log_index: LogIndex(1) },
-    );
-    let actions = cluster.step(1, message(2, 1, 1, diverged));
+    let mut cluster = elected(2);
+    let actions = cluster.step(1, message(2, 1, 1, diverged(1)));
     assert!(matches!(actions[..], [Action::PeerDiverged { peer: NodeId(2), .. }]), "{actions:?}");
     assert_eq!(cluster.leaders(), [1]);
 }
 
 #[test]
 fn a_new_voter_catches_up_during_constant_writes() {
-    let mut cluster = Cluster::with_spares(1, 2, 0);
-    cluster.elect(1);
+    let mut cluster = elected_with_spares(1, 2);
     cluster.step(1, change(&[1, 2], &[], true));
     // Server 1 commits alone, so server 2 is always some entries behind.
     for _ in 0..40 {
@@ -340,7 +286,7 @@ fn a_heartbeat_commits_only_entries_of_its_own_leader() {
     cluster.step(1, message(2, 1, 2, heartbeat(2)));
     assert_eq!((cluster.term(1), cluster.commit(1)), (2, 0));
     let theirs = Entry { index: LogIndex(2), term: Term(2), payload: Payload::Noop };
-    cluster.step(1, message(2, 1, 2, append((1, 1), [theirs].into())));
+    cluster.step(1, message(2, 1, 2, append_entries((1, 1), vec![theirs], 0)));
     cluster.step(1, message(2, 1, 2, heartbeat(2)));
     assert_eq!(cluster.commit(1), 2, "the entry of the current leader confirms all entries before it");
 }
@@ -348,17 +294,10 @@ fn a_heartbeat_commits_only_entries_of_its_own_leader() {
 #[test]
 fn a_membership_change_is_answered_even_if_the_storage_then_fails() {
     let mut solo = SingleNode::leader(Config::new(NodeId(1)), &[1, 2]);
-    let accepted = AppendEntriesResponse::Accepted { match_index: LogIndex(1) };
-    solo.step(message(3, 1, 3, Body::AppendEntriesResponse(Incarnation::UNKNOWN, accepted)));
+    solo.step(message(3, 1, 3, accepted(1)));
     solo.step(Event::Unreachable(NodeId(3)));
     *solo.node.storage_mut() = MemStorage::new(Configuration::new((1..=3).map(NodeId)));
-    let change = MembershipChange {
-        voters: (1..=3).map(NodeId).collect(),
-        learners: vec![NodeId(4)],
-        catch_up: false,
-        addresses: Vec::new(),
-    };
-    let actions = solo.node.step(Event::ChangeMembership(change));
+    let actions = solo.node.step(change(&[1, 2, 3], &[4], false));
     let answer = Action::MembershipAppended { index: LogIndex(4), term: Term(3) };
     assert!(matches!(&actions[..], [.., last, Action::Halt(_)] if *last == answer), "{actions:?}");
 }

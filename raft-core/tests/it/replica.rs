@@ -1,213 +1,16 @@
 //! Replicas: each request gets exactly one reply with the right outcome.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use raft_core::{
-    Action, Config, Configuration, Digest, Limits, LogIndex, MemStorage, MembershipChange, Message, NodeId, Outcome,
-    Position, ProgressState, QUERY_COST, ReadKind, Refusal, Replica, Reply, RequestId, RestoreError, RoleName,
-    StateMachine, StorageError, Write,
+    Action, Limits, LogIndex, MembershipChange, NodeId, Outcome, ProgressState, QUERY_COST, ReadKind, Refusal, Reply,
+    RequestId, RoleName, StateMachine,
 };
 
 use crate::random::fewer_cases;
-
-/// Adds up all commands. Each reply is the sum so far.
-#[derive(Default)]
-pub struct Sum {
-    pub sum: u64,
-    /// Number of queries.
-    queries: std::cell::Cell<u32>,
-    /// Whether it adds one too much to each command.
-    pub miscounts: std::cell::Cell<bool>,
-}
-
-impl StateMachine for Sum {
-    fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
-        self.sum += u64::from(command[0]) + u64::from(self.miscounts.get());
-        Bytes::from(self.sum.to_string())
-    }
-    fn query(&self, _query: &[u8]) -> Bytes {
-        self.queries.set(self.queries.get() + 1);
-        Bytes::from(self.sum.to_string())
-    }
-    fn snapshot(&self) -> Vec<u8> {
-        self.sum.to_le_bytes().to_vec()
-    }
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let bytes = snapshot.try_into().map_err(|_| RestoreError { what: "not eight bytes".into() })?;
-        self.sum = u64::from_le_bytes(bytes);
-        Ok(())
-    }
-    fn digest(&self) -> Digest {
-        let mut digest = Digest([0; 32]);
-        digest.0[..8].copy_from_slice(&self.sum.to_le_bytes());
-        digest
-    }
-}
-
-/// A storage whose writes become durable when the test decides. It can fail, and run out of space.
-pub struct ControlledStorage {
-    pub inner: MemStorage,
-    /// Whether writes do not become durable.
-    pub hangs: bool,
-    /// Whether writes fail.
-    pub fail: bool,
-    /// Free space for snapshots, in bytes.
-    pub free_bytes: u64,
-    /// Whether the disk has no space for commands.
-    pub is_full: bool,
-    /// Whether the sync of an earlier write has failed.
-    poisoned: bool,
-    reported: raft_core::WriteId,
-}
-
-impl ControlledStorage {
-    pub const fn new(inner: MemStorage) -> Self {
-        let reported = raft_core::WriteId(0);
-        Self { inner, hangs: false, fail: false, free_bytes: u64::MAX, is_full: false, poisoned: false, reported }
-    }
-}
-
-impl raft_core::Storage for ControlledStorage {
-    fn hard_state(&self) -> Result<raft_core::HardState, StorageError> {
-        self.inner.hard_state()
-    }
-    fn snapshot_meta(&self) -> Result<raft_core::SnapshotMeta, StorageError> {
-        self.inner.snapshot_meta()
-    }
-    fn first_index(&self) -> LogIndex {
-        self.inner.first_index()
-    }
-
-    fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
-        self.inner.snapshot_chunk(index, offset, max_bytes)
-    }
-
-    fn last_index(&self) -> LogIndex {
-        self.inner.last_index()
-    }
-    fn term(&self, index: LogIndex) -> Result<raft_core::Term, StorageError> {
-        self.inner.term(index)
-    }
-    fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError> {
-        self.inner.digest(index)
-    }
-    fn entries(&self, a: LogIndex, b: LogIndex, max: usize) -> Result<Vec<raft_core::Entry>, StorageError> {
-        self.inner.entries(a, b, max)
-    }
-    fn has_free_space(&self) -> bool {
-        !self.is_full
-    }
-    fn has_space_for_snapshot(&self, bytes: u64) -> bool {
-        bytes <= self.free_bytes
-    }
-    fn write(&mut self, write: Write) -> Result<(), StorageError> {
-        if self.fail {
-            return Err(StorageError::Io { what: "no space left".into() });
-        }
-        self.inner.write(write)
-    }
-    fn persisted(&mut self) -> Result<raft_core::WriteId, StorageError> {
-        if self.poisoned {
-            return Err(StorageError::Poisoned { what: "fdatasync".into() });
-        }
-        if !self.hangs {
-            self.reported = self.inner.persisted()?;
-        }
-        Ok(self.reported)
-    }
-}
-
-pub type TestReplica = Replica<ControlledStorage, Vec<Message>, Sum>;
-
-/// Replicas and the network between them. A [`Replica`] performs the actions of its node itself, so these tests only
-/// deliver messages and collect replies. Tests of a [`Node`](raft_core::Node) use `raft_core::suite::Cluster`.
-pub struct ReplicaCluster {
-    pub servers: Vec<TestReplica>,
-    pub cut: Option<u32>,
-    pub network: VecDeque<Message>,
-    pub outcomes: BTreeMap<RequestId, Outcome>,
-    next: u64,
-}
-
-impl ReplicaCluster {
-    fn new(size: u32) -> Self {
-        Self::with(size, |_, _| {})
-    }
-
-    /// A cluster with modified configurations and limits. The first replica is the leader.
-    pub fn with(size: u32, change: impl Fn(&mut Config, &mut Limits)) -> Self {
-        let voters = Configuration::new((1..=size).map(NodeId));
-        let server = |id| {
-            let mut limits =
-                Limits { max_command_bytes: 100, max_batch_bytes: 64, max_queued_bytes: 500, ..Limits::default() };
-            let mut config = Config::new(NodeId(id));
-            change(&mut config, &mut limits);
-            Replica::new(
-                config,
-                limits,
-                ControlledStorage::new(MemStorage::new(voters.clone())),
-                Vec::new(),
-                Sum::default(),
-            )
-            .unwrap()
-        };
-        let servers = (1..=size).map(server).collect();
-        let mut cluster = Self { servers, cut: None, network: VecDeque::new(), outcomes: BTreeMap::new(), next: 0 };
-        cluster.servers[0].campaign();
-        cluster.settle();
-        assert_eq!(cluster.servers[0].status().role, RoleName::Leader);
-        cluster
-    }
-
-    pub fn submit(&mut self, id: u32, command: &[u8]) -> RequestId {
-        self.next += 1;
-        self.servers[id as usize - 1].submit(RequestId(self.next), command);
-        RequestId(self.next)
-    }
-
-    pub fn query(&mut self, id: u32) -> RequestId {
-        self.next += 1;
-        self.servers[id as usize - 1].query(RequestId(self.next), Bytes::new());
-        RequestId(self.next)
-    }
-
-    pub fn settle(&mut self) {
-        loop {
-            for server in &mut self.servers {
-                server.poll();
-                self.network.extend(server.transport_mut().drain(..));
-                while let Some(reply) = server.next_reply() {
-                    let twice = self.outcomes.insert(reply.request, reply.outcome);
-                    assert_eq!(twice, None, "{:?} is answered twice", reply.request);
-                }
-            }
-            let Some(message) = self.network.pop_front() else { return };
-            if self.cut.is_none_or(|cut| message.from.0 != cut && message.to.0 != cut) {
-                self.servers[message.to.0 as usize - 1].receive(message);
-            }
-        }
-    }
-
-    pub fn ticks(&mut self, ids: &[u32], times: u32) {
-        for _ in 0..times {
-            for id in ids {
-                self.servers[*id as usize - 1].tick();
-            }
-            self.settle();
-        }
-    }
-
-    pub fn reply(&self, request: RequestId) -> String {
-        match self.outcomes.get(&request) {
-            Some(Outcome::Applied { reply, .. } | Outcome::Answered { reply, .. }) => {
-                String::from_utf8(reply.to_vec()).unwrap()
-            }
-            other => format!("{other:?}"),
-        }
-    }
-}
+use crate::replica_cluster::{ReplicaCluster, notices};
 
 #[test]
 fn commands_that_arrive_together_share_an_entry() {
@@ -368,7 +171,7 @@ fn the_last_hundred_notices_are_kept() {
     for target in 2..200 {
         cluster.servers[0].transfer_leadership(NodeId(target));
     }
-    let notices: Vec<Action> = std::iter::from_fn(|| cluster.servers[0].next_notice()).collect();
+    let notices = notices(&mut cluster.servers[0]);
     assert_eq!(notices.len(), 100);
     assert!(matches!(notices.first(), Some(Action::TransferRefused { target: NodeId(100), .. })), "{notices:?}");
 }
@@ -469,10 +272,7 @@ fn a_restarted_server_applies_its_log_again() {
     cluster.submit(1, &[3]);
     cluster.submit(1, &[4]);
     cluster.settle();
-    let inner = cluster.servers[0].storage_mut().inner.clone().reopen();
-    let slow = ControlledStorage::new(inner);
-    let limits = Limits::default();
-    cluster.servers[0] = Replica::new(Config::new(NodeId(1)), limits, slow, Vec::new(), Sum::default()).unwrap();
+    cluster.restart(1, Limits::default());
     cluster.servers[0].campaign();
     let read = cluster.query(1);
     cluster.settle();
@@ -511,16 +311,6 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 impl ReplicaCluster {
-    /// Collects the messages and replies of a replica.
-    fn collect(&mut self, id: u32) {
-        let server = &mut self.servers[id as usize - 1];
-        self.network.extend(server.transport_mut().drain(..));
-        while let Some(reply) = server.next_reply() {
-            let twice = self.outcomes.insert(reply.request, reply.outcome);
-            assert_eq!(twice, None, "{:?} is answered twice", reply.request);
-        }
-    }
-
     fn perform(&mut self, op: &Op) {
         let in_flight = self.network.len();
         match *op {
@@ -529,7 +319,7 @@ impl ReplicaCluster {
             Op::Tick { server, times } => (0..times).for_each(|_| self.servers[server as usize - 1].tick()),
             Op::Deliver { at } if in_flight > 0 => {
                 let message = self.network.remove(at % in_flight).unwrap();
-                self.servers[message.to.0 as usize - 1].receive(message);
+                self.deliver(message);
             }
             Op::Lose { at } if in_flight > 0 => drop(self.network.remove(at % in_flight)),
             Op::Hang { server, hangs } => self.servers[server as usize - 1].storage_mut().hangs = hangs,

@@ -9,10 +9,10 @@ use raft_core::{
     Storage, StorageError, Term, WriteOp,
 };
 
-use crate::cluster::{message, snapshot_chunks};
-use crate::compaction::{add, last_notice};
-use crate::replica::{ControlledStorage, ReplicaCluster, Sum, TestReplica};
-use crate::snapshots::{SingleNode, appended, chunk, digest, install, meta, noops, write};
+use crate::cluster::{digest, snapshot_chunks};
+use crate::messages::{append_entries, message};
+use crate::replica_cluster::{ReplicaCluster, add, notices};
+use crate::snapshots::{SingleNode, chunk, install, meta, noops, write};
 
 // On a single node.
 
@@ -30,9 +30,7 @@ fn entries_are_appended_between_the_chunks_of_a_snapshot() {
     let chunk_write =
         |id, offset, data, done| write(id, WriteOp::SnapshotChunk(chunk(&meta, offset, data, done).into()));
     assert_eq!(solo.step(first), [chunk_write(1, 0, "1234", false)]);
-    let append = |prev, commit| {
-        message(2, 1, 2, Body::AppendEntries(appended((prev, 2), commit, noops(prev + 1..=prev + 1, 2))))
-    };
+    let append = |prev, commit| message(2, 1, 2, append_entries((2, prev), noops(prev + 1..=prev + 1, 2), commit));
     solo.step(append(5, 6));
     assert_eq!(solo.step(second), [chunk_write(3, 4, "5678", false)]);
     solo.step(append(6, 7));
@@ -122,15 +120,13 @@ fn a_snapshot_contains_the_state_at_its_beginning_while_commands_continue() {
     let mut cluster = single_server(None);
     cluster.servers[0].create_snapshot();
     for tick in 0..7 {
-        assert_eq!(last_notice(&mut cluster.servers[0]), None, "{tick}");
+        assert_eq!(notices(&mut cluster.servers[0]).pop(), None, "{tick}");
         assert_eq!(add(&mut cluster, 1, 1), 4 + tick);
         cluster.ticks(&[1], 1);
     }
-    assert_eq!(last_notice(&mut cluster.servers[0]), Some(installed(4)));
-    let (storage, limits) = (cluster.servers[0].storage_mut().inner.clone().reopen(), Limits::default());
-    assert_eq!(storage.snapshot_chunk(LogIndex(4), 0, 100).unwrap(), 3_u64.to_le_bytes().as_slice());
-    let again: TestReplica =
-        Replica::new(Config::new(NodeId(1)), limits, ControlledStorage::new(storage), vec![], Sum::default()).unwrap();
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)));
+    let again = cluster.restart(1, Limits::default());
+    assert_eq!(again.node().storage().snapshot_chunk(LogIndex(4), 0, 100).unwrap(), 3_u64.to_le_bytes().as_slice());
     assert_eq!((again.machine().sum, again.status().last_index), (3, LogIndex(11)), "the later entries are in the log");
 }
 
@@ -141,12 +137,12 @@ fn only_one_snapshot_is_created_at_a_time() {
     cluster.ticks(&[1], 2);
     add(&mut cluster, 1, 1);
     cluster.servers[0].create_snapshot();
-    assert_eq!(last_notice(&mut cluster.servers[0]), Some(Action::SnapshotRefused(Refusal::SnapshotInProgress)));
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Action::SnapshotRefused(Refusal::SnapshotInProgress)));
     cluster.ticks(&[1], 5);
-    assert_eq!(last_notice(&mut cluster.servers[0]), Some(installed(4)), "the first snapshot continued");
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)), "the first snapshot continued");
     cluster.servers[0].create_snapshot();
     cluster.ticks(&[1], 7);
-    assert_eq!(last_notice(&mut cluster.servers[0]), Some(installed(5)));
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(5)));
 }
 
 #[test]
@@ -184,7 +180,7 @@ fn a_write_error_ends_the_snapshot_with_a_notice() {
     cluster.servers[0].create_snapshot();
     cluster.servers[0].storage_mut().fail = true;
     cluster.ticks(&[1], 1);
-    let notices: Vec<Action> = std::iter::from_fn(|| cluster.servers[0].next_notice()).collect();
+    let notices = notices(&mut cluster.servers[0]);
     assert!(matches!(notices[..], [Action::SnapshotRefused(Refusal::Halted), Action::Halt(_), ..]), "{notices:?}");
 }
 
@@ -197,16 +193,12 @@ fn d6_a_snapshot_is_discarded_when_the_disk_is_full() {
     assert_eq!(snapshot_content(&mut cluster, 4).unwrap().len(), 4);
     cluster.servers[0].storage_mut().free_bytes = 0;
     cluster.ticks(&[1], 1);
-    assert_eq!(last_notice(&mut cluster.servers[0]), Some(Action::SnapshotRefused(Refusal::DiskFull)));
-    assert!(
-        matches!(snapshot_content(&mut cluster, 4), Err(StorageError::NoSnapshot { .. })),
-        "{:?}",
-        snapshot_content(&mut cluster, 4)
-    );
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Action::SnapshotRefused(Refusal::DiskFull)));
+    assert_eq!(snapshot_content(&mut cluster, 4), Err(StorageError::NoSnapshot { index: LogIndex(4), offset: 0 }));
     cluster.servers[0].storage_mut().free_bytes = 1;
     cluster.servers[0].create_snapshot();
     cluster.ticks(&[1], 7);
-    assert_eq!(last_notice(&mut cluster.servers[0]), Some(installed(4)));
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)));
 }
 
 /// It restarts only when there is enough space for all of it. Otherwise, the server would receive and discard it again
@@ -214,13 +206,10 @@ fn d6_a_snapshot_is_discarded_when_the_disk_is_full() {
 #[test]
 fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
     let mut cluster = single_server(None);
-    let mut state = Digest([0; 32]);
-    state.0[0] = 7;
-    let meta = SnapshotMeta { state: Some(state), ..meta(9, 2) };
+    let meta = SnapshotMeta { state: Some(digest([7])), ..meta(9, 2) };
     let send = |cluster: &mut ReplicaCluster, offset, data: &'static str, done, free_bytes| {
         cluster.servers[0].storage_mut().free_bytes = free_bytes;
-        let sent = chunk(&meta, offset, data, done);
-        cluster.servers[0].receive(message(2, 1, 2, Body::InstallSnapshot(sent.into())));
+        cluster.servers[0].receive(install(&meta, offset, data, done));
         cluster.servers[0].poll();
         let sent = cluster.servers[0].transport_mut().drain(..).next_back();
         let Some(Body::InstallSnapshotResponse(_, answer)) = sent.map(|message| message.body) else { return None };
@@ -228,12 +217,8 @@ fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
     };
     assert_eq!(send(&mut cluster, 0, "\u{7}\0\0\0", false, 8), Some(4));
     assert_eq!(send(&mut cluster, 4, "\0\0\0\0", true, 3), None);
-    assert_eq!(last_notice(&mut cluster.servers[0]), Some(Action::SnapshotRefused(Refusal::DiskFull)));
-    assert!(
-        matches!(snapshot_content(&mut cluster, 9), Err(StorageError::NoSnapshot { .. })),
-        "{:?}",
-        snapshot_content(&mut cluster, 9)
-    );
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Action::SnapshotRefused(Refusal::DiskFull)));
+    assert_eq!(snapshot_content(&mut cluster, 9), Err(StorageError::NoSnapshot { index: LogIndex(9), offset: 0 }));
     assert_eq!(send(&mut cluster, 4, "\0\0\0\0", true, 4), Some(0), "the transfer must restart");
     assert_eq!(send(&mut cluster, 0, "\u{7}\0\0\0", false, 7), None, "not enough space for the whole snapshot");
     assert_eq!(send(&mut cluster, 0, "\u{7}\0\0\0", false, 8), Some(4));
@@ -246,11 +231,10 @@ fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
 fn d6_a_full_disk_accepts_only_commands_that_it_already_has() {
     let mut cluster = ReplicaCluster::with(3, |_, _| ());
     let last = cluster.servers[1].status().last_index.0;
-    let prev = (last, 1);
     let send = |cluster: &mut ReplicaCluster, term: u64| {
         let payload = Payload::Command(Bytes::from_static(b"one"));
         let entry = Entry { index: LogIndex(last + 1), term: Term(term), payload };
-        let body = Body::AppendEntries(appended(prev, last, vec![entry]));
+        let body = append_entries((1, last), vec![entry], last);
         cluster.servers[1].receive(message(if term == 1 { 1 } else { 3 }, 2, term, body));
         cluster.servers[1].poll();
         let status = cluster.servers[1].status();
@@ -321,7 +305,7 @@ impl StateMachine for ChunkedMachine {
         (!piece.is_empty()).then(|| piece.into())
     }
     fn snapshot_digest(&self) -> Option<Digest> {
-        Some(digest_of(&self.returned))
+        Some(digest(&self.returned))
     }
     fn end_snapshot(&mut self) {
         self.log_call("end");
@@ -333,14 +317,8 @@ impl StateMachine for ChunkedMachine {
         Ok(())
     }
     fn digest(&self) -> Digest {
-        digest_of(&self.state)
+        digest(&self.state)
     }
-}
-
-fn digest_of(bytes: &[u8]) -> Digest {
-    let mut digest = Digest([0; 32]);
-    digest.0[..bytes.len()].copy_from_slice(bytes);
-    digest
 }
 
 type CallLog = Rc<RefCell<Vec<String>>>;
@@ -427,10 +405,7 @@ fn a_state_machine_can_release_a_snapshot_that_is_not_needed() {
     let (mut server, calls) = server_with_state(b"abcdefg", 3);
     server.create_snapshot();
     // The leader of a later term sends a newer snapshot.
-    let state = ChunkedMachine { state: b"xyz".to_vec(), ..ChunkedMachine::default() };
-    let meta = SnapshotMeta { state: Some(state.digest()), ..meta(9, 2) };
-    let sent = chunk(&meta, 0, "xyz", true);
-    server.receive(message(2, 1, 2, Body::InstallSnapshot(sent.into())));
+    server.receive(install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
     server.poll();
     assert_eq!((server.machine().state.as_slice(), server.status().snapshot_index), (&b"xyz"[..], LogIndex(9)));
     let calls = calls.borrow();

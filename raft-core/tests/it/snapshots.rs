@@ -5,15 +5,19 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft_core::suite::{BufferedStorage, short_hash};
 use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Event, Fault, HardState,
-    Heartbeat, HeartbeatResponse, Incarnation, InstallSnapshotResponse, LogIndex, MemStorage, Message, Node, NodeId,
-    Payload, PeerFault, ProgressState, Refusal, RequestVoteResponse, Snapshot, SnapshotChunk, SnapshotMeta, Storage,
-    StorageError, Term, Write, WriteId, WriteOp,
+    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Event, Fault,
+    Incarnation, InstallSnapshotResponse, LogIndex, MemStorage, Message, Node, NodeId, Payload, PeerFault,
+    ProgressState, Refusal, Snapshot, SnapshotChunk, SnapshotMeta, Storage, StorageError, Term, Write, WriteId,
+    WriteOp,
 };
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::cluster::{entries, message, snapshot_chunks};
+use crate::cluster::{change, digest, entries, snapshot_chunks, storage};
+use crate::messages::{
+    accepted, append_entries, diverged, from_disk, heartbeat_of_round, heartbeat_response, message, pre_vote_response,
+    rejected, send, vote,
+};
 
 /// A single node. Its writes become durable, and its snapshots are restored, immediately or when the test decides.
 pub struct SingleNode {
@@ -30,18 +34,16 @@ impl SingleNode {
     /// A follower of {1,2,3} in term 2 with entries of these terms, of which the first `commit` are committed and
     /// applied.
     pub fn follower(terms: &[u64], commit: u64) -> Self {
-        let mut solo = Self::new(config(1), storage(terms, 2));
+        let mut solo = Self::new(config(1), storage(3, terms, 2));
         solo.step(commits(terms, commit));
         solo
     }
 
     /// The leader of term 3 with entries of these terms, and then its no-op. All of them are applied.
     pub fn leader(config: Config, terms: &[u64]) -> Self {
-        let mut solo = Self::new(config, storage(terms, 2));
+        let mut solo = Self::new(config, storage(3, terms, 2));
         solo.step(Event::Campaign);
-        let vote = |vote_granted| Body::RequestVoteResponse(Incarnation::UNKNOWN, RequestVoteResponse { vote_granted });
-        let pre = raft_core::PreVoteResponse { next_term: Term(3), vote_granted: true };
-        solo.step(message(2, 1, 2, Body::PreVoteResponse(Incarnation::UNKNOWN, pre)));
+        solo.step(message(2, 1, 2, pre_vote_response(3, true)));
         solo.step(message(2, 1, 3, vote(true)));
         let noop = terms.len() as u64 + 1;
         solo.step(message(2, 1, 3, accepted(noop)));
@@ -108,18 +110,6 @@ fn three() -> Configuration {
     Configuration::new([1, 2, 3].map(NodeId))
 }
 
-fn storage(terms: &[u64], term: u64) -> MemStorage {
-    let hard_state = HardState { current_term: Term(term), voted_for: None };
-    MemStorage::with_log(three(), hard_state, entries(terms)).unwrap()
-}
-
-/// The digest of a state machine's state in these tests.
-pub fn digest(state: &str) -> Digest {
-    let mut digest = Digest([0; 32]);
-    digest.0[..state.len().min(32)].copy_from_slice(&state.as_bytes()[..state.len().min(32)]);
-    digest
-}
-
 pub fn meta(index: u64, term: u64) -> SnapshotMeta {
     SnapshotMeta {
         last_included_index: LogIndex(index),
@@ -142,40 +132,17 @@ pub fn install(meta: &SnapshotMeta, offset: u64, data: &'static str, done: bool)
 /// An append without entries from the leader of term 2, which has committed the first `commit` entries.
 fn commits(terms: &[u64], commit: u64) -> Message {
     let term = commit.checked_sub(1).map_or(0, |at| terms[at as usize]);
-    let append = appended((commit, term), commit, vec![]);
-    message(2, 1, 2, Body::AppendEntries(append))
-}
-
-/// A request with these entries after the entry (index, term).
-pub fn appended((index, term): (u64, u64), commit: u64, entries: Vec<Entry>) -> AppendEntries {
-    AppendEntries {
-        prev_log_index: LogIndex(index),
-        prev_log_term: Term(term),
-        prev_log_hash: None,
-        leader_commit: LogIndex(commit),
-        entries: entries.into(),
-    }
+    message(2, 1, 2, append_entries((term, commit), vec![], commit))
 }
 
 pub fn noops(indexes: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Entry> {
     indexes.map(|index| Entry { index: LogIndex(index), term: Term(term), payload: Payload::Noop }).collect()
 }
 
-fn accepted(match_index: u64) -> Body {
-    Body::AppendEntriesResponse(
-        Incarnation::UNKNOWN,
-        AppendEntriesResponse::Accepted { match_index: LogIndex(match_index) },
-    )
-}
-
 /// The response to the chunk at `offset`.
 fn received(index: u64, offset: u64, next_offset: u64) -> Body {
     let response = InstallSnapshotResponse { last_included_index: LogIndex(index), offset, next_offset };
     Body::InstallSnapshotResponse(Incarnation::UNKNOWN, response)
-}
-
-fn send(from: u32, to: u32, term: u64, body: Body) -> Action {
-    Action::Send(message(from, to, term, body))
 }
 
 pub fn write(id: u64, op: WriteOp) -> Action {
@@ -249,15 +216,8 @@ fn compaction_keeps_tail_entries_for_followers_that_lag_slightly() {
     assert_eq!((solo.node.status().snapshot_index, solo.node.status().first_index), (LogIndex(6), LogIndex(5)));
     assert_eq!(solo.terms(), [2, 3]);
     // Node 3 has entries up to 4, so the trailing entries are enough. Without entry 4, it needs the snapshot.
-    let rejected = |hint| {
-        let (hint_index, hint_term) = (LogIndex(hint), Term(2));
-        let answer = AppendEntriesResponse::Rejected { prev_log_index: LogIndex(5), hint_index, hint_term };
-        message(3, 1, 3, Body::AppendEntriesResponse(Incarnation::UNKNOWN, answer))
-    };
-    assert_eq!(sent(&solo.step(rejected(4)), 3), ["append after 4: 1"]);
-    let lower =
-        AppendEntriesResponse::Rejected { prev_log_index: LogIndex(4), hint_index: LogIndex(3), hint_term: Term(1) };
-    let actions = solo.step(message(3, 1, 3, Body::AppendEntriesResponse(Incarnation::UNKNOWN, lower)));
+    assert_eq!(sent(&solo.step(message(3, 1, 3, rejected(5, (2, 4)))), 3), ["append after 4: 1"]);
+    let actions = solo.step(message(3, 1, 3, rejected(4, (1, 3))));
     assert_eq!(sent(&actions, 3), [r#"snapshot 6 from 0: b"s" done"#]);
     // A second snapshot moves the trailing entries.
     solo.step(Event::Propose(vec!["x".into()]));
@@ -331,13 +291,7 @@ fn sender(state: &'static str) -> (SingleNode, Vec<Action>) {
 
 /// Node 3 has no entries, and rejects an append after `prev`.
 fn reject_without_entries(prev: u64) -> Message {
-    let (hint_index, hint_term) = (LogIndex(0), Term(0));
-    let answer = AppendEntriesResponse::Rejected { prev_log_index: LogIndex(prev), hint_index, hint_term };
-    message(3, 1, 3, Body::AppendEntriesResponse(Incarnation::UNKNOWN, answer))
-}
-
-fn heartbeat_response(round: u64) -> Message {
-    message(3, 1, 3, Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round }))
+    message(3, 1, 3, rejected(prev, (0, 0)))
 }
 
 #[test]
@@ -388,7 +342,7 @@ fn duplicated_and_reordered_chunks_and_responses_do_not_multiply() {
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut leader, first) = sender(STATE);
-        let mut follower = SingleNode::new(Config { max_chunk_bytes: 4, ..Config::new(NodeId(3)) }, storage(&[], 2));
+        let mut follower = SingleNode::new(Config { max_chunk_bytes: 4, ..Config::new(NodeId(3)) }, storage(3, &[], 2));
         let mut in_flight: Vec<Message> = messages(first).collect();
         let mut chunks = 0;
         while !in_flight.is_empty() {
@@ -422,11 +376,11 @@ fn a_lost_chunk_is_sent_again_after_two_heartbeats() {
     let (mut solo, _) = sender("123456789");
     for _ in 0..5 {
         solo.step(Event::Tick);
-        assert_eq!(sent(&solo.step(heartbeat_response(0)), 3), Vec::<String>::new());
+        assert_eq!(sent(&solo.step(message(3, 1, 3, heartbeat_response(0))), 3), Vec::<String>::new());
     }
     solo.step(Event::Tick);
-    assert_eq!(sent(&solo.step(heartbeat_response(0)), 3), [r#"snapshot 3 from 0: b"1234""#]);
-    assert_eq!(sent(&solo.step(heartbeat_response(0)), 3), Vec::<String>::new());
+    assert_eq!(sent(&solo.step(message(3, 1, 3, heartbeat_response(0))), 3), [r#"snapshot 3 from 0: b"1234""#]);
+    assert_eq!(sent(&solo.step(message(3, 1, 3, heartbeat_response(0))), 3), Vec::<String>::new());
 }
 
 #[test]
@@ -449,7 +403,7 @@ fn a_snapshot_is_sent_only_after_it_is_durable_on_the_leader() {
         panic!("{last} writes")
     };
     solo.step(Event::Persisted(install.id));
-    assert_eq!(sent(&solo.step(heartbeat_response(0)), 3), [r#"snapshot 3 from 0: b"123" done"#]);
+    assert_eq!(sent(&solo.step(message(3, 1, 3, heartbeat_response(0))), 3), [r#"snapshot 3 from 0: b"123" done"#]);
 }
 
 /// Conformance case 16 (a).
@@ -492,6 +446,15 @@ fn responses_to_chunks_count_as_responses_of_the_follower() {
 
 // Receiving a snapshot.
 
+/// A follower with two entries, whose state machine is restoring the snapshot of entry 9.
+fn restoring() -> SingleNode {
+    let mut solo = SingleNode::follower(&[1, 1], 1);
+    solo.is_prompt = false;
+    solo.step(install(&meta(9, 2), 0, "s", true));
+    solo.step(Event::Persisted(WriteId(1)));
+    solo
+}
+
 #[test]
 fn a_received_snapshot_is_restored_installed_and_then_acknowledged() {
     let mut solo = SingleNode::follower(&[1], 1);
@@ -518,15 +481,13 @@ fn a_received_snapshot_is_restored_installed_and_then_acknowledged() {
     assert_eq!((status.commit_index, status.last_applied, status.last_index), (LogIndex(9), LogIndex(9), LogIndex(9)));
     assert_eq!((status.persisted_index, status.receiving), (LogIndex(1), None), "not durable yet");
     // An append is acknowledged only after the snapshot is durable.
-    let append = appended((8, 2), 9, vec![]);
-    assert!(solo.step(message(2, 1, 2, Body::AppendEntries(append))).is_empty());
+    assert!(solo.step(message(2, 1, 2, append_entries((2, 8), vec![], 9))).is_empty());
     assert_eq!(solo.step(Event::Persisted(WriteId(3))), [send(1, 2, 2, accepted(9))]);
     assert_eq!(solo.node.status().persisted_index, LogIndex(9));
     // New entries are appended after the snapshot.
     solo.is_prompt = true;
     let entry = Entry { index: LogIndex(10), term: Term(2), payload: Payload::Noop };
-    let append = appended((9, 2), 10, vec![entry]);
-    let actions = solo.step(message(2, 1, 2, Body::AppendEntries(append)));
+    let actions = solo.step(message(2, 1, 2, append_entries((2, 9), vec![entry], 10)));
     assert!(actions.contains(&send(1, 2, 2, accepted(10))) && solo.terms() == [2], "{actions:?}");
     assert_eq!(solo.node.last_applied(), LogIndex(10));
 }
@@ -627,16 +588,13 @@ fn s5_a_snapshot_that_the_state_machine_rejects_changes_nothing() {
 
 #[test]
 fn no_entries_are_applied_while_a_snapshot_is_restored() {
-    let mut solo = SingleNode::follower(&[1, 1], 1);
-    solo.is_prompt = false;
-    solo.step(install(&meta(9, 2), 0, "s", true));
-    solo.step(Event::Persisted(WriteId(1)));
+    let mut solo = restoring();
     assert_eq!(solo.effects(commits(&[1, 1], 2)).len(), 1, "the response to the append");
     assert_eq!((solo.node.commit_index(), solo.node.last_applied()), (LogIndex(2), LogIndex(1)));
     let refused = solo.describe("mine");
     assert_eq!(
         solo.write_snapshot(refused),
-        [Action::SnapshotRefused(Refusal::SnapshotInProgress)].to_vec(),
+        [Action::SnapshotRefused(Refusal::SnapshotInProgress)],
         "a local snapshot must wait"
     );
     // So must any other snapshot of a leader.
@@ -651,8 +609,7 @@ fn an_unfinished_snapshot_is_discarded_when_the_log_has_passed_it() {
     solo.is_prompt = false;
     solo.step(install(&meta(9, 2), 0, "1234", false));
     solo.step(Event::Persisted(WriteId(1)));
-    let append = appended((2, 1), 10, noops(3..=10, 2));
-    solo.step(message(2, 1, 2, Body::AppendEntries(append)));
+    solo.step(message(2, 1, 2, append_entries((1, 2), noops(3..=10, 2), 10)));
     solo.is_prompt = true;
     solo.step(Event::Persisted(WriteId(2)));
     assert_eq!(solo.node.last_applied(), LogIndex(10));
@@ -667,8 +624,7 @@ fn a_snapshot_keeps_the_log_if_its_last_entry_has_arrived_meanwhile() {
     let mut solo = SingleNode::follower(&[1, 1], 1);
     solo.is_prompt = false;
     solo.step(install(&meta(5, 2), 0, "state", true));
-    let append = appended((2, 1), 2, noops(3..=7, 2));
-    solo.step(message(2, 1, 2, Body::AppendEntries(append)));
+    solo.step(message(2, 1, 2, append_entries((1, 2), noops(3..=7, 2), 2)));
     assert!(solo.step(Event::Persisted(WriteId(1))).contains(&Action::Restore(meta(5, 2).into())));
     let install = WriteOp::InstallSnapshot { index: LogIndex(5), keep_from: Some(LogIndex(1)) };
     assert_eq!(solo.effects(Event::Restored(LogIndex(5)))[0], write(3, install));
@@ -680,7 +636,7 @@ fn an_abandoned_transfer_does_not_prevent_a_local_snapshot() {
     let mut solo = SingleNode::follower(&[1, 1], 2);
     solo.step(install(&meta(9, 2), 0, "1234", false));
     assert_eq!(solo.create_snapshot("mine"), [Action::SnapshotRefused(Refusal::SnapshotInProgress)]);
-    solo.step(message(3, 1, 3, Body::Heartbeat(Heartbeat { leader_commit: LogIndex(2), round: 0 })));
+    solo.step(message(3, 1, 3, heartbeat_of_round(2, 0)));
     solo.create_snapshot("mine");
     assert_eq!((solo.node.status().snapshot_index, solo.node.status().receiving), (LogIndex(2), None));
 }
@@ -688,12 +644,8 @@ fn an_abandoned_transfer_does_not_prevent_a_local_snapshot() {
 /// One of two leaders is wrong. Committed entries are never replaced.
 #[test]
 fn a_restored_snapshot_that_contradicts_committed_entries_halts_the_node() {
-    let mut solo = SingleNode::follower(&[1, 1], 1);
-    solo.is_prompt = false;
-    solo.step(install(&meta(9, 2), 0, "s", true));
-    solo.step(Event::Persisted(WriteId(1)));
-    let append = appended((2, 1), 10, noops(3..=10, 3));
-    solo.step(message(3, 1, 3, Body::AppendEntries(append)));
+    let mut solo = restoring();
+    solo.step(message(3, 1, 3, append_entries((1, 2), noops(3..=10, 3), 10)));
     assert_eq!(solo.node.commit_index(), LogIndex(10));
     assert_eq!(solo.step(Event::Restored(LogIndex(9))), [Action::Halt(Fault::Diverged { index: LogIndex(9) })]);
 }
@@ -701,8 +653,7 @@ fn a_restored_snapshot_that_contradicts_committed_entries_halts_the_node() {
 #[test]
 fn a_snapshot_that_contradicts_committed_entries_is_rejected() {
     let mut solo = SingleNode::follower(&[1, 1, 2, 2], 3);
-    let diverged = AppendEntriesResponse::Diverged { prev_log_index: LogIndex(2) };
-    let answer = send(1, 2, 2, Body::AppendEntriesResponse(Incarnation::UNKNOWN, diverged));
+    let answer = send(1, 2, 2, diverged(2));
     assert_eq!(solo.effects(install(&meta(2, 2), 0, "other", true)), [answer]);
 }
 
@@ -715,10 +666,8 @@ fn m10_a_candidate_that_restores_a_snapshot_loses_its_votes() {
     solo.step(install(&recorded, 0, "s", true));
     solo.step(Event::Persisted(WriteId(1)));
     solo.step(Event::Campaign);
-    let pre = raft_core::PreVoteResponse { next_term: Term(3), vote_granted: true };
-    solo.step(message(3, 1, 2, Body::PreVoteResponse(Incarnation(30), pre)));
-    let vote = RequestVoteResponse { vote_granted: true };
-    solo.step(message(2, 1, 3, Body::RequestVoteResponse(Incarnation(21), vote)));
+    solo.step(message(3, 1, 2, from_disk(30, pre_vote_response(3, true))));
+    solo.step(message(2, 1, 3, from_disk(21, vote(true))));
     assert_eq!(solo.node.role(), raft_core::RoleName::Candidate, "the vote for itself is not durable yet");
     solo.step(Event::Restored(LogIndex(9)));
     solo.step(Event::Persisted(WriteId(3)));
@@ -776,8 +725,7 @@ fn m8_m9_a_snapshot_replaces_the_configuration() {
     let mut solo = SingleNode::follower(&[1], 1);
     let other = Configuration::joint([NodeId(1)], [1, 2, 3].map(NodeId), []);
     let entry = Entry { index: LogIndex(2), term: Term(2), payload: Payload::Configuration(other.to_bytes().into()) };
-    let append = appended((1, 1), 1, vec![entry]);
-    solo.step(message(2, 1, 2, Body::AppendEntries(append)));
+    solo.step(message(2, 1, 2, append_entries((1, 1), vec![entry], 1)));
     assert_eq!(solo.node.status().configuration, other);
     let meta = SnapshotMeta { configuration: joint.clone(), ..meta(9, 2) };
     let actions = solo.step(install(&meta, 0, "s", true));
@@ -793,33 +741,18 @@ fn m8_m9_a_snapshot_replaces_the_configuration() {
 #[test]
 fn m8_a_snapshot_contains_the_configuration_of_the_last_applied_entry() {
     let mut solo = SingleNode::leader(config(1), &[1, 2]);
-    let change = raft_core::MembershipChange {
-        voters: vec![NodeId(1), NodeId(2)],
-        learners: vec![],
-        catch_up: false,
-        addresses: vec![],
-    };
-    solo.step(Event::ChangeMembership(change));
+    solo.step(change(&[1, 2], &[], false));
     let joint = solo.node.status().configuration;
     assert!(joint.is_joint());
     assert_eq!(solo.describe("s").meta.configuration, three(), "not committed");
     // The joint configuration is committed and the final one appended, but neither is applied.
-    let accepted = message(2, 1, 3, accepted(4));
-    let mut actions = solo.node.step(accepted);
-    for write in std::mem::take(&mut actions).into_iter().filter_map(|action| match action {
-        Action::Persist(write) => Some(write),
-        _ => None,
-    }) {
-        let id = write.id;
+    for action in solo.node.step(message(2, 1, 3, accepted(4))) {
+        let Action::Persist(write @ Write { id, .. }) = action else { continue };
         solo.node.storage_mut().write(write).unwrap();
         solo.node.step(Event::Persisted(id));
     }
-    solo.node.step(message(3, 1, 3, self::accepted(4)));
-    assert!(
-        !solo.node.status().configuration.is_joint(),
-        "the final configuration is appended: {:?}",
-        solo.node.status()
-    );
+    solo.node.step(message(3, 1, 3, accepted(4)));
+    assert!(!solo.node.status().configuration.is_joint(), "the final configuration is appended");
     assert_eq!(solo.describe("s").meta.configuration, three());
     solo.step(Event::Applied(LogIndex(4)));
     assert_eq!(solo.describe("s").meta.configuration, joint);
@@ -827,25 +760,14 @@ fn m8_a_snapshot_contains_the_configuration_of_the_last_applied_entry() {
 
 #[test]
 fn a_snapshot_with_another_digest_is_rejected_as_diverged() {
-    let terms = [1, 1];
-    let storage = MemStorage::with_log(three(), HardState { current_term: Term(2), voted_for: None }, entries(&terms));
-    let mut node = Node::new(config(1), BufferedStorage::from(storage.unwrap())).unwrap();
-    let mut digest = Digest([0; 32]);
-    let mut digests = vec![];
-    for entry in entries(&terms) {
-        digest = short_hash(&digest, &entry);
-        digests.push(digest);
-    }
+    let mut node = Node::new(config(1), BufferedStorage::from(storage(3, &[1, 1], 2))).unwrap();
+    let digest = entries(&[1, 1]).iter().fold(Digest([0; 32]), |prev, entry| short_hash(&prev, entry));
     let wrong = SnapshotMeta { digest: Some(Digest([7; 32])), ..meta(2, 1) };
-    let diverged = AppendEntriesResponse::Diverged { prev_log_index: LogIndex(2) };
     let actions = node.step(install(&wrong, 0, "s", true));
-    let expected = [
-        Action::PeerDiverged { peer: NodeId(2), index: LogIndex(2) },
-        send(1, 2, 2, Body::AppendEntriesResponse(Incarnation::UNKNOWN, diverged)),
-    ];
+    let expected = [Action::PeerDiverged { peer: NodeId(2), index: LogIndex(2) }, send(1, 2, 2, diverged(2))];
     assert_eq!(actions[..2], expected);
     assert_eq!(node.commit_index(), LogIndex(0));
-    let right = SnapshotMeta { digest: Some(digests[1]), ..meta(2, 1) };
+    let right = SnapshotMeta { digest: Some(digest), ..meta(2, 1) };
     assert!(node.step(install(&right, 0, "s", true)).contains(&send(1, 2, 2, accepted(2))));
     // A log with digests needs a snapshot with a digest.
     let unlinked = Action::MessageDropped { from: NodeId(2), reason: PeerFault::Malformed };
@@ -856,9 +778,9 @@ fn a_snapshot_with_another_digest_is_rejected_as_diverged() {
 fn l8_an_append_that_begins_before_the_log_is_accepted() {
     let mut solo = SingleNode::follower(&[1, 1, 2], 3);
     solo.create_snapshot("s");
-    let old = message(2, 1, 2, Body::AppendEntries(appended((0, 0), 3, entries(&[1, 1]))));
+    let old = message(2, 1, 2, append_entries((0, 0), entries(&[1, 1]), 3));
     assert_eq!(solo.effects(old), [send(1, 2, 2, accepted(3))], "compacted entries are committed");
-    let longer = message(2, 1, 2, Body::AppendEntries(appended((0, 0), 3, entries(&[1, 1, 2, 2]))));
+    let longer = message(2, 1, 2, append_entries((0, 0), entries(&[1, 1, 2, 2]), 3));
     let actions = solo.effects(longer);
     assert_eq!(actions.last(), Some(&send(1, 2, 2, accepted(4))));
     assert_eq!((solo.node.status().last_index, solo.terms()), (LogIndex(4), vec![2]), "no entry is duplicated");
@@ -867,19 +789,14 @@ fn l8_an_append_that_begins_before_the_log_is_accepted() {
 #[test]
 fn a_leader_whose_log_lacks_a_restored_snapshot_halts() {
     // Correct servers cannot cause this: the last included entry is committed, so every later leader has it.
-    let mut solo = SingleNode::follower(&[1, 1], 1);
-    solo.is_prompt = false;
-    solo.step(install(&meta(9, 2), 0, "s", true));
-    solo.step(Event::Persisted(WriteId(1)));
+    let mut solo = restoring();
     solo.is_prompt = true;
     for _ in 0..30 {
         solo.step(Event::Tick);
     }
     let term = solo.node.status().term.0;
-    let pre = raft_core::PreVoteResponse { next_term: Term(term + 1), vote_granted: true };
-    solo.step(message(2, 1, term, Body::PreVoteResponse(Incarnation::UNKNOWN, pre)));
-    let vote = RequestVoteResponse { vote_granted: true };
-    solo.step(message(2, 1, term + 1, Body::RequestVoteResponse(Incarnation::UNKNOWN, vote)));
+    solo.step(message(2, 1, term, pre_vote_response(term + 1, true)));
+    solo.step(message(2, 1, term + 1, vote(true)));
     assert_eq!(solo.node.role(), raft_core::RoleName::Leader);
     let halt = Action::Halt(Fault::Diverged { index: LogIndex(9) });
     assert_eq!(solo.step(Event::Restored(LogIndex(9))).last(), Some(&halt));

@@ -4,11 +4,13 @@
 use bytes::Bytes;
 use raft_core::suite::Cluster;
 use raft_core::{
-    Action, Body, Config, Configuration, Digest, Event, Fault, Limits, LogIndex, MemStorage, Message, Node, NodeId,
-    Outcome, Payload, Refusal, Replica, RoleName, StateDigest, StateMachine, StateReport, Storage, Term,
+    Action, Body, Config, Digest, Event, Fault, Limits, LogIndex, MemStorage, Node, NodeId, Outcome, Payload, Refusal,
+    RoleName, StateDigest, StateMachine, StateReport, Storage, Term,
 };
 
-use crate::replica::{ControlledStorage, ReplicaCluster, Sum, TestReplica};
+use crate::cluster::{all_entries, digest, storage};
+use crate::messages::{append_entries, message};
+use crate::replica_cluster::{ReplicaCluster, TestReplica, notices};
 
 /// A cluster whose servers compare their states after every fourth entry.
 fn cluster(size: u32) -> ReplicaCluster {
@@ -25,33 +27,15 @@ fn submit_all(cluster: &mut ReplicaCluster, leader: u32, count: u8) {
 
 /// The digests in the log of a server, with their indexes.
 fn decided_digests(server: &TestReplica) -> Vec<(u64, StateDigest)> {
-    let last = server.status().last_index;
     let digest = |entry: &raft_core::Entry| match &entry.payload {
         Payload::StateDigest(bytes) => Some((entry.index.0, StateDigest::from_bytes(bytes).unwrap())),
         _ => None,
     };
-    server
-        .node()
-        .storage()
-        .entries(server.status().first_index, last, usize::MAX)
-        .unwrap()
-        .iter()
-        .filter_map(digest)
-        .collect()
+    all_entries(server.node()).iter().filter_map(digest).collect()
 }
 
 fn fault(server: &TestReplica) -> Option<Fault> {
     server.status().fault
-}
-
-fn notices(server: &mut TestReplica) -> Vec<Action> {
-    std::iter::from_fn(|| server.next_notice()).collect()
-}
-
-fn state(sum: u64) -> Digest {
-    let mut state = Sum::default();
-    state.sum = sum;
-    state.digest()
 }
 
 #[test]
@@ -59,7 +43,7 @@ fn i12_the_leader_regularly_appends_the_digest_of_the_majority() {
     let mut cluster = cluster(3);
     // Entry 1 is the no-op. Entry 5 is the digest of the state after entry 4, which includes three commands.
     submit_all(&mut cluster, 1, 5);
-    let decided = (5, StateDigest { index: LogIndex(4), state: state(3) });
+    let decided = (5, StateDigest { index: LogIndex(4), state: digest([3]) });
     assert_eq!(decided_digests(&cluster.servers[0]), [decided]);
     submit_all(&mut cluster, 1, 3);
     assert_eq!(
@@ -108,9 +92,7 @@ fn i12_a_follower_with_another_state_halts_and_recovers_after_a_restart() {
     assert_eq!(cluster.servers[2].status().last_applied, applied);
     assert_eq!(cluster.servers[2].storage_mut().inner.last_index(), written);
     // Only its memory was wrong. After a restart, it computes its state from the log again.
-    let storage = ControlledStorage::new(cluster.servers[2].storage_mut().inner.clone().reopen());
-    let limits = Limits { state_digest_every: Some(4), ..Limits::default() };
-    cluster.servers[2] = Replica::new(Config::new(NodeId(3)), limits, storage, Vec::new(), Sum::default()).unwrap();
+    cluster.restart(3, Limits { state_digest_every: Some(4), ..Limits::default() });
     cluster.ticks(&[1, 2, 3], 10);
     assert_eq!(fault(&cluster.servers[2]), None);
     assert_eq!(cluster.servers[2].machine().sum, cluster.servers[0].machine().sum);
@@ -120,11 +102,7 @@ fn i12_a_follower_with_another_state_halts_and_recovers_after_a_restart() {
 fn i12_a_replica_whose_state_machine_is_wrong_halts_again_after_a_restart() {
     let mut cluster = cluster(3);
     submit_all(&mut cluster, 1, 5);
-    let storage = ControlledStorage::new(cluster.servers[2].storage_mut().inner.clone().reopen());
-    let limits = Limits { state_digest_every: Some(4), ..Limits::default() };
-    let broken = Sum::default();
-    broken.miscounts.set(true);
-    cluster.servers[2] = Replica::new(Config::new(NodeId(3)), limits, storage, Vec::new(), broken).unwrap();
+    cluster.restart(3, Limits { state_digest_every: Some(4), ..Limits::default() }).machine().miscounts.set(true);
     cluster.ticks(&[1, 2, 3], 10);
     assert_eq!(fault(&cluster.servers[2]), Some(Fault::StateDiverged { index: LogIndex(4) }));
 }
@@ -158,13 +136,12 @@ fn i12_a_confirmed_read_is_refused_if_the_state_has_diverged_meanwhile() {
     for _ in 0..Config::new(NodeId(1)).heartbeat_ticks {
         cluster.servers[0].tick();
         loop {
-            for at in 0..3 {
-                cluster.servers[at].poll();
-                let sent: Vec<Message> = cluster.servers[at].transport_mut().drain(..).collect();
-                cluster.network.extend(sent);
+            for server in &mut cluster.servers {
+                server.poll();
+                cluster.network.extend(server.transport_mut().drain(..));
             }
             let Some(message) = cluster.network.pop_front() else { break };
-            cluster.servers[message.to.0 as usize - 1].receive(message);
+            cluster.deliver(message);
         }
     }
     assert_eq!(fault(&cluster.servers[0]), Some(Fault::StateDiverged { index: LogIndex(4) }));
@@ -269,16 +246,13 @@ fn i12_a_restored_state_is_compared_even_without_new_commands() {
     cluster.settle();
     for at in 0..3 {
         assert_eq!(cluster.servers[at].status().snapshot_index, LogIndex(3));
-        let storage = ControlledStorage::new(cluster.servers[at].storage_mut().inner.clone().reopen());
-        let config = Config::new(NodeId(u32::try_from(at).unwrap() + 1));
-        let limits = Limits { state_digest_every: Some(4), ..Limits::default() };
-        cluster.servers[at] = Replica::new(config, limits, storage, Vec::new(), Sum::default()).unwrap();
+        cluster.restart(at as u32 + 1, Limits { state_digest_every: Some(4), ..Limits::default() });
     }
     cluster.servers[0].campaign();
     cluster.settle();
     cluster.ticks(&[1], 10);
     assert_eq!(cluster.servers[0].status().role, RoleName::Leader);
-    let decided = StateDigest { index: LogIndex(4), state: state(2) };
+    let decided = StateDigest { index: LogIndex(4), state: digest([2]) };
     assert_eq!(decided_digests(&cluster.servers[0]).iter().map(|(_, digest)| *digest).collect::<Vec<_>>(), [decided]);
 }
 
@@ -306,9 +280,7 @@ fn state_event(from: u32, index: u64, state: u8, is_independent: bool) -> Event 
     let report = StateReport { digest, is_independent };
     match from {
         1 => Event::StateDigested(report),
-        _ => {
-            Message { from: NodeId(from), to: NodeId(1), term: Term(1), body: Body::StateDigest(report.into()) }.into()
-        }
+        _ => message(from, 1, 1, Body::StateDigest(report.into())).into(),
     }
 }
 
@@ -377,19 +349,9 @@ fn e13_no_digest_is_appended_during_a_leadership_transfer() {
 
 #[test]
 fn n2_an_entry_with_an_invalid_state_digest_is_rejected() {
-    let mut node =
-        Node::new(Config::new(NodeId(1)), MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)))).unwrap();
+    let mut node = Node::new(Config::new(NodeId(1)), storage(3, &[], 0)).unwrap();
     let entry = |payload| raft_core::Entry { index: LogIndex(1), term: Term(1), payload };
-    let append = |payload| {
-        let request = raft_core::AppendEntries {
-            prev_log_index: LogIndex(0),
-            prev_log_term: Term(0),
-            prev_log_hash: None,
-            leader_commit: LogIndex(0),
-            entries: [entry(payload)].into(),
-        };
-        Message { from: NodeId(2), to: NodeId(1), term: Term(1), body: Body::AppendEntries(request) }
-    };
+    let append = |payload| message(2, 1, 1, append_entries((0, 0), vec![entry(payload)], 0));
     let actions = node.step(append(Payload::StateDigest(Bytes::from_static(b"short"))));
     let dropped = |action: &Action| matches!(action, Action::MessageDropped { .. });
     assert!(actions.iter().any(dropped), "{actions:?}");
