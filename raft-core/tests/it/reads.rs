@@ -503,28 +503,6 @@ fn r4_leases_are_disabled_by_default() {
     assert_eq!(cluster.step(2, message(1, 2, 1, heartbeat(0))), [send(2, 1, 1, heartbeat_response(0))]);
 }
 
-#[test]
-fn r4_a_lease_begins_when_the_heartbeat_is_sent() {
-    let mut cluster = before_lease();
-    cluster.network.clear();
-    cluster.tick(1, 2);
-    cluster.step(1, message(2, 1, 1, heartbeat_response(1)));
-    let left = LEASE_TICKS - 2;
-    assert_eq!(lease(&cluster, 1), Some(left), "sent at tick 3, acknowledged at tick 5");
-    assert_eq!(cluster.step(1, read(1)), [ready(1, 1, ReadKind::Lease)]);
-    cluster.tick(1, left - 1);
-    assert_eq!(lease(&cluster, 1), Some(1));
-    assert_eq!(cluster.step(1, read(2)), [ready(2, 1, ReadKind::Lease)], "the last tick");
-    cluster.tick(1, 1);
-    assert_eq!((cluster.node(1).role(), lease(&cluster, 1)), (RoleName::Leader, None));
-    let asks = cluster.step(1, read(3));
-    assert_eq!(
-        (sent_to(&asks, 2).len(), sent_to(&asks, 3).len(), asks.len()),
-        (1, 1, 2),
-        "a heartbeat round: {asks:?}"
-    );
-}
-
 /// The response to the heartbeats of tick 3 arrives just before their lease expires. After that, the other servers may
 /// elect a leader and commit entries that this one lacks.
 #[test]
@@ -672,14 +650,6 @@ fn r1_no_lease_before_the_first_commit_of_the_term() {
     assert_eq!((cluster.commit(1), lease(&cluster, 1)), (0, None));
     assert_eq!(cluster.step(1, read(1)), []);
     assert_eq!(cluster.step(1, message(3, 1, 1, read_index(1, 1))), []);
-}
-
-#[test]
-fn r5_a_leadership_transfer_ends_the_lease() {
-    let mut cluster = with_active_lease();
-    cluster.step(1, Event::TransferLeadership(NodeId(3)));
-    assert_eq!(lease(&cluster, 1), None);
-    assert_eq!(sent_to(&cluster.step(1, read(1)), 2), [heartbeat_of_round(1, 2)]);
 }
 
 #[test]

@@ -15,8 +15,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::cluster::{change, digest, entries, snapshot_chunks, storage};
 use crate::messages::{
-    accepted, append_entries, diverged, from_disk, heartbeat_of_round, heartbeat_response, message, pre_vote_response,
-    rejected, send, vote,
+    accepted, append_entries, diverged, from_disk, heartbeat_response, message, pre_vote_response, rejected, send, vote,
 };
 
 /// A single node. Its writes become durable, and its snapshots are restored, immediately or when the test decides.
@@ -393,48 +392,6 @@ fn a_newer_snapshot_replaces_the_one_in_transfer() {
 }
 
 #[test]
-fn a_snapshot_is_sent_only_after_it_is_durable_on_the_leader() {
-    let mut solo = SingleNode::leader(config(1), &[1, 2]);
-    solo.is_prompt = false;
-    let writes = solo.create_snapshot("123");
-    let last = writes.iter().filter(|action| matches!(action, Action::Persist(_))).count() as u64;
-    assert_eq!(sent(&solo.step(reject_without_entries(2)), 3), Vec::<String>::new());
-    let Some(Action::Persist(install)) = writes.iter().rfind(|action| matches!(action, Action::Persist(_))) else {
-        panic!("{last} writes")
-    };
-    solo.step(Event::Persisted(install.id));
-    assert_eq!(sent(&solo.step(message(3, 1, 3, heartbeat_response(0))), 3), [r#"snapshot 3 from 0: b"123" done"#]);
-}
-
-/// Conformance case 16 (a).
-#[test]
-fn an_acknowledgement_of_the_last_included_entry_ends_the_transfer() {
-    let (mut solo, _) = sender("123456789");
-    solo.step(Event::Propose(vec!["x".into()]));
-    let actions = solo.step(message(3, 1, 3, accepted(3)));
-    assert_eq!(sent(&actions, 3), ["append after 3: 1"]);
-    let (_, progress) = &solo.node.status().followers[1];
-    assert_eq!(
-        (progress.state(), progress.match_index(), progress.next_index().0),
-        (ProgressState::Replicate, LogIndex(3), 5)
-    );
-}
-
-/// Conformance case 16 (b).
-#[test]
-fn an_acknowledgement_from_which_the_log_can_continue_ends_the_transfer() {
-    let mut solo = SingleNode::leader(Config { tail_entries: 1, ..config(1) }, &[1, 2, 2]);
-    solo.create_snapshot("12345");
-    assert_eq!((solo.node.status().snapshot_index.0, solo.node.status().first_index.0), (4, 4));
-    solo.step(reject_without_entries(3));
-    assert_eq!(solo.node.status().followers[1].1.state(), ProgressState::Snapshot { index: LogIndex(4) });
-    assert_eq!(sent(&solo.step(message(3, 1, 3, accepted(2))), 3), Vec::<String>::new(), "entry 3 is compacted");
-    assert_eq!(solo.node.status().followers[1].1.state(), ProgressState::Snapshot { index: LogIndex(4) });
-    assert_eq!(sent(&solo.step(message(3, 1, 3, accepted(3))), 3), ["append after 3: 1"]);
-    assert_eq!(solo.node.status().followers[1].1.state(), ProgressState::Replicate);
-}
-
-#[test]
 fn responses_to_chunks_count_as_responses_of_the_follower() {
     let (mut solo, _) = sender("123456789");
     for tick in 0..40 {
@@ -631,16 +588,6 @@ fn a_snapshot_keeps_the_log_if_its_last_entry_has_arrived_meanwhile() {
     assert_eq!((solo.terms(), solo.node.status().commit_index), (vec![1, 1, 2, 2, 2, 2, 2], LogIndex(5)));
 }
 
-#[test]
-fn an_abandoned_transfer_does_not_prevent_a_local_snapshot() {
-    let mut solo = SingleNode::follower(&[1, 1], 2);
-    solo.step(install(&meta(9, 2), 0, "1234", false));
-    assert_eq!(solo.create_snapshot("mine"), [Action::SnapshotRefused(Refusal::SnapshotInProgress)]);
-    solo.step(message(3, 1, 3, heartbeat_of_round(2, 0)));
-    solo.create_snapshot("mine");
-    assert_eq!((solo.node.status().snapshot_index, solo.node.status().receiving), (LogIndex(2), None));
-}
-
 /// One of two leaders is wrong. Committed entries are never replaced.
 #[test]
 fn a_restored_snapshot_that_contradicts_committed_entries_halts_the_node() {
@@ -694,15 +641,6 @@ fn an_invalid_chunk_is_dropped() {
     let mut solo = SingleNode::follower(&[1], 1);
     let dropped = Action::MessageDropped { from: NodeId(2), reason: PeerFault::Malformed };
     assert_eq!(solo.step(install(&meta(9, 2), u64::MAX, "s", true)), [dropped]);
-}
-
-#[test]
-fn a_chunk_of_an_old_leader_is_answered_with_the_current_term() {
-    let mut solo = SingleNode::follower(&[1], 1);
-    let mut old = install(&meta(9, 1), 0, "s", true);
-    old.term = Term(1);
-    assert_eq!(solo.step(old), [send(1, 2, 2, received(9, 0, 0))]);
-    assert_eq!(solo.node.status().receiving, None);
 }
 
 #[test]

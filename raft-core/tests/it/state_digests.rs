@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raft_core::suite::Cluster;
 use raft_core::{
     Action, Body, Config, Digest, Event, Fault, Limits, LogIndex, MemStorage, Node, NodeId, Outcome, Payload, Refusal,
-    RoleName, StateDigest, StateMachine, StateReport, Storage, Term,
+    RoleName, StateDigest, StateReport, Storage, Term,
 };
 
 use crate::cluster::{all_entries, digest, storage};
