@@ -11,7 +11,8 @@ use crate::types::Payload;
 #[derive(Default)]
 struct PlainLog {
     entries: Vec<Entry>,
-    writes: Vec<LogOperation>,
+    /// The log after each write.
+    writes: Vec<Vec<Entry>>,
     persisted: usize,
     commit: u64,
     stored: u64,
@@ -25,8 +26,6 @@ enum LogOperation {
     Commit { ahead: u64 },
     Apply { max_bytes: usize },
     Slice { first: u64, max_bytes: usize },
-    Write(Vec<Entry>),
-    Truncation(u64),
 }
 
 fn digest_of(entries: &[Entry]) -> Digest {
@@ -91,20 +90,14 @@ impl PlainLog {
         index.0.checked_sub(1).map_or(Term(0), |at| self.entries[at as usize].term)
     }
 
-    fn durable(&self) -> Vec<Entry> {
-        let mut durable = Vec::new();
-        for write in &self.writes[..self.persisted] {
-            match write {
-                LogOperation::Write(entries) => durable.extend_from_slice(entries),
-                LogOperation::Truncation(from) => durable.truncate(*from as usize - 1),
-                _ => {}
-            }
-        }
-        durable
+    /// The number of entries that are durable when this number of writes is.
+    fn durable_after(&self, writes: usize) -> u64 {
+        let durable = self.writes[..writes].last().into_iter().flatten();
+        durable.zip(&self.entries).take_while(|(a, b)| a == b).count() as u64
     }
 
     fn durable_index(&self) -> u64 {
-        self.durable().iter().zip(&self.entries).take_while(|(a, b)| a == b).count() as u64
+        self.durable_after(self.persisted)
     }
 }
 
@@ -130,7 +123,7 @@ fn perform(log: &mut Log, model: &mut PlainLog, operation: &LogOperation, term: 
             let entries: Vec<Entry> = (first..).take(entries).map(entry).collect();
             log.append(model, &entries.clone().into()).unwrap();
             model.entries.extend_from_slice(&entries);
-            model.writes.push(LogOperation::Write(entries));
+            model.writes.push(model.entries.clone());
             log.write_begun(WriteId(model.writes.len() as u64));
         }
         LogOperation::Truncate { back } => {
@@ -139,7 +132,7 @@ fn perform(log: &mut Log, model: &mut PlainLog, operation: &LogOperation, term: 
                 *term += 1;
                 log.truncate(model, LogIndex(from)).unwrap();
                 model.entries.truncate(from as usize - 1);
-                model.writes.push(LogOperation::Truncation(from));
+                model.writes.push(model.entries.clone());
             }
         }
         LogOperation::Persist { writes } => {
@@ -180,19 +173,14 @@ fn perform(log: &mut Log, model: &mut PlainLog, operation: &LogOperation, term: 
             assert_eq!(cost, bytes);
             assert!(bytes <= max_bytes || slice.len() == 1, "{bytes} bytes, limit {max_bytes}");
         }
-        LogOperation::Write(_) | LogOperation::Truncation(_) => {}
     }
 }
 
 fn check(log: &Log, model: &PlainLog) {
     let last = LogIndex(model.entries.len() as u64);
     assert_eq!((log.last().index, log.commit_index().0), (last, model.commit));
-    assert!(
-        log.persisted_index().0 <= model.durable_index(),
-        "a truncated write counts as durable: {:?} > {}",
-        log.persisted_index(),
-        model.durable_index()
-    );
+    let (persisted, durable) = (log.persisted_index().0, model.durable_index());
+    assert!(persisted <= durable, "a truncated write counts as durable: {persisted} > {durable}");
     if model.persisted == model.writes.len() {
         assert_eq!(log.persisted_index(), last);
     }
@@ -205,18 +193,8 @@ fn check(log: &Log, model: &PlainLog) {
         let expected = terms.take_while(|entry| entry.term < meta.term).count() as u64;
         let earlier = Term(meta.term.0.saturating_sub(1));
         assert_eq!(log.last_of_term(model, LogIndex(index), earlier).unwrap().0, LogIndex(expected));
-        match log.write_for(LogIndex(index)) {
-            None => assert!(index <= model.durable_index(), "{index} is not durable"),
-            Some(write) => {
-                let after_write = PlainLog {
-                    persisted: write.0 as usize,
-                    writes: model.writes.clone(),
-                    entries: model.entries.clone(),
-                    ..PlainLog::default()
-                };
-                assert!(after_write.durable_index() >= index, "{index} is not durable after {write:?}");
-            }
-        }
+        let writes = log.write_for(LogIndex(index)).map_or(model.persisted, |write| write.0 as usize);
+        assert!(index <= model.durable_after(writes), "{index} is not durable after write {writes}");
     }
     assert!(log.entry_meta(model, last.next()).is_err());
     assert!(
