@@ -1,49 +1,43 @@
 //! Crash tests: at every point of two scripts, and at random points of random runs.
 
-use alloc::boxed::Box;
-use alloc::vec::Vec;
-
 use rand::RngExt;
 
-use super::model::{ExpectedState, PlannedWrite, WriteGenerator};
+use super::model::{ExpectedState, WriteGenerator};
 use super::run::StorageRun;
 use super::storage::{INVALID_WRITES, create, generator, refuse};
 use super::{Clause, StorageHarness, Violation};
+use crate::action::WriteOp;
 use crate::types::{LogIndex, Term};
 
-type ScriptStep = Box<dyn Fn(&mut WriteGenerator, &ExpectedState) -> PlannedWrite>;
+type ScriptStep = fn(&mut WriteGenerator, &ExpectedState) -> WriteOp;
 
 /// Some entries replace truncated ones at the same index.
-fn votes_and_entries() -> Vec<ScriptStep> {
-    Vec::from([
-        Box::new(|generator, state| generator.hard_state(state, 1)),
-        Box::new(|generator, state| generator.append(state, 3)),
-        Box::new(|generator, state| generator.append(state, 1)),
-        Box::new(|generator, state| generator.hard_state(state, 1)),
-        Box::new(|_, _| PlannedWrite::Truncate(LogIndex(3))),
-        Box::new(|generator, state| generator.append(state, 2)),
-        Box::new(|_, _| PlannedWrite::Truncate(LogIndex(3))),
-        Box::new(|generator, state| generator.append(state, 2)),
-        Box::new(|generator, state| generator.hard_state(state, 0)),
-        Box::new(|_, _| PlannedWrite::Truncate(LogIndex(1))),
-        Box::new(|generator, state| generator.append(state, 2)),
-    ] as [ScriptStep; 11])
-}
+const VOTES_AND_ENTRIES: &[ScriptStep] = &[
+    |generator, state| generator.hard_state(state, 1),
+    |generator, state| generator.append(state, 3),
+    |generator, state| generator.append(state, 1),
+    |generator, state| generator.hard_state(state, 1),
+    |_, _| WriteOp::Truncate(LogIndex(3)),
+    |generator, state| generator.append(state, 2),
+    |_, _| WriteOp::Truncate(LogIndex(3)),
+    |generator, state| generator.append(state, 2),
+    |generator, state| generator.hard_state(state, 0),
+    |_, _| WriteOp::Truncate(LogIndex(1)),
+    |generator, state| generator.append(state, 2),
+];
 
-fn snapshots() -> Vec<ScriptStep> {
-    Vec::from([
-        Box::new(|generator, state| generator.hard_state(state, 1)),
-        Box::new(|generator, state| generator.append(state, 3)),
-        Box::new(|generator, state| generator.first_chunk(state, LogIndex(2), Some(40))),
-        Box::new(|generator, state| generator.last_chunk(state)),
-        Box::new(|_, _| PlannedWrite::Install { index: LogIndex(2), keep_from: Some(LogIndex(2)) }),
-        Box::new(|generator, state| generator.append(state, 1)),
-        Box::new(|generator, state| generator.first_chunk(state, LogIndex(3), Some(10))),
-        Box::new(|generator, state| generator.first_chunk(state, LogIndex(9), None)),
-        Box::new(|_, _| PlannedWrite::Install { index: LogIndex(9), keep_from: None }),
-        Box::new(|generator, state| generator.append(state, 2)),
-    ] as [ScriptStep; 10])
-}
+const SNAPSHOTS: &[ScriptStep] = &[
+    |generator, state| generator.hard_state(state, 1),
+    |generator, state| generator.append(state, 3),
+    |generator, state| generator.first_chunk(state, LogIndex(2), Some(40)),
+    |generator, state| generator.last_chunk(state),
+    |_, _| WriteOp::InstallSnapshot { index: LogIndex(2), keep_from: Some(LogIndex(2)) },
+    |generator, state| generator.append(state, 1),
+    |generator, state| generator.first_chunk(state, LogIndex(3), Some(10)),
+    |generator, state| generator.first_chunk(state, LogIndex(9), None),
+    |_, _| WriteOp::InstallSnapshot { index: LogIndex(9), keep_from: None },
+    |generator, state| generator.append(state, 2),
+];
 
 /// Maximum number of crash points to test after each step, if at most one write is not reported yet.
 const POINTS_OF_ONE_WRITE: u64 = 100;
@@ -53,15 +47,12 @@ const POINTS_OF_SEVERAL_WRITES: u64 = 12;
 
 /// Contracts 2 and 3.
 pub(super) fn check_scripts<H: StorageHarness>(harness: &mut H) -> Result<(), Violation> {
-    for script in [votes_and_entries, snapshots] {
-        check_script(harness, script)?;
-    }
-    Ok(())
+    check_script(harness, VOTES_AND_ENTRIES)?;
+    check_script(harness, SNAPSHOTS)
 }
 
-fn check_script<H: StorageHarness>(harness: &mut H, script: fn() -> Vec<ScriptStep>) -> Result<(), Violation> {
-    let steps = script().len();
-    for begun in 0..=steps {
+fn check_script<H: StorageHarness>(harness: &mut H, script: &[ScriptStep]) -> Result<(), Violation> {
+    for begun in 0..=script.len() {
         for reported in 0..=begun {
             let has_one_write = begun.saturating_sub(reported) <= 1;
             let points_max = if has_one_write { POINTS_OF_ONE_WRITE } else { POINTS_OF_SEVERAL_WRITES };
@@ -88,14 +79,14 @@ fn check_script<H: StorageHarness>(harness: &mut H, script: fn() -> Vec<ScriptSt
 /// Returns the number of crash points, or `None` if `point` does not exist.
 fn crash_script<H: StorageHarness>(
     harness: &mut H,
-    script: fn() -> Vec<ScriptStep>,
+    script: &[ScriptStep],
     (reported, begun): (usize, usize),
     point: u64,
 ) -> Result<Option<u64>, Violation> {
     let mut run = create(harness)?;
     let mut generator = generator(2);
     run.traced(|run| {
-        for (step, write) in (1..=begun).zip(script()) {
+        for (step, write) in (1..=begun).zip(script) {
             run.write(&write(&mut generator, &run.now))?;
             if step == reported {
                 run.wait_until_durable()?;
@@ -156,7 +147,7 @@ fn random_step<H: StorageHarness>(
         50..57 => generator.truncate(&now).map_or(Ok(()), |write| run.write(&write)),
         57..60 if now.hard_state.current_term > Term(0) => {
             run.write(&generator.append(&now, 1))?;
-            run.write(&PlannedWrite::Truncate(now.last_index().next()))?;
+            run.write(&WriteOp::Truncate(now.last_index().next()))?;
             run.write(&generator.hard_state(&now, 1))?;
             run.write(&generator.append(&run.now, 1))
         }

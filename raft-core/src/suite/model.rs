@@ -1,6 +1,5 @@
 //! The reference for storages: the expected content after each write.
 
-use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -17,16 +16,6 @@ use crate::quorum::Configuration;
 use crate::storage::{Snapshot, Storage};
 use crate::types::EntryMeta;
 use crate::types::{Digest, Entry, LogIndex, NodeId, Payload, Term};
-
-#[derive(Clone, Debug)]
-pub(super) enum PlannedWrite {
-    HardState(HardState),
-    Truncate(LogIndex),
-    Append(Vec<Entry>),
-    Chunk(Box<SnapshotChunk>),
-    Install { index: LogIndex, keep_from: Option<LogIndex> },
-    Discard,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ExpectedState {
@@ -52,14 +41,6 @@ impl<T> ExpectedRead<T> {
         match self {
             Self::Compacted => ExpectedRead::Compacted,
             Self::Value(value) => ExpectedRead::Value(f(value)),
-            Self::OutOfRange => ExpectedRead::OutOfRange,
-        }
-    }
-
-    pub(super) const fn as_ref(&self) -> ExpectedRead<&T> {
-        match self {
-            Self::Compacted => ExpectedRead::Compacted,
-            Self::Value(value) => ExpectedRead::Value(value),
             Self::OutOfRange => ExpectedRead::OutOfRange,
         }
     }
@@ -160,51 +141,29 @@ impl ExpectedState {
         after.filter_map(configuration).collect()
     }
 
-    pub(super) fn prepare(&self, storage: &impl Storage, write: &PlannedWrite) -> Result<(WriteOp, Self), Violation> {
-        let mut next = self.clone();
-        let op = match write {
-            PlannedWrite::HardState(hard_state) => {
-                next.hard_state = *hard_state;
-                WriteOp::HardState(*hard_state)
-            }
-            PlannedWrite::Truncate(from) => {
-                next.entries.retain(|(entry, _)| entry.index < *from);
-                WriteOp::Truncate(*from)
-            }
-            PlannedWrite::Append(entries) => {
-                let digests = next.append(storage, entries)?;
-                WriteOp::Append { entries: entries.as_slice().into(), digests }
-            }
-            PlannedWrite::Chunk(chunk) => {
-                next.receive(chunk);
-                WriteOp::SnapshotChunk(chunk.clone())
-            }
-            PlannedWrite::Install { index, keep_from } => {
-                next.install(*keep_from);
-                WriteOp::InstallSnapshot { index: *index, keep_from: *keep_from }
-            }
-            PlannedWrite::Discard => {
-                next.receiving = None;
-                WriteOp::DiscardSnapshot
-            }
-        };
+    /// Returns the write with the digests of its entries, and the state after it.
+    pub(super) fn prepare(&self, storage: &impl Storage, write: &WriteOp) -> Result<(WriteOp, Self), Violation> {
+        let (mut op, mut next) = (write.clone(), self.clone());
+        match &mut op {
+            WriteOp::HardState(hard_state) => next.hard_state = *hard_state,
+            WriteOp::Truncate(from) => next.entries.retain(|(entry, _)| entry.index < *from),
+            WriteOp::Append { entries, digests } => *digests = next.append(storage, entries)?,
+            WriteOp::SnapshotChunk(chunk) => next.receive(chunk),
+            WriteOp::InstallSnapshot { keep_from, .. } => next.install(*keep_from),
+            WriteOp::DiscardSnapshot => next.receiving = None,
+        }
         Ok((op, next))
     }
 
     fn append(&mut self, storage: &impl Storage, entries: &[Entry]) -> Result<Option<Arc<[Digest]>>, Violation> {
         let mut digests = Vec::new();
         for entry in entries {
-            let digest = match self.last_digest() {
-                Some(prev) => {
-                    let digest = storage.link(&prev, entry);
-                    let check = || format!("link() of entry {}", summary(entry));
-                    ensure(digest.is_some(), || {
-                        Violation::new(Clause::Digests, check(), "a digest, because the previous entry has one", "None")
-                    })?;
-                    digest
-                }
-                None => None,
-            };
+            let prev = self.last_digest();
+            let digest = prev.and_then(|prev| storage.link(&prev, entry));
+            ensure(digest.is_some() == prev.is_some(), || {
+                let check = format!("link() of entry {}", summary(entry));
+                Violation::new(Clause::Digests, check, "a digest, because the previous entry has one", "None")
+            })?;
             digests.extend(digest);
             self.entries.push((entry.clone(), digest));
         }
@@ -264,27 +223,27 @@ pub(super) fn summary(entry: &Entry) -> String {
     format!("{}@{}:{}B:{}", entry.index, entry.term, bytes.len(), head.concat())
 }
 
-impl PlannedWrite {
-    pub(super) fn summary(&self) -> String {
-        match self {
-            Self::HardState(HardState { current_term, voted_for: Some(id) }) => {
-                format!("term {current_term}, vote for {id}")
-            }
-            Self::HardState(HardState { current_term, voted_for: None }) => format!("term {current_term}, no vote"),
-            Self::Truncate(from) => format!("truncate from {from} on"),
-            Self::Append(entries) => format!("append {}", entries.iter().map(summary).collect::<Vec<_>>().join(" ")),
-            Self::Chunk(chunk) => {
-                let SnapshotChunk { meta, offset, data, done } = &**chunk;
-                let (index, term) = (meta.last_included_index, meta.last_included_term);
-                let kind = if *done { "last chunk" } else { "chunk" };
-                format!("{kind} of snapshot {index}@{term}: {} bytes at offset {offset}", data.len())
-            }
-            Self::Install { index, keep_from: Some(first) } => {
-                format!("install snapshot {index}, keep entries from {first} on")
-            }
-            Self::Install { index, keep_from: None } => format!("install snapshot {index}, remove all entries"),
-            Self::Discard => String::from("discard the received chunks"),
+pub(super) fn write_summary(write: &WriteOp) -> String {
+    match write {
+        WriteOp::HardState(HardState { current_term, voted_for: Some(id) }) => {
+            format!("term {current_term}, vote for {id}")
         }
+        WriteOp::HardState(HardState { current_term, voted_for: None }) => format!("term {current_term}, no vote"),
+        WriteOp::Truncate(from) => format!("truncate from {from} on"),
+        WriteOp::Append { entries, .. } => {
+            format!("append {}", entries.iter().map(summary).collect::<Vec<_>>().join(" "))
+        }
+        WriteOp::SnapshotChunk(chunk) => {
+            let SnapshotChunk { meta, offset, data, done } = &**chunk;
+            let (index, term) = (meta.last_included_index, meta.last_included_term);
+            let kind = if *done { "last chunk" } else { "chunk" };
+            format!("{kind} of snapshot {index}@{term}: {} bytes at offset {offset}", data.len())
+        }
+        WriteOp::InstallSnapshot { index, keep_from: Some(first) } => {
+            format!("install snapshot {index}, keep entries from {first} on")
+        }
+        WriteOp::InstallSnapshot { index, keep_from: None } => format!("install snapshot {index}, remove all entries"),
+        WriteOp::DiscardSnapshot => String::from("discard the received chunks"),
     }
 }
 
@@ -297,14 +256,14 @@ pub(super) struct WriteGenerator {
 }
 
 impl WriteGenerator {
-    pub(super) fn hard_state(&mut self, state: &ExpectedState, terms: u64) -> PlannedWrite {
+    pub(super) fn hard_state(&mut self, state: &ExpectedState, terms: u64) -> WriteOp {
         let current_term = Term(state.hard_state.current_term.0.saturating_add(terms));
         let voted_for = self.rng.random_bool(0.7).then(|| NodeId(self.rng.random_range(1..4)));
-        PlannedWrite::HardState(HardState { current_term, voted_for })
+        WriteOp::HardState(HardState { current_term, voted_for })
     }
 
     /// In term 0, which has no entries, begins term 1 instead.
-    pub(super) fn append(&mut self, state: &ExpectedState, count: usize) -> PlannedWrite {
+    pub(super) fn append(&mut self, state: &ExpectedState, count: usize) -> WriteOp {
         if state.hard_state.current_term == Term(0) {
             return self.hard_state(state, 1);
         }
@@ -315,12 +274,12 @@ impl WriteGenerator {
             term = Term(self.rng.random_range(term.0.max(1)..=state.hard_state.current_term.0.max(term.0)));
             entries.push(self.entry(index, term));
         }
-        PlannedWrite::Append(entries)
+        WriteOp::Append { entries: entries.into(), digests: None }
     }
 
-    pub(super) fn truncate(&mut self, state: &ExpectedState) -> Option<PlannedWrite> {
+    pub(super) fn truncate(&mut self, state: &ExpectedState) -> Option<WriteOp> {
         let (first, last) = (state.snapshot_index().next(), state.last_index());
-        (first <= last).then(|| PlannedWrite::Truncate(LogIndex(self.rng.random_range(first.0..=last.0))))
+        (first <= last).then(|| WriteOp::Truncate(LogIndex(self.rng.random_range(first.0..=last.0))))
     }
 
     pub(super) fn entry(&mut self, index: LogIndex, term: Term) -> Entry {

@@ -9,9 +9,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Debug;
 
-use super::model::{ExpectedRead, ExpectedState, PlannedWrite};
+use super::model::{ExpectedRead, ExpectedState, write_summary};
 use super::{Clause, NEXT_STEP, StorageHarness, Violation, ensure};
-use crate::action::Write;
+use crate::action::{Write, WriteOp};
 use crate::error::StorageError;
 use crate::storage::Storage;
 use crate::types::{Entry, LogIndex, WriteId};
@@ -26,9 +26,8 @@ pub(super) struct StorageRun<'a, H: StorageHarness> {
     pub(super) storage: H::Storage,
     /// The expected state after all writes.
     pub(super) now: ExpectedState,
-    /// Oldest first. The first one is the state after write `base`.
+    /// The state before each write, oldest first.
     history: VecDeque<ExpectedState>,
-    base: WriteId,
     reported: WriteId,
     steps: VecDeque<String>,
     /// Snapshots that were being received at the last crash. Their chunks may still exist.
@@ -37,13 +36,12 @@ pub(super) struct StorageRun<'a, H: StorageHarness> {
 
 impl<'a, H: StorageHarness> StorageRun<'a, H> {
     pub(super) fn new(harness: &'a mut H, storage: H::Storage, state: ExpectedState) -> Self {
-        let (base, reported) = (WriteId(0), WriteId(0));
         let (history, steps, unfinished) = (VecDeque::new(), VecDeque::new(), Vec::new());
-        Self { harness, storage, now: state, history, base, reported, steps, unfinished }
+        Self { harness, storage, now: state, history, reported: WriteId(0), steps, unfinished }
     }
 
     pub(super) fn last_write(&self) -> WriteId {
-        WriteId(self.base.0.saturating_add(self.history.len() as u64))
+        WriteId(self.history.len() as u64)
     }
 
     pub(super) fn record(&mut self, step: String) {
@@ -64,13 +62,13 @@ impl<'a, H: StorageHarness> StorageRun<'a, H> {
 
     /// The states that a crash may leave now.
     pub(super) fn possible_states(&self) -> impl Iterator<Item = &ExpectedState> {
-        let from = usize::try_from(self.reported.0.saturating_sub(self.base.0)).unwrap_or(usize::MAX);
+        let from = usize::try_from(self.reported.0).unwrap_or(usize::MAX);
         self.history.iter().skip(from).chain([&self.now])
     }
 
-    pub(super) fn write(&mut self, write: &PlannedWrite) -> Result<(), Violation> {
+    pub(super) fn write(&mut self, write: &WriteOp) -> Result<(), Violation> {
         let id = self.last_write().next();
-        self.record(format!("write {}: {}", id.0, write.summary()));
+        self.record(format!("write {}: {}", id.0, write_summary(write)));
         let (op, next) = self.now.prepare(&self.storage, write)?;
         let result = self.storage.write(Write { id, op });
         ensure(result.is_ok(), || {
@@ -84,11 +82,11 @@ impl<'a, H: StorageHarness> StorageRun<'a, H> {
         self.history.push_back(core::mem::replace(&mut self.now, next));
     }
 
-    pub(super) fn refuse(&mut self, id: WriteId, write: &PlannedWrite, reason: &str) -> Result<(), Violation> {
+    pub(super) fn refuse(&mut self, id: WriteId, write: &WriteOp, reason: &str) -> Result<(), Violation> {
         // Earlier errors are not the fault of this write.
         self.check_reads()?;
         self.poll()?;
-        self.record(format!("invalid write {} ({reason}): {}", id.0, write.summary()));
+        self.record(format!("invalid write {} ({reason}): {}", id.0, write_summary(write)));
         let (op, _) = self.now.prepare(&self.storage, write)?;
         let result = self.storage.write(Write { id, op });
         ensure(matches!(result, Err(StorageError::OutOfOrder { .. })), || {
@@ -211,21 +209,18 @@ impl<H: StorageHarness> StorageRun<'_, H> {
 
     fn check_index(&self, index: LogIndex) -> Result<(), Violation> {
         let entries: Vec<_> =
-            self.possible_states().map(|state| state.entry_read(index).map(|(entry, _)| entry)).collect();
+            self.possible_states().map(|state| state.entry_read(index).map(|(entry, _)| entry.clone())).collect();
         let read = self.storage.entries(index, index, usize::MAX);
-        let entry = read.and_then(|mut entries| match (entries.pop(), entries.is_empty()) {
-            (Some(entry), true) => Ok(entry),
-            (last, _) => {
-                let count = entries.len().saturating_add(usize::from(last.is_some()));
-                Err(StorageError::Io { what: format!("{count} entries instead of one") })
-            }
+        let entry = read.and_then(|entries| match &entries[..] {
+            [entry] => Ok(entry.clone()),
+            _ => Err(StorageError::Io { what: format!("{} entries instead of one", entries.len()) }),
         });
-        check_read(Clause::Reads, format!("entries({index}, {index})"), index, entry.as_ref(), &entries)?;
+        check_read(Clause::Reads, format!("entries({index}, {index})"), index, entry, &entries)?;
         let metas: Vec<_> = self.possible_states().map(|state| state.meta_read(index)).collect();
-        let terms: Vec<_> = metas.iter().map(|meta| meta.as_ref().map(|(term, _)| term)).collect();
-        check_read(Clause::Reads, format!("term({index})"), index, self.storage.term(index).as_ref(), &terms)?;
-        let digests: Vec<_> = metas.iter().map(|meta| meta.as_ref().map(|(_, digest)| digest)).collect();
-        check_read(Clause::Digests, format!("digest({index})"), index, self.storage.digest(index).as_ref(), &digests)
+        let terms: Vec<_> = metas.iter().map(|meta| meta.map(|(term, _)| term)).collect();
+        check_read(Clause::Reads, format!("term({index})"), index, self.storage.term(index), &terms)?;
+        let digests: Vec<_> = metas.iter().map(|meta| meta.map(|(_, digest)| digest)).collect();
+        check_read(Clause::Digests, format!("digest({index})"), index, self.storage.digest(index), &digests)
     }
 
     /// All writes must be durable.
@@ -265,32 +260,28 @@ impl<H: StorageHarness> StorageRun<'_, H> {
 }
 
 /// `expected` has one element per possible state.
-fn check_read<T: PartialEq + Debug>(
+fn check_read<T: Clone + PartialEq + Debug>(
     clause: Clause,
     check: String,
     index: LogIndex,
-    result: Result<&T, &StorageError>,
-    expected: &[ExpectedRead<&T>],
+    result: Result<T, StorageError>,
+    expected: &[ExpectedRead<T>],
 ) -> Result<(), Violation> {
     let is_correct = match expected.split_first() {
-        Some((one, others)) if others.iter().all(|other| other == one) => match (result, one) {
-            (Ok(found), ExpectedRead::Value(written)) => found == *written,
+        Some((one, others)) if others.iter().all(|other| other == one) => match (&result, one) {
+            (Ok(found), ExpectedRead::Value(written)) => found == written,
             (Err(StorageError::Compacted { index: reported, .. }), ExpectedRead::Compacted)
             | (Err(StorageError::OutOfRange { index: reported, .. }), ExpectedRead::OutOfRange) => *reported == index,
             _ => false,
         },
         // The entry is neither durable nor certainly removed: any error is correct, and every value that was written.
-        _ => result.map_or(true, |found| expected.contains(&ExpectedRead::Value(found))),
+        _ => result.clone().map_or(true, |found| expected.contains(&ExpectedRead::Value(found))),
     };
     ensure(is_correct, || {
-        let expected = match expected {
-            [one, others @ ..] if others.iter().all(|other| other == one) => format!("{one:?}"),
-            _ => {
-                let mut possible: Vec<_> = expected.iter().collect();
-                possible.dedup();
-                format!("an error or one of {possible:?}")
-            }
-        };
+        let mut possible = expected.to_vec();
+        possible.dedup();
+        let expected =
+            if let [one] = &possible[..] { format!("{one:?}") } else { format!("an error or one of {possible:?}") };
         Violation::new(clause, check, expected, format_args!("{result:?}"))
     })
 }

@@ -6,10 +6,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use rand::RngExt;
 
-use super::model::{ExpectedState, PlannedWrite, WriteGenerator};
+use super::model::{ExpectedState, WriteGenerator};
 use super::run::StorageRun;
 use super::storage::{check_ranges, generator, refuse_all, run_test};
 use super::{Clause, StorageHarness, Violation, ensure};
+use crate::action::WriteOp;
 use crate::error::StorageError;
 use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::storage::{Snapshot, Storage};
@@ -54,13 +55,13 @@ fn install_over_log<H: StorageHarness>(
     run.write(&generator.first_chunk(&run.now, LogIndex(2), Some(7)))?;
     receive(run, &mut generator, index)?;
     refuse_all(run, &mut generator)?;
-    run.write(&PlannedWrite::Install { index, keep_from: Some(first) })?;
+    run.write(&install(index, Some(first)))?;
     run.check_reads()?;
     run.wait_until_durable()?;
     check_installed(run, &mut generator)?;
     let last = run.now.last_index();
     receive(run, &mut generator, last.prev())?;
-    run.write(&PlannedWrite::Install { index: last.prev(), keep_from: Some(last) })?;
+    run.write(&install(last.prev(), Some(last)))?;
     run.wait_until_durable()?;
     check_installed(run, &mut generator)
 }
@@ -75,7 +76,7 @@ fn replace_log<H: StorageHarness>(run: &mut StorageRun<'_, H>, index: LogIndex) 
     run.write(&generator.last_chunk(&run.now))?;
     refuse_all(run, &mut generator)?;
     run.write(&generator.hard_state(&run.now, 1))?;
-    run.write(&PlannedWrite::Install { index, keep_from: None })?;
+    run.write(&install(index, None))?;
     run.check_reads()?;
     // In the other cases, the next append begins while the installation is still in progress.
     if index <= LogIndex(LOG_LEN) {
@@ -90,14 +91,14 @@ fn replace_log<H: StorageHarness>(run: &mut StorageRun<'_, H>, index: LogIndex) 
 /// Neither the bytes of a discarded snapshot nor later chunks may be accepted.
 fn discard<H: StorageHarness>(run: &mut StorageRun<'_, H>) -> Result<(), Violation> {
     let mut generator = fill_log(run)?;
-    run.write(&PlannedWrite::Discard)?;
+    run.write(&WriteOp::DiscardSnapshot)?;
     for is_durable in [false, true] {
         run.write(&generator.first_chunk(&run.now, LogIndex(2), Some(7)))?;
         if is_durable {
             run.wait_until_durable()?;
         }
         let rest = generator.last_chunk(&run.now);
-        run.write(&PlannedWrite::Discard)?;
+        run.write(&WriteOp::DiscardSnapshot)?;
         run.check_reads()?;
         run.wait_until_durable()?;
         run.check_chunks(LogIndex(2))?;
@@ -105,7 +106,7 @@ fn discard<H: StorageHarness>(run: &mut StorageRun<'_, H>) -> Result<(), Violati
         refuse_all(run, &mut generator)?;
     }
     receive(run, &mut generator, LogIndex(2))?;
-    run.write(&PlannedWrite::Install { index: LogIndex(2), keep_from: Some(LogIndex(3)) })?;
+    run.write(&install(LogIndex(2), Some(LogIndex(3))))?;
     run.wait_until_durable()?;
     check_installed(run, &mut generator)
 }
@@ -116,14 +117,14 @@ fn install_empty<H: StorageHarness>(run: &mut StorageRun<'_, H>) -> Result<(), V
         let meta = generator.snapshot_meta(&run.now, LogIndex(index));
         let chunk =
             |offset, data: &'static [u8], done| SnapshotChunk { meta: meta.clone(), offset, data: data.into(), done };
-        run.write(&PlannedWrite::Chunk(chunk(0, b"", false).into()))?;
-        run.write(&PlannedWrite::Chunk(chunk(0, state, state.is_empty()).into()))?;
+        run.write(&WriteOp::SnapshotChunk(chunk(0, b"", false).into()))?;
+        run.write(&WriteOp::SnapshotChunk(chunk(0, state, state.is_empty()).into()))?;
         if !state.is_empty() {
-            run.write(&PlannedWrite::Chunk(chunk(3, b"", true).into()))?;
+            run.write(&WriteOp::SnapshotChunk(chunk(3, b"", true).into()))?;
         }
         run.wait_until_durable()?;
         run.check_reads()?;
-        run.write(&PlannedWrite::Install { index: LogIndex(index), keep_from: Some(LogIndex(index).next()) })?;
+        run.write(&install(LogIndex(index), Some(LogIndex(index).next())))?;
         run.wait_until_durable()?;
         run.check_reads()?;
     }
@@ -152,7 +153,7 @@ fn check_installed<H: StorageHarness>(
     check_ranges(run)?;
     refuse_all(run, generator)?;
     run.write(&generator.append(&run.now, 3))?;
-    run.write(&PlannedWrite::Truncate(run.now.last_index()))?;
+    run.write(&WriteOp::Truncate(run.now.last_index()))?;
     run.write(&generator.append(&run.now, 2))?;
     run.wait_until_durable()?;
     run.check_reads()?;
@@ -168,7 +169,7 @@ pub(super) fn refuse_snapshot<H: StorageHarness>(
     let far = LogIndex(now.last_index().0.saturating_add(50));
     let chunk = |meta: &SnapshotMeta, offset| {
         let chunk = SnapshotChunk { meta: meta.clone(), offset, data: Bytes::from_static(b"data"), done: false };
-        PlannedWrite::Chunk(chunk.into())
+        WriteOp::SnapshotChunk(chunk.into())
     };
     match kind {
         11 => {
@@ -179,7 +180,7 @@ pub(super) fn refuse_snapshot<H: StorageHarness>(
         13 => return run.refuse(id, &install(far, None), "an installation without chunks"),
         14 => return run.refuse(id, &install(now.snapshot_index(), None), "an installation of the installed snapshot"),
         15 if now.first_index() <= now.snapshot_index() => {
-            let truncate = PlannedWrite::Truncate(now.first_index());
+            let truncate = WriteOp::Truncate(now.first_index());
             return run.refuse(id, &truncate, "a truncation of trailing entries, which the snapshot covers");
         }
         _ => {}
@@ -210,8 +211,8 @@ pub(super) fn refuse_snapshot<H: StorageHarness>(
     }
 }
 
-const fn install(index: LogIndex, keep_from: Option<LogIndex>) -> PlannedWrite {
-    PlannedWrite::Install { index, keep_from }
+const fn install(index: LogIndex, keep_from: Option<LogIndex>) -> WriteOp {
+    WriteOp::InstallSnapshot { index, keep_from }
 }
 
 impl<H: StorageHarness> StorageRun<'_, H> {
@@ -304,7 +305,7 @@ impl WriteGenerator {
     }
 
     /// A chunk of `len` bytes, or the whole snapshot.
-    pub(super) fn first_chunk(&mut self, state: &ExpectedState, index: LogIndex, len: Option<usize>) -> PlannedWrite {
+    pub(super) fn first_chunk(&mut self, state: &ExpectedState, index: LogIndex, len: Option<usize>) -> WriteOp {
         let meta = self.snapshot_meta(state, index);
         self.first_chunk_of(meta, len)
     }
@@ -316,13 +317,13 @@ impl WriteGenerator {
         index: LogIndex,
         term: Term,
         len: Option<usize>,
-    ) -> PlannedWrite {
+    ) -> WriteOp {
         let foreign = self.snapshot_meta(state, LogIndex(u64::MAX));
         let meta = SnapshotMeta { last_included_index: index, last_included_term: term, ..foreign };
         self.first_chunk_of(meta, len)
     }
 
-    fn first_chunk_of(&mut self, meta: SnapshotMeta, len: Option<usize>) -> PlannedWrite {
+    fn first_chunk_of(&mut self, meta: SnapshotMeta, len: Option<usize>) -> WriteOp {
         let state = match len {
             Some(len) => self.bytes(len.saturating_add(1), len.saturating_add(700)),
             None => self.bytes(0, 50),
@@ -330,24 +331,24 @@ impl WriteGenerator {
         let data = state.get(..len.unwrap_or(state.len())).map(Bytes::copy_from_slice).unwrap_or_default();
         let chunk = SnapshotChunk { meta: meta.clone(), offset: 0, data, done: len.is_none() };
         self.sending = Some(Snapshot { meta, state });
-        PlannedWrite::Chunk(chunk.into())
+        WriteOp::SnapshotChunk(chunk.into())
     }
 
-    pub(super) fn last_chunk(&mut self, state: &ExpectedState) -> PlannedWrite {
-        self.next_chunk(state, usize::MAX).unwrap_or(PlannedWrite::HardState(state.hard_state))
+    pub(super) fn last_chunk(&mut self, state: &ExpectedState) -> WriteOp {
+        self.next_chunk(state, usize::MAX).unwrap_or(WriteOp::HardState(state.hard_state))
     }
 
-    fn next_chunk(&mut self, state: &ExpectedState, max_bytes: usize) -> Option<PlannedWrite> {
+    fn next_chunk(&mut self, state: &ExpectedState, max_bytes: usize) -> Option<WriteOp> {
         let (received, done) = state.receiving.as_ref()?;
         let sending = self.sending.as_ref().filter(|sending| sending.meta == received.meta && !*done)?;
         let rest = sending.state.get(received.state.len()..)?;
         let data = Bytes::copy_from_slice(rest.get(..max_bytes).unwrap_or(rest));
         let (offset, done) = (received.state.len() as u64, data.len() == rest.len());
-        Some(PlannedWrite::Chunk(SnapshotChunk { meta: sending.meta.clone(), offset, data, done }.into()))
+        Some(WriteOp::SnapshotChunk(SnapshotChunk { meta: sending.meta.clone(), offset, data, done }.into()))
     }
 
     /// `None` in term 0, which has no entries.
-    pub(super) fn snapshot_write(&mut self, state: &ExpectedState) -> Option<PlannedWrite> {
+    pub(super) fn snapshot_write(&mut self, state: &ExpectedState) -> Option<WriteOp> {
         if state.hard_state.current_term == Term(0) {
             return None;
         }
@@ -360,7 +361,7 @@ impl WriteGenerator {
                 let index = snapshot.meta.last_included_index;
                 let first = self.rng.random_range(state.first_index().0..=index.next().0);
                 let keeps = state.contains(&snapshot.meta) && self.rng.random_ratio(5, 6);
-                return Some(PlannedWrite::Install { index, keep_from: keeps.then_some(LogIndex(first)) });
+                return Some(install(index, keeps.then_some(LogIndex(first))));
             }
         }
         let snapshot = state.snapshot_index().0;

@@ -8,11 +8,11 @@ use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
 use super::crash::{check_random, check_scripts};
-use super::model::{ExpectedState, PlannedWrite, WriteGenerator};
+use super::model::{ExpectedState, WriteGenerator};
 use super::run::StorageRun;
 use super::snapshot::{check_snapshots, refuse_snapshot};
 use super::{Clause, Violation, ensure};
-use crate::action::Write;
+use crate::action::{Write, WriteOp};
 use crate::error::StorageError;
 use crate::message::SnapshotMeta;
 use crate::quorum::Configuration;
@@ -180,10 +180,7 @@ pub(super) fn refuse_all<H: StorageHarness>(
     run: &mut StorageRun<'_, H>,
     generator: &mut WriteGenerator,
 ) -> Result<(), Violation> {
-    for kind in 0..INVALID_WRITES {
-        refuse(run, generator, kind)?;
-    }
-    Ok(())
+    (0..INVALID_WRITES).try_for_each(|kind| refuse(run, generator, kind))
 }
 
 /// Kinds from 11 on are about snapshots.
@@ -199,7 +196,7 @@ pub(super) fn refuse<H: StorageHarness>(
     let hard_state = generator.hard_state(&now, 0);
     let mut append = |indexes: &[LogIndex], terms: &[Term]| {
         let entries = indexes.iter().zip(terms).map(|(index, term)| generator.entry(*index, *term));
-        PlannedWrite::Append(entries.collect())
+        WriteOp::Append { entries: entries.collect(), digests: None }
     };
     let (one, two, three) = (last.next(), last.next().next(), last.next().next().next());
     let (below, above) = (Term(term.0.saturating_sub(1)), term.next());
@@ -213,8 +210,8 @@ pub(super) fn refuse<H: StorageHarness>(
         6 => run.refuse(id, &append(&[one, one], &[term, term]), "two entries with the same index"),
         7 if below < term => run.refuse(id, &append(&[one], &[below]), "a lower term than that of the last entry"),
         8 => run.refuse(id, &append(&[one, two], &[above, term]), "terms that decrease between two entries"),
-        9 => run.refuse(id, &PlannedWrite::Truncate(last.next()), "a truncation above the last entry"),
-        10 => run.refuse(id, &PlannedWrite::Truncate(snapshot), "a truncation of entries that the snapshot covers"),
+        9 => run.refuse(id, &WriteOp::Truncate(last.next()), "a truncation above the last entry"),
+        10 => run.refuse(id, &WriteOp::Truncate(snapshot), "a truncation of entries that the snapshot covers"),
         7 => Ok(()),
         _ => refuse_snapshot(run, generator, kind),
     }

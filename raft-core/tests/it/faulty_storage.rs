@@ -1,7 +1,7 @@
 //! A complete storage with one selected fault, to test the conformance suite. It keeps its content after each write, so
 //! that it can simulate every crash.
 
-use raft_core::suite::{Clause, StorageHarness};
+use raft_core::suite::{Clause, StorageHarness, short_hash};
 use raft_core::{
     Bytes, Configuration, Digest, Entry, HardState, LogIndex, NodeId, Payload, Snapshot, SnapshotChunk, SnapshotMeta,
     Storage, StorageError, Term, Write, WriteId, WriteOp,
@@ -387,16 +387,7 @@ impl Storage for FaultyStorage {
             return None;
         }
         let term = if self.is(StorageFault::LinksWithoutTerm) { Term(0) } else { entry.term };
-        let head = [entry.index.0, term.0, entry.payload.kind().into(), entry.payload.bytes().len() as u64];
-        let bytes = head.iter().flat_map(|word| word.to_le_bytes()).chain(entry.payload.bytes().iter().copied());
-        let mut state =
-            prev.0.iter().fold(17_u64, |state, byte| (state ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
-        let mut digest = [0; 32];
-        for (at, byte) in bytes.enumerate() {
-            state = (state ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-            digest[at % 32] ^= state.to_le_bytes()[5];
-        }
-        Some(Digest(digest))
+        Some(short_hash(prev, &Entry { term, ..entry.clone() }))
     }
 
     fn write(&mut self, write: Write) -> Result<(), StorageError> {
