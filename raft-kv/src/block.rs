@@ -50,6 +50,11 @@ pub struct Block {
 }
 
 impl Block {
+    pub(crate) fn of(entry: &Entry, prev_hash: Digest, hash: Digest) -> Self {
+        let (kind, payload) = (entry.payload.kind(), Bytes::copy_from_slice(entry.payload.bytes()));
+        Self { height: entry.index, term: entry.term, kind, prev_hash, hash, payload }
+    }
+
     /// Whether `hash` matches the other fields.
     #[must_use]
     pub fn is_intact(&self) -> bool {

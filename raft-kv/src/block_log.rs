@@ -58,9 +58,9 @@ use raft_core::{
 
 use crate::block::{Block, ClusterId, Genesis, link};
 use crate::disk::{Disk, DiskError, FileDisk, FileOperation};
-use crate::proof::ChainSource;
 
 mod archive;
+mod block_reader;
 mod contents;
 mod error;
 mod frame;
@@ -82,8 +82,9 @@ pub use error::OpenError;
 pub use scrub::{ScrubOutcome, scrub};
 
 use archive::ArchiveIndex;
+use block_reader::BlockReader;
 use contents::Contents;
-use frame::{BLOCK_HEADER_LEN, BlockHeader, SEGMENT_HEADER_LEN};
+use frame::{BlockHeader, SEGMENT_HEADER_LEN};
 use free_space::FreeSpace;
 use reclaim::PendingReclaim;
 use segments::{OLD_FILE, Segment, Segments, is_snapshot, segment_name, segment_number};
@@ -261,9 +262,7 @@ impl<D: Disk> BlockLog<D> {
             return Ok(self.genesis.block());
         }
         let (entry, hash) = self.entry(height)?;
-        let prev_hash = self.hash_at(height.prev())?;
-        let (kind, payload) = (entry.payload.kind(), Bytes::copy_from_slice(entry.payload.bytes()));
-        Ok(Block { height, term: entry.term, kind, prev_hash, hash, payload })
+        Ok(Block::of(&entry, self.hash_at(height.prev())?, hash))
     }
 
     /// All blocks from this height on.
@@ -312,21 +311,15 @@ impl<D: Disk> BlockLog<D> {
         if let Some(block) = self.unsynced(height) {
             return Ok((block.entry.clone(), block.hash));
         }
-        let (position, header) = self.read_header(height)?;
-        let mut payload = vec![0; header.len];
-        self.segments.read(&self.disk, position, BLOCK_HEADER_LEN, &mut payload)?;
-        let entry = header.entry(Bytes::from(payload)).ok_or_else(|| self.damaged_block(position, height))?;
-        Ok((entry, header.hash))
+        let (reader, header) = self.read_header(height)?;
+        Ok((reader.entry(&header)?, header.hash))
     }
 
-    fn read_header(&self, height: LogIndex) -> Result<(u64, BlockHeader), StorageError> {
+    fn read_header(&self, height: LogIndex) -> Result<(BlockReader<'_, D>, BlockHeader), StorageError> {
         let (position, term) = self.locate(height)?;
-        let mut bytes = [0; BLOCK_HEADER_LEN];
-        self.segments.read(&self.disk, position, 0, &mut bytes)?;
-        BlockHeader::parse(&bytes)
-            .filter(|header| header.height == height && header.term == term)
-            .map(|header| (position, header))
-            .ok_or_else(|| self.damaged_block(position, height))
+        let reader = BlockReader::new(&self.disk, self.segments.segment_at(position), position, height);
+        let header = reader.header()?;
+        if header.term == term { Ok((reader, header)) } else { Err(reader.damaged()) }
     }
 
     fn locate(&self, height: LogIndex) -> Result<(u64, Term), StorageError> {
@@ -341,11 +334,6 @@ impl<D: Disk> BlockLog<D> {
         let first = self.unsynced.front()?.entry.index;
         self.unsynced.get(usize::try_from(height.0.checked_sub(first.0)?).ok()?)
     }
-
-    fn damaged_block(&self, position: u64, height: LogIndex) -> StorageError {
-        let place = self.segments.location(&self.disk, position);
-        StorageError::Damaged { place, what: format!("block {height} has an invalid checksum") }
-    }
 }
 
 impl BlockLog<FileDisk> {
@@ -358,22 +346,6 @@ impl BlockLog<FileDisk> {
         let snapshot = self.contents.snapshots.file().map(|file| (String::from(file), 0));
         let mut files = self.segments.durable_lengths(self.durable_end).chain(snapshot);
         files.try_for_each(|(file, len)| self.disk.check_file(&file, len))
-    }
-}
-
-/// Includes archived blocks once they have been indexed.
-impl<D: Disk> ChainSource for BlockLog<D> {
-    fn hash(&self, height: LogIndex) -> Result<Digest, StorageError> {
-        self.any_hash(height)
-    }
-
-    fn block(&self, height: LogIndex) -> Result<Block, StorageError> {
-        let is_archived = LogIndex(0) < height && height < self.first_index();
-        if is_archived { self.archived_block(height) } else { Self::block(self, height) }
-    }
-
-    fn continue_search(&mut self) -> bool {
-        self.read_archive()
     }
 }
 

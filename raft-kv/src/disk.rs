@@ -20,19 +20,20 @@
 //!    which is called only before the first `submit`. Writing inside the existing length of a file needs no more space
 //!    on the device (fault D6).
 
+use std::io;
+use std::path::Path;
+
 use raft_core::StorageError;
 use rustix::io::Errno;
 
 mod file;
+mod lock;
 mod mem;
 mod read_only;
 
 pub use file::FileDisk;
 pub use mem::MemDisk;
 pub(crate) use read_only::ReadOnlyDisk;
-
-/// The process that uses the directory locks this file.
-const LOCK_NAME: &str = "LOCK";
 
 /// A change to a [`Disk`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,20 +181,22 @@ pub enum DiskError {
 }
 
 impl DiskError {
-    pub(crate) fn io(operation: &str, place: &str, error: &std::io::Error) -> Self {
+    pub(crate) fn io(operation: &str, path: impl AsRef<Path>, error: &io::Error) -> Self {
+        let what = format!("{operation} {}", path.as_ref().display());
+        if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+            return Self::Full { what };
+        }
+        let what = format!("{what}: {error}");
+        match Errno::from_io_error(error) {
+            Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::AGAIN | Errno::INTR) => Self::Exhausted { what },
+            _ => Self::Io { what },
+        }
+    }
+
+    fn reading(place: String, offset: u64, len: usize, error: &io::Error) -> Self {
         match error.kind() {
-            std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-                Self::Full { what: format!("{operation} {place}") }
-            }
-            _ => {
-                let what = format!("{operation} {place}: {error}");
-                match Errno::from_io_error(error) {
-                    Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::AGAIN | Errno::INTR) => {
-                        Self::Exhausted { what }
-                    }
-                    _ => Self::Io { what },
-                }
-            }
+            io::ErrorKind::UnexpectedEof => Self::PastEnd { place, end: offset.saturating_add(len as u64) },
+            _ => Self::io(&format!("read {len} bytes at {offset} of"), place, error),
         }
     }
 }

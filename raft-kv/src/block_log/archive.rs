@@ -5,11 +5,13 @@
 
 use raft_core::{Digest, LogIndex, Storage as _, StorageError};
 
-use super::frame::{BLOCK_HEADER_LEN, BlockHeader, FRAME_HEADER_LEN, FrameBody, SegmentHeader};
+use super::block_reader::BlockReader;
+use super::frame::{FRAME_HEADER_LEN, FrameBody, SegmentHeader};
 use super::segment_reader::{BUFFER_LEN, SegmentReader};
-use super::segments::{Segment, Segments, archived_name, segment_name};
+use super::segments::{Segment, Segments, archived_name, find_segment, segment_name};
 use super::{Block, BlockLog};
 use crate::disk::Disk;
+use crate::proof::ChainSource;
 
 #[derive(Debug, Default)]
 pub(super) struct ArchiveIndex {
@@ -20,9 +22,10 @@ pub(super) struct ArchiveIndex {
     error: Option<StorageError>,
 }
 
-impl<D: Disk> BlockLog<D> {
+/// Includes archived blocks once they have been indexed.
+impl<D: Disk> ChainSource for BlockLog<D> {
     /// Indexes another slice. Returns whether there is more to read.
-    pub(super) fn read_archive(&mut self) -> bool {
+    fn continue_search(&mut self) -> bool {
         // Everything before the first block is durable. Later bytes may not be, and must not be read.
         let (first, until) = (self.first_index(), self.first_needed(self.durable_end).min(self.durable_end));
         if !self.options.archive
@@ -49,31 +52,28 @@ impl<D: Disk> BlockLog<D> {
         }
     }
 
-    pub(super) fn archived_block(&self, height: LogIndex) -> Result<Block, StorageError> {
-        let (file, offset, header) = self.archived_header(height)?;
-        let mut payload = vec![0; header.len];
-        self.disk.read_at(&file, offset.saturating_add(BLOCK_HEADER_LEN as u64), &mut payload)?;
-        let prev_hash = self.any_hash(height.prev())?;
-        let damaged = || StorageError::Damaged {
-            place: format!("{} at byte {offset}", self.disk.place_of(&file)),
-            what: format!("block {height} has an invalid checksum"),
-        };
-        let entry = header.entry(payload.into()).ok_or_else(damaged)?;
-        let (kind, payload) = (entry.payload.kind(), bytes::Bytes::copy_from_slice(entry.payload.bytes()));
-        Ok(Block { height, term: entry.term, kind, prev_hash, hash: header.hash, payload })
+    fn block(&self, height: LogIndex) -> Result<Block, StorageError> {
+        if height == LogIndex(0) || height >= self.first_index() {
+            return Self::block(self, height);
+        }
+        let reader = self.archive_reader(height)?;
+        let header = reader.header()?;
+        Ok(Block::of(&reader.entry(&header)?, self.hash(height.prev())?, header.hash))
     }
 
-    pub(super) fn any_hash(&self, height: LogIndex) -> Result<Digest, StorageError> {
+    fn hash(&self, height: LogIndex) -> Result<Digest, StorageError> {
         if height == LogIndex(0) {
             Ok(self.genesis.block().hash)
         } else if height >= self.first_index().prev() {
             self.hash_at(height)
         } else {
-            self.archived_header(height).map(|(.., header)| header.hash)
+            Ok(self.archive_reader(height)?.header()?.hash)
         }
     }
+}
 
-    fn archived_header(&self, height: LogIndex) -> Result<(String, u64, BlockHeader), StorageError> {
+impl<D: Disk> BlockLog<D> {
+    fn archive_reader(&self, height: LogIndex) -> Result<BlockReader<'_, D>, StorageError> {
         let ArchiveIndex { positions, segments, next_position: at, indexed_below: found, error: fault } = &self.archive;
         let first = self.first_index();
         if !self.options.archive {
@@ -87,16 +87,9 @@ impl<D: Disk> BlockLog<D> {
         let place = usize::try_from(height.0.saturating_sub(1)).ok().and_then(|place| positions.get(place));
         let position =
             *place.ok_or_else(|| fault.clone().unwrap_or(StorageError::Compacted { index: height, first }))?;
-        let holding = segments.partition_point(|segment| segment.start <= position).checked_sub(1);
-        let segment = holding.and_then(|at| segments.get(at)).unwrap_or_else(|| self.segments.last());
-        let (file, offset) = (segment_file(&self.segments, segment.number), segment.offset(position));
-        let mut bytes = [0; BLOCK_HEADER_LEN];
-        self.disk.read_at(&file, offset, &mut bytes)?;
-        let header = BlockHeader::parse(&bytes).filter(|header| header.height == height);
-        let place = || format!("{} at byte {offset}", self.disk.place_of(&file));
-        let damaged =
-            || StorageError::Damaged { place: place(), what: format!("block {height} has an invalid checksum") };
-        header.ok_or_else(damaged).map(|header| (file.clone(), offset, header))
+        let segment = find_segment(segments, position).unwrap_or_else(|| self.segments.last());
+        let file = segment_file(&self.segments, segment.number);
+        Ok(BlockReader { file, ..BlockReader::new(&self.disk, segment, position, height) })
     }
 }
 

@@ -67,21 +67,12 @@ impl SegmentHeader {
         out.extend(crc.to_le_bytes());
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> Self {
+    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut fields = FieldReader(bytes);
-        let (magic, version) = (fields.array(), fields.u32());
-        match (magic, version, fields.u64(), fields.u64(), fields.u32()) {
-            (Some(SEGMENT_MAGIC), Some(version), Some(number), Some(start), Some(crc))
-                if crc32c_of(bytes, SEGMENT_HEADER_LEN.saturating_sub(4)) == Some(crc) =>
-            {
-                if (OLDEST_VERSION..=VERSION).contains(&version) {
-                    Self::Known { number, start }
-                } else {
-                    Self::OtherVersion(version)
-                }
-            }
-            _ => Self::Invalid,
-        }
+        let (magic, version, number, start) = (fields.array()?, fields.u32()?, fields.u64()?, fields.u64()?);
+        let is_intact = magic == SEGMENT_MAGIC && fields.u32()? == crc32c(bytes.get(..28)?);
+        let is_known = (OLDEST_VERSION..=VERSION).contains(&version);
+        is_intact.then_some(if is_known { Self::Known { number, start } } else { Self::OtherVersion(version) })
     }
 }
 
@@ -136,6 +127,14 @@ pub(super) struct BlockRef {
     pub hash: Digest,
 }
 
+impl BlockRef {
+    /// The snapshot must have a hash: `BlockLog` refuses other snapshots.
+    pub(super) fn last_in(snapshot: &SnapshotMeta) -> Self {
+        let hash = snapshot.digest.unwrap_or(Digest([0; 32]));
+        Self { height: snapshot.last_included_index, term: snapshot.last_included_term, hash }
+    }
+}
+
 /// The first frame of each segment: the result of all earlier segments, except for their blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Checkpoint {
@@ -157,8 +156,7 @@ pub(super) fn encode_checkpoint(checkpoint: &Checkpoint, out: &mut Vec<u8>) {
     out.push(0);
     out.extend(incarnation.0.to_le_bytes());
     put_hard_state(*hard_state, out);
-    out.extend(last.height.0.to_le_bytes());
-    put_term_and_hash(last, out);
+    put_block_ref(last, out);
     put_sized(&genesis.to_bytes(), out);
     out.push(u8::from(snapshot.is_some()));
     snapshot.iter().for_each(|meta| encode_snapshot_meta(meta, out));
@@ -176,8 +174,7 @@ pub(super) fn encode_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
 
 pub(super) fn encode_truncate(before: &BlockRef, out: &mut Vec<u8>) {
     out.push(2);
-    out.extend(before.height.next().0.to_le_bytes());
-    put_term_and_hash(before, out);
+    put_block_ref(&BlockRef { height: before.height.next(), ..*before }, out);
 }
 
 /// The last frame of an idle log. It repeats what the log contains, so that damage before it can be recognized and
@@ -193,8 +190,7 @@ pub(super) fn encode_seal(seal: &Seal, out: &mut Vec<u8>) {
     out.push(5);
     put_hard_state(seal.hard_state, out);
     out.extend(seal.commit_index.0.to_le_bytes());
-    out.extend(seal.last.height.0.to_le_bytes());
-    put_term_and_hash(&seal.last, out);
+    put_block_ref(&seal.last, out);
 }
 
 pub(super) fn encode_append(out: &mut Vec<u8>) {
@@ -222,11 +218,8 @@ pub(super) fn encode_install(meta: &SnapshotMeta, keep_from: Option<LogIndex>, o
     encode_snapshot_meta(meta, out);
 }
 
-/// The last block of `meta` must have a hash: `BlockLog` refuses other snapshots.
 pub(super) fn encode_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
-    out.extend(meta.last_included_index.0.to_le_bytes());
-    out.extend(meta.last_included_term.0.to_le_bytes());
-    out.extend(meta.digest.unwrap_or(Digest([0; 32])).0);
+    put_block_ref(&BlockRef::last_in(meta), out);
     out.push(u8::from(meta.state.is_some()));
     out.extend(meta.state.map_or([0; 32], |digest| digest.0));
     put_sized(&meta.configuration.to_bytes(), out);
@@ -243,9 +236,10 @@ fn put_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
     out.extend(hard_state.voted_for.map_or(0, |id| id.0).to_le_bytes());
 }
 
-fn put_term_and_hash(point: &BlockRef, out: &mut Vec<u8>) {
-    out.extend(point.term.0.to_le_bytes());
-    out.extend(point.hash.0);
+fn put_block_ref(block: &BlockRef, out: &mut Vec<u8>) {
+    out.extend(block.height.0.to_le_bytes());
+    out.extend(block.term.0.to_le_bytes());
+    out.extend(block.hash.0);
 }
 
 fn put_sized(bytes: &[u8], out: &mut Vec<u8>) {
@@ -276,8 +270,8 @@ impl<'a> FrameBody<'a> {
             0 => Self::Checkpoint(Box::new(fields.checkpoint()?)),
             1 => Self::HardState(fields.hard_state()?),
             2 => {
-                let height = LogIndex(fields.u64()?.checked_sub(1)?);
-                Self::Truncate(fields.block_ref(height)?)
+                let stored = fields.block_ref()?;
+                Self::Truncate(BlockRef { height: LogIndex(stored.height.0.checked_sub(1)?), ..stored })
             }
             3 => return Some(Self::Append(FrameBlocks { rest, at: 1 })),
             4 => {
@@ -286,8 +280,7 @@ impl<'a> FrameBody<'a> {
             }
             5 => {
                 let (hard_state, commit_index) = (fields.hard_state()?, LogIndex(fields.u64()?));
-                let height = LogIndex(fields.u64()?);
-                Self::Seal(Seal { hard_state, commit_index, last: fields.block_ref(height)? })
+                Self::Seal(Seal { hard_state, commit_index, last: fields.block_ref()? })
             }
             _ => return None,
         };
@@ -339,7 +332,7 @@ impl BlockHeader {
         let (height, term, kind) = (LogIndex(fields.u64()?), Term(fields.u64()?), fields.u8()?);
         let (len, hash, payload_crc) = (fields.u32()?, Digest(fields.array()?), fields.u32()?);
         let len = usize::try_from(len).ok()?;
-        let intact = crc32c_of(bytes, 57) == Some(fields.u32()?) && len <= MAX_BODY_LEN;
+        let intact = fields.u32()? == crc32c(bytes.get(..57)?) && len <= MAX_BODY_LEN;
         intact.then_some(Self { height, term, kind, len, hash, payload_crc })
     }
 
@@ -349,10 +342,6 @@ impl BlockHeader {
         let payload = payload(self.kind, bytes).filter(|_| intact)?;
         Some(Entry { index: self.height, term: self.term, payload })
     }
-}
-
-fn crc32c_of(bytes: &[u8], len: usize) -> Option<u32> {
-    bytes.get(..len).map(crc32c)
 }
 
 struct FieldReader<'a>(&'a [u8]);
@@ -388,26 +377,20 @@ impl<'a> FieldReader<'a> {
         Some(HardState { current_term, voted_for: (voted != 0).then_some(id) })
     }
 
-    fn block_ref(&mut self, height: LogIndex) -> Option<BlockRef> {
-        Some(BlockRef { height, term: Term(self.u64()?), hash: Digest(self.array()?) })
+    fn block_ref(&mut self) -> Option<BlockRef> {
+        Some(BlockRef { height: LogIndex(self.u64()?), term: Term(self.u64()?), hash: Digest(self.array()?) })
     }
 
     fn snapshot_meta(&mut self) -> Option<SnapshotMeta> {
-        let (index, term) = (LogIndex(self.u64()?), Term(self.u64()?));
-        let (hash, has_state, state) = (Digest(self.array()?), self.u8()?, Digest(self.array()?));
-        Some(SnapshotMeta {
-            last_included_index: index,
-            last_included_term: term,
-            digest: Some(hash),
-            configuration: Configuration::from_bytes(self.sized()?)?,
-            state: (has_state != 0).then_some(state),
-        })
+        let BlockRef { height: last_included_index, term: last_included_term, hash } = self.block_ref()?;
+        let (has_state, state) = (self.u8()?, Digest(self.array()?));
+        let (state, configuration) = ((has_state != 0).then_some(state), Configuration::from_bytes(self.sized()?)?);
+        Some(SnapshotMeta { last_included_index, last_included_term, digest: Some(hash), configuration, state })
     }
 
     fn checkpoint(&mut self) -> Option<Checkpoint> {
         let (incarnation, hard_state) = (Incarnation(self.u64()?), self.hard_state()?);
-        let height = LogIndex(self.u64()?);
-        let (last, genesis) = (self.block_ref(height)?, Genesis::from_bytes(self.sized()?)?);
+        let (last, genesis) = (self.block_ref()?, Genesis::from_bytes(self.sized()?)?);
         let snapshot = if self.u8()? == 0 { None } else { Some(self.snapshot_meta()?) };
         let mut configurations = Vec::new();
         for _ in 0..self.u32()? {
@@ -451,7 +434,7 @@ mod tests {
         let mut header = Vec::new();
         SegmentHeader::encode(7, 9, &mut header);
         assert_eq!(header.len(), SEGMENT_HEADER_LEN);
-        assert_eq!(SegmentHeader::parse(&header), SegmentHeader::Known { number: 7, start: 9 });
+        assert_eq!(SegmentHeader::parse(&header), Some(SegmentHeader::Known { number: 7, start: 9 }));
         assert_eq!(framed(0, 0, &[]).len(), FRAME_HEADER_LEN + 1);
         let noop = Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop };
         assert_eq!(framed(0, 0, &[noop]).len(), FRAME_HEADER_LEN + 1 + BLOCK_HEADER_LEN);

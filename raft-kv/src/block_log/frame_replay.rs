@@ -2,8 +2,9 @@
 
 use raft_core::{Digest, Entry, LogIndex, SnapshotMeta, StorageError};
 
+use super::block_reader::BlockReader;
 use super::contents::Contents;
-use super::frame::{BLOCK_HEADER_LEN, BlockHeader, BlockRef, Checkpoint, FrameBody};
+use super::frame::{BlockRef, Checkpoint, FrameBody};
 use super::segments::Segments;
 use crate::block::link;
 use crate::disk::Disk;
@@ -97,12 +98,7 @@ impl<'a, D: Disk> FrameReplay<'a, D> {
                 if index > last || first > index.next() {
                     return Err(FrameReplayError::Content("kept blocks do not follow the snapshot"));
                 }
-                let named = BlockRef {
-                    height: index,
-                    term: meta.last_included_term,
-                    hash: meta.digest.unwrap_or(Digest([0; 32])),
-                };
-                if self.block_at(segments, index)?.is_some_and(|known| known != named) {
+                if self.block_at(segments, index)?.is_some_and(|known| known != BlockRef::last_in(&meta)) {
                     return Err(FrameReplayError::Content("a snapshot has another hash than the block at its height"));
                 }
                 let before = self.block_at(segments, first.prev())?;
@@ -120,9 +116,8 @@ impl<'a, D: Disk> FrameReplay<'a, D> {
             let (before, term) = self.contents.index.before();
             return Ok((height == before).then_some(BlockRef { height, term, hash: self.contents.before_hash }));
         };
-        let mut bytes = [0; BLOCK_HEADER_LEN];
-        segments.read(self.disk, position, 0, &mut bytes).map_err(|error| FrameReplayError::Storage(error.into()))?;
-        let header = BlockHeader::parse(&bytes).filter(|header| header.height == height);
+        let reader = BlockReader::new(self.disk, segments.segment_at(position), position, height);
+        let header = reader.header_if_valid().map_err(|error| FrameReplayError::Storage(error.into()))?;
         let hash = header.ok_or(FrameReplayError::Content("a block has changed while it was read"))?.hash;
         Ok(Some(BlockRef { height, term, hash }))
     }

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use raft_core::{Digest, Entry, HardState, Incarnation, LogIndex, SnapshotMeta, StorageError, Term};
 
 use super::OpenError;
-use super::frame::{BLOCK_HEADER_LEN, BlockHeader, BlockRef};
-use super::segments::{ARCHIVE, OLD_FILE, Segment, snapshot_name};
+use super::block_reader::BlockReader;
+use super::frame::BlockRef;
+use super::segments::{ARCHIVE, OLD_FILE, Segment, find_segment, snapshot_name};
 use crate::block::{Block, Genesis, payload};
 use crate::disk::{Disk, ReadOnlyDisk};
 
 mod map;
-mod scan;
 pub(super) mod snapshots;
 mod walk;
 
@@ -25,14 +25,14 @@ use walk::SegmentWalk;
 /// The contents of a directory, which stays locked while this value exists.
 #[derive(Debug)]
 pub struct Inspection {
-    disk: ReadOnlyDisk,
+    pub(super) disk: ReadOnlyDisk,
     segments: Vec<Segment>,
     map: BlockMap,
     genesis: Option<Genesis>,
     snapshot: Option<SnapshotMeta>,
     findings: Vec<Finding>,
     counts: Counts,
-    salvage: Salvage,
+    pub(super) salvage: Salvage,
 }
 
 /// The server's promises, as far as the end of a damaged log still proves them.
@@ -133,14 +133,6 @@ impl Inspection {
         Ok(Self { segments, map, genesis, snapshot, findings, counts, salvage, disk })
     }
 
-    pub(super) const fn salvage(&self) -> Salvage {
-        self.salvage
-    }
-
-    pub(super) const fn disk(&self) -> &ReadOnlyDisk {
-        &self.disk
-    }
-
     /// All findings.
     #[must_use]
     pub fn findings(&self) -> &[Finding] {
@@ -196,13 +188,11 @@ impl Inspection {
         let Some((position, before)) = self.map.locate(height) else { return Ok(None) };
         let prev_hash = match before {
             map::PrevBlock::Known(hash) => hash,
-            map::PrevBlock::At(position) => Some(self.header(height.prev(), position)?.hash),
+            map::PrevBlock::At(position) => Some(self.reader(height.prev(), position)?.header()?.hash),
         };
-        let header = self.header(height, position)?;
-        let mut payload = vec![0; header.len];
-        self.read(position, BLOCK_HEADER_LEN, &mut payload)?;
-        let entry = header.entry(Bytes::from(payload)).ok_or_else(|| self.changed(height, position))?;
-        let payload = Bytes::copy_from_slice(entry.payload.bytes());
+        let reader = self.reader(height, position)?;
+        let header = reader.header()?;
+        let payload = Bytes::copy_from_slice(reader.entry(&header)?.payload.bytes());
         let (term, kind, hash) = (header.term, header.kind, header.hash);
         Ok(Some(FoundBlock { height, term, kind, prev_hash, hash, payload }))
     }
@@ -214,29 +204,11 @@ impl Inspection {
         heights.filter_map(|height| self.block(LogIndex(height)).transpose())
     }
 
-    fn header(&self, height: LogIndex, position: u64) -> Result<BlockHeader, StorageError> {
-        let mut bytes = [0; BLOCK_HEADER_LEN];
-        self.read(position, 0, &mut bytes)?;
-        let header = BlockHeader::parse(&bytes).filter(|header| header.height == height);
-        header.ok_or_else(|| self.changed(height, position))
-    }
-
-    fn read(&self, position: u64, skip: usize, buffer: &mut [u8]) -> Result<(), StorageError> {
-        let Some(segment) = self.segment_at(position) else { return Ok(()) };
-        let offset = segment.offset(position).saturating_add(skip as u64);
-        Ok(self.disk.read_at(&segment.name(), offset, buffer)?)
-    }
-
-    fn segment_at(&self, position: u64) -> Option<&Segment> {
-        let at = self.segments.partition_point(|segment| segment.start <= position);
-        self.segments.get(at.checked_sub(1)?)
-    }
-
-    fn changed(&self, height: LogIndex, position: u64) -> StorageError {
-        let place = self.segment_at(position).map_or_else(String::new, |segment| {
-            format!("{} at byte {}", self.disk.place_of(&segment.name()), segment.offset(position))
-        });
-        StorageError::Damaged { place, what: format!("block {height} has changed since it was checked") }
+    fn reader(&self, height: LogIndex, position: u64) -> Result<BlockReader<'_, ReadOnlyDisk>, StorageError> {
+        let damage = "has changed since it was checked";
+        let lost = || StorageError::Damaged { place: String::new(), what: format!("block {height} {damage}") };
+        let segment = find_segment(&self.segments, position).ok_or_else(lost)?;
+        Ok(BlockReader { damage, ..BlockReader::new(&self.disk, segment, position, height) })
     }
 }
 

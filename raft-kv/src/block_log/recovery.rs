@@ -14,7 +14,9 @@ use super::frame::{
 use super::frame_replay::{FrameReplay, FrameReplayError};
 use super::repair::REPAIRING;
 use super::segment_reader::SegmentReader;
-use super::segments::{OLD_FILE, RECEIVING, SPARE, Segment, Segments, is_snapshot, segment_name, segment_number};
+use super::segments::{
+    OLD_FILE, RECEIVING, SPARE, Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers,
+};
 use crate::block::Genesis;
 use crate::disk::{Disk, FileOperation};
 
@@ -94,9 +96,8 @@ pub(super) fn recover_from<D: Disk>(
     if disk.holds(OLD_FILE) {
         return Err(OpenError::OldFormat { place: disk.place_of(OLD_FILE) });
     }
-    let mut numbers: Vec<u64> = files.iter().filter_map(|name| segment_number(name)).collect();
+    let mut numbers = segment_numbers(&files);
     numbers.retain(|number| *number >= from);
-    numbers.sort_unstable();
     let Some((first, later)) = numbers.split_first() else {
         return match files.iter().find(|name| is_snapshot(name)) {
             Some(name) => Err(damaged(disk.place_of(name), "there is a snapshot but no segment").into()),
@@ -150,14 +151,8 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
         }
         let incarnation = checkpoint.incarnation;
         let segments = Segments::new(Segment { number, start, checkpoint_end: first });
-        Ok(Self {
-            disk,
-            reader,
-            segments,
-            replay: FrameReplay::new(disk, checkpoint),
-            incarnation,
-            known_durable: first,
-        })
+        let replay = FrameReplay::new(disk, checkpoint);
+        Ok(Self { disk, reader, segments, replay, incarnation, known_durable: first })
     }
 
     fn frames(&mut self) -> Result<(), StorageError> {
@@ -210,7 +205,7 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
         }
         // A crash during its creation leaves an incomplete segment, unless a frame in it shows that it was durable.
         raft_core::mark!(SegmentNotBegun);
-        let evidence = reader.scan_tail(at, at, at)?.damage;
+        let evidence = reader.scan_tail(at, at)?.damage;
         evidence.map_or(Ok(false), |evidence| Err(self.damaged_end(&evidence)))
     }
 
@@ -220,7 +215,7 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
 
     fn end(mut self, files: &[String]) -> Result<RecoveredLog, OpenError> {
         let (start, at) = (self.segments.last().start, self.segments.end());
-        let tail = self.reader.scan_tail(start, at, at)?;
+        let tail = self.reader.scan_tail(start, at)?;
         if let Some(proof) = tail.damage {
             return Err(self.damaged_end(&proof).into());
         }

@@ -22,14 +22,14 @@
 
 use std::path::Path;
 
-use raft_core::{Entry, HardState, Incarnation, LogIndex, SnapshotMeta};
+use raft_core::{Entry, LogIndex, SnapshotMeta};
 
 use super::OpenError;
 use super::contents::initial_checkpoint;
 use super::frame::{BlockRef, Checkpoint};
 use super::inspect::{Finding, Inspection, Severity, snapshots};
 use super::recovery::{RecoveredLog, recover_from};
-use super::segments::{is_snapshot, segment_name, segment_number};
+use super::segments::{is_snapshot, segment_name, segment_number, segment_numbers};
 use crate::block::Genesis;
 use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation};
 
@@ -111,23 +111,21 @@ impl Diagnosis {
             return Err(OpenError::OtherGenesis { place: disk.place(), found, expected });
         }
         // Files that could not be read for lack of file descriptors or memory may be intact.
-        if let Some(error @ DiskError::Exhausted { .. }) = found.disk().refused() {
+        if let Some(error @ DiskError::Exhausted { .. }) = found.disk.refused() {
             return Err(OpenError::Disk(error));
         }
         let is_damage = |finding: &&Finding| finding.severity == Severity::Damage;
         let damage = found.findings().iter().filter(is_damage).cloned().collect();
-        let mut numbers: Vec<u64> = found.disk().files().iter().filter_map(|name| segment_number(name)).collect();
-        numbers.sort_unstable();
         let has_snapshot = |recovered: &RecoveredLog| {
             let file = recovered.contents.snapshots.file();
-            file.is_none_or(|file| snapshots::intact(found.disk(), file).is_some())
+            file.is_none_or(|file| snapshots::intact(&found.disk, file).is_some())
         };
         let is_whole =
-            |number: &u64| matches!(recover_from(found.disk(), expected, *number), Ok(Some(it)) if has_snapshot(&it));
-        if let Some(number) = numbers.into_iter().find(is_whole) {
+            |number: &u64| matches!(recover_from(&found.disk, expected, *number), Ok(Some(it)) if has_snapshot(&it));
+        if let Some(number) = segment_numbers(&found.disk.files()).into_iter().find(is_whole) {
             return Ok(Self::Repairable(Box::new(Repair { disk, plan: RepairPlan::KeepFrom(number), damage })));
         }
-        let salvage = found.salvage();
+        let salvage = found.salvage;
         let (Some(incarnation), Some(hard_state), Some(last)) = (salvage.incarnation, salvage.hard_state, salvage.last)
         else {
             let what = match (salvage.incarnation, salvage.hard_state) {
@@ -137,8 +135,9 @@ impl Diagnosis {
             };
             return Ok(Self::Unrepairable { what: format!("damage may hide {what}"), disk });
         };
-        let checkpoint = checkpoint(expected, incarnation, hard_state, newest_snapshot(&found, last.height));
-        let before = checkpoint.last;
+        let (new, snapshot) = (initial_checkpoint(expected, incarnation), newest_snapshot(&found, last.height));
+        let before = snapshot.as_ref().map_or(new.last, BlockRef::last_in);
+        let checkpoint = Checkpoint { hard_state, last: before, snapshot, ..new };
         if hard_state.current_term < last.term || (before.height == last.height && before != last) {
             let what = String::from("its blocks contradict each other: damage hides the last ones");
             return Ok(Self::Unrepairable { what, disk });
@@ -248,24 +247,9 @@ fn damaged_path(disk: &FileDisk, file: &str) -> String {
 }
 
 fn newest_snapshot(found: &Inspection, last: LogIndex) -> Option<SnapshotMeta> {
-    let files = found.disk().files();
-    let intact = files.iter().filter(|name| is_snapshot(name)).filter_map(|name| snapshots::intact(found.disk(), name));
+    let files = found.disk.files();
+    let intact = files.iter().filter(|name| is_snapshot(name)).filter_map(|name| snapshots::intact(&found.disk, name));
     intact.filter(|meta| meta.last_included_index <= last).max_by_key(|meta| meta.last_included_index)
-}
-
-fn checkpoint(
-    genesis: &Genesis,
-    incarnation: Incarnation,
-    hard_state: HardState,
-    base: Option<SnapshotMeta>,
-) -> Checkpoint {
-    let new = initial_checkpoint(genesis, incarnation);
-    let last = base.as_ref().map_or(new.last, |meta| BlockRef {
-        height: meta.last_included_index,
-        term: meta.last_included_term,
-        hash: meta.digest.unwrap_or(new.last.hash),
-    });
-    Checkpoint { hard_state, last, snapshot: base, ..new }
 }
 
 #[cfg(test)]

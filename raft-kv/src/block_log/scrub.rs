@@ -53,23 +53,18 @@ pub fn scrub(dir: &Path, mut may_go_on: impl FnMut(u64) -> bool) -> Result<Scrub
             read = read.saturating_add(bytes);
             may_go_on(bytes)
         };
-        let mut wrong = None;
-        // The file may have been replaced while it was read.
-        for _ in 0..2 {
-            match check_file(dir, file, &mut report_progress) {
-                FileCheck::Intact => {
-                    wrong = None;
-                    break;
-                }
-                FileCheck::Damaged(what) => wrong = Some(what),
-                FileCheck::Unread(error) => return Ok(ScrubOutcome::Unread { file: disk.place_of(file), error }),
-                FileCheck::Stopped => return Ok(ScrubOutcome::Stopped),
-            }
+        let mut check = check_file(dir, file, &mut report_progress);
+        if let FileCheck::Damaged(_) = check {
+            // The file may have been replaced while it was read.
+            check = check_file(dir, file, &mut report_progress);
         }
-        if let Some(what) = wrong
-            && dir.join(file).exists()
-        {
-            return Ok(ScrubOutcome::Damaged { file: disk.place_of(file), what });
+        match check {
+            FileCheck::Damaged(what) if dir.join(file).exists() => {
+                return Ok(ScrubOutcome::Damaged { file: disk.place_of(file), what });
+            }
+            FileCheck::Unread(error) => return Ok(ScrubOutcome::Unread { file: disk.place_of(file), error }),
+            FileCheck::Stopped => return Ok(ScrubOutcome::Stopped),
+            FileCheck::Intact | FileCheck::Damaged(_) => {}
         }
     }
     Ok(ScrubOutcome::Intact(read))
@@ -109,10 +104,7 @@ fn check_contents(disk: &ReadOnlyDisk, file: &str, report_progress: &mut impl Fn
             None => FileCheck::Damaged("the snapshot file is incomplete or damaged".into()),
         };
     };
-    match check_segment(disk, number, report_progress) {
-        Ok(check) => check,
-        Err(error) => FileCheck::Damaged(error.to_string()),
-    }
+    check_segment(disk, number, report_progress).unwrap_or_else(|error| FileCheck::Damaged(error.to_string()))
 }
 
 fn check_segment(
@@ -128,12 +120,12 @@ fn check_segment(
     let Some((checkpoint, first)) = reader.checkpoint(start)?.filter(|_| found == number) else {
         return Ok(damaged_unless_new(next, "invalid checkpoint"));
     };
-    let (mut at, mut last) = (first, Some(checkpoint.last.hash));
+    let (mut at, mut last) = (first, checkpoint.last.hash);
     while next != Some(at) {
         let Some((header, body)) = reader.frame(start, at)? else {
             let proof = match next {
                 Some(_) => Some(format!("invalid frame at byte {at} of the log")),
-                None => match reader.scan_tail(start, at, at)?.damage {
+                None => match reader.scan_tail(start, at)?.damage {
                     // The frame was written after the first attempt to read it.
                     Some(_) if SegmentReader::open(disk, number)?.frame(start, at)?.is_some() => {
                         reader = SegmentReader::open(disk, number)?;
@@ -158,23 +150,16 @@ fn check_segment(
     Ok(FileCheck::Intact)
 }
 
-/// Returns the hash of the last block after the frame, which may be unknown; or `None` if a block does not link.
-fn check_links(last: Option<Digest>, body: &[u8]) -> Option<Option<Digest>> {
+/// Returns the hash of the last block after the frame, or `None` if a block does not link.
+fn check_links(last: Digest, body: &[u8]) -> Option<Digest> {
     match FrameBody::parse(body)? {
-        FrameBody::Append(blocks) => {
-            let mut prev = last;
-            for block in blocks {
-                let (_, entry, hash) = block?;
-                if prev.is_some_and(|prev| link(&prev, &entry) != hash) {
-                    return None;
-                }
-                prev = Some(hash);
-            }
-            Some(prev)
-        }
-        FrameBody::Truncate(before) => Some(Some(before.hash)),
-        FrameBody::Install { meta, keep_from: None } => Some(meta.digest),
-        FrameBody::Seal(seal) => Some(Some(seal.last.hash)),
+        FrameBody::Append(mut blocks) => blocks.try_fold(last, |prev, block| {
+            let (_, entry, hash) = block?;
+            (link(&prev, &entry) == hash).then_some(hash)
+        }),
+        FrameBody::Truncate(before) => Some(before.hash),
+        FrameBody::Install { meta, keep_from: None } => meta.digest,
+        FrameBody::Seal(seal) => Some(seal.last.hash),
         FrameBody::Install { .. } | FrameBody::HardState(_) | FrameBody::Checkpoint(_) => Some(last),
     }
 }

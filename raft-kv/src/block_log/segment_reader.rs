@@ -28,6 +28,11 @@ pub(super) struct TailScan {
     pub used_len: u64,
 }
 
+struct Search {
+    found: Option<(u64, FrameHeader)>,
+    used_len: u64,
+}
+
 impl<'a, D: Disk> SegmentReader<'a, D> {
     pub(super) fn open(disk: &'a D, number: u64) -> Result<Self, StorageError> {
         Self::open_file(disk, segment_name(number))
@@ -43,7 +48,7 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
     }
 
     pub(super) fn header(&mut self) -> Result<SegmentHeader, StorageError> {
-        Ok(self.bytes(0, SEGMENT_HEADER_LEN)?.map_or(SegmentHeader::Invalid, SegmentHeader::parse))
+        Ok(self.bytes(0, SEGMENT_HEADER_LEN)?.and_then(SegmentHeader::parse).unwrap_or(SegmentHeader::Invalid))
     }
 
     /// Returns the checkpoint with the position after it.
@@ -57,22 +62,48 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
     }
 
     pub(super) fn frame(&mut self, start: u64, at: u64) -> Result<Option<(FrameHeader, &[u8])>, StorageError> {
-        let offset = at.saturating_sub(start).saturating_add(SEGMENT_HEADER_LEN as u64);
-        let header = self.bytes(offset, FRAME_HEADER_LEN)?.and_then(|bytes| bytes.first_chunk());
-        let Some(header) = header.and_then(|bytes| FrameHeader::parse(at, bytes)) else {
-            return Ok(None);
-        };
-        let body = self.bytes(offset.saturating_add(FRAME_HEADER_LEN as u64), header.len)?;
+        let Some(header) = self.frame_header(start, at)? else { return Ok(None) };
+        let body = self.bytes(file_offset(start, at).saturating_add(FRAME_HEADER_LEN as u64), header.len)?;
         Ok(body.filter(|body| header.matches(body)).map(|body| (header, body)))
     }
 
-    /// Searches the file from position `at` on for a frame that was written when the log was durable beyond `bad`.
+    pub(super) fn frame_header(&mut self, start: u64, at: u64) -> Result<Option<FrameHeader>, StorageError> {
+        let bytes = self.bytes(file_offset(start, at), FRAME_HEADER_LEN)?;
+        Ok(bytes.and_then(|bytes| FrameHeader::parse(at, bytes.first_chunk()?)))
+    }
+
+    /// Returns the position of the first valid frame header after position `at`.
+    pub(super) fn next_frame(&mut self, start: u64, at: u64) -> Result<Option<u64>, StorageError> {
+        Ok(self.search(start, at.saturating_add(1), |_| true)?.found.map(|(position, _)| position))
+    }
+
+    /// Searches the file from position `at` on for a frame that was written when the log was durable beyond `at`.
     ///
     /// A valid header is sufficient evidence, because its checksum covers the position. The search therefore takes
     /// linear time.
-    pub(super) fn scan_tail(&mut self, start: u64, at: u64, bad: u64) -> Result<TailScan, StorageError> {
-        let mut offset = at.saturating_sub(start).saturating_add(SEGMENT_HEADER_LEN as u64);
-        let mut found = TailScan { damage: None, is_torn: false, used_len: offset };
+    pub(super) fn scan_tail(&mut self, start: u64, at: u64) -> Result<TailScan, StorageError> {
+        let mut is_torn = false;
+        let Search { found, used_len } = self.search(start, at, |header| {
+            is_torn = true;
+            header.synced > at
+        })?;
+        let damage = found.map(|(position, header)| {
+            let known = format!("records that the log was durable up to byte {}", header.synced);
+            let byte = file_offset(start, position);
+            format!("a frame at byte {byte} of {} {known}, but byte {at} is invalid", self.file)
+        });
+        Ok(TailScan { damage, is_torn, used_len })
+    }
+
+    /// Reads from position `at` to the first frame header that `is_hit` accepts, or to the end of the file.
+    fn search(
+        &mut self,
+        start: u64,
+        at: u64,
+        mut is_hit: impl FnMut(FrameHeader) -> bool,
+    ) -> Result<Search, StorageError> {
+        let mut offset = file_offset(start, at);
+        let mut used_len = offset;
         loop {
             let rest = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
             let len = rest.min(BUFFER_LEN);
@@ -81,21 +112,12 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
             let is_used = bytes != ZEROS.get(..len).unwrap_or_default();
             let bytes = if is_used { bytes } else { &[] };
             if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
-                found.used_len = offset.saturating_add(last as u64).saturating_add(1);
+                used_len = offset.saturating_add(last as u64).saturating_add(1);
             }
             let position = offset.saturating_sub(SEGMENT_HEADER_LEN as u64).saturating_add(start);
-            let mut headers = FrameHeader::find_all(position, bytes).inspect(|_| found.is_torn = true);
-            let later = headers.find(|(_, header)| header.synced > bad);
-            drop(headers);
-            if let Some((place, FrameHeader { synced, .. })) = later {
-                let byte = place.saturating_sub(start).saturating_add(SEGMENT_HEADER_LEN as u64);
-                let known = format!("records that the log was durable up to byte {synced}");
-                found.damage =
-                    Some(format!("a frame at byte {byte} of {} {known}, but byte {bad} is invalid", self.file));
-                return Ok(found);
-            }
-            if len < BUFFER_LEN {
-                return Ok(found);
+            let found = FrameHeader::find_all(position, bytes).find(|(_, header)| is_hit(*header));
+            if found.is_some() || len < BUFFER_LEN {
+                return Ok(Search { found, used_len });
             }
             // Windows overlap, so that a header across a boundary is found.
             offset = offset.saturating_add((BUFFER_LEN.saturating_sub(FRAME_HEADER_LEN - 1)) as u64);
@@ -116,4 +138,8 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         }
         Ok(skip(self.start).and_then(|skip| self.bytes.get(skip..)?.get(..len)))
     }
+}
+
+const fn file_offset(start: u64, position: u64) -> u64 {
+    position.saturating_sub(start).saturating_add(SEGMENT_HEADER_LEN as u64)
 }

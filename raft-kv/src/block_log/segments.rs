@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raft_core::LogIndex;
 
 use super::frame::SEGMENT_HEADER_LEN;
-use crate::disk::{Disk, DiskError};
+use crate::disk::Disk;
 
 /// A preallocated file that will become the next segment: zeros, or an old segment that is reused.
 pub(super) const SPARE: &str = "spare";
@@ -37,6 +37,13 @@ pub(super) fn segment_number(name: &str) -> Option<u64> {
     (segment_name(number) == name).then_some(number)
 }
 
+/// In ascending order.
+pub(super) fn segment_numbers(files: &[String]) -> Vec<u64> {
+    let mut numbers: Vec<u64> = files.iter().filter_map(|name| segment_number(name)).collect();
+    numbers.sort_unstable();
+    numbers
+}
+
 pub(super) fn is_snapshot(name: &str) -> bool {
     name.strip_prefix(SNAPSHOT).is_some_and(|index| index.parse::<u64>().is_ok())
 }
@@ -56,6 +63,11 @@ impl Segment {
     pub(super) const fn offset(&self, position: u64) -> u64 {
         position.saturating_sub(self.start).saturating_add(SEGMENT_HEADER_LEN as u64)
     }
+}
+
+/// Returns the segment that contains this position. The segments are in ascending order.
+pub(super) fn find_segment(segments: &[Segment], position: u64) -> Option<&Segment> {
+    segments.get(segments.partition_point(|segment| segment.start <= position).checked_sub(1)?)
 }
 
 /// Invariant: numbers increase by one, and each segment starts at the position where the previous one ends.
@@ -115,24 +127,12 @@ impl Segments {
         if next.start <= position { self.older.pop_front() } else { None }
     }
 
-    /// Reads from `skip` bytes after this position, which must be in the same frame.
-    pub(super) fn read(
-        &self,
-        disk: &impl Disk,
-        position: u64,
-        skip: usize,
-        buffer: &mut [u8],
-    ) -> Result<(), DiskError> {
-        let segment = self.segment_at(position);
-        disk.read_at(&segment.name(), segment.offset(position).saturating_add(skip as u64), buffer)
-    }
-
     pub(super) fn location(&self, disk: &impl Disk, position: u64) -> String {
         let segment = self.segment_at(position);
         format!("{} at byte {}", disk.place_of(&segment.name()), segment.offset(position))
     }
 
-    fn segment_at(&self, position: u64) -> &Segment {
+    pub(super) fn segment_at(&self, position: u64) -> &Segment {
         if self.last.start <= position {
             return &self.last;
         }

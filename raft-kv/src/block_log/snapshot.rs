@@ -150,14 +150,11 @@ impl SnapshotFile {
     }
 
     fn read(&self, disk: &impl Disk, stored_chunk: &StoredChunk) -> Result<Vec<u8>, StorageError> {
-        let at = self.state_at.saturating_add(stored_chunk.offset);
-        let mut bytes = vec![0; stored_chunk.len];
-        disk.read_at(&self.file, at, &mut bytes)?;
-        if crc32c(&bytes) == stored_chunk.crc {
-            return Ok(bytes);
-        }
-        let place = format!("{} at byte {at}", disk.place_of(&self.file));
-        Err(StorageError::Damaged { place, what: String::from("a chunk of the snapshot has an invalid checksum") })
+        stored_chunk.read(disk, &self.file, self.state_at)?.ok_or_else(|| {
+            let at = self.state_at.saturating_add(stored_chunk.offset);
+            let place = format!("{} at byte {at}", disk.place_of(&self.file));
+            StorageError::Damaged { place, what: String::from("a chunk of the snapshot has an invalid checksum") }
+        })
     }
 }
 

@@ -32,6 +32,13 @@ impl StoredChunk {
     pub(super) const fn end(&self) -> u64 {
         self.offset.saturating_add(self.len as u64)
     }
+
+    /// Returns `None` if the checksum is invalid. The state begins at offset `state_at` of the file.
+    pub(super) fn read(&self, disk: &impl Disk, file: &str, state_at: u64) -> Result<Option<Vec<u8>>, DiskError> {
+        let mut bytes = vec![0; self.len];
+        disk.read_at(file, state_at.saturating_add(self.offset), &mut bytes)?;
+        Ok((crc32c(&bytes) == self.crc).then_some(bytes))
+    }
 }
 
 #[derive(Debug)]

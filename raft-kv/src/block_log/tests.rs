@@ -3,10 +3,11 @@ use raft_core::{Entries, NodeId, Payload, WriteOp};
 
 use std::sync::Arc;
 
-use super::frame::{BlockRef, FRAME_HEADER_LEN, INCARNATION_AT};
+use super::frame::{BLOCK_HEADER_LEN, BlockRef, FRAME_HEADER_LEN, INCARNATION_AT};
 use super::*;
 use crate::block::link;
 use crate::disk::{DiskError, MemDisk};
+use crate::proof::ChainSource;
 
 mod files;
 mod random_runs;

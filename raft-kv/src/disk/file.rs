@@ -1,7 +1,6 @@
 //! A real directory. A writer thread writes and syncs, so that the event loop never waits for the device.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -9,7 +8,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::{Disk, DiskError, FileOperation, LOCK_NAME};
+use super::lock::{DirectoryLock, LOCK_NAME};
+use super::{Disk, DiskError, FileOperation};
 
 mod directory;
 mod queue;
@@ -34,7 +34,7 @@ pub struct FileDisk {
     preparing: Option<JoinHandle<()>>,
     names: BTreeMap<String, FileEntry>,
     next_file: u64,
-    lock: File,
+    _lock: DirectoryLock,
 }
 
 /// The file's number does not change when the file is renamed.
@@ -56,14 +56,14 @@ impl FileDisk {
         // Fault D4: a new directory is lost if its parent is not synced. A crash may have interrupted the start that
         // created it.
         sync_dir(parent(dir))?;
-        let lock = lock(dir)?;
+        let _lock = DirectoryLock::exclusive(dir)?;
         let names = list(dir)?;
         sync_dir(dir)?;
         let directory = Arc::new(Directory::new(dir));
         let (shared, writer) = queue::spawn(Arc::clone(&directory), dir.display().to_string(), notify)?;
         let next = names.len() as u64;
         let writer = Some(writer);
-        Ok(Self { dir: dir.into(), directory, queue: shared, writer, preparing: None, names, next_file: next, lock })
+        Ok(Self { dir: dir.into(), directory, queue: shared, writer, preparing: None, names, next_file: next, _lock })
     }
 
     /// Path of the directory.
@@ -110,9 +110,6 @@ impl FileDisk {
             // If the writer panicked, the queue already has its failure.
             let _ = writer.join();
             self.preparing.take().map(JoinHandle::join);
-            // Closing the file is not enough: a child process that is being started holds a copy of it, and thus the
-            // lock.
-            let _ = self.lock.unlock();
         }
     }
 
@@ -199,23 +196,14 @@ impl Disk for FileDisk {
     fn len(&self, file: &str) -> Result<u64, DiskError> {
         let opened = self.directory.open(self.entry(file)?.file, file);
         let metadata = opened.and_then(|opened| opened.metadata());
-        Ok(metadata.map_err(|error| DiskError::io("read the length of", &self.place_of(file), &error))?.len())
+        Ok(metadata.map_err(|error| DiskError::io("read the length of", self.place_of(file), &error))?.len())
     }
 
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
         let entry = self.entry(file)?;
         self.close_unused();
         let read = self.directory.open(entry.file, file).and_then(|opened| opened.read_exact_at(buffer, offset));
-        read.map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => {
-                let end = offset.saturating_add(buffer.len() as u64);
-                DiskError::PastEnd { place: self.place_of(file), end }
-            }
-            _ => {
-                let operation = format!("read {} bytes at {offset} of", buffer.len());
-                DiskError::io(&operation, &self.place_of(file), &error)
-            }
-        })
+        read.map_err(|error| DiskError::reading(self.place_of(file), offset, buffer.len(), &error))
     }
 
     fn submit(&mut self, operation: FileOperation<'_>) -> Result<u64, DiskError> {
@@ -266,7 +254,7 @@ impl Disk for FileDisk {
 
 /// Also deletes unfinished prepared files. Subdirectories without read permission are not ours.
 fn list(dir: &Path) -> Result<BTreeMap<String, FileEntry>, DiskError> {
-    let failed = |dir: &Path, error: &io::Error| DiskError::io("list", &dir.display().to_string(), error);
+    let failed = |dir: &Path, error: &io::Error| DiskError::io("list", dir, error);
     let mut names = BTreeSet::new();
     for (name, is_dir) in entries(dir).map_err(|error| failed(dir, &error))? {
         if is_dir {
@@ -278,8 +266,7 @@ fn list(dir: &Path) -> Result<BTreeMap<String, FileEntry>, DiskError> {
             names.extend(below.map(|(file, _)| format!("{name}/{file}")));
         } else if name.ends_with(PREPARING_SUFFIX) {
             let path = dir.join(&name);
-            std::fs::remove_file(&path)
-                .map_err(|error| DiskError::io("remove", &path.display().to_string(), &error))?;
+            std::fs::remove_file(&path).map_err(|error| DiskError::io("remove", &path, &error))?;
         } else if name != LOCK_NAME {
             names.insert(name);
         }
@@ -287,7 +274,8 @@ fn list(dir: &Path) -> Result<BTreeMap<String, FileEntry>, DiskError> {
     Ok(names.into_iter().zip(0..).map(|(name, file)| (name, FileEntry { file, ticket: 0 })).collect())
 }
 
-fn entries(dir: &Path) -> io::Result<Vec<(String, bool)>> {
+/// Returns the names in a directory, and for each whether it is a subdirectory.
+pub(super) fn entries(dir: &Path) -> io::Result<Vec<(String, bool)>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
@@ -299,23 +287,6 @@ fn entries(dir: &Path) -> io::Result<Vec<(String, bool)>> {
         }
     }
     Ok(found)
-}
-
-/// Fault D7: two processes would overwrite each other's files.
-fn lock(dir: &Path) -> Result<File, DiskError> {
-    let path = dir.join(LOCK_NAME);
-    let failed = |operation, error: &io::Error| DiskError::io(operation, &path.display().to_string(), error);
-    let file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(&path)
-        .map_err(|error| failed("open", &error))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(DiskError::InUse { dir: dir.display().to_string() }),
-        Err(TryLockError::Error(error)) => Err(failed("lock", &error)),
-    }
 }
 
 #[cfg(test)]

@@ -100,10 +100,7 @@ impl MemDisk {
     pub fn sync_to(&mut self, ticket: u64) {
         while self.failed.is_none() && self.durable < ticket {
             let Some(step) = self.pending.pop_front() else { return };
-            self.visible.apply(&step);
-            if let Some(truth) = &mut self.on_device {
-                truth.apply(&step);
-            }
+            self.make_durable(&step);
             self.durable = self.durable.saturating_add(1);
         }
     }
@@ -175,11 +172,9 @@ impl MemDisk {
     /// has only the data that a [`crash`](Self::crash) leaves.
     #[must_use]
     pub fn crash_in_doubt(&self, unsynced: u64, written: impl FnMut(&str, u64) -> bool) -> Self {
-        let writes = self.pending.iter().take_while(|step| !step.is_barrier());
-        let whole = Self { on_device: None, ..self.clone() }.crash(writes.map(MemOperation::units).sum(), |_, _| true);
-        let unsynced =
-            unsynced.min(self.pending.iter().take_while(|step| !step.is_barrier()).map(MemOperation::units).sum());
-        Self { on_device: Some(self.after_crash(unsynced, written)), ..whole }
+        let writes = self.pending.iter().take_while(|step| !step.is_barrier()).map(MemOperation::units).sum();
+        let whole = Self { on_device: None, ..self.clone() }.crash(writes, |_, _| true);
+        Self { on_device: Some(self.after_crash(unsynced.min(writes), written)), ..whole }
     }
 
     fn after_crash(&self, unsynced: u64, mut written: impl FnMut(&str, u64) -> bool) -> MemFiles {
@@ -202,6 +197,11 @@ impl MemDisk {
             directory.apply_in_part(step, len, &mut written);
         }
         directory
+    }
+
+    fn make_durable(&mut self, step: &MemOperation) {
+        self.visible.apply(step);
+        self.on_device.iter_mut().for_each(|files| files.apply(step));
     }
 
     fn health(&self) -> Result<(), DiskError> {
@@ -244,23 +244,24 @@ impl MemDisk {
     }
 
     fn queue_entry(&mut self, operation: FileOperation<'_>) -> Result<MemOperation, DiskError> {
-        let known = |names: &BTreeMap<String, u64>, file: &str| {
-            names.get(file).copied().ok_or_else(|| DiskError::NoFile { place: self.place_of(file) })
-        };
+        self.health()?;
+        self.check_space(&operation)?;
+        let known =
+            |file| self.names.get(file).copied().ok_or_else(|| DiskError::NoFile { place: self.place_of(file) });
         Ok(match operation {
             FileOperation::Create { file } => self.create(file, 0),
             FileOperation::Write { file, offset, bytes } => {
-                let number = known(&self.names, file)?;
+                let number = known(file)?;
                 MemOperation::Write { name: file.into(), file: number, offset, bytes: bytes.to_vec() }
             }
             FileOperation::Rename { from, to } => {
-                let number = known(&self.names, from)?;
+                let number = known(from)?;
                 self.names.remove(from);
                 self.names.insert(to.into(), number);
                 MemOperation::Rename { file: number, from: from.into(), to: to.into() }
             }
             FileOperation::Remove { file } => {
-                let number = known(&self.names, file)?;
+                let number = known(file)?;
                 self.names.remove(file);
                 MemOperation::Remove { file: number, name: file.into() }
             }
@@ -301,8 +302,6 @@ impl Disk for MemDisk {
     }
 
     fn submit(&mut self, operation: FileOperation<'_>) -> Result<u64, DiskError> {
-        self.health()?;
-        self.check_space(&operation)?;
         let step = self.queue_entry(operation)?;
         self.pending.push_back(step);
         Ok(self.submitted())
@@ -346,13 +345,8 @@ impl Disk for MemDisk {
 
     fn settle(&mut self, operations: &[FileOperation<'_>]) -> Result<(), DiskError> {
         for operation in operations {
-            self.health()?;
-            self.check_space(operation)?;
             let step = self.queue_entry(*operation)?;
-            self.visible.apply(&step);
-            if let Some(truth) = &mut self.on_device {
-                truth.apply(&step);
-            }
+            self.make_durable(&step);
         }
         Ok(())
     }

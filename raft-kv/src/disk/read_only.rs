@@ -2,44 +2,41 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::{Disk, DiskError, FileOperation, LOCK_NAME};
+use super::file::entries;
+use super::lock::{DirectoryLock, LOCK_NAME};
+use super::{Disk, DiskError, FileOperation};
 
 /// The files of a directory and optionally of one subdirectory, whose files have lower precedence.
 ///
 /// Readers share the directory's lock. If the lock file is missing, as in a copy, none is created.
 /// [`recheck`](Self::recheck) then detects a server that was started in the meantime.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ReadOnlyDisk {
     dir: PathBuf,
     below: Option<PathBuf>,
     files: BTreeMap<String, PathBuf>,
-    lock: Option<File>,
+    lock: Option<DirectoryLock>,
     open: RefCell<Option<(String, File)>>,
     refused: RefCell<Option<DiskError>>,
 }
 
 impl ReadOnlyDisk {
     pub(crate) fn open(dir: &Path, below: Option<&str>) -> Result<Self, DiskError> {
-        let lock = lock(dir)?;
+        let lock = DirectoryLock::shared(dir)?;
         let below = below.map(|below| dir.join(below)).filter(|below| below.is_dir());
         let mut files = below.as_deref().map_or_else(|| Ok(BTreeMap::new()), list)?;
         files.extend(list(dir)?);
-        Ok(Self { below, files, lock, ..Self::empty(dir) })
+        Ok(Self { below, files, lock, dir: dir.into(), ..Self::default() })
     }
 
     /// Opens a directory that a running server may change, or that the caller has locked.
     pub(crate) fn unlocked(dir: &Path) -> Result<Self, DiskError> {
-        Ok(Self { files: list(dir)?, ..Self::empty(dir) })
-    }
-
-    fn empty(dir: &Path) -> Self {
-        let (open, refused) = (RefCell::new(None), RefCell::new(None));
-        Self { dir: dir.into(), below: None, files: BTreeMap::new(), lock: None, open, refused }
+        Ok(Self { files: list(dir)?, dir: dir.into(), ..Self::default() })
     }
 
     /// The first error of reading an existing file, which makes results based on that file unreliable.
@@ -47,9 +44,8 @@ impl ReadOnlyDisk {
         self.refused.borrow().clone()
     }
 
-    fn refuse(&self, operation: &str, file: &str, error: &io::Error) -> DiskError {
-        let refusal = DiskError::io(operation, &self.place_of(file), error);
-        if error.kind() != io::ErrorKind::NotFound {
+    fn refuse(&self, refusal: DiskError, cause: &io::Error) -> DiskError {
+        if !matches!(cause.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) {
             self.refused.borrow_mut().get_or_insert_with(|| refusal.clone());
         }
         refusal
@@ -66,6 +62,10 @@ impl ReadOnlyDisk {
             return Err(DiskError::InUse { dir: self.place() });
         }
         Ok(())
+    }
+
+    fn refusal(&self) -> DiskError {
+        DiskError::Io { what: format!("{} is open for reading only", self.place()) }
     }
 
     fn path(&self, file: &str) -> Result<&Path, DiskError> {
@@ -89,7 +89,8 @@ impl Disk for ReadOnlyDisk {
 
     fn len(&self, file: &str) -> Result<u64, DiskError> {
         let metadata = std::fs::metadata(self.path(file)?);
-        Ok(metadata.map_err(|error| self.refuse("read the length of", file, &error))?.len())
+        let failed = |error| self.refuse(DiskError::io("read the length of", self.place_of(file), &error), &error);
+        Ok(metadata.map_err(failed)?.len())
     }
 
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
@@ -103,16 +104,7 @@ impl Disk for ReadOnlyDisk {
                 read
             }),
         };
-        read.map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => {
-                let end = offset.saturating_add(buffer.len() as u64);
-                DiskError::PastEnd { place: self.place_of(file), end }
-            }
-            _ => {
-                let operation = format!("read {} bytes at {offset} of", buffer.len());
-                self.refuse(&operation, file, &error)
-            }
-        })
+        read.map_err(|error| self.refuse(DiskError::reading(self.place_of(file), offset, buffer.len(), &error), &error))
     }
 
     fn submit(&mut self, _change: FileOperation<'_>) -> Result<u64, DiskError> {
@@ -134,39 +126,8 @@ impl Disk for ReadOnlyDisk {
     }
 }
 
-impl ReadOnlyDisk {
-    fn refusal(&self) -> DiskError {
-        DiskError::Io { what: format!("{} is open for reading only", self.place()) }
-    }
-}
-
 fn list(dir: &Path) -> Result<BTreeMap<String, PathBuf>, DiskError> {
-    let failed = |error: io::Error| DiskError::io("list", &dir.display().to_string(), &error);
-    let mut files = BTreeMap::new();
-    for entry in std::fs::read_dir(dir).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let name = entry.file_name().to_str().filter(|name| *name != LOCK_NAME).map(String::from);
-        if let Some(name) = name
-            && entry.file_type().map_err(failed)?.is_file()
-        {
-            files.insert(name, entry.path());
-        }
-    }
-    Ok(files)
-}
-
-/// Servers take an exclusive lock.
-fn lock(dir: &Path) -> Result<Option<File>, DiskError> {
-    let path = dir.join(LOCK_NAME);
-    let failed = |operation, error: &io::Error| DiskError::io(operation, &path.display().to_string(), error);
-    let file = match File::open(&path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed("open", &error)),
-    };
-    match file.try_lock_shared() {
-        Ok(()) => Ok(Some(file)),
-        Err(TryLockError::WouldBlock) => Err(DiskError::InUse { dir: dir.display().to_string() }),
-        Err(TryLockError::Error(error)) => Err(failed("lock", &error)),
-    }
+    let entries = entries(dir).map_err(|error| DiskError::io("list", dir, &error))?;
+    let files = entries.into_iter().filter(|(name, is_dir)| !is_dir && name != LOCK_NAME);
+    Ok(files.map(|(name, _)| (name.clone(), dir.join(name))).collect())
 }

@@ -2,43 +2,35 @@
 
 use raft_core::{Digest, LogIndex, SnapshotMeta, StorageError};
 
-use super::super::frame::{BLOCK_HEADER_LEN, BlockHeader};
-use super::super::segments::{RECEIVING, is_snapshot, snapshot_name};
+use super::super::block_reader::BlockReader;
+use super::super::segments::{RECEIVING, find_segment, is_snapshot, snapshot_name};
 use super::super::snapshot_file::{self, SnapshotLayout, StoredChunk};
 use super::Severity;
 use super::walk::SegmentWalk;
-use crate::crc::crc32c;
 use crate::disk::Disk;
 
 /// Returns the snapshot's description if every byte is intact.
 pub(in super::super) fn intact(disk: &impl Disk, file: &str) -> Option<SnapshotMeta> {
     let layout = snapshot_file::read(disk, file).ok()?;
     let is_named = snapshot_name(layout.meta.last_included_index) == file;
-    let is_intact = |chunk| read_chunk(disk, file, &layout, chunk).is_ok();
+    let is_intact = |chunk: &StoredChunk| matches!(chunk.read(disk, file, layout.state_at), Ok(Some(_)));
     (is_named && layout.chunks.iter().all(is_intact)).then_some(layout.meta)
 }
 
 /// Returns the state of the state machine.
 pub(super) fn state(disk: &impl Disk, file: &str) -> Result<Vec<u8>, StorageError> {
-    let layout = snapshot_file::read(disk, file)?;
-    let chunks = layout.chunks.iter().map(|chunk| read_chunk(disk, file, &layout, chunk));
-    chunks.collect::<Result<Vec<_>, _>>().map(|chunks| chunks.concat())
+    let SnapshotLayout { state_at, chunks, .. } = snapshot_file::read(disk, file)?;
+    let mut state = Vec::new();
+    for chunk in &chunks {
+        let place = format!("{} at byte {}", disk.place_of(file), state_at.saturating_add(chunk.offset));
+        let damaged = || StorageError::Damaged { place, what: invalid_checksum(chunk) };
+        state.extend(chunk.read(disk, file, state_at)?.ok_or_else(damaged)?);
+    }
+    Ok(state)
 }
 
-fn read_chunk(
-    disk: &impl Disk,
-    file: &str,
-    layout: &SnapshotLayout,
-    chunk: &StoredChunk,
-) -> Result<Vec<u8>, StorageError> {
-    let at = layout.state_at.saturating_add(chunk.offset);
-    let mut bytes = vec![0; chunk.len];
-    disk.read_at(file, at, &mut bytes)?;
-    if crc32c(&bytes) == chunk.crc {
-        return Ok(bytes);
-    }
-    let place = format!("{} at byte {at}", disk.place_of(file));
-    Err(StorageError::Damaged { place, what: format!("a chunk of {} bytes has an invalid checksum", chunk.len) })
+fn invalid_checksum(chunk: &StoredChunk) -> String {
+    format!("a chunk of {} bytes has an invalid checksum", chunk.len)
 }
 
 impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
@@ -81,26 +73,18 @@ impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
         }
         for chunk in &chunks {
             let at = state_at.saturating_add(chunk.offset);
-            let mut bytes = vec![0; chunk.len];
-            let read = self.disk.read_at(file, at, &mut bytes);
-            let len = chunk.len;
-            match read {
-                Ok(()) if crc32c(&bytes) == chunk.crc => {}
-                Ok(()) => {
-                    self.report(severity, file, Some(at), format!("a chunk of {len} bytes has an invalid checksum"))
-                }
+            match chunk.read(self.disk, file, state_at) {
+                Ok(Some(_)) => {}
+                Ok(None) => self.report(severity, file, Some(at), invalid_checksum(chunk)),
                 Err(error) => self.report(severity, file, Some(at), error.to_string()),
             }
-            self.advance(len as u64);
+            self.advance(chunk.len as u64);
         }
     }
 
     fn hash_of(&self, height: LogIndex) -> Option<Digest> {
         let (position, _) = self.map.locate(height)?;
-        let at = self.segments.partition_point(|segment| segment.start <= position).checked_sub(1)?;
-        let segment = self.segments.get(at)?;
-        let mut bytes = [0; BLOCK_HEADER_LEN];
-        self.disk.read_at(&segment.name(), segment.offset(position), &mut bytes).ok()?;
-        Some(BlockHeader::parse(&bytes).filter(|header| header.height == height)?.hash)
+        let reader = BlockReader::new(self.disk, find_segment(&self.segments, position)?, position, height);
+        Some(reader.header().ok()?.hash)
     }
 }

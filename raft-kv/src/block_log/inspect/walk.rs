@@ -1,6 +1,6 @@
 //! Inspection of segments, which continues behind damage.
 
-use raft_core::{Digest, Entry, HardState, Incarnation, LogIndex, SnapshotMeta, StorageError, Term};
+use raft_core::{HardState, Incarnation, LogIndex, SnapshotMeta, StorageError};
 
 use super::super::OpenError;
 use super::super::frame::{
@@ -9,9 +9,8 @@ use super::super::frame::{
 };
 use super::super::frame_replay::{FrameReplay, FrameReplayError};
 use super::super::segment_reader::SegmentReader;
-use super::super::segments::{Segment, Segments, is_snapshot, segment_name, segment_number};
+use super::super::segments::{Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers};
 use super::map::BlockMap;
-use super::scan::{header_at, next_frame};
 use super::{Counts, Finding, Salvage, Severity};
 use crate::block::{Genesis, link};
 use crate::disk::{Disk, ReadOnlyDisk};
@@ -31,7 +30,7 @@ pub(super) struct SegmentWalk<'a, P> {
     pub incarnation: Option<Incarnation>,
     hard_state: Option<HardState>,
     /// `None` if damage may hide a later block.
-    last: Option<(LogIndex, Term, Digest)>,
+    last: Option<BlockRef>,
     expected_start: Option<u64>,
 }
 
@@ -82,8 +81,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
 
     pub(super) fn segments(&mut self) -> Result<(), OpenError> {
         let files = self.disk.files();
-        let mut numbers: Vec<u64> = files.iter().filter_map(|name| segment_number(name)).collect();
-        numbers.sort_unstable();
+        let numbers = segment_numbers(&files);
         if numbers.is_empty() && !files.iter().any(|name| is_snapshot(name)) {
             return Err(OpenError::Missing { place: self.disk.place() });
         }
@@ -176,7 +174,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 let what = "invalid checkpoint";
                 self.report(Severity::Damage, &file, Some(SEGMENT_HEADER_LEN as u64), what.into());
                 self.lose_replay();
-                next_frame(self.disk, &file, start, start.saturating_add(1))?
+                reader.next_frame(start, start)?
             }
         };
         self.frames(&mut reader, context, segment, begin)
@@ -194,8 +192,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             return Ok(false);
         }
         let is_only = context.number == 1;
-        let has_frames = is_only && next_frame(self.disk, &file, start, start.saturating_add(1))?.is_some();
-        if has_frames || reader.scan_tail(start, start, start)?.damage.is_some() {
+        let has_frames = is_only && reader.next_frame(start, start)?.is_some();
+        if has_frames || reader.scan_tail(start, start)?.damage.is_some() {
             return Ok(false);
         }
         let what = if is_only {
@@ -219,7 +217,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         self.genesis.get_or_insert_with(|| checkpoint.genesis.clone());
         let is_equal = self.replay.as_ref().map(|(_, replay)| replay.checkpoint() == checkpoint);
         self.installed.clone_from(&checkpoint.snapshot);
-        self.last = Some((checkpoint.last.height, checkpoint.last.term, checkpoint.last.hash));
+        self.last = Some(checkpoint.last);
         (self.incarnation, self.hard_state) = (Some(checkpoint.incarnation), Some(checkpoint.hard_state));
         match &mut self.replay {
             Some((segments, _)) if is_equal == Some(true) => return segments.push(segment),
@@ -271,7 +269,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         let (file, start) = (segment.name(), segment.start);
         let byte = Some(segment.offset(at));
         if context.is_last {
-            let evidence = reader.scan_tail(start, at, at)?;
+            let evidence = reader.scan_tail(start, at)?;
             if evidence.damage.is_none() {
                 if evidence.is_torn {
                     let what = "a torn write, which was never acknowledged; the next start removes it";
@@ -280,12 +278,12 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 return Ok(None);
             }
         }
-        let behind = next_frame(self.disk, &file, start, at.saturating_add(1))?;
+        let behind = reader.next_frame(start, at)?;
         if !context.is_last && behind.is_none() && context.next.is_none() {
             self.expected_start = Some(at);
             return Ok(None);
         }
-        let held = header_at(self.disk, &file, start, at)?;
+        let held = reader.frame_header(start, at)?;
         let mut what = match held {
             Some(header) if segment.offset(at).saturating_add(header.len as u64) > reader.len() => {
                 String::from("the file ends inside a frame")
@@ -327,14 +325,14 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             Some(FrameBody::Append(blocks)) => self.append(segment, body_at, blocks),
             Some(FrameBody::Truncate(before)) => {
                 self.map.truncate(before.height.next());
-                self.last = Some((before.height, before.term, before.hash));
+                self.last = Some(before);
             }
             Some(FrameBody::Install { meta, keep_from }) => self.install(*meta, keep_from),
             Some(FrameBody::HardState(hard_state)) => self.hard_state = Some(hard_state),
             // Also after damage, a seal shows everything that the server has promised.
             Some(FrameBody::Seal(Seal { hard_state, last, .. })) => {
                 self.hard_state = Some(hard_state);
-                self.last = Some((last.height, last.term, last.hash));
+                self.last = Some(last);
             }
             Some(FrameBody::Checkpoint(_)) | None => {}
         }
@@ -343,34 +341,26 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
     fn append(&mut self, segment: Segment, body_at: u64, blocks: FrameBlocks<'_>) {
         for (place, entry, hash) in blocks.map_while(|block| block) {
             let position = body_at.saturating_add(place as u64);
-            let (is_next, is_linked) = self.last.map_or((true, true), |(height, term, last)| {
-                (entry.index == height.next() && entry.term >= term, link(&last, &entry) == hash)
-            });
-            if self.has_lost_replay() && !(is_next && is_linked) {
-                self.broken_link(segment, position, &entry);
+            if let Some(last) = self.last.filter(|_| self.has_lost_replay()) {
+                if entry.index != last.height.next() || entry.term < last.term {
+                    // Damage may hide a truncation that explains this.
+                    self.last = None;
+                } else if link(&last.hash, &entry) != hash {
+                    let what = format!("block {} does not link to the previous block", entry.index);
+                    self.report(Severity::Damage, &segment.name(), Some(segment.offset(position)), what);
+                    self.last = None;
+                }
             }
-            let before = self.last.map(|(_, _, hash)| hash);
-            self.map.append(entry.index, position, before);
-            self.last = Some((entry.index, entry.term, hash));
+            self.map.append(entry.index, position, self.last.map(|last| last.hash));
+            self.last = Some(BlockRef { height: entry.index, term: entry.term, hash });
         }
-    }
-
-    /// Damage may also hide a truncation, so this reports only what a truncation cannot explain.
-    fn broken_link(&mut self, segment: Segment, position: u64, entry: &Entry) {
-        let follows = self.last.is_some_and(|(height, term, _)| entry.index == height.next() && entry.term >= term);
-        if follows {
-            let what = format!("block {} does not link to the previous block", entry.index);
-            self.report(Severity::Damage, &segment.name(), Some(segment.offset(position)), what);
-        }
-        self.last = None;
     }
 
     fn install(&mut self, meta: SnapshotMeta, keep_from: Option<LogIndex>) {
-        let (index, term) = (meta.last_included_index, meta.last_included_term);
         if keep_from.is_none() {
             // The log discarded all blocks. Up to the snapshot, they may have been another history.
-            self.map.truncate(index.next());
-            self.last = meta.digest.map(|hash| (index, term, hash));
+            self.map.truncate(meta.last_included_index.next());
+            self.last = Some(BlockRef::last_in(&meta));
         }
         self.installed = Some(meta);
     }
@@ -383,14 +373,13 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         let number = self.disk.files().iter().filter_map(|name| segment_number(name)).max().unwrap_or(0);
         let start = self.segments.iter().map(|segment| segment.start).max().unwrap_or(0);
         let beyond = start.saturating_add(self.counts.bytes).saturating_add(1);
-        let last = self.last.map(|(height, term, hash)| BlockRef { height, term, hash });
-        Salvage { incarnation: self.incarnation, hard_state: self.hard_state, last, number, beyond }
+        Salvage { incarnation: self.incarnation, hard_state: self.hard_state, last: self.last, number, beyond }
     }
 
     fn check_end(&mut self) {
         let is_told = self.findings.iter().any(|finding| finding.severity == Severity::Damage && !finding.is_archived);
         let snapshot = self.installed.as_ref().map_or(LogIndex(0), |meta| meta.last_included_index);
-        let last = self.last.map_or(LogIndex(0), |(height, _, _)| height);
+        let last = self.last.map_or(LogIndex(0), |last| last.height);
         let live =
             self.segments.iter().find(|segment| !self.disk.is_below(&segment.name())).map(|segment| segment.start);
         let first = self.map.locate(snapshot.next()).map(|(position, _)| position);

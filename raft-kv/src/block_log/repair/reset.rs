@@ -38,9 +38,7 @@ pub fn is_rejoining(dir: &Path) -> bool {
 pub fn rejoined(dir: &Path) -> Result<(), DiskError> {
     let path = dir.join(REJOINING);
     match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(DiskError::io("remove", &path.display().to_string(), &error))
-        }
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(DiskError::io("remove", &path, &error)),
         _ => Ok(()),
     }
 }
@@ -82,12 +80,11 @@ pub fn reset(
     disk.settle(&moves)?;
     // The new log will use the same archive names.
     let to = dir.join(&aside);
-    std::fs::create_dir_all(&to)
-        .map_err(|error| OpenError::Disk(DiskError::io("create", &to.display().to_string(), &error)))?;
+    std::fs::create_dir_all(&to).map_err(|error| OpenError::Disk(DiskError::io("create", &to, &error)))?;
     for below in [ARCHIVE, DAMAGED].into_iter().filter(|below| dir.join(below).is_dir()) {
         let from = dir.join(below);
         let moved = std::fs::rename(&from, to.join(below));
-        moved.map_err(|error| OpenError::Disk(DiskError::io("rename", &from.display().to_string(), &error)))?;
+        moved.map_err(|error| OpenError::Disk(DiskError::io("rename", &from, &error)))?;
     }
     let (cluster, configuration) = (genesis.cluster, genesis.configuration.clone());
     let log = BlockLog::create(disk, cluster, configuration, new, options)?;

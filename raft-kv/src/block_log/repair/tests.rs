@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raft_core::{
-    Configuration, Entry, Incarnation, NodeId, Payload, SnapshotChunk, Storage, StorageError, Term, Write, WriteId,
-    WriteOp,
+    Configuration, Entry, HardState, Incarnation, NodeId, Payload, SnapshotChunk, Storage, StorageError, Term, Write,
+    WriteId, WriteOp,
 };
 
 use super::*;

@@ -172,7 +172,7 @@ fn run_operations(steps: Vec<Operation>, options: LogOptions) -> Result<(), Test
             }
             Operation::Poll => {
                 log.persisted().unwrap();
-                log.read_archive();
+                log.continue_search();
             }
             Operation::Crash(share, mask) => {
                 let reported = log.persisted().unwrap().0 as usize;
@@ -213,14 +213,14 @@ fn run_operations(steps: Vec<Operation>, options: LogOptions) -> Result<(), Test
 
 /// The archive has all blocks that snapshots covered, except those that this server never received.
 fn check_archive(log: &mut Log, decided: &BTreeMap<LogIndex, Digest>) -> Result<(), TestCaseError> {
-    while log.read_archive() {}
+    while log.continue_search() {}
     let (first, mut is_whole) = (log.first_index(), true);
     for height in (1..first.0).map(LogIndex) {
-        match log.any_hash(height) {
+        match log.hash(height) {
             Ok(hash) => {
                 prop_assert!(decided.get(&height).is_none_or(|decided| *decided == hash), "block {height}");
                 if height < first.prev() {
-                    let block = log.archived_block(height).unwrap();
+                    let block = ChainSource::block(log, height).unwrap();
                     prop_assert!(block.is_intact() && block.hash == hash && block.height == height);
                 }
             }

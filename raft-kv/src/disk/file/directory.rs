@@ -57,7 +57,7 @@ impl Directory {
     }
 
     fn failed(&self, operation: &str, name: &str, error: &io::Error) -> DiskError {
-        DiskError::io(operation, &self.path.join(name).display().to_string(), error)
+        DiskError::io(operation, self.path.join(name), error)
     }
 
     /// Opens the directory that contains this file. This comes first in every operation, so that one that lacks a file
@@ -127,9 +127,7 @@ pub(super) fn create_dir(dir: &Path) -> Result<(), DiskError> {
     let parent = parent(dir);
     create_dir(parent)?;
     match std::fs::create_dir(dir) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(DiskError::io("create", &dir.display().to_string(), &error))
-        }
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(DiskError::io("create", dir, &error)),
         _ => sync_dir(parent),
     }
 }
@@ -141,5 +139,5 @@ pub(super) fn parent(dir: &Path) -> &Path {
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), DiskError> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|error| DiskError::io("sync", &dir.display().to_string(), &error))
+    synced.map_err(|error| DiskError::io("sync", dir, &error))
 }

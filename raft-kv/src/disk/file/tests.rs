@@ -348,7 +348,7 @@ fn d7_a_directory_cannot_be_opened_twice() {
 fn d7_closing_releases_the_lock_even_if_a_copy_of_its_file_is_open() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, _notified) = open(dir.path());
-    let copy = disk.lock.try_clone().unwrap();
+    let copy = disk._lock.0.try_clone().unwrap();
     disk.shutdown().unwrap();
     FileDisk::open(dir.path(), || ()).unwrap();
     drop(copy);
