@@ -2,18 +2,10 @@
 
 // `cfg(test)` tells clippy that the helper modules are tests too: see clippy.toml.
 #[cfg(test)]
-mod bit_flips;
-#[cfg(test)]
-mod block_log;
-#[cfg(test)]
-mod crash_images;
-#[cfg(test)]
 mod golden;
 #[cfg(test)]
 mod literal_oracle;
 #[cfg(test)]
 mod literal_texts;
-#[cfg(test)]
-mod log_model;
 #[cfg(test)]
 mod suite;

@@ -1,131 +1,48 @@
 //! Directories with one kind of damage each, and the findings for them.
 
-use std::path::PathBuf;
-
-use raft_core::{
-    Configuration, Entry, HardState, Incarnation, NodeId, Payload, SnapshotChunk, Storage, Write, WriteId, WriteOp,
-};
+use raft_core::WriteOp;
 
 use super::*;
-use crate::block_log::{BlockLog, LogOptions};
-use crate::{ClusterId, FileDisk, MemDisk};
+use crate::block_log::segments::segment_name;
+use crate::block_log::tests::fixture::*;
+use crate::block_log::tests::model::snapshot_writes;
+use crate::{FileDisk, LogOptions, MemDisk};
 
-struct TestLog {
-    dir: tempfile::TempDir,
-    log: Option<BlockLog<FileDisk>>,
-    last: u64,
-    archive: bool,
-}
+const OPTIONS: LogOptions = segments_of(700);
 
-impl TestLog {
-    fn new(archive: bool) -> Self {
-        let mut written = Self { dir: tempfile::tempdir().unwrap(), log: None, last: 0, archive };
-        written.open();
-        written
-    }
-
-    fn open(&mut self) {
-        let disk = FileDisk::open(self.dir.path(), || ()).unwrap();
-        let options = LogOptions { segment_bytes: 700, archive: self.archive };
-        let members = Configuration::new([1, 2, 3].map(NodeId));
-        let log = BlockLog::open_or_create(disk, ClusterId::from_name("seen"), members, Incarnation(7), options);
-        (self.log, self.last) = (Some(log.unwrap()), 0);
-    }
-
-    fn write(&mut self, op: WriteOp) {
-        self.last += 1;
-        let log = self.log.as_mut().unwrap();
-        log.write(Write { id: WriteId(self.last), op }).unwrap();
-        while log.persisted().unwrap() < WriteId(self.last) {
-            std::thread::yield_now();
-        }
-    }
-
-    fn append(&mut self, heights: impl IntoIterator<Item = u64>, term: u64) {
-        for height in heights {
-            let payload = Payload::Command(Bytes::from(format!("block {height} of term {term} ").repeat(4)));
-            let entry = Entry { index: LogIndex(height), term: Term(term), payload };
-            self.write(WriteOp::Append { entries: [entry].into(), digests: None });
-        }
-    }
-
-    fn install(&mut self, index: u64, keep_from: u64) {
-        let log = self.log.as_ref().unwrap();
-        let meta = SnapshotMeta {
-            last_included_index: LogIndex(index),
-            last_included_term: log.term(LogIndex(index)).unwrap(),
-            digest: log.digest(LogIndex(index)).unwrap(),
-            configuration: Configuration::new([1, 2, 3].map(NodeId)),
-            state: None,
-        };
-        for (offset, data, done) in [(0, &b"the state, "[..], false), (11, b"in two chunks", true)] {
-            let data = Bytes::from_static(data);
-            self.write(WriteOp::SnapshotChunk(SnapshotChunk { meta: meta.clone(), offset, data, done }.into()));
-        }
-        self.write(WriteOp::InstallSnapshot { index: LogIndex(index), keep_from: Some(LogIndex(keep_from)) });
-    }
-
-    fn close(&mut self) {
-        self.log.take().unwrap().into_disk().shutdown().unwrap();
-    }
-
-    fn inspect(&self) -> Inspection {
-        Inspection::of(self.dir.path(), |_, _| ()).unwrap()
-    }
-
-    fn path(&self, file: &str) -> PathBuf {
-        self.dir.path().join(file)
-    }
-
-    fn flip(&self, file: &str, at: usize) {
-        let mut bytes = std::fs::read(self.path(file)).unwrap();
-        bytes[at] ^= 1;
-        std::fs::write(self.path(file), bytes).unwrap();
-    }
-
-    /// Severity, file name, offset and description of each finding.
-    fn findings(&self) -> Vec<(Severity, String, Option<u64>, String)> {
-        let name = |file: &str| file.rsplit('/').next().unwrap().to_owned();
-        let findings = self.inspect().findings().to_vec();
-        findings.into_iter().map(|found| (found.severity, name(&found.file), found.byte, found.what)).collect()
-    }
+fn blocks(heights: impl Iterator<Item = u64>, term: u64) -> impl Iterator<Item = WriteOp> {
+    heights.map(move |height| append_entry(command(height, term, format!("block {height} of term {term} ").repeat(4))))
 }
 
 /// Blocks 1 to 20 with a truncation, and a snapshot of block 9.
-fn written(archive: bool) -> TestLog {
-    let mut written = TestLog::new(archive);
-    written.write(WriteOp::HardState(HardState { current_term: Term(1), voted_for: Some(NodeId(1)) }));
-    written.append(1..=12, 1);
-    written.write(WriteOp::Truncate(LogIndex(11)));
-    written.append(11..=14, 2);
-    written.install(9, 8);
-    written.append(15..=20, 2);
-    written.close();
-    written
+fn written(archive: bool) -> TestDir {
+    let dir = TestDir::new(LogOptions { archive, ..OPTIONS });
+    let mut log = dir.open().unwrap();
+    persist(&mut log, [vote(1, 1)]);
+    persist(&mut log, blocks(1..=12, 1).chain([WriteOp::Truncate(LogIndex(11))]).chain(blocks(11..=14, 2)));
+    let meta = SnapshotMeta { configuration: servers(), state: None, ..describe(&log, 9) };
+    persist(&mut log, snapshot_writes(&meta, 24, 2, Some(8)));
+    persist(&mut log, blocks(15..=20, 2));
+    close(log);
+    dir
 }
 
-fn segment(number: u64) -> String {
-    super::super::segments::segment_name(number)
+fn inspect(dir: &TestDir) -> Inspection {
+    Inspection::of(dir.path(), |_, _| ()).unwrap()
 }
 
-fn bytes_of(written: &TestLog) -> Vec<(PathBuf, Vec<u8>)> {
-    let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
-    let files = list(written.path("")).chain(list(written.path("archive"))).filter(|path| path.is_file());
-    let mut files: Vec<_> = files.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect();
-    files.sort();
-    files
-}
-
-fn name_of(path: &Path) -> Option<String> {
-    path.file_name()?.to_str().filter(|name| *name != "LOCK").map(String::from)
+/// Severity and file name of each finding.
+fn summary(findings: &[Finding]) -> Vec<(Severity, String)> {
+    findings.iter().map(|found| (found.severity, found.file.rsplit('/').next().unwrap().to_owned())).collect()
 }
 
 #[test]
 fn an_intact_directory_has_no_findings_and_is_not_changed() {
     let written = written(true);
-    let before = bytes_of(&written);
+    let all_files = || [files_in(written.path()), files_in(&written.join(ARCHIVE))];
+    let before = all_files();
     let (mut read, mut total) = (0, 0);
-    let found = Inspection::of(written.dir.path(), |done, of| (read, total) = (done, of)).unwrap();
+    let found = Inspection::of(written.path(), |done, of| (read, total) = (done, of)).unwrap();
     assert_eq!((found.findings(), found.is_intact()), (&[][..], true));
     let counts = found.counts();
     assert!(counts.segments > 1 && counts.archived > 1 && counts.snapshots == 1, "{counts:?}");
@@ -141,13 +58,13 @@ fn an_intact_directory_has_no_findings_and_is_not_changed() {
     assert_eq!((blocks[10].term, blocks[11].term), (Term(1), Term(2)), "what was truncated is not shown");
     assert_eq!(found.blocks(LogIndex(19), LogIndex(99)).count(), 2);
     drop(found);
-    assert_eq!(bytes_of(&written), before);
+    assert_eq!(all_files(), before);
 }
 
 #[test]
 fn without_an_archive_the_blocks_begin_with_the_log() {
     let written = written(false);
-    let found = written.inspect();
+    let found = inspect(&written);
     assert!(found.findings().is_empty());
     let (first, last) = found.ranges().next().unwrap();
     assert!(first > LogIndex(1) && first < LogIndex(10) && last == LogIndex(20));
@@ -157,13 +74,13 @@ fn without_an_archive_the_blocks_begin_with_the_log() {
 
 #[test]
 fn d7_a_directory_in_use_is_refused_and_inspections_share_one() {
-    let mut written = written(true);
-    let found = written.inspect();
-    assert!(written.inspect().is_intact());
-    assert!(matches!(FileDisk::open(written.dir.path(), || ()), Err(crate::DiskError::InUse { .. })));
+    let written = written(true);
+    let found = inspect(&written);
+    assert!(inspect(&written).is_intact());
+    assert!(matches!(FileDisk::open(written.path(), || ()), Err(crate::DiskError::InUse { .. })));
     drop(found);
-    written.open();
-    let refused = Inspection::of(written.dir.path(), |_, _| ()).unwrap_err().to_string();
+    let _log = written.open().unwrap();
+    let refused = Inspection::of(written.path(), |_, _| ()).unwrap_err().to_string();
     assert!(refused.contains("is in use by another process"), "{refused}");
 }
 
@@ -179,53 +96,36 @@ fn a_directory_without_a_log_is_an_error() {
 
 #[test]
 fn inspection_and_opening_agree_on_every_changed_byte() {
-    let original = written(false);
-    let files = bytes_of(&original);
-    for (path, bytes) in files.iter().filter(|(path, _)| !path.ends_with("LOCK") && !path.ends_with("spare")) {
+    let dir = written(false);
+    for (name, bytes) in dir.files().iter().filter(|(name, _)| *name != "spare") {
         for at in (0..bytes.len()).step_by(5) {
-            let mut corrupted = bytes.clone();
-            corrupted[at] ^= 0x10;
-            std::fs::write(path, corrupted).unwrap();
-            let inspected = Inspection::of(original.dir.path(), |_, _| ());
-            let held = bytes_of(&original).into_iter();
-            let disk = MemDisk::from_files(held.filter_map(|(path, bytes)| Some((name_of(&path)?, bytes))));
-            let (cluster, members) = (ClusterId::from_name("seen"), Configuration::new([1, 2, 3].map(NodeId)));
-            let opened = BlockLog::open(disk, cluster, members, LogOptions { segment_bytes: 700, archive: false });
-            let (inspected, place) = (inspected.unwrap(), format!("{} at byte {at}", path.display()));
-            let is_state = name_of(path).unwrap().starts_with("snapshot");
-            assert!(
-                opened.is_ok() == inspected.is_intact() || is_state && !inspected.is_intact(),
-                "{place}: {opened:?} {inspected:?}"
-            );
-            if !inspected.is_intact() {
-                let name = path.display().to_string();
-                assert!(
-                    inspected.findings().iter().any(|found| found.file == name),
-                    "{place}: {:?}",
-                    inspected.findings()
-                );
+            dir.flip(name, at, 0x10);
+            let (inspected, opened) = (inspect(&dir), open(MemDisk::from_files(dir.files()), OPTIONS));
+            let place = format!("{name} at byte {at}: {:?}", inspected.findings());
+            if inspected.is_intact() {
+                assert!(opened.is_ok(), "{place} {opened:?}");
+            } else {
+                // Opening does not read the state in a snapshot.
+                assert!(opened.is_err() || name.starts_with("snapshot"), "{place}");
+                assert!(inspected.findings().iter().any(|found| found.file == dir.join(name)), "{place}");
             }
+            dir.write(name, bytes);
         }
-        std::fs::write(path, bytes).unwrap();
     }
 }
 
 #[test]
 fn one_inspection_finds_all_damage() {
     let written = written(true);
-    let archived = format!("archive/{}", segment(2));
-    written.flip(&archived, 400);
-    let live = written.inspect().counts();
+    let archived = format!("archive/{}", segment_name(2));
+    written.flip(&archived, 400, 1);
+    let live = inspect(&written).counts();
     let first_live = live.archived + 1;
-    let (bad, snapshot) = (segment(first_live + 1), "snapshot-0000000000000009");
-    written.flip(&bad, 40);
-    let len = std::fs::metadata(written.path(snapshot)).unwrap().len() as usize;
-    written.flip(snapshot, len - 50);
-    let findings = written.findings();
-    let files: Vec<&str> = findings.iter().map(|(_, file, _, _)| file.as_str()).collect();
-    assert_eq!(files, [segment(2).as_str(), &bad, snapshot], "{findings:?}");
-    assert!(findings.iter().all(|(severity, ..)| *severity == Severity::Damage));
-    let found = written.inspect();
+    let (bad, snapshot) = (segment_name(first_live + 1), "snapshot-0000000000000009");
+    written.flip(&bad, 40, 1);
+    written.flip(snapshot, written.read(snapshot).len() - 50, 1);
+    let found = inspect(&written);
+    assert_eq!(summary(found.findings()), [segment_name(2), bad, snapshot.into()].map(|file| (Severity::Damage, file)));
     assert!(found.findings()[0].is_archived && !found.findings()[1].is_archived);
     assert!(found.findings().iter().all(|found| found.advice().is_some()));
     let heights: Vec<u64> = found.blocks(LogIndex(0), LogIndex(99)).map(|block| block.unwrap().height.0).collect();
@@ -237,47 +137,42 @@ fn one_inspection_finds_all_damage() {
 #[test]
 fn d2_a_missing_segment_is_reported() {
     let written = written(true);
-    std::fs::remove_file(written.path(&format!("archive/{}", segment(2)))).unwrap();
-    let findings = written.findings();
-    assert_eq!(findings.len(), 1, "{findings:?}");
-    assert_eq!((findings[0].0, findings[0].1.clone()), (Severity::Incomplete, segment(3)));
-    assert!(findings[0].3.contains(&format!("{} is missing", segment(2))));
-    let first_live = written.inspect().counts().archived + 2;
-    std::fs::remove_file(written.path(&segment(first_live + 1))).unwrap();
-    let findings = written.findings();
-    assert_eq!((findings[1].0, findings[1].1.clone()), (Severity::Damage, segment(first_live + 2)), "{findings:?}");
-    std::fs::remove_file(written.path(&segment(first_live))).unwrap();
-    assert!(!written.inspect().is_intact());
+    written.remove(&format!("archive/{}", segment_name(2)));
+    let findings = inspect(&written).findings;
+    assert_eq!(summary(&findings), [(Severity::Incomplete, segment_name(3))]);
+    assert!(findings[0].what.contains(&format!("{} is missing", segment_name(2))));
+    let first_live = inspect(&written).counts().archived + 2;
+    written.remove(&segment_name(first_live + 1));
+    let findings = inspect(&written).findings;
+    assert_eq!(summary(&findings)[1], (Severity::Damage, segment_name(first_live + 2)), "{findings:?}");
+    written.remove(&segment_name(first_live));
+    assert!(!inspect(&written).is_intact());
 }
 
 #[test]
 fn d1_a_torn_write_is_harmless() {
-    let mut written = TestLog::new(false);
-    written.append(1..=2, 1);
-    written.close();
-    let file = written.path(&segment(1));
-    let end = std::fs::read(&file).unwrap().iter().rposition(|byte| *byte != 0).unwrap() as u64;
-    std::fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(end - 5).unwrap();
-    let findings = written.findings();
-    assert_eq!(findings.len(), 1, "{findings:?}");
-    let (severity, name, byte, what) = &findings[0];
-    assert_eq!((*severity, name.clone()), (Severity::Harmless, segment(1)));
-    assert!(byte.is_some() && what.contains("the next start removes it"), "{what}");
-    assert_eq!(written.inspect().ranges().last(), Some((LogIndex(1), LogIndex(1))));
-    assert!(written.inspect().findings()[0].advice().is_none());
+    let written = TestDir::new(OPTIONS);
+    persist(&mut written.open().unwrap(), blocks(1..=2, 1));
+    let bytes = written.read(FIRST);
+    written.write(FIRST, &bytes[..used_len(&bytes) - 6]);
+    let findings = inspect(&written).findings;
+    assert_eq!(summary(&findings), [(Severity::Harmless, segment_name(1))]);
+    assert!(findings[0].byte.is_some() && findings[0].what.contains("the next start removes it"), "{findings:?}");
+    assert_eq!(inspect(&written).ranges().last(), Some((LogIndex(1), LogIndex(1))));
+    assert!(inspect(&written).findings()[0].advice().is_none());
 }
 
 #[test]
 fn interrupted_creations_of_segments_and_logs_are_harmless() {
     let written = written(false);
-    let last = (1..99).filter(|number| written.path(&segment(*number)).exists()).max().unwrap();
-    std::fs::write(written.path(&segment(last + 1)), [0; 700]).unwrap();
-    std::fs::write(written.path("receiving-1"), "part").unwrap();
-    std::fs::copy(written.path("snapshot-0000000000000009"), written.path("snapshot-0000000000000004")).unwrap();
-    let findings = written.findings();
-    assert!(findings.len() == 3 && findings.iter().all(|found| found.0 == Severity::Harmless), "{findings:?}");
+    let last = (1..99).filter(|number| written.join(&segment_name(*number)).exists()).max().unwrap();
+    std::fs::write(written.join(&segment_name(last + 1)), [0; 700]).unwrap();
+    std::fs::write(written.join("receiving-1"), "part").unwrap();
+    std::fs::copy(written.join("snapshot-0000000000000009"), written.join("snapshot-0000000000000004")).unwrap();
+    let findings = inspect(&written).findings;
+    assert!(findings.len() == 3 && findings.iter().all(|found| found.severity == Severity::Harmless), "{findings:?}");
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join(segment(1)), [0; 60]).unwrap();
+    std::fs::write(dir.path().join(segment_name(1)), [0; 60]).unwrap();
     let found = Inspection::of(dir.path(), |_, _| ()).unwrap();
     assert!(found.is_intact() && found.findings().len() == 1 && found.genesis().is_none(), "{:?}", found.findings());
 }
@@ -285,8 +180,8 @@ fn interrupted_creations_of_segments_and_logs_are_harmless() {
 #[test]
 fn a_missing_snapshot_is_damage() {
     let written = written(true);
-    std::fs::remove_file(written.path("snapshot-0000000000000009")).unwrap();
-    let findings = written.findings();
+    written.remove("snapshot-0000000000000009");
+    let findings = inspect(&written).findings;
     assert_eq!(findings.len(), 1, "{findings:?}");
-    assert!(findings[0].0 == Severity::Damage && findings[0].3.contains("the installed snapshot is missing"));
+    assert!(findings[0].severity == Severity::Damage && findings[0].what.contains("the installed snapshot is missing"));
 }

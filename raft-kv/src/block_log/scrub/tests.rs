@@ -1,53 +1,24 @@
 //! Damages the files of a running server in one place at a time.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::sync::Arc;
 
-use bytes::Bytes;
-use raft_core::{
-    Configuration, Entry, HardState, Incarnation, LogIndex, NodeId, Payload, Storage, Term, Write, WriteId, WriteOp,
-};
+use raft_core::{LogIndex, Storage};
 
 use super::*;
-use crate::block_log::{BlockLog, LogOptions};
-use crate::{ClusterId, FileDisk};
+use crate::FileDisk;
+use crate::block_log::tests::fixture::*;
 
-const OPTIONS: LogOptions = LogOptions { segment_bytes: 900, archive: false };
-
-fn create(dir: &Path, options: LogOptions) -> BlockLog<FileDisk> {
-    let members = Configuration::new([1, 2, 3].map(NodeId));
-    BlockLog::create(
-        FileDisk::open(dir, || ()).unwrap(),
-        ClusterId::from_name("scrub"),
-        members,
-        Incarnation(7),
-        options,
-    )
-    .unwrap()
-}
-
-fn write(log: &mut BlockLog<FileDisk>, id: u64, op: WriteOp) {
-    log.write(Write { id: WriteId(id), op }).unwrap();
-    while log.persisted().unwrap() < WriteId(id) {
-        std::thread::yield_now();
-    }
-}
-
-fn append(log: &mut BlockLog<FileDisk>, ids: std::ops::RangeInclusive<u64>) {
-    for id in ids {
-        let index = log.last_index().next();
-        let payload = Payload::Command(Bytes::from(format!("what block {index} says ").repeat(3)));
-        let entries: Arc<[Entry]> = [Entry { index, term: Term(1), payload }].into();
-        write(log, id, WriteOp::Append { entries, digests: None });
-    }
+fn append(log: &mut Log<FileDisk>, count: usize) {
+    let block = |index| append_entry(command(index, 1, format!("what block {index} says ").repeat(3)));
+    persist(log, (log.last_index().0 + 1..).take(count).map(block));
 }
 
 #[test]
 fn d2_damage_is_found_while_the_server_writes() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut log = create(dir.path(), OPTIONS);
-    write(&mut log, 1, WriteOp::HardState(HardState { current_term: Term(1), voted_for: None }));
-    append(&mut log, 2..=12);
+    let dir = TestDir::new(segments_of(900));
+    let mut log = dir.open().unwrap();
+    persist(&mut log, [vote(1, 0)]);
+    append(&mut log, 11);
     let mut reported = 0;
     let intact = scrub(dir.path(), |bytes| {
         reported += bytes;
@@ -56,17 +27,13 @@ fn d2_damage_is_found_while_the_server_writes() {
     assert!(matches!(intact, Ok(ScrubOutcome::Intact(read)) if read == reported && read > 1_200), "{intact:?}");
     assert_eq!(scrub(dir.path(), |_| false), Ok(ScrubOutcome::Stopped));
     // There is no evidence that the last frame was durable.
-    let (last, end) = (*log.segments.last(), log.segments.last().offset(log.segments.end()));
+    let (last, end) = (*log.segments.last(), end(&log));
     let mut found = 0;
     for number in 1..=last.number {
-        let path = dir.path().join(segment_name(number));
-        let bytes = std::fs::read(&path).unwrap();
-        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        for at in (0..used).step_by(13) {
-            let mut corrupted = bytes.clone();
-            corrupted[at] ^= 2;
-            std::fs::write(&path, &corrupted).unwrap();
-            let is_last_frame = number == last.number && at as u64 + 300 > end;
+        let name = segment_name(number);
+        for at in (0..used_len(&dir.read(&name))).step_by(13) {
+            dir.flip(&name, at, 2);
+            let is_last_frame = number == last.number && at + 300 > end;
             match scrub(dir.path(), |_| true).unwrap() {
                 ScrubOutcome::Damaged { file, .. } => {
                     assert!(file.ends_with(&segment_name(number)), "byte {at} of {number}: {file}");
@@ -76,11 +43,11 @@ fn d2_damage_is_found_while_the_server_writes() {
                     assert!(is_last_frame || number == last.number && at < 250, "byte {at} of {number}: {other:?}")
                 }
             }
+            dir.flip(&name, at, 2);
         }
-        std::fs::write(&path, &bytes).unwrap();
     }
     assert!(found > 60, "{found}");
-    append(&mut log, 13..=20);
+    append(&mut log, 8);
     assert_eq!(log.last_index(), LogIndex(19));
     assert!(matches!(scrub(dir.path(), |_| true), Ok(ScrubOutcome::Intact(_))));
 }
@@ -98,8 +65,8 @@ fn d2_a_lack_of_file_descriptors_is_not_damage() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
-    append(&mut create(dir.path(), OPTIONS), 1..=12);
+    let dir = TestDir::new(segments_of(900));
+    append(&mut dir.open().unwrap(), 12);
     let mut open: Vec<_> = std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()).collect();
     open.pop();
     let scrubbed = scrub(dir.path(), |_| true);
@@ -111,8 +78,8 @@ fn d2_a_lack_of_file_descriptors_is_not_damage() {
 
 #[test]
 fn d9_an_unreadable_file_is_reported_but_not_as_damaged() {
-    let dir = tempfile::tempdir().unwrap();
-    append(&mut create(dir.path(), OPTIONS), 1..=12);
+    let dir = TestDir::new(segments_of(900));
+    append(&mut dir.open().unwrap(), 12);
     let bad = dir.path().join(segment_name(1));
     std::fs::set_permissions(&bad, std::fs::Permissions::from_mode(0o000)).unwrap();
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o777)).unwrap();
@@ -137,13 +104,13 @@ fn d9_an_unreadable_file_is_reported_but_not_as_damaged() {
 /// first.
 #[test]
 fn d2_data_written_during_the_scrub_is_not_damage() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut log = create(dir.path(), LogOptions { segment_bytes: 1 << 20, archive: false });
-    append(&mut log, 1..=5);
+    let dir = TestDir::new(LONG);
+    let mut log = dir.open().unwrap();
+    append(&mut log, 5);
     let mut id = 6;
     let found = scrub(dir.path(), |_| {
         if id < 40 {
-            append(&mut log, id..=id + 1);
+            append(&mut log, 2);
             id += 2;
         }
         true

@@ -1,27 +1,19 @@
-use std::collections::BTreeMap;
-
-use super::random_runs::{LogContents, Operation, writes};
 use super::segments::{RECEIVING, SPARE};
 use super::*;
 
-fn reopen(log: &Log, options: LogOptions) -> Log {
-    Log::open(log.disk().crash(0, |_, _| true), cluster(), servers(), options).unwrap()
-}
-
-fn apply(log: &mut Log, step: &Operation) {
+fn apply(log: &mut Log, step: &LogOperation) {
     for op in writes(log, step) {
         write(log, op).unwrap();
-        log.disk_mut().sync();
-        log.persisted().unwrap();
+        sync(log);
     }
     log.disk_mut().sync();
 }
 
 fn append(log: &mut Log, count: usize) {
-    (0..count).for_each(|_| apply(log, &Operation::Append(vec![(0, 60)])));
+    (0..count).for_each(|_| apply(log, &LogOperation::Append(vec![(0, 60)])));
 }
 
-const SNAPSHOT: Operation = Operation::Snapshot { back: 1, len: 300, chunks: 2, tail: 1, beyond: false };
+const SNAPSHOT: LogOperation = snapshot(1, 300, 2, 1);
 
 fn names(log: &Log) -> Vec<String> {
     log.disk().files()
@@ -33,33 +25,32 @@ fn segments(log: &Log) -> Vec<u64> {
 
 #[test]
 fn the_log_continues_across_segments() {
-    let mut log = create_with(DISK, SHORT);
+    let mut log = create(SHORT);
     append(&mut log, 40);
-    let held = LogContents::read(&log);
+    let held = read(&log);
     assert_eq!(log.last_index(), LogIndex(40));
     assert!(segments(&log).len() > 10 && log.segment_count() == segments(&log).len(), "{:?}", names(&log));
     let log = reopen(&log, SHORT);
-    assert_eq!(LogContents::read(&log), held);
-    assert_eq!(LogContents::read(&reopen(&log, LONG)), held, "the length of segments may change");
+    assert_eq!(read(&log), held);
+    assert_eq!(read(&reopen(&log, LONG)), held, "the length of segments may change");
 }
 
 #[test]
 fn a_write_longer_than_a_segment_gets_a_longer_segment() {
-    let mut log = create_with(DISK, SHORT);
+    let mut log = create(SHORT);
     for len in [10, 5_000, 10, 700] {
-        apply(&mut log, &Operation::Append(vec![(0, len)]));
+        apply(&mut log, &LogOperation::Append(vec![(0, len)]));
     }
     let lens: Vec<u64> = (1..=4).map(|number| log.disk().len(&segment_name(number)).unwrap()).collect();
     assert!(lens[0] <= 600 && lens[1] > 5_000 && lens[2] <= 600 && lens[3] > 700, "{lens:?}");
-    assert_eq!(LogContents::read(&reopen(&log, SHORT)), LogContents::read(&log));
+    assert_eq!(read(&reopen(&log, SHORT)), read(&log));
 }
 
 fn delete_unneeded(log: &mut Log) -> usize {
     let mut rounds = 0;
     while !log.pending_reclaims.is_empty() {
         let held = names(log).len();
-        log.disk_mut().sync();
-        log.persisted().unwrap();
+        sync(log);
         assert!(names(log).len() + 1 >= held, "more than one file in a round");
         rounds += 1;
     }
@@ -68,7 +59,7 @@ fn delete_unneeded(log: &mut Log) -> usize {
 
 #[test]
 fn log_compaction_deletes_old_files_and_reuses_one() {
-    let mut log = create_with(DISK, SHORT);
+    let mut log = create(SHORT);
     append(&mut log, 30);
     apply(&mut log, &SNAPSHOT);
     append(&mut log, 30);
@@ -83,14 +74,14 @@ fn log_compaction_deletes_old_files_and_reuses_one() {
     assert!(after[0] >= *before.last().unwrap() - 2, "{after:?}");
     let others: Vec<String> = names(&log).into_iter().filter(|name| segment_number(name).is_none()).collect();
     assert_eq!(others, ["snapshot-0000000000000059", SPARE], "one snapshot, and one spare");
-    assert_eq!(LogContents::read(&reopen(&log, SHORT)), LogContents::read(&log));
+    assert_eq!(read(&reopen(&log, SHORT)), read(&log));
 }
 
 /// The reused file still contains old frames after the new ones.
 #[test]
 fn an_old_segment_file_is_reused() {
-    let options = LogOptions { segment_bytes: 3_000, archive: false };
-    let mut log = create_with(DISK, options);
+    let options = segments_of(3_000);
+    let mut log = create(options);
     let mut recycled = 0;
     for _ in 0..12 {
         let last = log.segments.last().number;
@@ -101,17 +92,17 @@ fn an_old_segment_file_is_reused() {
         log.persisted().unwrap();
         log.disk_mut().sync();
         recycled += u32::from(log.disk().bytes(SPARE).starts_with(b"raftseg\n"));
-        let held = LogContents::read(&log);
+        let held = read(&log);
         let len = log.disk().len(&segment_name(log.segments.last().number)).unwrap();
-        assert!(len > log.segments.last().offset(log.segments.end()) || recycled < 2, "nothing stale is behind");
-        assert_eq!(LogContents::read(&reopen(&log, options)), held);
+        assert!(len > end(&log) as u64 || recycled < 2, "nothing stale is behind");
+        assert_eq!(read(&reopen(&log, options)), held);
     }
     assert!(recycled > 5, "{recycled}");
 }
 
 #[test]
 fn nothing_is_deleted_before_the_installation_is_durable() {
-    let mut log = create_with(DISK, SHORT);
+    let mut log = create(SHORT);
     append(&mut log, 30);
     let all = segments(&log);
     for op in writes(&log, &SNAPSHOT) {
@@ -119,27 +110,25 @@ fn nothing_is_deleted_before_the_installation_is_durable() {
         log.persisted().unwrap();
         assert_eq!(segments(&log)[..all.len()], all);
     }
-    let held = LogContents::read(&reopen(&log, SHORT));
-    assert_eq!((held.first(), segments(&reopen(&log, SHORT))), (LogIndex(1), all.clone()));
-    log.disk_mut().sync();
-    log.persisted().unwrap();
+    let held = read(&reopen(&log, SHORT));
+    assert_eq!((held.before.height.next(), segments(&reopen(&log, SHORT))), (LogIndex(1), all.clone()));
+    sync(&mut log);
     assert!(segments(&log).len() < all.len());
 }
 
 #[test]
 fn segments_move_to_the_archive_unchanged() {
     let options = LogOptions { archive: true, ..SHORT };
-    let mut log = create_with(DISK, options);
+    let mut log = create(options);
     append(&mut log, 30);
     let bytes = log.disk().bytes(FIRST).to_vec();
     let blocks: Vec<_> = log.blocks(LogIndex(0)).map(Result::unwrap).collect();
     apply(&mut log, &SNAPSHOT);
     log.persisted().unwrap();
-    log.disk_mut().sync();
-    log.persisted().unwrap();
+    sync(&mut log);
     assert!(!names(&log).contains(&String::from(FIRST)));
     assert_eq!(log.disk().bytes(&format!("archive/{FIRST}")), bytes);
-    assert_eq!(LogContents::read(&reopen(&log, options)), LogContents::read(&log));
+    assert_eq!(read(&reopen(&log, options)), read(&log));
     let without = LogOptions { archive: false, ..options };
     for (mut log, is_kept) in [(reopen(&log, options), true), (reopen(&log, without), false), (log, true)] {
         let first = log.first_index();
@@ -160,7 +149,7 @@ fn segments_move_to_the_archive_unchanged() {
 #[test]
 fn an_incomplete_or_damaged_archive_returns_errors() {
     let options = LogOptions { archive: true, ..SHORT };
-    let mut log = create_with(DISK, options);
+    let mut log = create(options);
     append(&mut log, 30);
     apply(&mut log, &SNAPSHOT);
     delete_unneeded(&mut log);
@@ -175,7 +164,7 @@ fn an_incomplete_or_damaged_archive_returns_errors() {
         changed.get_mut(&name).unwrap()[100] ^= 1;
         for (contents, is_gone) in [(without, true), (changed, false)] {
             let disk = MemDisk::from_files(contents);
-            let mut log = Log::open(disk, cluster(), servers(), options).unwrap();
+            let mut log = open(disk, options).unwrap();
             while log.continue_search() {}
             let found = ChainSource::block(&log, LogIndex(1));
             assert_eq!(matches!(found, Err(StorageError::Compacted { .. })), is_gone, "{name}: {found:?}");
@@ -186,24 +175,24 @@ fn an_incomplete_or_damaged_archive_returns_errors() {
 
 #[test]
 fn a_spare_is_requested_when_a_segment_is_half_full() {
-    let options = LogOptions { segment_bytes: 2_000, archive: false };
-    let mut log = create_with(DISK, options);
+    let options = segments_of(2_000);
+    let mut log = create(options);
     append(&mut log, 4);
     assert!(!log.disk().holds(SPARE));
     append(&mut log, 4);
     assert_eq!(log.disk().bytes(SPARE), [0; 2_000]);
     append(&mut log, 5);
     assert_eq!((segments(&log), log.disk().len(&segment_name(2))), (vec![1, 2], Ok(2_000)));
-    assert_eq!(LogContents::read(&reopen(&log, options)), LogContents::read(&log));
+    assert_eq!(read(&reopen(&log, options)), read(&log));
 }
 
 #[test]
 fn a_log_of_an_early_version_is_refused_and_not_changed() {
-    let mut disk = create().into_disk();
+    let mut disk = create(LONG).into_disk();
     disk.settle(&[FileOperation::Create { file: OLD_FILE }]).unwrap();
     for disk in [disk.clone(), MemDisk::from_files([(String::from(OLD_FILE), vec![1])])] {
         let before = disk.contents();
-        let error = open_or_create(disk.clone(), DISK).unwrap_err();
+        let error = open_or_create(disk.clone(), DISK, LONG).unwrap_err();
         assert_eq!(error, OpenError::OldFormat { place: String::from("memory/blocks.log") });
         assert!(error.to_string().contains("single-file format"), "{error}");
         assert_eq!(disk.contents(), before);
@@ -217,7 +206,7 @@ fn d2_a_missing_segment_or_snapshot_is_damage() {
     for name in contents.keys().filter(|name| *name != SPARE) {
         let mut less = contents.clone();
         less.remove(name);
-        let opened = Log::open_or_create(MemDisk::from_files(less), cluster(), servers(), DISK, SHORT);
+        let opened = open_or_create(MemDisk::from_files(less), DISK, SHORT);
         match segment_number(name) {
             // Nothing shows that there was another segment at the end.
             Some(number) if Some(&number) == segments(&log).last() => assert!(opened.is_ok()),
@@ -226,14 +215,14 @@ fn d2_a_missing_segment_or_snapshot_is_damage() {
     }
 }
 
-fn small() -> Log {
-    let mut log = create_with(DISK, SHORT);
-    apply(&mut log, &Operation::HardState(3, 2));
+pub(super) fn small() -> Log {
+    let mut log = create(SHORT);
+    apply(&mut log, &LogOperation::HardState(3, 2));
     append(&mut log, 8);
     apply(&mut log, &SNAPSHOT);
     append(&mut log, 5);
-    apply(&mut log, &Operation::Truncate(3));
-    apply(&mut log, &Operation::HardState(5, 1));
+    apply(&mut log, &LogOperation::Truncate(3));
+    apply(&mut log, &LogOperation::HardState(5, 1));
     append(&mut log, 4);
     apply(&mut log, &SNAPSHOT);
     append(&mut log, 9);
@@ -241,85 +230,25 @@ fn small() -> Log {
     log
 }
 
-fn read_whole(log: &Log) -> Option<LogContents> {
-    let index = log.snapshot_meta().unwrap().last_included_index;
-    match log.snapshot_chunk(index, 0, usize::MAX) {
-        Ok(_) => Some(LogContents::read(log)),
-        Err(StorageError::Damaged { .. }) => None,
-        Err(error) => panic!("{error}"),
-    }
-}
-
-/// The loss of the last frame is allowed, because there is no evidence for it.
-#[test]
-fn d2_a_flipped_bit_is_detected_or_harmless() {
-    let mut log = small();
-    let before = LogContents::read(&log);
-    let (last, from) = (log.segments.last().number, log.segments.last().offset(log.segments.end()));
-    apply(&mut log, &Operation::Append(vec![(0, 1)]));
-    log.persisted().unwrap();
-    let (whole, contents) = (LogContents::read(&log), log.disk().contents());
-    assert!(contents.values().map(Vec::len).sum::<usize>() < 8_000 && segments(&log).len() > 2);
-    assert_eq!(log.segments.last().number, last, "the last write is in the same segment");
-    // Old frames or zeros after the last frame of a segment.
-    let is_unused = |name: &str, at: u64| match segment_number(name) {
-        Some(number) if number == last => at >= log.segments.last().offset(log.segments.end()),
-        Some(number) => {
-            let start = |number| u64::from_le_bytes(contents[&segment_name(number)][20..28].try_into().unwrap());
-            at >= start(number + 1) - start(number) + SEGMENT_HEADER_LEN as u64
-        }
-        None => name == SPARE,
-    };
-    let (mut found, mut unused, mut lost) = (0, 0, 0);
-    for (name, bytes) in &contents {
-        for bit in (0..bytes.len() * 8).step_by(7) {
-            let mut files: BTreeMap<String, Vec<u8>> = contents.clone();
-            files.get_mut(name).unwrap()[bit / 8] ^= 1 << (bit % 8);
-            let at = bit as u64 / 8;
-            let held = match Log::open(MemDisk::from_files(files), cluster(), servers(), SHORT) {
-                Ok(log) => read_whole(&log),
-                Err(OpenError::Storage(StorageError::Damaged { .. })) => None,
-                Err(error) => panic!("bit {bit} of {name}: {error}"),
-            };
-            match held {
-                Some(held) if is_unused(name, at) => {
-                    assert_eq!(held, whole, "bit {bit} of {name}");
-                    unused += 1;
-                }
-                Some(held) => {
-                    assert_eq!(held, before, "bit {bit} of {name}");
-                    assert!(
-                        segment_number(name) == Some(last) && at >= from,
-                        "bit {bit} of {name} is known to be durable"
-                    );
-                    lost += 1;
-                }
-                None => found += 1,
-            }
-        }
-    }
-    assert!(found > 1_400 && unused > 15 && lost > 15, "{found} found, {unused} unused, {lost} lost");
-}
-
 /// It is kept if a frame in it shows that it was durable.
 #[test]
 fn d1_an_incomplete_last_segment_is_deleted() {
-    let options = LogOptions { segment_bytes: 1_500, archive: false };
-    let mut log = create_with(DISK, options);
+    let options = segments_of(1_500);
+    let mut log = create(options);
     append(&mut log, 20);
-    let held = LogContents::read(&log);
+    let held = read(&log);
     let contents = log.disk().contents();
     let next = segment_name(log.segments.last().number + 1);
     for bytes in [Vec::new(), vec![0; 600], contents[FIRST].clone(), contents[FIRST][..40].to_vec()] {
         let mut files = contents.clone();
         files.insert(next.clone(), bytes);
-        let found = Log::open(MemDisk::from_files(files), cluster(), servers(), SHORT).unwrap();
-        assert_eq!((LogContents::read(&found), found.disk().holds(&next)), (held.clone(), false));
+        let found = open(MemDisk::from_files(files), SHORT).unwrap();
+        assert_eq!((read(&found), found.disk().holds(&next)), (held.clone(), false));
     }
     let last = log.segments.last().name();
     let mut files = contents;
     files.get_mut(&last).unwrap()[9] ^= 1;
-    assert!(is_damaged(&Log::open(MemDisk::from_files(files), cluster(), servers(), SHORT)));
+    assert!(is_damaged(&open(MemDisk::from_files(files), SHORT)));
 }
 
 #[test]
@@ -340,24 +269,23 @@ fn s3_files_of_uninstalled_snapshots_are_deleted() {
     log.disk_mut().sync_to(before + 1);
     assert_eq!(count(&log), 3);
     let found = reopen(&log, SHORT);
-    assert_eq!((count(&found), read_whole(&found).is_some()), (1, true));
+    assert_eq!((count(&found), LogModel::read(&found).is_ok()), (1, true));
 }
 
 /// After a failed sync, the kernel may show bytes that are not on the device and treat them as clean.
 #[test]
 fn d3_opening_a_log_makes_the_data_of_a_failed_sync_durable() {
     for mask in [0, 1, 2, 0x5555] {
-        let mut log = create();
+        let mut log = create(LONG);
         append(&mut log, 3);
         for _ in 0..6 {
-            let op = append_op(&log, &[(1, 300)]);
-            write(&mut log, op).unwrap();
+            append_blocks(&mut log, &[(1, 300)]);
         }
         let doubtful = log.disk().crash_in_doubt(u64::MAX, |_, sector| mask & (1 << (sector % 16)) != 0);
-        let found = Log::open(doubtful, cluster(), servers(), LONG).unwrap();
-        let held = LogContents::read(&found);
+        let found = open(doubtful, LONG).unwrap();
+        let held = read(&found);
         assert_eq!(found.last_index(), LogIndex(9), "all of it is shown");
-        assert_eq!(LogContents::read(&reopen(&found, LONG)), held);
+        assert_eq!(read(&reopen(&found, LONG)), held);
     }
 }
 
@@ -366,27 +294,22 @@ fn d9_an_unreadable_directory_is_an_error() {
     let mut disk = small().into_disk();
     let before = disk.contents();
     disk.fail_reads(true);
-    let opened = Log::open_or_create(disk.clone(), cluster(), servers(), DISK, SHORT);
+    let opened = open_or_create(disk.clone(), DISK, SHORT);
     assert!(matches!(opened, Err(OpenError::Disk(DiskError::Io { .. }) | OpenError::Storage(StorageError::Io { .. }))));
     assert_eq!(disk.contents(), before);
 }
 
-fn with_full_length(options: LogOptions) -> Log {
-    Log::create(MemDisk::new().reserving(), cluster(), servers(), DISK, options).unwrap()
-}
-
-const SEGMENTS_OF_4_KB: LogOptions = LogOptions { segment_bytes: 4_000, archive: false };
+const SEGMENTS_OF_4_KB: LogOptions = segments_of(4_000);
 
 #[test]
 fn d1_zeros_overwrite_a_torn_write_and_the_file_keeps_its_length() {
-    let options = LogOptions { segment_bytes: 10_000, archive: false };
-    let mut log = with_full_length(options);
+    let options = segments_of(10_000);
+    let mut log = create_on(MemDisk::new().reserving(), options);
     append(&mut log, 3);
-    let held = LogContents::read(&log);
-    let durable = log.segments.last().offset(log.segments.end()) as usize;
+    let held = read(&log);
+    let durable = end(&log);
     for _ in 0..3 {
-        let op = append_op(&log, &[(1, 600)]);
-        write(&mut log, op).unwrap();
+        append_blocks(&mut log, &[(1, 600)]);
     }
     // The second sector after the durable part is lost.
     let mut sectors = 0;
@@ -396,16 +319,16 @@ fn d1_zeros_overwrite_a_torn_write_and_the_file_keeps_its_length() {
     };
     let torn = log.disk().crash(u64::MAX, missing);
     assert!(torn.bytes(FIRST)[durable..].iter().any(|byte| *byte != 0), "something is behind");
-    let log = Log::open(torn, cluster(), servers(), options).unwrap();
-    assert_eq!(LogContents::read(&log), held);
+    let log = open(torn, options).unwrap();
+    assert_eq!(read(&log), held);
     let bytes = log.disk().bytes(FIRST);
     assert_eq!((bytes.len(), bytes[durable..].iter().all(|byte| *byte == 0)), (10_000, true));
-    assert_eq!(LogContents::read(&reopen(&log, options)), held);
+    assert_eq!(read(&reopen(&log, options)), held);
 }
 
 #[test]
 fn d6_a_full_disk_is_reported_before_a_write_fails() {
-    let mut log = with_full_length(SEGMENTS_OF_4_KB);
+    let mut log = create_on(MemDisk::new().reserving(), SEGMENTS_OF_4_KB);
     log.disk_mut().set_full(true);
     let mut count = 0;
     while log.has_space_for_commands() {
@@ -414,19 +337,19 @@ fn d6_a_full_disk_is_reported_before_a_write_fails() {
     }
     assert!(count > 10 && log.segment_count() == 1, "{count}");
     for term in 3..12 {
-        apply(&mut log, &Operation::HardState(term, 1));
+        apply(&mut log, &LogOperation::HardState(term, 1));
     }
     assert!(!log.has_space_for_commands() && !log.has_space_beside_snapshot(0));
     let mut log = reopen(&log, SEGMENTS_OF_4_KB);
     assert_eq!((log.hard_state().unwrap().current_term, log.last_index()), (Term(11), LogIndex(count)));
-    apply(&mut log, &Operation::HardState(12, 1));
+    apply(&mut log, &LogOperation::HardState(12, 1));
     assert!(!log.has_space_for_commands());
     log.disk_mut().set_full(false);
     log.persisted().unwrap();
     assert!(log.has_space_for_commands() && log.disk().holds(SPARE) && log.has_space_beside_snapshot(1 << 40));
     append(&mut log, 40);
     assert!(log.segment_count() > 1);
-    assert_eq!(LogContents::read(&reopen(&log, SEGMENTS_OF_4_KB)), LogContents::read(&log));
+    assert_eq!(read(&reopen(&log, SEGMENTS_OF_4_KB)), read(&log));
 }
 
 /// Fills the disk after a snapshot has been received, then the log's free space, then installs the snapshot.
@@ -446,11 +369,10 @@ fn install_on_full_disk(log: &mut Log) {
 
 #[test]
 fn d6_log_compaction_frees_space() {
-    let mut log = with_full_length(SEGMENTS_OF_4_KB);
+    let mut log = create_on(MemDisk::new().reserving(), SEGMENTS_OF_4_KB);
     append(&mut log, 30);
     install_on_full_disk(&mut log);
-    log.disk_mut().sync();
-    log.persisted().unwrap();
+    sync(&mut log);
     assert!(log.has_space_for_commands() && log.disk().holds(SPARE), "{:?}", names(&log));
     append(&mut log, 10);
 }
@@ -458,8 +380,7 @@ fn d6_log_compaction_frees_space() {
 /// A full disk can leave a spare from a time with shorter segments.
 #[test]
 fn d6_a_short_spare_is_replaced_when_space_is_free() {
-    let disk = MemDisk::new().reserving();
-    let mut log = Log::create(disk, cluster(), servers(), DISK, SHORT).unwrap();
+    let mut log = create_on(MemDisk::new().reserving(), SHORT);
     append(&mut log, 10);
     let mut log = reopen(&log, SEGMENTS_OF_4_KB);
     install_on_full_disk(&mut log);
@@ -470,13 +391,12 @@ fn d6_a_short_spare_is_replaced_when_space_is_free() {
     assert_eq!((log.disk().len(SPARE), log.segment_count()), (Ok(SHORT.segment_bytes), 2));
     log.disk_mut().set_full(false);
     for _ in 0..3 {
-        log.disk_mut().sync();
-        log.persisted().unwrap();
+        sync(&mut log);
     }
     assert!(log.has_space_for_commands());
     assert_eq!(log.disk().len(SPARE), Ok(SEGMENTS_OF_4_KB.segment_bytes));
     append(&mut log, 200);
-    assert_eq!(LogContents::read(&reopen(&log, SEGMENTS_OF_4_KB)), LogContents::read(&log));
+    assert_eq!(read(&reopen(&log, SEGMENTS_OF_4_KB)), read(&log));
 }
 
 #[test]
@@ -492,9 +412,7 @@ fn d6_a_discarded_snapshot_leaves_no_file() {
         assert!(!names(&log).iter().any(|name| name.starts_with(RECEIVING)), "{:?}", names(&log));
     }
     write(&mut log, WriteOp::DiscardSnapshot).unwrap();
-    let id = log.last_write;
-    log.disk_mut().sync();
-    assert_eq!(log.persisted(), Ok(id));
+    sync(&mut log);
     assert!(matches!(write(&mut log, chunks.last().unwrap().clone()), Err(StorageError::OutOfOrder { .. })));
     for op in chunks {
         write(&mut log, op).unwrap();
@@ -503,22 +421,22 @@ fn d6_a_discarded_snapshot_leaves_no_file() {
 
 #[test]
 fn d6_the_spare_is_used_early_if_the_file_cannot_grow() {
-    let mut log = create_with(DISK, SEGMENTS_OF_4_KB);
+    let mut log = create(SEGMENTS_OF_4_KB);
     append(&mut log, 14);
     assert!(log.disk().holds(SPARE) && log.segment_count() == 1);
     log.disk_mut().set_full(true);
     append(&mut log, 3);
     assert_eq!((log.segment_count(), log.has_space_for_commands()), (2, true));
-    assert_eq!(LogContents::read(&reopen(&log, SEGMENTS_OF_4_KB)), LogContents::read(&log));
+    assert_eq!(read(&reopen(&log, SEGMENTS_OF_4_KB)), read(&log));
 }
 
 #[test]
 fn d6_a_write_to_a_full_disk_poisons_the_log_and_reported_writes_survive() {
     let mut log = small();
-    let held = LogContents::read(&log);
+    let held = read(&log);
     log.disk_mut().fail(DiskError::Full { what: String::from("write memory") });
-    let op = append_op(&log, &[(9, 1)]);
+    let op = append_op(log.contents.last(), &[(9, 1)]);
     let error = write(&mut log, op).unwrap_err();
     assert!(matches!(&error, StorageError::Poisoned { what } if what.contains("no space left")), "{error}");
-    assert_eq!(LogContents::read(&reopen(&log, SHORT)), held);
+    assert_eq!(read(&reopen(&log, SHORT)), held);
 }

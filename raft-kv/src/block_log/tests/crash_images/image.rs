@@ -3,11 +3,7 @@
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use raft_core::{Storage as _, Write, WriteId};
-use raft_kv::{BlockLog, LogOptions, MemDisk};
-
-use super::traced_disk::{Spares, TracedDisk};
-use crate::log_model::{self, LogModel, LogOperation, WriterModel};
+use super::super::*;
 
 #[derive(Clone, Debug)]
 pub(super) struct TestRng(pub(super) u64);
@@ -67,7 +63,7 @@ impl Images {
 
     /// Crashes after each prefix of the operations that are not durable, with complete and with torn writes.
     pub(super) fn take_all(&mut self, disk: &mut MemDisk, history: &WriteHistory) {
-        let durable = raft_kv::Disk::durable(disk).unwrap();
+        let durable = disk.durable().unwrap();
         let each: Vec<u64> = disk.unsynced_each().collect();
         let mut units = 0;
         for (done, last) in (0..=each.len() as u64).zip([0].into_iter().chain(each)) {
@@ -107,7 +103,7 @@ impl Images {
 
     /// The log must have one of these states, and then accept writes.
     fn check(&mut self, image: MemDisk, history: &WriteHistory, states: std::ops::RangeInclusive<usize>) {
-        let mut log = open(image, history);
+        let mut log = recover(image, history);
         let found = LogModel::read(&log).unwrap();
         let is_allowed = |found: &LogModel| history.states[states.clone()].iter().any(|(state, _)| state == found);
         assert!(is_allowed(&found), "{found:?} is none of {:?}", &history.states[states.clone()]);
@@ -115,7 +111,7 @@ impl Images {
         let deleted = self.rng.below(1 + log.disk().mem.unsynced());
         for unsynced in [0, deleted] {
             let again = log.disk().mem.crash(unsynced, |_, _| true);
-            assert_eq!(LogModel::read(&open(again, history)).unwrap(), found, "opened twice");
+            assert_eq!(LogModel::read(&recover(again, history)).unwrap(), found, "opened twice");
         }
         if self.rng.below(self.effort.every) == 0
             && let Some(recovering_disk) = log.disk_mut().recovering_disk.take()
@@ -141,7 +137,7 @@ impl Images {
                 let crashed = recovering_disk.crash(units - cut, |_, _| reached());
                 if self.is_new(&crashed, history) {
                     self.recovering += 1;
-                    let found = LogModel::read(&open(crashed, history)).unwrap();
+                    let found = LogModel::read(&recover(crashed, history)).unwrap();
                     assert!(is_allowed(&found), "{found:?} after a crash of recovery");
                 }
             }
@@ -157,26 +153,24 @@ impl Images {
         let mut writer = WriterModel::of(found);
         let mut states = vec![writer.model.clone()];
         for step in &steps {
-            for op in writer.model.writes(step) {
-                writer.apply(&op);
-                log.write(Write { id: WriteId(states.len() as u64), op }).unwrap();
-                states.push(writer.model.clone());
+            for op in writes(&log, step) {
+                states.push(writer.write(&mut log, op).clone());
             }
         }
         let mem = &log.disk().mem;
         let mut rng = self.rng.clone();
         let torn = mem.crash(self.rng.below(mem.unsynced()), |_, _| rng.below(2) == 0);
-        let found = LogModel::read(&open(torn, history)).unwrap();
+        let found = LogModel::read(&recover(torn, history)).unwrap();
         assert!(states.contains(&found), "{found:?} is none of {states:?}");
         log.disk_mut().mem.sync();
         assert_eq!(log.persisted().unwrap(), WriteId(states.len() as u64 - 1));
         let after = log.disk().mem.crash(0, |_, _| true);
-        assert_eq!(LogModel::read(&open(after, history)).unwrap(), writer.model);
+        assert_eq!(LogModel::read(&recover(after, history)).unwrap(), writer.model);
     }
 }
 
-fn open(image: MemDisk, history: &WriteHistory) -> BlockLog<TracedDisk> {
-    log_model::open(TracedDisk::new(image, Spares::AtOnce), history.options).unwrap_or_else(|error| panic!("{error}"))
+fn recover(image: MemDisk, history: &WriteHistory) -> BlockLog<TracedDisk> {
+    open_or_create(TracedDisk::new(image, Spares::AtOnce), DISK, history.options).unwrap()
 }
 
 /// Returns the length of the missing end, and the lost sectors since the last barrier.

@@ -2,73 +2,31 @@
 //! last write, for which there is no evidence.
 //!
 //! ```text
-//! cargo test --release -p raft-kv --test it bit_flips -- --ignored --nocapture    # every bit of 70 KiB
+//! cargo test --release -p raft-kv --lib bit_flips -- --ignored --nocapture    # every bit of 70 KiB
 //! ```
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use raft_core::{LogIndex, Storage as _, StorageError, Write, WriteId};
-use raft_kv::{BlockLog, LogOptions, MemDisk, OpenError};
+use super::segments::SPARE;
+use super::*;
 
-use crate::log_model::{self, LogModel, LogOperation, WriterModel};
-
-const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 << 10, archive: false };
-
-type Files = BTreeMap<String, Vec<u8>>;
-
-/// Several segments, some in reused files, and an installed snapshot in several chunks with blocks before it.
 struct TestDirectory {
+    options: LogOptions,
     files: Files,
     whole: LogModel,
     without_last: LogModel,
+    /// The bytes of the last write.
     last: (String, Range<usize>),
 }
 
-struct SyncedLog {
-    log: BlockLog<MemDisk>,
-    writer: WriterModel,
-    id: u64,
-}
-
-impl SyncedLog {
-    fn apply(&mut self, step: &LogOperation) {
-        for op in self.writer.model.writes(step) {
-            self.writer.apply(&op);
-            self.id += 1;
-            self.log.write(Write { id: WriteId(self.id), op }).unwrap();
-            self.log.disk_mut().sync();
-            assert_eq!(self.log.persisted().unwrap(), WriteId(self.id));
-            self.log.disk_mut().sync();
-        }
-    }
-
-    fn append(&mut self, count: u64) {
-        (0..count)
-            .for_each(|n| self.apply(&LogOperation::Append(vec![(u64::from(n % 5 == 4), 40 * n as usize % 700)])));
-    }
-}
-
+/// Several segments, some in reused files, and an installed snapshot in several chunks with blocks before it.
 fn directory() -> TestDirectory {
-    let mut writing =
-        SyncedLog { log: log_model::create(MemDisk::new(), OPTIONS), writer: WriterModel::of(LogModel::new()), id: 0 };
-    writing.apply(&LogOperation::HardState(3, 2));
-    writing.append(60);
-    writing.apply(&LogOperation::Snapshot { back: 20, len: 5_000, chunks: 2, tail: 4 });
-    writing.append(50);
-    writing.apply(&LogOperation::Truncate(3));
-    writing.apply(&LogOperation::HardState(9, 1));
-    writing.apply(&LogOperation::Snapshot { back: 30, len: 14_000, chunks: 5, tail: 10 });
-    writing.append(70);
-    let (before, without_last) = (writing.log.disk().contents(), writing.writer.model.clone());
-    writing.apply(&LogOperation::Append(vec![(0, 100)]));
-    let files = writing.log.disk().contents();
-    let changed: Vec<_> = files.iter().filter(|(name, bytes)| before.get(*name) != Some(*bytes)).collect();
-    let [(name, bytes)] = changed[..] else { panic!("the last write is in one file") };
-    let old = &before[name];
-    let differs = |at: &usize| old.get(*at) != Some(&bytes[*at]);
-    let (first, end) = ((0..bytes.len()).find(differs).unwrap(), (0..bytes.len()).rfind(differs).unwrap() + 1);
-    TestDirectory { whole: writing.writer.model, without_last, last: (name.clone(), first..end), files }
+    let blocks = |count| (0..count).map(|n| LogOperation::Append(vec![(u64::from(n % 5 == 4), 40 * n % 700)]));
+    let mut steps = vec![LogOperation::HardState(3, 2)];
+    steps.extend(blocks(60).chain([snapshot(20, 5_000, 2, 4)]).chain(blocks(50)));
+    steps.extend([LogOperation::Truncate(3), LogOperation::HardState(9, 1), snapshot(30, 14_000, 5, 10)]);
+    steps.extend(blocks(70).chain(appends(&[100])));
+    TestDirectory::after(create(segments_of(8 << 10)), &steps)
 }
 
 #[derive(Debug, Default)]
@@ -81,6 +39,36 @@ struct FlipCounts {
 }
 
 impl TestDirectory {
+    fn after(mut log: Log, steps: &[LogOperation]) -> Self {
+        let (mut writer, mut before_last) = (WriterModel::of(read(&log)), None);
+        for step in steps {
+            before_last = Some((writer.model.clone(), log.segments.last().name(), end(&log)));
+            for op in writes(&log, step) {
+                writer.write(&mut log, op);
+                sync(&mut log);
+                log.disk_mut().sync();
+            }
+        }
+        let (without_last, file, start) = before_last.unwrap();
+        assert_eq!(file, log.segments.last().name(), "the last write does not begin a segment");
+        let last = (file, start..end(&log));
+        Self { options: log.options, files: log.disk().contents(), whole: writer.model, without_last, last }
+    }
+
+    /// Whether this byte is in the spare, or among the old frames or zeros after the last frame of a segment.
+    fn is_unused(&self, name: &str, at: usize) -> bool {
+        let start = |number| u64::from_le_bytes(self.files[&segment_name(number)][20..28].try_into().unwrap()) as usize;
+        match segment_number(name) {
+            Some(_) if name == self.last.0 => at >= self.last.1.end,
+            Some(number) => at >= start(number + 1) - start(number) + SEGMENT_HEADER_LEN,
+            None => name == SPARE,
+        }
+    }
+
+    fn segments(&self) -> usize {
+        self.files.keys().filter_map(|name| segment_number(name)).count()
+    }
+
     fn bytes(&self) -> usize {
         self.files.values().map(Vec::len).sum()
     }
@@ -103,7 +91,7 @@ impl TestDirectory {
         counts.flipped += 1;
         let mut disk = MemDisk::from_files(self.files.clone());
         disk.corrupt(name, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
-        let log = match log_model::open(disk, OPTIONS) {
+        let log = match open_or_create(disk, DISK, self.options) {
             Ok(log) => log,
             Err(OpenError::Storage(StorageError::Damaged { .. })) => {
                 counts.refused += 1;
@@ -112,7 +100,10 @@ impl TestDirectory {
             Err(error) => panic!("bit {bit} of {name}: {error}"),
         };
         match LogModel::read(&log) {
-            Ok(found) if found == self.whole => counts.no_difference += 1,
+            Ok(found) if self.is_unused(name, bit / 8) => {
+                assert_eq!(found, self.whole, "bit {bit} of {name}");
+                counts.no_difference += 1;
+            }
             Ok(found) => {
                 assert_eq!(found, self.without_last, "bit {bit} of {name}");
                 let (file, range) = &self.last;
@@ -130,9 +121,9 @@ impl TestDirectory {
     fn read_around_damage(&self, log: &BlockLog<MemDisk>, what: &str) {
         let (first, last) = (log.first_index(), log.last_index());
         let blocks = log.entries(first, last, usize::MAX).unwrap();
-        assert!(self.whole.entries().eq(&blocks), "{what}");
+        assert!(self.whole.blocks.iter().map(|(entry, _)| entry).eq(&blocks), "{what}");
         let index = log.snapshot_meta().unwrap().last_included_index;
-        let state = self.whole.state();
+        let state = &self.whole.state;
         let read = |at: usize| log.snapshot_chunk(index, at as u64, 100);
         let parts: Vec<_> = (0..state.len()).step_by(100).map(|at| (at, read(at))).collect();
         assert!(parts.iter().any(|(_, part)| part.is_err()) && parts.iter().any(|(_, part)| part.is_ok()), "{what}");
@@ -146,12 +137,21 @@ impl TestDirectory {
 }
 
 #[test]
+fn d2_a_flipped_bit_is_detected_or_harmless() {
+    let directory = TestDirectory::after(files::small(), &appends(&[1]));
+    assert!(directory.bytes() < 8_000 && directory.segments() > 2);
+    let counts = directory.flip(0, 7);
+    let FlipCounts { refused, found_by_reading, no_difference, last_write_lost, .. } = counts;
+    assert!(refused + found_by_reading > 1_400 && no_difference > 15 && last_write_lost > 15, "{counts:?}");
+}
+
+#[test]
 fn a_flipped_bit_never_gives_a_wrong_result() {
     let directory = directory();
-    let segments = directory.files.keys().filter(|name| name.starts_with("segment-")).count();
+    let segments = directory.segments();
     assert!(segments >= 5 && (64_000..74_000).contains(&directory.bytes()), "{segments}, {}", directory.bytes());
-    assert_eq!(directory.whole.state().len(), 14_000);
-    assert!(directory.whole.last() > LogIndex(170));
+    assert_eq!(directory.whole.state.len(), 14_000);
+    assert!(directory.whole.last().height > LogIndex(170));
     let counts = directory.flip(3, 577);
     let FlipCounts { flipped, refused, found_by_reading, no_difference, .. } = counts;
     assert!(flipped > 800 && refused > 300 && found_by_reading > 130 && no_difference > 30, "{counts:?}");

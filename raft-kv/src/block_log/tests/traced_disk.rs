@@ -1,33 +1,40 @@
-//! A [`MemDisk`] that records the operations of recovery, and creates the spare file when the test chooses.
+//! A [`MemDisk`] that records how it is used, and creates the spare file when the test chooses.
 
-use raft_kv::{Disk, DiskError, FileOperation, MemDisk};
+use std::cell::RefCell;
+
+use crate::{Disk, DiskError, FileOperation, MemDisk};
 
 /// Contract 7 of a disk allows any time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Spares {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Spares {
+    #[default]
     AtOnce,
     /// When the next call makes all operations durable.
     Later,
     Never,
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct TracedDisk {
-    pub(super) mem: MemDisk,
+#[derive(Debug, Default)]
+pub(crate) struct TracedDisk {
+    pub(crate) mem: MemDisk,
     spares: Spares,
     wanted: Option<(String, u64)>,
     /// Does not count the operations that create the spare.
-    pub(super) submitted: u64,
+    pub(crate) submitted: u64,
     /// The disk before recovery, with all operations of recovery submitted.
-    pub(super) recovering_disk: Option<MemDisk>,
+    pub(crate) recovering_disk: Option<MemDisk>,
+    pub(crate) write_bytes_max: usize,
+    pub(crate) read_lengths: RefCell<Vec<usize>>,
+    /// Only the next call of `durable` fails, which violates contract 5.
+    pub(crate) fails_once: bool,
 }
 
 impl TracedDisk {
-    pub(super) const fn new(mem: MemDisk, spares: Spares) -> Self {
-        Self { mem, spares, wanted: None, submitted: 0, recovering_disk: None }
+    pub(crate) fn new(mem: MemDisk, spares: Spares) -> Self {
+        Self { mem, spares, ..Self::default() }
     }
 
-    pub(super) fn make_spare(&mut self) {
+    pub(crate) fn make_spare(&mut self) {
         if let Some((file, len)) = self.wanted.take() {
             self.mem.prepare(&file, len);
         }
@@ -52,16 +59,24 @@ impl Disk for TracedDisk {
     }
 
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
+        self.read_lengths.borrow_mut().push(buffer.len());
         self.mem.read_at(file, offset, buffer)
     }
 
     fn submit(&mut self, change: FileOperation<'_>) -> Result<u64, DiskError> {
+        if let FileOperation::Write { bytes, .. } = change {
+            self.write_bytes_max = self.write_bytes_max.max(bytes.len());
+        }
         self.submitted = self.mem.submit(change)?;
         Ok(self.submitted)
     }
 
     fn durable(&mut self) -> Result<u64, DiskError> {
-        self.mem.durable()
+        if std::mem::take(&mut self.fails_once) {
+            Err(DiskError::Io { what: "injected".into() })
+        } else {
+            self.mem.durable()
+        }
     }
 
     fn prepare(&mut self, file: &str, len: u64) {

@@ -10,33 +10,20 @@
 //! Recovery itself also crashes in these ways.
 //!
 //! ```text
-//! cargo test --release -p raft-kv --test it crash_images -- --ignored --nocapture    # all of them
+//! cargo test --release -p raft-kv --lib crash_images -- --ignored --nocapture    # all of them
 //! ```
 
-use raft_core::{Storage as _, Write, WriteId};
-use raft_kv::{BlockLog, Disk as _, LogOptions, MemDisk};
-
-use crate::log_model::{self, LogModel, LogOperation, WriterModel};
+use super::*;
 
 mod image;
-mod traced_disk;
 
 use image::{Effort, Images, TestRng, WriteHistory};
-use traced_disk::{Spares, TracedDisk};
 
 struct Workload {
     name: &'static str,
     segment_bytes: u64,
     archive: bool,
     steps: Vec<LogOperation>,
-}
-
-fn appends(lens: &[usize]) -> Vec<LogOperation> {
-    lens.iter().map(|len| LogOperation::Append(vec![(0, *len)])).collect()
-}
-
-const fn snapshot(back: u64, len: usize, chunks: usize, tail: u64) -> LogOperation {
-    LogOperation::Snapshot { back, len, chunks, tail }
 }
 
 fn workloads() -> Vec<Workload> {
@@ -55,9 +42,9 @@ fn workloads() -> Vec<Workload> {
     let kept = [appends(&[60; 8]), vec![snapshot(2, 900, 3, 2)], appends(&[200; 3]), vec![snapshot(0, 0, 1, 0)]];
     let replaced = [
         appends(&[60; 3]),
-        vec![LogOperation::Incomplete, LogOperation::Beyond { len: 1_300, chunks: 2 }],
+        vec![LogOperation::Incomplete, LogOperation::Beyond { len: 1_300, chunks: 2, terms: 1 }],
         appends(&[100; 3]),
-        vec![LogOperation::Truncate(1), LogOperation::Beyond { len: 20, chunks: 1 }],
+        vec![LogOperation::Truncate(1), LogOperation::Beyond { len: 20, chunks: 1, terms: 1 }],
         appends(&[9]),
     ];
     let again: Vec<LogOperation> =
@@ -80,7 +67,7 @@ fn random(rng: &mut TestRng) -> Workload {
         1 => LogOperation::HardState(rng.below(99), rng.below(4) as u32),
         2 => snapshot(rng.below(4), rng.below(1_500) as usize, 1 + rng.below(3) as usize, rng.below(5)),
         3 if rng.below(3) == 0 => {
-            LogOperation::Beyond { len: rng.below(900) as usize, chunks: 1 + rng.below(3) as usize }
+            LogOperation::Beyond { len: rng.below(900) as usize, chunks: 1 + rng.below(3) as usize, terms: 1 }
         }
         4 if rng.below(2) == 0 => LogOperation::Incomplete,
         below => {
@@ -100,7 +87,7 @@ struct TestLog {
 
 impl TestLog {
     fn create(options: LogOptions, spares: Spares, images: &mut Images) -> Self {
-        let mut log = log_model::create(TracedDisk::new(MemDisk::new().reserving(), spares), options);
+        let mut log = create_on(TracedDisk::new(MemDisk::new().reserving(), spares), options);
         let history = WriteHistory { options, states: vec![(LogModel::new(), 0)], reported: 0 };
         let mut creation = log.disk_mut().recovering_disk.take().unwrap();
         images.take_all(&mut creation, &history);
@@ -108,11 +95,9 @@ impl TestLog {
     }
 
     fn apply(&mut self, step: &LogOperation, images: &mut Images) {
-        for op in self.writer.model.writes(step) {
-            self.writer.apply(&op);
-            let id = WriteId(self.history.states.len() as u64);
-            self.log.write(Write { id, op }).unwrap();
-            self.history.states.push((self.writer.model.clone(), self.log.disk().submitted));
+        for op in writes(&self.log, step) {
+            let expected = self.writer.write(&mut self.log, op).clone();
+            self.history.states.push((expected, self.log.disk().submitted));
             images.take_all(&mut self.log.disk_mut().mem, &self.history);
         }
     }
@@ -181,13 +166,13 @@ fn d3_a_snapshot_is_deleted_only_when_the_next_install_frame_is_durable() {
     let disk = &mut log_run.log.disk_mut().mem;
     disk.sync_to(disk.submitted() - 1);
     let doubtful = disk.crash_in_doubt(0, |_, _| false);
-    let mut recovered = log_model::open(TracedDisk::new(doubtful, Spares::Never), options).unwrap();
+    let mut recovered = open(TracedDisk::new(doubtful, Spares::Never), options).unwrap();
     let [.., (before, _), (after, _)] = &log_run.history.states[..] else { panic!("there are more writes") };
     assert_eq!(LogModel::read(&recovered).as_ref(), Ok(after), "the frame is shown");
     let recovering_disk = recovered.disk_mut().recovering_disk.take().unwrap();
     for units in 0..=recovering_disk.unsynced() {
-        let recovered = log_model::open(recovering_disk.crash(units, |_, _| true), options)
-            .map(|log| LogModel::read(&log).unwrap());
+        let recovered =
+            open(recovering_disk.crash(units, |_, _| true), options).map(|log| LogModel::read(&log).unwrap());
         assert!([before, after].contains(&&recovered.clone().unwrap()), "after {units} of recovery: {recovered:?}");
     }
 }
