@@ -80,7 +80,7 @@ impl Disk for TracedDisk {
     }
 
     fn prepare(&mut self, file: &str, len: u64) {
-        self.wanted = Some((file.into(), len));
+        self.wanted = (self.spares != Spares::Never).then(|| (file.into(), len));
         if self.spares == Spares::AtOnce {
             self.make_spare();
         }
