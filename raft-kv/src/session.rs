@@ -99,29 +99,6 @@ pub(crate) struct SessionTable {
     changes: usize,
 }
 
-#[derive(Debug)]
-enum Admission<'a> {
-    /// Apply the write and [`record`](NewWrite::record) the reply.
-    New(NewWrite<'a>),
-    /// The reply to the earlier copy.
-    Duplicate(Bytes),
-    /// The write is acknowledged, or its reply was discarded.
-    Stale,
-    Expired,
-}
-
-#[derive(Debug)]
-struct NewWrite<'a> {
-    session_id: u64,
-    session: &'a mut Session,
-    total_reply_bytes: &'a mut usize,
-    sum: &'a mut SessionSum,
-    changes: &'a mut usize,
-    number: u64,
-    reply_index: usize,
-    reply_bytes_max: usize,
-}
-
 impl Session {
     fn new(client: u64, last_used: CommandPosition, acknowledged: u64) -> Self {
         let (replies, summed) = (VecDeque::new(), SummedParts::default());
@@ -144,6 +121,20 @@ impl Session {
     /// was discarded.
     pub fn replies(&self) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
         self.replies.iter().map(|(number, reply)| (*number, reply.as_deref()))
+    }
+
+    #[inline]
+    fn store_reply(&mut self, request: &OperationId, index: usize, reply: &Bytes, sum: &mut SessionSum) {
+        if self.summed.has_reply(request.number) {
+            sum.add_reply(request.session, request.number, Some(reply));
+        }
+        self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
+        let stored = (request.number, Some(StoredReply::from(reply)));
+        if index == self.replies.len() {
+            self.replies.push_back(stored);
+        } else {
+            self.replies.insert(index, stored);
+        }
     }
 
     /// Discards the stored replies, oldest first, until their size is at most `bytes_max`. The reply to write `kept`
@@ -171,7 +162,7 @@ impl Session {
     #[inline]
     fn touch(&mut self, id: u64, at: CommandPosition, acknowledged: u64, sum: &mut SessionSum) {
         sum.remove_header(id, self);
-        self.summed = self.summed.without_header();
+        self.summed.header = false;
         self.last_used = at;
         self.acknowledged = self.acknowledged.max(acknowledged);
         while let Some((number, reply)) = self.replies.pop_front_if(|(number, _)| *number <= self.acknowledged) {
@@ -189,13 +180,8 @@ impl SessionTable {
         Self { limits, opened: 0, open, reply_bytes: 0, sum, unsummed, changes: 0 }
     }
 
-    /// Opens a session and returns the encoded [`SessionReply`].
+    /// Opens a session and returns the encoded [`SessionReply`]. The least recently used session may expire.
     pub(crate) fn open(&mut self, at: &Position, client: u64) -> Bytes {
-        encoded(&SessionReply::SessionOpened { session: self.open_session(at, client) })
-    }
-
-    /// Expires the least recently used sessions if there are too many.
-    fn open_session(&mut self, at: &Position, client: u64) -> u64 {
         while self.open.len() >= sessions_max(self.limits) {
             let Some(oldest) = self.open.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id) else {
                 break;
@@ -206,7 +192,7 @@ impl SessionTable {
         self.opened = self.opened.saturating_add(1);
         self.insert(self.opened, Session::new(client, command_position(at), 0));
         self.count_change();
-        self.opened
+        encoded(&SessionReply::SessionOpened { session: self.opened })
     }
 
     /// Applies a write unless it is a copy, and returns the encoded [`SessionReply`].
@@ -225,22 +211,20 @@ impl SessionTable {
             }
             Some(_) => {}
         }
-        match self.admit(at, request, acknowledged) {
-            Admission::New(write) => {
-                let reply = SessionReply::Done { outcome: apply(), height: at.index.0, hash: at.digest };
-                let reply = Bytes::from(codec::encode(&reply));
-                write.record(&reply);
-                reply
-            }
-            Admission::Duplicate(reply) => reply,
-            Admission::Stale => encoded(&SessionReply::Stale),
-            Admission::Expired => encoded(&SessionReply::SessionExpired),
-        }
+        self.reply_once(at, request, acknowledged, || {
+            codec::encode(&SessionReply::Done { outcome: apply(), height: at.index.0, hash: at.digest }).into()
+        })
     }
 
-    /// Decides whether to apply a write.
+    /// Calls `apply` only for a new write of an open session, and stores its reply.
     #[inline]
-    fn admit(&mut self, at: &Position, request: &OperationId, acknowledged: u64) -> Admission<'_> {
+    fn reply_once(
+        &mut self,
+        at: &Position,
+        request: &OperationId,
+        acknowledged: u64,
+        apply: impl FnOnce() -> Bytes,
+    ) -> Bytes {
         self.count_change();
         if self.reply_bytes > TOTAL_REPLY_BYTES_MAX {
             self.limit_replies();
@@ -248,41 +232,37 @@ impl SessionTable {
         let session = self.open.get_mut(&request.session).filter(|session| session.client == request.client);
         let Some(session) = session else {
             raft_core::mark!(SessionExpired);
-            return Admission::Expired;
+            return encoded(&SessionReply::SessionExpired);
         };
         let session = Arc::make_mut(session);
-        if session.summed.has_header() {
+        if session.summed.header {
             self.unsummed.push(request.session);
         }
         let before = session.reply_bytes;
         session.touch(request.session, command_position(at), acknowledged, &mut self.sum);
         self.reply_bytes = self.reply_bytes.saturating_sub(before.saturating_sub(session.reply_bytes));
         if request.number <= session.acknowledged {
-            raft_core::mark!(StaleWrite);
-            return Admission::Stale;
+            return stale();
         }
-        match session.replies.binary_search_by_key(&request.number, |(number, _)| *number) {
-            Err(reply_index) => Admission::New(NewWrite {
-                session_id: request.session,
-                session,
-                total_reply_bytes: &mut self.reply_bytes,
-                sum: &mut self.sum,
-                changes: &mut self.changes,
-                number: request.number,
-                reply_index,
-                reply_bytes_max: reply_bytes_max(self.limits),
-            }),
-            Ok(index) => match session.replies.get(index) {
-                Some((_, Some(reply))) => {
-                    raft_core::mark!(DuplicateAnswered);
-                    Admission::Duplicate(reply.to_bytes())
-                }
-                _ => {
-                    raft_core::mark!(StaleWrite);
-                    Admission::Stale
-                }
-            },
+        let reply_index = match session.replies.binary_search_by_key(&request.number, |(number, _)| *number) {
+            Err(reply_index) => reply_index,
+            Ok(index) => {
+                let Some((_, Some(reply))) = session.replies.get(index) else { return stale() };
+                raft_core::mark!(DuplicateAnswered);
+                return reply.to_bytes();
+            }
+        };
+
+        let reply = apply();
+        session.store_reply(request, reply_index, &reply, &mut self.sum);
+        self.changes = self.changes.saturating_add(reply.len() / BYTES_PER_CHANGE);
+        self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
+        let bytes_max = reply_bytes_max(self.limits);
+        if session.reply_bytes > bytes_max {
+            let freed = session.limit_replies(request.session, bytes_max, Some(request.number), &mut self.sum);
+            self.reply_bytes = self.reply_bytes.saturating_sub(freed);
         }
+        reply
     }
 
     pub(crate) fn limits(&self) -> SessionLimits {
@@ -316,20 +296,16 @@ impl SessionTable {
         sum
     }
 
-    /// Restores the sessions of a snapshot, and checks their invariants.
-    pub(crate) fn from_records(
-        limits: SessionLimits,
-        opened: u64,
-        records: impl Iterator<Item = Result<SessionRecord, String>>,
-    ) -> Result<Self, String> {
+    /// Decodes `count` sessions from the front of a snapshot, and checks their invariants.
+    pub(crate) fn decode(limits: SessionLimits, opened: u64, count: u64, rest: &mut &[u8]) -> Result<Self, String> {
         let mut sessions = Self { opened, ..Self::new(limits) };
-        for record in records {
-            let record = record?;
+        for _ in 0..count {
+            let record: SessionRecord = codec::decode_next(rest).map_err(|error| error.to_string())?;
             let previous = sessions.open.last_key_value().map_or(0, |(id, _)| *id);
-            if record.id() <= previous || record.id() > opened {
-                return Err(format!("session {} is not in order, or was never opened", record.id()));
+            if record.id <= previous || record.id > opened {
+                return Err(format!("session {} is not in order, or was never opened", record.id));
             }
-            sessions.insert(record.id(), Session::from_record(limits, record)?);
+            sessions.insert(record.id, Session::from_record(limits, record)?);
         }
         if sessions.open.len() > sessions_max(limits) {
             return Err("more sessions than its limit allows".into());
@@ -384,30 +360,6 @@ impl SessionTable {
     }
 }
 
-impl NewWrite<'_> {
-    /// Also discards older replies if all together are too large.
-    #[inline]
-    fn record(self, reply: &Bytes) {
-        let Self { session_id, session, total_reply_bytes, sum, changes, number, reply_index, reply_bytes_max } = self;
-        *changes = changes.saturating_add(reply.len() / BYTES_PER_CHANGE);
-        if session.summed.has_reply(number) {
-            sum.add_reply(session_id, number, Some(reply));
-        }
-        session.reply_bytes = session.reply_bytes.saturating_add(reply.len());
-        let stored = (number, Some(StoredReply::from(reply)));
-        if reply_index == session.replies.len() {
-            session.replies.push_back(stored);
-        } else {
-            session.replies.insert(reply_index, stored);
-        }
-        *total_reply_bytes = total_reply_bytes.saturating_add(reply.len());
-        if session.reply_bytes > reply_bytes_max {
-            let freed = session.limit_replies(session_id, reply_bytes_max, Some(number), sum);
-            *total_reply_bytes = total_reply_bytes.saturating_sub(freed);
-        }
-    }
-}
-
 /// Limits the memory of all sessions together. Usually far less is stored, because clients acknowledge replies with
 /// their next write.
 const TOTAL_REPLY_BYTES_MAX: usize = 64 << 20;
@@ -423,6 +375,12 @@ const REPLY_BYTES_LIMIT_MAX: u32 = 16 << 20;
 
 pub(crate) fn malformed(what: &'static str) -> Bytes {
     encoded(&SessionReply::Malformed { what: what.into() })
+}
+
+/// The write is acknowledged, or its reply was discarded.
+fn stale() -> Bytes {
+    raft_core::mark!(StaleWrite);
+    encoded(&SessionReply::Stale)
 }
 
 fn encoded(reply: &SessionReply<()>) -> Bytes {

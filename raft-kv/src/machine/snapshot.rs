@@ -10,7 +10,7 @@ use super::canonical_key::CanonicalKey;
 use super::pair_sum::PairSum;
 use super::store::{Store, StoredValue};
 use crate::codec;
-use crate::session::{SessionLimits, SessionRecord, SessionSum, SessionTable};
+use crate::session::{SessionLimits, SessionSum, SessionTable};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SnapshotHeader {
@@ -55,8 +55,7 @@ pub(super) fn parse(snapshot: &[u8]) -> Result<(Store, SessionTable), String> {
         return Err(format_error(format));
     }
     // No memory is reserved for the claimed numbers, which may be wrong (fault N1).
-    let records = (0..state.sessions).map(|_| next::<SessionRecord>(&mut rest));
-    let sessions = SessionTable::from_records(state.limits, state.opened, records)?;
+    let sessions = SessionTable::decode(state.limits, state.opened, state.sessions, &mut rest)?;
     let mut store = Store::default();
     for _ in 0..state.pairs {
         let (((canonical, literal), value), written): PairRecord<'_> = next(&mut rest)?;

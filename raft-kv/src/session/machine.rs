@@ -92,8 +92,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         if format != FORMAT {
             return Err(failed("it is not a snapshot of a state machine with sessions, in this version".into()));
         }
-        let records = (0..sessions).map(|_| codec::decode_next(&mut rest).map_err(|error| error.to_string()));
-        let sessions = SessionTable::from_records(limits, opened, records).map_err(failed)?;
+        let sessions = SessionTable::decode(limits, opened, sessions, &mut rest).map_err(failed)?;
         self.machine.restore(rest)?;
         self.sessions = sessions;
         Ok(())

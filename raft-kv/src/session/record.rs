@@ -8,7 +8,7 @@ use super::{CommandPosition, OUTSTANDING_MAX, Session, SessionLimits, reply_byte
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SessionRecord {
-    id: u64,
+    pub(super) id: u64,
     client: u64,
     last_used: CommandPosition,
     acknowledged: u64,
@@ -16,10 +16,6 @@ pub(crate) struct SessionRecord {
 }
 
 impl SessionRecord {
-    pub(super) const fn id(&self) -> u64 {
-        self.id
-    }
-
     pub(crate) fn of(id: u64, session: &Session) -> Self {
         let replies = session.replies.iter();
         Self {

@@ -14,7 +14,7 @@ pub(crate) struct SessionSum(HashSum);
 /// Invariant: if it includes the header, it includes all replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SummedParts {
-    header: bool,
+    pub(super) header: bool,
     /// The sum includes the replies up to this number.
     replies_to: u64,
 }
@@ -23,14 +23,6 @@ impl SummedParts {
     pub(super) fn all(session: &Session) -> Self {
         let replies_to = session.replies.back().map_or(session.summed.replies_to, |(number, _)| *number);
         Self { header: true, replies_to }
-    }
-
-    pub(super) const fn has_header(self) -> bool {
-        self.header
-    }
-
-    pub(super) const fn without_header(self) -> Self {
-        Self { header: false, ..self }
     }
 
     pub(super) const fn has_reply(self, number: u64) -> bool {
@@ -123,7 +115,7 @@ mod tests {
 
     use super::*;
     use crate::session::stored_reply::StoredReply;
-    use crate::session::{Admission, OperationId, SessionLimits, SessionTable};
+    use crate::session::{OperationId, SessionLimits, SessionTable};
 
     fn stored(reply: &'static [u8]) -> Option<StoredReply> {
         Some(StoredReply::from(&Bytes::from_static(reply)))
@@ -131,14 +123,7 @@ mod tests {
 
     fn session() -> Session {
         let replies = [(6, stored(b"r")), (9, None)].into();
-        Session {
-            client: 7001,
-            last_used: (3, 1),
-            acknowledged: 5,
-            summed: SummedParts::default(),
-            replies,
-            reply_bytes: 1,
-        }
+        Session { replies, reply_bytes: 1, ..Session::new(7001, (3, 1), 5) }
     }
 
     fn sum(id: u64, session: &Session) -> [u8; 16] {
@@ -207,7 +192,7 @@ mod tests {
         for index in 0..20_000_u64 {
             let at = Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
             match index % 3000 {
-                0 => _ = sessions.open_session(&at, 1),
+                0 => _ = sessions.open(&at, 1),
                 1000 => shared = sessions.shared().collect(),
                 2000 => shared.clear(),
                 _ => {}
@@ -216,9 +201,8 @@ mod tests {
             let session = sessions.opened().saturating_sub(index % 7);
             let request = OperationId { client: 1, session, number: index + 1 - index % 3 };
             let acknowledged = index.saturating_sub(3 + index % 40);
-            if let Admission::New(write) = sessions.admit(&at, &request, acknowledged.min(request.number - 1)) {
-                write.record(&Bytes::from(vec![7; usize::try_from(index % 19).unwrap()]));
-            }
+            let reply = || Bytes::from(vec![7; usize::try_from(index % 19).unwrap()]);
+            sessions.reply_once(&at, &request, acknowledged.min(request.number - 1), reply);
             completed += u32::from(sessions.changes == 0);
             if index % 97 == 0 || sessions.changes < 2 {
                 let mut expected = SessionSum::default();
@@ -235,9 +219,9 @@ mod tests {
         let reply = Bytes::from(vec![7; 1 << 20]);
         for index in 0..100 {
             let at = Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
-            let request = OperationId { client: 1, session: sessions.open_session(&at, 1), number: 1 };
-            let Admission::New(write) = sessions.admit(&at, &request, 0) else { panic!("the write is new") };
-            write.record(&reply);
+            sessions.open(&at, 1);
+            let request = OperationId { client: 1, session: sessions.opened(), number: 1 };
+            assert!(sessions.reply_once(&at, &request, 0, || reply.clone()) == reply, "the write is new");
             let is_deferred =
                 |session: &Session| session.replies.iter().any(|(number, _)| !session.summed.has_reply(*number));
             let deferred = sessions.iter().filter(|(_, session)| is_deferred(session)).count();

@@ -678,8 +678,8 @@ pub(crate) const SEEDED_BUGS: &[SeededBug] = &[
         effect: "A retried write is applied again, although the session has its reply.",
         edits: &[Edit {
             file: "raft-kv/src/session.rs",
-            find: "Err(reply_index) => Admission::New",
-            replace: "Ok(reply_index) | Err(reply_index) => Admission::New",
+            find: "Err(reply_index) => reply_index",
+            replace: "Ok(reply_index) | Err(reply_index) => reply_index",
         }],
     },
     SeededBug {
