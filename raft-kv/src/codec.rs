@@ -6,8 +6,8 @@
 
 use std::borrow::Cow;
 
-use bincode::config::{Configuration, Fixint, Limit, LittleEndian, Varint};
-use bincode::enc::write::Writer;
+use bincode::config::{Config, Configuration, Fixint, Limit, LittleEndian, Varint};
+use bincode::enc::write::{SizeWriter, Writer};
 use bincode::error::EncodeError;
 use bytes::{Bytes, TryGetError};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -30,18 +30,23 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 
 /// Measures the value first, because a buffer without spare capacity becomes [`Bytes`] without a copy.
 fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    let mut counter = ByteCounter(0);
+    let mut counter = SizeWriter::default();
     // `encode_into` reports a type without an encoding.
     _ = bincode::serde::encode_into_writer(value, &mut counter, configuration::<ENCODED_BYTES_MAX>());
-    let mut buffer = Vec::with_capacity(counter.0);
+    let mut buffer = Vec::with_capacity(counter.bytes_written);
     encode_into(value, &mut buffer);
     buffer
 }
 
 /// Appends the encoding of `value` to `buffer`. Returns `false`, and appends nothing, if `value` has none.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> bool {
+    append(value, buffer, configuration::<ENCODED_BYTES_MAX>())
+}
+
+#[inline]
+fn append<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>, config: impl Config) -> bool {
     let start = buffer.len();
-    let encoded = bincode::serde::encode_into_writer(value, Appender(buffer), configuration::<ENCODED_BYTES_MAX>());
+    let encoded = bincode::serde::encode_into_writer(value, Appender(buffer), config);
     debug_assert!(encoded.is_ok(), "a type without an encoding: {encoded:?}");
     if encoded.is_err() {
         buffer.truncate(start);
@@ -80,12 +85,7 @@ pub fn decode_next<'de, T: Deserialize<'de>>(bytes: &mut &'de [u8]) -> Result<T,
 
 /// Appends a compact encoding, for recordings: small integers, lengths and variant numbers take one byte.
 pub fn encode_compact_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) {
-    let start = buffer.len();
-    let encoded = bincode::serde::encode_into_writer(value, Appender(buffer), compact());
-    debug_assert!(encoded.is_ok(), "a type without an encoding: {encoded:?}");
-    if encoded.is_err() {
-        buffer.truncate(start);
-    }
+    append(value, buffer, compact());
 }
 
 /// Like [`decode_next`], for the compact encoding.
@@ -125,18 +125,6 @@ impl<'de> ByteField<'de> for &'de [u8] {
     fn read_optional<D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
         Option::deserialize(deserializer)
     }
-}
-
-#[cfg(feature = "kv")]
-pub(crate) fn bytes<'de, B: ByteField<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<B, D::Error> {
-    B::read(deserializer)
-}
-
-#[cfg(feature = "kv")]
-pub(crate) fn optional_bytes<'de, B: ByteField<'de>, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<B>, D::Error> {
-    B::read_optional(deserializer)
 }
 
 fn owned(bytes: Cow<'_, [u8]>) -> Bytes {
@@ -193,16 +181,6 @@ impl Writer for Appender<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-}
-
-struct ByteCounter(usize);
-
-impl Writer for &mut ByteCounter {
-    #[inline]
-    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.0 = self.0.saturating_add(bytes.len());
         Ok(())
     }
 }

@@ -22,17 +22,17 @@ use crate::session::{SessionCommand, SessionReply};
 #[serde(bound(deserialize = "B: ByteField<'de>"))]
 pub struct Key<B = Bytes> {
     /// The bytes by which the store compares and orders keys: see [`Literal::key`].
-    #[serde(deserialize_with = "codec::bytes")]
+    #[serde(deserialize_with = "ByteField::read")]
     pub canonical: B,
     /// The encoded literal, for display.
-    #[serde(deserialize_with = "codec::optional_bytes")]
+    #[serde(deserialize_with = "ByteField::read_optional")]
     pub literal: Option<B>,
 }
 
 /// A value: an encoded [`Literal`], or other bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent, bound(deserialize = "B: ByteField<'de>"))]
-pub struct Value<B = Bytes>(#[serde(deserialize_with = "codec::bytes")] pub B);
+pub struct Value<B = Bytes>(#[serde(deserialize_with = "ByteField::read")] pub B);
 
 /// A key and its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,16 +161,16 @@ pub enum Query<List = Vec<SingleQuery>> {
     /// Returns the value of a key.
     Get {
         /// The canonical key.
-        #[serde(deserialize_with = "codec::bytes")]
+        #[serde(deserialize_with = "ByteField::read")]
         key: Bytes,
     },
     /// Returns pairs in the order of their canonical keys.
     Scan {
         /// Returns only keys that start with these bytes.
-        #[serde(deserialize_with = "codec::optional_bytes")]
+        #[serde(deserialize_with = "ByteField::read_optional")]
         prefix: Option<Bytes>,
         /// The last key of the previous page.
-        #[serde(deserialize_with = "codec::optional_bytes")]
+        #[serde(deserialize_with = "ByteField::read_optional")]
         after: Option<Bytes>,
         /// The maximum number of pairs, clamped to the range from 1 to [`SCAN_PAIRS_MAX`].
         limit: u32,
@@ -180,7 +180,7 @@ pub enum Query<List = Vec<SingleQuery>> {
     /// Returns the last block that wrote a key.
     Written {
         /// The canonical key.
-        #[serde(deserialize_with = "codec::bytes")]
+        #[serde(deserialize_with = "ByteField::read")]
         key: Bytes,
     },
     /// Answers these queries from the same state.

@@ -130,11 +130,10 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, TypedError> {
 /// Decodes the result of [`encode`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
     match bytes {
-        UNKNOWN => return Err(TypedError::Unknown),
-        NO_REPLY => return Err(TypedError::NoReply),
-        _ => {}
+        UNKNOWN => Err(TypedError::Unknown),
+        NO_REPLY => Err(TypedError::NoReply),
+        _ => rmp_serde::from_slice(bytes).map_err(|error| TypedError::Decode(error.to_string())),
     }
-    rmp_serde::from_slice(bytes).map_err(|error| TypedError::Decode(error.to_string()))
 }
 
 impl<A: Application> Typed<A> {

@@ -1,7 +1,5 @@
 //! Numeric values, for [`Operation::Add`](super::Operation::Add).
 
-use num_bigint::BigInt;
-
 use super::Value;
 use crate::literal::Literal;
 
@@ -17,7 +15,7 @@ impl Value {
         let (sum, literal) = match literal {
             Literal::Int(number) => {
                 let sum = i64::try_from(&number).ok()?.checked_add(amount)?;
-                (sum, Literal::Int(BigInt::from(sum)))
+                (sum, Literal::Int(sum.into()))
             }
             Literal::Str(text) => {
                 let sum = parse_exact(&text)?.checked_add(amount)?;
