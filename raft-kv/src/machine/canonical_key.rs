@@ -8,7 +8,7 @@ use std::ops::Deref;
 /// pointer.
 ///
 /// Invariant: `Long` has more than [`SHORT_BYTES_MAX`]. In `Short`, the bytes after the first `len` are zero.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CanonicalKey {
     Short { len: u8, bytes: [u8; SHORT_BYTES_MAX] },
     Long(Box<[u8]>),
@@ -72,14 +72,6 @@ impl PartialOrd for CanonicalKey {
         Some(self.cmp(other))
     }
 }
-
-impl PartialEq for CanonicalKey {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for CanonicalKey {}
 
 #[cfg(test)]
 mod tests {

@@ -147,8 +147,8 @@ fn at(command: usize) -> Position {
 #[derive(Default)]
 struct NaiveMachine {
     sessions_max: usize,
-    /// The literal, the value, and the height that last wrote it.
-    pairs: BTreeMap<Vec<u8>, (Option<Bytes>, Value, u64)>,
+    /// Each pair with the height that last wrote it.
+    pairs: BTreeMap<Bytes, (Pair, u64)>,
     /// The replies, by session and number.
     applied: BTreeMap<(u64, u64), KvReply>,
     acknowledged: BTreeMap<u64, u64>,
@@ -199,24 +199,20 @@ impl NaiveMachine {
     fn perform(&mut self, operation: Operation, at: u64) -> OperationOutcome {
         match operation {
             Operation::Put { key, value } => {
-                let canonical = key.canonical.to_vec();
-                let literal = self.pairs.get(&canonical).map_or(key.literal, |(literal, ..)| literal.clone());
-                self.pairs.insert(canonical, (literal, value, at));
+                let key = self.pairs.get(&key.canonical).map_or(key, |(first, _)| first.key.clone());
+                self.pairs.insert(key.canonical.clone(), (Pair { key, value }, at));
                 OperationOutcome::Success
             }
             Operation::Delete { key } => {
-                OperationOutcome::Deleted { existed: self.pairs.remove(&key.canonical.to_vec()).is_some() }
+                OperationOutcome::Deleted { existed: self.pairs.remove(&key.canonical).is_some() }
             }
             Operation::CompareAndSwap { key, expected, new } => {
-                let canonical = key.canonical.to_vec();
-                let actual = self.pairs.get(&canonical).cloned();
-                match actual {
-                    Some((literal, value, _)) if value == expected => {
-                        self.pairs.insert(canonical, (literal, new, at));
-                        OperationOutcome::Swapped
-                    }
-                    actual => OperationOutcome::NotSwapped { actual: actual.map(|(_, value, _)| value) },
+                let actual = self.value(&key.canonical);
+                if actual != Some(expected) {
+                    return OperationOutcome::NotSwapped { actual };
                 }
+                self.perform(Operation::Put { key, value: new }, at);
+                OperationOutcome::Swapped
             }
             Operation::Transaction { operations } => {
                 let before = self.pairs.clone();
@@ -234,13 +230,13 @@ impl NaiveMachine {
                 OperationOutcome::Transaction { committed: true, outcomes }
             }
             Operation::Add { key, amount } => {
-                let before = self.pairs.get(&key.canonical.to_vec()).map(|(_, value, _)| value.clone());
+                let before = self.value(&key.canonical);
                 let Some((sum, value)) = sum(before, amount) else { return OperationOutcome::NotAdded };
                 self.perform(Operation::Put { key, value }, at);
                 OperationOutcome::Added { sum }
             }
             Operation::PutIf { key, value, exists } => {
-                let stored = self.pairs.contains_key(&key.canonical.to_vec()) == exists;
+                let stored = self.pairs.contains_key(&key.canonical) == exists;
                 if stored {
                     self.perform(Operation::Put { key, value }, at);
                 }
@@ -248,12 +244,8 @@ impl NaiveMachine {
             }
             Operation::Read { query, expected } => {
                 let reply = match *query {
-                    Query::Get { key } => {
-                        QueryReply::Value { value: self.pairs.get(&key.to_vec()).map(|(_, value, _)| value.clone()) }
-                    }
-                    Query::Written { key } => {
-                        QueryReply::Written { height: self.pairs.get(&key.to_vec()).map(|(.., height)| *height) }
-                    }
+                    Query::Get { key } => QueryReply::Value { value: self.value(&key) },
+                    Query::Written { key } => QueryReply::Written { height: self.written(&key) },
                     other => panic!("{other:?}"),
                 };
                 OperationOutcome::Read { is_expected: expected.is_none_or(|expected| *expected == reply), reply }
@@ -261,12 +253,16 @@ impl NaiveMachine {
         }
     }
 
+    fn value(&self, key: &[u8]) -> Option<Value> {
+        self.pairs.get(key).map(|(pair, _)| pair.value.clone())
+    }
+
+    fn written(&self, key: &[u8]) -> Option<u64> {
+        self.pairs.get(key).map(|(_, height)| *height)
+    }
+
     fn pairs(&self) -> Vec<Pair> {
-        let pair = |(canonical, (literal, value, _)): (&Vec<u8>, &(Option<Bytes>, Value, u64))| Pair {
-            key: Key { canonical: canonical.clone().into(), literal: literal.clone() },
-            value: value.clone(),
-        };
-        self.pairs.iter().map(pair).collect()
+        self.pairs.values().map(|(pair, _)| pair.clone()).collect()
     }
 }
 
@@ -312,10 +308,10 @@ proptest! {
             prop_assert!(alike(&reply, &expected), "{} instead of {}", reply, expected);
         }
         prop_assert_eq!(machine.pairs().collect::<Vec<_>>(), model.pairs());
-        let keys = ["", "a", "b", "aa", "ab", "ba", "bb"].map(|key| key.as_bytes().to_vec());
+        let keys = ["", "a", "b", "aa", "ab", "ba", "bb"].map(Bytes::from);
         for key in keys.iter().chain(model.pairs.keys()) {
-            let query = Query::Written { key: key.clone().into() };
-            let height = model.pairs.get(key).map(|(_, _, height)| *height);
+            let query = Query::Written { key: key.clone() };
+            let height = model.written(key);
             prop_assert_eq!(QueryReply::decode(&machine.query(&query.encode())), Ok(QueryReply::Written { height }));
         }
         let open: BTreeSet<u64> = model.open.iter().copied().collect();

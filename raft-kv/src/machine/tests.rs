@@ -2,6 +2,7 @@ use raft_core::{LogIndex, Term};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
+use crate::command::OperationOutcome::{Added, Deleted, NotAdded, NotSwapped, Success, Swapped, Transaction};
 use crate::command::{
     KEY_BYTES_MAX, Key, KvReply, OperationOutcome, QUERIES_MAX, SCAN_BYTES_MAX, SingleOperation, SingleOutcome,
     SingleQuery, SingleReply, VALUE_BYTES_MAX,
@@ -23,6 +24,13 @@ impl Run {
         Self { machine: KvMachine::new(limits, Value::same_literal), index: 0 }
     }
 
+    /// Also returns the id of an open session.
+    fn with_session() -> (Self, u64) {
+        let mut run = Self::new(4, 1000);
+        let session = run.open();
+        (run, session)
+    }
+
     fn bytes(&mut self, command: &KvCommand) -> Bytes {
         self.index += 1;
         self.machine.apply(&at(self.index), &command.encode())
@@ -41,13 +49,9 @@ impl Run {
 
     fn outcome(&mut self, session: u64, number: u64, operation: Operation) -> OperationOutcome {
         let reply = self.apply(&write(session, number, number - 1, operation));
-        match reply {
-            KvReply::Done { outcome, height, hash } => {
-                assert_eq!((LogIndex(height), hash), (at(self.index).index, at(self.index).digest));
-                outcome
-            }
-            other => panic!("{other:?}"),
-        }
+        let KvReply::Done { outcome, height, hash } = reply else { panic!("{reply:?}") };
+        assert_eq!((height, hash), (self.index, at(self.index).digest));
+        outcome
     }
 
     fn get(&self, key: &str) -> Option<Value> {
@@ -59,13 +63,9 @@ impl Run {
 
     fn scan(&self, prefix: Option<&str>, after: Option<&str>, limit: u32) -> (Vec<String>, bool) {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        match self.query(&Query::Scan { prefix: prefix.map(bytes), after: after.map(bytes), limit }) {
-            QueryReply::Page { pairs, more } => {
-                let keys = pairs.iter().map(|pair| String::from_utf8(pair.key.canonical.to_vec()).unwrap());
-                (keys.collect(), more)
-            }
-            other => panic!("{other:?}"),
-        }
+        let reply = self.query(&Query::Scan { prefix: prefix.map(bytes), after: after.map(bytes), limit });
+        let QueryReply::Page { pairs, more } = reply else { panic!("{reply:?}") };
+        (pairs.iter().map(|pair| String::from_utf8(pair.key.canonical.to_vec()).unwrap()).collect(), more)
     }
 
     fn query(&self, query: &Query) -> QueryReply {
@@ -82,16 +82,12 @@ fn write(session: u64, number: u64, acknowledged: u64, operation: Operation) -> 
     KvCommand::Write { request: OperationId { client: CLIENT, session, number }, acknowledged, operation }
 }
 
-fn python(text: &str) -> Literal {
-    Literal::parse(text).unwrap()
-}
-
 fn key_of(text: &str) -> Key {
-    Key::from(&python(text))
+    Key::from(&Literal::parse(text).unwrap())
 }
 
 fn value_of(text: &str) -> Value {
-    Value::from(&python(text))
+    Value::from(&Literal::parse(text).unwrap())
 }
 
 fn raw_key(text: impl Into<Bytes>) -> Key {
@@ -102,8 +98,16 @@ fn raw_value(text: impl Into<Bytes>) -> Value {
     Value(text.into())
 }
 
-fn put<List>(key: Key, value: Value) -> Operation<Bytes, List> {
+fn raw_put<List>(key: Key, value: Value) -> Operation<Bytes, List> {
     Operation::Put { key, value }
+}
+
+fn put<List>(key: &str, value: &str) -> Operation<Bytes, List> {
+    raw_put(key_of(key), value_of(value))
+}
+
+fn delete<List>(key: &str) -> Operation<Bytes, List> {
+    Operation::Delete { key: key_of(key) }
 }
 
 /// A compare-and-swap shows whether it is applied twice: the second time it fails.
@@ -113,42 +117,38 @@ fn swap<List>(key: &str, expected: &str, new: &str) -> Operation<Bytes, List> {
 
 #[test]
 fn put_get_delete() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     assert_eq!(run.get("'k'"), None);
-    assert_eq!(run.outcome(session, 1, put(key_of("'k'"), value_of("1"))), OperationOutcome::Success);
+    assert_eq!(run.outcome(session, 1, put("'k'", "1")), Success);
     assert_eq!(run.get("'k'"), Some(value_of("1")));
-    let delete = Operation::Delete { key: key_of("'k'") };
-    assert_eq!(run.outcome(session, 2, delete.clone()), OperationOutcome::Deleted { existed: true });
+    assert_eq!(run.outcome(session, 2, delete("'k'")), Deleted { existed: true });
     assert_eq!(run.get("'k'"), None);
-    assert_eq!(run.outcome(session, 3, delete), OperationOutcome::Deleted { existed: false });
+    assert_eq!(run.outcome(session, 3, delete("'k'")), Deleted { existed: false });
 }
 
 #[test]
 fn equal_python_keys_are_one_key_that_keeps_its_first_literal() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    run.outcome(session, 1, put(key_of("1"), value_of("'a'")));
-    run.outcome(session, 2, put(key_of("True"), value_of("'b'")));
-    assert_eq!(run.outcome(session, 3, swap("1.0", "'b'", "'c'")), OperationOutcome::Swapped);
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, put("1", "'a'"));
+    run.outcome(session, 2, put("True", "'b'"));
+    assert_eq!(run.outcome(session, 3, swap("1.0", "'b'", "'c'")), Swapped);
     let pairs: Vec<Pair> = run.machine.pairs().collect();
     assert_eq!(pairs, [Pair { key: key_of("1"), value: value_of("'c'") }]);
 
-    run.outcome(session, 4, Operation::Delete { key: key_of("1.0") });
-    run.outcome(session, 5, put(key_of("True"), value_of("'d'")));
+    run.outcome(session, 4, delete("1.0"));
+    run.outcome(session, 5, put("True", "'d'"));
     let pairs: Vec<Pair> = run.machine.pairs().collect();
     assert_eq!(pairs, [Pair { key: key_of("True"), value: value_of("'d'") }]);
 }
 
 #[test]
 fn compare_and_swap_compares_as_python_does() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    assert_eq!(run.outcome(session, 1, swap("'k'", "None", "1")), OperationOutcome::NotSwapped { actual: None });
-    run.outcome(session, 2, put(key_of("'k'"), value_of("{'a': 1, 'b': [True]}")));
-    let other = OperationOutcome::NotSwapped { actual: Some(value_of("{'a': 1, 'b': [True]}")) };
+    let (mut run, session) = Run::with_session();
+    assert_eq!(run.outcome(session, 1, swap("'k'", "None", "1")), NotSwapped { actual: None });
+    run.outcome(session, 2, put("'k'", "{'a': 1, 'b': [True]}"));
+    let other = NotSwapped { actual: Some(value_of("{'a': 1, 'b': [True]}")) };
     assert_eq!(run.outcome(session, 3, swap("'k'", "{'a': 1}", "2")), other);
-    assert_eq!(run.outcome(session, 4, swap("'k'", "{'b': [1.0], 'a': True}", "2")), OperationOutcome::Swapped);
+    assert_eq!(run.outcome(session, 4, swap("'k'", "{'b': [1.0], 'a': True}", "2")), Swapped);
     assert_eq!(run.get("'k'"), Some(value_of("2")));
 }
 
@@ -161,9 +161,8 @@ fn values_that_are_not_literals_are_compared_by_their_bytes() {
 
 #[test]
 fn c1_a_retried_write_is_applied_once_and_has_the_same_reply() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    run.outcome(session, 1, put(key_of("'k'"), value_of("1")));
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, put("'k'", "1"));
     let command = write(session, 2, 1, swap("'k'", "1", "2"));
     let first = run.bytes(&command);
     let other = write(session, 3, 1, swap("'k'", "2", "1"));
@@ -176,15 +175,14 @@ fn c1_a_retried_write_is_applied_once_and_has_the_same_reply() {
     // Only the position of the session's last use differs.
     assert_ne!(run.machine.digest(), digest);
     let hash = at(3).digest;
-    assert_eq!(KvReply::decode(&first), Ok(KvReply::Done { outcome: OperationOutcome::Swapped, height: 3, hash }));
+    assert_eq!(KvReply::decode(&first), Ok(KvReply::Done { outcome: Swapped, height: 3, hash }));
 }
 
 #[test]
 fn c1_writes_of_a_session_are_applied_in_the_order_of_the_log() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     let commands: Vec<KvCommand> =
-        (1..=4).map(|number| write(session, number, 0, put(key_of("'k'"), value_of(&number.to_string())))).collect();
+        (1..=4).map(|number| write(session, number, 0, put("'k'", &number.to_string()))).collect();
     let replies: Vec<Bytes> = [3, 0, 2, 1].map(|at: usize| run.bytes(&commands[at])).to_vec();
     assert_eq!(run.get("'k'"), Some(value_of("2")));
     let again: Vec<Bytes> = [3, 0, 2, 1].map(|at: usize| run.bytes(&commands[at])).to_vec();
@@ -194,44 +192,41 @@ fn c1_writes_of_a_session_are_applied_in_the_order_of_the_log() {
 
 #[test]
 fn c1_a_copy_of_an_acknowledged_write_is_not_applied() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    let old = write(session, 1, 0, put(key_of("'k'"), value_of("'old'")));
+    let (mut run, session) = Run::with_session();
+    let old = write(session, 1, 0, put("'k'", "'old'"));
     run.bytes(&old);
-    run.outcome(session, 2, put(key_of("'k'"), value_of("'new'")));
+    run.outcome(session, 2, put("'k'", "'new'"));
     assert_eq!(run.apply(&old), KvReply::Stale);
     assert_eq!(run.get("'k'"), Some(value_of("'new'")));
 }
 
 #[test]
 fn c1_a_write_that_was_acknowledged_before_it_arrives_is_not_applied() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    let late = write(session, 1, 0, put(key_of("'k'"), value_of("'old'")));
-    run.outcome(session, 2, put(key_of("'other'"), value_of("1")));
+    let (mut run, session) = Run::with_session();
+    let late = write(session, 1, 0, put("'k'", "'old'"));
+    run.outcome(session, 2, put("'other'", "1"));
     assert_eq!(run.apply(&late), KvReply::Stale);
     assert_eq!(run.get("'k'"), None);
 }
 
 #[test]
 fn c1_the_acknowledged_number_never_decreases() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    run.bytes(&write(session, 5, 4, put(key_of("'k'"), value_of("5"))));
-    run.bytes(&write(session, 6, 1, put(key_of("'k'"), value_of("6"))));
+    let (mut run, session) = Run::with_session();
+    run.bytes(&write(session, 5, 4, put("'k'", "5")));
+    run.bytes(&write(session, 6, 1, put("'k'", "6")));
     let (_, session_state) = run.machine.sessions().next().unwrap();
     assert_eq!(session_state.acknowledged(), 4);
-    assert_eq!(run.apply(&write(session, 3, 1, put(key_of("'k'"), value_of("3")))), KvReply::Stale);
+    assert_eq!(run.apply(&write(session, 3, 1, put("'k'", "3"))), KvReply::Stale);
 }
 
 #[test]
 fn c1_a_restarted_client_gets_no_replies_of_its_old_session() {
     let mut run = Run::new(4, 1000);
     let former = run.open();
-    run.outcome(former, 1, put(key_of("'k'"), value_of("1")));
+    run.outcome(former, 1, put("'k'", "1"));
     let session = run.open();
     assert_ne!(session, former);
-    assert_eq!(run.outcome(session, 1, swap("'k'", "1", "2")), OperationOutcome::Swapped);
+    assert_eq!(run.outcome(session, 1, swap("'k'", "1", "2")), Swapped);
 }
 
 #[test]
@@ -239,7 +234,7 @@ fn c1_a_write_whose_reply_was_discarded_is_not_applied_again() {
     let mut run = Run::new(4, 300);
     let session = run.open();
     let value = raw_value(vec![b'x'; 200]);
-    run.bytes(&write(session, 1, 0, put(key_of("'k'"), value.clone())));
+    run.bytes(&write(session, 1, 0, raw_put(key_of("'k'"), value.clone())));
     let commands: Vec<KvCommand> =
         (2..=4).map(|number| write(session, number, 0, swap("'k'", "0", &number.to_string()))).collect();
     let replies: Vec<Bytes> = commands.iter().map(|command| run.bytes(command)).collect();
@@ -247,22 +242,21 @@ fn c1_a_write_whose_reply_was_discarded_is_not_applied_again() {
     assert_eq!(run.apply(&commands[0]), KvReply::Stale);
     assert_eq!(run.apply(&commands[1]), KvReply::Stale);
     assert_eq!(run.bytes(&commands[2]), replies[2]);
-    assert_eq!(run.apply(&write(session, 1, 0, put(key_of("'k'"), raw_value("y")))), KvReply::Stale);
+    assert_eq!(run.apply(&write(session, 1, 0, raw_put(key_of("'k'"), raw_value("y")))), KvReply::Stale);
     assert_eq!(run.get("'k'"), Some(value));
 
     // A single reply is stored even if it exceeds the limit.
     let mut run = Run::new(4, 10);
     let session = run.open();
-    let command = write(session, 1, 0, put(key_of("'k'"), raw_value("y")));
+    let command = write(session, 1, 0, raw_put(key_of("'k'"), raw_value("y")));
     assert_eq!(run.bytes(&command), run.bytes(&command));
 }
 
 #[test]
 fn c1_a_client_cannot_use_the_session_of_another() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     let request = OperationId { client: CLIENT + 1, session, number: 1 };
-    let operation = put(key_of("'k'"), value_of("1"));
+    let operation = put("'k'", "1");
     let before = run.machine.digest();
     assert_eq!(run.apply(&KvCommand::Write { request, acknowledged: 0, operation }), KvReply::SessionExpired);
     assert_eq!(run.machine.digest(), before);
@@ -274,7 +268,7 @@ fn write_numbers_out_of_range_are_refused_and_change_nothing() {
     let session = run.open();
     let before = run.machine.digest();
     for (number, acknowledged) in [(0, 0), (3, 3), (3, 4), (0, u64::MAX), (OUTSTANDING_MAX + 1, 0), (u64::MAX, 0)] {
-        let reply = run.apply(&write(session, number, acknowledged, put(key_of("1"), value_of("1"))));
+        let reply = run.apply(&write(session, number, acknowledged, put("1", "1")));
         assert!(matches!(reply, KvReply::Malformed { .. }), "{number} {acknowledged}: {reply}");
         assert_eq!(run.machine.digest(), before);
     }
@@ -282,23 +276,22 @@ fn write_numbers_out_of_range_are_refused_and_change_nothing() {
         assert!(matches!(run.apply(&write(session, number, 0, swap("1", "1", "1"))), KvReply::Done { .. }));
     }
     assert_eq!(run.machine.sessions().next().unwrap().1.replies().count(), 256);
-    assert_eq!(run.outcome(session, u64::MAX, put(key_of("1"), value_of("1"))), OperationOutcome::Success);
+    assert_eq!(run.outcome(session, u64::MAX, put("1", "1")), Success);
     assert_eq!(run.machine.sessions().next().unwrap().1.replies().count(), 1);
 }
 
 #[test]
 fn too_large_keys_and_values_are_refused_and_change_nothing() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     let key = |len| raw_key(vec![b'k'; len]);
     let value = |len| raw_value(vec![b'v'; len]);
     let literal = Key { canonical: "k".into(), literal: Some(vec![b'k'; KEY_BYTES_MAX + 1].into()) };
     let swap = |expected, new| Operation::CompareAndSwap { key: key(1), expected: value(expected), new: value(new) };
     let before = run.machine.digest();
     for operation in [
-        put(key(KEY_BYTES_MAX + 1), value(1)),
-        put(literal, value(1)),
-        put(key(1), value(VALUE_BYTES_MAX + 1)),
+        raw_put(key(KEY_BYTES_MAX + 1), value(1)),
+        raw_put(literal, value(1)),
+        raw_put(key(1), value(VALUE_BYTES_MAX + 1)),
         Operation::Delete { key: key(KEY_BYTES_MAX + 1) },
         swap(VALUE_BYTES_MAX + 1, 1),
         swap(1, VALUE_BYTES_MAX + 1),
@@ -306,7 +299,7 @@ fn too_large_keys_and_values_are_refused_and_change_nothing() {
         assert!(matches!(run.apply(&write(session, 1, 0, operation)), KvReply::Malformed { .. }));
         assert_eq!(run.machine.digest(), before);
     }
-    run.outcome(session, 1, put(key(KEY_BYTES_MAX), value(VALUE_BYTES_MAX)));
+    run.outcome(session, 1, raw_put(key(KEY_BYTES_MAX), value(VALUE_BYTES_MAX)));
     run.machine.clone().restore(&run.machine.snapshot()).unwrap();
 }
 
@@ -314,15 +307,15 @@ fn too_large_keys_and_values_are_refused_and_change_nothing() {
 fn c2_the_session_least_recently_used_in_the_log_expires() {
     let mut run = Run::new(3, 1000);
     let (first, second, third) = (run.open(), run.open(), run.open());
-    run.outcome(first, 1, put(key_of("1"), value_of("1")));
+    run.outcome(first, 1, put("1", "1"));
     let fourth = run.open();
-    assert_eq!(run.apply(&write(second, 1, 0, put(key_of("1"), value_of("2")))), KvReply::SessionExpired);
+    assert_eq!(run.apply(&write(second, 1, 0, put("1", "2"))), KvReply::SessionExpired);
     assert_eq!(run.get("1"), Some(value_of("1")));
     let open: Vec<u64> = run.machine.sessions().map(|(name, _)| name).collect();
     assert_eq!(open, [first, third, fourth]);
     // A retry counts as use, but a refused command does not.
-    run.bytes(&write(third, 0, 0, put(key_of("1"), value_of("2"))));
-    run.bytes(&write(first, 1, 0, put(key_of("1"), value_of("1"))));
+    run.bytes(&write(third, 0, 0, put("1", "2")));
+    run.bytes(&write(first, 1, 0, put("1", "1")));
     let fifth = run.open();
     let open: Vec<u64> = run.machine.sessions().map(|(name, _)| name).collect();
     assert_eq!(open, [first, fourth, fifth]);
@@ -343,7 +336,7 @@ fn c2_one_session_may_be_open_even_if_the_limit_is_0() {
     let mut run = Run::new(0, 0);
     run.open();
     let session = run.open();
-    assert_eq!(run.outcome(session, 1, put(key_of("1"), value_of("1"))), OperationOutcome::Success);
+    assert_eq!(run.outcome(session, 1, put("1", "1")), Success);
     assert_eq!(run.machine.sessions().count(), 1);
     Run::new(9, 9).machine.restore(&run.machine.snapshot()).unwrap();
 }
@@ -352,7 +345,7 @@ fn c2_one_session_may_be_open_even_if_the_limit_is_0() {
 fn c3_a_snapshot_contains_the_sessions_with_their_replies() {
     let mut run = Run::new(2, 1000);
     let (idle, session) = (run.open(), run.open());
-    run.outcome(session, 1, put(key_of("'k'"), value_of("1")));
+    run.outcome(session, 1, put("'k'", "1"));
     let command = write(session, 2, 1, swap("'k'", "1", "2"));
     let reply = run.bytes(&command);
 
@@ -361,25 +354,20 @@ fn c3_a_snapshot_contains_the_sessions_with_their_replies() {
     restored.index = run.index;
     assert_eq!(restored.machine.digest(), run.machine.digest());
     assert_eq!(restored.bytes(&command), reply);
-    assert_eq!(restored.apply(&write(session, 1, 0, put(key_of("'k'"), value_of("9")))), KvReply::Stale);
+    assert_eq!(restored.apply(&write(session, 1, 0, put("'k'", "9"))), KvReply::Stale);
     assert_eq!(restored.get("'k'"), Some(value_of("2")));
-    let written = Query::Written { key: key_of("'k'").canonical };
-    assert_eq!(
-        restored.query(&written),
-        QueryReply::Written { height: Some(4) },
-        "the height of the swap, not of its copy"
-    );
+    let written = restored.query(&Query::Written { key: key_of("'k'").canonical });
+    assert_eq!(written, QueryReply::Written { height: Some(4) }, "the height of the swap, not of its copy");
     // The snapshot also contains the limits and the number of opened sessions.
     assert_eq!(restored.open(), session + 1);
-    assert_eq!(restored.apply(&write(idle, 1, 0, put(key_of("'k'"), value_of("9")))), KvReply::SessionExpired);
+    assert_eq!(restored.apply(&write(idle, 1, 0, put("'k'", "9"))), KvReply::SessionExpired);
 }
 
 #[test]
 fn c3_a_snapshot_records_which_replies_were_discarded() {
     let mut run = Run::new(2, 0);
     let session = run.open();
-    let commands: Vec<KvCommand> =
-        (1..=2).map(|number| write(session, number, 0, put(key_of("'k'"), value_of("1")))).collect();
+    let commands: Vec<KvCommand> = (1..=2).map(|number| write(session, number, 0, put("'k'", "1"))).collect();
     let replies: Vec<Bytes> = commands.iter().map(|command| run.bytes(command)).collect();
     let mut restored = Run::new(1, 1);
     restored.machine.restore(&run.machine.snapshot()).unwrap();
@@ -389,13 +377,12 @@ fn c3_a_snapshot_records_which_replies_were_discarded() {
 
 #[test]
 fn s6_restoring_replaces_the_state() {
-    let mut old = Run::new(4, 1000);
-    let session = old.open();
-    old.outcome(session, 1, put(key_of("'kept'"), value_of("1")));
+    let (mut old, session) = Run::with_session();
+    old.outcome(session, 1, put("'kept'", "1"));
     let snapshot = old.machine.snapshot();
     old.open();
-    old.outcome(session, 2, put(key_of("'later'"), value_of("2")));
-    old.outcome(session, 3, Operation::Delete { key: key_of("'kept'") });
+    old.outcome(session, 2, put("'later'", "2"));
+    old.outcome(session, 3, delete("'kept'"));
     old.machine.restore(&snapshot).unwrap();
     assert_eq!(old.get("'later'"), None);
     assert_eq!(old.get("'kept'"), Some(value_of("1")));
@@ -405,10 +392,9 @@ fn s6_restoring_replaces_the_state() {
 
 #[test]
 fn s6_restoring_an_invalid_snapshot_fails_and_changes_nothing() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    run.outcome(session, 1, put(key_of("'a'"), value_of("1")));
-    run.outcome(session, 2, put(key_of("'b'"), value_of("2")));
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, put("'a'", "1"));
+    run.outcome(session, 2, put("'b'", "2"));
     let good = run.machine.snapshot();
     let mut longer = good.clone();
     longer.push(0);
@@ -435,28 +421,23 @@ fn s6_the_error_for_another_snapshot_format_names_it() {
 fn s6_equal_states_have_equal_digests_whatever_their_history() {
     let (mut one, mut other) = (Run::new(4, 0), Run::new(4, 0));
     let session = (one.open(), other.open()).0;
-    let digests = |runs: [&Run; 2]| runs.map(|run| run.machine.digest());
-    let delete = |key| Operation::Delete { key: key_of(key) };
-    one.outcome(session, 1, put(key_of("1"), value_of("'x'")));
-    one.outcome(session, 2, put(key_of("2"), value_of("'y'")));
+    one.outcome(session, 1, put("1", "'x'"));
+    one.outcome(session, 2, put("2", "'y'"));
     one.outcome(session, 3, delete("1"));
     other.outcome(session, 1, delete("3"));
-    other.outcome(session, 2, transaction([put(key_of("2"), value_of("'x'")), put(key_of("2"), value_of("'y'"))]));
+    other.outcome(session, 2, transaction([put("2", "'x'"), put("2", "'y'")]));
     // The stored reply to the last write still differs.
     other.outcome(session, 3, delete("2"));
-    let [left, right] = digests([&one, &other]);
-    assert_ne!(left, right);
+    assert_ne!(one.machine.digest(), other.machine.digest());
     for (number, key) in [(4, "4"), (5, "2")] {
-        one.outcome(session, number, put(key_of(key), value_of("'y'")));
-        other.outcome(session, number, put(key_of(key), value_of("'y'")));
+        one.outcome(session, number, put(key, "'y'"));
+        other.outcome(session, number, put(key, "'y'"));
     }
-    let [left, right] = digests([&one, &other]);
-    assert_eq!(left, right);
+    assert_eq!(one.machine.digest(), other.machine.digest());
     // The literal of a key is part of the state.
-    one.outcome(session, 6, put(key_of("3"), value_of("1")));
-    other.outcome(session, 6, put(key_of("3.0"), value_of("1")));
-    let [left, right] = digests([&one, &other]);
-    assert_ne!(left, right);
+    one.outcome(session, 6, put("3", "1"));
+    other.outcome(session, 6, put("3.0", "1"));
+    assert_ne!(one.machine.digest(), other.machine.digest());
 }
 
 fn chunks(machine: &mut KvMachine, bytes: usize) -> Vec<u8> {
@@ -469,10 +450,9 @@ fn chunks(machine: &mut KvMachine, bytes: usize) -> Vec<u8> {
 
 #[test]
 fn i12_writing_a_snapshot_detects_damaged_memory() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     for (number, key) in (1..).zip(["'a'", "'b'", "'c'"]) {
-        run.bytes(&write(session, number, 0, put(key_of(key), value_of("1"))));
+        run.bytes(&write(session, number, 0, put(key, "1")));
     }
     let intact = run.machine.digest();
     assert_eq!(chunks(&mut run.machine, 10), run.machine.snapshot());
@@ -487,7 +467,7 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
     // The snapshot contains the value from before the write, which was intact.
     set(&mut run, "1");
     run.machine.begin_snapshot();
-    run.bytes(&write(session, 4, 0, put(key_of("'b'"), value_of("2"))));
+    run.bytes(&write(session, 4, 0, put("'b'", "2")));
     while run.machine.next_snapshot_chunk(10).is_some() {}
     assert_eq!(run.machine.snapshot_digest(), Some(intact));
 }
@@ -499,9 +479,8 @@ fn i12_the_digest_does_not_depend_on_the_snapshot_format() {
     let sums = [[0; 16]; 2].concat();
     assert_eq!(machine.digest().0, <[u8; 32]>::from(Sha256::digest([numbers, sums].concat())));
     // Later versions must compute the same digest.
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    run.outcome(session, 1, put(key_of("'k'"), value_of("1")));
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, put("'k'", "1"));
     assert_eq!(run.machine.digest().to_string(), "d180694e53fc7e2fb5a638390f49332f689307fc6a2ce0a36c6a45a0e14e6849");
 }
 
@@ -509,14 +488,13 @@ fn i12_the_digest_does_not_depend_on_the_snapshot_format() {
 #[test]
 fn each_chunk_skips_only_a_few_new_keys() {
     for (first, last) in [("a", "z"), ("a", "b")] {
-        let mut run = Run::new(4, 1000);
-        let session = run.open();
-        run.outcome(session, 1, put(raw_key(first), raw_value("v")));
-        run.outcome(session, 2, put(raw_key(last), raw_value("v")));
+        let (mut run, session) = Run::with_session();
+        run.outcome(session, 1, raw_put(raw_key(first), raw_value("v")));
+        run.outcome(session, 2, raw_put(raw_key(last), raw_value("v")));
         let whole = run.machine.snapshot();
         let mut given = run.machine.begin_snapshot().to_vec();
         for new in 0..1000 {
-            run.outcome(session, new + 3, put(raw_key(format!("k{new}")), raw_value("v")));
+            run.outcome(session, new + 3, raw_put(raw_key(format!("k{new}")), raw_value("v")));
         }
         let saved = |run: &Run| run.machine.store.snapshot.as_ref().unwrap().saved_keys();
         let mut most = 0;
@@ -590,7 +568,7 @@ fn a_scan_returns_the_keys_in_order_page_by_page() {
     let mut run = Run::new(4, 100_000);
     let session = run.open();
     for (number, key) in (1..).zip(["b", "a2", "a", "c", "a1", "aa"]) {
-        run.outcome(session, number, put(raw_key(key), raw_value("v")));
+        run.outcome(session, number, raw_put(raw_key(key), raw_value("v")));
     }
     let keys = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>();
     assert_eq!(run.scan(None, None, 9), (keys(&["a", "a1", "a2", "aa", "b", "c"]), false));
@@ -608,33 +586,26 @@ fn a_scan_returns_the_keys_in_order_page_by_page() {
 
 #[test]
 fn a_page_is_limited_in_bytes_but_has_at_least_one_pair() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     let value = raw_value(vec![b'v'; VALUE_BYTES_MAX]);
-    run.outcome(session, 1, put(raw_key("a"), value.clone()));
-    run.outcome(session, 2, put(raw_key("b"), raw_value("v")));
-    run.outcome(session, 3, put(raw_key("c"), raw_value(value.0.slice(..SCAN_BYTES_MAX - 3))));
+    run.outcome(session, 1, raw_put(raw_key("a"), value.clone()));
+    run.outcome(session, 2, raw_put(raw_key("b"), raw_value("v")));
+    run.outcome(session, 3, raw_put(raw_key("c"), raw_value(value.0.slice(..SCAN_BYTES_MAX - 3))));
     assert_eq!(run.scan(None, None, 9), (vec!["a".into()], true));
     assert_eq!(run.scan(None, Some("a"), 9), (vec!["b".into(), "c".into()], false));
-    run.outcome(session, 4, put(raw_key("b"), raw_value("v2")));
+    run.outcome(session, 4, raw_put(raw_key("b"), raw_value("v2")));
     assert_eq!(run.scan(None, Some("a"), 9), (vec!["b".into()], true));
 }
 
 #[test]
 fn replies_are_readable() {
-    let done = KvReply::Done { outcome: OperationOutcome::Success, height: 12, hash: at(0xab).digest };
+    let done = KvReply::Done { outcome: Success, height: 12, hash: at(0xab).digest };
     assert_eq!(done.to_string(), "success (block 12, abababab)");
-    let missing = KvReply::Done { outcome: OperationOutcome::NotSwapped { actual: None }, height: 3, hash: None };
+    let missing = KvReply::Done { outcome: NotSwapped { actual: None }, height: 3, hash: None };
     assert_eq!(missing.to_string(), "not swapped: the key does not exist (block 3)");
-    let failed = OperationOutcome::Transaction {
-        committed: false,
-        outcomes: vec![OperationOutcome::NotSwapped { actual: None }],
-    };
+    let failed = Transaction { committed: false, outcomes: vec![NotSwapped { actual: None }] };
     assert_eq!(failed.to_string(), "nothing changed: the condition of operation 1 is not met");
-    let done = OperationOutcome::Transaction {
-        committed: true,
-        outcomes: vec![OperationOutcome::Success, OperationOutcome::Swapped],
-    };
+    let done = Transaction { committed: true, outcomes: vec![Success, Swapped] };
     assert_eq!(done.to_string(), "committed: 2 operations");
 }
 
@@ -644,59 +615,50 @@ fn transaction(operations: impl Into<Vec<SingleOperation>>) -> Operation {
 
 #[test]
 fn each_operation_of_a_transaction_sees_the_changes_of_those_before_it() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    let delete = Operation::Delete { key: key_of("'a'") };
-    let all = [put(key_of("'a'"), value_of("1")), swap("'a'", "1", "2"), put(key_of("'b'"), value_of("3")), delete];
-    let outcomes = vec![
-        OperationOutcome::Success,
-        OperationOutcome::Swapped,
-        OperationOutcome::Success,
-        OperationOutcome::Deleted { existed: true },
-    ];
+    let (mut run, session) = Run::with_session();
+    let all = [put("'a'", "1"), swap("'a'", "1", "2"), put("'b'", "3"), delete("'a'")];
+    let outcomes = vec![Success, Swapped, Success, Deleted { existed: true }];
     let outcome = run.outcome(session, 1, transaction(all));
-    assert_eq!(outcome, OperationOutcome::Transaction { committed: true, outcomes });
+    assert_eq!(outcome, Transaction { committed: true, outcomes });
     assert_eq!((run.get("'a'"), run.get("'b'")), (None, Some(value_of("3"))));
     let outcome = run.outcome(session, 2, transaction([]));
-    assert_eq!(outcome, OperationOutcome::Transaction { committed: true, outcomes: vec![] });
+    assert_eq!(outcome, Transaction { committed: true, outcomes: vec![] });
 }
 
 #[test]
 fn a_transaction_with_a_failed_swap_changes_nothing() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    run.outcome(session, 1, put(key_of("1"), value_of("'a'")));
-    run.outcome(session, 2, put(key_of("2"), value_of("'b'")));
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, put("1", "'a'"));
+    run.outcome(session, 2, put("2", "'b'"));
     let before: Vec<Pair> = run.machine.pairs().collect();
     let all = [
-        put(key_of("3"), value_of("'new'")),
-        put(key_of("3"), value_of("'newer'")),
+        put("3", "'new'"),
+        put("3", "'newer'"),
         // If this were not undone, the literal of the key would change.
-        Operation::Delete { key: key_of("1") },
-        put(key_of("True"), value_of("'c'")),
+        delete("1"),
+        put("True", "'c'"),
         swap("2", "'b'", "'c'"),
         swap("2", "'b'", "'d'"),
-        Operation::Delete { key: key_of("2") },
+        delete("2"),
     ];
     let outcomes = vec![
-        OperationOutcome::Success,
-        OperationOutcome::Success,
-        OperationOutcome::Deleted { existed: true },
-        OperationOutcome::Success,
-        OperationOutcome::Swapped,
-        OperationOutcome::NotSwapped { actual: Some(value_of("'c'")) },
+        Success,
+        Success,
+        Deleted { existed: true },
+        Success,
+        Swapped,
+        NotSwapped { actual: Some(value_of("'c'")) },
     ];
     let outcome = run.outcome(session, 3, transaction(all));
-    assert_eq!(outcome, OperationOutcome::Transaction { committed: false, outcomes });
+    assert_eq!(outcome, Transaction { committed: false, outcomes });
     assert_eq!(run.machine.pairs().collect::<Vec<_>>(), before);
 }
 
 #[test]
 fn c1_a_transaction_is_applied_once() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    run.outcome(session, 1, put(key_of("'k'"), value_of("1")));
-    let command = write(session, 2, 1, transaction([swap("'k'", "1", "2"), put(key_of("'l'"), value_of("1"))]));
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, put("'k'", "1"));
+    let command = write(session, 2, 1, transaction([swap("'k'", "1", "2"), put("'l'", "1")]));
     let first = run.bytes(&command);
     assert_eq!(run.bytes(&command), first);
     assert_eq!(run.get("'k'"), Some(value_of("2")));
@@ -704,10 +666,9 @@ fn c1_a_transaction_is_applied_once() {
 
 #[test]
 fn a_transaction_is_limited_in_number_and_in_size() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     let value = |bytes| raw_value(vec![7; bytes]);
-    let puts = |count: usize, bytes| transaction(vec![put(raw_key("k"), value(bytes)); count]);
+    let puts = |count: usize, bytes| transaction(vec![raw_put(raw_key("k"), value(bytes)); count]);
     let whole = VALUE_BYTES_MAX - 1;
     for (operation, error) in [
         (puts(1025, 0), Some("the transaction has too many operations: the limit is 1024")),
@@ -726,17 +687,16 @@ fn a_transaction_is_limited_in_number_and_in_size() {
 
 #[test]
 fn n5_the_replies_and_the_undo_copies_of_a_transaction_are_limited() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
-    run.outcome(session, 1, put(raw_key("k"), raw_value(vec![7; SCAN_BYTES_MAX])));
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, raw_put(raw_key("k"), raw_value(vec![7; SCAN_BYTES_MAX])));
     let get = || Operation::Read { query: Query::Get { key: Bytes::from("k") }.into(), expected: None };
-    let outcome = run.outcome(session, 2, transaction([get(), get(), put(raw_key("l"), raw_value("v"))]));
-    let OperationOutcome::Transaction { committed: true, outcomes } = outcome else { panic!("{outcome}") };
+    let outcome = run.outcome(session, 2, transaction([get(), get(), raw_put(raw_key("l"), raw_value("v"))]));
+    let Transaction { committed: true, outcomes } = outcome else { panic!("{outcome}") };
     let too_large =
         |outcome: &SingleOutcome| matches!(outcome, OperationOutcome::Read { reply: QueryReply::Malformed { .. }, .. });
     assert_eq!(outcomes.iter().map(too_large).collect::<Vec<_>>(), [false, true, false]);
     for (writes, is_accepted) in [(128, true), (129, false)] {
-        let mut operations = vec![put(raw_key("k"), raw_value("v")); writes];
+        let mut operations = vec![raw_put(raw_key("k"), raw_value("v")); writes];
         operations.push(Operation::CompareAndSwap { key: raw_key("k"), expected: raw_value("v"), new: raw_value("w") });
         let reply = run.apply(&write(session, run.index, run.index - 1, transaction(operations)));
         assert_eq!(matches!(reply, KvReply::Done { .. }), is_accepted, "{reply}");
@@ -745,8 +705,7 @@ fn n5_the_replies_and_the_undo_copies_of_a_transaction_are_limited() {
 
 #[test]
 fn n2_deeply_nested_transactions_are_refused() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     // Recursion to this depth would overflow the stack.
     let flat = write(session, 1, 0, transaction([])).encode();
     let (head, level) = flat.split_at(flat.len() - 12);
@@ -759,29 +718,24 @@ fn n2_deeply_nested_transactions_are_refused() {
 
 #[test]
 fn c1_a_retried_addition_is_applied_once_and_has_the_same_reply() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     let add = |number, amount| write(session, number, number - 1, Operation::Add { key: key_of("'k'"), amount });
     let first = run.bytes(&add(1, 5));
     assert_eq!(run.bytes(&add(1, 5)), first);
-    assert_eq!(
-        run.outcome(session, 2, Operation::Add { key: key_of("'k'"), amount: -7 }),
-        OperationOutcome::Added { sum: -2 }
-    );
+    assert_eq!(run.outcome(session, 2, Operation::Add { key: key_of("'k'"), amount: -7 }), Added { sum: -2 });
     assert_eq!(run.get("'k'"), Some(Value::from(&Literal::Bytes(b"-2".to_vec()))));
     run.outcome(session, 3, Operation::Put { key: key_of("'k'"), value: Value::from(&Literal::None) });
     let refused = Operation::Add { key: key_of("'k'"), amount: 1 };
-    let both = transaction([refused.clone(), Operation::Delete { key: key_of("'k'") }]);
-    assert_eq!(run.outcome(session, 4, refused.into()), OperationOutcome::NotAdded);
+    let both = transaction([refused.clone(), delete("'k'")]);
+    assert_eq!(run.outcome(session, 4, refused.into()), NotAdded);
     // Only a failed compare-and-swap aborts a transaction.
-    let outcomes = vec![OperationOutcome::NotAdded, OperationOutcome::Deleted { existed: true }];
-    assert_eq!(run.outcome(session, 5, both), OperationOutcome::Transaction { committed: true, outcomes });
+    let outcomes = vec![NotAdded, Deleted { existed: true }];
+    assert_eq!(run.outcome(session, 5, both), Transaction { committed: true, outcomes });
 }
 
 #[test]
 fn several_queries_get_as_many_replies_as_the_limit_allows() {
-    let mut run = Run::new(4, 1000);
-    let session = run.open();
+    let (mut run, session) = Run::with_session();
     let value = raw_value(vec![7; VALUE_BYTES_MAX / 2]);
     run.outcome(session, 1, Operation::Put { key: key_of("'k'"), value: value.clone() });
     let get = || Query::Get { key: key_of("'k'").canonical };
@@ -803,12 +757,8 @@ fn n8_the_replies_of_all_sessions_share_one_budget() {
     const VALUE: usize = 1_000_000;
     let mut run = Run::new(4096, 1 << 20);
     let first = run.open();
-    let value = Value(Bytes::from(vec![b'x'; VALUE]));
-    run.outcome(first, 1, Operation::Put { key: key_of("'a'"), value });
-    let swap = || {
-        let (expected, new) = (Value(Bytes::from_static(b"y")), Value(Bytes::from_static(b"z")));
-        Operation::CompareAndSwap { key: key_of("'a'"), expected, new }
-    };
+    run.outcome(first, 1, raw_put(key_of("'a'"), raw_value(vec![b'x'; VALUE])));
+    let swap = || Operation::CompareAndSwap { key: key_of("'a'"), expected: raw_value("y"), new: raw_value("z") };
     let sessions: Vec<u64> = (0..200).map(|_| run.open()).collect();
     for session in &sessions {
         run.outcome(*session, 1, swap());
