@@ -71,7 +71,7 @@ pub struct BlockProof {
     /// The head of the chain.
     pub head: ChainHead,
     /// The block with its content.
-    #[serde(with = "text::block")]
+    #[serde(with = "text::BlockText")]
     pub block: Block,
     /// The siblings from the leaf to the root.
     #[serde(with = "text::digests")]

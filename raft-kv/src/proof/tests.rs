@@ -56,7 +56,9 @@ fn split(len: usize) -> usize {
     len.next_power_of_two() / 2
 }
 
-fn chain(len: u64) -> (Vec<Block>, Tree, Vec<ChainHead>) {
+type Chain = (Vec<Block>, Tree, Vec<ChainHead>);
+
+fn chain(len: u64) -> Chain {
     let (mut tree, mut small) = (Tree::keeping_nodes(), Tree::new());
     let (mut blocks, mut heads, mut prev_hash) = (Vec::new(), Vec::new(), Digest([0; 32]));
     for height in 0..len {
@@ -73,8 +75,19 @@ fn chain(len: u64) -> (Vec<Block>, Tree, Vec<ChainHead>) {
     (blocks, tree, heads)
 }
 
-fn hashes(blocks: &[Block]) -> Vec<Digest> {
-    blocks.iter().map(|block| block.hash).collect()
+/// Checks the root of `head`, and both kinds of proof from the blocks at these heights to it.
+fn assert_matches_the_rfc((blocks, tree, heads): &Chain, head: usize, heights: impl IntoIterator<Item = usize>) {
+    let hashes: Vec<Digest> = blocks[..=head].iter().map(|block| block.hash).collect();
+    let head = &heads[head];
+    assert_eq!(head.root, naive_root(&hashes), "{} blocks", hashes.len());
+    for height in heights {
+        let proof = tree.prove_block(&blocks[height], head).unwrap();
+        assert_eq!(proof.path, naive_path(height, &hashes));
+        assert_eq!(proof.verify_for(&head.id()), Ok(()));
+        let proof = tree.prove_prefix(&heads[height], head).unwrap();
+        assert_eq!(proof.path, naive_subproof(height + 1, &hashes, true));
+        assert_eq!(proof.verify_for(&heads[height].id()), Ok(()));
+    }
 }
 
 fn is_valid(text: &[u8], trusted: &Digest) -> bool {
@@ -87,21 +100,8 @@ fn is_valid(text: &[u8], trusted: &Digest) -> bool {
 
 #[test]
 fn all_proofs_of_small_chains_match_the_rfc() {
-    let (blocks, tree, heads) = chain(33);
-    for (size, head) in (1..).zip(&heads) {
-        let hashes = hashes(&blocks[..size]);
-        assert_eq!(head.root, naive_root(&hashes), "{size} blocks");
-        for block in &blocks[..size] {
-            let proof = tree.prove_block(block, head).unwrap();
-            assert_eq!(proof.path, naive_path(block.height.0 as usize, &hashes));
-            assert_eq!(proof.verify_for(&head.id()), Ok(()));
-        }
-        for older in &heads[..size] {
-            let proof = tree.prove_prefix(older, head).unwrap();
-            assert_eq!(proof.path, naive_subproof(older.size() as usize, &hashes, true));
-            assert_eq!(proof.verify_for(&older.id()), Ok(()));
-        }
-    }
+    let chain = chain(33);
+    (0..33).for_each(|head| assert_matches_the_rfc(&chain, head, 0..=head));
 }
 
 /// The expected values were computed with Python's hashlib. They must never change.
@@ -265,20 +265,8 @@ fn extreme_heights_never_panic() {
 
 proptest! {
     #[test]
-    fn proofs_of_longer_chains_match_the_rfc(
-        len in 1_u64..400, at in any::<prop::sample::Index>(), older in any::<prop::sample::Index>(),
-    ) {
-        let (blocks, tree, heads) = chain(len);
-        let (head, hashes) = (*heads.last().unwrap(), hashes(&blocks));
-        prop_assert_eq!(head.root, naive_root(&hashes));
-        let at = at.index(blocks.len());
-        let proof = tree.prove_block(&blocks[at], &head).unwrap();
-        prop_assert_eq!(&proof.path, &naive_path(at, &hashes));
-        prop_assert_eq!(proof.verify_for(&head.id()), Ok(()));
-        let older = heads[older.index(heads.len())];
-        let proof = tree.prove_prefix(&older, &head).unwrap();
-        prop_assert_eq!(&proof.path, &naive_subproof(older.size() as usize, &hashes, true));
-        prop_assert_eq!(proof.verify_for(&older.id()), Ok(()));
+    fn proofs_of_longer_chains_match_the_rfc(len in 1_usize..400, heights: [prop::sample::Index; 2]) {
+        assert_matches_the_rfc(&chain(len as u64), len - 1, heights.map(|height| height.index(len)));
     }
 
     #[test]

@@ -22,10 +22,10 @@ pub(super) struct HeadText {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct BlockText {
-    height: u64,
-    term: u64,
+#[serde(remote = "Block", deny_unknown_fields)]
+pub(super) struct BlockText {
+    height: LogIndex,
+    term: Term,
     kind: u8,
     #[serde(with = "digest")]
     prev_hash: Digest,
@@ -57,14 +57,14 @@ impl TryFrom<HeadText> for ChainHead {
     }
 }
 
-pub(super) mod digest {
+mod digest {
     use super::*;
 
-    pub(in super::super) fn serialize<S: Serializer>(digest: &Digest, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(digest: &Digest, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() { serializer.collect_str(digest) } else { digest.serialize(serializer) }
     }
 
-    pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Digest, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Digest, D::Error> {
         if !deserializer.is_human_readable() {
             return Digest::deserialize(deserializer);
         }
@@ -105,22 +105,6 @@ mod payload {
         }
         let bytes = from_hex(&String::deserialize(deserializer)?).map(Bytes::from);
         bytes.ok_or_else(|| D::Error::custom("the payload is not lower-case hexadecimal"))
-    }
-}
-
-pub(super) mod block {
-    use super::*;
-
-    pub(in super::super) fn serialize<S: Serializer>(block: &Block, serializer: S) -> Result<S::Ok, S::Error> {
-        let Block { height, term, kind, prev_hash, hash, payload } = block;
-        let (prev_hash, hash, payload) = (*prev_hash, *hash, payload.clone());
-        BlockText { height: height.0, term: term.0, kind: *kind, prev_hash, hash, payload }.serialize(serializer)
-    }
-
-    pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Block, D::Error> {
-        let BlockText { height, term, kind, prev_hash, hash, payload } = BlockText::deserialize(deserializer)?;
-        let (height, term) = (LogIndex(height), Term(term));
-        Ok(Block { height, term, kind, prev_hash, hash, payload })
     }
 }
 
