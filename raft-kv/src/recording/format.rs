@@ -1,5 +1,6 @@
 //! Encoding of a recording.
 
+use bytes::Buf as _;
 use raft_core::Action;
 
 use super::Fingerprint;
@@ -14,7 +15,7 @@ pub(super) const FRAME_HEADER_LEN: usize = 12;
 pub(super) const VERSION: u32 = 11;
 
 /// The longest step, after a frame's worth of shorter ones.
-pub(super) const MAX_BODY_LEN: usize = 2 * codec::ENCODED_BYTES_MAX;
+const MAX_BODY_LEN: usize = 2 * codec::ENCODED_BYTES_MAX;
 
 pub(super) const START: u8 = 0;
 pub(super) const STEPS: u8 = 1;
@@ -22,62 +23,35 @@ pub(super) const ENDING: u8 = 2;
 
 const FILE_MAGIC: [u8; 8] = *b"raftrec\n";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FileHeader {
-    Known,
-    OtherVersion(u32),
-    Invalid,
-}
-
-pub(super) fn file_header() -> Vec<u8> {
+pub(super) fn file_header(version: u32) -> Vec<u8> {
     let mut bytes = FILE_MAGIC.to_vec();
-    bytes.extend(VERSION.to_le_bytes());
+    bytes.extend(version.to_le_bytes());
     bytes.extend(crc32c(&bytes).to_le_bytes());
     bytes
 }
 
-pub(super) fn parse_file_header(bytes: &[u8; FILE_HEADER_LEN]) -> FileHeader {
-    let (covered, crc) = bytes.split_at(12);
-    let (magic, version) = covered.split_at(8);
-    match number(version) {
-        Some(version) if magic == FILE_MAGIC && number(crc) == Some(crc32c(covered)) => {
-            if version == VERSION {
-                FileHeader::Known
-            } else {
-                FileHeader::OtherVersion(version)
-            }
-        }
-        _ => FileHeader::Invalid,
-    }
+/// Returns the version.
+pub(super) fn parse_file_header(bytes: &[u8]) -> Option<u32> {
+    let version = bytes.strip_prefix(&FILE_MAGIC)?.try_get_u32_le().ok()?;
+    (bytes == file_header(version)).then_some(version)
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RecordingFrameHeader {
-    pub(super) len: usize,
-    body_crc: u32,
+/// The header and body of a frame at offset `at`.
+pub(super) fn frame(at: u64, body: &[u8]) -> Vec<u8> {
+    [&frame_header(at, u32::try_from(body.len()).unwrap_or(u32::MAX), crc32c(body)), body].concat()
 }
 
-impl RecordingFrameHeader {
-    /// Returns `None` unless these bytes were written for offset `at`.
-    pub(super) fn parse(at: u64, bytes: &[u8; FRAME_HEADER_LEN]) -> Option<Self> {
-        let (fields, crc) = bytes.split_at(8);
-        let (len, body_crc) = fields.split_at(4);
-        let len = usize::try_from(number(len)?).ok()?;
-        let written = number(crc)? == crc32c_of_both(&at.to_le_bytes(), fields);
-        let body_crc = number(body_crc)?;
-        (written && len <= MAX_BODY_LEN).then_some(Self { len, body_crc })
-    }
-
-    pub(super) fn matches(&self, body: &[u8]) -> bool {
-        body.len() == self.len && crc32c(body) == self.body_crc
-    }
-}
-
-pub(super) fn frame_header(at: u64, body: &[u8]) -> Vec<u8> {
-    let mut bytes = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes().to_vec();
-    bytes.extend(crc32c(body).to_le_bytes());
+fn frame_header(at: u64, body_len: u32, body_crc: u32) -> Vec<u8> {
+    let mut bytes = [body_len, body_crc].map(u32::to_le_bytes).concat();
     bytes.extend(crc32c_of_both(&at.to_le_bytes(), &bytes).to_le_bytes());
     bytes
+}
+
+/// Returns the length and checksum of the body, if these bytes were written for offset `at`.
+pub(super) fn parse_frame_header(at: u64, bytes: &[u8]) -> Option<(usize, u32)> {
+    let mut fields = bytes;
+    let (len, crc) = (fields.try_get_u32_le().ok()?, fields.try_get_u32_le().ok()?);
+    (bytes == frame_header(at, len, crc) && len as usize <= MAX_BODY_LEN).then_some((len as usize, crc))
 }
 
 pub(super) fn fingerprint(actions: &[Action], scratch: &mut Vec<u8>) -> Fingerprint {
@@ -89,7 +63,3 @@ pub(super) fn fingerprint(actions: &[Action], scratch: &mut Vec<u8>) -> Fingerpr
 }
 
 const SCRATCH_KEPT: usize = 1 << 20;
-
-fn number(bytes: &[u8]) -> Option<u32> {
-    bytes.try_into().ok().map(u32::from_le_bytes)
-}

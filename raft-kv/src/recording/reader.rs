@@ -5,11 +5,11 @@ use std::io::{BufReader, Read};
 use std::path::Path;
 
 use super::format::{
-    ENDING, FILE_HEADER_LEN, FRAME_HEADER_LEN, FileHeader, RecordingFrameHeader, START, STEPS, VERSION,
-    parse_file_header,
+    ENDING, FILE_HEADER_LEN, FRAME_HEADER_LEN, START, STEPS, VERSION, parse_file_header, parse_frame_header,
 };
 use super::{RecordedStep, RecordingEnd, RecordingStart};
-use crate::codec::{CodecError, decode_compact_next};
+use crate::codec::decode_compact_next;
+use crate::crc::crc32c;
 
 /// An open recording.
 #[derive(Debug)]
@@ -86,21 +86,16 @@ impl<R: Read> Recording<R> {
     /// # Errors
     /// The input cannot be read, is damaged, or is no recording of this version.
     pub fn new(mut input: R) -> Result<Self, RecordingError> {
-        let mut header = [0; FILE_HEADER_LEN];
-        if fill(&mut input, &mut header)? < FILE_HEADER_LEN {
-            return Err(RecordingError::NotARecording);
-        }
-        match parse_file_header(&header) {
-            FileHeader::Known => {}
-            FileHeader::OtherVersion(found) => return Err(RecordingError::OtherVersion { found }),
-            FileHeader::Invalid => return Err(RecordingError::NotARecording),
+        match parse_file_header(&read_up_to(&mut input, FILE_HEADER_LEN)?) {
+            Some(VERSION) => {}
+            Some(found) => return Err(RecordingError::OtherVersion { found }),
+            None => return Err(RecordingError::NotARecording),
         }
         let mut at = FILE_HEADER_LEN as u64;
-        let frame = at;
-        let damaged = |what: String| RecordingError::Damaged { at: frame, steps: 0, what };
+        let damaged = move |what: String| RecordingError::Damaged { at, steps: 0, what };
         let body = match next_frame(&mut input, &mut at)? {
             RecordingFrame::Body(body) => body,
-            RecordingFrame::EndOfFile | RecordingFrame::Torn { .. } => return Err(RecordingError::Empty),
+            RecordingFrame::End(_) => return Err(RecordingError::Empty),
             RecordingFrame::Damaged => return Err(damaged("the first frame has an invalid checksum".into())),
         };
         let start = match body.split_first() {
@@ -132,26 +127,25 @@ impl<R: Read> Recording<R> {
     /// The file cannot be read, or is damaged.
     pub fn next_step(&mut self) -> Result<Option<RecordedStep>, RecordingError> {
         while self.done >= self.body.len() {
-            if self.tail.is_some() || !self.next_body()? {
+            if self.tail.is_some() {
                 return Ok(None);
             }
+            self.tail = self.next_body()?;
         }
-        let at = self.at;
         let mut rest = self.body.get(self.done..).unwrap_or_default();
-        let decoded = decode_compact_next(&mut rest)
-            .and_then(|event| decode_compact_next(&mut rest).map(|(answers, actions)| (event, answers, actions)));
-        let (event, answers, actions) = decoded.map_err(|error| self.damaged(at, &error))?;
+        let event = decode_compact_next(&mut rest).map_err(|error| self.damaged(self.at, &error))?;
+        let (answers, actions) = decode_compact_next(&mut rest).map_err(|error| self.damaged(self.at, &error))?;
         self.done = self.body.len().saturating_sub(rest.len());
         self.steps = self.steps.saturating_add(1);
         Ok(Some(RecordedStep { number: self.steps, millis: self.millis, event, answers, actions }))
     }
 
-    fn next_body(&mut self) -> Result<bool, RecordingError> {
+    /// Reads the next frame. Returns the tail if the recording ends there.
+    fn next_body(&mut self) -> Result<Option<RecordingTail>, RecordingError> {
         let at = self.at;
         let body = match next_frame(&mut self.input, &mut self.at)? {
             RecordingFrame::Body(body) => body,
-            RecordingFrame::EndOfFile => return Ok(self.end(RecordingTail::Killed)),
-            RecordingFrame::Torn { bytes } => return Ok(self.end(RecordingTail::Torn { bytes })),
+            RecordingFrame::End(tail) => return Ok(Some(tail)),
             RecordingFrame::Damaged => return Err(self.damaged(at, &"the frame has an invalid checksum")),
         };
         match body.split_first() {
@@ -159,19 +153,14 @@ impl<R: Read> Recording<R> {
                 self.millis = decode_compact_next(&mut rest).map_err(|error| self.damaged(at, &error))?;
                 self.done = body.len().saturating_sub(rest.len());
                 self.body = body;
-                Ok(true)
+                Ok(None)
             }
             Some((&ENDING, mut rest)) => {
-                let ending = decode_compact_next(&mut rest).map_err(|error: CodecError| self.damaged(at, &error))?;
-                Ok(self.end(RecordingTail::Ended(ending)))
+                let ending = decode_compact_next(&mut rest).map_err(|error| self.damaged(at, &error))?;
+                Ok(Some(RecordingTail::Ended(ending)))
             }
             _ => Err(self.damaged(at, &"unknown kind of frame")),
         }
-    }
-
-    fn end(&mut self, tail: RecordingTail) -> bool {
-        self.tail = Some(tail);
-        false
     }
 
     fn damaged(&self, at: u64, what: &impl ToString) -> RecordingError {
@@ -191,67 +180,46 @@ impl std::fmt::Display for RecordingTail {
 
 enum RecordingFrame {
     Body(Vec<u8>),
-    EndOfFile,
-    Torn { bytes: u64 },
+    End(RecordingTail),
     Damaged,
 }
 
 fn next_frame(input: &mut impl Read, at: &mut u64) -> std::io::Result<RecordingFrame> {
-    let mut header = [0; FRAME_HEADER_LEN];
-    let read = fill(input, &mut header)?;
     let frame_at = *at;
-    *at = at.saturating_add(len(read));
-    if read == 0 {
-        return Ok(RecordingFrame::EndOfFile);
-    }
-    if read < FRAME_HEADER_LEN {
-        return Ok(RecordingFrame::Torn { bytes: len(read) });
-    }
-    let Some(parsed) = RecordingFrameHeader::parse(frame_at, &header) else {
-        // A power failure may leave zeros at the end.
-        let is_zeros = header == [0; FRAME_HEADER_LEN];
-        return torn_if_last(input, len(read), is_zeros);
+    let header = read_up_to(input, FRAME_HEADER_LEN)?;
+    *at = at.saturating_add(header.len() as u64);
+    let is_cut_off = match parse_frame_header(frame_at, &header) {
+        Some((len, crc)) => {
+            let body = read_up_to(input, len)?;
+            *at = at.saturating_add(body.len() as u64);
+            if body.len() == len && crc32c(&body) == crc {
+                return Ok(RecordingFrame::Body(body));
+            }
+            body.len() < len
+        }
+        None if header.is_empty() => return Ok(RecordingFrame::End(RecordingTail::Killed)),
+        None if header.len() < FRAME_HEADER_LEN => true,
+        None if header == [0; FRAME_HEADER_LEN] => false,
+        None => return Ok(RecordingFrame::Damaged),
     };
-    let mut body = Vec::new();
-    let read = input.by_ref().take(len(parsed.len)).read_to_end(&mut body)?;
-    *at = at.saturating_add(len(read));
-    if read < parsed.len {
-        return Ok(RecordingFrame::Torn { bytes: at.saturating_sub(frame_at) });
-    }
-    if parsed.matches(&body) {
-        return Ok(RecordingFrame::Body(body));
-    }
-    torn_if_last(input, at.saturating_sub(frame_at), true)
+    let bytes = at.saturating_sub(frame_at);
+    if is_cut_off { Ok(RecordingFrame::End(RecordingTail::Torn { bytes })) } else { torn_if_last(input, bytes) }
 }
 
-/// The frame is torn if `may_be` is set and only zeros follow.
-fn torn_if_last(input: &mut impl Read, mut bytes: u64, may_be: bool) -> std::io::Result<RecordingFrame> {
-    let mut part = [0; 4096];
-    let mut is_last = may_be;
-    while is_last {
-        let read = fill(input, &mut part)?;
-        bytes = bytes.saturating_add(len(read));
-        is_last = part.iter().take(read).all(|byte| *byte == 0);
-        if read < part.len() {
-            break;
+/// An invalid frame of this size is torn if only zeros follow: a power failure may leave them at the end.
+fn torn_if_last(input: &mut impl Read, mut bytes: u64) -> std::io::Result<RecordingFrame> {
+    for byte in BufReader::new(input).bytes() {
+        if byte? != 0 {
+            return Ok(RecordingFrame::Damaged);
         }
+        bytes = bytes.saturating_add(1);
     }
-    Ok(if is_last { RecordingFrame::Torn { bytes } } else { RecordingFrame::Damaged })
+    Ok(RecordingFrame::End(RecordingTail::Torn { bytes }))
 }
 
-fn fill(input: &mut impl Read, bytes: &mut [u8]) -> std::io::Result<usize> {
-    let mut filled = 0;
-    while let Some(rest) = bytes.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-        match input.read(rest) {
-            Ok(0) => break,
-            Ok(read) => filled = filled.saturating_add(read),
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(filled)
-}
-
-fn len(bytes: usize) -> u64 {
-    u64::try_from(bytes).unwrap_or(u64::MAX)
+/// Returns fewer bytes only at the end of the input.
+fn read_up_to(input: &mut impl Read, len: usize) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    input.take(len as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }

@@ -77,20 +77,15 @@ impl<S: Storage> Recorder<S> {
         };
         let failed = |error: std::io::Error| RecordError::Io { directory: directory.into(), what: error.to_string() };
         let (path, file) = writer::create(directory, config.id).map_err(failed)?;
-        let sink = RecordingWriter::new(file, max_bytes, Box::new(on_end)).map_err(failed)?;
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let start = RecordingStart {
-            config: config.clone(),
-            unix_millis: millis(since_1970),
-            is_chain,
-            answers: BTreeMap::new(),
-        };
+        let writer = RecordingWriter::new(file, max_bytes, Box::new(on_end)).map_err(failed)?;
+        let unix_millis = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        let start = RecordingStart { config: config.clone(), unix_millis, is_chain, answers: BTreeMap::new() };
         let active = ActiveRecording {
             path,
             start: Some(start),
             started: Instant::now(),
             answers: RefCell::new(Some(BTreeMap::new())),
-            writer: sink,
+            writer,
             body: Vec::new(),
             step_at: 0,
             is_tick: false,
@@ -133,10 +128,18 @@ impl<S> Recorder<S> {
         result: Result<T, StorageError>,
         answer: impl FnOnce(T) -> StorageAnswer,
     ) -> Result<T, StorageError> {
-        if let Some(active) = &self.active {
-            active.note(query, || result.clone().map_or_else(StorageAnswer::Error, answer));
+        self.note_value(query, result, |result| result.map_or_else(StorageAnswer::Error, answer))
+    }
+
+    /// Records the answer to a read during a step, and returns `value`.
+    fn note_value<T: Clone>(&self, query: StorageQuery, value: T, answer: impl FnOnce(T) -> StorageAnswer) -> T {
+        if let Some(active) = &self.active
+            && let Ok(mut answers) = active.answers.try_borrow_mut()
+            && let Some(answers) = answers.as_mut()
+        {
+            answers.entry(query).or_insert_with(|| answer(value.clone()));
         }
-        result
+        value
     }
 }
 
@@ -146,11 +149,7 @@ impl<S: Storage> Storage for Recorder<S> {
     }
 
     fn incarnation(&self) -> Incarnation {
-        let incarnation = self.inner.incarnation();
-        if let Some(active) = &self.active {
-            active.note(StorageQuery::Incarnation, || StorageAnswer::Incarnation(incarnation));
-        }
-        incarnation
+        self.note_value(StorageQuery::Incarnation, self.inner.incarnation(), StorageAnswer::Incarnation)
     }
 
     fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
@@ -158,19 +157,11 @@ impl<S: Storage> Storage for Recorder<S> {
     }
 
     fn first_index(&self) -> LogIndex {
-        let first = self.inner.first_index();
-        if let Some(active) = &self.active {
-            active.note(StorageQuery::FirstIndex, || StorageAnswer::FirstIndex(first));
-        }
-        first
+        self.note_value(StorageQuery::FirstIndex, self.inner.first_index(), StorageAnswer::FirstIndex)
     }
 
     fn last_index(&self) -> LogIndex {
-        let last = self.inner.last_index();
-        if let Some(active) = &self.active {
-            active.note(StorageQuery::LastIndex, || StorageAnswer::LastIndex(last));
-        }
-        last
+        self.note_value(StorageQuery::LastIndex, self.inner.last_index(), StorageAnswer::LastIndex)
     }
 
     fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
@@ -235,23 +226,11 @@ impl<S: Storage> Storage for Recorder<S> {
     }
 
     fn commit_index(&self) -> LogIndex {
-        let commit_index = self.inner.commit_index();
-        if let Some(active) = &self.active {
-            active.note(StorageQuery::CommitIndex, || StorageAnswer::CommitIndex(commit_index));
-        }
-        commit_index
+        self.note_value(StorageQuery::CommitIndex, self.inner.commit_index(), StorageAnswer::CommitIndex)
     }
 }
 
 impl ActiveRecording {
-    fn note(&self, query: StorageQuery, answer: impl FnOnce() -> StorageAnswer) {
-        if let Ok(mut answers) = self.answers.try_borrow_mut()
-            && let Some(answers) = answers.as_mut()
-        {
-            answers.entry(query).or_insert_with(answer);
-        }
-    }
-
     fn begin(&mut self, event: &Event) {
         if let Some(mut start) = self.start.take() {
             start.answers = self.answers.take().unwrap_or_default();

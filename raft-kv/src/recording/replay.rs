@@ -160,106 +160,68 @@ pub struct RecordedStorage {
 }
 
 impl RecordedStorage {
-    fn answer<'a, T>(
-        &'a self,
-        query: StorageQuery,
-        take: impl FnOnce(&'a StorageAnswer) -> Option<T>,
-    ) -> Result<T, StorageError> {
-        match self.answers.get(&query) {
-            Some(StorageAnswer::Error(error)) => Err(error.clone()),
-            Some(answer) => take(answer).ok_or_else(|| self.miss(query)),
-            None => Err(self.miss(query)),
-        }
-    }
-
     fn miss(&self, query: StorageQuery) -> StorageError {
         self.unanswered.set(Some(query));
         StorageError::Io { what: format!("the recording does not contain {query}") }
     }
 }
 
+/// The recorded result of a query, whose answer must be this variant of [`StorageAnswer`].
+macro_rules! recorded {
+    ($storage:expr, $query:expr, $variant:path) => {
+        match $storage.answers.get(&$query).cloned() {
+            Some($variant(value)) => Ok(value),
+            Some(StorageAnswer::Error(error)) => Err(error),
+            _ => Err($storage.miss($query)),
+        }
+    };
+}
+
 impl Storage for RecordedStorage {
     fn hard_state(&self) -> Result<HardState, StorageError> {
-        self.answer(StorageQuery::HardState, |answer| match answer {
-            StorageAnswer::HardState(hard_state) => Some(*hard_state),
-            _ => None,
-        })
+        recorded!(self, StorageQuery::HardState, StorageAnswer::HardState)
     }
 
     fn incarnation(&self) -> Incarnation {
-        let incarnation = self.answer(StorageQuery::Incarnation, |answer| match answer {
-            StorageAnswer::Incarnation(incarnation) => Some(*incarnation),
-            _ => None,
-        });
-        incarnation.unwrap_or_default()
+        recorded!(self, StorageQuery::Incarnation, StorageAnswer::Incarnation).unwrap_or_default()
     }
 
     fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
-        self.answer(StorageQuery::SnapshotMeta, |answer| match answer {
-            StorageAnswer::SnapshotMeta(meta) => Some(meta.clone()),
-            _ => None,
-        })
+        recorded!(self, StorageQuery::SnapshotMeta, StorageAnswer::SnapshotMeta)
     }
 
     fn first_index(&self) -> LogIndex {
-        let first = self.answer(StorageQuery::FirstIndex, |answer| match answer {
-            StorageAnswer::FirstIndex(first) => Some(*first),
-            _ => None,
-        });
-        first.unwrap_or_default()
+        recorded!(self, StorageQuery::FirstIndex, StorageAnswer::FirstIndex).unwrap_or_default()
     }
 
     fn last_index(&self) -> LogIndex {
-        let last = self.answer(StorageQuery::LastIndex, |answer| match answer {
-            StorageAnswer::LastIndex(last) => Some(*last),
-            _ => None,
-        });
-        last.unwrap_or_default()
+        recorded!(self, StorageQuery::LastIndex, StorageAnswer::LastIndex).unwrap_or_default()
     }
 
     fn commit_index(&self) -> LogIndex {
-        let commit_index = self.answer(StorageQuery::CommitIndex, |answer| match answer {
-            StorageAnswer::CommitIndex(commit_index) => Some(*commit_index),
-            _ => None,
-        });
-        commit_index.unwrap_or_default()
+        recorded!(self, StorageQuery::CommitIndex, StorageAnswer::CommitIndex).unwrap_or_default()
     }
 
     fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
         let query = StorageQuery::SnapshotChunk(index, offset, u64::try_from(max_bytes).unwrap_or(u64::MAX));
-        self.answer(query, |answer| match answer {
-            StorageAnswer::SnapshotChunk(bytes) => Some(bytes.clone()),
-            _ => None,
-        })
+        recorded!(self, query, StorageAnswer::SnapshotChunk)
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        self.answer(StorageQuery::Term(index), |answer| match answer {
-            StorageAnswer::Term(term) => Some(*term),
-            _ => None,
-        })
+        recorded!(self, StorageQuery::Term(index), StorageAnswer::Term)
     }
 
     fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError> {
-        self.answer(StorageQuery::Digest(index), |answer| match answer {
-            StorageAnswer::Digest(digest) => Some(*digest),
-            _ => None,
-        })
+        recorded!(self, StorageQuery::Digest(index), StorageAnswer::Digest)
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
         let query = StorageQuery::Entries(first, last, u64::try_from(max_bytes).unwrap_or(u64::MAX));
-        self.answer(query, |answer| match answer {
-            StorageAnswer::Entries(entries) => Some(entries.clone()),
-            _ => None,
-        })
+        recorded!(self, query, StorageAnswer::Entries)
     }
 
     fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError> {
-        self.answer(StorageQuery::Configurations, |answer| match answer {
-            StorageAnswer::Configurations(configurations) => Some(configurations.clone()),
-            _ => None,
-        })
+        recorded!(self, StorageQuery::Configurations, StorageAnswer::Configurations)
     }
 
     fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {

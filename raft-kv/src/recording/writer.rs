@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use raft_core::NodeId;
 
 use super::RecordingEnd;
-use super::format::{ENDING, FILE_HEADER_LEN, file_header, frame_header};
+use super::format::{ENDING, FILE_HEADER_LEN, VERSION, file_header, frame};
 use crate::codec;
 
 pub(super) type EndCallback = Box<dyn FnOnce(String) + Send>;
@@ -98,8 +98,7 @@ impl WriterThread {
     }
 
     fn write(&mut self, body: &[u8]) -> std::io::Result<()> {
-        let mut frame = frame_header(self.at, body);
-        frame.extend_from_slice(body);
+        let frame = frame(self.at, body);
         self.file.write_all(&frame)?;
         self.at = self.at.saturating_add(u64::try_from(frame.len()).unwrap_or(u64::MAX));
         Ok(())
@@ -122,7 +121,7 @@ pub(super) fn create(directory: &Path, id: NodeId) -> std::io::Result<(PathBuf, 
         let path = directory.join(format!("{start}{last}{end}"));
         match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
             Ok(mut file) => {
-                file.write_all(&file_header())?;
+                file.write_all(&file_header(VERSION))?;
                 return Ok((path, file));
             }
             Err(error) if error.kind() == ErrorKind::AlreadyExists && last < u64::MAX => {}
