@@ -29,7 +29,7 @@ mod string;
 #[cfg(test)]
 mod arbitrary;
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::BTreeMap;
 
 use num_bigint::BigInt;
 
@@ -117,22 +117,17 @@ impl Literal {
 
     /// Creates a dict. Of several keys that are equal in Python, it contains the first one with the last value.
     pub fn dict(pairs: Vec<(Literal, Literal)>) -> Result<Literal, Unhashable> {
-        let mut values: BTreeMap<Vec<u8>, Literal> = BTreeMap::new();
-        let mut keys = Vec::new();
+        let mut entries: Vec<(Literal, Literal)> = Vec::new();
+        let mut positions = BTreeMap::new();
         for (key, value) in pairs {
             key.check_hashable()?;
-            match values.entry(key.key()) {
-                Entry::Vacant(vacant) => {
-                    keys.push((vacant.key().clone(), key));
-                    vacant.insert(value);
-                }
-                Entry::Occupied(mut occupied) => {
-                    occupied.insert(value);
-                }
+            let position = *positions.entry(key.key()).or_insert(entries.len());
+            match entries.get_mut(position) {
+                Some((_, earlier)) => *earlier = value,
+                None => entries.push((key, value)),
             }
         }
-        let entries = keys.into_iter().filter_map(|(bytes, key)| Some((key, values.remove(&bytes)?)));
-        Ok(Literal::Dict(entries.collect()))
+        Ok(Literal::Dict(entries))
     }
 
     fn check_hashable(&self) -> Result<(), Unhashable> {

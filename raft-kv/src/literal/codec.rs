@@ -254,10 +254,7 @@ impl<'a> Decoder<'a> {
 
     fn bytes(&mut self) -> Result<&'a [u8]> {
         let length = self.length()?;
-        let (bytes, rest) =
-            self.rest.split_at_checked(length).ok_or(LiteralDecodeError::Truncated { at: self.length })?;
-        self.rest = rest;
-        Ok(bytes)
+        self.rest.split_off(..length).ok_or(LiteralDecodeError::Truncated { at: self.length })
     }
 
     fn integer(&mut self) -> Result<BigInt> {

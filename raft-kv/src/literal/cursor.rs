@@ -61,10 +61,7 @@ impl<'a> Cursor<'a> {
                 return Ok(());
             }
             if !self.eat_line_end() || self.rest().is_empty() {
-                return Err(LiteralError {
-                    at: backslash,
-                    kind: LiteralErrorKind::Found { found: '\\', wanted: "a literal or nothing" },
-                });
+                return Err(LiteralErrorKind::Found { found: '\\', wanted: "a literal or nothing" }.at(backslash));
             }
         }
     }
@@ -83,7 +80,7 @@ impl<'a> Cursor<'a> {
     }
 
     pub(super) fn error(&self, kind: LiteralErrorKind) -> LiteralError {
-        LiteralError { at: self.at, kind }
+        kind.at(self.at)
     }
 
     pub(super) fn unexpected(&self, wanted: &'static str) -> LiteralError {

@@ -104,6 +104,12 @@ pub enum LiteralErrorKind {
     TooDeep,
 }
 
+impl LiteralErrorKind {
+    pub(super) fn at(self, at: usize) -> LiteralError {
+        LiteralError { at, kind: self }
+    }
+}
+
 /// The key of a dict or the element of a set is a list, set or dict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a {type_name} cannot be the key of a dict or the element of a set: write a tuple instead")]

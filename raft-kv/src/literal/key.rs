@@ -42,11 +42,7 @@ impl Literal {
         match self {
             Literal::Str(text) => [&[STR], text.as_bytes()].concat(),
             Literal::Bytes(bytes) => Self::key_of_bytes(bytes),
-            _ => {
-                let mut key = Vec::new();
-                element(self, &mut key);
-                key
-            }
+            _ => element_key(self),
         }
     }
 
@@ -62,24 +58,19 @@ fn element(literal: &Literal, key: &mut Vec<u8>) {
     match literal {
         Literal::None => key.push(NONE),
         Literal::Ellipsis => key.push(ELLIPSIS),
-        Literal::Bool(value) => {
-            key.push(NUMBER);
-            integer(&BigInt::from(*value), key);
-        }
+        Literal::Bool(value) => element(&Literal::Int(BigInt::from(*value)), key),
         Literal::Int(value) => {
             key.push(NUMBER);
             integer(value, key);
         }
-        Literal::Float(value) => {
+        Literal::Float(re) | Literal::Complex { re, im: 0.0 } => {
             key.push(NUMBER);
-            float(*value, key);
+            float(*re, key);
         }
         Literal::Complex { re, im } => {
-            key.push(if *im == 0.0 { NUMBER } else { COMPLEX });
+            key.push(COMPLEX);
             float(*re, key);
-            if *im != 0.0 {
-                float(*im, key);
-            }
+            float(*im, key);
         }
         Literal::Str(text) => {
             key.push(STR);
@@ -301,10 +292,7 @@ mod tests {
                 };
                 left.len() == right.len() && left.iter().all(|(key, value)| holds(key, value))
             }
-            _ => match (parts(left), parts(right)) {
-                (Some(left), Some(right)) => left.0 == right.0 && left.1 == right.1,
-                _ => false,
-            },
+            _ => parts(left).is_some() && parts(left) == parts(right),
         }
     }
 

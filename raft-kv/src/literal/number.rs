@@ -42,13 +42,10 @@ fn radix_integer(cursor: &mut Cursor<'_>, radix: u32) -> Result<Literal> {
     let start = cursor.at();
     cursor.eat("_");
     let digits = digits(cursor, radix)?;
-    if digits.is_empty() {
-        return Err(malformed(start, "digits follow 0x, 0o and 0b"));
-    }
     let value =
         BigInt::parse_bytes(digits.as_bytes(), radix).ok_or_else(|| malformed(start, "digits follow 0x, 0o and 0b"))?;
     if is_too_long(&value) {
-        return Err(LiteralError { at: start, kind: LiteralErrorKind::IntTooLong });
+        return Err(LiteralErrorKind::IntTooLong.at(start));
     }
     Ok(Literal::Int(value))
 }
@@ -56,32 +53,22 @@ fn radix_integer(cursor: &mut Cursor<'_>, radix: u32) -> Result<Literal> {
 fn decimal(cursor: &mut Cursor<'_>) -> Result<Literal> {
     let start = cursor.at();
     let mut text = digits(cursor, 10)?;
-    let mut is_integer = true;
     if cursor.eat(".") {
-        is_integer = false;
         text.push('.');
-        let fraction = digits(cursor, 10)?;
-        if text.len() == 1 && fraction.is_empty() {
+        text.push_str(&digits(cursor, 10)?);
+        if text == "." {
             return Err(malformed(start, "a point needs a digit beside it"));
         }
-        text.push_str(&fraction);
     }
-    if cursor.eat("e") || cursor.eat("E") {
-        is_integer = false;
-        text.push('e');
-        if cursor.eat("-") {
-            text.push('-');
-        } else {
-            cursor.eat("+");
-        }
+    if let Some(marker) = ["e-", "E-", "e+", "E+", "e", "E"].into_iter().find(|marker| cursor.eat(marker)) {
         let exponent = digits(cursor, 10)?;
         if exponent.is_empty() {
             return Err(malformed(start, "digits follow an exponent's e"));
         }
-        text.push_str(&exponent);
+        text.extend([marker, &exponent]);
     }
     let is_imaginary = cursor.eat("j") || cursor.eat("J");
-    if is_integer && !is_imaginary {
+    if !is_imaginary && !text.contains(['.', 'e', 'E']) {
         return decimal_integer(start, &text);
     }
     let value = text.parse().map_err(|_| malformed(start, "a float is digits, a point and an exponent"))?;
@@ -94,7 +81,7 @@ fn decimal_integer(start: usize, digits: &str) -> Result<Literal> {
         return Err(malformed(start, "an integer has no leading zeros: write 0o17 for an octal one"));
     }
     if significant.len() > MAX_DIGITS as usize {
-        return Err(LiteralError { at: start, kind: LiteralErrorKind::IntTooLong });
+        return Err(LiteralErrorKind::IntTooLong.at(start));
     }
     let value = BigInt::parse_bytes(digits.as_bytes(), 10);
     value.map(Literal::Int).ok_or_else(|| malformed(start, "an integer is digits"))
@@ -110,7 +97,7 @@ fn digits(cursor: &mut Cursor<'_>, radix: u32) -> Result<String> {
 }
 
 fn malformed(at: usize, rule: &'static str) -> LiteralError {
-    LiteralError { at, kind: LiteralErrorKind::Number { rule } }
+    LiteralErrorKind::Number { rule }.at(at)
 }
 
 #[cfg(test)]

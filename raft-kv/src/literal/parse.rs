@@ -10,14 +10,13 @@
 //! ```
 
 use super::cursor::{Cursor, is_word};
-use super::error::{LiteralError, LiteralErrorKind, Result, excerpt};
+use super::error::{LiteralErrorKind, Result, excerpt};
 use super::{Literal, MAX_NESTING, number, string};
 
 pub(super) fn whole(text: &str) -> Result<Literal> {
     let mut parser = LiteralParser::new(text, Scope::Whole)?;
     let first = parser.sum()?.value;
-    parser.cursor.skip_blanks()?;
-    let value = if parser.cursor.eat(",") { parser.bare_tuple(first)? } else { first };
+    let value = if parser.cursor.peek() == Some(',') { parser.bare_tuple(first)? } else { first };
     parser.cursor.skip_lines()?;
     match parser.cursor.peek() {
         None => Ok(value),
@@ -74,7 +73,7 @@ struct LiteralParser<'a> {
 impl<'a> LiteralParser<'a> {
     fn new(text: &'a str, scope: Scope) -> Result<Self> {
         if let Some(at) = text.find('\0') {
-            return Err(LiteralError { at, kind: LiteralErrorKind::Nul });
+            return Err(LiteralErrorKind::Nul.at(at));
         }
         let mut cursor = Cursor::new(text);
         cursor.skip_lines()?;
@@ -84,6 +83,7 @@ impl<'a> LiteralParser<'a> {
         Ok(LiteralParser { cursor, scope, depth: 0, deepest: 0 })
     }
 
+    /// Also skips the blanks after the value, unless the literal ends there.
     fn sum(&mut self) -> Result<ParsedValue> {
         let left = self.signed()?;
         self.skip_after_value()?;
@@ -140,108 +140,85 @@ impl<'a> LiteralParser<'a> {
     fn atom(&mut self) -> Result<ParsedValue> {
         match self.cursor.peek() {
             Some('(') => self.parenthesis(),
-            Some('[') => self.list(),
-            Some('{') => self.braces(),
+            Some('[') => self.list().map(ParsedValue::other),
+            Some('{') => self.braces().map(ParsedValue::other),
             Some('.') if self.cursor.eat("...") => Ok(ParsedValue::other(Literal::Ellipsis)),
             Some('.' | '0'..='9') => {
                 Ok(ParsedValue { value: number::unsigned(&mut self.cursor)?, notation: Notation::Number })
             }
-            Some('\'' | '"') => self.strings(),
-            Some(c) if is_word(c) => self.word(),
+            Some('\'' | '"') => self.strings().map(ParsedValue::other),
+            Some(c) if is_word(c) => self.word().map(ParsedValue::other),
             _ => Err(self.cursor.unexpected("a literal")),
         }
     }
 
     fn parenthesis(&mut self) -> Result<ParsedValue> {
         let at = self.open()?;
-        if self.cursor.eat(")") {
-            self.check_depth(at)?;
-            self.depth -= 1;
-            return Ok(ParsedValue::other(Literal::Tuple(Vec::new())));
-        }
-        let first = self.sum()?;
-        self.skip()?;
-        if self.cursor.eat(")") {
-            self.depth -= 1;
-            return Ok(first);
+        let mut items = Vec::new();
+        if self.cursor.peek() != Some(')') {
+            let first = self.sum()?;
+            if self.close(")") {
+                return Ok(first);
+            }
+            items.push(first.value);
         }
         self.check_depth(at)?;
-        Ok(ParsedValue::other(Literal::Tuple(self.items(first.value, ")", "a comma or )")?)))
+        Ok(ParsedValue::other(Literal::Tuple(self.items(items, ")", "a comma or )")?)))
     }
 
-    fn list(&mut self) -> Result<ParsedValue> {
+    fn list(&mut self) -> Result<Literal> {
         let at = self.open()?;
         self.check_depth(at)?;
-        if self.cursor.eat("]") {
-            self.depth -= 1;
-            return Ok(ParsedValue::other(Literal::List(Vec::new())));
-        }
-        let first = self.sum()?.value;
-        self.skip()?;
-        Ok(ParsedValue::other(Literal::List(self.items(first, "]", "a comma or ]")?)))
+        let items = if self.cursor.peek() == Some(']') { Vec::new() } else { vec![self.sum()?.value] };
+        Ok(Literal::List(self.items(items, "]", "a comma or ]")?))
     }
 
-    fn braces(&mut self) -> Result<ParsedValue> {
+    fn braces(&mut self) -> Result<Literal> {
         let at = self.open()?;
         self.check_depth(at)?;
-        if self.cursor.eat("}") {
-            self.depth -= 1;
-            return Ok(ParsedValue::other(Literal::Dict(Vec::new())));
+        if self.close("}") {
+            return Ok(Literal::Dict(Vec::new()));
         }
         let first = self.sum()?.value;
-        self.skip()?;
-        let built = if self.cursor.eat(":") {
+        let built = if self.cursor.peek() == Some(':') {
             Literal::dict(self.entries(first)?)
         } else {
-            Literal::set(self.items(first, "}", "a comma or }")?)
+            Literal::set(self.items(vec![first], "}", "a comma or }")?)
         };
-        built.map(ParsedValue::other).map_err(|unhashable| LiteralError { at, kind: unhashable.into() })
+        built.map_err(|unhashable| LiteralErrorKind::Unhashable(unhashable).at(at))
     }
 
-    fn items(&mut self, first: Literal, close: &str, wanted: &'static str) -> Result<Vec<Literal>> {
-        let mut items = vec![first];
+    /// Parses from the end of the first item, if any, to the closing bracket.
+    fn items(&mut self, mut items: Vec<Literal>, close: &str, wanted: &'static str) -> Result<Vec<Literal>> {
         while !self.ends(close, wanted)? {
             items.push(self.sum()?.value);
-            self.skip()?;
         }
-        self.depth -= 1;
         Ok(items)
     }
 
     /// Parses from the first colon to the closing bracket.
-    fn entries(&mut self, first: Literal) -> Result<Vec<(Literal, Literal)>> {
+    fn entries(&mut self, mut key: Literal) -> Result<Vec<(Literal, Literal)>> {
         let mut entries = Vec::new();
-        let mut key = first;
-        loop {
+        while self.cursor.eat(":") {
             self.skip()?;
-            let value = self.sum()?.value;
-            entries.push((key, value));
-            self.skip()?;
+            entries.push((key, self.sum()?.value));
             if self.ends("}", "a comma or }")? {
-                self.depth -= 1;
                 return Ok(entries);
             }
             key = self.sum()?.value;
-            self.skip()?;
-            if !self.cursor.eat(":") {
-                return Err(self.cursor.unexpected("a colon and a value"));
-            }
         }
+        Err(self.cursor.unexpected("a colon and a value"))
     }
 
     /// Parses a tuple without brackets, such as `1, 2`, from the first comma.
     fn bare_tuple(&mut self, first: Literal) -> Result<Literal> {
         let mut items = vec![first];
-        loop {
+        while self.cursor.eat(",") {
             self.cursor.skip_blanks()?;
             if matches!(self.cursor.peek(), None | Some('\r' | '\n' | '#')) {
                 break;
             }
             items.push(self.sum()?.value);
-            self.cursor.skip_blanks()?;
-            if !self.cursor.eat(",") {
-                break;
-            }
         }
         if self.deepest >= MAX_NESTING {
             return Err(self.cursor.error(LiteralErrorKind::TooDeep));
@@ -249,23 +226,23 @@ impl<'a> LiteralParser<'a> {
         Ok(Literal::Tuple(items))
     }
 
-    fn strings(&mut self) -> Result<ParsedValue> {
+    fn strings(&mut self) -> Result<Literal> {
         let mut joined = string::quoted(&mut self.cursor)?;
         loop {
             self.skip_after_value()?;
             if (self.scope == Scope::Prefix && self.depth == 0) || !string::starts(self.cursor) {
-                return Ok(ParsedValue::other(joined));
+                return Ok(joined);
             }
             let at = self.cursor.at();
             match (&mut joined, string::quoted(&mut self.cursor)?) {
                 (Literal::Str(joined), Literal::Str(next)) => joined.push_str(&next),
                 (Literal::Bytes(joined), Literal::Bytes(next)) => joined.extend(next),
-                _ => return Err(LiteralError { at, kind: LiteralErrorKind::MixedStrings }),
+                _ => return Err(LiteralErrorKind::MixedStrings.at(at)),
             }
         }
     }
 
-    fn word(&mut self) -> Result<ParsedValue> {
+    fn word(&mut self) -> Result<Literal> {
         if string::starts(self.cursor) {
             return self.strings();
         }
@@ -276,27 +253,26 @@ impl<'a> LiteralParser<'a> {
                 LiteralErrorKind::FString
             }
             (prefix, Some('\'' | '"')) => LiteralErrorKind::StringPrefix { prefix: excerpt(prefix) },
-            ("None", _) => return Ok(ParsedValue::other(Literal::None)),
-            ("True", _) => return Ok(ParsedValue::other(Literal::Bool(true))),
-            ("False", _) => return Ok(ParsedValue::other(Literal::Bool(false))),
+            ("None", _) => return Ok(Literal::None),
+            ("True", _) => return Ok(Literal::Bool(true)),
+            ("False", _) => return Ok(Literal::Bool(false)),
             ("set", _) => return self.empty_set(at),
             (name, _) => LiteralErrorKind::Name { name: excerpt(name) },
         };
-        Err(LiteralError { at, kind })
+        Err(kind.at(at))
     }
 
-    fn empty_set(&mut self, at: usize) -> Result<ParsedValue> {
+    fn empty_set(&mut self, at: usize) -> Result<Literal> {
         self.skip()?;
         if self.cursor.peek() != Some('(') {
-            return Err(LiteralError { at, kind: LiteralErrorKind::Name { name: "set".to_owned() } });
+            return Err(LiteralErrorKind::Name { name: "set".to_owned() }.at(at));
         }
         self.open()?;
         self.check_depth(at)?;
-        if !self.cursor.eat(")") {
+        if !self.close(")") {
             return Err(self.cursor.unexpected(") to end set() (or a set as {1, 2})"));
         }
-        self.depth -= 1;
-        Ok(ParsedValue::other(Literal::Set(Vec::new())))
+        Ok(Literal::Set(Vec::new()))
     }
 
     fn open(&mut self) -> Result<usize> {
@@ -310,10 +286,16 @@ impl<'a> LiteralParser<'a> {
         Ok(at)
     }
 
+    fn close(&mut self, bracket: &str) -> bool {
+        let found = self.cursor.eat(bracket);
+        self.depth -= usize::from(found);
+        found
+    }
+
     /// Counts the bracket at position `at` as a container, not just as grouping.
     fn check_depth(&mut self, at: usize) -> Result<()> {
         if self.depth > MAX_NESTING {
-            return Err(LiteralError { at, kind: LiteralErrorKind::TooDeep });
+            return Err(LiteralErrorKind::TooDeep.at(at));
         }
         self.deepest = self.deepest.max(self.depth);
         Ok(())
@@ -321,14 +303,14 @@ impl<'a> LiteralParser<'a> {
 
     /// Returns whether the container ends.
     fn ends(&mut self, close: &str, wanted: &'static str) -> Result<bool> {
-        if self.cursor.eat(close) {
+        if self.close(close) {
             return Ok(true);
         }
         if !self.cursor.eat(",") {
             return Err(self.cursor.unexpected(wanted));
         }
         self.skip()?;
-        Ok(self.cursor.eat(close))
+        Ok(self.close(close))
     }
 
     /// Inside brackets, also skips line ends and comments.
@@ -349,7 +331,7 @@ mod tests {
     use super::super::arbitrary::printable_literals;
     use super::*;
 
-    fn read(text: &str) -> std::result::Result<String, LiteralError> {
+    fn read(text: &str) -> Result<String> {
         Literal::parse(text).map(|literal| literal.to_string())
     }
 

@@ -16,40 +16,29 @@ impl Display for Literal {
             Literal::Int(value) => write!(f, "{value}"),
             Literal::Float(value) => f.write_str(&float(*value, ".0")),
             Literal::Complex { re, im } => complex(f, *re, *im),
-            Literal::Str(text) => string(f, text),
-            Literal::Bytes(value) => bytes(f, value),
-            Literal::Tuple(items) => {
-                let close = if items.len() == 1 { ",)" } else { ")" };
-                sequence(f, "(", items, close)
-            }
+            Literal::Str(text) => quoted(f, "", text.chars(), is_printable),
+            Literal::Bytes(value) => quoted(f, "b", value.iter().copied().map(char::from), |_| false),
+            Literal::Tuple(items) => sequence(f, "(", items, if items.len() == 1 { ",)" } else { ")" }),
             Literal::List(items) => sequence(f, "[", items, "]"),
             Literal::Set(items) if items.is_empty() => f.write_str("set()"),
             Literal::Set(items) => sequence(f, "{", items, "}"),
-            Literal::Dict(entries) => dict(f, entries),
+            Literal::Dict(entries) => {
+                let entries = entries.iter().map(|(key, value)| fmt::from_fn(move |f| write!(f, "{key}: {value}")));
+                sequence(f, "{", entries, "}")
+            }
         }
     }
 }
 
-fn sequence(f: &mut Formatter<'_>, open: &str, items: &[Literal], close: &str) -> fmt::Result {
+fn sequence(f: &mut Formatter<'_>, open: &str, items: impl IntoIterator<Item: Display>, close: &str) -> fmt::Result {
     f.write_str(open)?;
-    for (index, item) in items.iter().enumerate() {
+    for (index, item) in items.into_iter().enumerate() {
         if index > 0 {
             f.write_str(", ")?;
         }
         write!(f, "{item}")?;
     }
     f.write_str(close)
-}
-
-fn dict(f: &mut Formatter<'_>, entries: &[(Literal, Literal)]) -> fmt::Result {
-    f.write_str("{")?;
-    for (index, (key, value)) in entries.iter().enumerate() {
-        if index > 0 {
-            f.write_str(", ")?;
-        }
-        write!(f, "{key}: {value}")?;
-    }
-    f.write_str("}")
 }
 
 fn complex(f: &mut Formatter<'_>, re: f64, im: f64) -> fmt::Result {
@@ -71,10 +60,14 @@ fn float(value: f64, whole_suffix: &str) -> String {
     let Some((mantissa, exponent)) = scientific.split_once('e') else {
         return scientific;
     };
-    match exponent.parse::<i32>() {
-        Ok(exponent @ -4..16) => fixed(mantissa, exponent, whole_suffix),
-        Ok(exponent) if exponent < 0 => format!("{mantissa}e-{:02}", exponent.unsigned_abs()),
-        _ => format!("{mantissa}e+{exponent:0>2}"),
+    match exponent.parse::<isize>() {
+        Ok(-4..16) if value.fract() == 0.0 => format!("{value}{whole_suffix}"),
+        Ok(exponent @ -4..16) => {
+            let decimals = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+            format!("{value:.*}", decimals.saturating_sub_signed(exponent))
+        }
+        Ok(exponent) => format!("{mantissa}e{exponent:+03}"),
+        Err(_) => scientific,
     }
 }
 
@@ -87,62 +80,29 @@ fn shortest(value: f64) -> String {
     if rounded.parse() == Ok(value) { rounded } else { shortest }
 }
 
-fn fixed(mantissa: &str, exponent: i32, whole_suffix: &str) -> String {
-    let (sign, unsigned) = mantissa.strip_prefix('-').map_or(("", mantissa), |unsigned| ("-", unsigned));
-    let digits = unsigned.replace('.', "");
-    let Ok(exponent) = usize::try_from(exponent) else {
-        let zeros = "0".repeat(exponent.unsigned_abs() as usize - 1);
-        return format!("{sign}0.{zeros}{digits}");
-    };
-    match digits.split_at_checked(exponent + 1) {
-        Some((whole, fraction)) if !fraction.is_empty() => format!("{sign}{whole}.{fraction}"),
-        _ => format!("{sign}{digits:0<width$}{whole_suffix}", width = exponent + 1),
-    }
-}
-
-fn string(f: &mut Formatter<'_>, text: &str) -> fmt::Result {
-    let quote = quote_for(text.contains('\''), text.contains('"'));
-    f.write_char(quote)?;
-    for c in text.chars() {
+/// `is_shown` selects the non-ASCII characters that need no escape.
+fn quoted(
+    f: &mut Formatter<'_>,
+    prefix: &str,
+    text: impl Iterator<Item = char> + Clone,
+    is_shown: fn(char) -> bool,
+) -> fmt::Result {
+    // Python uses single quotes, or double quotes if that avoids escapes.
+    let contains = |quote| text.clone().any(|c| c == quote);
+    let quote = if contains('\'') && !contains('"') { '"' } else { '\'' };
+    write!(f, "{prefix}{quote}")?;
+    for c in text {
         match c {
-            _ if c.is_ascii() => ascii(f, c, quote)?,
-            _ if is_printable(c) => f.write_char(c)?,
+            '\\' | '\n' | '\r' | '\t' => write!(f, "{}", c.escape_default())?,
+            _ if c == quote => write!(f, "\\{c}")?,
+            ' '..='~' => f.write_char(c)?,
+            '\u{80}'.. if is_shown(c) => f.write_char(c)?,
             '\0'..='\u{ff}' => write!(f, "\\x{:02x}", u32::from(c))?,
             '\u{100}'..='\u{ffff}' => write!(f, "\\u{:04x}", u32::from(c))?,
             _ => write!(f, "\\U{:08x}", u32::from(c))?,
         }
     }
     f.write_char(quote)
-}
-
-fn bytes(f: &mut Formatter<'_>, value: &[u8]) -> fmt::Result {
-    let quote = quote_for(value.contains(&b'\''), value.contains(&b'"'));
-    write!(f, "b{quote}")?;
-    for &byte in value {
-        if byte.is_ascii() {
-            ascii(f, char::from(byte), quote)?;
-        } else {
-            write!(f, "\\x{byte:02x}")?;
-        }
-    }
-    f.write_char(quote)
-}
-
-/// Python uses single quotes, or double quotes if that avoids escapes.
-fn quote_for(has_single: bool, has_double: bool) -> char {
-    if has_single && !has_double { '"' } else { '\'' }
-}
-
-fn ascii(f: &mut Formatter<'_>, c: char, quote: char) -> fmt::Result {
-    match c {
-        '\\' => f.write_str("\\\\"),
-        '\n' => f.write_str("\\n"),
-        '\r' => f.write_str("\\r"),
-        '\t' => f.write_str("\\t"),
-        ' '..='~' if c == quote => write!(f, "\\{c}"),
-        ' '..='~' => f.write_char(c),
-        _ => write!(f, "\\x{:02x}", u32::from(c)),
-    }
 }
 
 /// Python's `str.isprintable` for a non-ASCII character.

@@ -5,124 +5,50 @@ use super::cursor::Cursor;
 use super::error::{LiteralError, LiteralErrorKind, Result};
 
 pub(super) fn starts(mut cursor: Cursor<'_>) -> bool {
-    let prefix = cursor.take_while(|c| c.is_ascii_alphabetic());
-    StringPrefix::of(prefix).is_some() && matches!(cursor.peek(), Some('\'' | '"'))
+    matches!(prefix(&mut cursor).as_str(), "" | "u" | "r" | "b" | "br" | "rb") && cursor.rest().starts_with(['\'', '"'])
 }
 
 /// A string must come next: see [`starts`].
 pub(super) fn quoted(cursor: &mut Cursor<'_>) -> Result<Literal> {
     let start = cursor.at();
-    let letters = cursor.take_while(|c| c.is_ascii_alphabetic());
-    let prefix = StringPrefix::of(letters).unwrap_or(StringPrefix { bytes: false, raw: false });
+    let prefix = prefix(cursor);
+    let (is_bytes, is_raw) = (prefix.contains('b'), prefix.contains('r'));
     let quote = ["'''", "\"\"\"", "'", "\""].into_iter().find(|quote| cursor.eat(quote)).unwrap_or("'");
-    let mut content = if prefix.bytes { StringContent::Bytes(Vec::new()) } else { StringContent::Text(String::new()) };
+    let unclosed = || LiteralErrorKind::Unclosed { quote }.at(start);
+    let mut text = String::new();
     while !cursor.eat(quote) {
         let at = cursor.at();
-        if cursor.eat_line_end() {
-            if quote.len() == 1 {
-                return Err(LiteralError { at: start, kind: LiteralErrorKind::Unclosed { quote } });
-            }
-            content.push('\n', at)?;
-            continue;
-        }
-        match cursor.bump() {
-            None => return Err(LiteralError { at: start, kind: LiteralErrorKind::Unclosed { quote } }),
-            Some('\\') if prefix.raw => raw_backslash(cursor, &mut content)?,
-            Some('\\') => escape(cursor, at, &mut content)?,
-            Some(c) => content.push(c, at)?,
+        match character(cursor, is_bytes, at)?.ok_or_else(unclosed)? {
+            '\n' if quote.len() == 1 => return Err(unclosed()),
+            // In a raw string, a quote after a backslash does not close the string, and both are part of it.
+            '\\' if is_raw => text.extend(['\\', character(cursor, is_bytes, at + 1)?.ok_or_else(unclosed)?]),
+            '\\' => escape(cursor, is_bytes, at, &mut text)?,
+            c => text.push(c),
         }
     }
-    Ok(match content {
-        StringContent::Text(text) => Literal::Str(text),
-        StringContent::Bytes(bytes) => Literal::Bytes(bytes),
-    })
+    // As in CPython, only the low eight bits of a byte count: b'\777' is b'\xff'.
+    Ok(if is_bytes { Literal::Bytes(text.chars().map(|c| c as u8).collect()) } else { Literal::Str(text) })
 }
 
-#[derive(Clone, Copy)]
-struct StringPrefix {
-    bytes: bool,
-    raw: bool,
+fn prefix(cursor: &mut Cursor<'_>) -> String {
+    cursor.take_while(|c| c.is_ascii_alphabetic()).to_ascii_lowercase()
 }
 
-impl StringPrefix {
-    fn of(prefix: &str) -> Option<Self> {
-        let (bytes, raw) = match prefix.to_ascii_lowercase().as_str() {
-            "" | "u" => (false, false),
-            "r" => (false, true),
-            "b" => (true, false),
-            "br" | "rb" => (true, true),
-            _ => return None,
-        };
-        Some(StringPrefix { bytes, raw })
-    }
-}
-
-enum StringContent {
-    Text(String),
-    Bytes(Vec<u8>),
-}
-
-impl StringContent {
-    fn push(&mut self, c: char, at: usize) -> Result<()> {
-        match self {
-            StringContent::Text(text) => text.push(c),
-            StringContent::Bytes(bytes) => match u8::try_from(c) {
-                Ok(byte) if byte.is_ascii() => bytes.push(byte),
-                _ => return Err(LiteralError { at, kind: LiteralErrorKind::NonAsciiBytes }),
-            },
-        }
-        Ok(())
-    }
-
-    fn push_code(&mut self, code: u32, at: usize) -> Result<()> {
-        match self {
-            StringContent::Text(text) => match char::from_u32(code) {
-                Some(c) => text.push(c),
-                None if code <= 0xffff => {
-                    return Err(LiteralError { at, kind: LiteralErrorKind::Surrogate });
-                }
-                None => return Err(malformed(at, "the last character is \\U0010ffff")),
-            },
-            // As in CPython, only the low eight bits count: b'\777' is b'\xff'.
-            StringContent::Bytes(bytes) => bytes.push(code.to_le_bytes()[0]),
-        }
-        Ok(())
-    }
-}
-
-/// In a raw string, a quote after a backslash does not close the string, and both are part of it.
-fn raw_backslash(cursor: &mut Cursor<'_>, content: &mut StringContent) -> Result<()> {
-    content.push('\\', cursor.at())?;
-    let at = cursor.at();
+/// Reads a character, and any line end as `\n`. An error has the position `at`.
+fn character(cursor: &mut Cursor<'_>, is_bytes: bool, at: usize) -> Result<Option<char>> {
     if cursor.eat_line_end() {
-        return content.push('\n', at);
+        return Ok(Some('\n'));
     }
     match cursor.bump() {
-        Some(c) => content.push(c, at),
-        None => Ok(()),
+        Some(c) if is_bytes && !c.is_ascii() => Err(LiteralErrorKind::NonAsciiBytes.at(at)),
+        next => Ok(next),
     }
 }
 
-/// At the end of the text this appends nothing, and the caller returns the error.
-fn escape(cursor: &mut Cursor<'_>, at: usize, content: &mut StringContent) -> Result<()> {
-    if cursor.eat_line_end() {
-        return Ok(());
-    }
-    let is_text = matches!(content, StringContent::Text(_));
-    match cursor.peek() {
-        Some(c @ '0'..='7') => return octal(cursor, at, c, content),
-        Some('x') => return hexadecimal(cursor, at, content, 2, "two hexadecimal digits follow \\x"),
-        Some('u') if is_text => {
-            return hexadecimal(cursor, at, content, 4, "four hexadecimal digits follow \\u");
-        }
-        Some('U') if is_text => {
-            return hexadecimal(cursor, at, content, 8, "eight hexadecimal digits follow \\U");
-        }
-        Some('N') if is_text => return Err(LiteralError { at, kind: LiteralErrorKind::NamedEscape }),
-        _ => {}
-    }
-    let plain = match cursor.bump() {
-        None => return Ok(()),
+/// Reads the rest of the escape that starts at `at`. At the end of the text, the caller returns the error.
+fn escape(cursor: &mut Cursor<'_>, is_bytes: bool, at: usize, text: &mut String) -> Result<()> {
+    let escaped = match character(cursor, is_bytes, at)? {
+        None | Some('\n') => return Ok(()),
         Some(c @ ('\\' | '\'' | '"')) => c,
         Some('a') => '\x07',
         Some('b') => '\x08',
@@ -131,46 +57,48 @@ fn escape(cursor: &mut Cursor<'_>, at: usize, content: &mut StringContent) -> Re
         Some('r') => '\r',
         Some('t') => '\t',
         Some('v') => '\x0b',
+        Some(first @ '0'..='7') => octal(cursor, at, first)?,
+        Some('x') => hexadecimal(cursor, at, 2, "two hexadecimal digits follow \\x")?,
+        Some('u') if !is_bytes => hexadecimal(cursor, at, 4, "four hexadecimal digits follow \\u")?,
+        Some('U') if !is_bytes => hexadecimal(cursor, at, 8, "eight hexadecimal digits follow \\U")?,
+        Some('N') if !is_bytes => return Err(LiteralErrorKind::NamedEscape.at(at)),
         Some(c) => {
             // In Python, an unknown escape stands for both of its characters.
-            content.push('\\', at)?;
+            text.push('\\');
             c
         }
     };
-    content.push(plain, at)
+    text.push(escaped);
+    Ok(())
 }
 
-fn octal(cursor: &mut Cursor<'_>, at: usize, first: char, content: &mut StringContent) -> Result<()> {
-    let mut code = 0;
-    let mut next = Some(first);
-    for _ in 0..3 {
-        let Some(digit) = next.and_then(|c| c.to_digit(8)) else { break };
+fn octal(cursor: &mut Cursor<'_>, at: usize, first: char) -> Result<char> {
+    let mut code = u32::from(first) - u32::from('0');
+    for _ in 0..2 {
+        let Some(digit) = cursor.peek().and_then(|c| c.to_digit(8)) else { break };
         code = code * 8 + digit;
         cursor.bump();
-        next = cursor.peek();
     }
-    content.push_code(code, at)
+    from_code(code, at)
 }
 
-fn hexadecimal(
-    cursor: &mut Cursor<'_>,
-    at: usize,
-    content: &mut StringContent,
-    count: usize,
-    rule: &'static str,
-) -> Result<()> {
-    cursor.bump();
+fn hexadecimal(cursor: &mut Cursor<'_>, at: usize, count: usize, rule: &'static str) -> Result<char> {
     let mut code = 0;
     for _ in 0..count {
-        let digit = cursor.peek().and_then(|c| c.to_digit(16)).ok_or_else(|| malformed(at, rule))?;
-        code = code << 4 | digit;
-        cursor.bump();
+        code = code << 4 | cursor.bump().and_then(|c| c.to_digit(16)).ok_or_else(|| malformed(at, rule))?;
     }
-    content.push_code(code, at)
+    from_code(code, at)
+}
+
+fn from_code(code: u32, at: usize) -> Result<char> {
+    char::from_u32(code).ok_or_else(|| match code {
+        ..=0xffff => LiteralErrorKind::Surrogate.at(at),
+        _ => malformed(at, "the last character is \\U0010ffff"),
+    })
 }
 
 fn malformed(at: usize, rule: &'static str) -> LiteralError {
-    LiteralError { at, kind: LiteralErrorKind::Escape { rule } }
+    LiteralErrorKind::Escape { rule }.at(at)
 }
 
 #[cfg(test)]

@@ -4,11 +4,9 @@
 //!
 //! The categories of all characters have not changed since Unicode 14.0, the version of CPython 3.11.
 
-use std::io::Write;
-use std::process::{Command, Stdio};
-use std::thread;
+use std::process::Command;
 
-use raft_kv::literal::{Literal, LiteralErrorKind};
+use raft_kv::literal::{Literal, LiteralError, LiteralErrorKind, MAX_NESTING};
 use serde_json::{Value, json};
 
 use crate::literal_texts::{DIFFICULT_TEXTS, TextGenerator};
@@ -28,9 +26,7 @@ fn python_accepts_the_same_texts_and_prints_the_same_values() {
     let mut texts: Vec<String> = DIFFICULT_TEXTS.iter().map(|text| (*text).to_owned()).collect();
     let mut random = TextGenerator::new(seed());
     texts.extend(floats(&mut random));
-    for _ in 0..6000 {
-        texts.push(random.literal(4));
-    }
+    texts.extend((0..6000).map(|_| random.literal(4)));
     for index in 0..12_000 {
         let damaged = random.damage(&texts[index % texts.len()]);
         texts.push(damaged);
@@ -91,53 +87,23 @@ fn the_same_values_are_equal_in_python() {
 
 fn ask(requests: Vec<Value>) -> Option<Vec<PythonResult>> {
     const SCRIPT: &str = include_str!("oracle.py");
-    let spawned = Command::new("python3")
-        .args(["-I", "-X", "utf8", "-c", SCRIPT])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn();
-    let mut python = match spawned {
-        Ok(python) => python,
-        Err(error) => {
-            println!("skipped: no python3 to compare with: {error}");
-            return None;
-        }
-    };
-    let count = requests.len();
-    let mut stdin = python.stdin.take().unwrap();
-    // Writing needs its own thread: both pipes have less capacity than the data.
-    let writer = thread::spawn(move || {
-        for request in requests {
-            writeln!(stdin, "{request}").unwrap();
-        }
-    });
-    let output = python.wait_with_output().unwrap();
-    writer.join().unwrap();
-    assert!(output.status.success(), "oracle.py failed: {}", output.status);
-    let answers: Vec<PythonResult> =
-        output.stdout.split(|&byte| byte == b'\n').filter(|line| !line.is_empty()).map(answer).collect();
-    assert_eq!(answers.len(), count);
+    let input = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&input, json!(requests).to_string()).unwrap();
+    let output = Command::new("python3").args(["-I", "-X", "utf8", "-c", SCRIPT]).stdin(input.into_file()).output();
+    let output = output.inspect_err(|error| println!("skipped: no python3 to compare with: {error}")).ok()?;
+    assert!(output.status.success(), "oracle.py failed: {}", String::from_utf8_lossy(&output.stderr));
+    let answers = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    let answers: Vec<PythonResult> = answers.map(Result::unwrap).collect();
+    assert_eq!(answers.len(), requests.len());
     Some(answers)
 }
 
-fn answer(line: &[u8]) -> PythonResult {
-    match serde_json::from_slice::<(String, Value)>(line).unwrap() {
-        (status, shown) if status == "ok" => Ok(shown),
-        (_, Value::String(exception)) => Err(exception),
-        other => panic!("oracle.py answered {other:?}"),
-    }
-}
-
 /// The "Differences from CPython 3.11" in the documentation.
-fn is_documented_difference(
-    text: &str,
-    ours: &Result<Literal, raft_kv::literal::LiteralError>,
-    theirs: &PythonResult,
-) -> bool {
+fn is_documented_difference(text: &str, ours: &Result<Literal, LiteralError>, theirs: &PythonResult) -> bool {
     match (ours, theirs) {
         (Err(error), Ok(_)) => match error.kind {
             LiteralErrorKind::NamedEscape | LiteralErrorKind::Surrogate => text.contains('\\'),
-            LiteralErrorKind::TooDeep => text.matches(['(', '[', '{']).count() > raft_kv::literal::MAX_NESTING,
+            LiteralErrorKind::TooDeep => text.matches(['(', '[', '{']).count() > MAX_NESTING,
             LiteralErrorKind::Name { ref name } => {
                 let squeezed: String = text.split_whitespace().collect();
                 let has_wide_letters = name.chars().count() == 3 && !name.is_ascii();

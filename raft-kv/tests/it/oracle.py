@@ -1,7 +1,7 @@
-"""Evaluates Python literals. Reads one JSON request per line, and prints one JSON response per line.
+"""Evaluates Python literals. Reads a JSON list of requests, and prints one JSON response per line.
 
-["eval", text]           -> ["ok", shown] or ["error", type name]
-["equal", left, right]   -> ["ok", left == right] or ["error", type name]
+["eval", text]           -> {"Ok": shown} or {"Err": type name}
+["equal", left, right]   -> {"Ok": left == right} or {"Err": type name}
 
 A value is shown as its repr. The elements of sets are sorted by their reprs, because CPython's order depends on
 its hash tables.
@@ -36,11 +36,10 @@ def show(value):
     return f"({inside},)" if len(value) == 1 else f"({inside})"
 
 
-for line in sys.stdin:
-    kind, *texts = json.loads(line)
+for kind, *texts in json.load(sys.stdin):
     try:
         values = [ast.literal_eval(text) for text in texts]
-        answer = ["ok", show(values[0]) if kind == "eval" else values[0] == values[1]]
+        answer = {"Ok": show(values[0]) if kind == "eval" else values[0] == values[1]}
     except Exception as error:
-        answer = ["error", type(error).__name__]
+        answer = {"Err": type(error).__name__}
     print(json.dumps(answer), flush=False)
