@@ -1,9 +1,10 @@
 //! Formats the steps of a replay: one line per event, state and action.
 
+use raft_core::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
 use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Bytes, Commands, Configuration, Entry, Event, LogIndex,
-    MembershipChange, Message, Node, NodeId, Payload, ReadKind, ReadToken, SnapshotChunk, SnapshotMeta, StateDigest,
-    StateReport, Storage, WriteOp,
+    Action, AppendEntries, Body, Bytes, Commands, Configuration, Entry, Event, LogIndex, MembershipChange, Message,
+    Node, NodeId, Payload, ReadKind, ReadToken, SnapshotChunk, SnapshotMeta, StateDigest, StateReport, Storage,
+    WriteOp,
 };
 use raft_kv::recording::ReplayedStep;
 
@@ -122,21 +123,15 @@ fn content(message: &Message) -> String {
         }
         Body::RequestVoteResponse(_, response) => format!("vote {}", granted_or_denied(response.vote_granted)),
         Body::AppendEntries(request) => append(request),
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Accepted { match_index }) => {
-            format!("accepted up to {match_index}")
-        }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term }) => {
-            format!("rejected after {prev_log_index}, hint: {hint_index} of term {hint_term}")
-        }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::Diverged { prev_log_index }) => {
-            format!("the logs have different hashes at {prev_log_index}")
-        }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::EntriesLost { last_log_index }) => {
-            format!("lost the entries after {last_log_index}")
-        }
-        Body::AppendEntriesResponse(_, AppendEntriesResponse::SnapshotRejected { last_included_index }) => {
-            format!("cannot restore the snapshot of entry {last_included_index}")
-        }
+        Body::AppendEntriesResponse(_, response) => match response {
+            Accepted { match_index } => format!("accepted up to {match_index}"),
+            Rejected { prev_log_index, hint_index, hint_term } => {
+                format!("rejected after {prev_log_index}, hint: {hint_index} of term {hint_term}")
+            }
+            Diverged { prev_log_index } => format!("the logs have different hashes at {prev_log_index}"),
+            EntriesLost { last_log_index } => format!("lost the entries after {last_log_index}"),
+            SnapshotRejected { last_included_index: index } => format!("cannot restore the snapshot of entry {index}"),
+        },
         Body::Heartbeat(request) => format!("heartbeat {}, commit {}", request.round, request.leader_commit),
         Body::HeartbeatResponse(_, response) => format!("response to heartbeat {}", response.round),
         Body::InstallSnapshot(part) => format!("install {}", chunk(part)),
@@ -191,26 +186,25 @@ fn chunk(chunk: &SnapshotChunk) -> String {
 fn entries_text(entries: &[Entry]) -> String {
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return "no entries".into() };
     let bytes: usize = entries.iter().map(|entry| entry.payload.bytes().len()).sum();
-    let mut parts: Vec<String> = entries.iter().filter_map(other_content).collect();
-    let mut payloads = entries.iter().filter_map(command).peekable();
-    if parts.is_empty() || payloads.peek().is_some() {
-        parts.push(commands(payloads));
+    let (mut parts, mut payloads) = (Vec::new(), Vec::new());
+    for entry in entries {
+        match &entry.payload {
+            Payload::Noop => {}
+            Payload::Command(payload) => payloads.push(payload),
+            Payload::Configuration(bytes) => parts.push(match Configuration::from_bytes(bytes) {
+                Some(members) => format!("members {members}"),
+                None => "unreadable configuration".into(),
+            }),
+            Payload::StateDigest(bytes) => parts.push(match StateDigest::from_bytes(bytes) {
+                Some(digest) => state_digest(&digest),
+                None => "unreadable state digest".into(),
+            }),
+        }
+    }
+    if parts.is_empty() || !payloads.is_empty() {
+        parts.push(commands(payloads.into_iter()));
     }
     format!("{} ({bytes} bytes): {}", span(first.index, last.index), parts.join("; "))
-}
-
-fn other_content(entry: &Entry) -> Option<String> {
-    match &entry.payload {
-        Payload::Configuration(bytes) => Some(
-            Configuration::from_bytes(bytes)
-                .map_or_else(|| "unreadable configuration".into(), |members| format!("members {members}")),
-        ),
-        Payload::StateDigest(bytes) => Some(
-            StateDigest::from_bytes(bytes)
-                .map_or_else(|| "unreadable state digest".into(), |digest| state_digest(&digest)),
-        ),
-        Payload::Noop | Payload::Command(_) => None,
-    }
 }
 
 fn state_report(report: &StateReport) -> String {
@@ -220,13 +214,6 @@ fn state_report(report: &StateReport) -> String {
 
 fn state_digest(digest: &StateDigest) -> String {
     format!("state digest {:.8} after entry {}", digest.state, digest.index)
-}
-
-const fn command(entry: &Entry) -> Option<&Bytes> {
-    match &entry.payload {
-        Payload::Command(payload) => Some(payload),
-        Payload::Noop | Payload::Configuration(_) | Payload::StateDigest(_) => None,
-    }
 }
 
 fn members(change: &MembershipChange) -> String {
@@ -309,21 +296,15 @@ mod tests {
         );
         assert_eq!(event(&Event::TransferLeadership(target)), "transfer leadership to server 3");
         let reason = Refusal::NotVoter { id: target };
-        for (taken, expected) in [
-            (
-                Action::MembershipAppended { index: LogIndex(7), term: Term(2) },
-                "membership change appended as entry 7 of term 2".into(),
-            ),
-            (
-                Action::MembershipRefused(Refusal::ChangeInProgress),
-                format!("membership change refused: {}", Refusal::ChangeInProgress),
-            ),
-            (Action::MembershipChanged(Box::new(change().configuration())), "members are now 1,4, learners 5".into()),
-            (Action::TransferRefused { target, reason }, format!("leadership transfer to server 3 refused: {reason}")),
-            (Action::TransferAborted { target }, "leadership transfer to server 3 aborted".into()),
-        ] {
-            assert_eq!(action(&taken), expected);
-        }
+        let appended = Action::MembershipAppended { index: LogIndex(7), term: Term(2) };
+        assert_eq!(action(&appended), "membership change appended as entry 7 of term 2");
+        let refused = Action::MembershipRefused(Refusal::ChangeInProgress);
+        assert_eq!(action(&refused), format!("membership change refused: {}", Refusal::ChangeInProgress));
+        let changed = Action::MembershipChanged(Box::new(change().configuration()));
+        assert_eq!(action(&changed), "members are now 1,4, learners 5");
+        let refused = Action::TransferRefused { target, reason };
+        assert_eq!(action(&refused), format!("leadership transfer to server 3 refused: {reason}"));
+        assert_eq!(action(&Action::TransferAborted { target }), "leadership transfer to server 3 aborted");
         assert_eq!(body(Body::TimeoutNow), "start an election now");
         let vote = RequestVote {
             last_log_index: LogIndex(9),
