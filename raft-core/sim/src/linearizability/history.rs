@@ -106,6 +106,10 @@ impl EventList {
         }
     }
 
+    pub(super) fn candidates(&self) -> impl Iterator<Item = usize> {
+        std::iter::successors(self.candidate(None), |behind| self.candidate(Some(*behind)))
+    }
+
     pub(super) fn first_end(&self) -> Option<usize> {
         let mut at = self.event(0).after;
         loop {

@@ -1,10 +1,10 @@
-use std::fmt;
 use std::fmt::Write as _;
 
 use super::{ModelOperation, SequentialModel};
 
 /// Explains why the history is not linearizable. Operations are given as indexes into the slice that was checked.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 pub struct NotLinearizable {
     /// The longest order that was found. It contains all operations that returned before [`stuck`](Self::stuck) did.
     pub order: Vec<usize>,
@@ -54,14 +54,6 @@ impl NotLinearizable {
         Self { order, state, stuck, unplaced, text: text.trim_end().into() }
     }
 }
-
-impl fmt::Display for NotLinearizable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for NotLinearizable {}
 
 fn line<M: SequentialModel>(at: usize, operation: &ModelOperation<M>) -> String {
     let (client, invoked, input) = (operation.client, operation.invoked, short(format!("{:?}", operation.input)));

@@ -42,12 +42,6 @@ struct Placement<S> {
     forced: bool,
 }
 
-#[derive(Clone, Copy)]
-enum RemainingCalls {
-    All,
-    After(NextCall),
-}
-
 #[derive(Clone, Copy, Default)]
 struct FurthestConfiguration {
     end: usize,
@@ -76,17 +70,17 @@ impl<'a, M: SequentialModel> LinearizationSearch<'a, M> {
     }
 
     pub(super) fn run(&mut self, limit: u64) -> Verdict {
-        let mut next = RemainingCalls::All;
+        let mut tried = None;
         while self.events.first_end().is_some() {
             if self.entered >= limit {
                 return Verdict::Undecided;
             }
-            if self.advance(next) {
+            if self.advance(tried) {
                 self.entered += 1;
                 self.record_furthest();
-                next = RemainingCalls::All;
+                tried = None;
             } else if let Some(choice) = self.backtrack() {
-                next = RemainingCalls::After(choice);
+                tried = Some(choice);
             } else {
                 return Verdict::NotLinearizable { furthest: self.furthest.number };
             }
@@ -105,54 +99,40 @@ impl<'a, M: SequentialModel> LinearizationSearch<'a, M> {
 
     /// Returns indexes into the caller's slice. The operation that returns first comes first.
     pub(super) fn candidates(&self) -> Vec<usize> {
-        let mut candidates = Vec::new();
-        let mut behind = None;
-        while let Some(at) = self.events.candidate(behind) {
-            candidates.extend(self.history.completed.get(at));
-            behind = Some(at);
-        }
+        let mut candidates: Vec<_> = self.events.candidates().filter_map(|at| self.history.completed.get(at)).collect();
         candidates.sort_by_key(|operation| operation.returned);
         candidates.into_iter().map(|operation| operation.index).collect()
     }
 
-    fn advance(&mut self, next: RemainingCalls) -> bool {
-        let behind = match next {
-            RemainingCalls::All => {
-                if let Some((at, state)) = self.next_read() {
-                    return self.place(NextCall::Completed(at), state, true);
-                }
-                Some(None)
-            }
-            RemainingCalls::After(NextCall::Completed(at)) => Some(Some(at)),
-            RemainingCalls::After(NextCall::Pending(_)) => None,
-        };
-        if let Some(mut behind) = behind {
-            while let Some(at) = self.events.candidate(behind) {
-                if self
-                    .state_after(NextCall::Completed(at))
-                    .is_some_and(|state| self.place(NextCall::Completed(at), state, false))
-                {
-                    return true;
-                }
-                behind = Some(at);
-            }
+    /// Places an operation. After backtracking, the search continues behind the one that it has `tried`.
+    fn advance(&mut self, tried: Option<NextCall>) -> bool {
+        if tried.is_none()
+            && let Some((at, state)) = self.next_read()
+        {
+            return self.place(NextCall::Completed(at), state, true);
         }
-        let from = if let RemainingCalls::After(NextCall::Pending(at)) = next { at + 1 } else { 0 };
-        (from..self.pending_begun())
+        let (mut candidate, first_pending) = match tried {
+            None => (self.events.candidate(None), 0),
+            Some(NextCall::Completed(at)) => (self.events.candidate(Some(at)), 0),
+            Some(NextCall::Pending(at)) => (None, at + 1),
+        };
+        while let Some(at) = candidate {
+            let choice = NextCall::Completed(at);
+            if self.state_after(choice).is_some_and(|state| self.place(choice, state, false)) {
+                return true;
+            }
+            candidate = self.events.candidate(Some(at));
+        }
+        (first_pending..self.pending_begun())
             .any(|at| self.state_after_pending(at).is_some_and(|state| self.place(NextCall::Pending(at), state, false)))
     }
 
     fn next_read(&self) -> Option<(usize, M::State)> {
-        let mut behind = None;
-        while let Some(at) = self.events.candidate(behind) {
-            if self.history.completed.get(at).is_some_and(|operation| operation.only_reads)
-                && let Some(state) = self.state_after(NextCall::Completed(at))
-            {
-                return Some((at, state));
-            }
-            behind = Some(at);
-        }
-        None
+        let only_reads = |at: &usize| self.history.completed.get(*at).is_some_and(|operation| operation.only_reads);
+        self.events
+            .candidates()
+            .filter(only_reads)
+            .find_map(|at| Some((at, self.state_after(NextCall::Completed(at))?)))
     }
 
     /// Returns `None` if there is no reason to place the operation now.

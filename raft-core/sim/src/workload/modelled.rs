@@ -138,11 +138,8 @@ impl<P: Protocol> ModelledWorkload<P> {
         let server = client.leader;
         io.record(|| format!("{:?} to server {server} (attempt {attempt})", operation.input));
         io.calls.push((server, client.operations << ATTEMPT_BITS | attempt & ATTEMPT_MASK, call));
-        client.open = Some(OpenOperation {
-            attempt,
-            retry_at: io.now + between(io.rng, RESPONSE_TIMEOUT.0, RESPONSE_TIMEOUT.1),
-            ..open
-        });
+        let retry_at = io.now + between(io.rng, RESPONSE_TIMEOUT.0, RESPONSE_TIMEOUT.1);
+        client.open = Some(OpenOperation { attempt, retry_at, ..open });
     }
 
     fn returned(&mut self, number: u32, open: OpenOperation, reply: &[u8], io: &mut ClientContext<'_>) {
@@ -209,13 +206,12 @@ impl<P: Protocol> Workload for ModelledWorkload<P> {
                     known.leader = server;
                     self.returned(client, open, &reply, io);
                 }
-                Outcome::Refused(refusal) => {
-                    if let Refusal::NotLeader { leader: Some(leader) } = refusal {
+                Outcome::Refused(_) | Outcome::Unknown => {
+                    if let Outcome::Refused(Refusal::NotLeader { leader: Some(leader) }) = outcome {
                         known.leader = leader;
                     }
                     open.retry_at = io.now + between(io.rng, Time::millis(5), Time::millis(100));
                 }
-                Outcome::Unknown => open.retry_at = io.now + between(io.rng, Time::millis(5), Time::millis(100)),
             }
         }
         self.schedule_wake(client, io);
@@ -232,18 +228,7 @@ impl<P: Protocol> Workload for ModelledWorkload<P> {
     }
 
     fn pending(&self) -> usize {
-        self.clients
-            .iter()
-            .map(
-                |client| {
-                    if client.final_operations > 0 {
-                        client.final_operations
-                    } else {
-                        usize::from(client.open.is_some())
-                    }
-                },
-            )
-            .sum()
+        self.clients.iter().map(|client| client.final_operations.max(usize::from(client.open.is_some()))).sum()
     }
 
     fn completed(&self) -> u64 {
