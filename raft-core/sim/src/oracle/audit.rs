@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use raft_core::{Batch, Digest, NodeId, Replica, StateMachine, Status, Storage, Transport};
+use raft_core::{Batch, Digest, Incarnation, NodeId, Replica, StateMachine, Status, Storage, Transport};
 
 use super::history::check;
 use super::tap::Tap;
@@ -69,7 +69,7 @@ impl Oracle {
             let follows = |server: &super::ObservedServer| server.tap.borrow().live.hard_state.current_term <= term;
             if self.servers.get(follower).is_some_and(follows) {
                 // The disk may be an old one: the log is also sent to a disk that replaces it.
-                let is_held = self.any_disk_has(*follower, matched, mark);
+                let is_held = self.has_on_disk(*follower, Incarnation::UNKNOWN, matched, mark);
                 let what = || {
                     format!("server {} has match index {matched} for {follower}, whose disk lacks {mark}", tap.server)
                 };

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use raft_core::{Configuration, LogIndex, NodeId, Replica, StateMachine, Storage, Term, Transport};
+use raft_core::{Configuration, Incarnation, LogIndex, NodeId, Replica, StateMachine, Storage, Term, Transport};
 
 use super::history::check;
-use super::shadow::EntryMark;
+use super::shadow::{EntryMark, ShadowLog};
 use super::tap::{StepChanges, Tap};
 use super::{NodeView, Oracle, WatchedMachine, WatchedStorage, audit};
 use crate::report::Failure;
@@ -43,21 +43,15 @@ impl Oracle {
         } else {
             drop(tap);
         }
-        if is_due { self.check_node_status(id, replica) } else { Ok(()) }
-    }
-
-    fn check_node_status<S: Storage, T: Transport, M: StateMachine>(
-        &self,
-        id: NodeId,
-        replica: &Replica<WatchedStorage<S>, T, WatchedMachine<M>>,
-    ) -> Result<(), Failure> {
-        let Some(server) = self.servers.get(&id) else { return Ok(()) };
-        if replica.is_halted() {
-            return Ok(());
+        if is_due
+            && !replica.is_halted()
+            && let Some(server) = self.servers.get(&id)
+        {
+            let (tap, status) = (server.tap.borrow(), replica.status());
+            audit::check_status(&self.limits, &tap, replica, &status)?;
+            self.check_match_indexes(&tap, &status)?;
         }
-        let (tap, status) = (server.tap.borrow(), replica.status());
-        audit::check_status(&self.limits, &tap, replica, &status)?;
-        self.check_match_indexes(&tap, &status)
+        Ok(())
     }
 
     fn check_changes(
@@ -103,10 +97,9 @@ impl Oracle {
         check(configuration.is_quorum(has_voted), "election evidence", || {
             let voters: Vec<String> =
                 self.servers.keys().filter(|id| has_voted(**id)).map(ToString::to_string).collect();
-            let voters = voters.join(", ");
+            let (id, voters) = (tap.server, voters.join(", "));
             format!(
-                "server {} is leader in term {term} with the votes of [{voters}]; the members are {configuration}",
-                tap.server
+                "server {id} is leader in term {term} with the votes of [{voters}]; the members are {configuration}"
             )
         })?;
         self.check_voter_logs(tap, term, has_voted)
@@ -214,7 +207,7 @@ impl Oracle {
         let known = tap.configurations.iter();
         let earlier = tap.configurations.iter().skip(1).take_while(|(next, _)| *next <= floor).count();
         let holds = |configuration: &Configuration| {
-            configuration.is_quorum(|id| self.has_on_disk(configuration, id, index, mark))
+            configuration.is_quorum(|id| self.has_on_disk(id, configuration.incarnation(id), index, mark))
         };
         check(known.skip(earlier).any(|(_, held)| holds(held)), "commit evidence", || {
             let configuration = tap.configurations.back().map(|(_, held)| held.to_string()).unwrap_or_default();
@@ -229,18 +222,11 @@ impl Oracle {
         })
     }
 
-    pub(super) fn any_disk_has(&self, id: NodeId, index: LogIndex, mark: EntryMark) -> bool {
-        let current = self.servers.get(&id).is_some_and(|server| server.tap.borrow().durable.log.holds(index, mark));
-        current || self.lost_disks.iter().any(|lost| lost.server == id && lost.log.holds(index, mark))
-    }
-
-    fn has_on_disk(&self, configuration: &Configuration, id: NodeId, index: LogIndex, mark: EntryMark) -> bool {
-        let meant = configuration.incarnation(id);
-        let current = self.servers.get(&id).is_some_and(|server| {
-            meant.matches(server.incarnation) && server.tap.borrow().durable.log.holds(index, mark)
-        });
-        let is_this_disk = |lost: &&super::LostDisk| lost.server == id && meant.matches(lost.incarnation);
-        current || self.lost_disks.iter().filter(is_this_disk).any(|lost| lost.log.holds(index, mark))
+    /// Whether the disk `meant` of a server has the entry, or had it when it was lost. An unknown disk matches all.
+    pub(super) fn has_on_disk(&self, id: NodeId, meant: Incarnation, index: LogIndex, mark: EntryMark) -> bool {
+        let has = |disk, log: &ShadowLog| meant.matches(disk) && log.holds(index, mark);
+        self.servers.get(&id).is_some_and(|server| has(server.incarnation, &server.tap.borrow().durable.log))
+            || self.lost_disks.iter().any(|lost| lost.server == id && has(lost.incarnation, &lost.log))
     }
 
     /// Invariants 6 and 12.

@@ -5,6 +5,7 @@
 //! crash. The `check_…` methods for writes also record their effects.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::rc::Rc;
 
 use raft_core::{
@@ -93,8 +94,9 @@ impl Tap {
         }
     }
 
-    fn fail(&mut self, rule: &'static str, what: String) {
-        self.failure.get_or_insert_with(|| Failure::new(rule, what));
+    /// `what` continues a sentence that begins with the server.
+    fn fail(&mut self, rule: &'static str, what: impl Display) {
+        self.failure.get_or_insert_with(|| Failure::new(rule, format!("server {} {what}", self.server)));
     }
 }
 
@@ -102,13 +104,11 @@ impl Tap {
     /// Checks the storage of a started server: it must contain everything that was durable, and possibly later writes
     /// up to some point. With a new disk (`is_known` is `false`) there is nothing to compare.
     pub(super) fn start(&mut self, storage: &impl Storage, is_known: bool) -> Result<(), Failure> {
-        let found = self.reconcile(storage, is_known).map_err(|error| {
+        let lost = self.reconcile(storage, is_known).unwrap_or_else(|error| {
             let what = format!("server {} has started, but its storage cannot be read: {error}", self.server);
-            Failure::new("durable state", what)
-        })?;
-        if let Some(lost) = found {
-            return Err(lost);
-        }
+            Some(Failure::new("durable state", what))
+        });
+        lost.map_or(Ok(()), Err)?;
         self.pending.clear();
         self.receiving = None;
         self.live = self.durable.clone();
@@ -130,8 +130,7 @@ impl Tap {
             return Ok(None);
         }
         let (before, after) = (self.durable.hard_state, storage.hard_state()?);
-        let is_other_vote = before.voted_for.is_some() && before.voted_for != after.voted_for;
-        if after.current_term < before.current_term || (after.current_term == before.current_term && is_other_vote) {
+        if goes_back(before, after) {
             let what = format!("server {} starts with {after:?}, but {before:?} was durable", self.server);
             return Ok(Some(Failure::new("durable term and vote", what)));
         }
@@ -176,7 +175,7 @@ impl Tap {
             WriteOp::Append { entries, digests } => {
                 let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
                 if self.was_full && !has_free_space && entries.iter().any(is_command) {
-                    self.fail("no commands on a full disk", format!("server {} appends commands", self.server));
+                    self.fail("no commands on a full disk", "appends commands");
                 }
                 self.check_append(entries);
                 ShadowWrite::Append(entries.clone(), digests.clone())
@@ -189,18 +188,15 @@ impl Tap {
 
     fn check_hard_state(&mut self, next: HardState) -> ShadowWrite {
         let before = self.live.hard_state;
-        let is_other_vote = before.voted_for.is_some() && before.voted_for != next.voted_for;
-        if next.current_term < before.current_term || (next.current_term == before.current_term && is_other_vote) {
-            let what = format!("server {} writes {next:?} over {before:?}", self.server);
-            self.fail("term and vote", what);
+        if goes_back(before, next) {
+            self.fail("term and vote", format!("writes {next:?} over {before:?}"));
         }
         ShadowWrite::HardState(next)
     }
 
     fn check_truncate(&mut self, from: LogIndex) -> ShadowWrite {
         if from <= self.commit {
-            let what =
-                format!("server {} removes entries from {from} on, but {} is committed", self.server, self.commit);
+            let what = format!("removes entries from {from} on, but {} is committed", self.commit);
             self.fail("committed entries stay", what);
         }
         self.note_removed(from);
@@ -217,10 +213,7 @@ impl Tap {
     fn check_install(&mut self, index: LogIndex, keep_from: Option<LogIndex>) -> ShadowWrite {
         let received = self.receiving.take().filter(|meta| meta.last_included_index == index);
         let Some(meta) = received else {
-            self.fail(
-                "snapshots",
-                format!("server {} installs a snapshot at {index} that it did not receive", self.server),
-            );
+            self.fail("snapshots", format!("installs a snapshot at {index} that it did not receive"));
             return ShadowWrite::Chunk;
         };
         let mark = EntryMark::of(&meta);
@@ -229,10 +222,7 @@ impl Tap {
             self.configurations.clear();
             self.configurations.push_back((index, Rc::new(meta.configuration)));
         } else if !self.live.log.get(index).is_some_and(|held| held.agrees(mark)) {
-            let what = format!(
-                "server {} keeps its log with a snapshot at {index}, {mark}, that does not match the log",
-                self.server
-            );
+            let what = format!("keeps its log with a snapshot at {index}, {mark}, that does not match the log");
             self.fail("snapshots", what);
         }
         self.changes.snapshots.push((index, mark, meta.state));
@@ -243,8 +233,7 @@ impl Tap {
         let last = self.live.log.last();
         let Some(first) = entries.first() else { return };
         if first.index != last.next() {
-            let what = format!("server {} appends entry {} to a log that ends at {last}", self.server, first.index);
-            self.fail("appends", what);
+            self.fail("appends", format!("appends entry {} to a log that ends at {last}", first.index));
         }
         self.changes.appended = Some(self.changes.appended.map_or(first.index, |lowest| lowest.min(first.index)));
         let mut bytes = 0_usize;
@@ -260,14 +249,13 @@ impl Tap {
 
     fn check_configuration(&mut self, index: LogIndex, bytes: &[u8]) {
         let Some(next) = Configuration::from_bytes(bytes) else {
-            self.fail("configurations", format!("server {} appends an invalid configuration at {index}", self.server));
+            self.fail("configurations", format!("appends an invalid configuration at {index}"));
             return;
         };
         if let Some((at, before)) = self.configurations.back()
             && let Err(rule) = check_transition(before, &next, at.0 == 0)
         {
-            let what = format!("server {} has {before} at {at}, and appends {next} at {index}: {rule}", self.server);
-            self.fail("configurations", what);
+            self.fail("configurations", format!("has {before} at {at}, and appends {next} at {index}: {rule}"));
         }
         self.configurations.push_back((index, Rc::new(next)));
     }
@@ -297,7 +285,7 @@ impl Tap {
                 Action::Send(message) => self.check_message(message),
                 Action::Apply { last, .. } => {
                     if let Err(what) = self.check_durable(*last) {
-                        self.fail("applied is durable", format!("server {} applies {last}: {what}", self.server));
+                        self.fail("applied is durable", format!("applies {last}: {what}"));
                     }
                 }
                 _ => {}
@@ -309,8 +297,7 @@ impl Tap {
         let Message { to, term, body, .. } = message;
         let HardState { current_term, voted_for } = self.durable.hard_state;
         if current_term < *term {
-            let what =
-                format!("server {} sends to {to} in term {term}; only term {current_term} is durable", self.server);
+            let what = format!("sends to {to} in term {term}; only term {current_term} is durable");
             self.fail("nothing is sent too early", what);
         }
         let promised = match body {
@@ -318,8 +305,7 @@ impl Tap {
             Body::RequestVote(_) => Some(self.server),
             Body::AppendEntriesResponse(_, AppendEntriesResponse::Accepted { match_index }) => {
                 if let Err(what) = self.check_durable(*match_index) {
-                    let what =
-                        format!("server {} acknowledges {match_index} to {to} in term {term}: {what}", self.server);
+                    let what = format!("acknowledges {match_index} to {to} in term {term}: {what}");
                     self.fail("acknowledged is durable", what);
                 }
                 None
@@ -328,8 +314,7 @@ impl Tap {
         };
         if promised.is_some() && current_term == *term && voted_for != promised {
             let durable = voted_for.map_or_else(|| String::from("none"), |candidate| format!("one for {candidate}"));
-            let what =
-                format!("server {} sends its vote to {to} in term {term}; the durable vote is {durable}", self.server);
+            let what = format!("sends its vote to {to} in term {term}; the durable vote is {durable}");
             self.fail("a vote is durable", what);
         }
     }
@@ -367,6 +352,12 @@ impl Tap {
     pub(super) fn finish_entry(&mut self) {
         self.changes.executed.extend(self.applying.take());
     }
+}
+
+/// Whether the term decreases, or the vote of a term is changed or withdrawn.
+fn goes_back(before: HardState, after: HardState) -> bool {
+    let is_other_vote = before.voted_for.is_some() && before.voted_for != after.voted_for;
+    after.current_term < before.current_term || (after.current_term == before.current_term && is_other_vote)
 }
 
 fn vote(hard_state: &HardState) -> Option<(Term, NodeId)> {
