@@ -61,7 +61,10 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
         self.runs >= self.budget
     }
 
-    fn accept_if_failing(&mut self, smaller: RunPlan) -> bool {
+    /// Keeps the change if the plan still fails with it.
+    fn try_change(&mut self, change: impl FnOnce(&mut RunPlan)) -> bool {
+        let mut smaller = self.plan.clone();
+        change(&mut smaller);
         let text = serde_json::to_string(&smaller).unwrap_or_default();
         if self.is_spent() || smaller == self.plan || self.tried.contains(&text) {
             return false;
@@ -92,10 +95,8 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
         let mut left_out = false;
         let mut start = 0;
         while start < self.plan.faults.len() && !self.is_spent() {
-            let mut smaller = self.plan.clone();
-            let end = start.saturating_add(length).min(smaller.faults.len());
-            smaller.faults.drain(start..end);
-            if self.accept_if_failing(smaller) {
+            let end = start.saturating_add(length).min(self.plan.faults.len());
+            if self.try_change(|plan| drop(plan.faults.drain(start..end))) {
                 left_out = true;
             } else {
                 start = end;
@@ -106,9 +107,7 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
 
     fn simplify_shape(&mut self) {
         for plainer in SIMPLIFICATIONS {
-            let mut smaller = self.plan.clone();
-            plainer(&mut smaller.shape);
-            let _ = self.accept_if_failing(smaller);
+            self.try_change(|plan| plainer(&mut plan.shape));
         }
         self.shrink_field(1, |plan| u64::from(plan.shape.clients), |plan, value| plan.shape.clients = narrow(value));
         self.remove_servers();
@@ -120,13 +119,9 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
         let alters = |timed: &ScheduledFault| matches!(timed.fault, InjectedFault::AlteredState { .. });
         let least = if self.plan.faults.iter().any(alters) { 2 } else { 1 };
         while self.plan.shape.voters > least {
-            let mut smaller = self.plan.clone();
-            let last = smaller.shape.voters + smaller.shape.others;
-            if smaller.faults.iter().any(|timed| mentions(&timed.fault, last)) {
-                return;
-            }
-            smaller.shape.voters -= 1;
-            if !self.accept_if_failing(smaller) {
+            let last = self.plan.shape.voters + self.plan.shape.others;
+            let is_needed = self.plan.faults.iter().any(|timed| mentions(&timed.fault, last));
+            if is_needed || !self.try_change(|plan| plan.shape.voters -= 1) {
                 return;
             }
         }
@@ -134,10 +129,8 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
 
     fn shorten_run(&mut self) {
         let set = |plan: &mut RunPlan, value| plan.shape.duration = Time(value);
-        let last = self.plan.faults.iter().map(end).max().unwrap_or(Time::ZERO);
-        let mut smaller = self.plan.clone();
-        smaller.shape.duration = smaller.shape.duration.min(last);
-        let _ = self.accept_if_failing(smaller);
+        let last = self.plan.faults.iter().map(ScheduledFault::end).max().unwrap_or(Time::ZERO);
+        self.try_change(|plan| plan.shape.duration = plan.shape.duration.min(last));
         self.shrink_field(0, |plan| plan.shape.duration.0, set);
     }
 
@@ -148,23 +141,18 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
             self.shrink_field(STRENGTH_MIN, |plan| strength(plan, at), |plan, value| set_strength(plan, at, value));
             let Some(ScheduledFault { fault, .. }) = self.plan.faults.get(at) else { return };
             for plainer in simpler_forms(fault) {
-                let mut smaller = self.plan.clone();
-                if let Some(timed) = smaller.faults.get_mut(at) {
-                    timed.fault = plainer;
-                }
-                let _ = self.accept_if_failing(smaller);
+                self.try_change(|plan| {
+                    if let Some(timed) = plan.faults.get_mut(at) {
+                        timed.fault = plainer;
+                    }
+                });
             }
         }
     }
 
     /// Uses bisection, and stops within an eighth of the best value to save runs.
     fn shrink_field(&mut self, least: u64, value: impl Fn(&RunPlan) -> u64, set: impl Fn(&mut RunPlan, u64)) {
-        let with = |plan: &RunPlan, value| {
-            let mut plan = plan.clone();
-            set(&mut plan, value);
-            plan
-        };
-        if value(&self.plan) <= least || self.accept_if_failing(with(&self.plan, least)) {
+        if value(&self.plan) <= least || self.try_change(|plan| set(plan, least)) {
             return;
         }
         // Invariant: the plan fails with the current value, and passes with `low`.
@@ -175,7 +163,7 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
             if middle <= low || high - low <= high / 8 || self.is_spent() {
                 return;
             }
-            if !self.accept_if_failing(with(&self.plan, middle)) {
+            if !self.try_change(|plan| set(plan, middle)) {
                 low = middle;
             }
         }
@@ -206,10 +194,6 @@ const SIMPLIFICATIONS: [fn(&mut ClusterShape); 22] = [
     |shape| shape.limits.max_batch_bytes = ServerLimits::default().max_batch_bytes,
     |shape| shape.limits.snapshot_every_bytes = None,
 ];
-
-fn end(timed: &ScheduledFault) -> Time {
-    timed.at + timed.fault.duration().unwrap_or(Time::ZERO)
-}
 
 fn duration(plan: &RunPlan, at: usize) -> u64 {
     plan.faults.get(at).and_then(|timed| timed.fault.duration()).map_or(0, |lasts| lasts.0)
@@ -284,31 +268,13 @@ fn simpler_forms(fault: &InjectedFault) -> Vec<InjectedFault> {
 
 fn mentions(fault: &InjectedFault, server: u32) -> bool {
     match fault {
-        InjectedFault::Crash { target, .. }
-        | InjectedFault::CrashAtWrite { target, .. }
-        | InjectedFault::Pause { target, .. }
-        | InjectedFault::Drift { target, .. }
-        | InjectedFault::Jump { target, .. }
-        | InjectedFault::AlteredState { target }
-        | InjectedFault::Isolate { target, .. }
-        | InjectedFault::OneWay { target, .. }
-        | InjectedFault::SlowDisk { target, .. }
-        | InjectedFault::StuckDisk { target, .. }
-        | InjectedFault::FailedWrite { target, .. }
-        | InjectedFault::FailedReads { target, .. }
-        | InjectedFault::LackingResources { target, .. }
-        | InjectedFault::FullDisk { target, .. }
-        | InjectedFault::BitRot { target, .. }
-        | InjectedFault::LostFiles { target, .. }
-        | InjectedFault::Snapshot { target }
-        | InjectedFault::NextSnapshot { target } => *target == FaultTarget::Server(server),
         InjectedFault::Partition { sides, .. } => sides.iter().any(|side| side.contains(&server)),
         InjectedFault::Clog { from, to, .. } | InjectedFault::Detour { from, to, .. } => {
             *from == server || *to == server
         }
         InjectedFault::Membership { voters, learners, .. } => voters.contains(&server) || learners.contains(&server),
         InjectedFault::Transfer { to } => *to == server,
-        InjectedFault::Chain { .. } | InjectedFault::HandOver => false,
+        _ => fault.target() == Some(FaultTarget::Server(server)),
     }
 }
 

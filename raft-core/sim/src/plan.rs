@@ -3,6 +3,7 @@
 //! A plan is drawn from a seed ([`RunPlan::draw`]), written by hand ([`RunPlan::calm`]), or read from a JSON file.
 //! Equal plans give equal runs.
 
+use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
@@ -64,6 +65,12 @@ pub struct ClusterShape {
     pub think: Time,
 }
 
+impl ClusterShape {
+    pub(crate) fn servers(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (1..=self.voters.saturating_add(self.others)).map(NodeId)
+    }
+}
+
 /// The properties of all links.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NetworkProfile {
@@ -111,7 +118,6 @@ pub struct ServerLimits {
     /// [`raft_core::Config::max_chunk_bytes`].
     pub max_chunk_bytes: usize,
     /// [`raft_core::Config::tail_entries`].
-    #[serde(rename = "tail_entries")]
     pub tail_entries: u64,
     /// [`raft_core::Limits::max_batch_bytes`].
     pub max_batch_bytes: usize,
@@ -248,6 +254,21 @@ pub enum InjectedFault {
     NextSnapshot { target: FaultTarget },
 }
 
+/// The part of the world that a fault affects.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FaultCategory {
+    Process,
+    Network,
+    Disk,
+    Operator,
+}
+
+impl ScheduledFault {
+    pub(crate) fn end(&self) -> Time {
+        self.at + self.fault.duration().unwrap_or(Time::ZERO)
+    }
+}
+
 impl InjectedFault {
     /// Returns the kind of the fault, for tables.
     #[must_use]
@@ -277,6 +298,100 @@ impl InjectedFault {
             Self::Transfer { .. } => "leadership transfer",
             Self::HandOver => "handover",
             Self::Snapshot { .. } | Self::NextSnapshot { .. } => "snapshot",
+        }
+    }
+
+    /// Returns the duration of the fault, or the time until the server is started again. `None` if the fault has no
+    /// duration.
+    #[must_use]
+    pub fn duration(&self) -> Option<Time> {
+        self.clone().duration_mut().copied()
+    }
+
+    /// Mutable access to [`duration`](Self::duration).
+    #[must_use]
+    pub const fn duration_mut(&mut self) -> Option<&mut Time> {
+        match self {
+            Self::Crash { down: lasts, .. }
+            | Self::CrashAtWrite { down: lasts, .. }
+            | Self::FailedWrite { down: lasts, .. }
+            | Self::BitRot { down: lasts, .. }
+            | Self::LostFiles { down: lasts, .. }
+            | Self::Pause { lasts, .. }
+            | Self::Drift { lasts, .. }
+            | Self::Partition { lasts, .. }
+            | Self::Isolate { lasts, .. }
+            | Self::OneWay { lasts, .. }
+            | Self::Chain { lasts }
+            | Self::Clog { lasts, .. }
+            | Self::Detour { lasts, .. }
+            | Self::SlowDisk { lasts, .. }
+            | Self::StuckDisk { lasts, .. }
+            | Self::FailedReads { lasts, .. }
+            | Self::LackingResources { lasts, .. }
+            | Self::FullDisk { lasts, .. } => Some(lasts),
+            Self::Jump { .. }
+            | Self::AlteredState { .. }
+            | Self::Membership { .. }
+            | Self::Transfer { .. }
+            | Self::HandOver
+            | Self::Snapshot { .. }
+            | Self::NextSnapshot { .. } => None,
+        }
+    }
+
+    pub(crate) const fn category(&self) -> FaultCategory {
+        match self {
+            Self::Crash { .. }
+            | Self::CrashAtWrite { .. }
+            | Self::Pause { .. }
+            | Self::Drift { .. }
+            | Self::Jump { .. }
+            | Self::AlteredState { .. } => FaultCategory::Process,
+            Self::Partition { .. }
+            | Self::Isolate { .. }
+            | Self::OneWay { .. }
+            | Self::Chain { .. }
+            | Self::Clog { .. }
+            | Self::Detour { .. } => FaultCategory::Network,
+            Self::SlowDisk { .. }
+            | Self::StuckDisk { .. }
+            | Self::FailedWrite { .. }
+            | Self::FailedReads { .. }
+            | Self::LackingResources { .. }
+            | Self::FullDisk { .. }
+            | Self::BitRot { .. }
+            | Self::LostFiles { .. } => FaultCategory::Disk,
+            Self::Membership { .. }
+            | Self::Transfer { .. }
+            | Self::HandOver
+            | Self::Snapshot { .. }
+            | Self::NextSnapshot { .. } => FaultCategory::Operator,
+        }
+    }
+
+    pub(crate) const fn target(&self) -> Option<FaultTarget> {
+        match self {
+            Self::Crash { target, .. }
+            | Self::CrashAtWrite { target, .. }
+            | Self::Pause { target, .. }
+            | Self::Drift { target, .. }
+            | Self::Jump { target, .. }
+            | Self::AlteredState { target }
+            | Self::Isolate { target, .. }
+            | Self::OneWay { target, .. }
+            | Self::SlowDisk { target, .. }
+            | Self::StuckDisk { target, .. }
+            | Self::FailedWrite { target, .. }
+            | Self::FailedReads { target, .. }
+            | Self::LackingResources { target, .. }
+            | Self::FullDisk { target, .. }
+            | Self::BitRot { target, .. }
+            | Self::LostFiles { target, .. }
+            | Self::Snapshot { target }
+            | Self::NextSnapshot { target } => Some(*target),
+            Self::Partition { .. } | Self::Chain { .. } | Self::Clog { .. } | Self::Detour { .. } => None,
+            Self::Membership { .. } | Self::Transfer { .. } | Self::HandOver => None,
         }
     }
 }

@@ -26,103 +26,59 @@ pub struct TraceEntry {
 }
 
 /// An event of a run.
+///
+/// In all variants, `message` is the id of a message in this run, and `words` is a description for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the enum and its variants describe the fields")]
 pub enum TraceEvent {
-    /// A server starts.
-    Started {
-        /// The server.
-        server: NodeId,
-        /// How often the server has started, from 1 on.
-        boot_id: u64,
-    },
+    /// A server starts. `boot_id` counts its starts, from 1 on.
+    Started { server: NodeId, boot_id: u64 },
     /// A server crashes.
-    Crashed {
-        /// The server.
-        server: NodeId,
-    },
-    /// A server stops by itself, or fails to start.
-    Halted {
-        /// The server.
-        server: NodeId,
-        /// The error.
-        why: String,
-    },
+    Crashed { server: NodeId },
+    /// A server stops by itself, or fails to start, with the error `why`.
+    Halted { server: NodeId, why: String },
     /// A process is paused.
-    Paused {
-        /// The server.
-        server: NodeId,
-    },
+    Paused { server: NodeId },
     /// A paused process continues.
-    Resumed {
-        /// The server.
-        server: NodeId,
-    },
-    /// The role or term of a server changes.
-    Role {
-        /// The server.
-        server: NodeId,
-        /// The new role.
-        role: RoleName,
-        /// The new term.
-        term: Term,
-    },
-    /// A server sends a message.
-    Sent {
-        /// The id of the message in this run.
-        message: u64,
-        /// The sender.
-        from: NodeId,
-        /// The receiver.
-        to: NodeId,
-        /// The sender's term.
-        term: Term,
-        /// The content, from [`describe`].
-        words: String,
-    },
+    Resumed { server: NodeId },
+    /// The role or term of a server changes to these values.
+    Role { server: NodeId, role: RoleName, term: Term },
+    /// A server sends a message in its current term. The description comes from [`describe`].
+    Sent { message: u64, from: NodeId, to: NodeId, term: Term, words: String },
     /// A copy of a message arrives.
-    Delivered {
-        /// The id of the message.
-        message: u64,
-    },
+    Delivered { message: u64 },
     /// A copy of a message is lost.
-    Lost {
-        /// The id of the message.
-        message: u64,
-    },
-    /// The commit index of a server increases.
-    Committed {
-        /// The server.
-        server: NodeId,
-        /// The new commit index.
-        index: u64,
-    },
+    Lost { message: u64 },
+    /// The commit index of a server increases to `index`.
+    Committed { server: NodeId, index: u64 },
     /// Another event of a server, such as a snapshot or a new configuration.
-    Server {
-        /// The server.
-        server: NodeId,
-        /// The description.
-        words: String,
-    },
+    Server { server: NodeId, words: String },
     /// A fault begins or ends, or the operator acts.
-    Fault {
-        /// The description.
-        words: String,
-    },
+    Fault { words: String },
     /// A client sends a request or receives a response.
-    Client {
-        /// The client.
-        client: u32,
-        /// The description.
-        words: String,
-    },
+    Client { client: u32, words: String },
     /// All faults end. From now on the cluster must recover.
     Healed,
     /// A rule is broken. The run ends.
-    Violation {
-        /// The rule, and how it is broken.
-        words: String,
-    },
+    Violation { words: String },
+}
+
+impl TraceEvent {
+    /// The server whose state the event describes.
+    const fn server(&self) -> Option<NodeId> {
+        match self {
+            Self::Started { server, .. }
+            | Self::Crashed { server }
+            | Self::Halted { server, .. }
+            | Self::Paused { server }
+            | Self::Resumed { server }
+            | Self::Role { server, .. }
+            | Self::Committed { server, .. }
+            | Self::Server { server, .. } => Some(*server),
+            _ => None,
+        }
+    }
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -15,10 +15,10 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{Action, Fault as NodeFault, Message, NodeId, Outcome, RoleName, StateMachine, Storage};
+use raft_core::{Action, Fault as NodeFault, Message, Node, NodeId, Outcome, RoleName, StateMachine, Storage};
 
 use crate::network::{Network, wire_bytes};
-use crate::oracle::Oracle;
+use crate::oracle::{Oracle, WatchedStorage};
 use crate::plan::{FaultTarget, RunPlan};
 use crate::report::{Failure, Report};
 use crate::simulation::Simulation;
@@ -41,14 +41,14 @@ use faults::FaultEnd;
 use healing::RunPhase;
 use operator::Operator;
 use queue::EventQueue;
-use server::{Caller, ServerInput, ServerProcess, SimServer};
+use server::{Caller, ServerInput, ServerProcess, Servers, SimServer};
 
 pub(crate) struct World<'a, M, S, W> {
     simulation: &'a Simulation<M, S, W>,
     plan: RunPlan,
     now: Time,
     queue: EventQueue<WorldEvent>,
-    servers: Vec<SimServer<S, M>>,
+    servers: Servers<S, M>,
     network: Network,
     clogged: Vec<(u64, Box<Message>)>,
     disk_rng: Rng,
@@ -66,10 +66,8 @@ pub(crate) struct World<'a, M, S, W> {
 }
 
 enum WorldEvent {
-    Tick(NodeId, u64),
-    Poll(NodeId, u64),
-    Synced(NodeId, u64),
-    MachineTaskDone(NodeId, u64),
+    /// Ignored unless the process with this boot id still runs.
+    Process(NodeId, u64, ProcessEvent),
     Start(NodeId),
     Message(u64, Box<Message>),
     WakeClient(u32),
@@ -79,6 +77,14 @@ enum WorldEvent {
     FaultEnd(FaultEnd),
     Operator,
     Heal,
+}
+
+enum ProcessEvent {
+    Tick,
+    Poll,
+    Synced,
+    MachineTaskDone,
+    Resume,
 }
 
 /// Servers have the network addresses up to this one, and clients those after it.
@@ -95,7 +101,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             simulation,
             now: Time::ZERO,
             queue: EventQueue::new(),
-            servers: (1..=count).map(|id| SimServer::new(NodeId(id), id <= shape.voters, simulation)).collect(),
+            servers: Servers(shape.servers().map(|id| SimServer::new(id, id.0 <= shape.voters, simulation)).collect()),
             network: Network::new(shape.network.clone(), count, rng(seed, "links")),
             clogged: Vec::new(),
             disk_rng: rng(seed, "disks"),
@@ -134,8 +140,8 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
     }
 
     fn begin(&mut self) -> Result<(), Failure> {
-        for index in 0..self.servers.len() {
-            self.start(index)?;
+        for id in self.plan.shape.servers() {
+            self.start(id)?;
         }
         for client in 1..=self.plan.shape.clients {
             self.wake_at(client, self.now);
@@ -161,34 +167,34 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
 
     fn handle(&mut self, event: WorldEvent) -> Result<(), Failure> {
         match event {
-            WorldEvent::Tick(id, boot_id) => self.tick(id, boot_id),
-            WorldEvent::Poll(id, boot_id) => self.poll(id, boot_id),
-            WorldEvent::Synced(id, boot_id) => self.synced(id, boot_id),
-            WorldEvent::MachineTaskDone(id, boot_id) => match self.running_mut(id, boot_id) {
-                Some(_) => self.give(id, ServerInput::MachineTaskDone),
-                None => Ok(()),
-            },
-            WorldEvent::Start(id) => self.index_of(id).map_or(Ok(()), |index| self.start(index)),
+            WorldEvent::Process(id, boot_id, _) if !self.is_running(id, boot_id) => {}
+            WorldEvent::Process(id, _, ProcessEvent::Tick) => self.tick(id)?,
+            WorldEvent::Process(id, _, ProcessEvent::Poll) => self.poll(id)?,
+            WorldEvent::Process(id, _, ProcessEvent::Synced) => self.synced(id),
+            WorldEvent::Process(id, _, ProcessEvent::MachineTaskDone) => self.give(id, ServerInput::MachineTaskDone)?,
+            WorldEvent::Process(id, _, ProcessEvent::Resume) => self.resume(id)?,
+            WorldEvent::Start(id) => self.start(id)?,
             WorldEvent::Message(number, message) => {
                 self.record(|| TraceEvent::Delivered { message: number });
-                self.give(message.to, ServerInput::Message(message))
+                self.give(message.to, ServerInput::Message(message))?;
             }
-            WorldEvent::WakeClient(client) => {
-                self.wake(client);
-                Ok(())
+            WorldEvent::WakeClient(client) => self.wake(client),
+            WorldEvent::Call(id, caller, call) => self.give(id, ServerInput::Call(caller, call))?,
+            WorldEvent::Reply(server, Caller { client, call }, outcome) => {
+                self.with_client(client, |workload, io| workload.receive_response(client, server, call, *outcome, io));
             }
-            WorldEvent::Call(id, caller, call) => self.give(id, ServerInput::Call(caller, call)),
-            WorldEvent::Reply(server, caller, outcome) => {
-                self.with_client(caller.client, |workload, io| {
-                    workload.receive_response(caller.client, server, caller.call, *outcome, io);
-                });
-                Ok(())
-            }
-            WorldEvent::Fault(number) => self.begin_fault(number),
+            WorldEvent::Fault(number) => self.begin_fault(number)?,
             WorldEvent::FaultEnd(end) => self.end_fault(end),
-            WorldEvent::Operator => self.operate(),
-            WorldEvent::Heal => self.heal(),
+            WorldEvent::Operator => self.operate()?,
+            WorldEvent::Heal => self.heal()?,
         }
+        Ok(())
+    }
+
+    /// Schedules an event for the current process of a server.
+    fn schedule(&mut self, id: NodeId, after: Time, event: ProcessEvent) {
+        let Some(server) = self.servers.get(id) else { return };
+        self.queue.push(self.now + after, WorldEvent::Process(id, server.boot_id, event));
     }
 
     fn record(&mut self, what: impl FnOnce() -> TraceEvent) {
@@ -197,43 +203,35 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
         }
     }
 
-    fn index_of(&self, id: NodeId) -> Option<usize> {
-        let index = usize::try_from(id.0).ok()?.checked_sub(1)?;
-        (index < self.servers.len()).then_some(index)
-    }
-
-    fn server_mut(&mut self, id: NodeId) -> Option<&mut SimServer<S, M>> {
-        let index = self.index_of(id)?;
-        self.servers.get_mut(index)
-    }
-
-    fn running_mut(&mut self, id: NodeId, boot_id: u64) -> Option<&mut SimServer<S, M>> {
-        self.server_mut(id).filter(|server| server.boot_id == boot_id && server.process.is_some())
+    fn is_running(&self, id: NodeId, boot_id: u64) -> bool {
+        self.servers.get(id).is_some_and(|server| server.boot_id == boot_id && server.process.is_some())
     }
 
     fn leader(&self) -> Option<NodeId> {
         let leads = |server: &SimServer<S, M>| {
-            let node = server.process.as_ref()?.replica.node();
+            let node = server.replica()?.node();
             (node.role() == RoleName::Leader && !node.is_halted()).then(|| (node.current_term(), server.id))
         };
         self.servers.iter().filter_map(leads).max().map(|(_, id)| id)
     }
 
+    fn leader_node(&self) -> Option<&Node<WatchedStorage<S>>> {
+        Some(self.servers.get(self.leader()?)?.replica()?.node())
+    }
+
     fn resolve(&self, target: FaultTarget) -> Option<NodeId> {
         match target {
-            FaultTarget::Server(id) => self.index_of(NodeId(id)).map(|_| NodeId(id)),
+            FaultTarget::Server(id) => self.servers.get(NodeId(id)).map(|server| server.id),
             FaultTarget::Leader => self.leader(),
         }
     }
 }
 
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
-    fn after_input(&mut self, index: usize) -> Result<(), Failure> {
+    fn after_input(&mut self, id: NodeId) -> Result<(), Failure> {
         self.steps = self.steps.saturating_add(1);
-        self.begin_machine_task(index);
-        let Some(server) = self.servers.get_mut(index) else { return Ok(()) };
-        let id = server.id;
-        let Some(process) = &mut server.process else { return Ok(()) };
+        self.begin_machine_task(id);
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         if process.snapshot_beyond.take_if(|beyond| process.replica.node().last_applied() > *beyond).is_some() {
             process.replica.create_snapshot();
         }
@@ -254,22 +252,20 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             self.send(message);
         }
         // The outbox keeps its memory.
-        if let Some(process) = self.servers.get_mut(index).and_then(|server| server.process.as_mut()) {
+        if let Some(process) = self.servers.process_mut(id) {
             *process.replica.transport_mut().messages_mut() = outbox;
         }
         self.check_leases()?;
-        self.send_replies(index)?;
-        self.handle_notices(index)?;
-        self.begin_sync(index);
-        self.crash_at_write(index);
+        self.send_replies(id)?;
+        self.handle_notices(id)?;
+        self.begin_sync(id);
+        self.crash_at_write(id, false);
         Ok(())
     }
 
-    fn send_replies(&mut self, index: usize) -> Result<(), Failure> {
+    fn send_replies(&mut self, id: NodeId) -> Result<(), Failure> {
         loop {
-            let Some(server) = self.servers.get_mut(index) else { return Ok(()) };
-            let id = server.id;
-            let Some(process) = &mut server.process else { return Ok(()) };
+            let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
             let Some(reply) = process.replica.next_reply() else { return Ok(()) };
             let Some(caller) = process.requests.remove(&reply.request) else {
                 let what = format!("server {id} replies to {:?}, which is not pending", reply.request);
@@ -282,10 +278,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
     }
 
-    fn handle_notices(&mut self, index: usize) -> Result<(), Failure> {
+    fn handle_notices(&mut self, id: NodeId) -> Result<(), Failure> {
         loop {
-            let Some(server) = self.servers.get_mut(index) else { return Ok(()) };
-            let (id, may_halt, is_altered) = (server.id, server.may_halt, server.is_altered);
+            let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
+            let (may_halt, is_altered) = (server.may_halt, server.is_altered);
             let Some(process) = &mut server.process else { return Ok(()) };
             let Some(notice) = process.replica.next_notice() else { break };
             match &notice {
@@ -297,10 +293,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                         NodeFault::StateDiverged { .. } | NodeFault::StateCorrupted { .. } => is_altered,
                     };
                     if !is_expected {
-                        return Err(Failure::new(
-                            "halts only where its disk fails",
-                            format!("server {id} halts: {fault}"),
-                        ));
+                        let what = format!("server {id} halts: {fault}");
+                        return Err(Failure::new("halts only where its disk fails", what));
                     }
                     self.record(|| TraceEvent::Halted { server: id, why: fault.to_string() });
                     self.queue.push(self.now + Time::millis(300), WorldEvent::FaultEnd(FaultEnd::Restart(id)));
@@ -315,22 +309,15 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     return Err(Failure::new("equal states", what));
                 }
                 Action::RoleChanged { .. } => {}
-                notice => {
-                    let words = || format!("{notice:?}");
-                    self.record(|| TraceEvent::Server { server: id, words: words() });
-                }
+                notice => self.record(|| TraceEvent::Server { server: id, words: format!("{notice:?}") }),
             }
         }
-        self.record_state(index);
+        self.record_state(id);
         Ok(())
     }
 
-    fn record_state(&mut self, index: usize) {
-        if self.trace.is_none() {
-            return;
-        }
-        let Some(server) = self.servers.get_mut(index) else { return };
-        let (id, Some(process)) = (server.id, &mut server.process) else { return };
+    fn record_state(&mut self, id: NodeId) {
+        let (Some(_), Some(process)) = (&self.trace, self.servers.process_mut(id)) else { return };
         let node = process.replica.node();
         let (role, term, committed) = (node.role(), node.current_term(), node.commit_index().0);
         let role_changed = std::mem::replace(&mut process.role, (role, term)) != (role, term);
@@ -345,14 +332,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     fn send(&mut self, message: Message) {
         self.messages = self.messages.saturating_add(1);
-        let (number, from, to) = (self.messages, message.from, message.to);
-        self.record(|| TraceEvent::Sent {
-            message: number,
-            from,
-            to,
-            term: message.term,
-            words: describe(&message.body),
-        });
+        let (number, from, to, term) = (self.messages, message.from, message.to, message.term);
+        self.record(|| TraceEvent::Sent { message: number, from, to, term, words: describe(&message.body) });
         self.transmit(number, Box::new(message));
     }
 

@@ -64,16 +64,7 @@ impl TransportHarness for Simulated {
 }
 
 fn healthy() -> plan::NetworkProfile {
-    plan::NetworkProfile {
-        latency_min: Time::micros(100),
-        latency_mean: Time::micros(500),
-        loss: 0,
-        duplication: 0,
-        late: 0,
-        late_max: Time::ZERO,
-        in_order: true,
-        capacity: None,
-    }
+    plan::NetworkProfile { latency_min: Time::micros(100), ..plan::RunPlan::calm(1, SERVERS).shape.network }
 }
 
 #[test]

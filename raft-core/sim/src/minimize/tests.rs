@@ -1,6 +1,5 @@
 use super::*;
 use crate::plan::DiskProfile;
-use crate::trace::tests::shape;
 
 const BUDGET: usize = 2_000;
 
@@ -15,7 +14,8 @@ fn plan() -> RunPlan {
     };
     let faults =
         (0..30).map(|number| ScheduledFault { at: Time::millis(100 * u64::from(number)), fault: fault(number) });
-    let mut shape = ClusterShape { voters: 5, others: 2, clients: 8, duration: Time::secs(60), ..shape() };
+    let mut shape = ClusterShape { others: 2, clients: 8, duration: Time::secs(60), ..RunPlan::calm(1, 5).shape };
+    shape.limits = ServerLimits { max_inflight: 4, tail_entries: 10, state_digest_every: None, ..shape.limits };
     (shape.network.loss, shape.network.duplication, shape.network.capacity) = (300, 200, Some(10));
     shape.disk = DiskProfile { sync_min: Time::millis(5), sync_mean: Time::millis(20) };
     RunPlan { seed: 1, shape, faults: faults.collect() }
@@ -79,10 +79,7 @@ fn servers_that_a_fault_refers_to_are_kept() {
 
 #[test]
 fn a_server_with_an_altered_state_never_becomes_the_only_voter() {
-    let mut original = plan();
-    original
-        .faults
-        .push(ScheduledFault { at: Time::secs(4), fault: InjectedFault::AlteredState { target: FaultTarget::Leader } });
+    let original = plan().with(Time::secs(4), InjectedFault::AlteredState { target: FaultTarget::Leader });
     let alters = |plan: &RunPlan| plan.faults.iter().any(|timed| timed.fault.kind() == "altered state");
     let small = minimize(original, alters, BUDGET, |_| ());
     assert_eq!((small.shape.voters, small.faults.len()), (2, 1), "{small:?}");
@@ -111,15 +108,11 @@ fn the_budget_is_respected_and_the_result_still_fails() {
     for budget in [0, 1, 7, 40] {
         let mut runs = 0;
         let fails = |plan: &RunPlan| pauses(plan, 1) > 0 && pauses(plan, 4) > 0;
-        let small = minimize(
-            plan(),
-            |plan| {
-                runs += 1;
-                fails(plan)
-            },
-            budget,
-            |_| (),
-        );
+        let counted = |plan: &RunPlan| {
+            runs += 1;
+            fails(plan)
+        };
+        let small = minimize(plan(), counted, budget, |_| ());
         assert!(runs <= budget && fails(&small), "{runs} runs of {budget}");
     }
 }

@@ -5,16 +5,8 @@ use crate::time::rng;
 const LASTS: Time = Time::secs(1);
 
 fn calm() -> plan::NetworkProfile {
-    plan::NetworkProfile {
-        latency_min: Time::millis(1),
-        latency_mean: Time::ZERO,
-        loss: 0,
-        duplication: 0,
-        late: 0,
-        late_max: Time::ZERO,
-        in_order: false,
-        capacity: None,
-    }
+    let reliable = plan::RunPlan::calm(1, 5).shape.network;
+    plan::NetworkProfile { latency_min: Time::millis(1), latency_mean: Time::ZERO, in_order: false, ..reliable }
 }
 
 fn network(shape: plan::NetworkProfile) -> Network {

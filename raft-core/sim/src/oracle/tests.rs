@@ -3,7 +3,7 @@
 mod group;
 mod wrong;
 
-use raft_core::{Incarnation, MembershipChange, NodeId};
+use raft_core::Incarnation;
 use rand::RngExt;
 
 use group::TestGroup;
@@ -33,17 +33,8 @@ fn a_server_that_lost_its_disk_is_accepted() {
             let lost = 1 + group.rng.random_range(0..5);
             group.wipe(lost, Incarnation(u64::from(1000 * (round + 1) + lost)));
             group.settle();
-            let others = (1..=5).filter(|id| *id != lost).map(NodeId);
-            group.change(MembershipChange {
-                voters: others.collect(),
-                learners: vec![],
-                catch_up: false,
-                addresses: vec![],
-            });
-            group.settle();
-            let all = (1..=5).map(NodeId).collect();
-            group.change(MembershipChange { voters: all, learners: vec![], catch_up: true, addresses: vec![] });
-            group.settle();
+            group.set_voters((1..=5).filter(|id| *id != lost), false);
+            group.set_voters(1..=5, true);
         }
         group.heal();
     }

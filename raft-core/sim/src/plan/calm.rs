@@ -1,5 +1,7 @@
 //! Plans by hand: a calm cluster, to which a test adds faults.
 
+use raft_core::{Config, Lease, Limits, NodeId};
+
 use super::{ClusterShape, DiskProfile, InjectedFault, NetworkProfile, RunPlan, ScheduledFault, ServerLimits};
 use crate::time::Time;
 
@@ -56,8 +58,8 @@ impl RunPlan {
 
 impl Default for ServerLimits {
     fn default() -> Self {
-        let config = raft_core::Config::new(raft_core::NodeId(1));
-        let limits = raft_core::Limits::default();
+        let config = Config::new(NodeId(1));
+        let limits = Limits::default();
         Self {
             max_append_bytes: config.max_append_bytes,
             max_inflight: config.max_inflight,
@@ -72,5 +74,26 @@ impl Default for ServerLimits {
             lease_drift: None,
             segment_bytes: 16 << 10,
         }
+    }
+}
+
+impl ServerLimits {
+    pub(crate) fn node_config(&self, id: NodeId) -> Config {
+        Config {
+            max_append_bytes: self.max_append_bytes,
+            max_inflight: self.max_inflight,
+            max_uncommitted_bytes: self.max_uncommitted_bytes,
+            max_apply_bytes: self.max_apply_bytes,
+            cache_bytes: self.cache_bytes,
+            max_chunk_bytes: self.max_chunk_bytes,
+            tail_entries: self.tail_entries,
+            lease: self.lease_drift.map(|drift_ticks| Lease { drift_ticks }),
+            ..Config::new(id)
+        }
+    }
+
+    pub(crate) fn replica_limits(&self) -> Limits {
+        let Self { max_batch_bytes, snapshot_every_bytes, state_digest_every, .. } = *self;
+        Limits { max_batch_bytes, snapshot_every_bytes, state_digest_every, ..Limits::default() }
     }
 }

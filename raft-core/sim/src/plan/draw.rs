@@ -272,24 +272,14 @@ impl FaultMix {
             InjectedFault::FailedReads { target, .. } => {
                 vec![InjectedFault::Crash { target: *target, down: between(rng, Time::millis(10), Time::millis(30)) }]
             }
-            InjectedFault::CrashAtWrite { target: FaultTarget::Leader, down, .. } => {
-                vec![InjectedFault::CrashAtWrite {
-                    target: FaultTarget::Leader,
-                    writes: 1,
-                    durable: chance(rng, 500),
-                    down: *down,
-                }]
+            InjectedFault::CrashAtWrite { target: target @ FaultTarget::Leader, down, .. } => {
+                vec![InjectedFault::CrashAtWrite { target: *target, writes: 1, durable: chance(rng, 500), down: *down }]
             }
             InjectedFault::Membership { voters, .. } => {
                 let outsider = (1..=self.servers).find(|id| !voters.contains(id));
-                let transfer = |to| {
-                    vec![
-                        InjectedFault::Isolate { target: FaultTarget::Server(to), lasts },
-                        InjectedFault::Transfer { to },
-                    ]
-                };
-                let mut next = outsider
-                    .map_or_else(|| vec![InjectedFault::Isolate { target: FaultTarget::Leader, lasts }], transfer);
+                let target = outsider.map_or(FaultTarget::Leader, FaultTarget::Server);
+                let mut next = vec![InjectedFault::Isolate { target, lasts }];
+                next.extend(outsider.map(|to| InjectedFault::Transfer { to }));
                 if chance(rng, 400) {
                     // A second change while the first one is in progress.
                     next.insert(0, self.membership(rng));

@@ -1,48 +1,6 @@
 use std::fmt;
 
 use crate::plan::{FaultTarget, InjectedFault};
-use crate::time::Time;
-
-impl InjectedFault {
-    /// Returns the duration of the fault, or the time until the server is started again. `None` if the fault has no
-    /// duration.
-    #[must_use]
-    pub fn duration(&self) -> Option<Time> {
-        self.clone().duration_mut().copied()
-    }
-
-    /// Mutable access to [`duration`](Self::duration).
-    #[must_use]
-    pub const fn duration_mut(&mut self) -> Option<&mut Time> {
-        match self {
-            Self::Crash { down: lasts, .. }
-            | Self::CrashAtWrite { down: lasts, .. }
-            | Self::FailedWrite { down: lasts, .. }
-            | Self::BitRot { down: lasts, .. }
-            | Self::LostFiles { down: lasts, .. }
-            | Self::Pause { lasts, .. }
-            | Self::Drift { lasts, .. }
-            | Self::Partition { lasts, .. }
-            | Self::Isolate { lasts, .. }
-            | Self::OneWay { lasts, .. }
-            | Self::Chain { lasts }
-            | Self::Clog { lasts, .. }
-            | Self::Detour { lasts, .. }
-            | Self::SlowDisk { lasts, .. }
-            | Self::StuckDisk { lasts, .. }
-            | Self::FailedReads { lasts, .. }
-            | Self::LackingResources { lasts, .. }
-            | Self::FullDisk { lasts, .. } => Some(lasts),
-            Self::Jump { .. }
-            | Self::AlteredState { .. }
-            | Self::Membership { .. }
-            | Self::Transfer { .. }
-            | Self::HandOver
-            | Self::Snapshot { .. }
-            | Self::NextSnapshot { .. } => None,
-        }
-    }
-}
 
 impl fmt::Display for FaultTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -67,7 +25,9 @@ impl fmt::Display for InjectedFault {
             }
             Self::Jump { target, ticks } => write!(f, "the clock of {target} jumps by {ticks} ticks"),
             Self::AlteredState { target } => write!(f, "a bit flips in the state of {target}"),
-            Self::Partition { sides, .. } => write!(f, "partition {}", PartitionSides(sides)),
+            Self::Partition { sides, .. } => {
+                write!(f, "partition {}", sides.iter().map(|side| ids(side)).collect::<Vec<_>>().join(" | "))
+            }
             Self::Isolate { target, .. } => write!(f, "{target} is isolated"),
             Self::OneWay { target, outgoing: true, .. } => write!(f, "messages from {target} are lost"),
             Self::OneWay { target, outgoing: false, .. } => write!(f, "messages to {target} are lost"),
@@ -105,18 +65,6 @@ impl fmt::Display for InjectedFault {
     }
 }
 
-struct PartitionSides<'a>(&'a [Vec<u32>]);
-
-impl fmt::Display for PartitionSides<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (number, side) in self.0.iter().enumerate() {
-            let bar = if number == 0 { "" } else { " | " };
-            write!(f, "{bar}{}", ids(side))?;
-        }
-        Ok(())
-    }
-}
-
 fn ids(ids: &[u32]) -> String {
     ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
@@ -124,6 +72,7 @@ fn ids(ids: &[u32]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time::Time;
 
     #[test]
     fn a_fault_has_a_description_and_its_duration_can_be_changed() {

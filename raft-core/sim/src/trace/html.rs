@@ -1,10 +1,9 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 
 use raft_core::NodeId;
 
 use super::messages::message_traces;
-use super::timeline::servers;
 use super::words::kind;
 use super::{TraceEntry, TraceEvent};
 use crate::report::Report;
@@ -53,10 +52,7 @@ impl HtmlTimeline<'_> {
             TraceEvent::Client { client, .. } => Some(client),
             _ => None,
         });
-        let mut clients: Vec<u32> = clients.collect();
-        clients.sort_unstable();
-        clients.dedup();
-        PageView { from, until, servers: servers(report), clients, bands: 0 }
+        PageView { from, until, servers: report.plan.shape.servers().collect(), clients: clients.collect(), bands: 0 }
     }
 }
 
@@ -108,18 +104,12 @@ impl HtmlTimeline<'_> {
             Some(failure) => format!("<p class=\"verdict\">failed at {}</p>", escape(&failure.to_string())),
             None => format!("<p>no failure in {} s</p>", report.simulated),
         };
+        let Report { plan, simulated, steps, operations, committed, .. } = report;
+        let (seed, faults, PageView { from, until, .. }) = (plan.seed, report.faults.values().sum::<u64>(), view);
         writeln!(
             f,
-            "<h1>Seed {}</h1>\n{verdict}\n<p>{} s simulated, {} steps, {} operations completed, {} entries committed, \
-             {} faults. Shown: {} s to {} s.</p>",
-            report.plan.seed,
-            report.simulated,
-            report.steps,
-            report.operations,
-            report.committed,
-            report.faults.values().sum::<u64>(),
-            view.from,
-            view.until,
+            "<h1>Seed {seed}</h1>\n{verdict}\n<p>{simulated} s simulated, {steps} steps, {operations} operations \
+             completed, {committed} entries committed, {faults} faults. Shown: {from} s to {until} s.</p>"
         )?;
         f.write_str(LEGEND)
     }
@@ -130,7 +120,7 @@ struct PageView {
     from: Time,
     until: Time,
     servers: Vec<NodeId>,
-    clients: Vec<u32>,
+    clients: BTreeSet<u32>,
     bands: usize,
 }
 

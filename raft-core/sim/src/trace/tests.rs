@@ -3,51 +3,9 @@ use std::collections::BTreeMap;
 use raft_core::{NodeId, RoleName, Term};
 
 use super::{TraceEntry, TraceEvent, html, timeline};
-use crate::plan::{
-    ClusterShape, DiskProfile, FaultTarget, InjectedFault, NetworkProfile, RunPlan, ScheduledFault, ServerLimits,
-};
+use crate::plan::{FaultTarget, InjectedFault, RunPlan};
 use crate::report::{Failure, Report};
 use crate::time::Time;
-
-pub(crate) fn shape() -> ClusterShape {
-    ClusterShape {
-        voters: 3,
-        others: 0,
-        duration: Time::secs(1),
-        tick: Time::millis(10),
-        election_ticks: 10,
-        heartbeat_ticks: 2,
-        batch_window: Time::ZERO,
-        network: NetworkProfile {
-            latency_min: Time::millis(1),
-            latency_mean: Time::millis(1),
-            loss: 0,
-            duplication: 0,
-            late: 0,
-            late_max: Time::ZERO,
-            in_order: true,
-            capacity: None,
-        },
-        disk: DiskProfile { sync_min: Time::millis(1), sync_mean: Time::millis(1) },
-        machine_task: None,
-        limits: ServerLimits {
-            max_append_bytes: 1024,
-            max_inflight: 4,
-            max_uncommitted_bytes: 1024,
-            max_apply_bytes: 1024,
-            cache_bytes: 1024,
-            max_chunk_bytes: 1024,
-            tail_entries: 10,
-            max_batch_bytes: 1024,
-            snapshot_every_bytes: None,
-            state_digest_every: None,
-            lease_drift: None,
-            segment_bytes: 16 << 10,
-        },
-        clients: 1,
-        think: Time::millis(10),
-    }
-}
 
 fn at(millis: u64, event: TraceEvent) -> TraceEntry {
     TraceEntry { at: Time::millis(millis), event }
@@ -92,13 +50,9 @@ fn report() -> Report {
         role(400, 2, RoleName::Leader),
         at(400, TraceEvent::Violation { words: "two leaders: 1 & 2".into() }),
     ]);
-    let lasts = Time::millis(100);
-    let faults = vec![ScheduledFault {
-        at: Time::millis(200),
-        fault: InjectedFault::Pause { target: FaultTarget::Server(2), lasts },
-    }];
+    let pause = InjectedFault::Pause { target: FaultTarget::Server(2), lasts: Time::millis(100) };
     Report {
-        plan: RunPlan { seed: 7, shape: shape(), faults },
+        plan: RunPlan::calm(7, 3).with(Time::millis(200), pause),
         simulated: Time::millis(400),
         faults: BTreeMap::from([("pause", 1)]),
         steps: 20,

@@ -154,7 +154,7 @@ impl<'a, 'f, 'g> TimelineWriter<'a, 'f, 'g> {
             timeline,
             out,
             messages: message_traces(&report.trace),
-            columns: servers(report).into_iter().map(|id| (id, ServerColumn::NEW)).collect(),
+            columns: report.plan.shape.servers().map(|id| (id, ServerColumn::NEW)).collect(),
             width: width(&report.trace),
             lines: 0,
             counts: RoutineCounts::default(),
@@ -204,16 +204,7 @@ impl<'a, 'f, 'g> TimelineWriter<'a, 'f, 'g> {
     }
 
     fn update_columns(&mut self, event: &TraceEvent) {
-        let server = match event {
-            TraceEvent::Started { server, .. }
-            | TraceEvent::Crashed { server }
-            | TraceEvent::Halted { server, .. }
-            | TraceEvent::Paused { server }
-            | TraceEvent::Resumed { server }
-            | TraceEvent::Role { server, .. }
-            | TraceEvent::Committed { server, .. } => *server,
-            _ => return,
-        };
+        let Some(server) = event.server() else { return };
         let lane = self.columns.entry(server).or_insert(ServerColumn::NEW);
         match event {
             TraceEvent::Started { .. } => {
@@ -261,26 +252,27 @@ impl<'a, 'f, 'g> TimelineWriter<'a, 'f, 'g> {
     }
 
     fn text(&self, event: &TraceEvent) -> (Option<NodeId>, String) {
-        match event {
-            TraceEvent::Started { server, boot_id: 1 } => (Some(*server), format!("s{server} starts")),
-            TraceEvent::Started { server, boot_id } => (Some(*server), format!("s{server} restarts (run {boot_id})")),
-            TraceEvent::Crashed { server } => (Some(*server), format!("s{server} CRASHES")),
-            TraceEvent::Halted { server, why } => (Some(*server), format!("s{server} HALTS: {why}")),
-            TraceEvent::Paused { server } => (Some(*server), format!("s{server} is paused")),
-            TraceEvent::Resumed { server } => (Some(*server), format!("s{server} continues")),
+        let text = match event {
+            TraceEvent::Started { server, boot_id: 1 } => format!("s{server} starts"),
+            TraceEvent::Started { server, boot_id } => format!("s{server} restarts (run {boot_id})"),
+            TraceEvent::Crashed { server } => format!("s{server} CRASHES"),
+            TraceEvent::Halted { server, why } => format!("s{server} HALTS: {why}"),
+            TraceEvent::Paused { server } => format!("s{server} is paused"),
+            TraceEvent::Resumed { server } => format!("s{server} continues"),
             TraceEvent::Role { server, role, term } => {
-                (Some(*server), format!("s{server} becomes {role} in term {term}"))
+                format!("s{server} becomes {role} in term {term}")
             }
-            TraceEvent::Committed { server, index } => (Some(*server), format!("s{server} has committed {index}")),
-            TraceEvent::Server { server, words } => (Some(*server), format!("s{server}: {words}")),
-            TraceEvent::Delivered { message } => self.arrival(*message, "arrives"),
-            TraceEvent::Lost { message } => self.arrival(*message, "is lost"),
-            TraceEvent::Fault { words } => (None, format!("! {words}")),
-            TraceEvent::Client { client, words } => (None, format!("client {client}: {words}")),
-            TraceEvent::Healed => (None, "all faults end".into()),
-            TraceEvent::Violation { words } => (None, format!("VIOLATION: {words}")),
-            TraceEvent::Sent { .. } => (None, String::new()),
-        }
+            TraceEvent::Committed { server, index } => format!("s{server} has committed {index}"),
+            TraceEvent::Server { server, words } => format!("s{server}: {words}"),
+            TraceEvent::Delivered { message } => return self.arrival(*message, "arrives"),
+            TraceEvent::Lost { message } => return self.arrival(*message, "is lost"),
+            TraceEvent::Fault { words } => format!("! {words}"),
+            TraceEvent::Client { client, words } => format!("client {client}: {words}"),
+            TraceEvent::Healed => "all faults end".into(),
+            TraceEvent::Violation { words } => format!("VIOLATION: {words}"),
+            TraceEvent::Sent { .. } => String::new(),
+        };
+        (event.server(), text)
     }
 
     fn arrival(&self, message: u64, fate: &str) -> (Option<NodeId>, String) {
@@ -346,11 +338,6 @@ impl<'a, 'f, 'g> TimelineWriter<'a, 'f, 'g> {
         }
         writeln!(self.out)
     }
-}
-
-pub(crate) fn servers(report: &Report) -> Vec<NodeId> {
-    let shape = &report.plan.shape;
-    (1..=shape.voters.saturating_add(shape.others)).map(NodeId).collect()
 }
 
 fn width(trace: &[TraceEntry]) -> usize {

@@ -16,9 +16,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     /// Breaks a server for the rest of the run. The checks at the end leave it out.
     pub(super) fn break_forever(&mut self, id: NodeId) {
         let way = self.fault_rng.random_range(0..6);
-        let Some(index) = self.index_of(id) else { return };
         let has_leases = self.plan.shape.limits.lease_drift.is_some();
-        let Some(server) = self.servers.get_mut(index) else { return };
+        let Some(server) = self.servers.get_mut(id) else { return };
         server.is_broken = true;
         let words = match way {
             0 | 1 if server.process.is_some() => {
@@ -37,7 +36,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }
             _ => {
                 server.is_retired = true;
-                self.crash(index);
+                self.crash(id);
                 "stays down"
             }
         };
@@ -47,10 +46,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn transfer_to_broken(&mut self) -> Result<(), Failure> {
         let broken = self.servers.iter().find(|server| server.is_broken).map(|server| server.id);
         let leader = self.leader().filter(|leader| Some(*leader) != broken);
-        let Some((to, index)) = broken.zip(leader.and_then(|leader| self.index_of(leader))) else { return Ok(()) };
-        let Some(process) = self.servers.get_mut(index).and_then(|server| server.process.as_mut()) else {
-            return Ok(());
-        };
+        let Some((to, leader)) = broken.zip(leader) else { return Ok(()) };
+        let Some(process) = self.servers.process_mut(leader) else { return Ok(()) };
         if process.held.is_some() || !chance(&mut self.fault_rng, 500) {
             return Ok(());
         }
@@ -58,6 +55,6 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.record(|| TraceEvent::Fault {
             words: format!("the operator transfers leadership to server {to}, which is broken"),
         });
-        self.after_input(index)
+        self.after_input(leader)
     }
 }

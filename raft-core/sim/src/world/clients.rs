@@ -36,7 +36,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let mut io = ClientContext {
             now: self.now,
             rng: &mut self.clients.rng,
-            servers: u32::try_from(self.servers.len()).unwrap_or(u32::MAX),
+            servers: u32::try_from(self.servers.0.len()).unwrap_or(u32::MAX),
             think: self.plan.shape.think,
             calls: Vec::new(),
             wake_at: None,

@@ -1,9 +1,9 @@
 use raft_core::{MembershipChange, NodeId, StateMachine, Storage};
 
 use super::server::{CrashAt, ServerInput, SimServer};
-use super::{World, WorldEvent};
+use super::{ProcessEvent, World, WorldEvent};
 use crate::network::FaultId;
-use crate::plan::{FaultTarget, InjectedFault};
+use crate::plan::{FaultCategory, FaultTarget, InjectedFault};
 use crate::report::Failure;
 use crate::time::{Time, chance};
 use crate::trace::TraceEvent;
@@ -12,7 +12,6 @@ use crate::workload::Workload;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FaultEnd {
     Links(FaultId),
-    Pause(NodeId, u64),
     Clock(NodeId),
     SlowDisk(NodeId),
     StalledDisk(NodeId),
@@ -35,70 +34,42 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         Ok(())
     }
 
+    /// Returns `false` if the fault is skipped.
     fn inject(&mut self, fault: &InjectedFault) -> Result<bool, Failure> {
-        match fault {
-            InjectedFault::Partition { lasts, .. }
-            | InjectedFault::Chain { lasts }
-            | InjectedFault::Clog { lasts, .. }
-            | InjectedFault::Detour { lasts, .. } => Ok(self.inject_link_fault(fault, *lasts)),
-            InjectedFault::Isolate { target, lasts } => Ok(self.resolve(*target).is_some_and(|id| {
-                let target = FaultTarget::Server(id.0);
-                self.inject_link_fault(&InjectedFault::Isolate { target, lasts: *lasts }, *lasts)
-            })),
-            InjectedFault::OneWay { target, outgoing: says, lasts } => Ok(self.resolve(*target).is_some_and(|id| {
-                let target = FaultTarget::Server(id.0);
-                self.inject_link_fault(&InjectedFault::OneWay { target, outgoing: *says, lasts: *lasts }, *lasts)
-            })),
-            InjectedFault::Membership { .. }
-            | InjectedFault::Transfer { .. }
-            | InjectedFault::HandOver
-            | InjectedFault::Snapshot { .. }
-            | InjectedFault::NextSnapshot { .. } => self.request_as_operator(fault),
-            InjectedFault::Crash { target, .. }
-            | InjectedFault::CrashAtWrite { target, .. }
-            | InjectedFault::Pause { target, .. }
-            | InjectedFault::Drift { target, .. }
-            | InjectedFault::Jump { target, .. }
-            | InjectedFault::AlteredState { target } => self.inject_process_fault(*target, fault),
-            InjectedFault::SlowDisk { target, .. }
-            | InjectedFault::StuckDisk { target, .. }
-            | InjectedFault::FailedWrite { target, .. }
-            | InjectedFault::FailedReads { target, .. }
-            | InjectedFault::LackingResources { target, .. }
-            | InjectedFault::FullDisk { target, .. }
-            | InjectedFault::BitRot { target, .. }
-            | InjectedFault::LostFiles { target, .. } => Ok(self.inject_disk_fault(*target, fault)),
+        // The operator sends requests without a target to the leader.
+        let target = self.resolve(fault.target().unwrap_or(FaultTarget::Leader));
+        match (fault.category(), target) {
+            (FaultCategory::Network, _) => Ok(self.inject_link_fault(target, fault.clone())),
+            (FaultCategory::Process, Some(id)) => self.inject_process_fault(id, fault),
+            (FaultCategory::Disk, Some(id)) => Ok(self.inject_disk_fault(id, fault)),
+            (FaultCategory::Operator, Some(id)) => self.request_as_operator(id, fault),
+            (_, None) => Ok(false),
         }
     }
 
-    fn inject_link_fault(&mut self, fault: &InjectedFault, lasts: Time) -> bool {
-        let Some(id) = self.network.apply(fault) else { return false };
+    fn inject_link_fault(&mut self, resolved: Option<NodeId>, mut fault: InjectedFault) -> bool {
+        if let InjectedFault::Isolate { target, .. } | InjectedFault::OneWay { target, .. } = &mut fault {
+            let Some(id) = resolved else { return false };
+            *target = FaultTarget::Server(id.0);
+        }
+        let (Some(id), Some(lasts)) = (self.network.apply(&fault), fault.duration()) else { return false };
         self.queue.push(self.now + lasts, WorldEvent::FaultEnd(FaultEnd::Links(id)));
         true
     }
 
-    fn inject_process_fault(&mut self, target: FaultTarget, fault: &InjectedFault) -> Result<bool, Failure> {
+    fn inject_process_fault(&mut self, id: NodeId, fault: &InjectedFault) -> Result<bool, Failure> {
         let now = self.now;
-        let Some(id) = self.resolve(target) else { return Ok(false) };
-        let Some(index) = self.index_of(id) else { return Ok(false) };
-        let Some(server) = self.servers.get_mut(index) else { return Ok(false) };
-        let (boot_id, writes) = (server.boot_id, server.device.disk.writes());
+        let Some(server) = self.servers.get_mut(id) else { return Ok(false) };
         let Some(process) = &mut server.process else { return Ok(false) };
         match fault {
-            InjectedFault::Crash { down, .. } => {
-                self.crash(index);
-                self.queue.push(now + *down, WorldEvent::Start(id));
-            }
+            InjectedFault::Crash { down, .. } => self.restart(id, *down),
             InjectedFault::CrashAtWrite { writes: nth, durable, down, .. } => {
-                let writes = writes.saturating_add(u64::from(*nth));
+                let writes = server.device.disk.writes().saturating_add(u64::from(*nth));
                 process.crash_at = Some(CrashAt { writes, durable: *durable, down: *down });
             }
-            InjectedFault::Pause { lasts, .. } => {
-                if process.held.is_some() {
-                    return Ok(false);
-                }
+            InjectedFault::Pause { lasts, .. } if process.held.is_none() => {
                 process.held = Some(Vec::new());
-                self.queue.push(now + *lasts, WorldEvent::FaultEnd(FaultEnd::Pause(id, boot_id)));
+                self.schedule(id, *lasts, ProcessEvent::Resume);
                 self.record(|| TraceEvent::Paused { server: id });
             }
             InjectedFault::Drift { permille, lasts, .. } => {
@@ -119,15 +90,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         Ok(true)
     }
 
-    fn inject_disk_fault(&mut self, target: FaultTarget, fault: &InjectedFault) -> bool {
+    fn inject_disk_fault(&mut self, id: NodeId, fault: &InjectedFault) -> bool {
         let now = self.now;
-        let Some(id) = self.resolve(target) else { return false };
-        let Some(index) = self.index_of(id) else { return false };
         let may_lose_disk = self.may_lose_disk(id);
-        let Some(server) = self.servers.get_mut(index) else { return false };
-        if server.process.is_none() {
-            return false;
-        }
+        let Some(server) = self.servers.get_mut(id).filter(|server| server.process.is_some()) else { return false };
         let disk = &server.device.disk;
         let end = |end, lasts: &Time| (now + *lasts, WorldEvent::FaultEnd(end));
         let (at, event) = match fault {
@@ -170,14 +136,14 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     return false;
                 }
                 (server.may_halt, server.is_lost) = (true, true);
-                self.crash(index);
-                self.operator.replace_disk_if_damaged(id);
+                self.crash(id);
+                self.operator.damaged = Some(id);
                 (now + *down, WorldEvent::Start(id))
             }
             InjectedFault::LostFiles { down, torn, .. } if may_lose_disk => {
                 server.crashes_at_creation = *torn;
-                self.crash(index);
-                self.replace_disk(index);
+                self.crash(id);
+                self.replace_disk(id);
                 (now + *down, WorldEvent::Start(id))
             }
             _ => return false,
@@ -186,13 +152,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         true
     }
 
-    pub(super) fn end_fault(&mut self, end: FaultEnd) -> Result<(), Failure> {
+    pub(super) fn end_fault(&mut self, end: FaultEnd) {
         match end {
             FaultEnd::Links(fault) => {
                 self.network.end_fault(fault);
                 self.release_clogged();
             }
-            FaultEnd::Pause(id, boot_id) => return self.resume(id, boot_id),
             FaultEnd::Restart(id) => self.restart_if_halted(id),
             FaultEnd::Clock(id) => self.change(id, |server| server.clock = 1000),
             FaultEnd::SlowDisk(id) => self.change(id, |server| server.slowness = 1),
@@ -204,11 +169,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }),
             FaultEnd::FullDisk(id) => self.change(id, |server| server.device.disk.set_full(false)),
         }
-        Ok(())
     }
 
     fn change(&mut self, id: NodeId, change: impl FnOnce(&mut SimServer<S, M>)) {
-        if let Some(server) = self.server_mut(id) {
+        if let Some(server) = self.servers.get_mut(id) {
             change(server);
         }
     }
@@ -219,9 +183,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
     }
 
-    pub(super) fn resume(&mut self, id: NodeId, boot_id: u64) -> Result<(), Failure> {
-        let Some(server) = self.running_mut(id, boot_id) else { return Ok(()) };
-        let Some(held) = server.process.as_mut().and_then(|process| process.held.take()) else { return Ok(()) };
+    pub(super) fn resume(&mut self, id: NodeId) -> Result<(), Failure> {
+        let Some(held) = self.servers.process_mut(id).and_then(|process| process.held.take()) else { return Ok(()) };
         self.record(|| TraceEvent::Resumed { server: id });
         for input in held {
             self.give(id, input)?;
@@ -231,25 +194,14 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     }
 
     fn restart_if_halted(&mut self, id: NodeId) {
-        let has_halted = |server: &&mut SimServer<S, M>| server.process.as_ref().is_some_and(|process| process.halted);
-        if self.server_mut(id).filter(has_halted).is_some()
-            && let Some(index) = self.index_of(id)
-        {
-            self.crash(index);
-            self.queue.push(self.now + Time::millis(20), WorldEvent::Start(id));
+        if self.servers.process_mut(id).is_some_and(|process| process.halted) {
+            self.restart(id, Time::millis(20));
         }
     }
 
-    fn request_as_operator(&mut self, fault: &InjectedFault) -> Result<bool, Failure> {
-        let target = match fault {
-            InjectedFault::Snapshot { target } | InjectedFault::NextSnapshot { target } => self.resolve(*target),
-            _ => self.leader(),
-        };
+    fn request_as_operator(&mut self, id: NodeId, fault: &InjectedFault) -> Result<bool, Failure> {
         let is_disk_lost = self.servers.iter().any(|server| server.is_lost);
-        let Some(index) = target.and_then(|id| self.index_of(id)) else { return Ok(false) };
-        let Some(process) = self.servers.get_mut(index).and_then(|server| server.process.as_mut()) else {
-            return Ok(false);
-        };
+        let Some(process) = self.servers.process_mut(id) else { return Ok(false) };
         if process.held.is_some() {
             return Ok(false);
         }
@@ -266,7 +218,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }
             _ => return Ok(false),
         }
-        self.after_input(index)?;
+        self.after_input(id)?;
         Ok(true)
     }
 }

@@ -141,31 +141,28 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.network.heal();
         self.release_clogged();
         self.record(|| TraceEvent::Healed);
-        for index in 0..self.servers.len() {
-            let Some(server) = self.servers.get_mut(index) else { continue };
+        for id in self.plan.shape.servers() {
+            let Some(server) = self.servers.get_mut(id) else { continue };
             server.repair();
-            let (id, boot_id) = (server.id, server.boot_id);
-            if server.is_paused() {
-                self.resume(id, boot_id)?;
-            }
-            self.restart_if_needed(index)?;
+            self.resume(id)?;
+            self.restart_if_needed(id)?;
         }
         self.break_minority();
         Ok(())
     }
 
-    fn restart_if_needed(&mut self, index: usize) -> Result<(), Failure> {
-        let Some(server) = self.servers.get_mut(index) else { return Ok(()) };
+    fn restart_if_needed(&mut self, id: NodeId) -> Result<(), Failure> {
+        let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
         let has_halted = server.process.as_ref().is_some_and(|process| process.replica.is_halted());
         if has_halted || server.is_altered {
-            self.crash(index);
+            self.crash(id);
         }
-        self.start(index)
+        self.start(id)
     }
 
     /// The other servers remain a quorum in every configuration that a server has or is about to append.
     fn break_minority(&mut self) {
-        let statuses = self.servers.iter().filter_map(|server| Some(server.process.as_ref()?.replica.status()));
+        let statuses = self.servers.iter().filter_map(|server| Some(server.replica()?.status()));
         let known = |status: Status| {
             let pending = status.promotion.as_ref().map(MembershipChange::configuration);
             [status.configuration].into_iter().chain(pending)
@@ -173,14 +170,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let configurations: Vec<Configuration> = statuses.flat_map(known).collect();
         let mut broken: Vec<NodeId> = Vec::new();
         if chance(&mut self.fault_rng, 500) {
-            let attempts = self.fault_rng.random_range(0..self.servers.len().max(1));
+            let attempts = self.fault_rng.random_range(0..self.servers.0.len().max(1));
             for _ in 0..attempts {
-                let index = self.fault_rng.random_range(0..self.servers.len());
+                let drawn = self.fault_rng.random_range(0..self.servers.0.len());
                 // Often the leader: its failure must be noticed.
-                let leader =
-                    self.leader().filter(|_| chance(&mut self.fault_rng, 300)).and_then(|id| self.index_of(id));
-                let Some(server) = self.servers.get(leader.unwrap_or(index)) else { continue };
-                let id = server.id;
+                let leader = self.leader().filter(|_| chance(&mut self.fault_rng, 300));
+                let Some(id) = leader.or(self.plan.shape.servers().nth(drawn)) else { continue };
                 let remains = |voter: NodeId| {
                     let works = |server: &SimServer<S, M>| server.id == voter && !server.is_lost;
                     voter != id && !broken.contains(&voter) && self.servers.iter().any(works)
@@ -196,16 +191,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     }
 
     fn applied(&self) -> u64 {
-        let replicas = self.servers.iter().filter_map(|server| Some(&server.process.as_ref()?.replica));
+        let replicas = self.servers.iter().filter_map(SimServer::replica);
         replicas.map(|replica| replica.node().last_applied().0).sum()
     }
 
     fn check_equal(&mut self) -> Result<(), Failure> {
-        let Some(leader) = self.leader().and_then(|id| self.index_of(id)) else {
-            return Err(Failure::new("settled", String::from("there is no leader")));
-        };
-        let Some(leader) = self.servers.get(leader).and_then(|server| server.process.as_ref()) else { return Ok(()) };
-        let current = leader.replica.node().configuration().clone();
+        let leader = self.leader_node().ok_or_else(|| Failure::new("settled", String::from("there is no leader")))?;
+        let current = leader.configuration().clone();
         if current.is_joint() {
             return Err(Failure::new("settled", format!("the change to {current} has not ended")));
         }
@@ -218,7 +210,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 return Err(Failure::new("answered once", what));
             }
         }
-        let replicas = members.filter_map(|server| Some((&server.id, &server.process.as_ref()?.replica)));
+        let replicas = members.filter_map(|server| Some((&server.id, server.replica()?)));
         self.oracle.settled(replicas)
     }
 }

@@ -2,7 +2,7 @@
 
 use raft_core::{Configuration, NodeId, RoleName, StateMachine, Storage, Term};
 
-use super::World;
+use super::{SimServer, World};
 use crate::report::Failure;
 use crate::workload::Workload;
 
@@ -12,7 +12,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         if self.plan.shape.limits.lease_drift.is_none() {
             return Ok(());
         }
-        let replicas = self.servers.iter().filter_map(|server| Some(&server.process.as_ref()?.replica));
+        let replicas = self.servers.iter().filter_map(SimServer::replica);
         let leaders = replicas.filter(|replica| replica.node().role() == RoleName::Leader && !replica.is_halted());
         let newest = leaders.clone().map(|replica| replica.node().current_term()).max().unwrap_or(Term(0));
         for replica in leaders {
@@ -41,14 +41,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     /// This relies on the servers' own promises. A server that breaks its promise is found when another one leads.
     fn may_elect_another(&self, configuration: &Configuration) -> bool {
         let may_vote = |voter: NodeId| {
-            let server = self.index_of(voter).and_then(|index| self.servers.get(index));
-            let Some((server, process)) = server.and_then(|server| Some((server, server.process.as_ref()?))) else {
-                return false;
-            };
+            let Some(server) = self.servers.get(voter) else { return false };
+            let Some(replica) = server.replica() else { return false };
             let recorded = configuration.incarnation(voter);
             let has_recorded_disk =
                 if recorded.is_known() { recorded == server.incarnation } else { server.is_initial_member };
-            let node = process.replica.node();
+            let node = replica.node();
             has_recorded_disk && node.role() != RoleName::Leader && !node.is_halted() && !node.has_lease_promise()
         };
         configuration.is_quorum(may_vote)

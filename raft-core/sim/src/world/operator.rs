@@ -13,38 +13,20 @@ use crate::workload::Workload;
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    damaged: Option<NodeId>,
+    /// The disk of this server is replaced if the server fails to start.
+    pub(super) damaged: Option<NodeId>,
     /// The server that has an empty disk, and whether it was removed from the cluster since.
     replacing: Option<(NodeId, bool)>,
-}
-
-impl Operator {
-    pub(super) fn replace_disk_if_damaged(&mut self, id: NodeId) {
-        self.damaged = Some(id);
-    }
-
-    pub(super) fn will_replace_disk_of(&self, id: NodeId) -> bool {
-        self.damaged == Some(id)
-    }
-
-    pub(super) const fn keep_disk(&mut self) {
-        self.damaged = None;
-    }
-
-    const fn is_busy(&self) -> bool {
-        self.damaged.is_some() || self.replacing.is_some()
-    }
 }
 
 const CHECK_INTERVAL: Time = Time::millis(300);
 
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn may_lose_disk(&self, id: NodeId) -> bool {
-        if self.operator.is_busy() {
+        if self.operator.damaged.is_some() || self.operator.replacing.is_some() {
             return false;
         }
-        let leader = self.leader().and_then(|leader| self.servers.get(self.index_of(leader)?));
-        let Some(node) = leader.and_then(|leader| Some(leader.process.as_ref()?.replica.node())) else { return false };
+        let Some(node) = self.leader_node() else { return false };
         let current = node.configuration();
         let is_settled = !current.is_joint() && node.configuration_index() <= node.commit_index();
         let agrees = |process: &ServerProcess<S, M>| process.replica.node().configuration() == current;
@@ -56,9 +38,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         is_settled && !has_pending_change && all_agree && current.is_member(id) && current.voters().len() >= 3
     }
 
-    pub(super) fn replace_disk(&mut self, index: usize) {
-        let Some(server) = self.servers.get_mut(index) else { return };
-        let id = server.id;
+    pub(super) fn replace_disk(&mut self, id: NodeId) {
+        let Some(server) = self.servers.get_mut(id) else { return };
         server.replace_disk();
         self.oracle.wiped(id);
         self.operator.damaged = None;
@@ -69,16 +50,14 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     pub(super) fn operate(&mut self) -> Result<(), Failure> {
         let Some((id, was_removed)) = self.operator.replacing else { return Ok(()) };
-        let Some(disk) = self.server_mut(id).map(|server| server.incarnation) else { return Ok(()) };
+        let Some(disk) = self.servers.get_mut(id).map(|server| server.incarnation) else { return Ok(()) };
         if !self.phase.has_faults() {
             return Ok(());
         }
         self.queue.push(self.now + CHECK_INTERVAL, WorldEvent::Operator);
         let is_hasty = chance(&mut self.fault_rng, 300);
-        let Some(index) = self.leader().and_then(|leader| self.index_of(leader)) else { return Ok(()) };
-        let Some(process) = self.servers.get_mut(index).and_then(|server| server.process.as_mut()) else {
-            return Ok(());
-        };
+        let Some(leader) = self.leader() else { return Ok(()) };
+        let Some(process) = self.servers.process_mut(leader) else { return Ok(()) };
         let node = process.replica.node();
         let current = node.configuration();
         if process.held.is_some() || current.is_joint() || node.configuration_index() > node.commit_index() {
@@ -95,7 +74,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         } else if recorded == disk && (current.is_voter(id) || is_hasty) {
             // A hasty operator leaves it to another change to make the server a voter, maybe before it has caught up.
             self.operator.replacing = None;
-            if let Some(server) = self.server_mut(id) {
+            if let Some(server) = self.servers.get_mut(id) {
                 server.is_lost = false;
             }
             self.record(|| TraceEvent::Fault { words: format!("server {id} is a member again") });
@@ -105,18 +84,14 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         };
         process.replica.change_membership(change);
         self.record(|| TraceEvent::Fault { words: format!("the operator {verb} server {id}") });
-        self.after_input(index)
+        self.after_input(leader)
     }
 }
 
 fn without(current: &Configuration, id: NodeId) -> MembershipChange {
     let others = |ids: &[NodeId]| ids.iter().copied().filter(|other| *other != id).collect();
-    MembershipChange {
-        voters: others(current.voters()),
-        learners: others(current.learners()),
-        catch_up: false,
-        addresses: Vec::new(),
-    }
+    let (voters, learners) = (others(current.voters()), others(current.learners()));
+    MembershipChange { voters, learners, catch_up: false, addresses: Vec::new() }
 }
 
 fn with(current: &Configuration, id: NodeId) -> MembershipChange {

@@ -1,7 +1,7 @@
 use raft_core::{Config, Configuration, NodeId, Replica, RequestId, StateMachine, Storage};
 
-use super::server::{ServerInput, ServerProcess, config};
-use super::{World, WorldEvent};
+use super::server::{ServerInput, ServerProcess, SimServer, config};
+use super::{ProcessEvent, World, WorldEvent};
 use crate::network::Outbox;
 use crate::report::Failure;
 use crate::simulation::StorageConfig;
@@ -10,16 +10,15 @@ use crate::trace::TraceEvent;
 use crate::workload::{Call, Workload};
 
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
-    pub(super) fn start(&mut self, index: usize) -> Result<(), Failure> {
+    pub(super) fn start(&mut self, id: NodeId) -> Result<(), Failure> {
         let (now, shape, seed) = (self.now, &self.plan.shape, self.plan.seed);
-        let Some(server) = self.servers.get_mut(index) else { return Ok(()) };
+        let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
         if server.process.is_some() || server.is_retired {
             return Ok(());
         }
         server.boot_id = server.boot_id.saturating_add(1);
-        let (id, boot_id) = (server.id, server.boot_id);
-        let (config, limits) = config(shape, id, seed, boot_id);
-        let config = Config { is_initial_member: server.is_initial_member, ..config };
+        let boot_id = server.boot_id;
+        let config = Config { is_initial_member: server.is_initial_member, ..config(shape, id, seed, boot_id) };
         let storage = (server.device.open)(&StorageConfig {
             server: id,
             configuration: Configuration::new((1..=shape.voters).map(NodeId)),
@@ -36,7 +35,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let opened = storage.and_then(|storage| {
             let storage = self.oracle.watch(id, storage);
             let machine = self.oracle.watch_machine(id, (self.simulation.machine)());
-            let replica = Replica::new(config, limits, storage, Outbox::new(id), machine);
+            let replica = Replica::new(config, shape.limits.replica_limits(), storage, Outbox::new(id), machine);
             let replica = replica.map_err(|error| error.to_string())?;
             Ok(if shape.machine_task.is_some() {
                 replica.with_tasks(self.oracle.watch_machine(id, (self.simulation.machine)()))
@@ -49,39 +48,36 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 self.oracle.started(id, &replica)?;
                 server.process = Some(ServerProcess::new(replica));
                 server.is_altered = false;
-                if self.operator.will_replace_disk_of(id) {
-                    self.operator.keep_disk();
+                if self.operator.damaged.take_if(|damaged| *damaged == id).is_some() {
                     server.is_lost = false;
                 }
-                let tick = Time(shape.tick.0.saturating_mul(1000) / u64::from(server.clock.max(1)));
-                self.queue.push(now + tick, WorldEvent::Tick(id, boot_id));
+                self.schedule_tick(id);
                 self.record(|| TraceEvent::Started { server: id, boot_id });
-                self.after_input(index)
+                self.after_input(id)
             }
-            Err(error) => self.handle_failed_start(index, error),
+            Err(error) => self.handle_failed_start(id, error),
         }
     }
 
-    fn handle_failed_start(&mut self, index: usize, error: String) -> Result<(), Failure> {
-        let Some(server) = self.servers.get_mut(index) else { return Ok(()) };
-        let (id, may_halt) = (server.id, server.may_halt);
+    fn handle_failed_start(&mut self, id: NodeId, error: String) -> Result<(), Failure> {
+        let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
+        let may_halt = server.may_halt;
         // The failed start may have written to the disk.
         server.device.disk.crash(&mut self.disk_rng);
         self.record(|| TraceEvent::Halted { server: id, why: error.clone() });
         if !may_halt {
             return Err(Failure::new("starts", format!("server {id} does not start: {error}")));
         }
-        if self.operator.will_replace_disk_of(id) {
-            self.replace_disk(index);
+        if self.operator.damaged == Some(id) {
+            self.replace_disk(id);
         }
         self.queue.push(self.now + Time::millis(500), WorldEvent::Start(id));
         Ok(())
     }
 
-    pub(super) fn crash(&mut self, index: usize) {
-        let Some(server) = self.servers.get_mut(index) else { return };
+    pub(super) fn crash(&mut self, id: NodeId) {
+        let Some(server) = self.servers.get_mut(id) else { return };
         if server.process.take().is_some() {
-            let id = server.id;
             server.device.disk.crash(&mut self.disk_rng);
             self.oracle.crashed(id);
             self.record(|| TraceEvent::Crashed { server: id });
@@ -89,70 +85,48 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     }
 
     /// Ticks during a pause are lost.
-    pub(super) fn tick(&mut self, id: NodeId, boot_id: u64) -> Result<(), Failure> {
-        let (now, tick) = (self.now, self.plan.shape.tick);
-        let Some(server) = self.running_mut(id, boot_id) else { return Ok(()) };
-        let next = Time(tick.0.saturating_mul(1000) / u64::from(server.clock.max(1)));
-        let is_paused = server.is_paused();
-        self.queue.push(now + next, WorldEvent::Tick(id, boot_id));
-        if is_paused { Ok(()) } else { self.give(id, ServerInput::Tick) }
+    pub(super) fn tick(&mut self, id: NodeId) -> Result<(), Failure> {
+        self.schedule_tick(id);
+        if self.servers.get(id).is_some_and(SimServer::is_paused) { Ok(()) } else { self.give(id, ServerInput::Tick) }
     }
 
-    pub(super) fn poll(&mut self, id: NodeId, boot_id: u64) -> Result<(), Failure> {
-        let Some(process) = self.running_mut(id, boot_id).and_then(|server| server.process.as_mut()) else {
-            return Ok(());
-        };
+    fn schedule_tick(&mut self, id: NodeId) {
+        let Some(server) = self.servers.get(id) else { return };
+        let tick = Time(self.plan.shape.tick.0.saturating_mul(1000) / u64::from(server.clock.max(1)));
+        self.schedule(id, tick, ProcessEvent::Tick);
+    }
+
+    pub(super) fn poll(&mut self, id: NodeId) -> Result<(), Failure> {
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         process.is_poll_scheduled = false;
         if process.held.is_some() {
             return Ok(());
         }
         process.replica.poll();
-        self.index_of(id).map_or(Ok(()), |index| self.after_input(index))
+        self.after_input(id)
     }
 
-    pub(super) fn synced(&mut self, id: NodeId, boot_id: u64) -> Result<(), Failure> {
-        let Some(server) = self.running_mut(id, boot_id) else { return Ok(()) };
-        if server.stalls > 0 {
-            self.queue.push(self.now + Time::millis(10), WorldEvent::Synced(id, boot_id));
-            return Ok(());
+    pub(super) fn synced(&mut self, id: NodeId) {
+        let Some(SimServer { stalls, device, process: Some(process), .. }) = self.servers.get_mut(id) else { return };
+        if *stalls > 0 {
+            return self.schedule(id, Time::millis(10), ProcessEvent::Synced);
         }
-        server.device.disk.end_sync();
-        let writes = server.device.disk.writes();
-        let Some(process) = &mut server.process else { return Ok(()) };
+        device.disk.end_sync();
         process.is_syncing = false;
-        if process.crash_at.is_some_and(|crash| crash.durable && crash.writes <= writes) {
-            self.crash_now(id);
-        } else {
-            self.schedule_poll(id);
-        }
-        Ok(())
-    }
-
-    fn crash_now(&mut self, id: NodeId) {
-        let crash = self.server_mut(id).and_then(|server| server.process.as_mut()?.crash_at.take());
-        if let (Some(crash), Some(index)) = (crash, self.index_of(id)) {
-            self.crash(index);
-            self.queue.push(self.now + crash.down, WorldEvent::Start(id));
-        }
+        self.crash_at_write(id, true);
+        self.schedule_poll(id);
     }
 
     pub(super) fn schedule_poll(&mut self, id: NodeId) {
-        let at = self.now + self.plan.shape.batch_window;
-        if let Some(server) = self.server_mut(id)
-            && let Some(process) = &mut server.process
-            && !std::mem::replace(&mut process.is_poll_scheduled, true)
-        {
-            let boot_id = server.boot_id;
-            self.queue.push(at, WorldEvent::Poll(id, boot_id));
+        let Some(process) = self.servers.process_mut(id) else { return };
+        if !std::mem::replace(&mut process.is_poll_scheduled, true) {
+            self.schedule(id, self.plan.shape.batch_window, ProcessEvent::Poll);
         }
     }
 
     /// A paused server processes the input when it resumes.
     pub(super) fn give(&mut self, id: NodeId, input: ServerInput) -> Result<(), Failure> {
-        let Some(index) = self.index_of(id) else { return Ok(()) };
-        let Some(process) = self.servers.get_mut(index).and_then(|server| server.process.as_mut()) else {
-            return Ok(());
-        };
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         if let Some(held) = &mut process.held {
             held.push(input);
             return Ok(());
@@ -176,25 +150,23 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }
         }
         self.schedule_poll(id);
-        self.after_input(index)
+        self.after_input(id)
     }
 
-    pub(super) fn begin_machine_task(&mut self, index: usize) {
+    pub(super) fn begin_machine_task(&mut self, id: NodeId) {
         let Some(time) = self.plan.shape.machine_task else { return };
         // After the faults all state machines are fast, like the disks.
         let time = if self.phase.has_faults() { time } else { Time::micros(500) };
-        if let Some(server) = self.servers.get_mut(index)
-            && let Some(process) = &mut server.process
+        if let Some(process) = self.servers.process_mut(id)
             && let Some(task) = process.replica.take_task(|_| true)
         {
             process.machine_task = Some(task);
-            self.queue.push(self.now + time, WorldEvent::MachineTaskDone(server.id, server.boot_id));
+            self.schedule(id, time, ProcessEvent::MachineTaskDone);
         }
     }
 
-    pub(super) fn begin_sync(&mut self, index: usize) {
-        let Some(server) = self.servers.get_mut(index) else { return };
-        let (id, boot_id, slowness) = (server.id, server.boot_id, server.slowness);
+    pub(super) fn begin_sync(&mut self, id: NodeId) {
+        let Some(server) = self.servers.get_mut(id) else { return };
         if let Some(process) = &mut server.process
             && !process.is_syncing
             && server.device.disk.begin_sync().is_some()
@@ -207,16 +179,21 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let normal = exponential(&mut self.disk_rng, min, mean);
             // A disk is slow only until the faults end.
             let until_healed = self.plan.shape.duration - self.now;
-            let takes = normal.times(u64::from(slowness)).min(until_healed + normal);
-            self.queue.push(self.now + takes, WorldEvent::Synced(id, boot_id));
+            let takes = normal.times(u64::from(server.slowness)).min(until_healed + normal);
+            self.schedule(id, takes, ProcessEvent::Synced);
         }
     }
 
-    pub(super) fn crash_at_write(&mut self, index: usize) {
-        let Some(server) = self.servers.get(index) else { return };
-        let crash = server.process.as_ref().and_then(|process| process.crash_at);
-        if crash.is_some_and(|crash| !crash.durable && crash.writes <= server.device.disk.writes()) {
-            self.crash_now(server.id);
+    /// Crashes the server if a fault waits for its last write, which has just begun or has become `durable`.
+    pub(super) fn crash_at_write(&mut self, id: NodeId, durable: bool) {
+        let Some(SimServer { device, process: Some(process), .. }) = self.servers.get(id) else { return };
+        if let Some(crash) = process.crash_at.filter(|at| at.durable == durable && at.writes <= device.disk.writes()) {
+            self.restart(id, crash.down);
         }
+    }
+
+    pub(super) fn restart(&mut self, id: NodeId, down: Time) {
+        self.crash(id);
+        self.queue.push(self.now + down, WorldEvent::Start(id));
     }
 }

@@ -1,8 +1,6 @@
 use std::collections::BTreeMap;
 
-use raft_core::{
-    Config, Incarnation, Lease, Limits, LogIndex, MachineTask, Message, NodeId, Replica, RequestId, RoleName, Term,
-};
+use raft_core::{Config, Incarnation, LogIndex, MachineTask, Message, NodeId, Replica, RequestId, RoleName, Term};
 
 use crate::network::Outbox;
 use crate::oracle::{WatchedMachine, WatchedStorage};
@@ -12,6 +10,9 @@ use crate::time::Time;
 use crate::workload::Call;
 
 pub(super) type SimReplica<S, M> = Replica<WatchedStorage<S>, Outbox, WatchedMachine<M>>;
+
+/// All servers, with the ids from 1 on.
+pub(super) struct Servers<S, M>(pub(super) Vec<SimServer<S, M>>);
 
 pub(super) struct SimServer<S, M> {
     pub(super) id: NodeId,
@@ -73,6 +74,24 @@ pub(super) enum ServerInput {
     MachineTaskDone,
 }
 
+impl<S, M> Servers<S, M> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &SimServer<S, M>> + Clone {
+        self.0.iter()
+    }
+
+    pub(super) fn get(&self, id: NodeId) -> Option<&SimServer<S, M>> {
+        self.0.get((id.0 as usize).checked_sub(1)?)
+    }
+
+    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut SimServer<S, M>> {
+        self.0.get_mut((id.0 as usize).checked_sub(1)?)
+    }
+
+    pub(super) fn process_mut(&mut self, id: NodeId) -> Option<&mut ServerProcess<S, M>> {
+        self.get_mut(id)?.process.as_mut()
+    }
+}
+
 impl<S, M> SimServer<S, M> {
     pub(super) fn new<W>(id: NodeId, is_initial_member: bool, simulation: &Simulation<M, S, W>) -> Self {
         Self {
@@ -99,6 +118,10 @@ impl<S, M> SimServer<S, M> {
         self.incarnation = Incarnation(self.incarnation.0.saturating_add(1_000));
         self.is_initial_member = false;
         self.is_lost = true;
+    }
+
+    pub(super) fn replica(&self) -> Option<&SimReplica<S, M>> {
+        Some(&self.process.as_ref()?.replica)
     }
 
     pub(super) const fn is_paused(&self) -> bool {
@@ -133,30 +156,14 @@ impl<S, M> ServerProcess<S, M> {
     }
 }
 
-pub(super) fn config(shape: &ClusterShape, id: NodeId, seed: u64, boot_id: u64) -> (Config, Limits) {
-    let limits = &shape.limits;
-    let config = Config {
+pub(super) fn config(shape: &ClusterShape, id: NodeId, seed: u64, boot_id: u64) -> Config {
+    Config {
         election_timeout_ticks: shape.election_ticks,
         heartbeat_ticks: shape.heartbeat_ticks,
-        max_append_bytes: limits.max_append_bytes,
-        max_inflight: limits.max_inflight,
-        max_uncommitted_bytes: limits.max_uncommitted_bytes,
-        max_apply_bytes: limits.max_apply_bytes,
-        cache_bytes: limits.cache_bytes,
-        max_chunk_bytes: limits.max_chunk_bytes,
-        tail_entries: limits.tail_entries,
         seed: seed ^ (u64::from(id.0) << 48) ^ (boot_id << 32),
         boot_id: Some(boot_id),
         // Both settings occur in one cluster.
         announce_commits: id.0 % 2 == 1,
-        lease: limits.lease_drift.map(|drift_ticks| Lease { drift_ticks }),
-        ..Config::new(id)
-    };
-    let requests = Limits {
-        max_batch_bytes: limits.max_batch_bytes,
-        snapshot_every_bytes: limits.snapshot_every_bytes,
-        state_digest_every: limits.state_digest_every,
-        ..Limits::default()
-    };
-    (config, requests)
+        ..shape.limits.node_config(id)
+    }
 }

@@ -99,10 +99,13 @@ impl TestGroup {
             starts: 0,
             requests: 0,
         };
-        for id in 1..=voters + others {
-            group.start(id);
-        }
+        group.start_all();
         group
+    }
+
+    fn start_all(&mut self) {
+        let down: Vec<u32> = (1..=self.all).filter(|id| !self.servers.contains_key(id)).collect();
+        down.into_iter().for_each(|id| self.start(id));
     }
 
     pub(super) fn start(&mut self, id: u32) {
@@ -113,31 +116,18 @@ impl TestGroup {
         self.starts += 1;
         let disk = self.disks.remove(&id).unwrap_or_else(|| SimStorage::new(format!("disk {id}")));
         let log = disk.open(self.initial_members.clone(), self.incarnations[&id]).unwrap();
-        let limits = limits();
+        let limits = ServerLimits { state_digest_every: self.state_digest_every, ..limits() };
         let config = Config {
             is_initial_member: self.incarnations[&id].0 < 1000,
             election_timeout_ticks: 10,
             heartbeat_ticks: 2,
-            max_append_bytes: limits.max_append_bytes,
-            max_inflight: limits.max_inflight,
-            max_uncommitted_bytes: limits.max_uncommitted_bytes,
-            max_apply_bytes: limits.max_apply_bytes,
-            cache_bytes: limits.cache_bytes,
-            max_chunk_bytes: limits.max_chunk_bytes,
-            tail_entries: limits.tail_entries,
             seed: self.starts,
             boot_id: Some(self.starts),
-            ..Config::new(NodeId(id))
-        };
-        let of_replica = raft_core::Limits {
-            max_batch_bytes: limits.max_batch_bytes,
-            snapshot_every_bytes: limits.snapshot_every_bytes,
-            state_digest_every: self.state_digest_every,
-            ..raft_core::Limits::default()
+            ..limits.node_config(NodeId(id))
         };
         let storage = self.oracle.watch(NodeId(id), log);
         let machine = self.oracle.watch_machine(NodeId(id), self.machine.clone());
-        let replica = Replica::new(config, of_replica, storage, Vec::new(), machine).unwrap();
+        let replica = Replica::new(config, limits.replica_limits(), storage, Vec::new(), machine).unwrap();
         self.oracle.started(NodeId(id), &replica)?;
         self.servers.insert(id, replica);
         Ok(())
@@ -160,26 +150,21 @@ impl TestGroup {
         self.start(id);
     }
 
+    /// Panics if the oracle reports a failure.
     pub(super) fn input(&mut self, id: u32, give: impl FnOnce(&mut TestReplica)) {
-        if let Err(failure) = self.try_input(id, give) {
-            panic!("{failure}");
-        }
-    }
-
-    pub(super) fn try_input(&mut self, id: u32, give: impl FnOnce(&mut TestReplica)) -> Result<(), Failure> {
-        let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
+        let Some(server) = self.servers.get_mut(&id) else { return };
+        let fail = |failure: Failure| panic!("{failure}");
         give(server);
         server.poll();
-        self.oracle.stepped(NodeId(id), server)?;
+        self.oracle.stepped(NodeId(id), server).unwrap_or_else(fail);
         self.oracle.take_applied(NodeId(id));
         for message in std::mem::take(server.transport_mut()) {
-            self.oracle.sent(&message)?;
+            self.oracle.sent(&message).unwrap_or_else(fail);
             self.network.push(message);
         }
         while let Some(reply) = server.next_reply() {
-            self.oracle.replied(NodeId(id), &reply.outcome)?;
+            self.oracle.replied(NodeId(id), &reply.outcome).unwrap_or_else(fail);
         }
-        Ok(())
     }
 
     pub(super) fn sync(&mut self, id: u32) {
@@ -207,7 +192,13 @@ impl TestGroup {
         leading.max_by_key(|(_, server)| server.node().current_term()).map(|(id, _)| *id)
     }
 
-    pub(super) fn change(&mut self, change: MembershipChange) {
+    pub(super) fn set_voters(&mut self, voters: impl Iterator<Item = u32>, catch_up: bool) {
+        let voters = voters.map(NodeId).collect();
+        self.change(MembershipChange { voters, learners: vec![], catch_up, addresses: vec![] });
+        self.settle();
+    }
+
+    fn change(&mut self, change: MembershipChange) {
         if let Some(id) = self.leader() {
             self.input(id, |server| server.change_membership(change));
         }
@@ -240,10 +231,7 @@ impl TestGroup {
                 let unsynced = self.rng.random_range(0..8);
                 self.crash(id, unsynced);
             }
-            975..990 => {
-                let down: Vec<u32> = (1..=self.all).filter(|id| !self.servers.contains_key(id)).collect();
-                down.into_iter().for_each(|id| self.start(id));
-            }
+            975..990 => self.start_all(),
             990..993 => self.input(id, TestReplica::create_snapshot),
             993..995 => self.input(id, TestReplica::campaign),
             995..997 => self.input(id, TestReplica::resign_leadership),
@@ -277,20 +265,9 @@ impl TestGroup {
 
     pub(super) fn heal(&mut self) {
         self.network.clear();
-        (1..=self.all)
-            .filter(|id| !self.servers.contains_key(id))
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|id| self.start(id));
-        let voters = (1..=self.all).map(NodeId);
+        self.start_all();
         self.settle();
-        self.change(MembershipChange {
-            voters: voters.collect(),
-            learners: vec![],
-            catch_up: false,
-            addresses: vec![],
-        });
-        self.settle();
+        self.set_voters(1..=self.all, false);
         self.settled().unwrap();
         assert!(self.oracle.committed() > LogIndex(0));
     }

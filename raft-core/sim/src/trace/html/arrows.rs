@@ -22,10 +22,13 @@ pub(super) fn drawn(fates: &BTreeMap<u64, MessageTrace<'_>>, kinds: &MessageKind
             escape(&title(fate))
         );
         for arrival in &fate.arrivals {
-            arrow(&mut out, fate, *arrival, view);
+            let (x, y) = line(&mut out, fate, *arrival, 1.0, view);
+            let head = if view.server_y(fate.from) < view.server_y(fate.to) { HEAD_DOWN } else { HEAD_UP };
+            let _ = write!(out, "<path class=\"p\" transform=\"translate({x:.2},{y})\" d=\"{head}\"/>");
         }
         for loss in &fate.losses {
-            cross(&mut out, fate, *loss, view);
+            let (x, y) = line(&mut out, fate, *loss, LOST_AFTER, view);
+            let _ = write!(out, "<path class=\"p cross\" transform=\"translate({x:.2},{y:.1})\" d=\"{CROSS}\"/>");
         }
         if fate.arrivals.is_empty() && fate.losses.is_empty() {
             line(&mut out, fate, view.until, 0.5, view);
@@ -47,36 +50,15 @@ fn title(fate: &MessageTrace<'_>) -> String {
     title
 }
 
-fn arrow(out: &mut String, fate: &MessageTrace<'_>, at: Time, view: &PageView) {
-    line(out, fate, at, 1.0, view);
-    let (from, to) = (view.server_y(fate.from), view.server_y(fate.to));
-    let head = if from < to { "M0 0l-3 -7h6z" } else { "M0 0l-3 7h6z" };
-    let _ = write!(out, "<path class=\"p\" transform=\"translate({:.2},{to})\" d=\"{head}\"/>", view.x(at));
-}
-
-fn cross(out: &mut String, fate: &MessageTrace<'_>, at: Time, view: &PageView) {
-    line(out, fate, at, LOST_AFTER, view);
-    let y = between(view.server_y(fate.from), view.server_y(fate.to), LOST_AFTER);
-    let _ = write!(
-        out,
-        "<path class=\"p cross\" transform=\"translate({:.2},{y:.1})\" d=\"M-4 -4l8 8m0 -8l-8 8\"/>",
-        view.x(at)
-    );
-}
-
-fn line(out: &mut String, fate: &MessageTrace<'_>, until: Time, part: f64, view: &PageView) {
-    let (from, to) = (view.server_y(fate.from), view.server_y(fate.to));
-    let _ = write!(
-        out,
-        "<line class=\"s\" x1=\"{:.2}\" y1=\"{from}\" x2=\"{:.2}\" y2=\"{:.1}\"/>",
-        view.x(fate.sent),
-        view.x(until),
-        between(from, to, part)
-    );
-}
-
-fn between(from: usize, to: usize, part: f64) -> f64 {
-    from as f64 + (to as f64 - from as f64) * part
+/// Draws this `part` of the way to the receiver, and returns where the line ends.
+fn line(out: &mut String, fate: &MessageTrace<'_>, until: Time, part: f64, view: &PageView) -> (f64, f64) {
+    let (x1, y1) = (view.x(fate.sent), view.server_y(fate.from) as f64);
+    let (x2, y2) = (view.x(until), y1 + (view.server_y(fate.to) as f64 - y1) * part);
+    let _ = write!(out, "<line class=\"s\" x1=\"{x1:.2}\" y1=\"{y1}\" x2=\"{x2:.2}\" y2=\"{y2:.1}\"/>");
+    (x2, y2)
 }
 
 const LOST_AFTER: f64 = 0.4;
+const HEAD_DOWN: &str = "M0 0l-3 -7h6z";
+const HEAD_UP: &str = "M0 0l-3 7h6z";
+const CROSS: &str = "M-4 -4l8 8m0 -8l-8 8";

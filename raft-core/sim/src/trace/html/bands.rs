@@ -3,13 +3,12 @@
 use std::fmt::Write as _;
 
 use super::{AXIS, BAND, PageView, escape};
-use crate::plan::{InjectedFault, ScheduledFault};
-use crate::time::Time;
+use crate::plan::ScheduledFault;
 
 /// Faults in the same row do not overlap.
 pub(super) fn packed<'a>(faults: &'a [ScheduledFault], view: &PageView) -> Vec<(usize, &'a ScheduledFault)> {
     let mut shown: Vec<&ScheduledFault> =
-        faults.iter().filter(|timed| timed.at <= view.until && end(timed) >= view.from).collect();
+        faults.iter().filter(|timed| timed.at <= view.until && timed.end() >= view.from).collect();
     shown.sort_by_key(|timed| timed.at);
     let mut ends: Vec<f64> = Vec::new();
     let mut packed = Vec::with_capacity(shown.len());
@@ -29,8 +28,8 @@ pub(super) fn drawn(bands: &[(usize, &ScheduledFault)], view: &PageView) -> Stri
     let mut out = String::new();
     for (row, timed) in bands {
         let ScheduledFault { at, fault } = timed;
-        let (x, until, y) = (view.x(*at), view.x(end(timed)), AXIS + row * BAND);
-        let (width, class) = ((until - x).max(2.0), class(fault));
+        let (x, until, y) = (view.x(*at), view.x(timed.end()), AXIS + row * BAND);
+        let (width, class) = ((until - x).max(2.0), format!("{:?}", fault.category()).to_lowercase());
         let lasts = fault.duration().map(|lasts| format!(" for {lasts} s")).unwrap_or_default();
         let _ = writeln!(
             out,
@@ -47,44 +46,10 @@ pub(super) fn drawn(bands: &[(usize, &ScheduledFault)], view: &PageView) -> Stri
     out
 }
 
-fn end(timed: &ScheduledFault) -> Time {
-    timed.at + timed.fault.duration().unwrap_or(Time::ZERO)
-}
-
 fn pixels(timed: &ScheduledFault, view: &PageView) -> (f64, f64) {
     let begins = view.x(timed.at);
     let text = timed.fault.kind().len() as f64 * CHAR_WIDTH;
-    (begins, view.x(end(timed)).max(begins + text))
-}
-
-const fn class(fault: &InjectedFault) -> &'static str {
-    match fault {
-        InjectedFault::Crash { .. }
-        | InjectedFault::CrashAtWrite { .. }
-        | InjectedFault::Pause { .. }
-        | InjectedFault::Drift { .. }
-        | InjectedFault::Jump { .. }
-        | InjectedFault::AlteredState { .. } => "process",
-        InjectedFault::Partition { .. }
-        | InjectedFault::Isolate { .. }
-        | InjectedFault::OneWay { .. }
-        | InjectedFault::Chain { .. }
-        | InjectedFault::Clog { .. }
-        | InjectedFault::Detour { .. } => "network",
-        InjectedFault::SlowDisk { .. }
-        | InjectedFault::StuckDisk { .. }
-        | InjectedFault::FailedWrite { .. }
-        | InjectedFault::FailedReads { .. }
-        | InjectedFault::LackingResources { .. }
-        | InjectedFault::FullDisk { .. }
-        | InjectedFault::BitRot { .. }
-        | InjectedFault::LostFiles { .. } => "disk",
-        InjectedFault::Membership { .. }
-        | InjectedFault::Transfer { .. }
-        | InjectedFault::HandOver
-        | InjectedFault::Snapshot { .. }
-        | InjectedFault::NextSnapshot { .. } => "operator",
-    }
+    (begins, view.x(timed.end()).max(begins + text))
 }
 
 const ROWS_MAX: usize = 12;

@@ -73,18 +73,10 @@ pub(super) fn drawn(entries: &[TraceEntry], view: &PageView) -> String {
     let mut out = String::new();
     let mut stretches: BTreeMap<NodeId, RoleInterval> = BTreeMap::new();
     for TraceEntry { at, event: what } in entries {
-        let (TraceEvent::Started { server, .. }
-        | TraceEvent::Crashed { server }
-        | TraceEvent::Halted { server, .. }
-        | TraceEvent::Paused { server }
-        | TraceEvent::Resumed { server }
-        | TraceEvent::Role { server, .. }) = what
-        else {
-            continue;
-        };
+        let Some(server) = &what.server() else { continue };
         let stretch = stretches.entry(*server).or_insert(RoleInterval::NEW);
-        let draws_line = !matches!(what, TraceEvent::Paused { .. } | TraceEvent::Resumed { .. });
-        if draws_line {
+        let ends_run = matches!(what, TraceEvent::Crashed { .. } | TraceEvent::Halted { .. });
+        if ends_run || matches!(what, TraceEvent::Started { .. } | TraceEvent::Role { .. }) {
             line(&mut out, *server, stretch, *at, view);
             stretch.since = *at;
         }
@@ -95,14 +87,13 @@ pub(super) fn drawn(entries: &[TraceEntry], view: &PageView) -> String {
             TraceEvent::Halted { .. } => (stretch.runs, stretch.halted_since) = (false, Some(*at)),
             TraceEvent::Role { role, term, .. } => (stretch.role, stretch.term) = (*role, *term),
             TraceEvent::Paused { .. } => stretch.paused_since = Some(*at),
+            TraceEvent::Resumed { .. } => overlay(&mut out, *server, "veil", stretch.paused_since.take(), *at, view),
+            TraceEvent::Crashed { .. } => {
+                overlay(&mut out, *server, "veil", stretch.paused_since.take(), *at, view);
+                overlay(&mut out, *server, "halted", stretch.halted_since.take(), *at, view);
+                stretch.runs = false;
+            }
             _ => {}
-        }
-        if matches!(what, TraceEvent::Crashed { .. } | TraceEvent::Resumed { .. }) {
-            overlay(&mut out, *server, "veil", stretch.paused_since.take(), *at, view);
-        }
-        if matches!(what, TraceEvent::Crashed { .. }) {
-            overlay(&mut out, *server, "halted", stretch.halted_since.take(), *at, view);
-            stretch.runs = false;
         }
     }
     let last = entries.last().map_or(Time::ZERO, |entry| entry.at);
@@ -157,52 +148,36 @@ fn overlay(out: &mut String, server: NodeId, class: &str, since: Option<Time>, u
 
 pub(super) fn marks(entries: &[TraceEntry], view: &PageView) -> String {
     let mut out = String::new();
-    for TraceEntry { at, event: what } in entries.iter().filter(|entry| view.shows(entry.at)) {
-        let server = |id: &NodeId| view.server_y(*id);
-        match what {
-            TraceEvent::Started { server: id, boot_id } => {
-                let title = format!("server {id} starts (run {boot_id})");
-                mark(&mut out, "", "<path class=\"event\" d=\"M0 -8v16l10 -8z\"/>", *at, server(id), &title, view);
+    for TraceEntry { at, event } in entries.iter().filter(|entry| view.shows(entry.at)) {
+        let (class, shape, title) = match event {
+            TraceEvent::Started { server, boot_id } => {
+                ("", TRIANGLE, format!("server {server} starts (run {boot_id})"))
             }
-            TraceEvent::Crashed { server: id } => {
-                let cross = "<path class=\"crash\" d=\"M-8 -8l16 16m0 -16l-16 16\"/>";
-                mark(&mut out, "", cross, *at, server(id), &format!("server {id} crashes"), view);
+            TraceEvent::Crashed { server } => ("", CROSS, format!("server {server} crashes")),
+            TraceEvent::Halted { server, why } => ("", SQUARE, format!("server {server} halts: {why}")),
+            TraceEvent::Committed { server, index } => {
+                ("commit", SMALL_TICK, format!("server {server} has committed {index}"))
             }
-            TraceEvent::Halted { server: id, why } => {
-                let stop = "<path class=\"crash\" d=\"M-7 -7h14v14h-14z\"/>";
-                mark(&mut out, "", stop, *at, server(id), &format!("server {id} halts: {why}"), view);
+            TraceEvent::Server { server, words } => ("notice", CIRCLE, format!("server {server}: {words}")),
+            TraceEvent::Client { client, words } => ("client", TICK, format!("client {client}: {words}")),
+            TraceEvent::Fault { words } => ("", DIAMOND, words.clone()),
+            TraceEvent::Healed => {
+                out.push_str(&vertical_line("good", *at, "all faults end", view));
+                continue;
             }
-            TraceEvent::Committed { server: id, index } => {
-                let title = format!("server {id} has committed {index}");
-                mark(&mut out, "commit", "<line y1=\"-18\" y2=\"-11\"/>", *at, server(id), &title, view);
-            }
-            TraceEvent::Server { server: id, words } => {
-                let title = format!("server {id}: {words}");
-                mark(&mut out, "notice", "<circle cy=\"16\" r=\"4\"/>", *at, server(id), &title, view);
-            }
-            TraceEvent::Client { client, words } => {
-                let title = format!("client {client}: {words}");
-                let tick = "<line y1=\"-7\" y2=\"7\"/>";
-                mark(&mut out, "client", tick, *at, view.client_y(*client), &title, view);
-            }
-            TraceEvent::Fault { words } => {
-                let diamond = "<path class=\"event\" d=\"M0 -5l5 5l-5 5l-5 -5z\"/>";
-                mark(&mut out, "", diamond, *at, view.faults_y(), words, view);
-            }
-            TraceEvent::Healed => out.push_str(&vertical_line("good", *at, "all faults end", view)),
-            _ => {}
-        }
+            _ => continue,
+        };
+        let y = match event {
+            TraceEvent::Client { client, .. } => view.client_y(*client),
+            _ => event.server().map_or(view.faults_y(), |server| view.server_y(server)),
+        };
+        let (x, title) = (view.x(*at), escape(&format!("{at} s: {title}")));
+        let _ = writeln!(
+            out,
+            "<g class=\"p {class}\" transform=\"translate({x:.2},{y})\"><title>{title}</title>{shape}</g>"
+        );
     }
     out
-}
-
-fn mark(out: &mut String, class: &str, shape: &str, at: Time, y: usize, title: &str, view: &PageView) {
-    let _ = writeln!(
-        out,
-        "<g class=\"p {class}\" transform=\"translate({:.2},{y})\"><title>{}</title>{shape}</g>",
-        view.x(at),
-        escape(&format!("{at} s: {title}"))
-    );
 }
 
 pub(super) fn vertical_line(class: &str, at: Time, words: &str, view: &PageView) -> String {
@@ -218,3 +193,11 @@ pub(super) fn vertical_line(class: &str, at: Time, words: &str, view: &PageView)
         bottom - 6
     )
 }
+
+const TRIANGLE: &str = r#"<path class="event" d="M0 -8v16l10 -8z"/>"#;
+const CROSS: &str = r#"<path class="crash" d="M-8 -8l16 16m0 -16l-16 16"/>"#;
+const SQUARE: &str = r#"<path class="crash" d="M-7 -7h14v14h-14z"/>"#;
+const SMALL_TICK: &str = r#"<line y1="-18" y2="-11"/>"#;
+const CIRCLE: &str = r#"<circle cy="16" r="4"/>"#;
+const TICK: &str = r#"<line y1="-7" y2="7"/>"#;
+const DIAMOND: &str = r#"<path class="event" d="M0 -5l5 5l-5 5l-5 -5z"/>"#;
