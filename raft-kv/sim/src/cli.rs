@@ -1,5 +1,6 @@
 //! The command line.
 
+use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::Parser as _;
@@ -39,12 +40,16 @@ enum SimulatorCommand {
 pub(crate) fn main() -> ExitCode {
     let SimulatorArgs { command } = SimulatorArgs::parse();
     engine::catch_panics_quietly();
-    match command {
-        SimulatorCommand::Run(args) => run::main(&args, SimEngine::REAL),
+    let passed = match command {
+        SimulatorCommand::Run(args) => Ok(run::main(&args, SimEngine::REAL)),
         SimulatorCommand::Replay(args) => replay::main(&args, SimEngine::REAL),
         SimulatorCommand::Hunt(args) => hunt::main(&args, SimEngine::REAL),
-        SimulatorCommand::Search(args) => hunt::search::main(&args, SimEngine::REAL),
+        SimulatorCommand::Search(args) => return hunt::search::main(&args, SimEngine::REAL),
+    };
+    if let Err(error) = &passed {
+        let _ = writeln!(io::stderr(), "raft-sim: {error}");
     }
+    if passed == Ok(true) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 const EXAMPLES: &str = "Examples:

@@ -24,19 +24,21 @@ impl SimEngine {
 
     /// A panic is reported as a failure without events.
     pub(crate) fn run(&self, plan: RunPlan, with_trace: bool) -> Report {
-        let copy = plan.clone();
-        catch(|| (self.simulate)(copy, with_trace)).unwrap_or_else(|failure| Report {
-            plan,
-            simulated: Time::ZERO,
-            faults: BTreeMap::new(),
-            steps: 0,
-            operations: 0,
-            committed: 0,
-            fingerprint: 0,
-            failure: Some(failure),
-            trace: Vec::new(),
-        })
+        catch(|| (self.simulate)(plan.clone(), with_trace)).unwrap_or_else(|failure| empty_report(plan, Some(failure)))
     }
+
+    /// If drawing the plan panics, the report has a plan without servers.
+    pub(crate) fn run_seed(&self, seed: u64) -> Report {
+        match self.plan(seed) {
+            Ok(plan) => self.run(plan, false),
+            Err(failure) => empty_report(RunPlan::calm(seed, 0), Some(failure)),
+        }
+    }
+}
+
+fn empty_report(plan: RunPlan, failure: Option<Failure>) -> Report {
+    let (simulated, faults, trace) = (Time::ZERO, BTreeMap::new(), Vec::new());
+    Report { plan, simulated, faults, steps: 0, operations: 0, committed: 0, fingerprint: 0, failure, trace }
 }
 
 fn catch<T>(run: impl FnOnce() -> T) -> Result<T, Failure> {

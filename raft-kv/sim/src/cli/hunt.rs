@@ -1,9 +1,8 @@
 //! `hunt`: checks that the simulator finds deliberate bugs in a copy of the sources.
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
+use std::io;
 use std::ops::Range;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use super::engine::SimEngine;
@@ -53,20 +52,12 @@ struct HuntedBug<'a> {
     finding: Result<BugFound, String>,
 }
 
-pub(crate) fn main(args: &HuntArgs, engine: SimEngine) -> ExitCode {
+/// Returns whether all bugs were caught.
+pub(crate) fn main(args: &HuntArgs, engine: SimEngine) -> Result<bool, String> {
     let interrupt = Interrupt::listen();
-    let result = ScratchCopy::create(args.threads).and_then(|scratch| {
-        let search = |bug: &_, seeds, time| scratch.search(bug, &seeds, time);
-        hunt(args, SEEDED_BUGS, engine, search, &interrupt, &mut io::stdout())
-    });
-    match result {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            let _ = writeln!(io::stderr(), "raft-sim: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    let scratch = ScratchCopy::create(args.threads)?;
+    let search = |bug: &_, seeds, time| scratch.search(bug, &seeds, time);
+    hunt(args, &SEEDED_BUGS, engine, search, &interrupt, &mut io::stdout())
 }
 
 pub(crate) fn hunt(
@@ -135,7 +126,7 @@ fn hunt_one<'a>(
             Ok(Search { seeds, finding: None }) => (next - args.first_seed + seeds, Err(String::from("NOT CAUGHT"))),
             Ok(Search { finding: Some(BugFound::Seed(seed, rule)), .. }) => {
                 next = seed.saturating_add(1);
-                if !passes(seed, engine) {
+                if engine.run_seed(seed).failure.is_some() {
                     continue;
                 }
                 (next - args.first_seed, Ok(BugFound::Seed(seed, rule)))
@@ -144,10 +135,6 @@ fn hunt_one<'a>(
         };
         return HuntedBug { bug, seeds, took: began.elapsed(), finding };
     }
-}
-
-fn passes(seed: u64, engine: SimEngine) -> bool {
-    engine.plan(seed).is_ok_and(|plan| engine.run(plan, false).failure.is_none())
 }
 
 fn line(result: &HuntedBug<'_>, width: usize) -> String {

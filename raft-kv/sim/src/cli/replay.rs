@@ -1,8 +1,7 @@
 //! `replay`: shows the events of one run.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use raft_sim::plan::RunPlan;
 use raft_sim::trace::{html, timeline};
@@ -44,15 +43,9 @@ pub(crate) struct ReplayArgs {
     pub(crate) save: Option<PathBuf>,
 }
 
-pub(crate) fn main(args: &ReplayArgs, engine: SimEngine) -> ExitCode {
-    match replay(args, engine, &mut io::BufWriter::new(io::stdout().lock())) {
-        Ok(report) if report.failure.is_none() => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err(error) => {
-            let _ = writeln!(io::stderr(), "raft-sim: {error}");
-            ExitCode::FAILURE
-        }
-    }
+/// Returns whether the run passed.
+pub(crate) fn main(args: &ReplayArgs, engine: SimEngine) -> Result<bool, String> {
+    replay(args, engine, &mut io::BufWriter::new(io::stdout().lock())).map(|report| report.failure.is_none())
 }
 
 pub(crate) fn replay(args: &ReplayArgs, engine: SimEngine, out: &mut impl io::Write) -> Result<Report, String> {

@@ -3,7 +3,6 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -45,7 +44,8 @@ pub(crate) struct RunArgs {
     pub(crate) save: PathBuf,
 }
 
-pub(crate) fn main(args: &RunArgs, engine: SimEngine) -> ExitCode {
+/// Returns whether all seeds passed.
+pub(crate) fn main(args: &RunArgs, engine: SimEngine) -> bool {
     let (total, text) = run(args, engine, &Interrupt::listen());
     let rare = rare_marks(args, &(engine.marks)());
     // A closed pipe must not change the exit code.
@@ -53,7 +53,7 @@ pub(crate) fn main(args: &RunArgs, engine: SimEngine) -> ExitCode {
     if let Err(rare) = &rare {
         let _ = writeln!(io::stdout(), "{rare}");
     }
-    if total.failures.is_empty() && rare.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    total.failures.is_empty() && rare.is_ok()
 }
 
 pub(crate) fn rare_marks(args: &RunArgs, marks: &[(&str, u64)]) -> Result<(), String> {
@@ -80,7 +80,7 @@ pub(crate) fn run(args: &RunArgs, engine: SimEngine, interrupt: &Interrupt) -> (
     };
     work(&seeds, interrupt, |done| {
         if let Some(failure) = &done.failure {
-            bar.println(format!("seed {} fails: {failure}", done.seed));
+            bar.println(format!("seed {} fails: {failure}", done.plan.seed));
         }
         total.add(done);
         bar.set_position(total.seeds);

@@ -1,10 +1,8 @@
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::time::Duration;
 
-use raft_sim::{Failure, Time};
-
-use super::workers::FinishedRun;
+use raft_sim::{Failure, Report, Time};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunTotals {
@@ -19,7 +17,7 @@ pub(crate) struct RunTotals {
 }
 
 impl RunTotals {
-    pub(crate) fn add(&mut self, done: FinishedRun) {
+    pub(crate) fn add(&mut self, done: Report) {
         self.seeds += 1;
         self.simulated = self.simulated + done.simulated;
         for (kind, count) in done.faults {
@@ -29,9 +27,9 @@ impl RunTotals {
         self.operations += done.operations;
         self.committed += done.committed;
         // A sum does not depend on the order. The seed is included, so that exchanged fingerprints change the sum.
-        let mixed = done.fingerprint.rotate_left(23) ^ done.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mixed = done.fingerprint.rotate_left(23) ^ done.plan.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.fingerprint = self.fingerprint.wrapping_add(mixed.wrapping_mul(0xff51_afd7_ed55_8ccd));
-        self.failures.extend(done.failure.map(|failure| (done.seed, failure)));
+        self.failures.extend(done.failure.map(|failure| (done.plan.seed, failure)));
     }
 
     pub(crate) fn hours(&self) -> f64 {
@@ -54,29 +52,12 @@ impl RunTotals {
         out
     }
 
-    pub(crate) fn last_line(&self, took: Duration) -> SummaryLine<'_> {
-        SummaryLine { total: self, took }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SummaryLine<'a> {
-    total: &'a RunTotals,
-    took: Duration,
-}
-
-impl fmt::Display for SummaryLine<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { total, took } = self;
-        write!(
-            f,
-            "sim: {} seeds, {:.2} simulated hours, {:.1} s, {:.1} simulated hours/min, {} faults, {} failures",
-            total.seeds,
-            total.hours(),
-            took.as_secs_f64(),
-            total.rate(*took),
-            total.faults.values().sum::<u64>(),
-            total.failures.len()
+    pub(crate) fn last_line(&self, took: Duration) -> String {
+        let (seeds, hours, seconds, rate) = (self.seeds, self.hours(), took.as_secs_f64(), self.rate(took));
+        let (faults, failures) = (self.faults.values().sum::<u64>(), self.failures.len());
+        format!(
+            "sim: {seeds} seeds, {hours:.2} simulated hours, {seconds:.1} s, {rate:.1} simulated hours/min, \
+             {faults} faults, {failures} failures"
         )
     }
 }

@@ -77,7 +77,7 @@ fn errors_explain_wrong_arguments() {
 #[test]
 fn the_last_line_is_a_summary() {
     let (total, _) = ran("raft-sim run --seeds 0..600 --threads 2");
-    let line = total.last_line(Duration::from_millis(90_500)).to_string();
+    let line = total.last_line(Duration::from_millis(90_500));
     let faults = 600 * 20 + 60 * 2 - 20;
     // Sixty seeds end in 7, and seed 13 panics, at no simulated time.
     assert_eq!(

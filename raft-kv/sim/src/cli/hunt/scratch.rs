@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-use super::bugs::{Edit, NOTICED_BY_TESTS, SeededBug};
+use super::bugs::{Edit, SeededBug};
 use super::search::{BugFound, Search};
 
 pub(crate) struct ScratchCopy {
@@ -28,7 +28,7 @@ impl ScratchCopy {
     /// For a bug that only a test notices, runs that test.
     pub(crate) fn search(&self, bug: &SeededBug, seeds: &Range<u64>, seconds_max: Duration) -> Result<Search, String> {
         let mut files = BTreeMap::new();
-        for Edit { file, find, replace } in bug.edits {
+        for Edit { file, find, replace } in &bug.edits {
             let path = self.root.join(file);
             let original = fs::read_to_string(&path).map_err(|error| format!("{file}: {error}"))?;
             let (_, changed) = files.entry(path).or_insert_with(|| (original.clone(), original));
@@ -40,8 +40,8 @@ impl ScratchCopy {
         let write =
             |path: &Path, text: &str| fs::write(path, text).map_err(|error| format!("{}: {error}", path.display()));
         files.iter().try_for_each(|(path, (_, changed))| write(path, changed))?;
-        let found = match NOTICED_BY_TESTS.iter().find(|(name, ..)| *name == bug.name) {
-            Some((_, package, test)) => self.run_test(package, test),
+        let found = match bug.test {
+            Some(test) => self.run_test(test),
             None => self.run_seeds(seeds, seconds_max),
         };
         files.iter().try_for_each(|(path, (original, _))| write(path, original))?;
@@ -56,13 +56,13 @@ impl ScratchCopy {
         Search::parse(&output(&mut run)?)
     }
 
-    fn run_test(&self, package: &str, test: &'static str) -> Result<Search, String> {
-        let target = ["--package", package, "--test", "it"];
+    fn run_test(&self, test: &'static str) -> Result<Search, String> {
+        let target = ["--package", "raft-sim", "--test", "it"];
         output(self.cargo("test").args(target).arg("--no-run"))?;
         let run = self.cargo("test").args(target).args(["--", "--exact", test]).output();
         let run = run.map_err(|error| format!("cargo: {error}"))?;
         if !String::from_utf8_lossy(&run.stdout).contains("running 1 test") {
-            return Err(format!("{package} has no test {test}"));
+            return Err(format!("raft-sim has no test {test}"));
         }
         Ok(Search { seeds: 0, finding: (!run.status.success()).then_some(BugFound::Test(test)) })
     }

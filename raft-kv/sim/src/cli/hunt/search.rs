@@ -45,9 +45,9 @@ impl Search {
         work(&seeds, interrupt, |done| {
             ended += 1;
             if let Some(failure) = &done.failure
-                && failed.is_none_or(|(seed, _)| done.seed < seed)
+                && failed.is_none_or(|(seed, _)| done.plan.seed < seed)
             {
-                failed = Some((done.seed, failure.rule));
+                failed = Some((done.plan.seed, failure.rule));
             }
         });
         Self { seeds: ended, finding: failed.map(|(seed, rule)| BugFound::Seed(seed, rule.to_owned())) }

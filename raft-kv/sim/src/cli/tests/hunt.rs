@@ -5,15 +5,10 @@ use crate::cli::hunt;
 use crate::cli::hunt::bugs::SeededBug;
 use crate::cli::hunt::search::Search;
 
-const BUGS: [SeededBug; 4] =
-    [toy_bug("Sevens", "T1"), toy_bug("Panics", "T2"), toy_bug("Harmless", "T3"), toy_bug("Unbuildable", "T4")];
-
-const fn toy_bug(name: &'static str, fault: &'static str) -> SeededBug {
-    SeededBug { name, fault, effect: "a bug of the fake simulator.", edits: &[] }
-}
-
 fn hunted(line: &str) -> (Result<bool, String>, String) {
     let Ok(SimulatorCommand::Hunt(args)) = parse(line) else { panic!("{line}") };
+    let bugs = [("Sevens", "T1"), ("Panics", "T2"), ("Harmless", "T3"), ("Unbuildable", "T4")]
+        .map(|(name, fault)| SeededBug::new(name, fault).effect("a bug of the fake simulator."));
     let (mut out, interrupt) = (Vec::new(), Interrupt::default());
     let search = |bug: &SeededBug, seeds: Range<u64>, time| {
         if bug.name == "Unbuildable" {
@@ -21,7 +16,7 @@ fn hunted(line: &str) -> (Result<bool, String>, String) {
         }
         Ok(Search::run(toy::engine_with_bug(Some(bug.name)), seeds, args.threads, time, &interrupt))
     };
-    let result = hunt::hunt(&args, &BUGS, toy::engine_with_bug(None), search, &interrupt, &mut out);
+    let result = hunt::hunt(&args, &bugs, toy::engine_with_bug(None), search, &interrupt, &mut out);
     (result, String::from_utf8(out).unwrap())
 }
 
