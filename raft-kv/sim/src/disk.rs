@@ -28,7 +28,7 @@ pub struct SimDisk {
     device: Rc<RefCell<SimDirectory>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct SimDirectory {
     files: MemDisk,
     syncing: Option<u64>,
@@ -53,18 +53,7 @@ impl SimDisk {
     /// A disk with these files, all of them durable. None of their bytes are covered yet.
     #[must_use]
     pub fn holding(files: MemDisk) -> Self {
-        let device = SimDirectory {
-            files: files.reserving(),
-            syncing: None,
-            failing: None,
-            failed: None,
-            failing_reads: None,
-            writes: 0,
-            is_written: false,
-            torn: (0, 0),
-            coverage: Coverage::default(),
-            unreserved_len: u64::MAX,
-        };
+        let device = SimDirectory { files: files.reserving(), unreserved_len: u64::MAX, ..SimDirectory::default() };
         Self { device: Rc::new(RefCell::new(device)) }
     }
 

@@ -81,36 +81,21 @@ impl SequentialModel for KvModel {
     }
 
     fn step(&self, state: &Self::State, input: &KvInput, output: Option<&KvOutput>) -> Option<Self::State> {
-        let (next, is_possible) = match input {
-            KvInput::Put(value) => (Some(value.clone()), output.is_none_or(|output| *output == KvOutput::Success)),
-            KvInput::Delete => {
-                let is_possible = match output {
-                    None => true,
-                    Some(KvOutput::Deleted { existed }) => *existed == state.is_some(),
-                    Some(_) => false,
-                };
-                (None, is_possible)
-            }
-            KvInput::CompareAndSwap { expected, new } => {
-                let swaps = state.as_ref() == Some(expected);
-                let is_possible = match output {
-                    None => true,
-                    Some(KvOutput::Swapped) => swaps,
-                    Some(KvOutput::NotSwapped { actual }) => !swaps && actual == state,
-                    Some(_) => false,
-                };
-                (if swaps { Some(new.clone()) } else { state.clone() }, is_possible)
-            }
-            KvInput::Get => {
-                let is_possible = match output {
-                    None => true,
-                    Some(KvOutput::Value(value)) => value == state,
-                    Some(_) => false,
-                };
-                (state.clone(), is_possible)
-            }
-        };
-        is_possible.then_some(next)
+        let swaps = matches!(input, KvInput::CompareAndSwap { expected, .. } if state.as_ref() == Some(expected));
+        let is_possible = output.is_none_or(|output| match (input, output) {
+            (KvInput::Put(_), KvOutput::Success) => true,
+            (KvInput::Delete, KvOutput::Deleted { existed }) => *existed == state.is_some(),
+            (KvInput::CompareAndSwap { .. }, KvOutput::Swapped) => swaps,
+            (KvInput::CompareAndSwap { .. }, KvOutput::NotSwapped { actual }) => !swaps && actual == state,
+            (KvInput::Get, KvOutput::Value(value)) => value == state,
+            _ => false,
+        });
+        is_possible.then(|| match input {
+            KvInput::Put(value) => Some(value.clone()),
+            KvInput::Delete => None,
+            KvInput::CompareAndSwap { new, .. } if swaps => Some(new.clone()),
+            KvInput::CompareAndSwap { .. } | KvInput::Get => state.clone(),
+        })
     }
 
     fn only_reads(&self, input: &KvInput, output: Option<&KvOutput>) -> bool {
@@ -149,17 +134,13 @@ fn simplify(operations: &[KvOperation]) -> Vec<KvOperation> {
         }
     }
     let mut unknown = None;
-    let mut write = |value: &Bytes| {
-        if known.contains(value) { value.clone() } else { unknown.get_or_insert_with(|| value.clone()).clone() }
-    };
-    let input = |input: &KvInput| match input {
-        KvInput::Put(value) => KvInput::Put(write(value)),
-        KvInput::CompareAndSwap { expected, new } => {
-            KvInput::CompareAndSwap { expected: expected.clone(), new: write(new) }
+    let mut simplified = operations.to_vec();
+    for operation in &mut simplified {
+        if let KvInput::Put(value) | KvInput::CompareAndSwap { new: value, .. } = &mut operation.input
+            && !known.contains(&*value)
+        {
+            *value = unknown.get_or_insert_with(|| value.clone()).clone();
         }
-        KvInput::Delete | KvInput::Get => input.clone(),
-    };
-    let inputs: Vec<_> = operations.iter().map(|operation| &operation.input).map(input).collect();
-    let simple = |(operation, input): (&KvOperation, KvInput)| KvOperation { input, ..operation.clone() };
-    operations.iter().zip(inputs).map(simple).collect()
+    }
+    simplified
 }

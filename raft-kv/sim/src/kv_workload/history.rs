@@ -31,15 +31,11 @@ impl KvHistory {
     }
 
     pub(super) fn add_unknown_write(&mut self, invocation: Invocation, operation: &Operation) {
-        if let Operation::Transaction { operations } = operation {
+        let add = |(key, input)| self.add(invocation, key, input, None);
+        match operation {
             // If it has an effect, all operations succeed, as if they were separate.
-            for operation in operations {
-                if let Some((key, input)) = input(operation) {
-                    self.add(invocation, key, input, None);
-                }
-            }
-        } else if let Some((key, input)) = input(operation) {
-            self.add(invocation, key, input, None);
+            Operation::Transaction { operations } => operations.iter().filter_map(input).for_each(add),
+            single => input(single).into_iter().for_each(add),
         }
     }
 
@@ -63,10 +59,7 @@ impl KvHistory {
             }
             (operation, outcome) => self.add_single_write(invocation, operation, now, outcome),
         };
-        if done {
-            return Ok(());
-        }
-        Err(format!("{} got the reply: {outcome}", words::operation(operation)))
+        if done { Ok(()) } else { Err(format!("{} got the reply: {outcome}", words::operation(operation))) }
     }
 
     pub(super) fn add_read(
@@ -76,29 +69,34 @@ impl KvHistory {
         now: Time,
         reply: &QueryReply,
     ) -> Result<(), String> {
-        match (query, reply) {
+        let is_possible = match (query, reply) {
             (Query::Get { key }, QueryReply::Value { value }) => {
                 self.add_value(invocation, key.clone(), now, value.as_ref());
-                Ok(())
+                true
             }
             (Query::Scan { prefix, after, limit }, QueryReply::Page { pairs, more }) => {
-                let range = KeyRange { prefix: prefix.as_deref().unwrap_or_default(), after: after.as_deref() };
+                let end = pairs.last().filter(|_| *more).map(|pair| &pair.key.canonical);
+                let within = |key: &Bytes| {
+                    key.starts_with(prefix.as_deref().unwrap_or_default())
+                        && after.as_ref().is_none_or(|after| key > after)
+                        && end.is_none_or(|end| key <= end)
+                };
                 let ordered = pairs.is_sorted_by(|a, b| a.key.canonical < b.key.canonical);
                 let fits = pairs.len() <= usize::try_from(*limit).unwrap_or(usize::MAX) && (!more || !pairs.is_empty());
-                if ordered && fits && self.add_page(invocation, range, now, pairs, *more) {
-                    return Ok(());
-                }
-                Err(format!("{} got the reply: {}", words::query(query), words::found(reply)))
+                ordered && fits && self.add_page(invocation, within, now, pairs)
             }
-            _ => Err(format!("{} got the reply: {}", words::query(query), words::found(reply))),
+            _ => false,
+        };
+        if is_possible {
+            Ok(())
+        } else {
+            Err(format!("{} got the reply: {}", words::query(query), words::found(reply)))
         }
     }
 
     /// Records one read per key in the range of a page. Returns `false` if the page contains a key that cannot be
     /// there.
-    fn add_page(&mut self, invocation: Invocation, range: KeyRange<'_>, now: Time, pairs: &[Pair], more: bool) -> bool {
-        let end = pairs.last().filter(|_| more).map(|pair| pair.key.canonical.clone());
-        let within = |key: &Bytes| range.contains(key) && end.as_ref().is_none_or(|end| key <= end);
+    fn add_page(&mut self, invocation: Invocation, within: impl Fn(&Bytes) -> bool, now: Time, pairs: &[Pair]) -> bool {
         let keys: Vec<Bytes> = self.scanned.iter().filter(|key| within(key)).cloned().collect();
         let mut found = pairs.iter().peekable();
         for key in keys {
@@ -116,12 +114,7 @@ impl KvHistory {
         now: Time,
         outcome: &OperationOutcome<M>,
     ) -> bool {
-        let Some((key, input)) = input(operation) else {
-            return false;
-        };
-        let Some(output) = output(&input, outcome) else {
-            return false;
-        };
+        let Some((key, input, output)) = completed(operation, outcome) else { return false };
         self.add(invocation, key, input, Some((now, output)));
         true
     }
@@ -140,12 +133,7 @@ impl KvHistory {
         }
         let mut touched = BTreeSet::new();
         for (operation, outcome) in operations.iter().zip(outcomes) {
-            let Some((key, input)) = input(operation) else {
-                return false;
-            };
-            let Some(output) = output(&input, outcome) else {
-                return false;
-            };
+            let Some((key, input, output)) = completed(operation, outcome) else { return false };
             if !touched.insert(key.clone()) {
                 continue;
             }
@@ -176,18 +164,6 @@ impl KvHistory {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-struct KeyRange<'a> {
-    prefix: &'a [u8],
-    after: Option<&'a [u8]>,
-}
-
-impl KeyRange<'_> {
-    fn contains(&self, key: &[u8]) -> bool {
-        key.starts_with(self.prefix) && self.after.is_none_or(|after| key > after)
-    }
-}
-
 fn input<L>(operation: &Operation<Bytes, L>) -> Option<(Bytes, KvInput)> {
     let (key, input) = match operation {
         Operation::Put { key, value } => (key, KvInput::Put(name(value))),
@@ -201,14 +177,20 @@ fn input<L>(operation: &Operation<Bytes, L>) -> Option<(Bytes, KvInput)> {
     Some((key.canonical.clone(), input))
 }
 
-fn output<L>(input: &KvInput, outcome: &OperationOutcome<L>) -> Option<KvOutput> {
-    match (input, outcome) {
-        (KvInput::Put(_), OperationOutcome::Success) => Some(KvOutput::Success),
-        (KvInput::Delete, OperationOutcome::Deleted { existed }) => Some(KvOutput::Deleted { existed: *existed }),
-        (KvInput::CompareAndSwap { .. }, OperationOutcome::Swapped) => Some(KvOutput::Swapped),
+/// Returns `None` if the outcome belongs to another kind of operation.
+fn completed<L, M>(
+    operation: &Operation<Bytes, L>,
+    outcome: &OperationOutcome<M>,
+) -> Option<(Bytes, KvInput, KvOutput)> {
+    let (key, input) = input(operation)?;
+    let output = match (&input, outcome) {
+        (KvInput::Put(_), OperationOutcome::Success) => KvOutput::Success,
+        (KvInput::Delete, OperationOutcome::Deleted { existed }) => KvOutput::Deleted { existed: *existed },
+        (KvInput::CompareAndSwap { .. }, OperationOutcome::Swapped) => KvOutput::Swapped,
         (KvInput::CompareAndSwap { .. }, OperationOutcome::NotSwapped { actual }) => {
-            Some(KvOutput::NotSwapped { actual: actual.as_ref().map(name) })
+            KvOutput::NotSwapped { actual: actual.as_ref().map(name) }
         }
-        _ => None,
-    }
+        _ => return None,
+    };
+    Some((key, input, output))
 }

@@ -95,7 +95,10 @@ impl TestCluster {
                 Event::Wake { client: 0 } => (1..=clients).for_each(|client| self.wake(workload, client)),
                 Event::Wake { client } if self.wake_at.get(&client) == Some(&at) => self.wake(workload, client),
                 Event::Wake { .. } => {}
-                Event::Call { client, server, number, call } => self.serve(workload, client, server, number, &call)?,
+                Event::Call { client, server, number, call } => {
+                    let outcome = self.serve(workload, server, &call)?;
+                    self.carry(&Event::Answer { client, server, number, outcome });
+                }
                 Event::Answer { client, server, number, outcome } => {
                     self.with_io(client, |io| workload.receive_response(client, server, number, outcome, io));
                 }
@@ -130,14 +133,7 @@ impl TestCluster {
         }
     }
 
-    fn serve(
-        &mut self,
-        workload: &mut KvWorkload,
-        client: u32,
-        server: NodeId,
-        number: u64,
-        call: &Call,
-    ) -> Result<(), String> {
+    fn serve(&mut self, workload: &mut KvWorkload, server: NodeId, call: &Call) -> Result<Outcome, String> {
         let leader = NodeId(1 + u32::try_from(self.now.0 / 5_000_000).unwrap() % SERVERS);
         let outcome = match call {
             Call::Command(_) if server != leader => {
@@ -157,18 +153,19 @@ impl TestCluster {
                 }
                 if chance(&mut self.rng, 100) { Outcome::Unknown } else { Outcome::Applied { position, reply } }
             }
-            Call::Query(query) => Outcome::Answered {
-                index: LogIndex(self.index),
-                reply: if self.bug == Some(ServerBug::ReadsOldState) {
-                    self.old.query(query)
-                } else {
-                    self.machine.query(query)
-                },
-                kind: ReadKind::Quorum,
-            },
+            Call::Query(query) => {
+                let machine = if self.bug == Some(ServerBug::ReadsOldState) { &self.old } else { &self.machine };
+                Outcome::Answered { index: LogIndex(self.index), reply: machine.query(query), kind: ReadKind::Quorum }
+            }
         };
-        self.carry(&Event::Answer { client, server, number, outcome });
-        Ok(())
+        Ok(outcome)
+    }
+
+    fn apply_in_new_session(&mut self, at: &Position, operation: Operation) -> Bytes {
+        let opened = self.machine.apply(at, &KvCommand::OpenSession { client: 1 }.encode());
+        let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened) else { panic!("{opened:?}") };
+        let request = OperationId { client: 1, session, number: 1 };
+        self.machine.apply(at, &KvCommand::Write { request, acknowledged: 0, operation }.encode())
     }
 
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
@@ -180,12 +177,7 @@ impl TestCluster {
         };
         let write = |operation| KvCommand::Write { request, acknowledged, operation }.encode();
         match (self.bug, operation) {
-            (Some(ServerBug::AppliesTwice), operation) => {
-                let opened = self.machine.apply(at, &KvCommand::OpenSession { client: 1 }.encode());
-                let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened) else { panic!("{opened:?}") };
-                let request = OperationId { client: 1, session, number: 1 };
-                self.machine.apply(at, &KvCommand::Write { request, acknowledged: 0, operation }.encode())
-            }
+            (Some(ServerBug::AppliesTwice), operation) => self.apply_in_new_session(at, operation),
             (Some(ServerBug::LosesWrites), _) if at.index.0.is_multiple_of(7) => {
                 self.machine.clone().apply(at, command)
             }
@@ -200,18 +192,11 @@ impl TestCluster {
             }
             (Some(ServerBug::HalfTransacts), Operation::Transaction { operations }) if operations.len() > 1 => {
                 let reply = self.machine.apply(at, command);
-                if let Ok(KvReply::Done {
-                    outcome: raft_kv::OperationOutcome::Transaction { committed: false, .. },
-                    height,
-                    ..
-                }) = KvReply::decode(&reply)
+                if let Ok(KvReply::Done { outcome, height, .. }) = KvReply::decode(&reply)
+                    && matches!(outcome, raft_kv::OperationOutcome::Transaction { committed: false, .. })
                     && height == at.index.0
                 {
-                    let opened = self.machine.apply(at, &KvCommand::OpenSession { client: 1 }.encode());
-                    let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened) else { panic!("{opened:?}") };
-                    let request = OperationId { client: 1, session, number: 1 };
-                    let operation = operations[0].clone().into();
-                    self.machine.apply(at, &KvCommand::Write { request, acknowledged: 0, operation }.encode());
+                    self.apply_in_new_session(at, operations[0].clone().into());
                 }
                 reply
             }

@@ -13,16 +13,8 @@ pub(super) fn operation(operation: &Operation) -> String {
             let operations: Vec<String> = operations.iter().map(|one| self::operation(&one.clone().into())).collect();
             format!("transaction [{}]", operations.join("; "))
         }
-        Operation::Add { key, amount } => format!("add {} {amount}", text(&key.canonical)),
-        Operation::Read { query, .. } => format!("read {query:?}"),
-        Operation::PutIf { key, value: new, exists } => {
-            format!(
-                "put {} = {} if it {}",
-                text(&key.canonical),
-                value(new),
-                if *exists { "exists" } else { "does not exist" }
-            )
-        }
+        // The simulated clients do not use the others.
+        other => format!("{other:?}"),
     }
 }
 
@@ -33,9 +25,7 @@ pub(super) fn query(query: &Query) -> String {
             let after = after.as_ref().map(|after| format!(" after {}", text(after))).unwrap_or_default();
             format!("scan{after}, {limit} at most")
         }
-        Query::Size => "size".into(),
-        Query::Written { key } => format!("last write of {}", text(key)),
-        Query::Several { queries } => format!("{} queries", queries.len()),
+        other => format!("{other:?}"),
     }
 }
 
@@ -47,10 +37,8 @@ pub(super) fn found(reply: &QueryReply) -> String {
             let pairs = pairs.iter().map(|pair| format!("{} = {}", text(&pair.key.canonical), value(&pair.value)));
             format!("[{}]{}", pairs.collect::<Vec<_>>().join(", "), if *more { " and more" } else { "" })
         }
-        QueryReply::Size { keys, sessions } => format!("{keys} keys, {sessions} sessions"),
-        QueryReply::Written { height } => format!("block {height:?}"),
         QueryReply::Malformed { what } => format!("malformed: {what}"),
-        QueryReply::Several { replies } => format!("{} replies", replies.len()),
+        other => format!("{other:?}"),
     }
 }
 

@@ -11,7 +11,9 @@ mod watching;
 use raft_core::{NodeId, RoleName, Term};
 use raft_kv::KvMachine;
 use raft_sim::plan::{FaultTarget, RunPlan};
-use raft_sim::{Report, SimDisk, Simulation, Time, TraceEntry, TraceEvent, kv_simulation};
+use raft_sim::{Report, SimDisk, Simulation, Time, TraceEntry, TraceEvent, Workload, kv_simulation};
+
+type SimulationWith<W> = Simulation<KvMachine, raft_kv::BlockLog<SimDisk>, W>;
 
 /// A small cluster: elections take 0.2 to 0.4 s, links and disks about a millisecond. Clients are busy for ten seconds.
 fn world(voters: u32) -> RunPlan {
@@ -32,26 +34,15 @@ fn run(plan: RunPlan) -> ObservedRun {
     run_in(&kv_simulation(), plan)
 }
 
-fn run_in<W: raft_sim::Workload>(
-    simulation: &Simulation<KvMachine, raft_kv::BlockLog<SimDisk>, W>,
-    plan: RunPlan,
-) -> ObservedRun {
-    let faults = plan.faults.len() as u64;
+fn run_in(simulation: &SimulationWith<impl Workload>, plan: RunPlan) -> ObservedRun {
     let observed = run_whatever_happens(simulation, plan);
-    assert_eq!(
-        observed.report.faults.values().sum::<u64>(),
-        faults,
-        "not every fault happened: {:?}",
-        observed.report.faults
-    );
+    let Report { faults, plan, .. } = &observed.report;
+    assert_eq!(faults.values().sum::<u64>(), plan.faults.len() as u64, "not every fault happened: {faults:?}");
     observed
 }
 
 /// Like [`run`], but the target of a fault need not exist.
-fn run_whatever_happens<W: raft_sim::Workload>(
-    simulation: &Simulation<KvMachine, raft_kv::BlockLog<SimDisk>, W>,
-    plan: RunPlan,
-) -> ObservedRun {
+fn run_whatever_happens(simulation: &SimulationWith<impl Workload>, plan: RunPlan) -> ObservedRun {
     let report = simulation.run_plan(plan, true);
     if let Some(failure) = &report.failure {
         let from = failure.at - Time::millis(500);
@@ -74,6 +65,10 @@ impl ObservedRun {
         self.report.trace.iter().filter(move |entry| entry.at >= from && entry.at <= until)
     }
 
+    fn happens_between(&self, from: Time, until: Time, what: impl Fn(&TraceEvent) -> bool) -> bool {
+        self.between(from, until).any(|entry| what(&entry.event))
+    }
+
     fn leaders(&self) -> Vec<(Time, NodeId, Term)> {
         let leads = |entry: &TraceEntry| match entry.event {
             TraceEvent::Role { server, role: RoleName::Leader, term } => Some((entry.at, server, term)),
@@ -92,11 +87,13 @@ impl ObservedRun {
     }
 
     fn notices(&self, server: NodeId, name: &str) -> Vec<(Time, &str)> {
-        let notice = |entry: &TraceEntry| match &entry.event {
-            TraceEvent::Server { server: id, words } => *id == server && words.starts_with(name),
-            _ => false,
-        };
-        self.report.trace.iter().filter(|entry| notice(entry)).filter_map(in_words).collect()
+        let found = self.report.trace.iter().filter_map(|TraceEntry { at, event }| match event {
+            TraceEvent::Server { server: id, words } if *id == server && words.starts_with(name) => {
+                Some((*at, &**words))
+            }
+            _ => None,
+        });
+        found.collect()
     }
 
     fn commits_after(&self, server: NodeId, time: Time) -> Option<Time> {
@@ -113,19 +110,12 @@ impl ObservedRun {
         self.when(|what| matches!(what, TraceEvent::Client { words, .. } if words.contains(text))).len()
     }
 
-    fn sent_to(&self, server: NodeId, is_such: impl Fn(&str) -> bool) -> Vec<(Time, &str)> {
-        let sent = |entry: &TraceEntry| match &entry.event {
-            TraceEvent::Sent { to, words, .. } => *to == server && is_such(words),
-            _ => false,
-        };
-        self.report.trace.iter().filter(|entry| sent(entry)).filter_map(in_words).collect()
-    }
-}
-
-fn in_words(entry: &TraceEntry) -> Option<(Time, &str)> {
-    match &entry.event {
-        TraceEvent::Sent { words, .. } | TraceEvent::Server { words, .. } => Some((entry.at, words.as_str())),
-        _ => None,
+    fn sent_to(&self, server: NodeId, name: &str) -> Vec<(Time, &str)> {
+        let found = self.report.trace.iter().filter_map(|TraceEntry { at, event }| match event {
+            TraceEvent::Sent { to, words, .. } if *to == server && words.starts_with(name) => Some((*at, &**words)),
+            _ => None,
+        });
+        found.collect()
     }
 }
 

@@ -30,9 +30,8 @@ pub(super) struct Shape {
     pub(super) values: Option<u32>,
     /// In thousandths. Half of them take effect, some much later.
     pub(super) pending: u32,
-    pub(super) puts: u32,
-    pub(super) deletes: u32,
-    pub(super) swaps: u32,
+    /// Puts, deletes and swaps, in thousandths. The other operations are reads.
+    pub(super) mix: [u32; 3],
     pub(super) apart: bool,
 }
 
@@ -114,7 +113,7 @@ pub(super) fn written(input: &KvInput) -> Option<bytes::Bytes> {
 fn input(rng: &mut Rng, shape: Shape, number: usize, seen: &bytes::Bytes) -> KvInput {
     let value = shape.values.map_or(number.to_string(), |values| rng.random_range(0..values).to_string());
     let value = bytes(&value);
-    let [puts, deletes, swaps] = [shape.puts, shape.deletes, shape.swaps];
+    let [puts, deletes, swaps] = shape.mix;
     match rng.random_range(0..1000) {
         n if n < puts => KvInput::Put(value),
         n if n < puts + deletes => KvInput::Delete,

@@ -8,16 +8,8 @@ use rand::RngExt;
 use super::histories::{Shape, truth, written};
 use super::{bytes, did, is_linearizable, pending, verdict};
 
-const SHAPE: Shape = Shape {
-    operations: 4_000,
-    clients: 5,
-    values: None,
-    pending: 10,
-    puts: 300,
-    deletes: 50,
-    swaps: 150,
-    apart: false,
-};
+const SHAPE: Shape =
+    Shape { operations: 4_000, clients: 5, values: None, pending: 10, mix: [300, 50, 150], apart: false };
 
 fn assert_easy(history: &[KvOperation]) {
     let limit = 100 * history.len() as u64;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestCaseError, TestRunner};
+use proptest::test_runner::{Config, TestRunner};
 use raft_sim::model::{KvInput, KvOperation, KvOutput};
 use raft_sim::rng;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
@@ -34,16 +34,7 @@ fn anything() -> impl Strategy<Value = KvOperation> {
 fn small() -> impl Strategy<Value = Vec<KvOperation>> {
     let shaped = (any::<u64>(), 1..7_usize, any::<bool>()).prop_map(|(seed, operations, lie)| {
         let mut rng = rng(seed, "small");
-        let shape = Shape {
-            operations,
-            clients: 3,
-            values: Some(2),
-            pending: 200,
-            puts: 350,
-            deletes: 150,
-            swaps: 200,
-            apart: false,
-        };
+        let shape = Shape { operations, clients: 3, values: Some(2), pending: 200, mix: [350, 150, 200], apart: false };
         let history = truth(&mut rng, shape);
         if lie { with_a_lie(&mut rng, history) } else { history }
     });
@@ -97,11 +88,8 @@ fn compare(cases: u32, strategy: impl Strategy<Value = Vec<KvOperation>>, oracle
         let linearizable = oracle(&history);
         let count = if linearizable { &right } else { &wrong };
         count.set(count.get() + 1);
-        if is_linearizable(&history) == linearizable {
-            Ok(())
-        } else {
-            Err(TestCaseError::fail(format!("the expected verdict is {linearizable}")))
-        }
+        prop_assert_eq!(is_linearizable(&history), linearizable);
+        Ok(())
     });
     if let Err(error) = outcome {
         panic!("{error}");
@@ -132,16 +120,7 @@ impl SequentialSpec for Machine {
 fn sequential() -> impl Strategy<Value = Vec<KvOperation>> {
     (any::<u64>(), 1..13_usize, 0..6_u32).prop_map(|(seed, operations, lies)| {
         let mut rng = rng(seed, "sequential");
-        let shape = Shape {
-            operations,
-            clients: 3,
-            values: Some(3),
-            pending: 60,
-            puts: 300,
-            deletes: 100,
-            swaps: 250,
-            apart: true,
-        };
+        let shape = Shape { operations, clients: 3, values: Some(3), pending: 60, mix: [300, 100, 250], apart: true };
         let mut history = truth(&mut rng, shape);
         for _ in 0..lies {
             history = with_a_lie(&mut rng, history);

@@ -88,13 +88,18 @@ fn d3_a_leader_whose_sync_fails_is_replaced() {
     }
 }
 
-#[test]
-fn d6_a_follower_with_a_full_disk_waits_for_free_space() {
+/// The disks are full from second 3 to 5.
+fn run_with_full_disks(targets: &[FaultTarget]) -> ObservedRun {
     let mut plan = world(3);
     // The reserved space of a segment holds a few hundred frames, so it is used up in time.
-    plan.shape.limits.segment_bytes = 8_000;
-    plan.shape.limits.snapshot_every_bytes = None;
-    let observed = run(plan.with(Time::secs(3), InjectedFault::FullDisk { target: server(3), lasts: Time::secs(2) }));
+    (plan.shape.limits.segment_bytes, plan.shape.limits.snapshot_every_bytes) = (8_000, None);
+    let full = targets.iter().map(|&target| InjectedFault::FullDisk { target, lasts: Time::secs(2) });
+    run(full.fold(plan, |plan, fault| plan.with(Time::secs(3), fault)))
+}
+
+#[test]
+fn d6_a_follower_with_a_full_disk_waits_for_free_space() {
+    let observed = run_with_full_disks(&[server(3)]);
     assert!(observed.when(halted(NodeId(3))).is_empty(), "the follower stopped");
     assert_eq!(observed.when(started(NodeId(3))).len(), 1, "the follower restarted");
     let others_went_on = observed.commits_after(NodeId(1), Time::secs(4)).is_some_and(|at| at < Time::secs(5));
@@ -106,11 +111,7 @@ fn d6_a_follower_with_a_full_disk_waits_for_free_space() {
 
 #[test]
 fn d6_a_leader_with_a_full_disk_is_replaced() {
-    let mut plan = world(3);
-    plan.shape.limits.segment_bytes = 8_000;
-    plan.shape.limits.snapshot_every_bytes = None;
-    let observed =
-        run(plan.with(Time::secs(3), InjectedFault::FullDisk { target: FaultTarget::Leader, lasts: Time::secs(2) }));
+    let observed = run_with_full_disks(&[FaultTarget::Leader]);
     let old = observed.leader_at(Time::secs(3));
     assert!(observed.when(halted(old)).is_empty(), "the leader stopped");
     assert!(observed.succeeded(old, Time::secs(3)) < Time::secs(5), "there was no leader with free space");
@@ -119,13 +120,7 @@ fn d6_a_leader_with_a_full_disk_is_replaced() {
 
 #[test]
 fn d6_a_cluster_with_full_disks_waits_for_free_space() {
-    let mut plan = world(3);
-    plan.shape.limits.segment_bytes = 8_000;
-    plan.shape.limits.snapshot_every_bytes = None;
-    for id in [1, 2, 3] {
-        plan = plan.with(Time::secs(3), InjectedFault::FullDisk { target: server(id), lasts: Time::secs(2) });
-    }
-    let observed = run(plan);
+    let observed = run_with_full_disks(&[server(1), server(2), server(3)]);
     for id in [1, 2, 3].map(NodeId) {
         assert!(observed.when(halted(id)).is_empty(), "server {id} stopped");
         assert_eq!(observed.commits_between(id, Time::millis(4_500), Time::secs(5)), 0, "server {id}");
@@ -158,7 +153,7 @@ fn d8_a_server_with_lost_files_counts_as_a_new_one() {
     let again = observed.when(says(format!("server {loses} is a member again")));
     assert_eq!(again.len(), 1);
     // Fault M10: until then, its votes and acknowledgements must not count.
-    let asked = observed.sent_to(NodeId(loses), |words| words.starts_with("PreVote for"));
+    let asked = observed.sent_to(NodeId(loses), "PreVote for");
     assert!(asked.iter().any(|(at, _)| *at > dies && *at < comes_back), "nobody requested the vote of the empty disk");
     let leads = |(at, id, _): (Time, NodeId, _)| at > dies && (at < comes_back || (id.0 == loses && at < again[0]));
     assert!(!observed.leaders().into_iter().any(leads), "a leader was elected with the vote of an empty disk");
@@ -209,13 +204,10 @@ fn d5_nothing_is_acknowledged_before_it_is_durable() {
     }
     let observed = run_in(&kv_simulation(), plan);
     // Entries that were durable before may still be committed for a moment.
-    let commits = observed
-        .between(Time::millis(3_100), Time::millis(4_900))
-        .any(|entry| matches!(entry.event, TraceEvent::Committed { .. }));
+    let (from, until) = (Time::millis(3_100), Time::millis(4_900));
+    let commits = observed.happens_between(from, until, |what| matches!(what, TraceEvent::Committed { .. }));
     assert!(!commits, "entries were committed without a disk");
-    let asked = observed
-        .between(Time::millis(3_100), Time::millis(4_900))
-        .any(|entry| matches!(entry.event, TraceEvent::Client { .. }));
+    let asked = observed.happens_between(from, until, |what| matches!(what, TraceEvent::Client { .. }));
     assert!(asked, "there were no requests");
     assert!(observed.commits_after(NodeId(1), Time::secs(6)).is_some());
 }

@@ -103,11 +103,9 @@ fn p3_commits_continue_when_the_clock_of_the_leader_jumps() {
     }
     let observed = run(plan);
     for second in 2..9 {
-        let (from, until) = (Time::secs(second), Time::millis(second * 1_000 + 900));
-        let commits = observed
-            .between(from + Time::millis(1), until)
-            .any(|entry| matches!(entry.event, TraceEvent::Committed { .. }));
-        assert!(commits, "nothing was committed in second {second}");
+        let (from, until) = (Time::millis(second * 1_000 + 1), Time::millis(second * 1_000 + 900));
+        let is_commit = |what: &TraceEvent| matches!(what, TraceEvent::Committed { .. });
+        assert!(observed.happens_between(from, until, is_commit), "nothing was committed in second {second}");
     }
     assert!(
         observed.leaders().len() > 1,

@@ -16,21 +16,21 @@ fn away() -> RunPlan {
     compacting(world(3)).with(Time::secs(2), InjectedFault::Isolate { target: server(3), lasts: Time::secs(3) })
 }
 
+fn chunks_with<'a>(observed: &'a ObservedRun, to: NodeId, text: &str) -> Vec<(Time, &'a str)> {
+    observed.sent_to(to, "InstallSnapshot ").into_iter().filter(|(_, words)| words.contains(text)).collect()
+}
+
 fn installed(observed: &ObservedRun, after: Time) -> Time {
-    let chunks = observed.sent_to(AWAY, |words| words.starts_with("InstallSnapshot ") && words.ends_with("last chunk"));
+    let chunks = chunks_with(observed, AWAY, "last chunk");
     let last = chunks.into_iter().find(|(at, _)| *at > after).expect("no complete snapshot was sent to server 3").0;
     let mut installed = observed.notices(AWAY, "SnapshotInstalled").into_iter();
     installed.find(|(at, _)| *at >= last).expect("server 3 does not install the snapshot").0
 }
 
 fn sent(observed: &ObservedRun, from: Time, until: Time) -> BTreeSet<&str> {
-    let chunks = observed.sent_to(AWAY, |words| words.starts_with("InstallSnapshot "));
-    let named = |(_, words): &(Time, &'_ str)| words.find(',');
-    chunks
-        .into_iter()
-        .filter(|(at, _)| *at >= from && *at <= until)
-        .filter_map(|chunk| chunk.1.get(..named(&chunk)?))
-        .collect()
+    let chunks = observed.sent_to(AWAY, "InstallSnapshot ");
+    let in_time = chunks.into_iter().filter(|(at, _)| (from..=until).contains(at));
+    in_time.filter_map(|(_, words)| Some(words.split_once(',')?.0)).collect()
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn s2_entries_that_conflict_with_a_snapshot_are_discarded() {
         _ => None,
     });
     let last = alone.max().expect("the isolated leader appends nothing");
-    let chunks = observed.sent_to(old, |words| words.starts_with("InstallSnapshot ") && words.ends_with("last chunk"));
+    let chunks = chunks_with(&observed, old, "last chunk");
     let (at, words) = chunks.into_iter().find(|(at, _)| *at >= comes_back).expect("the old leader needs no snapshot");
     let index = words.trim_start_matches("InstallSnapshot ").split('/').next().unwrap();
     assert!(index.parse::<u64>().unwrap() <= last, "the old leader had no entry at {index}, only up to {last}");
@@ -100,7 +100,7 @@ fn s3_a_transfer_starts_again_after_a_restart_of_the_receiver() {
     let mut plan = away();
     plan.shape.network.latency_min = Time::millis(10);
     let calm = run(plan.clone());
-    let began = calm.sent_to(AWAY, |words| words.starts_with("InstallSnapshot "));
+    let began = calm.sent_to(AWAY, "InstallSnapshot ");
     let began = began.iter().find(|(at, _)| *at > Time::secs(5)).expect("no snapshot is sent").0;
     let middle = Time((began.0 + installed(&calm, Time::secs(5)).0) / 2);
 
@@ -108,7 +108,7 @@ fn s3_a_transfer_starts_again_after_a_restart_of_the_receiver() {
     assert!(!sent(&observed, began, middle).is_empty(), "the transfer had not begun");
     let done = installed(&observed, Time::secs(5));
     assert!(done > middle, "the transfer was already complete");
-    let again = observed.sent_to(AWAY, |words| words.starts_with("InstallSnapshot ") && words.contains(" bytes at 0"));
+    let again = chunks_with(&observed, AWAY, " bytes at 0");
     assert!(again.iter().any(|(at, _)| *at > middle && *at < done), "the transfer does not start again");
 }
 
@@ -120,7 +120,7 @@ fn s4_a_snapshot_from_the_leader_aborts_one_that_is_being_created() {
         plan = plan.with(Time::secs(3), InjectedFault::Snapshot { target: server(id) });
     }
     let calm = run(plan.clone());
-    let began = calm.sent_to(AWAY, |words| words.starts_with("InstallSnapshot "));
+    let began = calm.sent_to(AWAY, "InstallSnapshot ");
     let began = began.first().expect("no snapshot is sent").0;
     let observed = run(plan.with(began - Time::millis(60), InjectedFault::Snapshot { target: server(3) }));
     let given_up = observed.notices(AWAY, "SnapshotRefused").into_iter().find(|(at, _)| *at > began);
@@ -174,7 +174,7 @@ fn s5_a_snapshot_is_not_sent_before_the_disk_has_it() {
     let answer = |what: &TraceEvent| matches!(what, TraceEvent::Sent { from: AWAY, to, .. } if *to == leader);
     let (back, whole) = (Time::secs(5), hangs + lasts);
     assert!(observed.when(answer).into_iter().any(|at| at > back && at < whole), "server 3 did not return in time");
-    let chunks = observed.sent_to(AWAY, |words| words.starts_with("InstallSnapshot "));
+    let chunks = observed.sent_to(AWAY, "InstallSnapshot ");
     assert!(chunks.first().expect("no snapshot is sent").0 >= whole, "the snapshot was sent before it was durable");
     installed(&observed, back);
 }
