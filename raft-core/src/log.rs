@@ -89,6 +89,7 @@ impl Log {
         self.last_applied
     }
 
+    #[inline]
     pub(crate) fn entry_meta(&self, storage: &impl Storage, index: LogIndex) -> Result<EntryMeta, StorageError> {
         if index == self.last.index {
             return Ok(self.last);
@@ -227,6 +228,7 @@ impl Log {
     }
 
     /// The write that makes `index` durable, or `None` if it is durable already.
+    #[inline]
     pub(crate) fn write_for(&self, index: LogIndex) -> Option<WriteId> {
         if index <= self.persisted_index {
             return None;
@@ -253,6 +255,7 @@ impl Log {
 
     /// The next entries to apply: committed, and durable on this server. Returns `None` while earlier ones are being
     /// applied.
+    #[inline]
     pub(crate) fn next_to_apply(&mut self, max_bytes: usize) -> Option<(LogIndex, LogIndex)> {
         let to = self.commit_index.min(self.persisted_index);
         if to <= self.applying || self.last_applied < self.applying {

@@ -73,7 +73,7 @@ impl<S: Storage> Node<S> {
         if let Role::Leader(leader) = &mut self.role {
             leader.uncommitted.add(last, bytes);
         }
-        self.actions.push(Action::ProposalAppended { first, last, term });
+        self.emit(|| Action::ProposalAppended { first, last, term });
         self.append_as_leader(entries)
     }
 

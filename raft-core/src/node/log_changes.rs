@@ -4,7 +4,7 @@
 //! appending or removing entries may change the members of the cluster at the same moment.
 
 use super::Node;
-use crate::action::{Action, WriteOp};
+use crate::action::{Action, Write, WriteOp};
 use crate::error::{Fault, StorageError};
 use crate::quorum::Configuration;
 use crate::replication::{AppendOutcome, PreparedAppend};
@@ -36,8 +36,9 @@ impl<S: Storage> Node<S> {
     pub(crate) fn append_to_log(&mut self, entries: Entries) {
         let Some(digests) = self.log.append(&self.storage, &entries) else { return };
         let changes_members = self.configurations.append(&entries);
-        let write = self.persist(WriteOp::Append { entries, digests });
-        self.log.write_begun(write);
+        let id = self.start_write();
+        self.emit(|| Action::Persist(Write { id, op: WriteOp::Append { entries, digests } }));
+        self.log.write_begun(id);
         if changes_members {
             self.on_configuration_changed();
         }

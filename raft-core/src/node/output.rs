@@ -26,15 +26,25 @@ impl<S: Storage> Node<S> {
         self.gate.send(message, write, &mut self.actions);
     }
 
-    /// Starts a write. A changed term or vote is written first, so that an entry is never durable in a term that is
-    /// not.
+    /// Starts a write.
     pub(crate) fn persist(&mut self, op: WriteOp) -> WriteId {
+        let id = self.start_write();
+        self.actions.push(Action::Persist(Write { id, op }));
+        id
+    }
+
+    /// Returns the id of the next write. A changed term or vote is written first, so that an entry is never durable in a
+    /// term that is not.
+    pub(super) fn start_write(&mut self) -> WriteId {
         if self.hard_state_changed {
             self.persist_hard_state();
         }
-        let id = self.gate.start_write();
-        self.actions.push(Action::Persist(Write { id, op }));
-        id
+        self.gate.start_write()
+    }
+
+    /// Adds a frequent action. `Vec::push` would build it on the stack and copy it, which stalls the processor.
+    pub(crate) fn emit(&mut self, action: impl FnOnce() -> Action) {
+        self.actions.extend(core::iter::once_with(action));
     }
 
     /// Writes `current_term` and `voted_for`.

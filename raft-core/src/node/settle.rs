@@ -103,7 +103,7 @@ impl<S: Storage> Node<S> {
         if !self.is_restoring()
             && let Some((first, last)) = self.log.next_to_apply(self.config.max_apply_bytes)
         {
-            self.actions.push(Action::Apply { first, last });
+            self.emit(|| Action::Apply { first, last });
         }
         self.report_replacement();
         let (role, term, leader) = (self.role.name(), self.current_term, self.leader());
@@ -114,6 +114,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Stops this node after a fault. All reads and the unfinished snapshot get an answer.
+    #[cold]
     pub(super) fn halt(&mut self, fault: Fault) {
         let reason = Refusal::Halted;
         let failed = |read| Action::ReadFailed { read, reason };

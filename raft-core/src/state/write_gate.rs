@@ -74,6 +74,14 @@ impl WriteGate {
             return;
         }
         mark!(MessageHeld);
+        if self.waiting.back().is_none_or(|(write, _)| *write < depends_on) {
+            self.waiting.push_back((depends_on, message));
+        } else {
+            self.insert(message, depends_on);
+        }
+    }
+
+    fn insert(&mut self, message: Message, depends_on: WriteId) {
         let end = self.waiting.partition_point(|(write, _)| *write <= depends_on);
         let mut same_write = self.waiting.range_mut(..end).rev().take_while(|(write, _)| *write == depends_on);
         // A disk may hang for a long time. To limit the memory, only one message of each kind per peer waits for a

@@ -112,7 +112,8 @@ impl MemStorage {
     fn append(&mut self, entries: Entries, digests: Option<Arc<[Digest]>>) -> Result<(), StorageError> {
         let first = self.last_index().next();
         let mut last_index = self.last_index();
-        let mut last_term = self.term(last_index)?;
+        let last = self.batches.back().and_then(|batch| batch.entries.last());
+        let mut last_term = last.map_or(self.before.term, |entry| entry.term);
         for entry in entries.iter() {
             if entry.index != last_index.next() || entry.term < last_term {
                 return out_of_order(format!(
