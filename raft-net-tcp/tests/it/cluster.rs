@@ -1,19 +1,22 @@
 //! A cluster of servers for tests, each on its own thread.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::net::{SocketAddr, TcpListener};
+use std::ops::RangeInclusive;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{Configuration, NodeId, RoleName};
-use raft_kv::{Key, KvMachine, Value};
+use raft_core::{Configuration, NodeId, RoleName, Storage};
+use raft_kv::{BlockLog, ClusterId, FileDisk, Key, KvMachine, LogOptions, Value};
 use raft_net_tcp::handshake::Role;
-use raft_net_tcp::protocol::ServerStatus;
+use raft_net_tcp::protocol::{RequestBody, ServerStatus};
 use raft_net_tcp::{
     ClientConnection, ClientOptions, Control, Identity, KvClient, Link, Notice, Server, ServerConfig, ServerHandle,
-    Waker,
+    Waker, draw_incarnation,
 };
 use tokio::net::TcpSocket;
 
@@ -23,18 +26,17 @@ pub(crate) const CLUSTER: [u8; 16] = *b"a test's cluster";
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
-pub(crate) type Handle = ServerHandle<Disk, KvMachine>;
-
-pub(crate) struct Cluster {
+pub(crate) struct Cluster<S: Storage + 'static = Disk> {
     pub(crate) addresses: BTreeMap<NodeId, SocketAddr>,
     initial_members: BTreeMap<NodeId, SocketAddr>,
     pub(crate) notices: Arc<Mutex<Vec<(NodeId, Notice)>>>,
-    running: BTreeMap<NodeId, (Handle, JoinHandle<()>)>,
+    running: BTreeMap<NodeId, Running<S>>,
     /// Keep the ports of stopped servers, which another test could use otherwise. They refuse connections.
     reserved: BTreeMap<NodeId, TcpSocket>,
-    disks: BTreeMap<NodeId, Disk>,
-    tune: fn(&mut ServerConfig),
+    create: CreateServer<S>,
 }
+
+type CreateServer<S> = Box<dyn FnMut(ServerConfig, TcpListener, Box<dyn FnMut(Notice) + Send>) -> Server<S, KvMachine>>;
 
 impl Cluster {
     pub(crate) fn new(size: u32) -> Self {
@@ -42,51 +44,72 @@ impl Cluster {
     }
 
     pub(crate) fn tuned(size: u32, tune: fn(&mut ServerConfig)) -> Self {
-        Self::of((1..=size).map(NodeId).collect(), tune)
+        Self::in_memory(1..=size, tune)
     }
 
-    pub(crate) fn with_ids<const N: usize>(ids: [u32; N]) -> Self {
-        Self::of(ids.map(NodeId).into(), |_| {})
+    /// Waits until all servers have the log of a leader, and returns this leader too.
+    pub(crate) async fn settled(size: u32) -> (Self, NodeId) {
+        let cluster = Self::new(size);
+        let leader = cluster.leader().await;
+        cluster.wait_until_equal().await;
+        (cluster, leader)
     }
 
-    fn of(ids: Vec<NodeId>, tune: fn(&mut ServerConfig)) -> Self {
-        let listeners: Vec<_> = ids.iter().map(|id| (*id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
-        let addresses: BTreeMap<_, _> =
-            listeners.iter().map(|(id, listener)| (*id, listener.local_addr().unwrap())).collect();
-        let disks = ids.iter().map(|id| (*id, Disk::new(Configuration::new(ids.clone())))).collect();
-        let initial_members = addresses.clone();
-        let (notices, running) = (Arc::default(), BTreeMap::new());
-        let reserved = BTreeMap::new();
-        let mut cluster = Self { addresses, initial_members, notices, running, reserved, disks, tune };
-        for (id, listener) in listeners {
-            cluster.start(id, listener);
-        }
+    pub(crate) fn in_memory(ids: RangeInclusive<u32>, tune: fn(&mut ServerConfig)) -> Self {
+        let (members, mut disks) = (Configuration::new(ids.clone().map(NodeId)), BTreeMap::new());
+        let create: CreateServer<_> = Box::new(move |mut config, listener, notices| {
+            tune(&mut config);
+            let disk = disks.entry(config.raft.id).or_insert_with(|| Disk::new(members.clone())).reopen();
+            Server::with_listener(config, listener, disk, KvMachine::default(), Waker::new(), notices).unwrap()
+        });
+        Self::of(ids, create)
+    }
+}
+
+impl Cluster<BlockLog<FileDisk>> {
+    /// Three servers that serve proofs, each with a block log in a subdirectory.
+    pub(crate) fn with_files(dir: &Path, options: LogOptions, tune: fn(&mut ServerConfig)) -> Self {
+        let dir = dir.to_owned();
+        let create: CreateServer<_> = Box::new(move |mut config, listener, notices| {
+            tune(&mut config);
+            let (waker, members) = (Waker::new(), Configuration::new((1..=3).map(NodeId)));
+            let notify = waker.clone();
+            let disk = FileDisk::open(dir.join(config.raft.id.to_string()), move || notify.wake()).unwrap();
+            let log = BlockLog::open_or_create(disk, ClusterId(CLUSTER), members, draw_incarnation(), options).unwrap();
+            let server = Server::with_listener(config, listener, log, KvMachine::default(), waker, notices).unwrap();
+            server.with_proofs(|log| log)
+        });
+        Self::of(1..=3, create)
+    }
+}
+
+impl<S: Storage + Send + 'static> Cluster<S> {
+    fn of(ids: RangeInclusive<u32>, create: CreateServer<S>) -> Self {
+        let listeners: Vec<_> = ids.map(|id| (NodeId(id), TcpListener::bind("127.0.0.1:0").unwrap())).collect();
+        let addresses: BTreeMap<_, _> = listeners.iter().map(|(id, port)| (*id, port.local_addr().unwrap())).collect();
+        let (notices, running, reserved) = Default::default();
+        let mut cluster = Self { initial_members: addresses.clone(), addresses, notices, running, reserved, create };
+        listeners.into_iter().for_each(|(id, listener)| cluster.start(id, listener));
         cluster
     }
 
     fn start(&mut self, id: NodeId, listener: TcpListener) {
-        let mut config = ServerConfig::new(id, CLUSTER, self.addresses[&id], self.initial_members.clone());
-        (self.tune)(&mut config);
+        let config = ServerConfig::new(id, CLUSTER, self.addresses[&id], self.initial_members.clone());
         let notices = self.notices.clone();
-        let sink = move |notice| notices.lock().unwrap().push((id, notice));
-        let (disk, machine, waker) = (self.disks[&id].clone(), KvMachine::default(), Waker::new());
-        let server = Server::with_listener(config, listener, disk, machine, waker, sink).unwrap();
-        let handle = server.handle();
-        let thread = std::thread::spawn(move || server.run_blocking(std::future::pending()).unwrap());
-        self.running.insert(id, (handle, thread));
+        let sink = Box::new(move |notice| notices.lock().unwrap().push((id, notice)));
+        self.running.insert(id, Running::start((self.create)(config, listener, sink)));
     }
 
-    pub(crate) fn join(&mut self, id: NodeId) {
+    /// Starts a server that is not a member yet, and returns its address.
+    pub(crate) fn join(&mut self, id: NodeId) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         self.addresses.insert(id, listener.local_addr().unwrap());
-        self.disks.insert(id, Disk::new(Configuration::new(self.initial_members.keys().copied())));
         self.start(id, listener);
+        self.addresses[&id].to_string()
     }
 
     pub(crate) fn stop(&mut self, id: NodeId) {
-        let (handle, thread) = self.running.remove(&id).unwrap();
-        handle.stop();
-        thread.join().unwrap();
+        self.running.remove(&id).unwrap();
         let port = TcpSocket::new_v4().unwrap();
         port.set_reuseaddr(true).unwrap();
         port.bind(self.addresses[&id]).unwrap();
@@ -95,26 +118,41 @@ impl Cluster {
 
     pub(crate) fn restart(&mut self, id: NodeId) {
         self.reserved.remove(&id);
-        let disk = self.disks[&id].reopened();
-        self.disks.insert(id, disk);
-        let listener = TcpListener::bind(self.addresses[&id]).unwrap();
-        self.start(id, listener);
+        self.start(id, TcpListener::bind(self.addresses[&id]).unwrap());
+    }
+
+    /// Stops all servers at the same time, and starts them again after `meanwhile`.
+    pub(crate) fn restart_all(&mut self, meanwhile: impl FnOnce()) {
+        let ids = self.ids();
+        self.running.values().for_each(|server| server.handle.stop());
+        ids.iter().for_each(|id| self.stop(*id));
+        meanwhile();
+        ids.iter().for_each(|id| self.restart(*id));
     }
 
     pub(crate) fn ids(&self) -> Vec<NodeId> {
         self.running.keys().copied().collect()
     }
 
+    pub(crate) fn others(&self, id: NodeId) -> Vec<NodeId> {
+        self.ids().into_iter().filter(|other| *other != id).collect()
+    }
+
     pub(crate) async fn with<R: Send + 'static>(
         &self,
         id: NodeId,
-        command: impl FnOnce(&mut Control<'_, Disk, KvMachine>) -> R + Send + 'static,
+        command: impl FnOnce(&mut Control<'_, S, KvMachine>) -> R + Send + 'static,
     ) -> R {
-        self.running[&id].0.with(command).await.unwrap()
+        self.running[&id].handle.with(command).await.unwrap()
     }
 
     pub(crate) async fn status(&self, id: NodeId) -> ServerStatus {
         self.with(id, |control| control.status()).await
+    }
+
+    /// The value in the state machine of this server.
+    pub(crate) async fn stored(&self, id: NodeId, key: &'static [u8]) -> Option<Value> {
+        self.with(id, |control| control.replica().machine().value(key).map(Bytes::copy_from_slice)).await.map(Value)
     }
 
     pub(crate) async fn cut(&self, id: NodeId, link: Link) {
@@ -131,62 +169,33 @@ impl Cluster {
     }
 
     pub(crate) async fn leader_among(&self, ids: &[NodeId]) -> NodeId {
-        let begun = Instant::now();
-        loop {
-            let mut newest = None;
-            for id in ids {
-                let status = self.status(*id).await;
-                if status.role == RoleName::Leader && status.commit_index == status.last_index {
-                    newest = newest.max(Some((status.term, *id)));
-                }
-            }
-            if let Some((_, leader)) = newest {
-                return leader;
-            }
-            assert!(begun.elapsed() < PATIENCE, "no leader: {:?}", self.notices.lock().unwrap());
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let leads = |status: &ServerStatus| status.role == RoleName::Leader && status.commit_index == status.last_index;
+        let statuses = wait_for("a leader", || self.statuses(ids), |all| all.iter().any(leads)).await;
+        statuses.into_iter().filter(leads).max_by_key(|status| status.term).unwrap().id
     }
 
     pub(crate) async fn wait_until_equal(&self) {
-        let begun = Instant::now();
-        loop {
-            let mut reached = Vec::new();
-            for id in self.ids() {
-                let status = self.status(id).await;
-                reached.push((status.last_index, status.last_applied));
-            }
-            if reached.iter().all(|(last, applied)| (last, applied) == (&reached[0].0, &reached[0].0)) {
-                return;
-            }
-            assert!(begun.elapsed() < PATIENCE, "servers differ: {reached:?}, {:?}", self.notices.lock().unwrap());
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let ids = self.ids();
+        let has_reached = |status: &ServerStatus, last| status.last_index == last && status.last_applied == last;
+        wait_for("equal logs", || self.statuses(&ids), |all| all.iter().all(|it| has_reached(it, all[0].last_index)))
+            .await;
     }
 
-    pub(crate) async fn wait_for_status(&self, what: &str, id: NodeId, condition: impl Fn(&ServerStatus) -> bool) {
-        let begun = Instant::now();
-        loop {
-            let status = self.status(id).await;
-            if condition(&status) {
-                return;
-            }
-            assert!(begun.elapsed() < PATIENCE, "waited for {what}: {status:?}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
+    async fn statuses(&self, ids: &[NodeId]) -> Vec<ServerStatus> {
+        let mut statuses = Vec::new();
+        for id in ids {
+            statuses.push(self.status(*id).await);
         }
+        statuses
     }
 
     pub(crate) async fn wait_for_notice(&self, condition: impl Fn(NodeId, &Notice) -> bool) {
-        let begun = Instant::now();
-        while !self.notices.lock().unwrap().iter().any(|(id, notice)| condition(*id, notice)) {
-            assert!(begun.elapsed() < PATIENCE, "no such notice in {:?}", self.notices.lock().unwrap());
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let notices = async || self.notices.lock().unwrap().clone();
+        wait_for("a notice", notices, |all| all.iter().any(|(id, notice)| condition(*id, notice))).await;
     }
 
     pub(crate) fn client(&self, id: u64) -> KvClient {
-        let options = ClientOptions { deadline: PATIENCE, ..ClientOptions::default() };
-        self.client_with(id, options)
+        self.client_with(id, within(PATIENCE))
     }
 
     pub(crate) fn client_with(&self, id: u64, options: ClientOptions) -> KvClient {
@@ -198,15 +207,52 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for (handle, _) in self.running.values() {
-            handle.stop();
-        }
-        for (_, thread) in core::mem::take(&mut self.running).into_values() {
-            drop(thread.join());
-        }
+/// A server on its own thread. Dropping this stops it.
+pub(crate) struct Running<S: Storage + 'static> {
+    handle: ServerHandle<S, KvMachine>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl<S: Storage + Send> Running<S> {
+    pub(crate) fn start(server: Server<S, KvMachine>) -> Self {
+        let handle = server.handle();
+        Self { handle, thread: Some(std::thread::spawn(move || server.run_blocking(std::future::pending()).unwrap())) }
     }
+}
+
+impl<S: Storage> Drop for Running<S> {
+    fn drop(&mut self) {
+        self.handle.stop();
+        assert!(self.thread.take().unwrap().join().is_ok() || std::thread::panicking());
+    }
+}
+
+/// Returns the first result of `observe` that meets the condition.
+pub(crate) async fn wait_for<T: Debug>(
+    what: &str,
+    mut observe: impl AsyncFnMut() -> T,
+    is_met: impl Fn(&T) -> bool,
+) -> T {
+    let begun = Instant::now();
+    loop {
+        let observed = observe().await;
+        if is_met(&observed) {
+            return observed;
+        }
+        assert!(begun.elapsed() < PATIENCE, "waited for {what}: {observed:?}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Sends the requests together, and returns their numbers.
+pub(crate) async fn send(connection: &mut ClientConnection, requests: &[RequestBody<'_>]) -> Vec<u64> {
+    let numbers = requests.iter().map(|request| connection.enqueue(*request).unwrap()).collect();
+    connection.flush().await.unwrap();
+    numbers
+}
+
+pub(crate) fn within(deadline: Duration) -> ClientOptions {
+    ClientOptions { deadline, ..ClientOptions::default() }
 }
 
 pub(crate) fn identity(client: u64) -> Identity {

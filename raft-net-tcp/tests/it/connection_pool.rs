@@ -6,12 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Term};
 use raft_kv::OperationOutcome;
-use raft_net_tcp::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
-use raft_net_tcp::protocol::{ClientRequest, RequestBody, ResponseBody};
+use raft_net_tcp::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, ConnectionPool, Notice};
 use tokio::net::TcpListener;
 
-use crate::cluster::{Cluster, PATIENCE, identity, key, value};
+use crate::cluster::{Cluster, PATIENCE, identity, key, value, within};
 use crate::fake_server::FakeServer;
 
 const POOL: u64 = 7000;
@@ -35,12 +34,7 @@ fn clients<const N: usize>(listener: &TcpListener, options: [ClientOptions; N]) 
 }
 
 fn encoded(query: &[u8]) -> Bytes {
-    let mut bytes = Vec::new();
-    let request = ClientRequest { number: 0, body: RequestBody::Query(query) };
-    assert!(frame::encode_into(FrameKind::Request, &request, CLIENT_FRAME_BYTES_MAX, &mut bytes));
-    let mut frames = FrameReader::new(CLIENT_FRAME_BYTES_MAX);
-    frames.read_buffer().extend_from_slice(&bytes);
-    Bytes::copy_from_slice(&frames.next_frame().unwrap().unwrap().body[8..])
+    raft_kv::codec::encode(&RequestBody::Query(query)).into()
 }
 
 #[tokio::test]
@@ -70,7 +64,7 @@ async fn each_client_gets_the_response_to_its_own_request() {
 
 async fn clients_with_short_and_long_timeout() -> (TcpListener, Client, Client) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let short = ClientOptions { deadline: Duration::from_millis(100), ..ClientOptions::default() };
+    let short = within(Duration::from_millis(100));
     let long = ClientOptions { attempt_max: PATIENCE, deadline: PATIENCE, ..ClientOptions::default() };
     let [first, second] = clients(&listener, [short, long]);
     (listener, first, second)
@@ -100,8 +94,7 @@ async fn a_timeout_on_a_working_connection_affects_only_one_client() {
 #[tokio::test]
 async fn a_connection_without_responses_is_replaced() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let options =
-        ClientOptions { attempt_max: Duration::from_millis(100), deadline: PATIENCE, ..ClientOptions::default() };
+    let options = ClientOptions { attempt_max: Duration::from_millis(100), ..within(PATIENCE) };
     let queries =
         clients(&listener, [options; 3]).map(|mut client| tokio::spawn(async move { client.query(b"?").await }));
     let mut silent = accept(&listener).await;

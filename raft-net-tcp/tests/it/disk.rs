@@ -15,12 +15,10 @@ impl Disk {
         Self(Arc::new(Mutex::new(MemStorage::new(configuration))))
     }
 
-    pub(crate) fn reopened(&self) -> Self {
-        let old = self.0.lock().unwrap();
-        let entries = old.entries(LogIndex(1), old.last_index(), usize::MAX).unwrap();
-        let configuration = old.snapshot_meta().unwrap().configuration;
-        let storage = MemStorage::with_log(configuration, old.hard_state().unwrap(), entries).unwrap();
-        Self(Arc::new(Mutex::new(storage)))
+    pub(crate) fn reopen(&self) -> Self {
+        let mut storage = self.0.lock().unwrap();
+        *storage = storage.clone().reopen();
+        self.clone()
     }
 }
 

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft_core::{NodeId, RoleName};
+use raft_core::{NodeId, RoleName, Status};
 use raft_kv::typed::Application;
 use raft_net_tcp::{ClientError, Raft, RaftOptions, RequestError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::cluster::PATIENCE;
+use crate::cluster::{PATIENCE, wait_for};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter {
@@ -63,6 +63,12 @@ async fn start(options: &RaftOptions) -> Raft<Counter> {
     Raft::start(options.clone(), Counter::default()).await.unwrap()
 }
 
+async fn wait_for_status(raft: &Raft<Counter>, condition: impl Fn(&Status) -> bool) -> Status {
+    let mut status = raft.status();
+    let met = status.wait_for(|status| status.as_ref().is_some_and(&condition));
+    timeout(PATIENCE, met).await.unwrap().unwrap().clone().unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_server_accepts_writes_and_reads_and_the_state_survives_restarts() {
     let dir = tempfile::tempdir().unwrap();
@@ -85,9 +91,7 @@ async fn every_server_accepts_writes_and_reads_and_the_state_survives_restarts()
         assert_eq!(raft.read(()).await, Ok(60));
     }
 
-    let mut status = servers[0].status();
-    let leader = timeout(PATIENCE, status.wait_for(|status| status.as_ref().is_some_and(|it| it.leader.is_some())));
-    let leader = leader.await.unwrap().unwrap().as_ref().unwrap().leader.unwrap();
+    let leader = wait_for_status(&servers[0], |status| status.leader.is_some()).await.leader.unwrap();
     let at = usize::try_from(leader.0).unwrap() - 1;
     servers.remove(at).shutdown().await.unwrap();
     assert_eq!(servers[0].write(CounterCommand::Add(1)).await, Ok(61));
@@ -117,14 +121,7 @@ async fn members_leadership_and_snapshots_can_be_changed() {
     assert_eq!(two.read(()).await, Ok(5));
 
     one.transfer_leadership().await.unwrap();
-    let leads = |raft: &Raft<Counter>| {
-        let mut status = raft.status();
-        async move {
-            let leads = status.wait_for(|status| status.as_ref().is_some_and(|it| it.role == RoleName::Leader));
-            timeout(PATIENCE, leads).await.unwrap().unwrap().as_ref().unwrap().snapshot_index
-        }
-    };
-    leads(&two).await;
+    wait_for_status(&two, |status| status.role == RoleName::Leader).await;
     two.remove_member(1).await.unwrap();
     assert_eq!(two.write(CounterCommand::Add(1)).await, Ok(6));
 }
@@ -138,12 +135,10 @@ async fn p4_a_slow_command_costs_no_leadership() {
         servers.push(start(&options).await);
     }
     servers[0].write(CounterCommand::Add(1)).await.unwrap();
-    let mut status = servers[0].status();
-    let known = status.wait_for(|status| status.as_ref().is_some_and(|status| status.leader.is_some()));
-    let before = timeout(PATIENCE, known).await.unwrap().unwrap().as_ref().unwrap().term;
+    let before = wait_for_status(&servers[0], |status| status.leader.is_some()).await.term;
     assert_eq!(servers[1].write(CounterCommand::AddSlowly(1)).await, Ok(2));
     assert_eq!(servers[2].read(()).await, Ok(2));
-    assert_eq!(status.borrow().as_ref().unwrap().term, before);
+    assert_eq!(servers[0].status().borrow().as_ref().unwrap().term, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -173,11 +168,6 @@ async fn errors_of_the_start_say_what_to_do() {
     assert!(error(options[0].clone()).await.contains("another process"));
     drop(raft);
     // The server stops when its last handle is dropped.
-    let restarted = async {
-        while let Err(ClientError::Stopped { .. }) = Raft::start(options[0].clone(), Counter::default()).await.map(drop)
-        {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, restarted).await.unwrap();
+    let restart = || Raft::start(options[0].clone(), Counter::default());
+    wait_for("a restart", async || restart().await.err(), |it| !matches!(it, Some(ClientError::Stopped { .. }))).await;
 }

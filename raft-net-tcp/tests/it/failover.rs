@@ -3,12 +3,11 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::NodeId;
 use raft_kv::{KvCommand, KvReply, Operation, OperationId, OperationOutcome};
 use raft_net_tcp::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Link, LinkError, RequestError};
 
-use crate::cluster::{Cluster, PATIENCE, identity, key, value};
+use crate::cluster::{Cluster, PATIENCE, identity, key, send, value, within};
 
 #[tokio::test]
 async fn a_cluster_elects_a_leader_and_serves_all_operations() {
@@ -46,15 +45,12 @@ async fn an_isolated_leader_is_replaced_and_follows_after_its_links_are_restored
     let mut client = cluster.client(7001);
     client.put(key("k"), value("1")).await.unwrap();
     let old = cluster.leader().await;
-    let others: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != old).collect();
+    let others = cluster.others(old);
     for other in &others {
         cluster.cut(old, Link::Server(*other)).await;
     }
-    let cut_again = cluster.with(old, {
-        let other = others[0];
-        move |control| control.links().cut(Link::Server(other))
-    });
-    assert_eq!(cut_again.await, Err(LinkError::AlreadyBroken(Link::Server(others[0]))));
+    let link = Link::Server(others[0]);
+    assert_eq!(cluster.with(old, move |control| control.links().cut(link)).await, Err(LinkError::AlreadyBroken(link)));
 
     let new = cluster.leader_among(&others).await;
     let put = client.put(key("k"), value("2")).await.unwrap();
@@ -65,8 +61,7 @@ async fn an_isolated_leader_is_replaced_and_follows_after_its_links_are_restored
         cluster.restore(old, Link::Server(*other)).await;
     }
     cluster.wait_until_equal().await;
-    let stored = cluster.with(old, |control| control.replica().machine().value(b"k").map(Bytes::copy_from_slice)).await;
-    assert_eq!(stored, Some(value("2").0));
+    assert_eq!(cluster.stored(old, b"k").await, Some(value("2")));
 }
 
 #[tokio::test]
@@ -75,7 +70,7 @@ async fn an_isolated_follower_catches_up_after_its_link_is_restored() {
     let mut client = cluster.client(7001);
     client.put(key("k"), value("0")).await.unwrap();
     let leader = cluster.leader().await;
-    let follower = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    let follower = cluster.others(leader)[0];
     cluster.cut(leader, Link::Server(follower)).await;
     for number in 1..200 {
         client.put(key("k"), value(&number.to_string())).await.unwrap();
@@ -83,20 +78,14 @@ async fn an_isolated_follower_catches_up_after_its_link_is_restored() {
     assert!(cluster.status(follower).await.last_applied < cluster.status(leader).await.commit_index);
     cluster.restore(leader, Link::Server(follower)).await;
     cluster.wait_until_equal().await;
-    let stored =
-        cluster.with(follower, |control| control.replica().machine().value(b"k").map(Bytes::copy_from_slice)).await;
-    assert_eq!(stored, Some(value("199").0));
+    assert_eq!(cluster.stored(follower, b"k").await, Some(value("199")));
 }
 
 #[tokio::test]
 async fn a_write_without_a_response_has_an_unknown_outcome() {
     let cluster = Cluster::new(3);
     cluster.leader().await;
-    let short = ClientOptions {
-        deadline: Duration::from_millis(400),
-        attempt_max: Duration::from_millis(100),
-        ..ClientOptions::default()
-    };
+    let short = ClientOptions { attempt_max: Duration::from_millis(100), ..within(Duration::from_millis(400)) };
     let mut client = cluster.client_with(7001, short);
     client.put(key("k"), value("1")).await.unwrap();
     for id in cluster.ids() {
@@ -118,8 +107,7 @@ async fn a_write_without_a_response_has_an_unknown_outcome() {
 async fn c1_a_retry_after_the_leader_crashed_is_applied_once() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().await;
-    let options = ClientOptions { deadline: PATIENCE, ..ClientOptions::default() };
-    let mut client = Client::new(cluster.addresses.clone(), identity(7001), options);
+    let mut client = Client::new(cluster.addresses.clone(), identity(7001), within(PATIENCE));
     let opened = client.submit(&KvCommand::OpenSession { client: 7001 }.encode()).await.unwrap();
     let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened.reply) else { panic!("{opened:?}") };
     let write = |number, operation| {
@@ -131,8 +119,7 @@ async fn c1_a_retry_after_the_leader_crashed_is_applied_once() {
 
     // The test treats the response to this write as lost.
     let mut connection = cluster.connect(leader, 7001).await;
-    connection.enqueue(RequestBody::Submit(&swap)).unwrap();
-    connection.flush().await.unwrap();
+    send(&mut connection, &[RequestBody::Submit(&swap)]).await;
     let response = connection.receive().await.unwrap();
     let ResponseBody::Applied { index, .. } = response.body else { panic!("{response:?}") };
     cluster.stop(leader);
@@ -170,9 +157,7 @@ async fn each_increment_is_applied_once_while_leaders_stop() {
     }
     cluster.wait_until_equal().await;
     for id in cluster.ids() {
-        let stored =
-            cluster.with(id, |control| control.replica().machine().value(b"n").map(Bytes::copy_from_slice)).await;
-        assert_eq!(stored, Some(value("33").0));
+        assert_eq!(cluster.stored(id, b"n").await, Some(value("33")));
     }
 }
 
@@ -182,8 +167,7 @@ async fn many_requests_are_in_flight_on_one_connection() {
     let leader = cluster.leader().await;
     let mut connection = cluster.connect(leader, 7001).await;
     let open = KvCommand::OpenSession { client: 7001 }.encode();
-    let mut waiting: Vec<u64> = (0..500).map(|_| connection.enqueue(RequestBody::Submit(&open)).unwrap()).collect();
-    connection.flush().await.unwrap();
+    let mut waiting = send(&mut connection, &[RequestBody::Submit(&open); 500]).await;
     while !waiting.is_empty() {
         let response = connection.receive().await.unwrap();
         assert!(matches!(response.body, ResponseBody::Applied { .. }), "{response:?}");
@@ -197,10 +181,10 @@ async fn many_requests_are_in_flight_on_one_connection() {
 async fn without_a_majority_a_write_fails_and_the_client_reports_that_nothing_was_done() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().await;
-    let followers: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
+    let followers = cluster.others(leader);
     cluster.stop(leader);
     cluster.stop(followers[0]);
-    let short = ClientOptions { deadline: Duration::from_millis(300), ..ClientOptions::default() };
+    let short = within(Duration::from_millis(300));
     let mut client = cluster.client_with(7001, short);
     let error = client.put(key("k"), value("v")).await.unwrap_err();
     assert!(!error.is_unknown(), "{error}");

@@ -1,9 +1,13 @@
 //! A server that completes the handshake, and leaves all responses to the test.
 
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
 use bytes::Bytes;
+use raft_kv::codec;
 use raft_net_tcp::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use raft_net_tcp::handshake::{Hello, PROTOCOL_VERSION, Role};
-use raft_net_tcp::protocol::{Response, ResponseBody};
+use raft_net_tcp::protocol::{RequestBody, Response, ResponseBody};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -16,13 +20,33 @@ pub(crate) struct FakeServer {
 }
 
 impl FakeServer {
+    /// Answers all requests of a client in the background, and returns the address.
+    pub(crate) async fn spawn(
+        server: u32,
+        client: u64,
+        respond: impl FnMut(RequestBody<'_>) -> ResponseBody + Send + 'static,
+    ) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, respond) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(respond)));
+        tokio::spawn(async move {
+            loop {
+                let (mut connection, respond) = (Self::accept(&listener, server.into(), client).await, respond.clone());
+                tokio::spawn(async move {
+                    while let Some((number, body)) = connection.next_request().await {
+                        let response = (respond.lock().unwrap())(codec::decode(&body).unwrap());
+                        connection.respond(number, response).await;
+                    }
+                });
+            }
+        });
+        address
+    }
+
     pub(crate) async fn accept(listener: &TcpListener, server: u64, client: u64) -> Self {
         let (socket, _) = timeout(PATIENCE, listener.accept()).await.expect("a client connects").unwrap();
         let mut connection = Self { socket, frames: FrameReader::new(CLIENT_FRAME_BYTES_MAX) };
         assert_eq!(connection.receive().await.unwrap().0, FrameKind::Hello);
-        let (sender, receiver, role) = (server, Some(client), Role::Server);
-        let hello = Hello { version: PROTOCOL_VERSION, cluster: CLUSTER, sender, receiver, role };
-        connection.send(FrameKind::Hello, &hello).await;
+        connection.socket.write_all(&hello(server, client, Role::Server)).await.unwrap();
         connection
     }
 
@@ -34,7 +58,7 @@ impl FakeServer {
     }
 
     pub(crate) async fn respond(&mut self, number: u64, body: ResponseBody) {
-        self.send(FrameKind::Response, &Response { number, body }).await;
+        self.socket.write_all(&framed(FrameKind::Response, &Response { number, body })).await.unwrap();
     }
 
     async fn receive(&mut self) -> Option<(FrameKind, Bytes)> {
@@ -48,10 +72,16 @@ impl FakeServer {
             }
         }
     }
+}
 
-    async fn send<T: serde::Serialize>(&mut self, kind: FrameKind, value: &T) {
-        let mut bytes = Vec::new();
-        assert!(frame::encode_into(kind, value, CLIENT_FRAME_BYTES_MAX, &mut bytes));
-        self.socket.write_all(&bytes).await.unwrap();
-    }
+/// The first frame of a connection.
+pub(crate) fn hello(sender: u64, receiver: u64, role: Role) -> Vec<u8> {
+    let hello = Hello { version: PROTOCOL_VERSION, cluster: CLUSTER, sender, receiver: Some(receiver), role };
+    framed(FrameKind::Hello, &hello)
+}
+
+pub(crate) fn framed(kind: FrameKind, value: &impl serde::Serialize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    assert!(frame::encode_into(kind, value, frame::PEER_FRAME_BYTES_MAX, &mut bytes));
+    bytes
 }

@@ -1,6 +1,5 @@
 //! The retries of a client, with servers that name the wrong leader or refuse requests.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use raft_net_tcp::protocol::ResponseBody;
 use raft_net_tcp::{Client, ClientOptions};
 use tokio::net::TcpListener;
 
-use crate::cluster::{PATIENCE, identity};
+use crate::cluster::{PATIENCE, identity, within};
 use crate::fake_server::FakeServer;
 
 const REPLY: ResponseBody =
@@ -21,20 +20,7 @@ fn not_leader(leader: Option<u32>) -> ResponseBody {
 }
 
 async fn server(id: u32, response: ResponseBody) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        loop {
-            let mut connection = FakeServer::accept(&listener, id.into(), 7001).await;
-            let response = response.clone();
-            tokio::spawn(async move {
-                while let Some((number, _)) = connection.next_request().await {
-                    connection.respond(number, response.clone()).await;
-                }
-            });
-        }
-    });
-    address
+    FakeServer::spawn(id, 7001, move |_| response.clone()).await
 }
 
 /// An address where no server listens.
@@ -43,9 +29,7 @@ async fn stopped() -> SocketAddr {
 }
 
 async fn replying_server(servers: [SocketAddr; 4]) -> NodeId {
-    let servers: BTreeMap<NodeId, SocketAddr> = (1..).map(NodeId).zip(servers).collect();
-    let options = ClientOptions { deadline: PATIENCE, ..ClientOptions::default() };
-    let mut client = Client::new(servers, identity(7001), options);
+    let mut client = Client::new((1..).map(NodeId).zip(servers), identity(7001), within(PATIENCE));
     let query = client.query(b"?");
     tokio::time::timeout(Duration::from_secs(5), query).await.expect("the client finds the leader").unwrap().server
 }
@@ -95,7 +79,6 @@ async fn a_refused_retry_leaves_the_outcome_unknown() {
 
 #[tokio::test]
 async fn a_request_without_a_time_limit_is_sent() {
-    let options = ClientOptions { deadline: Duration::MAX, ..ClientOptions::default() };
-    let mut client = Client::new([(NodeId(1), server(1, REPLY).await)], identity(7001), options);
+    let mut client = Client::new([(NodeId(1), server(1, REPLY).await)], identity(7001), within(Duration::MAX));
     assert_eq!(client.query(b"?").await.unwrap().reply, "reply");
 }

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::{Action, Bytes, MembershipChange, NodeId, Refusal};
+use raft_core::{Action, MembershipChange, NodeId, Refusal};
 use raft_net_tcp::handshake::Role;
 use raft_net_tcp::protocol::{ChangeRefusal, CloseReason, MemberRole, RequestBody, ResponseBody, ServerStatus};
 use raft_net_tcp::{ClientConnection, ClientError, ClientOptions, ConnectionError, Identity, Notice, UnfinishedChange};
 
-use crate::cluster::{Cluster, PATIENCE, identity, key, value};
+use crate::cluster::{Cluster, PATIENCE, identity, key, send, value, wait_for, within};
 
 const UNREACHABLE: &str = "127.0.0.1:1";
 
@@ -17,24 +17,23 @@ fn voters(status: &ServerStatus) -> Vec<u32> {
 }
 
 fn short_deadline() -> ClientOptions {
-    ClientOptions { deadline: Duration::from_millis(700), ..ClientOptions::default() }
+    within(Duration::from_millis(700))
 }
 
 async fn wait_until_catching_up(cluster: &Cluster, leader: NodeId, id: NodeId) {
     let is_catching_up = |status: &ServerStatus| status.member_role(id) == Some(MemberRole::CatchingUp);
-    cluster.wait_for_status("the change to begin", leader, is_catching_up).await;
+    wait_for("the change to begin", || cluster.status(leader), is_catching_up).await;
 }
 
 /// A new server is contacted by members that are not in its own initial configuration.
 #[tokio::test]
 async fn all_initial_members_can_be_replaced_one_after_the_other() {
-    let mut cluster = Cluster::with_ids([2, 3]);
+    let mut cluster = Cluster::in_memory(2..=3, |_| {});
     let mut client = cluster.client(7001);
     client.put(key("k"), value("1")).await.unwrap();
     let mut operator = client.operator();
     for (new, old) in [(9, 2), (1, 3)] {
-        cluster.join(NodeId(new));
-        let address = cluster.addresses[&NodeId(new)].to_string();
+        let address = cluster.join(NodeId(new));
         let members = operator.add_member(NodeId(new), &address).await.unwrap();
         let added = members.iter().find(|member| member.id == NodeId(new)).unwrap();
         assert_eq!((added.role, added.address.as_ref()), (MemberRole::Voter, Some(&address)));
@@ -47,24 +46,20 @@ async fn all_initial_members_can_be_replaced_one_after_the_other() {
     cluster.client(7002).put(key("k"), value("2")).await.unwrap();
     cluster.wait_until_equal().await;
     for id in [1, 9] {
-        let stored = cluster
-            .with(NodeId(id), |control| control.replica().machine().value(b"k").map(Bytes::copy_from_slice))
-            .await;
-        assert_eq!(stored, Some(value("2").0), "server {id}");
+        assert_eq!(cluster.stored(NodeId(id), b"k").await, Some(value("2")), "server {id}");
     }
 }
 
 #[tokio::test]
 async fn a_restarted_member_accepts_a_leader_that_it_does_not_know() {
-    let mut cluster = Cluster::with_ids([1, 2, 3]);
+    let mut cluster = Cluster::new(3);
     let mut client = cluster.client(7001);
     client.put(key("k"), value("1")).await.unwrap();
     cluster.wait_until_equal().await;
     cluster.stop(NodeId(1));
     let mut operator = client.operator();
     for new in [4, 5] {
-        cluster.join(NodeId(new));
-        operator.add_member(NodeId(new), &cluster.addresses[&NodeId(new)].to_string()).await.unwrap();
+        operator.add_member(NodeId(new), &cluster.join(NodeId(new))).await.unwrap();
     }
     for old in [2, 3] {
         operator.remove_member(NodeId(old)).await.unwrap();
@@ -79,32 +74,25 @@ async fn a_restarted_member_accepts_a_leader_that_it_does_not_know() {
 
 #[tokio::test]
 async fn a_removed_server_is_disconnected_and_refused() {
-    let cluster = Cluster::with_ids([1, 2, 3]);
-    let leader = cluster.leader().await;
-    cluster.wait_until_equal().await;
-    let removed = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
-    let rest: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != removed).collect();
+    let (cluster, leader) = Cluster::settled(3).await;
+    let removed = cluster.others(leader)[0];
+    let rest = cluster.others(removed);
     cluster.client(7001).operator().remove_member(removed).await.unwrap();
     for server in &rest {
         let disconnected = Notice::PeerLost(removed, CloseReason::NotMember);
         cluster.wait_for_notice(|id, notice| id == *server && *notice == disconnected).await;
     }
-    cluster
-        .wait_for_notice(|id, notice| {
-            let is_refusal = |reason: &str| reason.contains(&format!("server {removed} is not expected here"));
-            id == removed && matches!(notice, Notice::PeerUnreachable { reason, .. } if is_refusal(reason))
-        })
-        .await;
+    let expected = format!("server {removed} is not expected here");
+    let is_refusal = |it: &Notice| matches!(it, Notice::PeerUnreachable { reason, .. } if reason.contains(&expected));
+    cluster.wait_for_notice(|id, notice| id == removed && is_refusal(notice)).await;
     let status = cluster.status(leader).await;
     assert_eq!(status.connected.len(), 1, "{status:?}");
 }
 
 #[tokio::test]
 async fn an_impossible_change_is_refused_with_a_reason() {
-    let cluster = Cluster::with_ids([1, 2, 3]);
+    let (cluster, leader) = Cluster::settled(3).await;
     let mut operator = cluster.client(7001).operator();
-    let leader = cluster.leader().await;
-    cluster.wait_until_equal().await;
     let not_a_member = ClientError::NotChanged(ChangeRefusal::NoMember { id: NodeId(9) });
     assert_eq!(operator.remove_member(NodeId(9)).await, Err(not_a_member));
     for (address, holder) in &cluster.addresses.iter().map(|(id, at)| (at.to_string(), *id)).collect::<Vec<_>>() {
@@ -114,7 +102,7 @@ async fn an_impossible_change_is_refused_with_a_reason() {
     let no_members = MembershipChange { voters: vec![], learners: vec![], catch_up: true, addresses: vec![] };
     let refused = cluster.with(leader, |control| control.change_members(no_members)).await;
     assert_eq!(refused, Err(Refusal::EmptyVoters));
-    let follower = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    let follower = cluster.others(leader)[0];
     let change = MembershipChange { voters: vec![NodeId(1)], learners: vec![], catch_up: true, addresses: vec![] };
     let refused = cluster.with(follower, |control| control.change_members(change)).await;
     assert_eq!(refused, Err(Refusal::NotLeader { leader: Some(leader) }));
@@ -123,11 +111,10 @@ async fn an_impossible_change_is_refused_with_a_reason() {
 
 #[tokio::test]
 async fn n6_a_client_cannot_change_the_members() {
-    let cluster = Cluster::with_ids([1]);
+    let cluster = Cluster::new(1);
     cluster.leader().await;
     let mut connection = cluster.connect(NodeId(1), 7001).await;
-    connection.enqueue(RequestBody::RemoveMember { id: NodeId(1) }).unwrap();
-    connection.flush().await.unwrap();
+    send(&mut connection, &[RequestBody::RemoveMember { id: NodeId(1) }]).await;
     let closed = connection.receive().await.unwrap_err();
     assert!(matches!(closed, ConnectionError::Closed(CloseReason::NotAllowed)), "{closed}");
     assert_eq!(voters(&cluster.status(NodeId(1)).await), [1]);
@@ -135,11 +122,8 @@ async fn n6_a_client_cannot_change_the_members() {
 
 #[tokio::test]
 async fn an_unreachable_new_server_does_not_vote_and_can_be_removed_again() {
-    let cluster = Cluster::with_ids([1, 2]);
-    let leader = cluster.leader().await;
-    cluster.wait_until_equal().await;
-    let options = ClientOptions { deadline: Duration::from_millis(300), ..ClientOptions::default() };
-    let mut operator = cluster.client_with(7001, options).operator();
+    let (cluster, leader) = Cluster::settled(2).await;
+    let mut operator = cluster.client_with(7001, within(Duration::from_millis(300))).operator();
     let timeout = operator.add_member(NodeId(3), UNREACHABLE).await.unwrap_err();
     assert!(timeout.is_unknown() && timeout.to_string().contains("server 3 at 127.0.0.1:1"), "{timeout}");
     let status = cluster.status(leader).await;
@@ -152,26 +136,22 @@ async fn an_unreachable_new_server_does_not_vote_and_can_be_removed_again() {
 
 #[tokio::test]
 async fn other_changes_do_not_cancel_the_addition_of_a_server() {
-    let mut cluster = Cluster::with_ids([1, 2, 3]);
-    let leader = cluster.leader().await;
-    cluster.wait_until_equal().await;
+    let (mut cluster, leader) = Cluster::settled(3).await;
     let mut operator = cluster.client_with(7001, short_deadline()).operator();
     assert!(operator.add_member(NodeId(4), UNREACHABLE).await.unwrap_err().is_unknown());
     let is_catching_up = |status: &ServerStatus, id| status.member_role(NodeId(id)) == Some(MemberRole::CatchingUp);
 
-    let removed = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    let removed = cluster.others(leader)[0];
     cluster.client(7002).operator().remove_member(removed).await.unwrap();
     cluster.stop(removed);
     assert!(is_catching_up(&cluster.status(leader).await, 4));
 
-    cluster.join(NodeId(5));
-    let address = cluster.addresses[&NodeId(5)].to_string();
+    let address = cluster.join(NodeId(5));
     let timeout = operator.add_member(NodeId(5), &address).await.unwrap_err().to_string();
     assert!(timeout.contains("server 4 at 127.0.0.1:1") && timeout.contains("server 5"), "{timeout}");
     let status = cluster.status(leader).await;
     assert!(is_catching_up(&status, 4) && is_catching_up(&status, 5), "{status:?}");
-    cluster.join(NodeId(4));
-    let address = cluster.addresses[&NodeId(4)].to_string();
+    let address = cluster.join(NodeId(4));
     cluster.client(7003).operator().add_member(NodeId(4), &address).await.unwrap();
     let expected: Vec<u32> = [1, 2, 3].into_iter().filter(|id| *id != removed.0).chain([4, 5]).collect();
     assert_eq!(voters(&cluster.status(leader).await), expected);
@@ -180,9 +160,7 @@ async fn other_changes_do_not_cancel_the_addition_of_a_server() {
 /// The next leader would not know that another server is to become a voter.
 #[tokio::test]
 async fn the_leader_is_not_removed_while_a_new_server_catches_up() {
-    let cluster = Cluster::with_ids([1, 2, 3]);
-    let leader = cluster.leader().await;
-    cluster.wait_until_equal().await;
+    let (cluster, leader) = Cluster::settled(3).await;
     let mut impatient = cluster.client_with(7001, short_deadline()).operator();
     assert!(impatient.add_member(NodeId(4), UNREACHABLE).await.unwrap_err().is_unknown());
     let mut operator = cluster.client(7001).operator();
@@ -194,9 +172,7 @@ async fn the_leader_is_not_removed_while_a_new_server_catches_up() {
 
 #[tokio::test]
 async fn an_operator_learns_why_a_change_was_not_completed() {
-    let mut cluster = Cluster::with_ids([1, 2, 3]);
-    let leader = cluster.leader().await;
-    cluster.wait_until_equal().await;
+    let (mut cluster, leader) = Cluster::settled(3).await;
     let (mut first, mut second) = (cluster.client(7001).operator(), cluster.client(7002).operator());
     let cancel = async {
         wait_until_catching_up(&cluster, leader, NodeId(4)).await;
@@ -219,15 +195,12 @@ async fn an_operator_learns_why_a_change_was_not_completed() {
 
 #[tokio::test]
 async fn a_follower_redirects_an_operator_without_a_notice() {
-    let cluster = Cluster::with_ids([1, 2, 3]);
-    let leader = cluster.leader().await;
-    cluster.wait_until_equal().await;
-    let follower = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    let (cluster, leader) = Cluster::settled(3).await;
+    let follower = cluster.others(leader)[0];
     let operator = Identity { role: Role::Admin, ..identity(7001) };
     let address = cluster.addresses[&follower];
     let mut connection = ClientConnection::connect(address, Some(follower), operator, PATIENCE).await.unwrap();
-    connection.enqueue(RequestBody::RemoveMember { id: NodeId(3) }).unwrap();
-    connection.flush().await.unwrap();
+    send(&mut connection, &[RequestBody::RemoveMember { id: NodeId(3) }]).await;
     let refused = ResponseBody::Refused(Refusal::NotLeader { leader: Some(leader) });
     assert_eq!(connection.receive().await.unwrap().body, refused);
     let is_refusal = |notice: &Notice| matches!(notice, Notice::Raft(Action::MembershipRefused(_)));
@@ -236,7 +209,7 @@ async fn a_follower_redirects_an_operator_without_a_notice() {
 
 #[tokio::test]
 async fn m11_a_member_moves_only_to_an_address_where_it_responds() {
-    let cluster = Cluster::with_ids([1, 2, 3]);
+    let cluster = Cluster::new(3);
     cluster.leader().await;
     let mut operator = cluster.client(7001).operator();
     let before = operator.members().await.unwrap().members;
@@ -250,7 +223,7 @@ async fn m11_a_member_moves_only_to_an_address_where_it_responds() {
 
 #[tokio::test]
 async fn an_operators_deadline_holds_if_servers_accept_connections_but_never_respond() {
-    let mut cluster = Cluster::with_ids([1, 2, 3]);
+    let mut cluster = Cluster::new(3);
     cluster.leader().await;
     let mut silent = Vec::new();
     for id in 4..=9 {

@@ -7,28 +7,26 @@ use std::time::{Duration, Instant};
 use raft_core::{Body, Configuration, Heartbeat, LogIndex, MemStorage, Message, NodeId, Term};
 use raft_kv::{KvMachine, Query};
 use raft_net_tcp::frame::{self, FrameKind, FrameReader};
-use raft_net_tcp::handshake::{HandshakeError, HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
+use raft_net_tcp::handshake::{HandshakeError, HandshakeRefusal, Role};
 use raft_net_tcp::protocol::{CloseReason, RequestBody};
 use raft_net_tcp::{
-    BindError, ClientConnection, ClientError, ClientOptions, ConnectionError, Identity, Notice, RequestError, Server,
-    ServerConfig, Waker,
+    BindError, ClientConnection, ClientError, ConnectionError, Identity, Notice, RequestError, Server, ServerConfig,
+    Waker,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::cluster::{CLUSTER, Cluster, PATIENCE, identity, key, value};
+use crate::cluster::{CLUSTER, Cluster, PATIENCE, Running, identity, key, send, value, within};
+use crate::fake_server::{framed, hello};
 
-fn hello(sender: u64, role: Role) -> Hello {
-    Hello { version: PROTOCOL_VERSION, cluster: CLUSTER, sender, receiver: Some(1), role }
+/// Opens a connection to server 1, and sends these bytes.
+async fn send_raw(cluster: &Cluster, parts: &[&[u8]]) -> TcpStream {
+    let mut socket = TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap();
+    socket.write_all(&parts.concat()).await.unwrap();
+    socket
 }
 
-fn encoded<T: serde::Serialize>(kind: FrameKind, value: &T) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    assert!(frame::encode_into(kind, value, frame::PEER_FRAME_BYTES_MAX, &mut bytes));
-    bytes
-}
-
-async fn kinds_until_closed(socket: &mut TcpStream) -> Vec<FrameKind> {
+async fn kinds_until_closed(mut socket: TcpStream) -> Vec<FrameKind> {
     let (mut frames, mut kinds) = (FrameReader::new(frame::PEER_FRAME_BYTES_MAX), Vec::new());
     let reading = async {
         while socket.read_buf(frames.read_buffer()).await.is_ok_and(|count| count > 0) {
@@ -52,16 +50,12 @@ async fn refusal(cluster: &Cluster, identity: Identity, server: NodeId) -> Hands
 #[tokio::test]
 async fn n1_an_oversized_frame_is_refused_with_a_reason() {
     let cluster = Cluster::new(1);
-    let mut socket = TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap();
-    let mut bytes = encoded(FrameKind::Hello, &hello(7001, Role::Client));
-    bytes.extend_from_slice(&[0xff; 64]);
-    socket.write_all(&bytes).await.unwrap();
-    assert_eq!(kinds_until_closed(&mut socket).await, [FrameKind::Hello, FrameKind::Goodbye]);
+    let socket = send_raw(&cluster, &[&hello(7001, 1, Role::Client), &[0xff; 64]]).await;
+    assert_eq!(kinds_until_closed(socket).await, [FrameKind::Hello, FrameKind::Goodbye]);
 
     // Before the handshake the server closes the connection without a reason.
-    let mut socket = TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap();
-    socket.write_all(&[0xff; 64]).await.unwrap();
-    assert_eq!(kinds_until_closed(&mut socket).await, []);
+    let socket = send_raw(&cluster, &[&[0xff; 64]]).await;
+    assert_eq!(kinds_until_closed(socket).await, []);
     cluster.client(7001).put(key("k"), value("v")).await.unwrap();
 }
 
@@ -69,18 +63,15 @@ async fn n1_an_oversized_frame_is_refused_with_a_reason() {
 async fn n2_invalid_frames_are_refused_with_a_reason() {
     let cluster = Cluster::new(1);
     for invalid in [
-        encoded(FrameKind::Request, &"not a request"),
-        encoded(FrameKind::Message, &"clients must not send messages"),
-        encoded(FrameKind::Hello, &hello(7001, Role::Client)),
+        framed(FrameKind::Request, &"not a request"),
+        framed(FrameKind::Message, &"clients must not send messages"),
+        hello(7001, 1, Role::Client),
     ] {
-        let mut socket = TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap();
-        let bytes = [encoded(FrameKind::Hello, &hello(7001, Role::Client)), invalid].concat();
-        socket.write_all(&bytes).await.unwrap();
-        assert_eq!(kinds_until_closed(&mut socket).await, [FrameKind::Hello, FrameKind::Goodbye]);
+        let socket = send_raw(&cluster, &[&hello(7001, 1, Role::Client), &invalid]).await;
+        assert_eq!(kinds_until_closed(socket).await, [FrameKind::Hello, FrameKind::Goodbye]);
     }
-    let mut socket = TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap();
-    socket.write_all(&encoded(FrameKind::Request, &"before the handshake")).await.unwrap();
-    assert_eq!(kinds_until_closed(&mut socket).await, [FrameKind::Refusal]);
+    let socket = send_raw(&cluster, &[&framed(FrameKind::Request, &"before the handshake")]).await;
+    assert_eq!(kinds_until_closed(socket).await, [FrameKind::Refusal]);
 }
 
 #[tokio::test]
@@ -92,11 +83,8 @@ async fn n3_connections_from_another_cluster_are_refused() {
     let server = Identity { role: Role::Server, ..identity(9) };
     cluster.leader().await;
     assert_eq!(refusal(&cluster, server, NodeId(1)).await, HandshakeRefusal::UnknownServer { id: 9 });
-    cluster
-        .wait_for_notice(
-            |_, notice| matches!(notice, Notice::Refused { reason, .. } if reason.contains("another cluster")),
-        )
-        .await;
+    let is_refusal = |it: &Notice| matches!(it, Notice::Refused { reason, .. } if reason.contains("another cluster"));
+    cluster.wait_for_notice(|_, notice| is_refusal(notice)).await;
 }
 
 #[tokio::test]
@@ -109,21 +97,16 @@ async fn n4_a_half_open_connection_is_closed_and_dialed_again() {
     let storage = MemStorage::new(Configuration::new([NodeId(1), NodeId(2)]));
     let (sender, mut notices) = tokio::sync::mpsc::unbounded_channel();
     let sink = move |notice| drop(sender.send(notice));
-    let server = Server::bind(config, storage, KvMachine::default(), Waker::new(), sink).unwrap();
-    let handle = server.handle();
-    let thread = std::thread::spawn(move || server.run_blocking(std::future::pending()).unwrap());
+    let _server = Running::start(Server::bind(config, storage, KvMachine::default(), Waker::new(), sink).unwrap());
 
     for _ in 0..2 {
         let (mut socket, _) = tokio::time::timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
-        let answer = Hello { receiver: Some(2), ..hello(1, Role::Server) };
-        socket.write_all(&encoded(FrameKind::Hello, &answer)).await.unwrap();
-        let kinds = kinds_until_closed(&mut socket).await;
+        socket.write_all(&hello(1, 2, Role::Server)).await.unwrap();
+        let kinds = kinds_until_closed(socket).await;
         assert_eq!(kinds.first(), Some(&FrameKind::Hello));
         let lost = async { while notices.recv().await != Some(Notice::PeerLost(NodeId(1), CloseReason::Idle)) {} };
         tokio::time::timeout(PATIENCE, lost).await.unwrap();
     }
-    handle.stop();
-    thread.join().unwrap();
 }
 
 #[tokio::test]
@@ -135,10 +118,7 @@ async fn n5_a_client_that_does_not_read_uses_its_budget_and_is_disconnected() {
     cluster.client(7001).put(key("k"), value(&"v".repeat(1 << 19))).await.unwrap();
     let mut connection = cluster.connect(NodeId(1), 7002).await;
     let get = Query::Get { key: key("k").canonical }.encode();
-    for _ in 0..100 {
-        connection.enqueue(RequestBody::Query(&get)).unwrap();
-    }
-    connection.flush().await.unwrap();
+    send(&mut connection, &[RequestBody::Query(&get); 100]).await;
     cluster.wait_for_notice(|_, notice| *notice == Notice::ClientClosed(7002, CloseReason::TooSlow)).await;
     let error = loop {
         if let Err(error) = connection.receive().await {
@@ -159,22 +139,14 @@ async fn n5_incomplete_requests_and_unread_responses_share_a_budget() {
     cluster.client(7001).put(key("k"), value(&"v".repeat(1 << 19))).await.unwrap();
 
     // Each incomplete request fits into the budget, but not both.
-    let request = encoded(FrameKind::Request, &"x".repeat(1 << 20));
-    let mut sockets = Vec::new();
-    for _ in 0..2 {
-        let mut socket = TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap();
-        socket.write_all(&encoded(FrameKind::Hello, &hello(7002, Role::Client))).await.unwrap();
-        socket.write_all(&request[..700_000]).await.unwrap();
-        sockets.push(socket);
-    }
+    let request = framed(FrameKind::Request, &"x".repeat(1 << 20));
+    let parts = [&hello(7002, 1, Role::Client), &request[..700_000]];
+    let _sockets = [send_raw(&cluster, &parts).await, send_raw(&cluster, &parts).await];
     cluster.wait_for_notice(|_, notice| matches!(notice, Notice::ClientClosed(7002, CloseReason::Closed { .. }))).await;
 
     let mut connection = cluster.connect(NodeId(1), 7003).await;
     let get = Query::Get { key: key("k").canonical }.encode();
-    for _ in 0..100 {
-        connection.enqueue(RequestBody::Query(&get)).unwrap();
-    }
-    connection.flush().await.unwrap();
+    send(&mut connection, &[RequestBody::Query(&get); 100]).await;
     cluster.wait_for_notice(|_, notice| *notice == Notice::ClientClosed(7003, CloseReason::TooSlow)).await;
     cluster.client(7001).put(key("k"), value("v")).await.unwrap();
 }
@@ -184,8 +156,7 @@ async fn n5_requests_beyond_the_limit_of_a_connection_are_refused() {
     let cluster = Cluster::tuned(1, |config| config.connections.requests_max = 0);
     cluster.leader().await;
     let mut connection = cluster.connect(NodeId(1), 7001).await;
-    connection.enqueue(RequestBody::Query(b"")).unwrap();
-    connection.flush().await.unwrap();
+    send(&mut connection, &[RequestBody::Query(b"")]).await;
     let response = connection.receive().await.unwrap();
     assert_eq!(response.body, raft_net_tcp::protocol::ResponseBody::Refused(raft_core::Refusal::Overloaded));
 }
@@ -215,11 +186,10 @@ async fn n9_an_impossibly_high_term_is_refused() {
     // The last term would leave none for later elections.
     let body = Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: 1 });
     let message = Message { from: NodeId(2), to: NodeId(1), term: Term(u64::MAX), body };
-    let mut forged = encoded(FrameKind::Hello, &hello(2, Role::Server));
+    let mut forged = hello(2, 1, Role::Server);
     assert!(frame::encode_message_into(&message, frame::PEER_FRAME_BYTES_MAX, &mut forged));
-    let mut socket = TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap();
-    socket.write_all(&forged).await.unwrap();
-    assert_eq!(kinds_until_closed(&mut socket).await, [FrameKind::Hello, FrameKind::Goodbye]);
+    let socket = send_raw(&cluster, &[&forged]).await;
+    assert_eq!(kinds_until_closed(socket).await, [FrameKind::Hello, FrameKind::Goodbye]);
     assert!(cluster.status(NodeId(1)).await.term < Term(1000));
 }
 
@@ -245,8 +215,8 @@ async fn n7_a_client_beyond_the_limit_learns_the_reason() {
     let cluster = Cluster::tuned(3, |config| config.connections.clients_max = 1);
     let leader = cluster.leader().await;
     let _one = cluster.connect(leader, 7001).await;
-    let options = ClientOptions { deadline: Duration::from_millis(700), ..ClientOptions::default() };
-    let error = cluster.client_with(7002, options).put(key("k"), value("v")).await.unwrap_err();
+    let error =
+        cluster.client_with(7002, within(Duration::from_millis(700))).put(key("k"), value("v")).await.unwrap_err();
     let refusal = HandshakeRefusal::TooManyConnections;
     assert_eq!(error, RequestError::Client(ClientError::Rejected { server: leader, refusal }));
 }
@@ -254,9 +224,9 @@ async fn n7_a_client_beyond_the_limit_learns_the_reason() {
 #[tokio::test]
 async fn n7_a_handshake_without_a_hello_times_out() {
     let cluster = Cluster::tuned(1, |config| config.connections.handshake_deadline = Duration::from_millis(50));
-    let mut socket = TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap();
+    let socket = send_raw(&cluster, &[]).await;
     let started = Instant::now();
-    assert_eq!(kinds_until_closed(&mut socket).await, []);
+    assert_eq!(kinds_until_closed(socket).await, []);
     assert!(started.elapsed() >= Duration::from_millis(50));
 }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use raft_core::{
@@ -12,47 +12,21 @@ use raft_core::{
 };
 use raft_kv::{BlockLog, ClusterId, DiskError, FileDisk, Genesis, LogOptions};
 use raft_net_tcp::handshake::Role;
-use raft_net_tcp::protocol::{FetchedBlocks, ResponseBody, ServerActivity, ServerStatus};
+use raft_net_tcp::protocol::{FetchedBlocks, RequestBody, ResponseBody, ServerActivity, ServerStatus};
 use raft_net_tcp::repair::{RecoveryContext, RepairOutcome};
 use raft_net_tcp::{Client, ClientOptions, Identity};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::cluster::{CLUSTER, Cluster, PATIENCE, identity, key, value};
+use crate::cluster::{CLUSTER, Cluster, PATIENCE, identity, key, value, wait_for};
 use crate::fake_server::FakeServer;
 
 const BLOCKS: u64 = 24;
 const DAMAGED: LogIndex = LogIndex(10);
 const OPTIONS: LogOptions = LogOptions { segment_bytes: 900, archive: false };
 
-#[derive(Clone, Copy)]
-enum RepairRequest {
-    Blocks(LogIndex),
-    Status,
-}
-
-async fn peer(id: u32, respond: impl FnMut(RepairRequest) -> ResponseBody + Send + 'static) -> (NodeId, SocketAddr) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let respond = Arc::new(Mutex::new(respond));
-    tokio::spawn(async move {
-        loop {
-            let mut connection = FakeServer::accept(&listener, id.into(), 3).await;
-            let respond = respond.clone();
-            tokio::spawn(async move {
-                while let Some((number, body)) = connection.next_request().await {
-                    // The encoding begins with the variant of `RequestBody`, in 4 bytes. `Blocks` is the fourth.
-                    let request = match body[0] {
-                        3 => RepairRequest::Blocks(LogIndex(u64::from_le_bytes(body[4..12].try_into().unwrap()))),
-                        _ => RepairRequest::Status,
-                    };
-                    let response = (respond.lock().unwrap())(request);
-                    connection.respond(number, response).await;
-                }
-            });
-        }
-    });
-    (NodeId(id), address)
+async fn peer(id: u32, respond: impl FnMut(RequestBody<'_>) -> ResponseBody + Send + 'static) -> (NodeId, SocketAddr) {
+    (NodeId(id), FakeServer::spawn(id, 3, respond).await)
 }
 
 fn status(id: u32, role: RoleName, term: u64) -> ResponseBody {
@@ -81,14 +55,23 @@ fn status(id: u32, role: RoleName, term: u64) -> ResponseBody {
     }))
 }
 
-fn serving(entries: Vec<Entry>) -> impl FnMut(RepairRequest) -> ResponseBody + Send {
+fn serving(entries: Vec<Entry>) -> impl FnMut(RequestBody<'_>) -> ResponseBody + Send {
     move |request| match request {
-        RepairRequest::Blocks(first) => {
+        RequestBody::Blocks { first, .. } => {
             let entries = entries[first.0 as usize - 1..][..1].to_vec();
             ResponseBody::Blocks(FetchedBlocks::Held { entries, previous: None, commit_index: LogIndex(BLOCKS) })
         }
-        RepairRequest::Status => status(1, RoleName::Follower, 1),
+        _ => status(1, RoleName::Follower, 1),
     }
+}
+
+/// A peer that answers each request for blocks in the same way.
+async fn peer_without_blocks(id: u32, role: RoleName, blocks: FetchedBlocks) -> (NodeId, SocketAddr) {
+    let respond = move |request: RequestBody<'_>| match request {
+        RequestBody::Blocks { .. } => ResponseBody::Blocks(blocks.clone()),
+        _ => status(id, role, 4),
+    };
+    peer(id, respond).await
 }
 
 fn genesis() -> Genesis {
@@ -195,7 +178,7 @@ async fn d2_a_repair_waits_for_a_peer_that_does_not_have_the_blocks_yet() {
     let dir = tempfile::tempdir().unwrap();
     let entries = create_damaged_log(dir.path());
     let (mut requests, mut serving) = (0, serving(entries.clone()));
-    let behind = move |request| {
+    let behind = move |request: RequestBody<'_>| {
         requests += 1;
         match requests {
             1 | 2 => ResponseBody::Blocks(FetchedBlocks::Behind { last: LogIndex(9) }),
@@ -211,13 +194,8 @@ async fn d2_a_repair_waits_for_a_peer_that_does_not_have_the_blocks_yet() {
 async fn d8_a_server_is_reset_if_every_peer_has_compacted_the_missing_blocks() {
     let dir = tempfile::tempdir().unwrap();
     create_damaged_log(dir.path());
-    let compacted = |id, role| {
-        move |request| match request {
-            RepairRequest::Status => status(id, role, 4),
-            RepairRequest::Blocks(_) => ResponseBody::Blocks(FetchedBlocks::Compacted { first: LogIndex(20) }),
-        }
-    };
-    let peers = [peer(1, compacted(1, RoleName::Leader)).await, peer(2, compacted(2, RoleName::Follower)).await];
+    let compacted = |id, role| peer_without_blocks(id, role, FetchedBlocks::Compacted { first: LogIndex(20) });
+    let peers = [compacted(1, RoleName::Leader).await, compacted(2, RoleName::Follower).await];
     let (outcome, messages) = repair(&context(dir.path(), peers)).await;
     assert!(matches!(outcome, RepairOutcome::Reset { .. }), "{outcome} {messages:?}");
     assert!(outcome.to_string().contains("blocks 10 to 12 any more"), "{outcome} {messages:?}");
@@ -228,11 +206,7 @@ async fn d8_a_server_is_reset_if_every_peer_has_compacted_the_missing_blocks() {
 async fn d8_a_server_is_reset_if_no_peer_receives_the_missing_blocks_for_long() {
     let dir = tempfile::tempdir().unwrap();
     create_damaged_log(dir.path());
-    let behind = |request| match request {
-        RepairRequest::Status => status(1, RoleName::Leader, 4),
-        RepairRequest::Blocks(_) => ResponseBody::Blocks(FetchedBlocks::Behind { last: LogIndex(9) }),
-    };
-    let peers = [peer(1, behind).await];
+    let peers = [peer_without_blocks(1, RoleName::Leader, FetchedBlocks::Behind { last: LogIndex(9) }).await];
     let context = RecoveryContext { election_timeout: Duration::from_millis(10), ..context(dir.path(), peers) };
     let (outcome, messages) = repair(&context).await;
     assert!(matches!(outcome, RepairOutcome::Reset { .. }), "{outcome} {messages:?}");
@@ -244,19 +218,11 @@ async fn d7_the_directory_is_locked_while_a_repair_waits_for_its_peers() {
     let dir = tempfile::tempdir().unwrap();
     create_damaged_log(dir.path());
     let unreachable = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let (sender, is_waiting) = tokio::sync::oneshot::channel();
-    let (path, mut sender) = (dir.path().to_owned(), Some(sender));
-    let repairing = tokio::spawn(async move {
-        let context = context(&path, [(NodeId(1), unreachable)]);
-        context
-            .repair(|message| {
-                if message.contains("waiting for a server") {
-                    sender.take().map(|sender| sender.send(()));
-                }
-            })
-            .await
-    });
-    timeout(PATIENCE, is_waiting).await.unwrap().unwrap();
+    let (sender, mut messages) = tokio::sync::mpsc::unbounded_channel();
+    let context = context(dir.path(), [(NodeId(1), unreachable)]);
+    let repairing = tokio::spawn(async move { context.repair(|message| drop(sender.send(message))).await });
+    let is_waiting = async { while !messages.recv().await.unwrap().contains("waiting for a server") {} };
+    timeout(PATIENCE, is_waiting).await.unwrap();
     let other_process = FileDisk::open(dir.path(), || ());
     repairing.abort();
     assert!(matches!(other_process, Err(DiskError::InUse { .. })), "the directory is not locked");
@@ -269,7 +235,7 @@ async fn d8_a_reset_waits_until_a_leader_has_led_for_two_election_timeouts() {
     create_log(dir.path());
     let requests = Arc::new(Mutex::new(0));
     let counter = requests.clone();
-    let changing_leaders = move |_| {
+    let changing_leaders = move |_: RequestBody<'_>| {
         let mut requests = counter.lock().unwrap();
         *requests += 1;
         match *requests {
@@ -331,13 +297,8 @@ async fn d2_a_server_provides_uncommitted_blocks_and_reports_compacted_ones() {
     for _ in 0..40 {
         client.put(key("a"), value(&"long".repeat(100))).await.unwrap();
     }
-    let started = Instant::now();
-    loop {
-        let blocks = fetcher.blocks(ids[0], LogIndex(2), last).await;
-        if matches!(blocks, Ok(FetchedBlocks::Compacted { first }) if first > last) {
-            break;
-        }
-        assert!(started.elapsed() < PATIENCE, "the log was not compacted");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let fetch = async || fetcher.blocks(ids[0], LogIndex(2), last).await;
+    wait_for("compaction", fetch, |it| matches!(it, Ok(FetchedBlocks::Compacted { first }) if *first > last))
+        .await
+        .unwrap();
 }

@@ -9,21 +9,20 @@
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use raft_core::suite::{self, TransportHarness};
 use raft_core::{
     AppendEntries, AppendEntriesResponse, Body, Configuration, Entries, Heartbeat, HeartbeatResponse, Incarnation,
-    LogIndex, Message, NodeId, Term,
+    LogIndex, MemStorage, Message, NodeId, Term,
 };
 use raft_kv::KvMachine;
 use raft_net_tcp::frame::{self, FrameKind, FrameReader};
-use raft_net_tcp::handshake::{Hello, PROTOCOL_VERSION, Role};
-use raft_net_tcp::{Server, ServerConfig, ServerHandle, Waker};
+use raft_net_tcp::handshake::Role;
+use raft_net_tcp::{Server, ServerConfig, Waker};
 
-use crate::cluster::{CLUSTER, PATIENCE};
-use crate::disk::Disk;
+use crate::cluster::{CLUSTER, PATIENCE, Running};
+use crate::fake_server::{framed, hello};
 
 const SERVER: NodeId = NodeId(1);
 const LEADER: NodeId = NodeId(2);
@@ -45,12 +44,10 @@ impl FakePeer {
     fn connect(id: NodeId, server: std::net::SocketAddr) -> Self {
         let mut socket = TcpStream::connect(server).unwrap();
         socket.set_nodelay(true).unwrap();
-        let (sender, receiver) = (u64::from(id.0), Some(u64::from(SERVER.0)));
-        let hello = Hello { version: PROTOCOL_VERSION, cluster: CLUSTER, sender, receiver, role: Role::Server };
-        write(&mut socket, FrameKind::Hello, &hello);
+        socket.write_all(&hello(id.0.into(), SERVER.0.into(), Role::Server)).unwrap();
         let mut peer = Self { id, socket, frames: FrameReader::new(frame::PEER_FRAME_BYTES_MAX) };
         let begun = Instant::now();
-        while peer.take(|kind, _| kind == FrameKind::Hello).is_empty() {
+        while peer.frames.next_frame().unwrap().is_none_or(|frame| frame.kind != FrameKind::Hello) {
             assert!(begun.elapsed() < PATIENCE, "no hello from the server");
             peer.read();
         }
@@ -70,28 +67,30 @@ impl FakePeer {
         }
     }
 
-    fn take<T: Default + PartialEq>(&mut self, mut pick: impl FnMut(FrameKind, &[u8]) -> T) -> Vec<T> {
-        let mut taken = Vec::new();
+    fn receive(&mut self) -> Vec<Message> {
+        self.read();
+        let mut messages = Vec::new();
         while let Some(frame) = self.frames.next_frame().unwrap() {
-            taken.push(pick(frame.kind, frame.body));
+            if frame.kind == FrameKind::Message {
+                messages.push(raft_kv::codec::decode(frame.body).unwrap());
+            }
         }
-        taken.retain(|picked| *picked != T::default());
-        taken
+        messages
+    }
+
+    /// Sends a request that claims to come from `from`, and returns it.
+    fn send(&mut self, from: NodeId, body: Body) -> Message {
+        let message = Message { from, to: SERVER, term: if self.id == LEADER { TERM } else { OLD_TERM }, body };
+        self.socket.write_all(&framed(FrameKind::Message, &message)).unwrap();
+        message
     }
 }
 
-fn write(socket: &mut TcpStream, kind: FrameKind, value: &impl serde::Serialize) {
-    let mut bytes = Vec::new();
-    assert!(frame::encode_into(kind, value, frame::PEER_FRAME_BYTES_MAX, &mut bytes));
-    socket.write_all(&bytes).unwrap();
-}
-
 struct TcpHarness {
+    _server: Running<MemStorage>,
     peers: BTreeMap<NodeId, FakePeer>,
-    handle: ServerHandle<Disk, KvMachine>,
-    thread: Option<JoinHandle<()>>,
     begun: Instant,
-    requests: Vec<(NodeId, Message)>,
+    requests: Vec<Message>,
 }
 
 impl TcpHarness {
@@ -103,12 +102,11 @@ impl TcpHarness {
         let mut config = ServerConfig::new(SERVER, CLUSTER, address, addresses);
         // The clock practically stands still: server 1 only responds.
         config.tick = Duration::from_secs(3600);
-        let disk = Disk::new(Configuration::new([SERVER, LEADER, OTHER]));
+        let disk = MemStorage::new(Configuration::new([SERVER, LEADER, OTHER]));
         let server = Server::with_listener(config, listener, disk, KvMachine::default(), Waker::new(), |_| {}).unwrap();
-        let handle = server.handle();
-        let thread = Some(std::thread::spawn(move || server.run_blocking(std::future::pending()).unwrap()));
+        let _server = Running::start(server);
         let peers = [LEADER, OTHER].map(|id| (id, FakePeer::connect(id, address))).into();
-        let mut harness = Self { peers, handle, thread, begun: Instant::now(), requests: Vec::new() };
+        let mut harness = Self { _server, peers, begun: Instant::now(), requests: Vec::new() };
         // Server 1 must follow server 2 first.
         harness.request(LEADER, LEADER, Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: 0 }));
         while harness.receive().is_empty() {
@@ -119,17 +117,13 @@ impl TcpHarness {
 
     /// Sends a request on the connection of `by` that claims to come from `from`.
     fn request(&mut self, by: NodeId, from: NodeId, body: Body) {
-        let term = if by == LEADER { TERM } else { OLD_TERM };
-        let message = Message { from, to: SERVER, term, body };
-        write(&mut self.peers.get_mut(&by).unwrap().socket, FrameKind::Message, &message);
-        self.requests.push((by, message));
+        self.requests.push(self.peers.get_mut(&by).unwrap().send(from, body));
     }
 
     fn finish_request(&mut self, receiver: NodeId, response: &Message) -> Option<Message> {
-        let is_match = |(_, request): &(NodeId, Message)| response_to(&request.body).as_ref() == Some(&response.body);
+        let is_match = |request: &Message| response_to(&request.body).as_ref() == Some(&response.body);
         let position = self.requests.iter().position(is_match)?;
-        let (_, message) = self.requests.swap_remove(position);
-        Some(Message { from: receiver, ..message })
+        Some(Message { from: receiver, ..self.requests.swap_remove(position) })
     }
 }
 
@@ -138,15 +132,14 @@ fn response_to(body: &Body) -> Option<Body> {
         Body::Heartbeat(request) => {
             Some(Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round: request.round }))
         }
-        Body::AppendEntries(AppendEntries { prev_log_index, .. }) => {
-            let (prev_log_index, hint_index, hint_term) = (*prev_log_index, LogIndex(0), Term(0));
-            Some(Body::AppendEntriesResponse(
-                Incarnation::UNKNOWN,
-                AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term },
-            ))
-        }
+        Body::AppendEntries(request) => Some(rejection(request.prev_log_index)),
         _ => None,
     }
+}
+
+fn rejection(prev_log_index: LogIndex) -> Body {
+    let rejected = AppendEntriesResponse::Rejected { prev_log_index, hint_index: LogIndex(0), hint_term: Term(0) };
+    Body::AppendEntriesResponse(Incarnation::UNKNOWN, rejected)
 }
 
 fn request_for(body: &Body) -> Body {
@@ -174,11 +167,7 @@ impl TransportHarness for TcpHarness {
         let response = if number.is_multiple_of(2) && ![from, to].contains(&OTHER) {
             Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round: number })
         } else {
-            let (prev_log_index, hint_index, hint_term) = (LogIndex(number), LogIndex(0), Term(0));
-            Body::AppendEntriesResponse(
-                Incarnation::UNKNOWN,
-                AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term },
-            )
+            rejection(LogIndex(number))
         };
         if from == SERVER {
             return Message { from, to, term: TERM, body: response };
@@ -189,10 +178,7 @@ impl TransportHarness for TcpHarness {
 
     fn send(&mut self, by: NodeId, message: Message) {
         if by == SERVER {
-            let request = request_for(&message.body);
-            let peer = &mut self.peers.get_mut(&message.to).unwrap().socket;
-            let term = if message.to == LEADER { TERM } else { OLD_TERM };
-            write(peer, FrameKind::Message, &Message { from: message.to, to: SERVER, term, body: request });
+            self.peers.get_mut(&message.to).unwrap().send(message.to, request_for(&message.body));
         } else {
             self.request(by, message.from, message.body);
         }
@@ -201,10 +187,7 @@ impl TransportHarness for TcpHarness {
     fn receive(&mut self) -> Vec<(NodeId, Message)> {
         let mut arrived = Vec::new();
         for id in [LEADER, OTHER] {
-            let peer = self.peers.get_mut(&id).unwrap();
-            peer.read();
-            let decode = |kind, body: &[u8]| (kind == FrameKind::Message).then(|| decoded(body));
-            for message in peer.take(decode).into_iter().flatten() {
+            for message in self.peers.get_mut(&id).unwrap().receive() {
                 match self.finish_request(id, &message) {
                     Some(request) => arrived.push((SERVER, request)),
                     None => arrived.push((id, message)),
@@ -219,17 +202,6 @@ impl TransportHarness for TcpHarness {
 
     fn clock(&self) -> Duration {
         self.begun.elapsed()
-    }
-}
-
-fn decoded(body: &[u8]) -> Message {
-    raft_kv::codec::decode(body).unwrap()
-}
-
-impl Drop for TcpHarness {
-    fn drop(&mut self) {
-        self.handle.stop();
-        drop(self.thread.take().map(JoinHandle::join));
     }
 }
 
