@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::{Bytes, Configuration, Digest, MemStorage, NodeId, Position, RestoreError, StateMachine};
-use raft_net_tcp::{Client, ClientOptions, Notice, Server, ServerConfig, Waker};
+use raft_net_tcp::{Client, Notice, Server, ServerConfig, Waker};
+use rustix::time::{ClockId, clock_gettime};
 
-use crate::cluster::{CLUSTER, identity};
+use crate::cluster::{CLUSTER, PATIENCE, identity, within};
 
 struct Faulty;
 
@@ -17,8 +18,10 @@ impl StateMachine for Faulty {
         if command == b"panic" {
             panic!("a bug in the state machine")
         }
-        let start = Instant::now();
-        while start.elapsed() < Duration::from_millis(200) {}
+        // The server measures CPU time. On a busy machine, that is much less than the wall time.
+        let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
+        let start = cpu_time();
+        while cpu_time() - start < Duration::from_millis(200) {}
         Bytes::new()
     }
     fn query(&self, _query: &[u8]) -> Bytes {
@@ -45,8 +48,7 @@ fn p5_a_panic_of_the_state_machine_ends_the_server_with_an_error() {
     let servers = BTreeMap::from([(id, server.address())]);
     let client = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let options = ClientOptions { deadline: Duration::from_secs(2), ..ClientOptions::default() };
-        runtime.block_on(Client::new(servers, identity(7001), options).submit(b"panic"))
+        runtime.block_on(Client::new(servers, identity(7001), within(Duration::from_secs(2))).submit(b"panic"))
     });
     let handle = server.handle();
     let embedded = std::thread::spawn(move || {
@@ -70,7 +72,8 @@ fn p4_a_slow_command_on_the_event_loop_is_reported() {
     let caller = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let submitted = runtime.block_on(handle.submit("slow"));
-        let is_reported = submitted.is_ok() && received.iter().any(|notice| matches!(notice, Notice::LoopBusy(_)));
+        let mut notices = std::iter::from_fn(|| received.recv_timeout(PATIENCE).ok());
+        let is_reported = submitted.is_ok() && notices.any(|notice| matches!(notice, Notice::LoopBusy(_)));
         handle.stop();
         is_reported
     });
