@@ -1,7 +1,6 @@
 //! `chain`, on directories written by real servers and logs.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use raft_core::{
     Configuration, Digest, Entry, Incarnation, LogIndex, NodeId, Payload, SnapshotChunk, SnapshotMeta, Storage as _,
@@ -10,10 +9,10 @@ use raft_core::{
 use raft_kv::{BlockLog, ClusterId, FileDisk, LogOptions};
 use serde_json::Value;
 
-use crate::support::{Cluster, ProgramOutput, run_program};
+use crate::support::{Cluster, ProgramOutput, program, run_program, wait_until};
 
 fn chain(words: &[&str]) -> ProgramOutput {
-    run_program(Command::new(env!("CARGO_BIN_EXE_chain")).args(words), "")
+    run_program(program("chain").args(words), "")
 }
 
 fn text(path: &Path) -> &str {
@@ -22,15 +21,9 @@ fn text(path: &Path) -> &str {
 
 fn killed_server() -> (Cluster, PathBuf) {
     let mut cluster = Cluster::start(1);
-    for (command, key, value) in [("put", "'a'", "1"), ("put", "'b'", "[2]"), ("cas", "'a'", "1")] {
-        let words = [command, key, value, "'new'"];
-        cluster.client(1, &words[..if command == "cas" { 4 } else { 3 }]).ok();
-    }
-    cluster.client(1, &["del", "'b'"]).ok();
-    let dir = cluster.data_dir().join("server-1");
-    let in_use = chain(&["verify", text(&dir)]);
-    assert_eq!(in_use.status.code(), Some(2));
-    assert!(in_use.stderr.contains("in use"), "{}", in_use.stderr);
+    cluster.script(1, &[], "put 'a' 1\nput 'b' [2]\ncas 'a' 1 'new'\ndel 'b'\n").code(0);
+    let dir = cluster.server_dir(1);
+    chain(&["verify", text(&dir)]).code(2).logs("in use");
     cluster.kill(1);
     (cluster, dir)
 }
@@ -115,21 +108,13 @@ fn the_chain_of_a_killed_server_is_verified_shown_and_exported() {
 #[test]
 fn a_flipped_byte_is_reported_with_file_and_offset() {
     let dir = log_directory(true);
-    let intact = chain(&["verify", text(dir.path())]);
-    assert!(intact.status.success(), "{}", intact.stdout);
-    assert!(
-        intact.stdout.contains("blocks 1 to 40 in ") && intact.stdout.contains(" in the archive"),
-        "{}",
-        intact.stdout
-    );
-    assert!(intact.stdout.contains("with a snapshot of block 30"), "{}", intact.stdout);
+    let intact = chain(&["verify", text(dir.path())]).code(0);
+    intact.prints("blocks 1 to 40 in ").prints(" in the archive").prints("with a snapshot of block 30");
     let archived = segment(&dir.path().join("archive"), 1);
     let live = segment(dir.path(), 0);
     flip(&archived, 900);
     flip(&live, 10);
-    let ran = chain(&["verify", text(dir.path())]);
-    assert_eq!(ran.status.code(), Some(1), "{}", ran.stdout);
-    assert!(ran.stderr.contains("is damaged in 2 places"), "{}", ran.stderr);
+    let ran = chain(&["verify", text(dir.path())]).code(1).logs("is damaged in 2 places");
     let damage: Vec<&str> = ran.stdout.lines().filter(|line| line.starts_with("damage: ")).collect();
     assert!(damage[0].starts_with(&format!("damage: {} at byte ", archived.display())), "{}", ran.stdout);
     let byte: usize = damage[0].split(" at byte ").nth(1).unwrap().split(':').next().unwrap().parse().unwrap();
@@ -145,8 +130,7 @@ fn a_flipped_byte_is_reported_with_file_and_offset() {
     assert_eq!(lines.last().unwrap()["sound"], false);
     let export = chain(&["export", text(dir.path())]);
     assert!(export.status.code() == Some(1) && export.stdout.lines().count() > 35, "the intact blocks are exported");
-    let prove = chain(&["prove", text(dir.path()), "1"]);
-    assert!(prove.status.code() == Some(1) && prove.stderr.contains("chain verify"), "{}", prove.stderr);
+    chain(&["prove", text(dir.path()), "1"]).code(1).logs("chain verify");
 }
 
 #[test]
@@ -156,33 +140,25 @@ fn an_unknown_payload_is_exported_in_hexadecimal() {
     let blocks = ran.lines();
     assert_eq!((blocks.len(), &blocks[0]["payload"]), (2, &"27".repeat(200).into()));
     assert_eq!((blocks[0].get("transactions"), &blocks[0]["kind"]), (None, &"command".into()));
-    let ran = chain(&["show", text(dir.path())]);
-    assert!(ran.status.code() == Some(1) && ran.stderr.contains("--archive"), "{}", ran.stderr);
+    let ran = chain(&["show", text(dir.path())]).code(1).logs("--archive");
     assert!(ran.stderr.contains("the output does not have all data"), "the snapshot is not of a key-value store");
     assert!(ran.stderr.contains("chain: blocks 1 to "), "{}", ran.stderr);
 }
 
 #[test]
 fn an_export_contains_the_snapshot_in_place_of_deleted_blocks() {
-    let mut cluster = Cluster::new(1);
-    cluster.options = vec!["--snapshot-mib=1"];
-    cluster.start_server(1);
-    cluster.leader();
+    let mut cluster = Cluster::start_with(1, &["--snapshot-mib=1"]);
     cluster.client(1, &["put", "'old'", "'kept'"]).ok();
     // More than a segment.
     let script: String = (0..80).map(|_| format!("put 'other' '{}'\n", "x".repeat(900_000))).collect();
-    assert!(cluster.script(1, &["--timeout=30s"], &script).status.success());
-    let dir = cluster.data_dir().join("server-1");
-    crate::support::wait_for("the first segment to be deleted", || {
-        (!dir.join("segment-0000000000000001").exists()).then_some(())
-    });
+    cluster.script(1, &["--timeout=30s"], &script).code(0);
+    let dir = cluster.server_dir(1);
+    wait_until("the first segment to be deleted", || !dir.join("segment-0000000000000001").exists());
     cluster.kill(1);
-    let ran = chain(&["export", text(&dir)]);
-    assert!(ran.status.success(), "{}", ran.stderr);
+    let ran = chain(&["export", text(&dir)]).code(0);
     let pairs: Vec<Value> = ran.lines().into_iter().filter(|line| line.get("snapshot").is_some()).collect();
     assert!(pairs.iter().any(|pair| pair["key"] == "'old'" && pair["value"] == "'kept'"), "{} pairs", pairs.len());
-    let shown = chain(&["show", text(&dir)]);
-    assert!(shown.status.success() && shown.stdout.contains("'old': 'kept'"), "{}", shown.stderr);
+    chain(&["show", text(&dir)]).code(0).prints("'old': 'kept'");
 }
 
 #[test]
@@ -190,13 +166,12 @@ fn a_proof_is_checked_without_the_chain_and_a_modified_one_is_refused() {
     let dir = log_directory(true);
     let (old, new, since) = (dir.path().join("old.json"), dir.path().join("new.json"), dir.path().join("since.json"));
     let ran = chain(&["prove", text(dir.path()), "7", "--at", "20", "--out", text(&old)]);
-    assert!(ran.status.success() && ran.stderr.contains("block 7 is in the chain up to block 20"), "{}", ran.stderr);
+    ran.code(0).logs("block 7 is in the chain up to block 20");
     let ran = chain(&["prove", text(dir.path()), "33"]);
     std::fs::write(&new, &ran.stdout).unwrap();
     let ran = chain(&["prove", text(dir.path()), "--since", text(&old), "--out", text(&since)]);
-    assert!(ran.status.success() && ran.stderr.contains("continues the chain"), "{}", ran.stderr);
-    let ran = chain(&["check", text(&old)]);
-    assert!(ran.status.success() && ran.stderr.contains("the one that you trust"), "{}", ran.stderr);
+    ran.code(0).logs("continues the chain");
+    chain(&["check", text(&old)]).code(0).logs("the one that you trust");
     let proof: Value = serde_json::from_slice(&std::fs::read(&old).unwrap()).unwrap();
     let id = proof["head"]["id"].as_str().unwrap();
     for head in [id, text(&old)] {
@@ -205,15 +180,9 @@ fn a_proof_is_checked_without_the_chain_and_a_modified_one_is_refused() {
             assert!(ran.status.success() && ran.stderr.is_empty(), "{}", ran.stderr);
         }
     }
-    let ran = chain(&["check", text(&new), "--head", text(&since)]);
-    assert!(
-        ran.status.success() && ran.stdout.starts_with("block 33 is in the chain up to block 40"),
-        "{}",
-        ran.stdout
-    );
-    let ran = chain(&["check", text(&new), "--head", id]);
-    assert_eq!(ran.status.code(), Some(1));
-    assert!(ran.stderr.contains(id), "{}", ran.stderr);
+    let ran = chain(&["check", text(&new), "--head", text(&since)]).code(0);
+    assert!(ran.stdout.starts_with("block 33 is in the chain up to block 40"), "{}", ran.stdout);
+    chain(&["check", text(&new), "--head", id]).code(1).logs(id);
     let digit = |text: &str| if text.starts_with('0') { "1" } else { "0" }.to_owned() + &text[1..];
     for path in ["/head/height", "/head/root", "/block/payload", "/block/term", "/block/hash", "/path/2"] {
         let mut changed = proof.clone();
@@ -228,12 +197,9 @@ fn a_proof_is_checked_without_the_chain_and_a_modified_one_is_refused() {
 #[test]
 fn errors_say_what_to_do() {
     let dir = log_directory(false);
-    let ran = chain(&["prove", text(dir.path()), "35"]);
-    assert_eq!(ran.status.code(), Some(1));
-    assert!(ran.stderr.contains("a proof needs every block from 0") && ran.stderr.contains("--archive"));
+    chain(&["prove", text(dir.path()), "35"]).code(1).logs("a proof needs every block from 0").logs("--archive");
     let dir = log_directory(true);
-    let ran = chain(&["prove", text(dir.path()), "41"]);
-    assert!(ran.status.code() == Some(1) && ran.stderr.contains("the last block is 40"), "{}", ran.stderr);
+    chain(&["prove", text(dir.path()), "41"]).code(1).logs("the last block is 40");
     for (arguments, expected) in [
         (vec!["verify", "/nowhere"], "/nowhere: No such file"),
         (vec!["prove", text(dir.path())], "HEIGHT"),
@@ -244,7 +210,6 @@ fn errors_say_what_to_do() {
         assert!(ran.status.code() == Some(2) && ran.stderr.contains(expected), "{arguments:?}: {}", ran.stderr);
     }
     let empty = tempfile::tempdir().unwrap();
-    let ran = chain(&["verify", text(empty.path())]);
-    assert!(ran.status.code() == Some(2), "{}", ran.stderr);
+    chain(&["verify", text(empty.path())]).code(2);
     assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0, "it creates no file");
 }

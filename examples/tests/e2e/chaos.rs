@@ -13,7 +13,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -23,10 +23,9 @@ use raft_kv::literal::Literal;
 use raft_kv::{ClusterId, Key, Value};
 use raft_net_tcp::handshake::Role;
 use raft_net_tcp::{ClientOptions, Identity, KvClient};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::kills::random_below;
-use crate::support::Cluster;
+use crate::support::{Cluster, Process, random_below};
 
 const SERVERS: u16 = 5;
 const KEYS: usize = 16;
@@ -150,11 +149,11 @@ async fn read_one(client: &mut KvClient, key: usize, checked: &Checked) -> bool 
     true
 }
 
-fn slow_down(pid: u32, delay_ms: u64) -> Child {
+fn slow_down(pid: u32, delay_ms: u64) -> Process {
     let inject = format!("inject=fdatasync:delay_enter={}", delay_ms * 1000);
     let mut strace = Command::new("strace");
     strace.args(["-qq", "-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", &inject, "-p", &pid.to_string()]);
-    strace.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    Process::start(&mut strace)
 }
 
 /// Makes one or two servers fail for up to three seconds.
@@ -165,11 +164,7 @@ fn inject_fault(cluster: &mut Cluster, disks: &[SmallDisk], counts: &mut [u64; 5
     let kind = random_below(5) as usize;
     counts[kind] += 1;
     let wait = || std::thread::sleep(Duration::from_millis(random_below(3000)));
-    let signal = |cluster: &Cluster, signal| {
-        for id in &ids {
-            kill_process(Pid::from_raw(cluster.pid(*id) as i32).unwrap(), signal).unwrap();
-        }
-    };
+    let signal = |signal| ids.iter().for_each(|id| cluster.server(*id).signal(signal));
     match kind {
         0 => {
             ids.iter().for_each(|id| cluster.kill(*id));
@@ -177,22 +172,21 @@ fn inject_fault(cluster: &mut Cluster, disks: &[SmallDisk], counts: &mut [u64; 5
             ids.iter().for_each(|id| cluster.start_damaged_server(*id));
         }
         1 => {
-            signal(cluster, Signal::STOP);
+            signal(Signal::STOP);
             wait();
-            signal(cluster, Signal::CONT);
+            signal(Signal::CONT);
         }
         2 => {
-            let ports: Vec<u16> = (1..=SERVERS).map(|id| cluster.base_port + id).collect();
-            let links = |cluster: &mut Cluster, command: &str| {
-                for (id, port) in ids.iter().flat_map(|id| ports.iter().map(move |port| (*id, *port))) {
-                    if port != cluster.base_port + id {
-                        cluster.send_console(id, &format!("{command} {port}"));
+            let links = |command: &str| {
+                for &id in &ids {
+                    for other in (1..=SERVERS).filter(|other| *other != id) {
+                        cluster.server(id).send(format!("{command} {}", cluster.base_port + other));
                     }
                 }
             };
-            links(cluster, "failLink");
+            links("failLink");
             wait();
-            links(cluster, "fixLink");
+            links("fixLink");
         }
         3 => {
             ids.iter().for_each(|id| disks[usize::from(*id) - 1].fill());
@@ -201,11 +195,12 @@ fn inject_fault(cluster: &mut Cluster, disks: &[SmallDisk], counts: &mut [u64; 5
         }
         _ => {
             let delay_ms = 100 + random_below(800);
-            let mut tracers: Vec<Child> = ids.iter().map(|id| slow_down(cluster.pid(*id), delay_ms)).collect();
+            let mut tracers: Vec<_> =
+                ids.iter().map(|id| slow_down(cluster.server(*id).child.id(), delay_ms)).collect();
             wait();
             for tracer in &mut tracers {
-                kill_process(Pid::from_child(tracer), Signal::TERM).unwrap();
-                tracer.wait().unwrap();
+                tracer.signal(Signal::TERM);
+                tracer.wait();
             }
         }
     }
@@ -217,10 +212,8 @@ fn reads_are_linearizable_under_faults() {
     let minutes: u64 = std::env::var("MINUTES").ok().and_then(|minutes| minutes.parse().ok()).unwrap_or(30);
     let mut cluster = Cluster::new(SERVERS);
     cluster.options.push("--snapshot-mib=1");
-    let disks: Vec<SmallDisk> =
-        (1..=SERVERS).map(|id| SmallDisk::new(cluster.data_dir().join(format!("server-{id}")))).collect();
-    (1..=SERVERS).for_each(|id| cluster.start_server(id));
-    cluster.leader();
+    let disks: Vec<SmallDisk> = (1..=SERVERS).map(|id| SmallDisk::new(cluster.server_dir(id))).collect();
+    cluster.start_all();
     let checked = Arc::new(Checked::default());
     let clients = std::thread::spawn({
         let (base_port, checked) = (cluster.base_port, checked.clone());

@@ -1,12 +1,11 @@
 //! Output and exit codes of `client` and `server`.
 
-use std::io::{BufRead as _, Write as _};
 use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::support::{Cluster, free_ports, run_program, wait_for};
+use crate::support::{Cluster, free_ports, program, run_program, wait_for, wait_until};
 
 #[test]
 fn put_and_get_over_three_processes() {
@@ -69,23 +68,21 @@ fn a_script_stops_at_the_first_failure() {
 
 #[test]
 fn a_line_that_is_not_utf8_fails_and_the_script_continues() {
-    let mut cluster = Cluster::start(1);
-    let mut child = cluster.client_command(1).arg("--keep-going").spawn().unwrap();
-    child.stdin.take().unwrap().write_all(b"put 1 1\nput '\xff' 1\nget 1\n").unwrap();
-    let ran = child.wait_with_output().unwrap();
-    let lines: Vec<Value> = ran.stdout.lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
+    let cluster = Cluster::start(1);
+    let ran = run_program(cluster.client_command(1).arg("--keep-going"), b"put 1 1\nput '\xff' 1\nget 1\n");
+    let lines = ran.lines();
     assert_eq!((lines.len(), ran.status.code()), (3, Some(2)), "{lines:?}");
     assert_eq!((&lines[1]["command"], &lines[1]["ok"]), (&json!("put"), &json!(false)));
     assert!(lines[1]["error"].as_str().unwrap().contains("not UTF-8"), "{}", lines[1]);
     assert_eq!(lines[2]["result"], "1");
-    assert!(cluster.console_bytes(1, b"\xff", |_| true)[0].starts_with("unknown command"));
-    assert_eq!(cluster.console(1, "print bl", |_| true), ["no link is cut"], "the console continues");
+    assert!(cluster.server(1).console(b"\xff", |_| true)[0].starts_with("unknown command"));
+    assert_eq!(cluster.server(1).console("print bl", |_| true), ["no link is cut"], "the console continues");
 }
 
 #[test]
 fn repr_is_the_default_output() {
     let cluster = Cluster::start(1);
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_client"));
+    let mut command = program("client");
     command.args(["1", "--servers=1", &format!("--base-port={}", cluster.base_port)]);
     let ran = run_program(&mut command, "put 'a' \"it's\"\nget 'a'\nget 'b'\nscan\n");
     assert_eq!(ran.stdout, "success\n\"it's\"\nKEY_DOES_NOT_EXIST\n'a': \"it's\"\n");
@@ -95,8 +92,7 @@ fn repr_is_the_default_output() {
 #[test]
 fn without_a_reachable_server_the_exit_code_is_3() {
     let cluster = Cluster::new(3);
-    let ran = cluster.client(1, &["--timeout=300ms", "get", "1"]);
-    assert_eq!(ran.status.code(), Some(3), "{}{}", ran.stdout, ran.stderr);
+    let ran = cluster.client(1, &["--timeout=300ms", "get", "1"]).code(3);
     assert_eq!((&ran.lines()[0]["ok"], &ran.lines()[0]["unknown"]), (&json!(false), &json!(false)));
 }
 
@@ -113,9 +109,8 @@ fn invalid_usage_has_exit_code_2() {
 #[test]
 fn a_server_that_cannot_start_prints_the_cause_in_one_line() {
     let mut cluster = Cluster::new(3);
-    let error = |mut command: std::process::Command| {
-        let ran = run_program(&mut command, "");
-        assert!(!ran.status.success());
+    let error = |mut command: Command| {
+        let ran = run_program(&mut command, "").code(1);
         assert_eq!(ran.stderr.lines().count(), 1, "{}", ran.stderr);
         ran.stderr
     };
@@ -138,18 +133,17 @@ fn a_server_that_cannot_start_prints_the_cause_in_one_line() {
 #[test]
 fn a_server_runs_without_standard_input_until_sigterm() {
     let mut cluster = Cluster::start(1);
-    cluster.close_stdin(1);
+    drop(cluster.server_mut(1).child.stdin.take());
     cluster.client(1, &["put", "1", "2"]).ok();
-    kill_process(Pid::from_raw(cluster.pid(1) as i32).unwrap(), Signal::TERM).unwrap();
+    cluster.server(1).signal(Signal::TERM);
     assert_eq!(cluster.wait_for_exit(1).code(), Some(0));
-    cluster.start_server(1);
-    cluster.leader();
+    cluster.start_all();
     assert_eq!(cluster.client(1, &["get", "1"]).ok()["result"], "2");
 }
 
 #[test]
 fn a_server_prints_its_chain_its_store_and_its_links() {
-    let mut cluster = Cluster::start(3);
+    let cluster = Cluster::start(3);
     let leader = cluster.leader();
     // The incarnations of all members are now recorded, so no block for them follows the put.
     cluster.converged();
@@ -157,49 +151,38 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
     cluster.converged();
     let hash = format!("  hash {}", put["hash"].as_str().unwrap());
     for command in ["print blockchain", "print bc"] {
-        let chain = cluster.console(leader, command, |line| line == hash);
+        let chain = cluster.server(leader).console(command, |line| line == hash);
         assert!(chain[0].starts_with("block 0 term 0 committed"), "{chain:?}");
         let block = chain.iter().position(|line| line.contains("(7, 1) put 'a' [1]")).expect("the request is shown");
         assert!(chain[block - 1].starts_with(&format!("block {} term ", put["height"])), "{chain:?}");
         assert!(chain[block - 1].ends_with(" committed"));
     }
-    assert_eq!(cluster.console(leader, "print kv", |_| true), ["'a': [1]"]);
-    assert_eq!(cluster.console(leader, "print depth", |_| true), [put["height"].to_string()]);
-    assert_eq!(cluster.console(leader, "print rq", |_| true), ["no requests are pending"]);
-    assert_eq!(cluster.console(leader, "print bl", |_| true), ["no link is cut"]);
-    assert_eq!(cluster.console(leader, "print sl", |line| line.starts_with("server 3")).len(), 3);
+    assert_eq!(cluster.server(leader).console("print kv", |_| true), ["'a': [1]"]);
+    assert_eq!(cluster.server(leader).console("print depth", |_| true), [put["height"].to_string()]);
+    assert_eq!(cluster.server(leader).console("print rq", |_| true), ["no requests are pending"]);
+    assert_eq!(cluster.server(leader).console("print bl", |_| true), ["no link is cut"]);
+    assert_eq!(cluster.server(leader).console("print sl", |line| line.starts_with("server 3")).len(), 3);
     let other = leader % 3 + 1;
     let port = cluster.base_port + other;
-    let run = |cluster: &mut Cluster, command: &str| cluster.console(leader, command, |_| true).remove(0);
-    assert_eq!(run(&mut cluster, &format!("failLink {port}")), format!("the link to server {other} is cut"));
-    assert!(run(&mut cluster, &format!("failLink {port}")).contains("already"));
-    assert_eq!(run(&mut cluster, "print brokenLinks"), format!("server {other}"));
-    assert_eq!(run(&mut cluster, &format!("fixLink {port}")), format!("the link to server {other} is restored"));
-    assert!(run(&mut cluster, &format!("fixLink {port}")).contains("not"));
-    assert!(run(&mut cluster, "failLink 1").starts_with("no link for port 1"));
-    let status = cluster.console(leader, "status", |line| line.starts_with("  "));
+    let run = |command: &str| cluster.server(leader).console(command, |_| true).remove(0);
+    assert_eq!(run(&format!("failLink {port}")), format!("the link to server {other} is cut"));
+    assert!(run(&format!("failLink {port}")).contains("already"));
+    assert_eq!(run("print brokenLinks"), format!("server {other}"));
+    assert_eq!(run(&format!("fixLink {port}")), format!("the link to server {other} is restored"));
+    assert!(run(&format!("fixLink {port}")).contains("not"));
+    assert!(run("failLink 1").starts_with("no link for port 1"));
+    let status = cluster.server(leader).console("status", |line| line.starts_with("  "));
     assert!(status[0].contains(": leader in term "), "{status:?}");
 }
 
 #[test]
 fn bench_reports_throughput_for_each_number_of_clients() {
     let cluster = Cluster::start(3);
-    let mut bench = Command::new(env!("CARGO_BIN_EXE_client"));
-    let (port, pid) = (cluster.base_port.to_string(), cluster.pid(1).to_string());
-    bench.args([
-        "bench",
-        "--base-port",
-        &port,
-        "--clients",
-        "1,3",
-        "--keys",
-        "5",
-        "--size",
-        "9",
-        "--read-ratio",
-        "0.5",
-    ]);
-    let ran = run_program(bench.args(["--seconds", "1", "--warm-up", "0", "--pids", &pid, "--json"]), "");
+    let bench =
+        |options: &str| run_program(program("client").args(["bench", "--seconds=1"]).args(options.split(' ')), "");
+    let load = "--clients 1,3 --keys 5 --size 9 --read-ratio 0.5 --warm-up 0";
+    let ran =
+        bench(&format!("{load} --json --base-port {} --pids {}", cluster.base_port, cluster.server(1).child.id()));
     let rounds = ran.lines();
     assert_eq!((rounds.len(), ran.status.code()), (2, Some(0)), "{}", ran.stderr);
     for (round, clients) in rounds.iter().zip([1, 3]) {
@@ -210,10 +193,7 @@ fn bench_reports_throughput_for_each_number_of_clients() {
         assert_eq!(round["cpu_us_an_answer"].as_array().unwrap().len(), 1);
     }
     assert_eq!(cluster.client(1, &["get", "b'bench-0000000004'"]).ok()["result"], "b'xxxxxxxxx'");
-    let nobody = run_program(
-        Command::new(env!("CARGO_BIN_EXE_client")).args(["bench", "--base-port", "1", "--seconds", "1"]),
-        "",
-    );
+    let nobody = bench("--base-port 1");
     assert_eq!((nobody.status.code(), nobody.stdout.lines().count()), (Some(3), 3), "{}", nobody.stderr);
     assert!(nobody.stderr.starts_with("client bench: "), "{}", nobody.stderr);
 }
@@ -222,7 +202,7 @@ fn bench_reports_throughput_for_each_number_of_clients() {
 fn c5_output_that_cannot_be_written_is_an_error() {
     let mut cluster = Cluster::start(1);
     cluster.client(1, &["put", "1", "2"]).ok();
-    let into_full_disk = |command: &mut std::process::Command| {
+    let into_full_disk = |command: &mut Command| {
         let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
         let output = command.stdout(full).stderr(std::process::Stdio::piped()).output().unwrap();
         let error = String::from_utf8(output.stderr).unwrap();
@@ -230,10 +210,10 @@ fn c5_output_that_cannot_be_written_is_an_error() {
     };
     into_full_disk(cluster.client_command(1).arg("scan"));
     into_full_disk(cluster.client_command(1).arg("status"));
-    let dir = cluster.data_dir().join("server-1");
+    let dir = cluster.server_dir(1);
     cluster.kill(1);
     for command in ["export", "show", "verify"] {
-        into_full_disk(std::process::Command::new(env!("CARGO_BIN_EXE_chain")).arg(command).arg(&dir));
+        into_full_disk(program("chain").arg(command).arg(&dir));
     }
 }
 
@@ -242,7 +222,7 @@ fn c5_output_that_cannot_be_written_is_an_error() {
 fn a_scan_lists_all_keys_unless_a_limit_is_given() {
     let cluster = Cluster::start(1);
     let script: String = (10..40).map(|key| format!("put {key} '{}'\n", "x".repeat(100_000))).collect();
-    assert!(cluster.script(1, &[], &script).status.success());
+    cluster.script(1, &[], &script).code(0);
     let scan = |words: &[&str]| {
         let answer = cluster.client(1, words).ok();
         (answer["result"].as_array().unwrap().len(), answer["more"].as_bool().unwrap())
@@ -256,7 +236,7 @@ fn the_status_without_a_leader_is_a_failure() {
     let mut cluster = Cluster::start(3);
     cluster.kill(1);
     cluster.kill(2);
-    let status = crate::support::wait_for("the leader to step down", || {
+    let status = wait_for("the leader to step down", || {
         let status = cluster.client(1, &["--timeout=5s", "status"]);
         (!status.status.success()).then_some(status)
     });
@@ -271,8 +251,8 @@ fn all_lines_of_a_pasted_text_are_executed() {
     let lines = |name: &str| (1..=3).map(|line| format!("put '{name}{line}' {line}\n")).collect::<String>();
     let input = format!("{}\x1b[200~{}\x1b[201~\nexit\n", lines("plain"), lines("bracketed").trim_end());
     let client = format!("{} 1 --servers=1 --base-port={}", env!("CARGO_BIN_EXE_client"), cluster.base_port);
-    let mut command = std::process::Command::new("script");
-    let ran = crate::support::run_program(command.args(["-qec", &client, "/dev/null"]), &input);
+    let mut command = Command::new("script");
+    let ran = run_program(command.args(["-qec", &client, "/dev/null"]), &input);
     let stored = cluster.client(1, &["scan"]).stdout;
     assert_eq!((stored.matches("plain").count(), stored.matches("bracketed").count()), (3, 3), "{}", ran.stdout);
 }
@@ -282,7 +262,7 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("raft.toml");
     std::fs::write(&file, "id = 2\nservers = 5\nbase-port = 7100\nsnapshot-mib = 8\narchive = true\n").unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_server"));
+    let mut command = program("server");
     command.arg("--config").arg(&file).args(["--print-config", "--base-port=7300"]);
     command.env("RAFT_SNAPSHOT_MIB", "16").env("RAFT_BASE_PORT", "7200");
     let printed = run_program(&mut command, "");
@@ -298,8 +278,7 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
         assert!(lines.contains(&line), "{line}: {}{}", printed.stdout, printed.stderr);
     }
     std::fs::write(&file, "port = 1").unwrap();
-    let refused = run_program(Command::new(env!("CARGO_BIN_EXE_server")).arg("--config").arg(&file), "");
-    assert!(refused.stderr.contains("there is no option port"), "{}", refused.stderr);
+    run_program(program("server").arg("--config").arg(&file), "").logs("there is no option port");
 }
 
 #[test]
@@ -310,10 +289,10 @@ fn the_unit_for_systemd_runs_a_server_without_a_terminal() {
     let settings = dir.path().join("server.toml");
     std::fs::write(&settings, format!("servers = 1\nbase-port = {}\n", free_ports(1))).unwrap();
     let command = command.replace("%i", "1").replace("/etc/raft/server.toml", settings.to_str().unwrap());
-    let mut server = Command::new(env!("CARGO_BIN_EXE_server"));
+    let mut server = program("server");
     server.args(command.split(' ')).env_clear().current_dir(dir.path()).stdin(Stdio::null()).stderr(Stdio::null());
     let mut server = server.spawn().unwrap();
-    wait_for("the server to create its files", || dir.path().join("data/server-1").exists().then_some(()));
+    wait_until("the server to create its files", || dir.path().join("data/server-1").exists());
     kill_process(Pid::from_child(&server), Signal::TERM).unwrap();
     assert!(server.wait().unwrap().success());
 }
@@ -321,9 +300,8 @@ fn the_unit_for_systemd_runs_a_server_without_a_terminal() {
 #[test]
 fn a_client_takes_the_peers_from_the_environment_unless_its_options_name_others() {
     let cluster = Cluster::start(1);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_client"));
+    let mut command = program("client");
     command.env("RAFT_PEERS", format!("1=127.0.0.1:{}", cluster.base_port + 1));
     run_program(command.args(["1", "put", "1", "4711"]), "");
-    let read = run_program(cluster.client_command(1).env("RAFT_PEERS", "1=127.0.0.1:1").args(["get", "1"]), "");
-    assert!(read.stdout.contains("4711"), "{}{}", read.stdout, read.stderr);
+    run_program(cluster.client_command(1).env("RAFT_PEERS", "1=127.0.0.1:1").args(["get", "1"]), "").prints("4711");
 }

@@ -10,13 +10,13 @@ use raft_core::{
 use raft_kv::{BlockLog, ClusterId, FileDisk, KvCommand, KvMachine, LogOptions};
 use serde_json::Value;
 
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, wait_for, wait_until};
 
 /// A frame of a segment: its offset, and the length of its body.
 type Frame = (usize, usize);
 
 fn segment(cluster: &Cluster, id: u16) -> PathBuf {
-    cluster.data_dir().join(format!("server-{id}")).join("segment-0000000000000001")
+    cluster.server_dir(id).join("segment-0000000000000001")
 }
 
 /// Length of a seal. Frames with blocks are longer, others are shorter.
@@ -35,22 +35,38 @@ fn frames(bytes: &[u8]) -> Vec<Frame> {
 
 fn damage(cluster: &Cluster, id: u16, choose: impl Fn(&[Frame]) -> Frame) {
     let path = segment(cluster, id);
-    let mut bytes = std::fs::read(&path).unwrap();
+    let bytes = std::fs::read(&path).unwrap();
     let (at, len) = choose(&frames(&bytes));
-    bytes[at + 24 + len / 2] ^= 4;
-    std::fs::write(&path, bytes).unwrap();
+    let byte = at + 24 + len / 2;
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    file.write_all_at(&[bytes[byte] ^ 4], byte as u64).unwrap();
 }
 
-fn repair_remark(cluster: &Cluster, id: u16) -> Option<String> {
-    let statuses = cluster.statuses();
-    let status = statuses.iter().find(|status| status["server"] == id)?;
-    let remarks = status["remarks"].as_array()?.iter().filter_map(Value::as_str);
-    remarks.filter(|remark| !remark.starts_with("scrub")).map(String::from).next()
+fn damage_block(cluster: &Cluster, id: u16, nth: usize) {
+    damage(cluster, id, |frames| *frames.iter().filter(|(_, len)| *len > SEAL).nth(nth).unwrap());
 }
 
-fn put_all(cluster: &Cluster) {
-    let script: String = (0..40).map(|n| format!("put {n} {n}\n")).collect();
-    assert!(cluster.script(1, &["--timeout=30s"], &script).status.success());
+/// Waits until the server reports a repair or a reset. The report must contain all these texts.
+fn expect_remark(cluster: &Cluster, id: u16, texts: &[&str]) {
+    let remark = wait_for(&format!("server {id} to report {texts:?}"), || {
+        let status = cluster.statuses().into_iter().find(|status| status["server"] == id)?;
+        let mut remarks = status["remarks"].as_array()?.iter().filter_map(Value::as_str);
+        remarks.find(|remark| !remark.starts_with("scrub")).map(String::from)
+    });
+    assert!(texts.iter().all(|text| remark.contains(text)), "{remark}");
+}
+
+const REPAIRED: &[&str] = &["damage in 1 place", "from server"];
+
+fn wait_until_rejoined(cluster: &Cluster, id: u16) {
+    wait_until("the server to be a member again", || !cluster.server_dir(id).join("rejoining").exists());
+}
+
+fn cluster_with_writes() -> Cluster {
+    let cluster = Cluster::start(3);
+    cluster.put_numbers(40, &["--timeout=30s"]);
+    cluster.converged();
+    cluster
 }
 
 fn check_writes_and_quorum(cluster: &mut Cluster, repaired: u16) {
@@ -58,32 +74,23 @@ fn check_writes_and_quorum(cluster: &mut Cluster, repaired: u16) {
     let other = (1..=3).find(|id| *id != repaired && *id != cluster.leader()).unwrap();
     cluster.kill(other);
     cluster.client(1, &["--timeout=30s", "put", "'after'", "1"]).ok();
-    let lines =
-        cluster.script(2, &["--timeout=30s"], &(0..40).map(|n| format!("get {n}\n")).collect::<String>()).lines();
-    let right = |(line, n): (&Value, u32)| line["result"].as_str() == Some(&n.to_string());
-    assert!(lines.len() == 40 && lines.iter().zip(0..).all(right), "{lines:?}");
+    cluster.assert_stored("--timeout=30s", (0..40).zip(0..));
 }
 
 #[test]
 fn d2_a_block_that_is_damaged_while_its_server_is_down_is_fetched_from_the_others() {
-    let mut cluster = Cluster::start(3);
-    put_all(&cluster);
-    cluster.converged();
+    let mut cluster = cluster_with_writes();
     cluster.kill(3);
-    let middle = |frames: &[Frame]| frames.iter().copied().filter(|(_, len)| *len > SEAL).nth(20).unwrap();
-    damage(&cluster, 3, middle);
+    damage_block(&cluster, 3, 20);
     cluster.start_server(3);
-    let remark = wait_for("server 3 to report its repair", || repair_remark(&cluster, 3));
-    assert!(remark.contains("damage in 1 place") && remark.contains("from server"), "{remark}");
+    expect_remark(&cluster, 3, REPAIRED);
     assert!(cluster.data_dir().join("server-3/damaged/segment-0000000000000001").exists());
     check_writes_and_quorum(&mut cluster, 3);
 }
 
 #[test]
 fn d8_a_server_whose_vote_is_damaged_is_reset_and_rejoins() {
-    let mut cluster = Cluster::start(3);
-    put_all(&cluster);
-    cluster.converged();
+    let mut cluster = cluster_with_writes();
     cluster.kill(3);
     damage(&cluster, 3, |frames| *frames.iter().rfind(|(_, len)| *len == 14).unwrap());
     // Seals repeat the vote.
@@ -92,12 +99,8 @@ fn d8_a_server_whose_vote_is_damaged_is_reset_and_rejoins() {
         damage(&cluster, 3, |_| seal);
     }
     cluster.start_server(3);
-    let remark = wait_for("server 3 to report its reset", || repair_remark(&cluster, 3));
-    assert!(remark.contains("aside-1"), "{remark}");
-    wait_for("server 3 to be a member again", || {
-        let rejoining = cluster.data_dir().join("server-3/rejoining");
-        (!rejoining.exists()).then_some(())
-    });
+    expect_remark(&cluster, 3, &["aside-1"]);
+    wait_until_rejoined(&cluster, 3);
     assert!(cluster.data_dir().join("server-3/aside-1/segment-0000000000000001").exists());
     check_writes_and_quorum(&mut cluster, 3);
 }
@@ -105,37 +108,29 @@ fn d8_a_server_whose_vote_is_damaged_is_reset_and_rejoins() {
 /// A server that stops cleanly stores where its log ends, so that damage there is not mistaken for a torn write.
 #[test]
 fn d10_damage_in_the_last_block_is_repaired() {
-    let mut cluster = Cluster::start(3);
-    put_all(&cluster);
-    cluster.converged();
+    let mut cluster = cluster_with_writes();
     let id = (1..=3).find(|id| *id != cluster.leader()).unwrap();
     // An idle server seals its log.
     std::thread::sleep(std::time::Duration::from_millis(500));
     cluster.kill(id);
     damage(&cluster, id, |frames| *frames.iter().rfind(|(_, len)| *len > SEAL).unwrap());
     cluster.start_server(id);
-    let remark = wait_for("the server to report its repair", || repair_remark(&cluster, id));
-    assert!(remark.contains("repaired: damage in 1 place; 1 blocks from server"), "{remark}");
+    expect_remark(&cluster, id, &["repaired: damage in 1 place; 1 blocks from server"]);
     check_writes_and_quorum(&mut cluster, id);
 }
 
 #[test]
 fn d2_a_damaged_server_waits_for_the_others() {
-    let mut cluster = Cluster::start(3);
-    put_all(&cluster);
-    cluster.converged();
-    for id in 1..=3 {
-        cluster.kill(id);
-    }
-    damage(&cluster, 3, |frames| frames.iter().copied().filter(|(_, len)| *len > SEAL).nth(20).unwrap());
-    let mut waiting = cluster.server_command(3).spawn().unwrap();
-    wait_for("server 3 to refuse clients", || cluster.statuses().is_empty().then_some(()));
-    assert!(waiting.try_wait().unwrap().is_none(), "it ended");
+    let mut cluster = cluster_with_writes();
+    cluster.kill_all();
+    damage_block(&cluster, 3, 20);
+    cluster.start_damaged_server(3);
+    wait_until("server 3 to refuse clients", || cluster.statuses().is_empty());
+    assert!(cluster.server_mut(3).child.try_wait().unwrap().is_none(), "it ended");
     cluster.start_server(1);
     cluster.start_server(2);
-    wait_for("server 3 to report its repair", || repair_remark(&cluster, 3));
-    waiting.kill().unwrap();
-    waiting.wait().unwrap();
+    expect_remark(&cluster, 3, REPAIRED);
+    cluster.kill(3);
     cluster.start_server(3);
     check_writes_and_quorum(&mut cluster, 3);
 }
@@ -143,17 +138,14 @@ fn d2_a_damaged_server_waits_for_the_others() {
 /// The third server cannot become the leader alone, and does not know which of its blocks are committed.
 #[test]
 fn d2_two_damaged_servers_of_three_are_repaired_from_the_third() {
-    let mut cluster = Cluster::start(3);
-    put_all(&cluster);
-    cluster.converged();
-    (1..=3).for_each(|id| cluster.kill(id));
+    let mut cluster = cluster_with_writes();
+    cluster.kill_all();
     for (id, nth) in [(2, 15), (3, 20)] {
-        damage(&cluster, id, |frames| frames.iter().copied().filter(|(_, len)| *len > SEAL).nth(nth).unwrap());
+        damage_block(&cluster, id, nth);
     }
     (1..=3).for_each(|id| cluster.start_server(id));
     for id in [2, 3] {
-        let remark = wait_for("a damaged server to report its repair", || repair_remark(&cluster, id));
-        assert!(remark.contains("damage in 1 place") && remark.contains("from server"), "{remark}");
+        expect_remark(&cluster, id, REPAIRED);
     }
     check_writes_and_quorum(&mut cluster, 2);
 }
@@ -161,17 +153,14 @@ fn d2_two_damaged_servers_of_three_are_repaired_from_the_third() {
 /// No server can start before it is repaired, but each block has two intact copies.
 #[test]
 fn d14_three_servers_with_different_damage_repair_each_other() {
-    let mut cluster = Cluster::start(3);
-    put_all(&cluster);
-    cluster.converged();
-    (1..=3).for_each(|id| cluster.kill(id));
+    let mut cluster = cluster_with_writes();
+    cluster.kill_all();
     for (id, nth) in [(1, 10), (2, 15), (3, 20)] {
-        damage(&cluster, id, |frames| frames.iter().copied().filter(|(_, len)| *len > SEAL).nth(nth).unwrap());
+        damage_block(&cluster, id, nth);
     }
     (1..=3).for_each(|id| cluster.start_damaged_server(id));
     for id in 1..=3 {
-        let remark = wait_for("a damaged server to report its repair", || repair_remark(&cluster, id));
-        assert!(remark.contains("damage in 1 place") && remark.contains("from server"), "{remark}");
+        expect_remark(&cluster, id, REPAIRED);
     }
     check_writes_and_quorum(&mut cluster, 2);
 }
@@ -179,45 +168,31 @@ fn d14_three_servers_with_different_damage_repair_each_other() {
 /// The server still has the files open, so it could read and write them.
 #[test]
 fn d12_a_log_that_is_deleted_while_its_server_runs_is_restored() {
-    let mut cluster = Cluster::start(3);
-    put_all(&cluster);
-    cluster.converged();
+    let mut cluster = cluster_with_writes();
     std::fs::remove_file(segment(&cluster, 3)).unwrap();
-    let remark = wait_for("server 3 to report its reset", || repair_remark(&cluster, 3));
-    assert!(remark.contains("the files of the log are gone"), "{remark}");
-    wait_for("server 3 to be a member again", || {
-        let rejoining = cluster.data_dir().join("server-3/rejoining");
-        (!rejoining.exists()).then_some(())
-    });
+    expect_remark(&cluster, 3, &["the files of the log are gone"]);
+    wait_until_rejoined(&cluster, 3);
     check_writes_and_quorum(&mut cluster, 3);
 }
 
 #[test]
 fn d2_a_block_that_is_damaged_while_its_server_runs_is_found_by_the_scrubber() {
-    let mut cluster = Cluster::start(3);
-    put_all(&cluster);
-    cluster.converged();
-    let process = cluster.pid(3);
-    let path = segment(&cluster, 3);
-    let bytes = std::fs::read(&path).unwrap();
-    let (at, len) = frames(&bytes).into_iter().filter(|(_, len)| *len > SEAL).nth(20).unwrap();
-    let byte = at + 24 + len / 2;
-    let file = std::fs::File::options().write(true).open(&path).unwrap();
-    file.write_all_at(&[bytes[byte] ^ 4], byte as u64).unwrap();
-    let remark = wait_for("server 3 to report its repair", || repair_remark(&cluster, 3));
-    assert!(remark.contains("damage in 1 place") && remark.contains("from server"), "{remark}");
-    assert_eq!(cluster.pid(3), process);
+    let mut cluster = cluster_with_writes();
+    let process = cluster.server(3).child.id();
+    damage_block(&cluster, 3, 20);
+    expect_remark(&cluster, 3, REPAIRED);
+    assert_eq!(cluster.server(3).child.id(), process);
     let has_scrubbed = |status: &Value| status["remarks"].to_string().contains("no damage in");
-    wait_for("every server to have scrubbed", || {
+    wait_until("every server to have scrubbed", || {
         let statuses = cluster.statuses();
-        (statuses.len() == 3 && statuses.iter().all(has_scrubbed)).then_some(())
+        statuses.len() == 3 && statuses.iter().all(has_scrubbed)
     });
     check_writes_and_quorum(&mut cluster, 3);
 }
 
 /// The snapshot is valid, but contains a wrong state.
 fn alter_state(cluster: &Cluster, id: u16) {
-    let disk = FileDisk::open(cluster.data_dir().join(format!("server-{id}")), || {}).unwrap();
+    let disk = FileDisk::open(cluster.server_dir(id), || {}).unwrap();
     let initial_members = Configuration::new((1..=3).map(NodeId));
     let mut log =
         BlockLog::open(disk, ClusterId::from_name("example"), initial_members, LogOptions::default()).unwrap();
@@ -243,22 +218,20 @@ fn alter_state(cluster: &Cluster, id: u16) {
     for (id, op) in [(1, WriteOp::SnapshotChunk(chunk.into())), (2, install)] {
         log.write(Write { id: WriteId(id), op }).unwrap();
     }
-    wait_for("the snapshot to be durable", || (log.persisted().unwrap() == WriteId(2)).then_some(()));
+    wait_until("the snapshot to be durable", || log.persisted().unwrap() == WriteId(2));
 }
 
 /// Rebuilding the state does not help, because the snapshot is wrong too.
 #[test]
 fn i12_a_server_with_a_wrong_state_rebuilds_it_and_is_then_reset() {
-    let mut cluster = Cluster::start(3);
-    put_all(&cluster);
-    cluster.converged();
+    let mut cluster = cluster_with_writes();
     cluster.kill(3);
     alter_state(&cluster, 3);
     cluster.start_server(3);
     // States are compared every 1,024 entries. A comparison may be skipped when the leader changes.
     let script: String = (0..1_100).map(|n| format!("put 'more' {n}\n")).collect();
     let remarks = || {
-        assert!(cluster.script(1, &["--timeout=60s"], &script).status.success());
+        cluster.script(1, &["--timeout=60s"], &script).code(0);
         let status = cluster.statuses().into_iter().find(|status| status["server"] == 3)?;
         let remarks = status["remarks"].to_string();
         remarks.contains("aside-1").then_some(remarks)
@@ -266,9 +239,6 @@ fn i12_a_server_with_a_wrong_state_rebuilds_it_and_is_then_reset() {
     let remarks = wait_for("server 3 to be reset", remarks);
     assert!(remarks.contains("rebuilding it from the files"), "{remarks}");
     assert!(remarks.contains("the state rebuilt from its files was also wrong"), "{remarks}");
-    wait_for("server 3 to be a member again", || {
-        let rejoining = cluster.data_dir().join("server-3/rejoining");
-        (!rejoining.exists()).then_some(())
-    });
+    wait_until_rejoined(&cluster, 3);
     check_writes_and_quorum(&mut cluster, 3);
 }

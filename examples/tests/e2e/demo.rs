@@ -2,18 +2,23 @@
 
 use std::process::Command;
 
-use crate::support::{Cluster, run_program, wait_for};
+use rustix::process::Signal;
 
-fn demo(cluster: &Cluster, script: &str) -> crate::support::ProgramOutput {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cluster"));
+use crate::support::{Cluster, Process, program, run_program, wait_until};
+
+pub fn demo_command(cluster: &Cluster) -> Command {
+    let mut command = program("cluster");
     command.arg("--data-dir").arg(cluster.data_dir()).arg(format!("--base-port={}", cluster.base_port));
-    run_program(&mut command, script)
+    command
 }
 
 #[test]
 fn the_demo_continues_after_a_server_is_killed() {
     let cluster = Cluster::new(3);
-    let ran = demo(&cluster, "put 'a' 1\nkill 1\nput 'a' 2\nget 'a'\nservers\nstart 1\nget 'a'\nexit\n");
+    let ran = run_program(
+        &mut demo_command(&cluster),
+        "put 'a' 1\nkill 1\nput 'a' 2\nget 'a'\nservers\nstart 1\nget 'a'\nexit\n",
+    );
     assert!(ran.status.success(), "{}{}", ran.stdout, ran.stderr);
     assert!(ran.stdout.contains(" leads"), "{}", ran.stdout);
     assert_eq!(ran.stdout.matches("success").count(), 2, "{}", ran.stdout);
@@ -25,24 +30,19 @@ fn the_demo_continues_after_a_server_is_killed() {
 fn the_demo_continues_after_links_are_cut_and_servers_are_paused() {
     let cluster = Cluster::new(3);
     let script = "put 'a' 1\ncut 1 2\ncut 1 3\nput 'a' 2\nget 'a'\nrestore 1 2\nrestore 1 3\npause 2\nput 'a' 3\nresume 2\nget 'a'\n";
-    let ran = demo(&cluster, script);
-    assert!(ran.status.success(), "{}{}", ran.stdout, ran.stderr);
+    let ran = run_program(&mut demo_command(&cluster), script).code(0);
     assert_eq!(ran.stdout.matches("success").count(), 3, "{}{}", ran.stdout, ran.stderr);
 }
 
 #[test]
 fn the_servers_of_the_demo_end_when_it_is_killed() {
     let cluster = Cluster::new(3);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cluster"));
-    command.arg("--data-dir").arg(cluster.data_dir()).arg(format!("--base-port={}", cluster.base_port));
-    command.stdin(std::process::Stdio::piped()).stdout(std::process::Stdio::null());
-    let mut child = command.spawn().unwrap();
+    let demo = Process::start(&mut demo_command(&cluster));
     cluster.leader();
-    child.kill().unwrap();
-    child.wait().unwrap();
-    wait_for("the servers' ports to be free again", || {
+    demo.signal(Signal::KILL);
+    wait_until("the servers' ports to be free again", || {
         let free = |id: u16| std::net::TcpListener::bind(("127.0.0.1", cluster.base_port + id)).is_ok();
-        (1..=3).all(free).then_some(())
+        (1..=3).all(free)
     });
 }
 
@@ -59,24 +59,19 @@ fn the_transcript_in_the_readme_is_real() {
         .map(|line| line.replace(" ./data", " DIR"));
     let script: String = commands.map(|command| format!("{command}\n")).collect();
     let cluster = Cluster::new(3);
-    let ran = demo(&cluster, &script);
+    let ran = run_program(&mut demo_command(&cluster), &script);
     let directory = cluster.data_dir().display().to_string();
     let printed = ran.stdout.lines().map(|line| line.replace(&directory, "DIR"));
-    let without_numbers = |lines: Vec<String>| -> Vec<String> {
-        let numbers = |line: &String| -> String {
-            let origin = line.find("(server").or(line.find("server")).unwrap_or(line.len());
-            let (result, origin) = line.split_at(origin);
-            result.to_owned() + &origin.replace(|c: char| c.is_ascii_digit(), "")
-        };
-        lines.iter().map(numbers).collect()
+    let without_numbers = |line: String| {
+        let (result, origin) = line.split_at(line.find("(server").or(line.find("server")).unwrap_or(line.len()));
+        result.to_owned() + &origin.replace(|c: char| c.is_ascii_digit(), "")
     };
-    assert_eq!(without_numbers(printed.collect()), without_numbers(shown.collect()), "{}", ran.stderr);
+    assert!(printed.map(without_numbers).eq(shown.map(without_numbers)), "{ran:?}");
 }
 
 #[test]
 fn the_demo_does_not_start_on_ports_that_are_in_use() {
     let cluster = Cluster::start(3);
-    let ran = demo(&cluster, "exit\n");
-    assert_eq!(ran.status.code(), Some(1), "{}", ran.stdout);
+    let ran = run_program(&mut demo_command(&cluster), "exit\n").code(1);
     assert!(ran.stderr.contains(&format!("port {} cannot be used", cluster.base_port + 1)), "{}", ran.stderr);
 }

@@ -1,13 +1,13 @@
 //! Crashes, cut links and retries: no acknowledged write is lost, and none is applied twice.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::Write as _;
 use std::process::Stdio;
-use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, Process, wait_for, wait_until};
 
 #[test]
 fn the_cluster_continues_after_the_leader_is_killed() {
@@ -25,22 +25,11 @@ fn the_cluster_continues_after_the_leader_is_killed() {
 #[test]
 fn no_write_is_lost_when_all_servers_are_killed_and_restarted() {
     let mut cluster = Cluster::start(3);
-    let script: String = (0..100).map(|n| format!("put {n} {n}\n")).collect();
-    assert!(cluster.script(1, &[], &script).status.success());
+    cluster.put_numbers(100, &[]);
     let before = cluster.converged();
-    for id in 1..=3 {
-        cluster.kill(id);
-    }
-    for id in 1..=3 {
-        cluster.start_server(id);
-    }
-    let lines =
-        cluster.script(2, &["--timeout=30s"], &(0..100).map(|n| format!("get {n}\n")).collect::<String>()).lines();
-    assert_eq!(lines.len(), 100);
-    assert!(
-        lines.iter().zip(0..).all(|(line, n): (&Value, u32)| line["result"].as_str() == Some(&n.to_string())),
-        "{lines:?}"
-    );
+    cluster.kill_all();
+    (1..=3).for_each(|id| cluster.start_server(id));
+    cluster.assert_stored("--timeout=30s", (0..100).zip(0..));
     let after = cluster.converged();
     assert!(after["last"].as_u64() > before["last"].as_u64());
 }
@@ -64,22 +53,22 @@ fn a_minority_serves_neither_reads_nor_writes() {
 
 #[test]
 fn an_isolated_leader_is_replaced_and_becomes_a_follower() {
-    let mut cluster = Cluster::start(3);
+    let cluster = Cluster::start(3);
     cluster.client(1, &["put", "'a'", "1"]).ok();
     let old = cluster.leader();
     let base_port = cluster.base_port;
     let others: Vec<u16> = (1..=3).filter(|id| *id != old).collect();
     for other in &others {
-        cluster.console(old, &format!("failLink {}", base_port + other), |line| line.ends_with("cut"));
+        cluster.server(old).console(format!("failLink {}", base_port + other), |line| line.ends_with("cut"));
     }
     cluster.client(1, &["put", "'a'", "2"]).ok();
     let leaders = || cluster.statuses().into_iter().filter(|status| status["role"] == "leader");
-    wait_for("the old leader to step down", || {
+    wait_until("the old leader to step down", || {
         let leaders: Vec<Value> = leaders().collect();
-        (leaders.len() == 1 && leaders[0]["server"] != old).then_some(())
+        leaders.len() == 1 && leaders[0]["server"] != old
     });
     for other in &others {
-        cluster.console(old, &format!("fixLink {}", base_port + other), |line| line.ends_with("restored"));
+        cluster.server(old).console(format!("fixLink {}", base_port + other), |line| line.ends_with("restored"));
     }
     cluster.converged();
     assert_eq!(cluster.client(1, &["get", "'a'"]).ok()["result"], "2");
@@ -87,25 +76,20 @@ fn an_isolated_leader_is_replaced_and_becomes_a_follower() {
 
 #[test]
 fn a_client_without_a_link_to_the_leader_cannot_write() {
-    let mut cluster = Cluster::start(3);
+    let cluster = Cluster::start(3);
     let leader = cluster.leader();
-    cluster.console(leader, "failLink 7005", |line| line.ends_with("cut"));
+    cluster.server(leader).console("failLink 7005", |line| line.ends_with("cut"));
     let put = cluster.client(5, &["--timeout=1s", "put", "1", "1"]);
     assert!(!put.status.success(), "the leader receives nothing from client 5: {}", put.stdout);
     cluster.client(6, &["put", "1", "2"]).ok();
-    cluster.console(leader, "fixLink 7005", |line| line.ends_with("restored"));
+    cluster.server(leader).console("fixLink 7005", |line| line.ends_with("restored"));
     cluster.client(5, &["put", "1", "3"]).ok();
     assert_eq!(cluster.client(6, &["get", "1"]).ok()["result"], "3");
 }
 
 #[test]
 fn a_cluster_with_delayed_messages_elects_a_leader_and_serves_clients() {
-    let mut cluster = Cluster::new(3);
-    cluster.options.push("--delay-ms=200");
-    for id in 1..=3 {
-        cluster.start_server(id);
-    }
-    cluster.leader();
+    let cluster = Cluster::start_with(3, &["--delay-ms=200"]);
     cluster.client(1, &["put", "'a'", "1"]).ok();
     assert_eq!(cluster.client(2, &["get", "'a'"]).ok()["result"], "1");
 }
@@ -116,14 +100,14 @@ fn a_server_continues_when_its_standard_error_is_blocked() {
     let cluster = Cluster::new(1);
     let (_unread, mut full) = std::io::pipe().unwrap();
     full.write_all(&[b'.'; PIPE_BYTES]).unwrap();
-    let mut server = cluster.server_command(1).stdout(Stdio::null()).stderr(full).spawn().unwrap();
+    let mut server =
+        cluster.server_command(1).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(full).spawn().unwrap();
     let put = cluster.client(1, &["--timeout=20s", "put", "'a'", "1"]);
     for _ in 0..3 {
         drop(std::net::TcpStream::connect(("127.0.0.1", cluster.base_port + 1)));
     }
     let get = cluster.client(1, &["--timeout=20s", "get", "'a'"]);
-    let pid = rustix::process::Pid::from_raw(server.id() as i32).unwrap();
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+    kill_process(Pid::from_child(&server), Signal::TERM).unwrap();
     wait_for("the server to end", || server.try_wait().unwrap());
     assert!(put.status.success() && get.status.success(), "{}{}", put.stdout, get.stdout);
 
@@ -159,8 +143,7 @@ fn a_leader_that_stops_transfers_leadership_first() {
     cluster.client(1, &["put", "'a'", "1"]).ok();
     cluster.converged();
     let old = cluster.leader();
-    let pid = rustix::process::Pid::from_raw(cluster.pid(old) as i32).unwrap();
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+    cluster.server(old).signal(Signal::TERM);
     assert_eq!(cluster.wait_for_exit(old).code(), Some(0));
     let now = cluster.statuses();
     let leader = now.iter().find(|status| status["role"] == "leader");
@@ -169,16 +152,15 @@ fn a_leader_that_stops_transfers_leadership_first() {
 
 #[test]
 fn a_paused_leader_serves_no_stale_read_when_it_resumes() {
-    let mut cluster = Cluster::start(3);
+    let cluster = Cluster::start(3);
     cluster.client(1, &["put", "'a'", "1"]).ok();
     let old = cluster.leader();
-    let pid = rustix::process::Pid::from_raw(cluster.pid(old) as i32).unwrap();
-    rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
+    cluster.server(old).signal(Signal::STOP);
     cluster.client(1, &["--timeout=30s", "put", "'a'", "2"]).ok();
-    rustix::process::kill_process(pid, rustix::process::Signal::CONT).unwrap();
+    cluster.server(old).signal(Signal::CONT);
     assert_eq!(cluster.client(2, &["get", "'a'"]).ok()["result"], "2", "no stale read after SIGCONT");
     cluster.converged();
-    let chain = cluster.console(old, "print depth", |_| true);
+    let chain = cluster.server(old).console("print depth", |_| true);
     assert_eq!(chain.len(), 1);
 }
 
@@ -189,36 +171,17 @@ fn c1_no_increment_of_a_counter_is_applied_twice() {
     let mut cluster = Cluster::start(3);
     cluster.client(1, &["put", "'n'", "0"]).ok();
     let script: String = (0..STEPS).map(|n| format!("cas 'n' {n} {}\n", n + 1)).collect();
-    let commands: Vec<_> = [1, 2].map(|id| cluster.client_command(id)).into();
-    let (progress, steps) = mpsc::channel();
-    let clients: Vec<_> = commands
-        .into_iter()
-        .map(|mut command| {
-            let (script, progress) = (script.clone(), progress.clone());
-            std::thread::spawn(move || {
-                let mut child = command.args(["--keep-going", "--timeout=30s"]).spawn().unwrap();
-                let mut stdin = child.stdin.take().unwrap();
-                let writer = std::thread::spawn(move || stdin.write_all(script.as_bytes()).unwrap());
-                let mut lines = Vec::new();
-                for line in BufReader::new(child.stdout.take().unwrap()).lines() {
-                    lines.push(serde_json::from_str::<Value>(&line.unwrap()).unwrap());
-                    let _ = progress.send(());
-                }
-                writer.join().unwrap();
-                child.wait().unwrap();
-                lines
-            })
-        })
-        .collect();
-    for _ in 0..3 {
-        for _ in 0..STEPS / 3 {
-            steps.recv_timeout(Duration::from_secs(60)).expect("the clients make progress");
-        }
+    let start = |id| Process::start(cluster.client_command(id).args(["--keep-going", "--timeout=30s"]));
+    let clients = [1, 2].map(start);
+    clients.iter().for_each(|client| client.send(&script));
+    for round in 1..=3 {
+        let answered = || clients.iter().map(|client| client.output().len() as u32).sum::<u32>();
+        wait_until("the clients to make progress", || answered() >= round * STEPS / 3);
         let leader = cluster.leader();
         cluster.kill(leader);
         cluster.start_server(leader);
     }
-    let results: Vec<Vec<Value>> = clients.into_iter().map(|client| client.join().unwrap()).collect();
+    let results = clients.map(Process::answers);
     let count = |field: &str| results.iter().flatten().filter(|line| line[field] == true).count() as u64;
     let (taken, unknown) = (count("ok"), count("unknown"));
     let value: u64 = cluster.client(3, &["get", "'n'"]).ok()["result"].as_str().unwrap().parse().unwrap();
@@ -240,18 +203,15 @@ fn p2_acknowledged_writes_survive_crashes_of_the_leader() {
 fn one_run(run: u32, crash_interval: Duration) {
     const WRITES: u64 = 200;
     let mut cluster = Cluster::start(3);
-    let mut client = cluster.client_command(1).args(["--keep-going", "--timeout=30s"]).spawn().unwrap();
-    let (mut stdin, stdout) = (client.stdin.take().unwrap(), client.stdout.take().unwrap());
-    let answers = std::thread::spawn(move || -> Vec<Value> {
-        BufReader::new(stdout).lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect()
-    });
+    let client = Process::start(cluster.client_command(1).args(["--keep-going", "--timeout=30s"]));
     // Spread the writes over the crashes.
     let pause = crash_interval * 5 / WRITES as u32;
     let writer = std::thread::spawn(move || {
         for n in 0..WRITES {
-            writeln!(stdin, "put {n} 'value {n}'").unwrap();
+            client.send(format!("put {n} 'value {n}'"));
             std::thread::park_timeout(pause);
         }
+        client
     });
     let mut crashes = 0;
     while !writer.is_finished() {
@@ -261,24 +221,14 @@ fn one_run(run: u32, crash_interval: Duration) {
         cluster.start_server(leader);
         crashes += 1;
     }
-    writer.join().unwrap();
-    let answers = answers.join().unwrap();
-    client.wait().unwrap();
+    let answers = writer.join().unwrap().answers();
     assert_eq!(answers.len() as u64, WRITES);
     let acknowledged: Vec<u64> = (0..WRITES).filter(|n| answers[*n as usize]["ok"] == true).collect();
-    let gets: String = acknowledged.iter().map(|n| format!("get {n}\n")).collect();
-    let found = cluster.script(2, &["--timeout=30s"], &gets).lines();
-    for (line, n) in found.iter().zip(&acknowledged) {
-        assert_eq!(line["result"], format!("'value {n}'"), "write {n} was acknowledged");
-    }
-    assert_eq!(found.len(), acknowledged.len());
+    cluster.assert_stored("--timeout=30s", acknowledged.iter().map(|n| (n.to_string(), format!("'value {n}'"))));
     let last = cluster.converged();
     let end = last["last"].to_string();
-    let mut chains = Vec::new();
-    for id in 1..=3 {
-        let head = format!("  hash {}", last["head"].as_str().unwrap());
-        chains.push(cluster.console(id, "print blockchain", |line| line == head));
-    }
+    let head = format!("  hash {}", last["head"].as_str().unwrap());
+    let chains = [1, 2, 3].map(|id| cluster.server(id).console("print blockchain", |line| line == head));
     assert!(chains[0] == chains[1] && chains[1] == chains[2], "all hashes are equal at equal height");
     for n in 0..WRITES {
         let write = format!(") put {n} 'value {n}'");

@@ -4,11 +4,11 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{ProgramOutput, free_ports, run_program, wait_for};
+use crate::support::{Process, ProgramOutput, free_ports, program, run_program, wait_for};
 
 const SERVERS: [u16; 3] = [1, 2, 3];
 
@@ -17,7 +17,7 @@ const CLIENT: u16 = 4;
 
 /// Namespaces `raft-N` on one switch, with the addresses 10.77.0.N and the names dbN.
 struct Hosts {
-    servers: Vec<Child>,
+    servers: Vec<Process>,
     dir: tempfile::TempDir,
 }
 
@@ -46,8 +46,8 @@ impl Hosts {
             run("ip", &format!("-n raft-{host} address add 10.77.0.{host}/24 dev eth0"));
             run("ip", &format!("-n raft-{host} link set eth0 up"));
         }
-        let mut command = Command::new(env!("CARGO_BIN_EXE_server"));
-        let created = run_program(command.arg("certs").arg(hosts.dir.path().join(CERTIFICATES)).arg(PEERS), "");
+        let created =
+            run_program(program("server").arg("certs").arg(hosts.dir.path().join(CERTIFICATES)).arg(PEERS), "");
         assert!(created.status.success(), "{}", created.stderr);
         hosts
     }
@@ -55,7 +55,6 @@ impl Hosts {
     fn command(&self, host: u16, program: &str) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &format!("raft-{host}"), program]);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
@@ -65,20 +64,15 @@ impl Hosts {
 
     fn start_server(&mut self, id: u16) {
         let mut command = self.command(id, env!("CARGO_BIN_EXE_server"));
-        command.args([
-            &id.to_string(),
-            PEERS,
-            &self.tls(&format!("server-{id}")),
-            &format!("--listen=0.0.0.0:{}", 8000 + id),
-        ]);
-        command.arg("--data-dir").arg(self.dir.path()).stdout(Stdio::null()).stderr(Stdio::null());
-        self.servers.push(command.spawn().unwrap());
+        command.args([&id.to_string(), PEERS, &self.tls(&format!("server-{id}"))]);
+        command.arg(format!("--listen=0.0.0.0:{}", 8000 + id)).arg("--data-dir").arg(self.dir.path());
+        self.servers.push(Process::start(&mut command));
     }
 
     fn client(&self, words: &[&str]) -> ProgramOutput {
         let mut command = self.command(CLIENT, env!("CARGO_BIN_EXE_client"));
         command.args(["1", PEERS, &self.tls("client-1"), "-o", "json"]).args(words);
-        run_program(command.stdin(Stdio::piped()), "")
+        run_program(&mut command, "")
     }
 
     fn leader(&self) -> u16 {
@@ -93,10 +87,7 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for server in &mut self.servers {
-            let _ = server.kill();
-            let _ = server.wait();
-        }
+        self.servers.clear();
         for host in (1..=CLIENT).map(|host| host.to_string()).chain(["switch".into()]) {
             let _ = Command::new("ip").args(["netns", "delete", &format!("raft-{host}")]).status();
             let _ = std::fs::remove_dir_all(format!("/etc/netns/raft-{host}"));
@@ -111,9 +102,7 @@ const PEERS: &str = "--peers=1=db1:8001,2=db2:8002,3=db3:8003";
 
 #[test]
 fn a_server_is_not_open_to_other_machines_by_mistake() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_server"));
-    let output = run_program(command.args(["1", "--listen=0.0.0.0:0"]), "");
-    assert!(!output.status.success() && output.stderr.contains("add --insecure"), "{}", output.stderr);
+    run_program(program("server").args(["1", "--listen=0.0.0.0:0"]), "").code(1).logs("add --insecure");
 }
 
 #[test]

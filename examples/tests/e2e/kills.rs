@@ -4,17 +4,12 @@
 //! cargo test --release -p raft-examples --test e2e kills -- --ignored --nocapture    # KILLS=200, some minutes
 //! ```
 
-use std::hash::{BuildHasher as _, RandomState};
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::Child;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, Process, random_below, wait_for};
 
 const WRITERS: u64 = 3;
 
@@ -24,56 +19,23 @@ const LONG_BYTES: usize = 48 << 10;
 
 const IN_FLIGHT: u64 = 4;
 
-struct Writer {
-    number: u64,
-    process: Child,
-    sender: JoinHandle<u64>,
-    answers: JoinHandle<Vec<bool>>,
-}
-
-impl Writer {
-    fn start(cluster: &Cluster, number: u64, stop: &Arc<AtomicBool>) -> Self {
-        let mut command = cluster.client_command(number as u16);
-        let mut process = command.args(["--keep-going", "--timeout=60s"]).spawn().unwrap();
-        let (mut stdin, stdout) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
-        let answered = Arc::new(AtomicU64::new(0));
-        let answers = {
-            let answered = Arc::clone(&answered);
-            std::thread::spawn(move || {
-                let read = |line: std::io::Result<String>| {
-                    let line: Value = serde_json::from_str(&line.unwrap()).unwrap();
-                    answered.fetch_add(1, Ordering::Relaxed);
-                    line["ok"] == true
-                };
-                BufReader::new(stdout).lines().map(read).collect()
-            })
-        };
-        let stop = Arc::clone(stop);
-        let sender = std::thread::spawn(move || {
-            let mut sent = 0;
-            while !stop.load(Ordering::Relaxed) {
-                if sent < answered.load(Ordering::Relaxed) + IN_FLIGHT {
-                    writeln!(stdin, "{}", write(number, sent)).unwrap();
-                    sent += 1;
-                }
-                std::thread::park_timeout(Duration::from_millis(4));
+/// Writes until `stop` is set. Returns the numbers of the acknowledged writes, and how many were not acknowledged.
+fn start_writer(cluster: &Cluster, writer: u64, stop: Arc<AtomicBool>) -> JoinHandle<(Vec<u64>, u64)> {
+    let client = Process::start(cluster.client_command(writer as u16).args(["--keep-going", "--timeout=60s"]));
+    std::thread::spawn(move || {
+        let mut sent = 0;
+        while !stop.load(Ordering::Relaxed) {
+            if sent < client.output().len() as u64 + IN_FLIGHT {
+                client.send(write(writer, sent));
+                sent += 1;
             }
-            sent
-        });
-        Self { number, process, sender, answers }
-    }
-
-    /// Returns the number of the client, the numbers of its acknowledged writes, and how many writes were not
-    /// acknowledged.
-    fn stop(mut self) -> (u64, Vec<u64>, u64) {
-        let sent = self.sender.join().unwrap();
-        let answers = self.answers.join().unwrap();
-        self.process.wait().unwrap();
+            std::thread::park_timeout(Duration::from_millis(4));
+        }
+        let answers = client.answers();
         assert_eq!(answers.len() as u64, sent, "each write has a reply");
-        let acknowledged: Vec<u64> = (0..sent).filter(|n| answers[*n as usize]).collect();
-        let others = sent - acknowledged.len() as u64;
-        (self.number, acknowledged, others)
-    }
+        let (acknowledged, others): (Vec<u64>, _) = (0..sent).partition(|n| answers[*n as usize]["ok"] == true);
+        (acknowledged, others.len() as u64)
+    })
 }
 
 fn is_long(n: u64) -> bool {
@@ -99,18 +61,9 @@ fn kill_some(cluster: &mut Cluster, kill: u64) {
     second.iter().for_each(|id| cluster.start_server(*id));
 }
 
-pub fn random_below(end: u64) -> u64 {
-    RandomState::new().hash_one(()) % end
-}
-
 fn check_writes(cluster: &Cluster, writer: u64, acknowledged: &[u64]) -> usize {
-    let short: Vec<u64> = acknowledged.iter().copied().filter(|n| !is_long(*n)).collect();
-    let gets: String = short.iter().map(|n| format!("get ({writer}, {n})\n")).collect();
-    let found = cluster.script(900, &["--timeout=60s"], &gets).lines();
-    assert_eq!(found.len(), short.len());
-    for (line, n) in found.iter().zip(&short) {
-        assert_eq!(line["result"], n.to_string(), "write {n} of client {writer} was acknowledged");
-    }
+    let short = acknowledged.iter().filter(|n| !is_long(**n));
+    cluster.assert_stored("--timeout=60s", short.map(|n| (format!("({writer}, {n})"), n.to_string())));
     // The key of the long writes has the last acknowledged value, or that of a later write whose outcome is unknown.
     let last = acknowledged.iter().rfind(|n| is_long(**n)).unwrap();
     let value = cluster.client(900, &["get", &format!("'long {writer}'")]).ok()["result"].to_string();
@@ -120,7 +73,7 @@ fn check_writes(cluster: &Cluster, writer: u64, acknowledged: &[u64]) -> usize {
 }
 
 fn names(cluster: &Cluster, id: u16) -> Vec<String> {
-    let files = std::fs::read_dir(cluster.data_dir().join(format!("server-{id}"))).unwrap();
+    let files = std::fs::read_dir(cluster.server_dir(id)).unwrap();
     files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
 }
 
@@ -129,12 +82,9 @@ fn names(cluster: &Cluster, id: u16) -> Vec<String> {
 fn p2_two_hundred_kills_under_load() {
     let kills: u64 = std::env::var("KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(200);
     let start = Instant::now();
-    let mut cluster = Cluster::new(3);
-    cluster.options.push("--snapshot-mib=2");
-    (1..=3).for_each(|id| cluster.start_server(id));
-    cluster.leader();
+    let mut cluster = Cluster::start_with(3, &["--snapshot-mib=2"]);
     let stop = Arc::new(AtomicBool::new(false));
-    let writers: Vec<Writer> = (1..=WRITERS).map(|number| Writer::start(&cluster, number, &stop)).collect();
+    let writers: Vec<_> = (1..=WRITERS).map(|number| start_writer(&cluster, number, stop.clone())).collect();
     for kill in 0..kills {
         kill_some(&mut cluster, kill);
         if kill % 20 == 19 {
@@ -142,10 +92,10 @@ fn p2_two_hundred_kills_under_load() {
         }
     }
     stop.store(true, Ordering::Relaxed);
-    let written: Vec<_> = writers.into_iter().map(Writer::stop).collect();
+    let written: Vec<_> = writers.into_iter().map(|writer| writer.join().unwrap()).collect();
     let last = cluster.converged();
-    let found: usize = written.iter().map(|(writer, n, _)| check_writes(&cluster, *writer, n)).sum();
-    let others: u64 = written.iter().map(|(_, _, others)| others).sum();
+    let found: usize = written.iter().zip(1..).map(|((n, _), writer)| check_writes(&cluster, writer, n)).sum();
+    let others: u64 = written.iter().map(|(_, others)| others).sum();
     // Each server has one snapshot, and has deleted the beginning of its log if the log was long enough.
     let is_pruned = |id| {
         let one_snapshot = || {

@@ -5,7 +5,7 @@ use raft_net_tcp::Notice;
 use raft_net_tcp::protocol::MemberRole;
 use serde_json::Value;
 
-use crate::support::{Cluster, ProgramOutput, run_program, wait_for};
+use crate::support::{Cluster, ProgramOutput, run_program, wait_for, wait_until};
 
 fn address(cluster: &Cluster, id: u16) -> String {
     format!("127.0.0.1:{}", cluster.base_port + id)
@@ -30,6 +30,24 @@ fn voters(cluster: &Cluster, line: &Value) -> Vec<u64> {
     votes.map(|member| member["server"].as_u64().unwrap()).collect()
 }
 
+/// A cluster of three in which a follower returns without its files. Also returns the leader, this follower, and the
+/// other one.
+fn cluster_with_a_lost_disk() -> (Cluster, [u16; 3]) {
+    let mut cluster = Cluster::start(3);
+    cluster.client(1, &["put", "'a'", "1"]).ok();
+    cluster.converged();
+    let leader = cluster.leader();
+    let [lost, other] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
+    cluster.kill(lost);
+    cluster.delete_files(lost);
+    cluster.start_server(lost);
+    let notice = Notice::Raft(Action::DiskReplaced { id: NodeId(lost.into()) }).to_string();
+    cluster.server(leader).wait_for_log(&notice);
+    cluster.server(lost).wait_for_log(&notice);
+    cluster.converged();
+    (cluster, [leader, lost, other])
+}
+
 /// The cluster has stored the address of the server that was added later.
 #[test]
 fn m11_a_stopped_cluster_starts_on_other_ports() {
@@ -38,7 +56,7 @@ fn m11_a_stopped_cluster_starts_on_other_ports() {
     cluster.client(1, &["--timeout=30s", "put", "'a'", "1"]).ok();
     add(&cluster, 4).ok();
     remove(&cluster, 3).ok();
-    [1, 2, 3, 4].into_iter().for_each(|id| cluster.kill(id));
+    cluster.kill_all();
     cluster.change_ports();
     let moved = format!("--moved=4={}", address(&cluster, 4));
     cluster.options.push(moved.leak());
@@ -53,33 +71,16 @@ fn m11_a_stopped_cluster_starts_on_other_ports() {
 
 #[test]
 fn m10_a_server_that_lost_its_files_does_not_count_until_it_is_added_again() {
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
-    cluster.converged();
-    let leader = cluster.leader();
-    let [lost, other] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
-    cluster.kill(lost);
-    cluster.delete_files(lost);
-    cluster.start_server(lost);
-    let notice = Notice::Raft(Action::DiskReplaced { id: NodeId(lost.into()) }).to_string();
-    cluster.wait_for_log(leader, &notice);
-    cluster.wait_for_log(lost, &notice);
-    cluster.converged();
+    let (mut cluster, [leader, lost, other]) = cluster_with_a_lost_disk();
     let members = cluster.client(9, &["members"]).ok();
     assert_eq!(voters(&cluster, &members).len(), 2, "{members}");
-    let again = add(&cluster, lost);
-    let error = again.lines()[0]["error"].to_string();
+    let error = add(&cluster, lost).code(1).error();
     assert!(error.contains(&format!("server {lost} has lost its disk")), "{error}");
-    assert_eq!(again.status.code(), Some(1));
     let statuses = cluster.statuses();
-    let reports_it = |status: &&Value| status["disks_lost"] == serde_json::json!([lost]);
-    assert_eq!(
-        statuses.iter().filter(reports_it).count(),
-        2,
-        "the leader and the server itself report it: {statuses:?}"
-    );
+    let reports = statuses.iter().filter(|status| status["disks_lost"] == serde_json::json!([lost])).count();
+    assert_eq!(reports, 2, "the leader and the server itself report it: {statuses:?}");
     for id in [leader, lost] {
-        cluster.console(id, "status", |line| line.ends_with("has lost its disk: remove it, then add it again"));
+        cluster.server(id).console("status", |line| line.ends_with("has lost its disk: remove it, then add it again"));
     }
 
     cluster.kill(other);
@@ -115,10 +116,10 @@ fn a_learner_becomes_a_voter_then_the_leader_and_stops_once_it_is_removed() {
 
     cluster.client(9, &["snapshot"]).ok();
     for id in 1..=4 {
-        cluster.wait_for_log(id, "compacted the log");
+        cluster.server(id).wait_for_log("compacted the log");
     }
     remove(&cluster, 4).ok();
-    cluster.wait_for_log(4, "was removed from the cluster");
+    cluster.server(4).wait_for_log("was removed from the cluster");
     assert!(cluster.wait_for_exit(4).success(), "a service manager must not start it again");
     // It still has its files.
     cluster.start_server(4);
@@ -128,16 +129,13 @@ fn a_learner_becomes_a_voter_then_the_leader_and_stops_once_it_is_removed() {
 #[test]
 fn a_new_server_replaces_a_failed_one() {
     let mut cluster = Cluster::with_spare_ports(3, 4);
-    (1..=3).for_each(|id| cluster.start_server(id));
-    cluster.leader();
+    cluster.start_all();
     cluster.client(1, &["put", "'a'", "1"]).ok();
 
     cluster.start_server(4);
     let added = add(&cluster, 4).ok();
     assert_eq!(voters(&cluster, &added), [1, 2, 3, 4]);
-    let again = add(&cluster, 4);
-    assert_eq!(again.status.code(), Some(1), "{}", again.stdout);
-    assert_eq!(again.lines()[0]["error"], Refusal::Unchanged.to_string());
+    assert_eq!(add(&cluster, 4).code(1).error(), Refusal::Unchanged.to_string());
     cluster.converged();
 
     let dead = cluster.leader();
@@ -164,8 +162,7 @@ fn a_new_server_replaces_a_failed_one() {
 #[test]
 fn m10_an_initial_member_that_lost_its_files_joins_instead_of_creating_a_second_cluster() {
     let mut cluster = Cluster::with_spare_ports(1, 3);
-    cluster.start_server(1);
-    cluster.leader();
+    cluster.start_all();
     cluster.client(1, &["put", "'a'", "1"]).ok();
     for id in [2, 3] {
         cluster.start_server(id);
@@ -210,17 +207,7 @@ fn a_client_redirected_to_a_failed_leader_tries_the_other_servers() {
 
 #[test]
 fn m10_members_are_listed_without_a_leader() {
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
-    cluster.converged();
-    let leader = cluster.leader();
-    let [lost, dead] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
-    cluster.kill(lost);
-    cluster.delete_files(lost);
-    cluster.start_server(lost);
-    let notice = Notice::Raft(Action::DiskReplaced { id: NodeId(lost.into()) }).to_string();
-    cluster.wait_for_log(lost, &notice);
-    cluster.converged();
+    let (mut cluster, [leader, lost, dead]) = cluster_with_a_lost_disk();
     cluster.kill(dead);
     let members = wait_for("the leader to step down", || {
         let members = cluster.client(9, &["members"]).ok();
@@ -234,7 +221,7 @@ fn m10_members_are_listed_without_a_leader() {
     assert!(text.contains(&MemberRole::Replaced.to_string()), "{text}");
     // Votes of the new disk are dropped in each election, but this is logged only once.
     for id in [leader, lost] {
-        let lines = cluster.log_line_count(id, &PeerFault::OtherIncarnation.to_string());
+        let lines = cluster.server(id).log_line_count(&PeerFault::OtherIncarnation.to_string());
         assert!(lines <= 1, "server {id} has logged it {lines} times");
     }
 }
@@ -243,14 +230,9 @@ fn m10_members_are_listed_without_a_leader() {
 #[test]
 fn errors_of_membership_commands_name_the_cause() {
     let mut cluster = Cluster::with_spare_ports(3, 4);
-    (1..=3).for_each(|id| cluster.start_server(id));
-    cluster.leader();
+    cluster.start_all();
     cluster.converged();
-    let error = |words: &[&str], code| {
-        let ran = cluster.client(9, words);
-        assert_eq!(ran.status.code(), Some(code), "{}", ran.stdout);
-        ran.lines()[0]["error"].as_str().unwrap().to_owned()
-    };
+    let error = |words: &[&str], code| cluster.client(9, words).code(code).error();
     let unknown = error(&["remove", "77"], 1);
     assert!(unknown.contains("server 77"), "{unknown}");
     let taken = error(&["add", "4", &address(&cluster, 2)], 1);
@@ -275,7 +257,7 @@ fn errors_of_membership_commands_name_the_cause() {
     for id in (1..=3).filter(|id| *id != leader) {
         let refused = Notice::Raft(Action::MembershipRefused(Refusal::Unchanged)).to_string();
         let refused = refused.trim_end_matches(&Refusal::Unchanged.to_string());
-        assert_eq!(cluster.log_line_count(id, refused), 0, "server {id} received no such request");
+        assert_eq!(cluster.server(id).log_line_count(refused), 0, "server {id} received no such request");
     }
     cluster.start_server(leader);
     cluster.start_server(4);
@@ -285,14 +267,8 @@ fn errors_of_membership_commands_name_the_cause() {
 #[test]
 fn invalid_membership_commands_fail() {
     let cluster = Cluster::new(3);
-    let error = |id: u16| {
-        let ran = crate::support::run_program(cluster.server_command(id).arg("--join"), "");
-        assert!(!ran.status.success());
-        ran.stderr
-    };
-    assert!(error(0).contains("ids are 1 to 3"));
-    let without_servers = cluster.client(9, &["--timeout=1s", "add", "4", &address(&cluster, 4)]);
-    assert_eq!(without_servers.status.code(), Some(3));
+    run_program(cluster.server_command(0).arg("--join"), "").code(1).logs("ids are 1 to 3");
+    cluster.client(9, &["--timeout=1s", "add", "4", &address(&cluster, 4)]).code(3);
     assert_eq!(cluster.client(9, &["add", "4"]).status.code(), Some(2));
 }
 
@@ -301,27 +277,22 @@ fn a_lost_majority_is_replaced_by_a_new_cluster_from_the_survivor() {
     let mut cluster = Cluster::start(3);
     cluster.client(1, &["put", "'a'", "1"]).ok();
     cluster.converged();
-    for id in 1..=3 {
-        cluster.kill(id);
-    }
+    cluster.kill_all();
     cluster.delete_files(1);
     cluster.delete_files(2);
     let force = |cluster: &Cluster| run_program(cluster.server_command(3).arg("--force-new-cluster"), "");
-    let forced = force(&cluster);
-    assert!(forced.stdout.contains("is now the only member"), "{}{}", forced.stdout, forced.stderr);
+    force(&cluster).prints("is now the only member");
     assert!(force(&cluster).stdout.contains("was already the only member"));
     cluster.start_server(3);
     assert_eq!(cluster.client(1, &["get", "'a'"]).ok()["result"], "1");
 
     cluster.options = vec!["--join"];
     cluster.start_server(1);
-    let address = format!("127.0.0.1:{}", cluster.base_port + 1);
-    cluster.client(1, &["--timeout=30s", "add", "1", &address]).ok();
+    add(&cluster, 1).ok();
     cluster.client(1, &["put", "'b'", "2"]).ok();
 
     cluster.kill(3);
-    let refused = force(&cluster);
-    assert!(refused.stderr.contains("server 1 responds, so the cluster is not lost"), "{}", refused.stderr);
+    force(&cluster).logs("server 1 responds, so the cluster is not lost");
     cluster.delete_files(3);
     assert!(force(&cluster).stderr.contains("server 3: "), "there is no log to continue with");
 }
@@ -334,11 +305,11 @@ fn a_backup_is_restored_as_a_new_cluster() {
     (1..=3).for_each(|id| cluster.start_server(id));
     let large = format!("'{}'", "x".repeat(900_000));
     let script: String = (0..4).map(|key| format!("put {key} {large}\n")).collect();
-    assert!(cluster.script(1, &[], &script).status.success());
+    cluster.script(1, &[], &script).code(0);
     let leader = cluster.leader();
-    wait_for("a snapshot", || {
-        let snapshots = std::fs::read_dir(cluster.data_dir().join(format!("server-{leader}"))).unwrap();
-        snapshots.flatten().any(|file| file.file_name().to_string_lossy().starts_with("snapshot-")).then_some(())
+    wait_until("a snapshot", || {
+        let snapshots = std::fs::read_dir(cluster.server_dir(leader)).unwrap();
+        snapshots.flatten().any(|file| file.file_name().to_string_lossy().starts_with("snapshot-"))
     });
     cluster.client(1, &["put", "'last'", "1"]).ok();
     let saved = cluster.client(1, &["scan"]).ok();
@@ -346,18 +317,15 @@ fn a_backup_is_restored_as_a_new_cluster() {
     let height = cluster.client(1, &["backup", &backup]).ok()["height"].clone();
     assert!(height.as_u64().unwrap() > 5);
     cluster.client(1, &["put", "'last'", "2"]).ok();
-    let twice = cluster.client(1, &["backup", &backup]);
-    assert!(!twice.status.success() && twice.stdout.contains("exists"), "{}", twice.stdout);
+    cluster.client(1, &["backup", &backup]).code(1).prints("exists");
 
     let mut other = Cluster::with_spare_ports(1, 2);
     let restore = |backup: &str| run_program(other.server_command(1).args(["--restore", backup]), "");
     let bytes = std::fs::read(&backup).unwrap();
     let incomplete = format!("{backup}-incomplete");
     std::fs::write(&incomplete, &bytes[..bytes.len() - 1]).unwrap();
-    let failed = restore(&incomplete);
-    assert!(!failed.status.success() && failed.stderr.contains("not a complete backup"), "{}", failed.stderr);
-    let restored = restore(&backup);
-    assert!(restored.status.success(), "{}", restored.stderr);
+    restore(&incomplete).code(1).logs("not a complete backup");
+    restore(&backup).code(0);
     other.start_server(1);
     other.start_server(2);
     assert_eq!(other.client(1, &["scan"]).ok()["result"], saved["result"]);
@@ -382,10 +350,10 @@ fn mistakes_during_a_restore_create_no_second_cluster() {
     // The operator forgets --join.
     for id in [2, 3] {
         cluster.start_server(id);
-        cluster.wait_for_log(id, "waiting to be added");
+        cluster.server(id).wait_for_log("waiting to be added");
     }
     for id in [2, 3] {
-        cluster.client(1, &["--timeout=30s", "add", &id.to_string(), &address(&cluster, id)]).ok();
+        add(&cluster, id).ok();
     }
     cluster.converged();
     cluster.kill(1);
@@ -397,22 +365,20 @@ fn status_fails_if_old_servers_return_after_a_forced_cluster() {
     let mut cluster = Cluster::start(3);
     cluster.client(1, &["put", "1", "2"]).ok();
     cluster.converged();
-    (1..=3).for_each(|id| cluster.kill(id));
+    cluster.kill_all();
     assert!(run_program(cluster.server_command(3).arg("--force-new-cluster"), "").status.success());
     cluster.start_server(3);
     cluster.client(1, &["put", "1", "3"]).ok();
     (1..=2).for_each(|id| cluster.start_server(id));
     let status = || cluster.client(1, &["-o", "repr", "status"]);
-    let split = wait_for("two leaders", || Some(status()).filter(|status| status.stderr.contains("several leaders")));
-    assert_eq!(split.status.code(), Some(1));
+    wait_for("two leaders", || Some(status()).filter(|status| status.stderr.contains("several leaders"))).code(1);
 }
 
 #[test]
 fn a_backup_without_a_snapshot_is_restored_under_another_name() {
     let mut cluster = Cluster::start(1);
     // After 1,024 blocks, the log has a digest of the state.
-    let script: String = (0..1100).map(|key| format!("put {key} {key}\n")).collect();
-    assert!(cluster.script(1, &[], &script).status.success());
+    cluster.put_numbers(1100, &[]);
     let backup = cluster.dir.path().join("backup").display().to_string();
     cluster.client(1, &["backup", &backup]).ok();
     let restore = |cluster: &Cluster| run_program(cluster.server_command(1).args(["--restore", &backup]), "");
@@ -420,8 +386,7 @@ fn a_backup_without_a_snapshot_is_restored_under_another_name() {
     cluster.kill(1);
     cluster.delete_files(1);
     cluster.options = vec!["--cluster=other"];
-    let restored = restore(&cluster);
-    assert!(restored.status.success(), "{}", restored.stderr);
+    restore(&cluster).code(0);
     cluster.start_server(1);
     let client = |words: &[&str]| cluster.client(1, &[&["--cluster=other"], words].concat()).ok();
     assert_eq!(client(&["get", "1099"])["result"], "1099");

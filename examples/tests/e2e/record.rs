@@ -1,24 +1,26 @@
 //! Recordings of real servers, and `replay`.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use raft_core::{Config, Configuration, Event, MemStorage, Node, NodeId, Storage as _};
 use raft_kv::recording::{Recorder, RecordingEnd};
 
-use crate::support::{Cluster, ProgramOutput, run_program};
+use crate::support::{Cluster, ProgramOutput, program, run_program};
 
 fn replay(file: &Path, options: &[&str]) -> ProgramOutput {
-    run_program(Command::new(env!("CARGO_BIN_EXE_replay")).arg(file).args(options), "")
+    run_program(program("replay").arg(file).args(options), "")
+}
+
+fn recorded_node(directory: &Path) -> (Node<Recorder<MemStorage>>, PathBuf) {
+    let (config, storage) = (Config::new(NodeId(1)), MemStorage::new(Configuration::new([NodeId(1)])));
+    let recorder = Recorder::start(storage, &config, directory, u64::MAX, |what| panic!("{what}")).unwrap();
+    let path = recorder.path().unwrap().to_owned();
+    (Node::new(config, recorder).unwrap(), path)
 }
 
 /// Five ticks and an election that, according to the recording, had no actions. Returns the number of this false step.
 fn false_recording(directory: &Path) -> (PathBuf, u64) {
-    let config = Config::new(NodeId(1));
-    let storage = MemStorage::new(Configuration::new([NodeId(1)]));
-    let recorder = Recorder::start(storage, &config, directory, u64::MAX, |what| panic!("{what}")).unwrap();
-    let path = recorder.path().unwrap().to_owned();
-    let mut node = Node::new(config, recorder).unwrap();
+    let (mut node, path) = recorded_node(directory);
     (0..5).for_each(|_| drop(node.step(Event::Tick)));
     node.storage_mut().step_begins(&Event::Campaign);
     node.storage_mut().step_ends(&[]);
@@ -28,22 +30,20 @@ fn false_recording(directory: &Path) -> (PathBuf, u64) {
 #[test]
 fn recordings_of_all_servers_of_a_cluster_are_replayed() {
     let mut cluster = Cluster::new(3);
-    cluster.record = true;
-    (1..=3).for_each(|id| cluster.start_server(id));
-    let first = cluster.leader();
+    let dir = cluster.dir.path().join("recordings");
+    cluster.options.push(format!("--record={}", dir.display()).leak());
+    let first = cluster.start_all();
     let script: String = (0..30).map(|n| format!("put {n} 'value {n}'\nget {n}\n")).collect();
-    assert!(cluster.script(1, &[], &script).status.success());
+    cluster.script(1, &[], &script).code(0);
     cluster.kill(first);
     cluster.client(1, &["put", "'b'", "2"]).ok();
     cluster.start_server(first);
     cluster.converged();
-    let pid = |cluster: &Cluster, id| rustix::process::Pid::from_raw(cluster.pid(id) as i32).unwrap();
     for id in 1..=3 {
-        rustix::process::kill_process(pid(&cluster, id), rustix::process::Signal::TERM).unwrap();
+        cluster.server(id).signal(rustix::process::Signal::TERM);
         assert!(cluster.wait_for_exit(id).success());
     }
-    let files: Vec<PathBuf> =
-        std::fs::read_dir(cluster.record_dir()).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let files: Vec<PathBuf> = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert_eq!(files.len(), 4, "one file per run: {files:?}");
     for file in &files {
         let ran = replay(file, &["--quiet"]);
@@ -55,7 +55,7 @@ fn recordings_of_all_servers_of_a_cluster_are_replayed() {
     let output = |file: &PathBuf| replay(file, &[]).stdout;
     let is_transferred = files.iter().map(output).any(|text| text.contains(" transfer leadership\n"));
     assert!(is_transferred, "a leader that stops transfers leadership");
-    let file = cluster.record_dir().join(format!("node-{first}-1.rec"));
+    let file = dir.join(format!("node-{first}-1.rec"));
     let (one, other) = (replay(&file, &[]), replay(&file, &[]));
     assert_eq!(one.stdout, other.stdout, "the output is deterministic");
     for line in ["-> now leader in term ", "-> appended as ", "put 7 'value 7'", "is durable", "-> apply "] {
@@ -71,8 +71,7 @@ fn the_replay_ends_at_the_first_step_that_differs() {
     assert_eq!((ran.status.code(), ran.stdout.as_str()), (Some(1), ""));
     let expected = format!("step {step}: ");
     assert!(ran.stderr.contains(&expected) && ran.stderr.lines().count() == 1, "{}", ran.stderr);
-    let ran = replay(&file, &["--from", "100"]);
-    assert_eq!(ran.status.code(), Some(1));
+    let ran = replay(&file, &["--from", "100"]).code(1);
     assert!(ran.stdout.contains("-> now "), "the step that differs is always printed: {}", ran.stdout);
     assert!(!ran.stdout.contains("\n5 +"));
     assert!(replay(&file, &["-q", "--until", "5"]).status.success());
@@ -100,13 +99,10 @@ fn an_unreadable_file_gives_one_line_and_exit_code_1() {
     std::fs::write(&file, &bytes).unwrap();
     for bytes in [bytes.as_slice(), b"#!/bin/sh\n# another file\n"] {
         std::fs::write(&file, bytes).unwrap();
-        let ran = replay(&file, &["-q"]);
-        assert_eq!(ran.status.code(), Some(1), "{}", ran.stdout);
+        let ran = replay(&file, &["-q"]).code(1);
         assert!(ran.stderr.starts_with("replay: ") && ran.stderr.lines().count() == 1, "{}", ran.stderr);
     }
-    let ran = replay(&directory.path().join("none"), &[]);
-    assert_eq!(ran.status.code(), Some(1));
-    assert!(ran.stderr.contains("none: "), "{}", ran.stderr);
+    replay(&directory.path().join("none"), &[]).code(1).logs("none: ");
 }
 
 #[test]
@@ -116,29 +112,17 @@ fn a_recording_without_steps_is_not_an_error() {
     let all = std::fs::read(&file).unwrap();
     for length in [0, 16, 20] {
         std::fs::write(&file, &all[..length]).unwrap();
-        let ran = replay(&file, &[]);
-        assert!(
-            ran.status.success() && ran.stdout.contains("contains no steps"),
-            "{length}: {}{}",
-            ran.stdout,
-            ran.stderr
-        );
+        replay(&file, &[]).code(0).prints("contains no steps");
     }
-    let storage = MemStorage::new(Configuration::new([NodeId(1)]));
-    let recorder =
-        Recorder::start(storage, &Config::new(NodeId(1)), directory.path(), u64::MAX, |what| panic!("{what}")).unwrap();
-    let file = recorder.path().unwrap().to_owned();
-    drop(Node::new(Config::new(NodeId(1)), recorder).unwrap());
-    let ran = replay(&file, &[]);
-    assert!(ran.status.success() && ran.stdout.contains("contains no steps"), "{}{}", ran.stdout, ran.stderr);
+    let (_, file) = recorded_node(directory.path());
+    replay(&file, &[]).code(0).prints("contains no steps");
 }
 
 #[test]
 fn a_server_that_cannot_record_does_not_start() {
     let mut cluster = Cluster::new(1);
-    std::fs::write(cluster.record_dir(), "a file").unwrap();
-    cluster.record = true;
-    let ran = run_program(&mut cluster.server_command(1), "");
-    assert!(!ran.status.success());
-    assert!(ran.stderr.contains("recordings"), "{}", ran.stderr);
+    let dir = cluster.dir.path().join("recordings");
+    std::fs::write(&dir, "a file").unwrap();
+    cluster.options.push(format!("--record={}", dir.display()).leak());
+    run_program(&mut cluster.server_command(1), "").code(1).logs("recordings");
 }

@@ -10,13 +10,12 @@ use std::time::Duration;
 use redis::{Connection, RedisResult, cmd, pipe};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, wait_for, wait_until};
 
 pub fn cluster() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.redis = true;
-    (1..=3).for_each(|id| cluster.start_server(id));
-    cluster.leader();
+    cluster.start_all();
     cluster
 }
 
@@ -47,24 +46,12 @@ fn run_all_commands(connection: &mut Connection, name: &str) -> RedisResult<()> 
     assert_eq!(cmd("DEL").arg(key("c")).arg(key("none")).arg(key("new")).query::<i64>(connection)?, 2);
 
     // In a pipeline, each command sees the effects of the previous ones.
-    let piped: (i64, i64, String, i64, Option<String>, i64, String) = pipe()
-        .cmd("INCR")
-        .arg(key("n"))
-        .cmd("INCR")
-        .arg(key("n"))
-        .cmd("GET")
-        .arg(key("n"))
-        .cmd("DEL")
-        .arg(key("n"))
-        .cmd("GET")
-        .arg(key("n"))
-        .cmd("CAS")
-        .arg(key("b"))
-        .arg("9")
-        .arg("10")
-        .cmd("GET")
-        .arg(key("b"))
-        .query(connection)?;
+    let mut pipeline = pipe();
+    for command in ["INCR", "INCR", "GET", "DEL", "GET"] {
+        pipeline.cmd(command).arg(key("n"));
+    }
+    pipeline.cmd("CAS").arg(key("b")).arg("9").arg("10").cmd("GET").arg(key("b"));
+    let piped: (i64, i64, String, i64, Option<String>, i64, String) = pipeline.query(connection)?;
     assert_eq!(piped, (1, 2, "2".into(), 1, None, 1, "10".into()));
     Ok(())
 }
@@ -239,11 +226,11 @@ fn c1_each_increment_is_applied_once_while_leaders_are_killed() {
         .collect();
     for _ in 0..3 {
         let before = counted.load(Ordering::Relaxed);
-        wait_for("increments", || (counted.load(Ordering::Relaxed) > before + 200).then_some(()));
+        wait_until("increments", || counted.load(Ordering::Relaxed) > before + 200);
         let leader = cluster.leader();
         cluster.kill(leader);
         let before = counted.load(Ordering::Relaxed);
-        wait_for("increments without the leader", || (counted.load(Ordering::Relaxed) > before + 100).then_some(()));
+        wait_until("increments without the leader", || counted.load(Ordering::Relaxed) > before + 100);
         cluster.start_server(leader);
     }
     stop.store(true, Ordering::Relaxed);
@@ -357,7 +344,7 @@ fn n7_four_thousand_connected_redis_clients_are_served() {
 
 /// Peak of the resident memory of server 1.
 fn memory_kib(cluster: &Cluster) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.server(1).child.id())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim_end_matches("kB").trim().parse().unwrap()
 }

@@ -1,12 +1,16 @@
 //! A cluster of real server processes.
 
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// Long enough for a busy machine.
@@ -14,12 +18,12 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Servers 1 to N, running or not.
 pub struct Cluster {
-    servers: Vec<Option<Server>>,
+    running: BTreeMap<u16, Process>,
+    count: u16,
     /// Servers with a higher id join later.
     initial_members: u16,
     pub base_port: u16,
     pub dir: tempfile::TempDir,
-    pub record: bool,
     pub redis: bool,
     /// Uses the certificates from [`create_certificates`](Self::create_certificates).
     pub tls: bool,
@@ -28,14 +32,16 @@ pub struct Cluster {
     pub programs: PathBuf,
 }
 
-struct Server {
-    child: Child,
+/// A program in the background, and its output so far. Dropping this kills it.
+pub struct Process {
+    pub child: Child,
     stdout: Lines,
     stderr: Lines,
 }
 
 type Lines = Arc<Mutex<Vec<String>>>;
 
+#[derive(Debug)]
 pub struct ProgramOutput {
     pub status: ExitStatus,
     pub stdout: String,
@@ -45,11 +51,12 @@ pub struct ProgramOutput {
 impl Cluster {
     /// Starts `count` servers and waits for a leader.
     pub fn start(count: u16) -> Self {
-        let mut cluster = Self::new(count);
-        for id in 1..=count {
-            cluster.start_server(id);
-        }
-        cluster.leader();
+        Self::start_with(count, &[])
+    }
+
+    pub fn start_with(count: u16, options: &[&'static str]) -> Self {
+        let mut cluster = Self { options: options.into(), ..Self::new(count) };
+        cluster.start_all();
         cluster
     }
 
@@ -60,14 +67,13 @@ impl Cluster {
 
     /// The other ports are for servers that join later.
     pub fn with_spare_ports(initial_members: u16, count: u16) -> Self {
-        let servers = (0..count).map(|_| None).collect();
         Self {
-            servers,
+            running: BTreeMap::new(),
+            count,
             initial_members,
             // One port per server for peers and clients, and one for Redis clients.
             base_port: free_ports(2 * count),
             dir: tempfile::tempdir().unwrap(),
-            record: false,
             redis: false,
             tls: false,
             options: Vec::new(),
@@ -75,15 +81,17 @@ impl Cluster {
         }
     }
 
+    fn command(&self, program: &str, id: u16) -> Command {
+        let mut command = Command::new(self.programs.join(program));
+        command.arg(id.to_string()).arg(format!("--servers={}", self.initial_members));
+        command.arg(format!("--base-port={}", self.base_port));
+        command
+    }
+
     pub fn server_command(&self, id: u16) -> Command {
-        let mut command = Command::new(self.programs.join("server"));
-        command.args([
-            id.to_string(),
-            format!("--servers={}", self.initial_members),
-            format!("--base-port={}", self.base_port),
-        ]);
+        let mut command = self.command("server", id);
         command.arg("--data-dir").arg(self.data_dir()).args(&self.options);
-        if (self.initial_members + 1..=self.servers.len() as u16).contains(&id) {
+        if (self.initial_members + 1..=self.count).contains(&id) {
             command.arg("--join");
         }
         if self.redis {
@@ -92,19 +100,12 @@ impl Cluster {
         if self.tls {
             command.arg(self.tls_option(&format!("server-{id}")));
         }
-        if self.record {
-            command.arg("--record").arg(self.record_dir());
-        }
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
     pub fn create_certificates(&mut self, clients: u16) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_server"));
-        command.arg("certs").arg(self.certificates());
-        command.args([format!("--servers={}", self.initial_members), format!("--clients={clients}")]);
-        let created = run_program(&mut command, "");
-        assert!(created.status.success(), "{}", created.stderr);
+        let counts = [format!("--servers={}", self.initial_members), format!("--clients={clients}")];
+        run_program(program("server").arg("certs").arg(self.certificates()).args(counts), "").code(0);
         self.tls = true;
     }
 
@@ -117,109 +118,72 @@ impl Cluster {
     }
 
     pub fn redis_port(&self, id: u16) -> u16 {
-        self.base_port + self.servers.len() as u16 + id
+        self.base_port + self.count + id
     }
 
     /// All servers must be stopped.
     pub fn change_ports(&mut self) {
-        self.base_port = free_ports(2 * self.servers.len() as u16);
+        self.base_port = free_ports(2 * self.count);
     }
 
     pub fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    pub fn delete_files(&self, id: u16) {
-        std::fs::remove_dir_all(self.data_dir().join(format!("server-{id}"))).unwrap();
+    pub fn server_dir(&self, id: u16) -> PathBuf {
+        self.data_dir().join(format!("server-{id}"))
     }
 
-    pub fn record_dir(&self) -> PathBuf {
-        self.dir.path().join("recordings")
+    pub fn delete_files(&self, id: u16) {
+        std::fs::remove_dir_all(self.server_dir(id)).unwrap();
+    }
+
+    /// Starts the initial members, and returns their leader.
+    pub fn start_all(&mut self) -> u16 {
+        (1..=self.initial_members).for_each(|id| self.start_server(id));
+        self.leader()
     }
 
     pub fn start_server(&mut self, id: u16) {
         self.start_damaged_server(id);
-        let server = self.servers[usize::from(id) - 1].as_mut().unwrap();
-        wait_for(&format!("server {id} to listen"), || {
-            if let Some(status) = server.child.try_wait().unwrap() {
-                panic!("server {id} ended with {status}: {:?}", server.stderr.lock().unwrap());
-            }
-            server.stderr.lock().unwrap().iter().any(|line| line.contains("listens on")).then_some(())
+        let server = self.server_mut(id);
+        wait_until(&format!("server {id} to listen"), || {
+            assert_eq!(server.child.try_wait().unwrap(), None, "server {id} ended: {:?}", server.stderr);
+            server.log_line_count("listens on") > 0
         });
     }
 
     /// Does not wait until the server has repaired its files.
     pub fn start_damaged_server(&mut self, id: u16) {
-        let mut child = self.server_command(id).spawn().unwrap();
-        let stdout = collect(child.stdout.take().unwrap());
-        let stderr = collect(child.stderr.take().unwrap());
-        self.servers[usize::from(id) - 1] = Some(Server { child, stdout, stderr });
+        self.running.insert(id, Process::start(&mut self.server_command(id)));
+    }
+
+    pub fn server(&self, id: u16) -> &Process {
+        &self.running[&id]
+    }
+
+    pub fn server_mut(&mut self, id: u16) -> &mut Process {
+        self.running.get_mut(&id).unwrap()
     }
 
     pub fn kill(&mut self, id: u16) {
-        let mut server = self.servers[usize::from(id) - 1].take().unwrap_or_else(|| panic!("server {id} runs"));
-        server.child.kill().unwrap();
-        server.child.wait().unwrap();
+        self.running.remove(&id).expect("the server runs");
     }
 
-    pub fn wait_for_log(&self, id: u16, text: &str) {
-        let server = self.servers[usize::from(id) - 1].as_ref().unwrap();
-        wait_for(&format!("server {id} to log: {text}"), || {
-            server.stderr.lock().unwrap().iter().any(|line| line.contains(text)).then_some(())
-        });
-    }
-
-    pub fn log_line_count(&self, id: u16, text: &str) -> usize {
-        let server = self.servers[usize::from(id) - 1].as_ref().unwrap();
-        server.stderr.lock().unwrap().iter().filter(|line| line.contains(text)).count()
-    }
-
-    pub fn pid(&self, id: u16) -> u32 {
-        self.servers[usize::from(id) - 1].as_ref().unwrap().child.id()
+    pub fn kill_all(&mut self) {
+        self.running.clear();
     }
 
     pub fn wait_for_exit(&mut self, id: u16) -> ExitStatus {
-        let mut server = self.servers[usize::from(id) - 1].take().unwrap();
-        wait_for(&format!("server {id} to end"), || server.child.try_wait().unwrap())
-    }
-
-    /// Does not wait for the output.
-    pub fn send_console(&mut self, id: u16, command: &str) {
-        let server = self.servers[usize::from(id) - 1].as_mut().unwrap();
-        writeln!(server.child.stdin.as_mut().unwrap(), "{command}").unwrap();
-    }
-
-    /// Returns the output up to a line that `last` accepts.
-    pub fn console(&mut self, id: u16, command: &str, last: impl Fn(&str) -> bool) -> Vec<String> {
-        self.console_bytes(id, command.as_bytes(), last)
-    }
-
-    pub fn console_bytes(&mut self, id: u16, command: &[u8], last: impl Fn(&str) -> bool) -> Vec<String> {
-        let server = self.servers[usize::from(id) - 1].as_mut().unwrap();
-        let before = server.stdout.lock().unwrap().len();
-        server.child.stdin.as_mut().unwrap().write_all(&[command, b"\n"].concat()).unwrap();
-        wait_for(&format!("server {id} to answer {}", String::from_utf8_lossy(command)), || {
-            let lines = server.stdout.lock().unwrap()[before..].to_vec();
-            lines.last().is_some_and(|line| last(line)).then_some(lines)
-        })
-    }
-
-    pub fn close_stdin(&mut self, id: u16) {
-        drop(self.servers[usize::from(id) - 1].as_mut().unwrap().child.stdin.take());
+        self.running.remove(&id).unwrap().wait()
     }
 
     pub fn client_command(&self, id: u16) -> Command {
-        let mut command = Command::new(self.programs.join("client"));
-        command.args([
-            id.to_string(),
-            format!("--servers={}", self.initial_members),
-            format!("--base-port={}", self.base_port),
-        ]);
+        let mut command = self.command("client", id);
         command.args(["-o", "json"]);
         if self.tls {
             command.arg(self.tls_option("operator"));
         }
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
@@ -229,6 +193,23 @@ impl Cluster {
 
     pub fn script(&self, id: u16, options: &[&str], script: &str) -> ProgramOutput {
         run_program(self.client_command(id).args(options), script)
+    }
+
+    /// Stores each number below `count` as a key and as its value.
+    pub fn put_numbers(&self, count: u32, options: &[&str]) {
+        self.script(1, options, &(0..count).map(|n| format!("put {n} {n}\n")).collect::<String>()).code(0);
+    }
+
+    /// Checks that these keys have these values.
+    #[track_caller]
+    pub fn assert_stored<T: std::fmt::Display>(&self, timeout: &str, pairs: impl Iterator<Item = (T, T)>) {
+        let (gets, values): (String, Vec<_>) =
+            pairs.map(|(key, value)| (format!("get {key}\n"), value.to_string())).unzip();
+        let found = self.script(900, &[timeout], &gets).lines();
+        assert_eq!(found.len(), values.len(), "{:?}", found.last());
+        for ((line, value), get) in found.iter().zip(values).zip(gets.lines()) {
+            assert_eq!(line["result"], value, "{get}");
+        }
     }
 
     pub fn statuses(&self) -> Vec<Value> {
@@ -251,7 +232,6 @@ impl Cluster {
     /// Waits until all running servers have applied the same last block, with equal hashes. Returns one of their
     /// statuses.
     pub fn converged(&self) -> Value {
-        let running = self.servers.iter().flatten().count();
         wait_for("equal chains", || {
             let statuses = self.statuses();
             let first = statuses.first()?;
@@ -259,21 +239,94 @@ impl Cluster {
                 ["last", "commit", "applied", "head"].iter().all(|field| status[*field] == first[*field])
                     && status["last"] == status["applied"]
             };
-            (statuses.len() == running && statuses.iter().all(equal)).then(|| first.clone())
+            (statuses.len() == self.running.len() && statuses.iter().all(equal)).then(|| first.clone())
         })
     }
 }
 
-impl Drop for Cluster {
+impl Process {
+    pub fn start(command: &mut Command) -> Self {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        Self { stdout: collect(child.stdout.take().unwrap()), stderr: collect(child.stderr.take().unwrap()), child }
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    pub fn wait(&mut self) -> ExitStatus {
+        wait_for("a process to end", || self.child.try_wait().unwrap())
+    }
+
+    /// Writes a line to standard input.
+    pub fn send(&self, line: impl AsRef<[u8]>) {
+        self.child.stdin.as_ref().unwrap().write_all(&[line.as_ref(), b"\n"].concat()).unwrap();
+    }
+
+    /// Sends a line, and returns the output up to a line that `last` accepts.
+    pub fn console(&self, command: impl AsRef<[u8]>, last: impl Fn(&str) -> bool) -> Vec<String> {
+        let before = self.output().len();
+        self.send(&command);
+        wait_for(&format!("the answer to {}", command.as_ref().escape_ascii()), || {
+            let lines = self.output()[before..].to_vec();
+            lines.last().is_some_and(|line| last(line)).then_some(lines)
+        })
+    }
+
+    pub fn output(&self) -> MutexGuard<'_, Vec<String>> {
+        self.stdout.lock().unwrap()
+    }
+
+    /// Ends the input of a client, and returns all its answers.
+    pub fn answers(mut self) -> Vec<Value> {
+        self.child.wait().unwrap();
+        wait_until("the thread that collects the output to end", || Arc::strong_count(&self.stdout) == 1);
+        self.output().iter().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    pub fn wait_for_log(&self, text: &str) {
+        wait_until(&format!("a server to log: {text}"), || self.log_line_count(text) > 0);
+    }
+
+    pub fn log_line_count(&self, text: &str) -> usize {
+        self.stderr.lock().unwrap().iter().filter(|line| line.contains(text)).count()
+    }
+}
+
+impl Drop for Process {
     fn drop(&mut self) {
-        for server in self.servers.iter_mut().flatten() {
-            let _ = server.child.kill();
-            let _ = server.child.wait();
-        }
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
 impl ProgramOutput {
+    /// Checks the exit code.
+    #[track_caller]
+    pub fn code(self, code: i32) -> Self {
+        assert_eq!(self.status.code(), Some(code), "{self:?}");
+        self
+    }
+
+    /// Checks that standard output contains the text.
+    #[track_caller]
+    pub fn prints(self, text: &str) -> Self {
+        assert!(self.stdout.contains(text), "{text}: {self:?}");
+        self
+    }
+
+    /// Checks that standard error contains the text.
+    #[track_caller]
+    pub fn logs(self, text: &str) -> Self {
+        assert!(self.stderr.contains(text), "{text}: {self:?}");
+        self
+    }
+
+    /// The error in the first line of JSON.
+    pub fn error(&self) -> String {
+        self.lines()[0]["error"].as_str().unwrap().into()
+    }
+
     pub fn lines(&self) -> Vec<Value> {
         let parse = |line: &str| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
         self.stdout.lines().map(parse).collect()
@@ -282,13 +335,7 @@ impl ProgramOutput {
     /// The single line of standard output, which must report success.
     pub fn ok(&self) -> Value {
         let lines = self.lines();
-        assert!(
-            lines.len() == 1 && lines[0]["ok"] == true && self.status.success(),
-            "{}: {}{}",
-            self.status,
-            self.stdout,
-            self.stderr
-        );
+        assert!(lines.len() == 1 && lines[0]["ok"] == true && self.status.success(), "{self:?}");
         lines[0].clone()
     }
 }
@@ -297,17 +344,37 @@ pub fn built_programs() -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_server")).parent().unwrap().into()
 }
 
-pub fn run_program(command: &mut Command, input: &str) -> ProgramOutput {
+pub fn program(name: &str) -> Command {
+    Command::new(built_programs().join(name))
+}
+
+pub fn run_program(command: &mut Command, input: impl AsRef<[u8]>) -> ProgramOutput {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
-    let input = input.to_owned();
+    let input = input.as_ref().to_vec();
     // The program may end before it has read everything, so errors are ignored.
-    let writer = std::thread::spawn(move || drop(stdin.write_all(input.as_bytes())));
+    let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let output = child.wait_with_output().unwrap();
     writer.join().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     ProgramOutput { status: output.status, stdout: text(output.stdout), stderr: text(output.stderr) }
+}
+
+/// Sends an HTTP request, for example `GET /`. The response can be read from the result.
+pub fn http(port: u16, request: &str, origin: &str, body: &str) -> std::io::Result<TcpStream> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+    write!(stream, "{request} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nOrigin: {origin}\r\nConnection: close\r\n")?;
+    write!(stream, "Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
+    Ok(stream)
+}
+
+pub fn random_below(end: u64) -> u64 {
+    RandomState::new().hash_one(()) % end
+}
+
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(what, || condition().then_some(()));
 }
 
 pub fn wait_for<R>(what: &str, mut condition: impl FnMut() -> Option<R>) -> R {

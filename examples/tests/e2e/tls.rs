@@ -8,7 +8,7 @@ use raft_kv::{ClusterId, Key, KvCommand, Operation, OperationId};
 use raft_net_tcp::handshake::Role;
 use raft_net_tcp::{Client, ClientError, ClientOptions, Identity, Tls};
 
-use crate::support::{Cluster, run_program};
+use crate::support::{Cluster, program, run_program};
 
 const SECRET: &str = "a long password";
 
@@ -16,8 +16,7 @@ fn cluster() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.create_certificates(2);
     (cluster.redis, cluster.options) = (true, vec!["--resp-password", SECRET]);
-    (1..=3).for_each(|id| cluster.start_server(id));
-    cluster.leader();
+    cluster.start_all();
     cluster
 }
 
@@ -71,8 +70,7 @@ fn n9_a_certificate_decides_who_may_do_what() {
 
     let other = Cluster::new(1);
     let strangers = other.dir.path().join("strangers");
-    let created = run_program(Command::new(env!("CARGO_BIN_EXE_server")).arg("certs").arg(&strangers), "");
-    assert!(created.status.success(), "{}", created.stderr);
+    run_program(program("server").arg("certs").arg(&strangers), "").code(0);
     let stranger = format!("--tls={}", strangers.join("operator.pem").display());
     let output = cluster.client(1, &["--timeout=2s", &stranger, "get", "'k'"]);
     assert!(!output.status.success() && output.stdout.contains("same authority"), "{}", output.stdout);

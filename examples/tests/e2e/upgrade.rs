@@ -24,8 +24,7 @@ fn servers_are_upgraded_one_after_the_other() {
         assert_eq!(cluster.client(2, &["--timeout=30s", "get", "'a'"]).ok()["result"], number);
         cluster.programs = built_programs();
         if upgraded == 1 {
-            let refused = cluster.client(9, &["transfer", "1"]);
-            assert!(refused.stdout.contains("upgrade the older side"), "{}", refused.stdout);
+            cluster.client(9, &["transfer", "1"]).prints("upgrade the older side");
         }
     }
     cluster.client(9, &["--timeout=30s", "transfer", "2"]).ok();

@@ -1,66 +1,42 @@
 //! The live page of the demo, and the monitoring of a server.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::io::{BufRead as _, BufReader, read_to_string};
+use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, free_ports, run_program, wait_for};
+use crate::demo::demo_command;
+use crate::support::{Cluster, Process, free_ports, http, run_program, wait_for, wait_until};
 
-/// The demo with three servers. It ends when its standard input is closed.
+/// The demo with three servers.
 struct Demo {
-    process: Child,
+    _process: Process,
+    _cluster: Cluster,
     port: u16,
-    _dir: tempfile::TempDir,
 }
 
 impl Demo {
     fn start() -> Self {
-        let (ports, dir) = (free_ports(4), tempfile::tempdir().unwrap());
-        let port = ports + 4;
-        let mut command = Command::new(env!("CARGO_BIN_EXE_cluster"));
-        command.args([format!("--base-port={ports}"), format!("--http={port}")]).arg("--data-dir").arg(dir.path());
-        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap().contains("watch it at http://127.0.0.1:")));
-        Self { process, port, _dir: dir }
-    }
-
-    fn request(&self, head: &str, origin: &str, body: &str) -> BufReader<TcpStream> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        let (port, length) = (self.port, body.len());
-        write!(
-            stream,
-            "{head} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nOrigin: {origin}\r\nContent-Type: application/json\r\n\
-             Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
-        )
-        .unwrap();
-        BufReader::new(stream)
+        let (cluster, port) = (Cluster::new(3), free_ports(1) + 1);
+        let process = Process::start(demo_command(&cluster).arg(format!("--http={port}")));
+        wait_until("the page", || process.output().contains(&format!("watch it at http://127.0.0.1:{port}")));
+        Self { _process: process, _cluster: cluster, port }
     }
 
     /// Returns the status line, and the body if it is JSON.
     fn act(&self, origin: &str, action: &Value) -> (String, Value) {
-        let mut response = String::new();
-        self.request("POST /actions", origin, &action.to_string()).read_to_string(&mut response).unwrap();
+        let response = http(self.port, "POST /actions", origin, &action.to_string()).and_then(read_to_string).unwrap();
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head.lines().next().unwrap().into(), serde_json::from_str(body).unwrap_or_default())
     }
 
     fn wait_for(&self, what: &str, condition: impl Fn(&Value) -> bool) {
-        let mut lines = self.request("GET /events", "", "").lines();
+        let mut lines = BufReader::new(http(self.port, "GET /events", "", "").unwrap()).lines();
         wait_for(what, || {
             let line = lines.next().unwrap().unwrap();
             let state: Value = serde_json::from_str(line.strip_prefix("data: ")?).unwrap();
             condition(&state).then_some(())
         });
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -93,15 +69,9 @@ fn other_web_sites_cannot_use_the_page() {
 #[test]
 fn a_server_reports_its_health_and_metrics() {
     let mut cluster = Cluster::new(3);
-    let address = format!("127.0.0.1:{}", free_ports(1) + 1);
-    let get = |path: &str| {
-        let mut stream = TcpStream::connect(&address).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        response
-    };
-    cluster.options = vec![Box::leak(format!("--http={address}").into_boxed_str())];
+    let port = free_ports(1) + 1;
+    let get = |path: &str| http(port, &format!("GET {path}"), "", "").and_then(read_to_string).unwrap();
+    cluster.options = vec![format!("--http=127.0.0.1:{port}").leak()];
     cluster.start_server(1);
     assert!(get("/livez").starts_with("HTTP/1.1 200"));
     let response = get("/readyz");
@@ -109,7 +79,7 @@ fn a_server_reports_its_health_and_metrics() {
     cluster.options.clear();
     cluster.start_server(2);
     cluster.leader();
-    wait_for("server 1 to be ready", || get("/readyz").starts_with("HTTP/1.1 200").then_some(()));
+    wait_until("server 1 to be ready", || get("/readyz").starts_with("HTTP/1.1 200"));
     // Some metrics exist only on a leader.
     cluster.client(9, &["--timeout=30s", "transfer", "1"]).ok();
     cluster.client(1, &["put", "'a'", "1"]).ok();
