@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 
 use raft_core::suite::{StorageHarness, storage};
 use raft_core::{
-    Bytes, Configuration, Digest, Entry, HardState, LogIndex, SnapshotChunk, SnapshotMeta, Storage, StorageError, Term,
-    Write, WriteId, WriteOp,
+    Bytes, Configuration, Digest, Entry, HardState, LogIndex, SnapshotMeta, Storage, StorageError, Term, Write,
+    WriteId, WriteOp,
 };
 use raft_kv::codec;
-use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 
 /// A single row with key 0.
@@ -53,15 +53,6 @@ struct StoredSnapshot {
     is_complete: bool,
 }
 
-/// A change of the tables, besides that of the [`State`].
-enum Change {
-    None,
-    Append(Vec<Entry>),
-    RemoveEntries(std::ops::RangeInclusive<u64>),
-    ReplaceChunks { removed: Option<u64>, added: Option<Box<SnapshotChunk>> },
-    Install { entries: std::ops::RangeInclusive<u64>, snapshot: u64 },
-}
-
 impl RedbStorage {
     /// Creates the file if it does not exist.
     fn open(path: &Path, configuration: Configuration) -> Result<Self, Box<dyn Error>> {
@@ -83,102 +74,71 @@ impl RedbStorage {
         Ok(Self { database, state, persisted: WriteId(0), failure: None })
     }
 
-    /// Checks that the write continues the state, and returns what it changes.
-    fn plan(&self, op: WriteOp, state: &mut State) -> Result<Change, StorageError> {
+    /// Returns the new state. After an error, the transaction is dropped and has no effect.
+    fn commit(&self, op: WriteOp) -> Result<State, StorageError> {
+        let (transaction, mut state) = (self.database.begin_write().map_err(io)?, self.state.clone());
+        self.apply(op, &mut state, &transaction)?;
+        transaction.open_table(STATE).map_err(io)?.insert(0, &codec::encode(&state)[..]).map_err(io)?;
+        transaction.commit().map_err(io)?;
+        Ok(state)
+    }
+
+    /// Checks that the write continues the state, and changes the state and the tables.
+    fn apply(&self, op: WriteOp, state: &mut State, transaction: &WriteTransaction) -> Result<(), StorageError> {
+        let mut log = transaction.open_table(LOG).map_err(io)?;
+        let mut chunks = transaction.open_table(CHUNKS).map_err(io)?;
         let covered = state.snapshot.meta.last_included_index;
+        // An unfinished snapshot is always newer than the installed one.
+        let unfinished_chunks = (covered.next().0, 0)..;
         match op {
             WriteOp::HardState(hard_state) => state.hard_state = hard_state,
             WriteOp::Append { entries, .. } => {
                 for entry in entries.iter() {
-                    ensure(
-                        entry.index == state.last.0.next() && entry.term >= state.last.1,
-                        "the entry does not follow",
-                    )?;
+                    let follows = entry.index == state.last.0.next() && entry.term >= state.last.1;
+                    ensure(follows, "the entry does not follow")?;
                     state.last = (entry.index, entry.term);
+                    log.insert(entry.index.0, &codec::encode(entry)[..]).map_err(io)?;
                 }
-                return Ok(Change::Append(entries.to_vec()));
             }
             WriteOp::Truncate(from) => {
                 ensure(from > covered && from <= state.last.0, "there is no such entry to truncate")?;
-                let removed = from.0..=state.last.0.0;
                 state.last = (from.prev(), self.term(from.prev())?);
-                return Ok(Change::RemoveEntries(removed));
+                log.retain_in(from.0.., |_, _| false).map_err(io)?;
             }
             WriteOp::SnapshotChunk(chunk) => {
                 ensure(chunk.meta.last_included_index > covered, "the snapshot is not newer")?;
-                let unfinished = state.unfinished.take();
-                let removed =
-                    unfinished.as_ref().filter(|_| chunk.offset == 0).map(|old| old.meta.last_included_index.0);
-                let continues =
-                    |old: StoredSnapshot| old.meta == chunk.meta && old.bytes == chunk.offset && !old.is_complete;
-                ensure(
-                    chunk.offset == 0 || unfinished.is_some_and(continues),
-                    "the chunk does not continue the last one",
-                )?;
+                if chunk.offset == 0 {
+                    chunks.retain_in(unfinished_chunks, |_, _| false).map_err(io)?;
+                } else {
+                    let begun = state.unfinished.take().filter(|old| old.meta == chunk.meta && !old.is_complete);
+                    ensure(begun.is_some_and(|old| old.bytes == chunk.offset), "the chunk does not follow")?;
+                }
+                chunks.insert((chunk.meta.last_included_index.0, chunk.offset), &chunk.data[..]).map_err(io)?;
                 let bytes = chunk.offset + chunk.data.len() as u64;
-                state.unfinished = Some(StoredSnapshot { meta: chunk.meta.clone(), bytes, is_complete: chunk.done });
-                return Ok(Change::ReplaceChunks { removed, added: Some(chunk) });
+                state.unfinished = Some(StoredSnapshot { meta: chunk.meta, bytes, is_complete: chunk.done });
             }
             WriteOp::DiscardSnapshot => {
-                let removed = state.unfinished.take().map(|old| old.meta.last_included_index.0);
-                return Ok(Change::ReplaceChunks { removed, added: None });
+                state.unfinished = None;
+                chunks.retain_in(unfinished_chunks, |_, _| false).map_err(io)?;
             }
             WriteOp::InstallSnapshot { index, keep_from } => {
                 let complete = state.unfinished.take().filter(|new| new.is_complete);
                 let new = complete.filter(|new| new.meta.last_included_index == index);
-                let new = new.ok_or_else(|| out_of_order("there is no such snapshot to install"))?;
-                let last_included = (index, new.meta.last_included_term);
-                let end = match keep_from {
-                    Some(first) => {
-                        let is_in_log = self.term(index) == Ok(last_included.1);
-                        let is_possible = first > state.before.0 && first <= index.next();
-                        ensure(is_in_log && is_possible, "these entries cannot be kept")?;
-                        state.before = (first.prev(), self.term(first.prev())?);
-                        first.prev()
-                    }
-                    None => {
-                        (state.before, state.last) = (last_included, last_included);
-                        self.state.last.0
-                    }
-                };
-                state.snapshot = new;
-                return Ok(Change::Install { entries: 0..=end.0, snapshot: covered.0 });
+                state.snapshot = new.ok_or_else(|| out_of_order("there is no such snapshot to install"))?;
+                let last_included = (index, state.snapshot.meta.last_included_term);
+                if let Some(first) = keep_from {
+                    let is_in_log = self.term(index) == Ok(last_included.1);
+                    let is_possible = first > state.before.0 && first <= index.next();
+                    ensure(is_in_log && is_possible, "these entries cannot be kept")?;
+                    state.before = (first.prev(), self.term(first.prev())?);
+                } else {
+                    (state.before, state.last) = (last_included, last_included);
+                }
+                log.retain_in(..keep_from.map_or(u64::MAX, |first| first.0), |_, _| false).map_err(io)?;
+                chunks.retain_in(..(index.0, 0), |_, _| false).map_err(io)?;
             }
         }
-        Ok(Change::None)
-    }
-
-    fn commit(&self, state: &State, change: Change) -> Result<(), redb::Error> {
-        let transaction = self.database.begin_write()?;
-        transaction.open_table(STATE)?.insert(0, &codec::encode(state)[..])?;
-        let remove_entries =
-            |indexes| transaction.open_table(LOG)?.retain_in(indexes, |_, _| false).map_err(redb::Error::from);
-        let remove_chunks = |snapshot| {
-            let range = (snapshot, 0)..=(snapshot, u64::MAX);
-            transaction.open_table(CHUNKS)?.retain_in(range, |_, _| false).map_err(redb::Error::from)
-        };
-        match change {
-            Change::None => {}
-            Change::Append(entries) => {
-                let mut log = transaction.open_table(LOG)?;
-                for entry in entries {
-                    log.insert(entry.index.0, &codec::encode(&entry)[..])?;
-                }
-            }
-            Change::RemoveEntries(indexes) => remove_entries(indexes)?,
-            Change::ReplaceChunks { removed, added } => {
-                removed.map_or(Ok(()), remove_chunks)?;
-                if let Some(chunk) = added {
-                    let key = (chunk.meta.last_included_index.0, chunk.offset);
-                    transaction.open_table(CHUNKS)?.insert(key, &chunk.data[..])?;
-                }
-            }
-            Change::Install { entries, snapshot } => {
-                remove_entries(entries)?;
-                remove_chunks(snapshot)?;
-            }
-        }
-        Ok(transaction.commit()?)
+        Ok(())
     }
 
     fn read_entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, redb::Error> {
@@ -263,13 +223,11 @@ impl Storage for RedbStorage {
     fn write(&mut self, write: Write) -> Result<(), StorageError> {
         self.persisted()?;
         ensure(write.id == self.persisted.next(), "another write comes next")?;
-        let mut state = self.state.clone();
-        let change = self.plan(write.op, &mut state)?;
-        if let Err(error) = self.commit(&state, change) {
-            self.failure = Some(error.to_string());
-            return Err(io(error));
+        let committed = self.commit(write.op);
+        if let Err(StorageError::Io { what }) = &committed {
+            self.failure = Some(what.clone());
         }
-        (self.state, self.persisted) = (state, write.id);
+        (self.state, self.persisted) = (committed?, write.id);
         Ok(())
     }
 
@@ -286,7 +244,7 @@ fn out_of_order(what: &str) -> StorageError {
     StorageError::OutOfOrder { what: what.into() }
 }
 
-fn io(error: redb::Error) -> StorageError {
+fn io(error: impl Error) -> StorageError {
     StorageError::Io { what: error.to_string() }
 }
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use raft_kv::literal::Literal;
 use raft_kv::{Key, Value};
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{ClientOptions, ConnectionPool, Identity, KvClient, RequestError};
+use raft_net_tcp::{ClientOptions, ConnectionPool, KvClient, RequestError};
 
 use crate::execute::Exit;
 use crate::load_generator::{HEADING, LoadError, LoadGenerator, LoadTarget};
@@ -69,38 +68,21 @@ impl LoadTarget for KvClient {
     }
 }
 
-struct BenchError {
-    message: String,
-    exit: Exit,
-}
-
-impl From<LoadError<RequestError>> for BenchError {
-    fn from(error: LoadError<RequestError>) -> Self {
-        match error {
-            LoadError::Request(error) => Self { message: error.to_string(), exit: Exit::from(&error) },
-            LoadError::Setup(message) => message.into(),
-        }
-    }
-}
-
-impl From<String> for BenchError {
-    fn from(message: String) -> Self {
-        Self { message, exit: Exit::Usage }
-    }
-}
-
 /// Exits with code 1 if any request failed.
 #[must_use]
 pub fn main(args: &BenchArgs) -> ExitCode {
-    let exit = run(args).unwrap_or_else(|BenchError { message, exit }| {
-        print_error(&format!("client bench: {message}"));
-        exit
+    let exit = run(args).unwrap_or_else(|error| {
+        print_error(&format!("client bench: {error}"));
+        match &error {
+            LoadError::Request(error) => error.into(),
+            LoadError::Setup(_) => Exit::Usage,
+        }
     });
     ExitCode::from(exit as u8)
 }
 
-fn run(args: &BenchArgs) -> Result<Exit, BenchError> {
-    let runtime = crate::runtime()?;
+fn run(args: &BenchArgs) -> Result<Exit, LoadError<RequestError>> {
+    let runtime = crate::runtime().map_err(LoadError::Setup)?;
     if !args.json && !print_line(&heading(args)) {
         return Ok(Exit::Ok);
     }
@@ -114,7 +96,7 @@ fn run(args: &BenchArgs) -> Result<Exit, BenchError> {
     };
     let mut exit = Exit::Ok;
     for (round, clients) in args.clients.iter().enumerate() {
-        let clients = create_clients(args, *clients)?;
+        let clients = create_clients(args, *clients).map_err(LoadError::Setup)?;
         let fill_keys = round == 0 && args.read_ratio > 0.0;
         let round = runtime.block_on(generator.round(clients, fill_keys))?;
         if let Some(error) = &round.first_error {
@@ -130,10 +112,7 @@ fn run(args: &BenchArgs) -> Result<Exit, BenchError> {
 
 /// The ids of the clients are above those that users give to `client`.
 fn create_clients(args: &BenchArgs, count: u16) -> Result<Vec<KvClient>, String> {
-    let identity = |number: u16| {
-        let client = u64::from(CLIENT_MAX) + 1 + u64::from(number);
-        Identity { cluster: args.shared.cluster_id().0, client, role: Role::Client }
-    };
+    let identity = |number: u16| args.shared.identity(CLIENT_MAX + 1 + number);
     let (addresses, tls) = (args.shared.addresses()?, args.tls.load()?);
     let client =
         |number| KvClient::new(addresses.clone(), identity(number), ClientOptions::default()).with_tls(tls.clone());

@@ -5,7 +5,6 @@ use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use raft_net_tcp::CertificateOwner;
 use rcgen::{
@@ -13,7 +12,7 @@ use rcgen::{
 };
 
 use crate::options::{CLIENT_MAX, SharedArgs};
-use crate::terminal::{print_error, print_line};
+use crate::terminal::print_line;
 
 /// Create an authority, and certificates for the servers, an operator and the clients. Existing files stay as they are: run this
 /// again to add servers or clients.
@@ -34,18 +33,7 @@ Copy to each machine only ca.pem, and the certificate and key of its server. Kee
 certificates. The certificates do not expire.";
 
 /// Creates the files.
-#[must_use]
-pub fn main(args: &CertsArgs) -> ExitCode {
-    match run(args) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            print_error(&format!("server certs: {error}"));
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn run(args: &CertsArgs) -> Result<(), String> {
+pub fn run(args: &CertsArgs) -> Result<(), String> {
     let dir = &args.dir;
     std::fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let issuer = authority(dir)?;
@@ -56,11 +44,11 @@ fn run(args: &CertsArgs) -> Result<(), String> {
         if CertificateOwner::parse(host).is_some() {
             return Err(format!("{host} would name the owner of a certificate: use the full name of the host"));
         }
-        certificate(dir, &issuer, &format!("server-{id}"), [host, "localhost", "127.0.0.1", "::1"])?;
+        certificate(dir, &issuer, &format!("server-{id}"), &[host, "localhost", "127.0.0.1", "::1"])?;
     }
-    certificate(dir, &issuer, "operator", [])?;
+    certificate(dir, &issuer, "operator", &[])?;
     for client in 1..=args.clients {
-        certificate(dir, &issuer, &format!("client-{client}"), [])?;
+        certificate(dir, &issuer, &format!("client-{client}"), &[])?;
     }
     Ok(())
 }
@@ -80,17 +68,12 @@ fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
     Ok(Issuer::new(params, key))
 }
 
-fn certificate<const N: usize>(
-    dir: &Path,
-    issuer: &Issuer<'_, KeyPair>,
-    owner: &str,
-    hosts: [&str; N],
-) -> Result<(), String> {
+fn certificate(dir: &Path, issuer: &Issuer<'_, KeyPair>, owner: &str, hosts: &[&str]) -> Result<(), String> {
     let path = dir.join(format!("{owner}.pem"));
     if path.exists() {
         return Ok(());
     }
-    let names: BTreeSet<String> = hosts.into_iter().chain([owner]).map(str::to_owned).collect();
+    let names: BTreeSet<String> = hosts.iter().copied().chain([owner]).map(str::to_owned).collect();
     let mut params = CertificateParams::new(Vec::from_iter(names)).map_err(failed)?;
     params.distinguished_name.push(DnType::CommonName, owner);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

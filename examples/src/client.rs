@@ -5,8 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use raft_kv::proof::ChainHead;
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{ClientOptions, Identity, KvClient};
+use raft_net_tcp::{ClientOptions, KvClient};
 use tokio::runtime::Runtime;
 
 use crate::client_command::{self, ClientCommand};
@@ -78,10 +77,10 @@ pub fn main(args: &ClientArgs) -> ExitCode {
 }
 
 fn run(args: &ClientArgs) -> Result<Exit, String> {
-    let identity = Identity { cluster: args.shared.cluster_id().0, client: u64::from(args.id), role: Role::Client };
     let check_history = args.head.is_some();
     let options = ClientOptions { deadline: args.timeout, check_history, ..ClientOptions::default() };
-    let mut client = KvClient::new(args.shared.addresses()?, identity, options).with_tls(args.tls.load()?);
+    let client = KvClient::new(args.shared.addresses()?, args.shared.identity(args.id), options);
+    let mut client = client.with_tls(args.tls.load()?);
     if let Some(head) = args.head.as_deref().map(load_head).transpose()?.flatten() {
         client.trust_head(head);
     }

@@ -50,7 +50,8 @@ pub enum ClientCommand {
 }
 
 /// Why a line is invalid, and the correct usage.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct UsageError(pub String);
 
 /// The names of all commands, for tab completion.
@@ -174,20 +175,16 @@ fn scan(text: &str) -> Result<ClientCommand, UsageError> {
     let usage = || UsageError(format!("usage: {USAGE}"));
     let text = text.trim();
     let is_limit = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let limit = |text: &str| text.parse::<u32>().ok().filter(|limit| *limit > 0).ok_or_else(usage);
-    if text.is_empty() {
-        return Ok(ClientCommand::Scan { prefix: None, limit: u32::MAX });
-    }
-    if is_limit(text) {
-        return Ok(ClientCommand::Scan { prefix: None, limit: limit(text)? });
-    }
-    let (prefix, rest) = Literal::parse_prefix(text).map_err(|error| invalid_literal(&error, USAGE))?;
-    let rest = rest.trim();
-    if !matches!(prefix, Literal::Str(_) | Literal::Bytes(_)) || !(rest.is_empty() || is_limit(rest)) {
-        return Err(usage());
-    }
-    let limit = if rest.is_empty() { u32::MAX } else { limit(rest)? };
-    Ok(ClientCommand::Scan { prefix: Some(prefix), limit })
+    let (prefix, rest) = if text.is_empty() || is_limit(text) {
+        (None, text)
+    } else {
+        match Literal::parse_prefix(text).map_err(|error| invalid_literal(&error, USAGE))? {
+            (prefix @ (Literal::Str(_) | Literal::Bytes(_)), rest) => (Some(prefix), rest.trim()),
+            _ => return Err(usage()),
+        }
+    };
+    let limit = if rest.is_empty() { Some(u32::MAX) } else { rest.parse().ok().filter(|n| is_limit(rest) && *n > 0) };
+    Ok(ClientCommand::Scan { prefix, limit: limit.ok_or_else(usage)? })
 }
 
 fn add(text: &str) -> Result<ClientCommand, UsageError> {
@@ -222,12 +219,6 @@ fn server_id(word: &str) -> Option<NodeId> {
 
 fn without_arguments(rest: &str, command: ClientCommand) -> Result<ClientCommand, UsageError> {
     if rest.trim().is_empty() { Ok(command) } else { Err(UsageError(format!("{} takes no arguments", command.name()))) }
-}
-
-impl std::fmt::Display for UsageError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 #[cfg(test)]
@@ -271,17 +262,8 @@ mod tests {
         assert_eq!(parse("add 4 a:1 learner"), ClientCommand::AddLearner(NodeId(4), "a:1".into()));
         assert_eq!(parse("remove 1"), ClientCommand::Remove(NodeId(1)));
         assert_eq!(parse("members"), ClientCommand::Members);
-        for wrong in [
-            "add 4 a:1 voter",
-            "add",
-            "add 4",
-            "add 4 8004",
-            "add 0 a:1",
-            "add x a:1",
-            "add 4 a:",
-            "add 4 a:0",
-            "add 4 :1",
-        ] {
+        for arguments in ["4 a:1 voter", "", "4", "4 8004", "0 a:1", "x a:1", "4 a:", "4 a:0", "4 :1"] {
+            let wrong = &format!("add {arguments}");
             assert!(ClientCommand::parse(wrong).unwrap_err().0.starts_with("usage: add <id>"), "{wrong}");
         }
         for wrong in ["remove", "remove 0", "remove 1 2", "remove all"] {

@@ -1,12 +1,10 @@
 //! `cluster`, the demo: starts all servers, with a prompt to use them and to make them fail.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, RoleName};
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{ClientOptions, Identity, KvClient};
+use raft_net_tcp::{ClientOptions, KvClient};
 use tokio::runtime::Runtime;
 
 use crate::client_command::{self, ClientCommand};
@@ -33,18 +31,6 @@ pub struct ClusterArgs {
     http: Option<u16>,
 }
 
-/// A command of the demo that is not also a command of `client`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DemoCommand {
-    Kill(u16),
-    Start(u16),
-    Pause(u16),
-    Resume(u16),
-    Cut(u16, u16),
-    Restore(u16, u16),
-    Servers,
-}
-
 const HELP: &str = "
 Make servers fail:
 kill <id>                   kill the process of a server (SIGKILL)
@@ -60,36 +46,20 @@ const COMMANDS: [&str; 7] = ["kill", "start", "pause", "resume", "cut", "restore
 const ELECTION_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Runs the demo until its input ends.
-#[must_use]
-pub fn main(args: &ClusterArgs) -> ExitCode {
-    match run(args) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            print_error(&format!("cluster: {error}"));
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn run(args: &ClusterArgs) -> Result<(), String> {
+pub fn run(args: &ClusterArgs) -> Result<(), String> {
     if !args.shared.peers.is_empty() {
         return Err(
             "this program starts all servers on this machine: use --servers and --base-port, not --peers".into()
         );
     }
-    let addresses = args.shared.addresses()?;
-    let identity = Identity { cluster: args.shared.cluster_id().0, client: u64::from(CLIENT_MAX), role: Role::Client };
-    let mut client = KvClient::new(addresses, identity, ClientOptions::default());
+    let mut client =
+        KvClient::new(args.shared.addresses()?, args.shared.identity(CLIENT_MAX), ClientOptions::default());
     let runtime = crate::runtime()?;
     let mut processes = ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port)?;
-    let last_port = args.shared.base_port.saturating_add(args.shared.servers);
-    print_line(&format!(
-        "{} servers on ports {} to {last_port}, files in {}",
-        args.shared.servers,
-        args.shared.base_port.saturating_add(1),
-        args.data_dir.display()
-    ));
-    print_line(&wait_for_leader(&runtime, &mut client, &mut processes)?);
+    let SharedArgs { servers, base_port, .. } = args.shared;
+    let [first, last] = [1, servers].map(|id| base_port.saturating_add(id));
+    print_line(&format!("{servers} servers on ports {first} to {last}, files in {}", args.data_dir.display()));
+    print_line(&runtime.block_on(wait_for_leader(&mut client, &mut processes))?);
     let processes = SharedProcesses::new(processes);
     let commands = client_command::NAMES.into_iter().chain(COMMANDS).collect();
     let mut input = CommandInput::open("cluster> ", commands)?;
@@ -103,7 +73,7 @@ fn run(args: &ClusterArgs) -> Result<(), String> {
         print_line("Try: put 'greeting' 'hello', get 'greeting', kill 1, servers, help");
     }
     while let Some(line) = input.next_line()? {
-        if !run_line(&String::from_utf8_lossy(&line), args.shared.servers, &runtime, &mut client, &processes) {
+        if !run_line(&String::from_utf8_lossy(&line), servers, &runtime, &mut client, &processes) {
             break;
         }
     }
@@ -113,20 +83,24 @@ fn run(args: &ClusterArgs) -> Result<(), String> {
 
 /// Returns `false` if the demo is to end.
 fn run_line(line: &str, servers: u16, runtime: &Runtime, client: &mut KvClient, processes: &SharedProcesses) -> bool {
-    match DemoCommand::parse(line, servers) {
-        Ok(None) => run_client_command(line, runtime, client),
-        Ok(Some(DemoCommand::Servers)) => print_line(&server_list(runtime, client, processes)),
-        Ok(Some(command)) => {
-            if let Err(error) = command.run(&mut processes.lock()) {
-                print_error(&error);
-            }
-            true
-        }
-        Err(error) => {
-            print_error(&error);
-            true
-        }
-    }
+    let id = |word: &str| {
+        let known = word.parse().ok().filter(|id| (1..=servers).contains(id));
+        known.ok_or_else(|| format!("no server {word}: the ids are 1 to {servers}"))
+    };
+    let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["kill", a] => id(a).and_then(|a| processes.lock().kill(a)),
+        ["start", a] => id(a).and_then(|a| processes.lock().start_one(a)),
+        ["pause", a] => id(a).and_then(|a| processes.lock().set_paused(a, true)),
+        ["resume", a] => id(a).and_then(|a| processes.lock().set_paused(a, false)),
+        ["cut", a, b] => id(a).and_then(|a| processes.lock().cut(a, id(b)?)),
+        ["restore", a, b] => id(a).and_then(|a| processes.lock().restore(a, id(b)?)),
+        [name @ ("kill" | "start" | "pause" | "resume"), ..] => Err(format!("usage: {name} <id>")),
+        [name @ ("cut" | "restore"), ..] => Err(format!("usage: {name} <id> <id>")),
+        ["servers"] => return print_line(&server_list(runtime, client, processes)),
+        _ => return run_client_command(line, runtime, client),
+    };
+    result.unwrap_or_else(|error| print_error(&error));
+    true
 }
 
 /// The output also names the server that replied, and the block.
@@ -151,41 +125,6 @@ fn run_client_command(line: &str, runtime: &Runtime, client: &mut KvClient) -> b
     output.text.is_empty() || print_line(&format!("{}{origin}", output.text))
 }
 
-impl DemoCommand {
-    /// Returns `None` if the line is not a command of the demo.
-    fn parse(line: &str, servers: u16) -> Result<Option<Self>, String> {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let id = |word: &str| {
-            let known = word.parse().ok().filter(|id| (1..=servers).contains(id));
-            known.ok_or_else(|| format!("no server {word}: the ids are 1 to {servers}"))
-        };
-        Ok(Some(match words[..] {
-            ["kill", a] => Self::Kill(id(a)?),
-            ["start", a] => Self::Start(id(a)?),
-            ["pause", a] => Self::Pause(id(a)?),
-            ["resume", a] => Self::Resume(id(a)?),
-            ["cut", a, b] => Self::Cut(id(a)?, id(b)?),
-            ["restore", a, b] => Self::Restore(id(a)?, id(b)?),
-            ["servers"] => Self::Servers,
-            [name @ ("kill" | "start" | "pause" | "resume"), ..] => return Err(format!("usage: {name} <id>")),
-            [name @ ("cut" | "restore"), ..] => return Err(format!("usage: {name} <id> <id>")),
-            _ => return Ok(None),
-        }))
-    }
-
-    fn run(self, processes: &mut ServerProcesses) -> Result<(), String> {
-        match self {
-            Self::Kill(id) => processes.kill(id),
-            Self::Start(id) => processes.start_one(id),
-            Self::Pause(id) => processes.pause(id),
-            Self::Resume(id) => processes.resume(id),
-            Self::Cut(a, b) => processes.cut(a, b),
-            Self::Restore(a, b) => processes.restore(a, b),
-            Self::Servers => Ok(()),
-        }
-    }
-}
-
 fn server_list(runtime: &Runtime, client: &mut KvClient, processes: &SharedProcesses) -> String {
     let statuses = runtime.block_on(client.status());
     let mut processes = processes.lock();
@@ -197,26 +136,15 @@ fn server_list(runtime: &Runtime, client: &mut KvClient, processes: &SharedProce
     statuses.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-fn wait_for_leader(
-    runtime: &Runtime,
-    client: &mut KvClient,
-    processes: &mut ServerProcesses,
-) -> Result<String, String> {
+async fn wait_for_leader(client: &mut KvClient, processes: &mut ServerProcesses) -> Result<String, String> {
     let start = Instant::now();
-    loop {
+    while start.elapsed() <= ELECTION_DEADLINE {
         processes.check()?;
-        for (_, status) in runtime.block_on(client.status()) {
-            if let Ok(status) = status
-                && status.role == RoleName::Leader
-            {
-                return Ok(format!("server {} leads in term {}", status.id, status.term));
-            }
+        let mut statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+        if let Some(leader) = statuses.find(|status| status.role == RoleName::Leader) {
+            return Ok(format!("server {} leads in term {}", leader.id, leader.term));
         }
-        if start.elapsed() > ELECTION_DEADLINE {
-            return Err(format!(
-                "no leader was elected within {ELECTION_DEADLINE:?}: see server-*.log in the data directory"
-            ));
-        }
-        runtime.block_on(async { tokio::time::sleep(Duration::from_millis(20)).await });
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    Err(format!("no leader was elected within {ELECTION_DEADLINE:?}: see server-*.log in the data directory"))
 }

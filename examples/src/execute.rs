@@ -10,10 +10,10 @@ use raft_kv::{Key, OperationOutcome, Pair, Value};
 use raft_net_tcp::handshake::HandshakeRefusal;
 use raft_net_tcp::protocol::{ChangeRefusal, MemberRole, MemberStatus, ServerStatus};
 use raft_net_tcp::{BackupError, ClientError, KvClient, KvResponse, MemberList, RequestError};
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 
 use crate::client_command::{ClientCommand, UsageError};
-use crate::server_console;
+use crate::server_console::{self, key_text, literal};
 
 mod history;
 
@@ -94,12 +94,12 @@ pub async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandO
         ClientCommand::Promote(id) => promote(client, *id).await,
         ClientCommand::Transfer(id) => {
             let transferred = client.operator().transfer_leadership(*id).await;
-            transferred.map(|()| CommandOutput::ok(name, format!("server {id} leads"), [])).map_err(Into::into)
+            transferred.map(|()| CommandOutput::ok(name, format!("server {id} leads"), json!({}))).map_err(Into::into)
         }
         ClientCommand::Snapshot => snapshot(client).await,
         ClientCommand::Remove(id) => members_changed(name, client.operator().remove_member(*id).await),
         ClientCommand::Backup(path) => return backup(client, path).await,
-        ClientCommand::Help | ClientCommand::Exit => Ok(CommandOutput::ok(name, String::new(), [])),
+        ClientCommand::Help | ClientCommand::Exit => Ok(CommandOutput::ok(name, String::new(), json!({}))),
     };
     result.unwrap_or_else(|error| CommandOutput::error(name, &error.to_string(), Exit::from(&error)))
 }
@@ -112,10 +112,9 @@ impl CommandOutput {
         Self { note: Some(error.0.clone()), ..Self::error(name, &error.0, Exit::Usage) }
     }
 
-    fn ok(name: &str, text: String, fields: impl IntoIterator<Item = (&'static str, Json)>) -> Self {
-        let mut json = Map::from_iter([("command".into(), json!(name)), ("ok".into(), json!(true))]);
-        json.extend(fields.into_iter().map(|(field, value)| (field.to_owned(), value)));
-        Self { json: json.into(), text, note: None, origin: None, exit: Exit::Ok }
+    fn ok(name: &str, text: String, fields: Json) -> Self {
+        let json = merged(json!({"command": name, "ok": true}), fields);
+        Self { json, text, note: None, origin: None, exit: Exit::Ok }
     }
 
     fn error(name: &str, error: &str, exit: Exit) -> Self {
@@ -132,8 +131,8 @@ impl CommandOutput {
 async fn get(client: &mut KvClient, key: &Literal) -> Result<CommandOutput, RequestError> {
     let answer = client.get(key.key().into()).await?;
     let found = answer.value.is_some();
-    let text = answer.value.as_ref().map_or_else(|| MISSING.into(), |value| server_console::literal(&value.0));
-    let fields = [("found", json!(found)), ("result", json!(text))];
+    let text = answer.value.as_ref().map_or_else(|| MISSING.into(), |value| literal(&value.0));
+    let fields = json!({"found": found, "result": text});
     Ok(CommandOutput::ok("get", text, fields).with_origin(&answer))
 }
 
@@ -157,12 +156,12 @@ fn written(
             return Ok(CommandOutput::error(name, &answer.value.to_string(), Exit::Failed).with_origin(&answer));
         }
         OperationOutcome::NotSwapped { actual } => {
-            let actual = actual.as_ref().map_or_else(|| MISSING.into(), |value| server_console::literal(&value.0));
+            let actual = actual.as_ref().map_or_else(|| MISSING.into(), |value| literal(&value.0));
             let error = format!("the value was not changed: it is {actual}");
             return Ok(CommandOutput::error(name, &error, Exit::Failed).with_origin(&answer));
         }
     };
-    let fields = [("result", json!(result)), ("height", json!(answer.height)), ("hash", hash(answer.hash))];
+    let fields = json!({"result": result, "height": answer.height, "hash": hash(answer.hash)});
     Ok(CommandOutput::ok(name, result, fields).with_origin(&answer))
 }
 
@@ -182,11 +181,9 @@ async fn scan(client: &mut KvClient, prefix: Option<&Literal>, limit: u32) -> Re
     }
     let pairs = &answer.value.pairs;
     let text: Vec<String> = pairs.iter().map(server_console::pair).collect();
-    let json_pair = |pair: &Pair| {
-        json!([server_console::literal(pair.key.literal_or_canonical()), server_console::literal(&pair.value.0)])
-    };
+    let json_pair = |pair: &Pair| json!([key_text(&pair.key), literal(&pair.value.0)]);
     let result: Vec<Json> = pairs.iter().map(json_pair).collect();
-    let fields = [("result", json!(result)), ("more", json!(answer.value.more))];
+    let fields = json!({"result": result, "more": answer.value.more});
     let mut output = CommandOutput::ok("scan", text.join("\n"), fields).with_origin(&answer);
     output.note = match (answer.value.more, pairs.len()) {
         (true, count) => {
@@ -206,22 +203,18 @@ async fn status(client: &mut KvClient) -> CommandOutput {
         let message = format!("no server responds: {}", unreachable(error));
         return CommandOutput::error("status", &message, Exit::Unreachable);
     }
-    let line = |(id, status): &(NodeId, Result<ServerStatus, ClientError>)| match status {
-        Ok(status) => status_text(status),
-        Err(error) => format!("server {id}: {}", unreachable(error)),
-    };
-    let text: Vec<String> = servers.iter().map(line).collect();
-    let object = |(id, status): &(NodeId, Result<ServerStatus, ClientError>)| match status {
-        Ok(status) => status_json(status),
-        Err(error) => json!({"server": id.0, "error": unreachable(error)}),
-    };
-    let result: Vec<Json> = servers.iter().map(object).collect();
+    let describe =
+        |(id, status): &(NodeId, Result<ServerStatus, ClientError>)| match status.as_ref().map_err(unreachable) {
+            Ok(status) => (status_text(status), status_json(status)),
+            Err(error) => (format!("server {id}: {error}"), json!({"server": id.0, "error": error})),
+        };
+    let (text, result): (Vec<String>, Vec<Json>) = servers.iter().map(describe).unzip();
     let leaders = || servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
     let has_leader = leaders().next().is_some();
     // A former leader steps down soon, and is usually still a member.
     let is_split = leaders()
         .any(|one| leaders().any(|other| one.id != other.id && one.members.iter().all(|member| member.id != other.id)));
-    let fields = [("result", json!(result)), ("ok", json!(has_leader && !is_split))];
+    let fields = json!({"result": result, "ok": has_leader && !is_split});
     let mut output = CommandOutput::ok("status", text.join("\n"), fields);
     if !has_leader {
         let leader = servers.iter().flat_map(|(_, status)| status).find_map(|status| status.leader);
@@ -243,26 +236,23 @@ async fn status(client: &mut KvClient) -> CommandOutput {
 
 /// Only the owner can read the file. If the backup fails, the incomplete file is deleted.
 async fn backup(client: &KvClient, path: &str) -> CommandOutput {
+    let failed = |error: String| CommandOutput::error("backup", &error, Exit::Failed);
     let result = match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
         Ok(file) => client.operator().backup(&file).await.inspect_err(|_| drop(std::fs::remove_file(path))),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            return CommandOutput::error(
-                "backup",
-                &format!("{path} already exists: choose another name"),
-                Exit::Failed,
-            );
+            return failed(format!("{path} already exists: choose another name"));
         }
         Err(error) => Err(error.into()),
     };
     match result {
         Ok(last) => {
             let text = format!("saved all data up to block {last} in {path}");
-            CommandOutput::ok("backup", text, [("height", json!(last.0))])
+            CommandOutput::ok("backup", text, json!({"height": last.0}))
         }
         Err(BackupError::Client(error)) => {
             CommandOutput::error("backup", &error.to_string(), Exit::from(&RequestError::Client(error)))
         }
-        Err(error) => CommandOutput::error("backup", &format!("{path}: {error}"), Exit::Failed),
+        Err(error) => failed(format!("{path}: {error}")),
     }
 }
 
@@ -279,7 +269,7 @@ async fn members(client: &mut KvClient) -> Result<CommandOutput, RequestError> {
     let lines = members.iter().map(|member| member_text(member, shows_catching_up));
     let text: Vec<String> = warning.into_iter().chain(lines).collect();
     let result: Vec<Json> = members.iter().map(member_json).collect();
-    let fields = [("result", json!(result)), ("by", json!(server.0)), ("leader", json!(leader.map(|leader| leader.0)))];
+    let fields = json!({"result": result, "by": server.0, "leader": leader.map(|leader| leader.0)});
     Ok(CommandOutput::ok("members", text.join("\n"), fields))
 }
 
@@ -307,17 +297,15 @@ async fn snapshot(client: &mut KvClient) -> Result<CommandOutput, RequestError> 
             }
         });
     }
-    let fields = [("result", json!(lines)), ("ok", json!(exit == Exit::Ok))];
-    let mut output = CommandOutput::ok("snapshot", lines.join("\n"), fields);
-    output.exit = exit;
-    Ok(output)
+    let fields = json!({"result": lines, "ok": exit == Exit::Ok});
+    Ok(CommandOutput { exit, ..CommandOutput::ok("snapshot", lines.join("\n"), fields) })
 }
 
 fn members_changed(name: &str, members: Result<Vec<MemberStatus>, ClientError>) -> Result<CommandOutput, RequestError> {
     let members = members?;
     let text: Vec<String> = members.iter().map(|member| member_text(member, true)).collect();
     let result: Vec<Json> = members.iter().map(member_json).collect();
-    Ok(CommandOutput::ok(name, text.join("\n"), [("result", json!(result))]))
+    Ok(CommandOutput::ok(name, text.join("\n"), json!({"result": result})))
 }
 
 fn member_text(member: &MemberStatus, shows_catching_up: bool) -> String {
@@ -382,7 +370,7 @@ pub fn status_text(status: &ServerStatus) -> String {
 }
 
 /// A leader reports all lost disks, any other server only its own.
-fn lost_disks(status: &ServerStatus) -> impl Iterator<Item = NodeId> {
+pub(crate) fn lost_disks(status: &ServerStatus) -> impl Iterator<Item = NodeId> {
     status.members.iter().filter(|member| member.role == MemberRole::Replaced).map(|member| member.id)
 }
 
@@ -408,4 +396,12 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
 
 fn hash(digest: Option<Digest>) -> Json {
     json!(digest.map(|digest| digest.to_string()))
+}
+
+/// Adds the fields of a JSON object to another one.
+pub(crate) fn merged(mut object: Json, fields: Json) -> Json {
+    if let (Json::Object(object), Json::Object(fields)) = (&mut object, fields) {
+        object.extend(fields);
+    }
+    object
 }

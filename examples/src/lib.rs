@@ -9,6 +9,9 @@
 //! | `cluster`, the demo | [`cluster`], [`processes`], [`web`] (its live page) |
 //! | `chain` | [`chain`] |
 
+use std::net::SocketAddr;
+
+use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 
 pub mod bench;
@@ -31,4 +34,17 @@ pub mod web;
 pub(crate) fn runtime() -> Result<Runtime, String> {
     let runtime = Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| format!("the Tokio runtime could not be created: {error}"))
+}
+
+/// Serves HTTP from a thread of its own, which also runs `background`, until the program ends.
+pub(crate) fn serve_http(
+    address: SocketAddr,
+    router: axum::Router,
+    background: impl AsyncFnOnce() + Send + 'static,
+) -> std::io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let listener = runtime.block_on(TcpListener::bind(address))?;
+    runtime.spawn(axum::serve(listener, router).into_future());
+    std::thread::spawn(move || runtime.block_on(background()));
+    Ok(())
 }

@@ -25,7 +25,7 @@ pub trait LoadTarget: Send + 'static {
 }
 
 /// Options of a measurement.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct LoadGenerator {
     /// Size of a value.
     pub value_bytes: usize,
@@ -61,7 +61,8 @@ pub struct LoadRound {
 }
 
 /// Why a round was not measured.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub enum LoadError<E> {
     /// A request failed before the measurement.
     Request(E),
@@ -140,13 +141,8 @@ fn process_cpu_us(pid: u32) -> Result<f64, String> {
     let stat = stat.map_err(|error| format!("process {pid}: {error}"))?;
     // The name of the process is in parentheses and may contain spaces. The 12th and 13th fields after it are the user
     // and the system time.
-    let ticks: u64 = stat
-        .rsplit(')')
-        .next()
-        .into_iter()
-        .flat_map(|rest| rest.split_whitespace().skip(11).take(2))
-        .filter_map(|field| field.parse::<u64>().ok())
-        .sum();
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Ok(ticks as f64 * 1e6 / rustix::param::clock_ticks_per_second() as f64)
 }
 

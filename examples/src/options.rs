@@ -1,12 +1,13 @@
 //! Options that must be equal for all servers and clients of a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use raft_core::NodeId;
 use raft_kv::ClusterId;
-use raft_net_tcp::{AddressError, ServerAddress, Tls};
+use raft_net_tcp::handshake::Role;
+use raft_net_tcp::{AddressError, Identity, ServerAddress, Tls};
 
 /// Options that servers, clients and the demo share.
 #[derive(Clone, Debug, clap::Args)]
@@ -67,12 +68,8 @@ impl SharedArgs {
 
     /// The addresses of the initial members, and of those that have moved. Fails if a port would be above 65535.
     pub fn addresses(&self) -> Result<BTreeMap<NodeId, ServerAddress>, String> {
-        if let Some((id, _)) = self
-            .peers
-            .iter()
-            .enumerate()
-            .find_map(|(at, peer)| self.peers.iter().take(at).any(|(id, _)| *id == peer.0).then_some(peer))
-        {
+        let mut seen = BTreeSet::new();
+        if let Some((id, _)) = self.peers.iter().find(|(id, _)| !seen.insert(id)) {
             return Err(format!("--peers has server {id} twice"));
         }
         let address = |id: NodeId| Ok((id, self.address(id)?));
@@ -93,9 +90,9 @@ impl SharedArgs {
         Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())
     }
 
-    /// The id of the cluster, derived from its name.
+    /// The identity of a client of this cluster.
     #[must_use]
-    pub fn cluster_id(&self) -> ClusterId {
-        ClusterId::from_name(&self.cluster)
+    pub fn identity(&self, client: u16) -> Identity {
+        Identity { cluster: ClusterId::from_name(&self.cluster).0, client: client.into(), role: Role::Client }
     }
 }

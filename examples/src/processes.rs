@@ -5,7 +5,7 @@
 //!
 //! A child never outlives its parent: the kernel kills it when the parent dies (`PR_SET_PDEATHSIG`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::net::TcpListener;
@@ -27,8 +27,8 @@ pub struct ServerProcesses {
     /// Server N accepts Redis clients on this port + N.
     resp_base_port: Option<u16>,
     delay_ms: u16,
-    /// Server N is at N - 1; `None` if it is not running.
-    servers: Vec<Option<ChildServer>>,
+    /// By id. [`running`](Self::running) removes those that have ended.
+    servers: BTreeMap<u16, ChildServer>,
     /// Each link has the lower id first.
     cut: BTreeSet<(u16, u16)>,
 }
@@ -44,8 +44,7 @@ pub const SERVE: &str = "serve";
 /// Runs this process as a server. `arguments` are those after [`SERVE`]: the process id of the parent, then those of a
 /// server.
 #[must_use]
-pub fn serve(arguments: impl Iterator<Item = String>) -> ExitCode {
-    let mut arguments = arguments.peekable();
+pub fn serve(mut arguments: impl Iterator<Item = String>) -> ExitCode {
     let parent = arguments.next().and_then(|argument| argument.parse().ok()).and_then(Pid::from_raw);
     // If the parent died before the signal was requested, the signal never comes.
     if set_parent_process_death_signal(Some(Signal::KILL)).is_err() || getppid() != parent {
@@ -75,7 +74,7 @@ impl ServerProcesses {
             data_dir: data_dir.into(),
             resp_base_port,
             delay_ms: 0,
-            servers: (0..shared.servers).map(|_| None).collect(),
+            servers: BTreeMap::new(),
             cut: BTreeSet::new(),
         };
         for id in 1..=shared.servers {
@@ -90,9 +89,7 @@ impl ServerProcesses {
             return Err(format!("server {id} is already running"));
         }
         let child = self.spawn(id).map_err(|error| format!("server {id} cannot be started: {error}"))?;
-        if let Some(slot) = self.slot(id) {
-            *slot = Some(ChildServer { child, is_paused: false });
-        }
+        self.servers.insert(id, ChildServer { child, is_paused: false });
         // The new process does not know which links are cut.
         let cut: Vec<(u16, u16)> = self.cut.iter().copied().filter(|(a, b)| *a == id || *b == id).collect();
         for (a, b) in cut {
@@ -106,31 +103,18 @@ impl ServerProcesses {
         let server = self.running(id)?;
         let ended = server.child.kill().and_then(|()| server.child.wait());
         ended.map_err(|error| format!("server {id} cannot be killed: {error}"))?;
-        if let Some(slot) = self.slot(id) {
-            *slot = None;
-        }
+        self.servers.remove(&id);
         Ok(())
     }
 
-    /// Suspends the process of a running server.
-    pub fn pause(&mut self, id: u16) -> Result<(), String> {
+    /// Suspends or resumes the process of a running server.
+    pub fn set_paused(&mut self, id: u16, is_paused: bool) -> Result<(), String> {
         let server = self.running(id)?;
-        if server.is_paused {
-            return Err(format!("server {id} is already paused"));
+        if server.is_paused == is_paused {
+            return Err(format!("server {id} is {} paused", if is_paused { "already" } else { "not" }));
         }
-        server.is_paused = true;
-        server.signal(Signal::STOP);
-        Ok(())
-    }
-
-    /// Resumes a paused server.
-    pub fn resume(&mut self, id: u16) -> Result<(), String> {
-        let server = self.running(id)?;
-        if !server.is_paused {
-            return Err(format!("server {id} is not paused"));
-        }
-        server.is_paused = false;
-        server.signal(Signal::CONT);
+        server.is_paused = is_paused;
+        server.signal(if is_paused { Signal::STOP } else { Signal::CONT });
         Ok(())
     }
 
@@ -200,18 +184,26 @@ impl ServerProcesses {
         Ok(())
     }
 
-    fn running(&mut self, id: u16) -> Result<&mut ChildServer, String> {
-        if let Some(slot) = self.slot(id)
-            && slot.as_mut().is_some_and(|server| !matches!(server.child.try_wait(), Ok(None)))
-        {
-            *slot = None;
+    /// Stops all servers in an orderly way.
+    pub fn stop_all(&mut self) {
+        const STOP_DEADLINE: Duration = Duration::from_secs(3);
+        for server in self.servers.values() {
+            server.signal(Signal::TERM);
+            server.signal(Signal::CONT);
         }
-        let server = self.slot(id).and_then(Option::as_mut);
-        server.ok_or_else(|| format!("server {id} is not running; to start it: start {id}"))
+        let start = Instant::now();
+        for server in self.servers.values_mut() {
+            while matches!(server.child.try_wait(), Ok(None)) && start.elapsed() < STOP_DEADLINE {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            let _ = server.child.kill();
+            let _ = server.child.wait();
+        }
     }
 
-    fn slot(&mut self, id: u16) -> Option<&mut Option<ChildServer>> {
-        self.servers.get_mut(usize::from(id).checked_sub(1)?)
+    fn running(&mut self, id: u16) -> Result<&mut ChildServer, String> {
+        self.servers.retain(|_, server| matches!(server.child.try_wait(), Ok(None)));
+        self.servers.get_mut(&id).ok_or_else(|| format!("server {id} is not running; to start it: start {id}"))
     }
 
     fn send_link_command(&mut self, id: u16, command: &str, other: u16) {
@@ -249,10 +241,8 @@ impl ServerProcesses {
 
 impl ChildServer {
     fn signal(&self, signal: Signal) {
-        if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
-            // The process may already have ended.
-            let _ = kill_process(pid, signal);
-        }
+        // The process may already have ended.
+        let _ = kill_process(Pid::from_child(&self.child), signal);
     }
 }
 
@@ -260,24 +250,5 @@ impl ChildServer {
 impl Drop for ServerProcesses {
     fn drop(&mut self) {
         self.stop_all();
-    }
-}
-
-impl ServerProcesses {
-    /// Stops all servers in an orderly way.
-    pub fn stop_all(&mut self) {
-        const STOP_DEADLINE: Duration = Duration::from_secs(3);
-        for server in self.servers.iter().flatten() {
-            server.signal(Signal::TERM);
-            server.signal(Signal::CONT);
-        }
-        let start = Instant::now();
-        for server in self.servers.iter_mut().flatten() {
-            while matches!(server.child.try_wait(), Ok(None)) && start.elapsed() < STOP_DEADLINE {
-                std::thread::sleep(Duration::from_millis(5));
-            }
-            let _ = server.child.kill();
-            let _ = server.child.wait();
-        }
     }
 }

@@ -1,10 +1,8 @@
 //! Commands on the standard input of a server, and the text form of blocks, requests and keys.
 
-use std::fmt::Write as _;
-
-use raft_core::{Commands, Configuration, Digest, Entry, LogIndex, Payload, StateDigest};
+use raft_core::{Commands, Configuration, Digest, Entry, LogIndex, StateDigest};
 use raft_kv::literal::Literal;
-use raft_kv::{KvCommand, Operation, Pair, Query, SingleQuery};
+use raft_kv::{GENESIS_KIND, Genesis, Key, KvCommand, Operation, Pair, Query, SingleQuery};
 
 /// A command on the standard input of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,34 +93,26 @@ impl PrintSubject {
 #[must_use]
 pub fn block(entry: &Entry, prev: Option<Digest>, hash: Option<Digest>, commit_index: LogIndex) -> String {
     let state = if entry.index <= commit_index { "committed" } else { "not committed" };
-    let mut text = format!("block {} term {} {state}", entry.index, entry.term);
-    match &entry.payload {
-        Payload::Noop => text.push_str(NOOP),
-        Payload::Configuration(bytes) => text.push_str(&configuration(bytes)),
-        Payload::StateDigest(bytes) => text.push_str(&state_digest(bytes)),
-        Payload::Command(payload) => text.push_str(&requests(payload)),
+    let content = content(entry.payload.kind(), entry.payload.bytes());
+    let [prev, hash] = [prev, hash].map(|digest| digest.map_or_else(|| "none".into(), |digest| digest.to_string()));
+    format!("block {} term {} {state}{content}\n  prev {prev}\n  hash {hash}", entry.index, entry.term)
+}
+
+/// The content of a block of this [kind](raft_core::Payload::kind). A line break precedes each line.
+pub(crate) fn content(kind: u8, payload: &[u8]) -> String {
+    fn shown(decoded: Option<impl ToString>) -> String {
+        decoded.map_or_else(|| "unreadable".into(), |decoded| decoded.to_string())
     }
-    let hex = |digest: Option<Digest>| digest.map_or_else(|| "none".into(), |digest| digest.to_string());
-    let _ = write!(text, "\n  prev {}\n  hash {}", hex(prev), hex(hash));
-    text
-}
-
-/// Content of the empty block with which a leader begins its term (§8).
-pub(crate) const NOOP: &str = "\n  (no requests: first block of a new leader)";
-
-pub(crate) fn configuration(bytes: &[u8]) -> String {
-    let members = Configuration::from_bytes(bytes).map_or_else(|| "unreadable".into(), |members| members.to_string());
-    format!("\n  (no requests: members {members})")
-}
-
-pub(crate) fn state_digest(bytes: &[u8]) -> String {
-    let digest = StateDigest::from_bytes(bytes)
-        .map_or_else(|| "unreadable".into(), |digest| format!("{} after block {}", digest.state, digest.index));
-    format!("\n  (no requests: state digest {digest})")
-}
-
-pub(crate) fn requests(payload: &[u8]) -> String {
-    Commands::of(payload).map(|command| format!("\n  {}", request(command))).collect()
+    let digest = |StateDigest { index, state }| format!("{state} after block {index}");
+    match kind {
+        // A leader begins its term with an empty block (§8).
+        0 => "\n  (no requests: first block of a new leader)".into(),
+        1 => Commands::of(payload).map(|command| format!("\n  {}", request(command))).collect(),
+        2 => format!("\n  (no requests: members {})", shown(Configuration::from_bytes(payload))),
+        3 => format!("\n  (no requests: state digest {})", shown(StateDigest::from_bytes(payload).map(digest))),
+        GENESIS_KIND => format!("\n  {}", shown(Genesis::from_bytes(payload))),
+        _ => format!("\n  ({} bytes of unknown kind {kind})", payload.len()),
+    }
 }
 
 /// A client request: `(client, number) operation`.
@@ -139,20 +129,20 @@ pub fn request(command: &[u8]) -> String {
 
 fn operation_text(operation: &Operation) -> String {
     match operation {
-        Operation::Put { key, value } => format!("put {} {}", literal(key.literal_or_canonical()), literal(&value.0)),
-        Operation::Delete { key } => format!("del {}", literal(key.literal_or_canonical())),
+        Operation::Put { key, value } => format!("put {} {}", key_text(key), literal(&value.0)),
+        Operation::Delete { key } => format!("del {}", key_text(key)),
         Operation::CompareAndSwap { key, expected, new } => {
-            format!("cas {} {} {}", literal(key.literal_or_canonical()), literal(&expected.0), literal(&new.0))
+            format!("cas {} {} {}", key_text(key), literal(&expected.0), literal(&new.0))
         }
         Operation::Transaction { operations } => {
             let operations: Vec<String> = operations.iter().map(|one| operation_text(&one.clone().into())).collect();
             format!("transaction: {}", operations.join("; "))
         }
-        Operation::Add { key, amount } => format!("add {} {amount}", literal(key.literal_or_canonical())),
+        Operation::Add { key, amount } => format!("add {} {amount}", key_text(key)),
         Operation::Read { query, .. } => query_text(query),
         Operation::PutIf { key, value, exists } => {
             let condition = if *exists { "exists" } else { "does not exist" };
-            format!("put {} {} if the key {condition}", literal(key.literal_or_canonical()), literal(&value.0))
+            format!("put {} {} if the key {condition}", key_text(key), literal(&value.0))
         }
     }
 }
@@ -173,7 +163,11 @@ pub fn query_text(query: &SingleQuery) -> String {
 /// A key and its value.
 #[must_use]
 pub fn pair(pair: &Pair) -> String {
-    format!("{}: {}", literal(pair.key.literal_or_canonical()), literal(&pair.value.0))
+    format!("{}: {}", key_text(&pair.key), literal(&pair.value.0))
+}
+
+pub(crate) fn key_text(key: &Key) -> String {
+    literal(key.literal_or_canonical())
 }
 
 /// The Python literal that the bytes encode.
@@ -185,8 +179,8 @@ pub fn literal(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Batch, Term};
-    use raft_kv::{Key, OperationId, Value};
+    use raft_core::{Batch, Payload, Term};
+    use raft_kv::{OperationId, Value};
 
     use super::*;
 

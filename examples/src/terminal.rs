@@ -100,6 +100,14 @@ pub fn exit_code(code: ExitCode) -> ExitCode {
     if IS_OUTPUT_INCOMPLETE.load(Ordering::Relaxed) { ExitCode::FAILURE } else { code }
 }
 
+/// Prints the error of a program, if there is one, and returns its [`exit_code`].
+#[must_use]
+pub fn finish(program: &str, result: Result<(), String>) -> ExitCode {
+    let Err(error) = result else { return exit_code(ExitCode::SUCCESS) };
+    print_error(&format!("{program}: {error}"));
+    ExitCode::FAILURE
+}
+
 static IS_OUTPUT_INCOMPLETE: AtomicBool = AtomicBool::new(false);
 
 /// Prints a line to standard error.
@@ -110,9 +118,6 @@ pub fn print_error(text: &str) {
 /// A progress bar on standard error; hidden if that is not a terminal.
 #[must_use]
 pub fn progress_bar(template: &str, length: u64) -> ProgressBar {
-    if !std::io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(length).with_style(style)
 }

@@ -9,7 +9,7 @@
 //! sites are refused.
 
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, TcpListener as StdListener};
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,11 +20,9 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::stream::{Stream, unfold};
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{ClientOptions, Identity, KvClient};
+use raft_net_tcp::{ClientOptions, KvClient};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::client_command::ClientCommand;
@@ -104,39 +102,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Serves the page on this port, from a thread of its own.
 pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("the page cannot use port {port}: {error}");
-    let listener = StdListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(failed)?;
-    listener.set_nonblocking(true).map_err(failed)?;
     let latencies = Arc::default();
     let mut observer = Observer::new(shared, processes.clone(), Arc::clone(&latencies))?;
     let (sender, state) = watch::channel(String::new());
     let hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{port}"));
-    let page = WebPage {
-        hosts,
-        shared: shared.clone(),
-        processes: processes.clone(),
-        state,
-        idle_clients: Arc::default(),
-        latencies,
+    let (shared, processes) = (shared.clone(), processes.clone());
+    let page = WebPage { hosts, shared, processes, state, idle_clients: Arc::default(), latencies };
+    let observe = async move || loop {
+        sender.send_replace(observer.observe().await.to_string());
+        tokio::time::sleep(INTERVAL).await;
     };
-    let runtime = crate::runtime()?;
-    std::thread::spawn(move || {
-        runtime.block_on(async {
-            let observing = async {
-                loop {
-                    sender.send_replace(observer.observe().await.to_string());
-                    tokio::time::sleep(INTERVAL).await;
-                }
-            };
-            let serving = async { axum::serve(TcpListener::from_std(listener)?, router(page)).await };
-            // Both run until the demo ends.
-            tokio::select! {
-                () = observing => {}
-                _ = serving => {}
-            }
-        });
-    });
-    Ok(())
+    crate::serve_http((Ipv4Addr::LOCALHOST, port).into(), router(page), observe)
+        .map_err(|error| format!("the page cannot use port {port}: {error}"))
 }
 
 fn router(page: WebPage) -> Router {
@@ -223,9 +200,8 @@ impl WebPage {
     }
 
     fn new_client(&self) -> KvClient {
-        let identity = Identity { cluster: self.shared.cluster_id().0, client: CLIENT_MAX.into(), role: Role::Client };
         let options = ClientOptions { deadline: Duration::from_secs(10), ..ClientOptions::default() };
         // `start` has checked the addresses.
-        KvClient::new(self.shared.addresses().unwrap_or_default(), identity, options)
+        KvClient::new(self.shared.addresses().unwrap_or_default(), self.shared.identity(CLIENT_MAX), options)
     }
 }

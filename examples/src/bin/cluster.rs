@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use raft_examples::terminal::exit_code;
+use raft_examples::terminal::finish;
 use raft_examples::{cluster, processes};
 
 fn main() -> ExitCode {
@@ -11,5 +11,5 @@ fn main() -> ExitCode {
     if arguments.next_if(|argument| argument == processes::SERVE).is_some() {
         return processes::serve(arguments);
     }
-    exit_code(cluster::main(&cluster::ClusterArgs::parse()))
+    finish("cluster", cluster::run(&cluster::ClusterArgs::parse()))
 }

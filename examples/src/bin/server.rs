@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use raft_examples::terminal::exit_code;
+use raft_examples::terminal::finish;
 use raft_examples::{certs, server, settings};
 
 fn main() -> ExitCode {
@@ -13,7 +13,7 @@ fn main() -> ExitCode {
     {
         // clap shows the first argument as the name of the program.
         let arguments = std::iter::once("server certs".into()).chain(rest.iter().cloned());
-        return exit_code(certs::main(&certs::CertsArgs::parse_from(arguments)));
+        return finish("server certs", certs::run(&certs::CertsArgs::parse_from(arguments)));
     }
     server::main(&settings::parse(arguments))
 }

@@ -1,28 +1,16 @@
 //! Blocks as text and as JSON.
 
-use std::fmt::Write as _;
-
 use raft_core::{Batch, Commands, Configuration, LogIndex, StateDigest};
 use raft_kv::inspect::FoundBlock;
 use raft_kv::{GENESIS_KIND, Genesis, KvCommand, Operation, Pair};
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 
-use crate::server_console;
+use crate::execute::merged;
+use crate::server_console::{self, key_text, literal};
 
 /// The format is that of the server's command `print blockchain`.
 pub(super) fn block(block: &FoundBlock) -> String {
-    let payload = &block.payload;
-    let content = match block.kind {
-        0 => server_console::NOOP.into(),
-        1 => server_console::requests(payload),
-        2 => server_console::configuration(payload),
-        3 => server_console::state_digest(payload),
-        GENESIS_KIND => {
-            let genesis = Genesis::from_bytes(payload);
-            format!("\n  {}", genesis.map_or_else(|| "unreadable".into(), |genesis| genesis.to_string()))
-        }
-        kind => format!("\n  ({} bytes of unknown kind {kind})", payload.len()),
-    };
+    let content = server_console::content(block.kind, &block.payload);
     let prev = block.prev_hash.map_or_else(|| "unknown: the previous block is damaged".into(), |hash| hash.to_string());
     format!("block {} term {}{content}\n  prev {prev}\n  hash {}", block.height, block.term, block.hash)
 }
@@ -37,29 +25,21 @@ pub(super) fn json(block: &FoundBlock) -> Json {
         GENESIS_KIND => json!("genesis"),
         other => json!(other),
     };
-    let mut object = Map::from_iter([
-        ("height".to_owned(), json!(block.height.0)),
-        ("term".to_owned(), json!(block.term.0)),
-        ("kind".to_owned(), kind),
-        ("hash".to_owned(), json!(block.hash.to_string())),
-        ("prev_hash".to_owned(), json!(block.prev_hash.map(|hash| hash.to_string()))),
-    ]);
-    match content(block) {
-        Some(fields) => object.extend(fields),
-        None => drop(object.insert("payload".into(), json!(hex(&block.payload)))),
-    }
-    object.into()
+    let (hash, prev_hash) = (block.hash.to_string(), block.prev_hash.map(|hash| hash.to_string()));
+    merged(
+        json!({ "height": block.height.0, "term": block.term.0, "kind": kind, "hash": hash, "prev_hash": prev_hash }),
+        content(block).unwrap_or_else(|| json!({ "payload": hex(&block.payload) })),
+    )
 }
 
 /// A key and its value in the snapshot of this block.
 pub(super) fn snapshot_pair(index: LogIndex, pair: &Pair) -> Json {
-    let literal = server_console::literal;
-    json!({ "snapshot": index.0, "key": literal(pair.key.literal_or_canonical()), "value": literal(&pair.value.0) })
+    json!({ "snapshot": index.0, "key": key_text(&pair.key), "value": literal(&pair.value.0) })
 }
 
-fn content(block: &FoundBlock) -> Option<Map<String, Json>> {
+fn content(block: &FoundBlock) -> Option<Json> {
     let payload = &block.payload;
-    let fields = match block.kind {
+    Some(match block.kind {
         0 => json!({}),
         1 => json!({ "transactions": transactions(payload)? }),
         2 => json!({ "members": Configuration::from_bytes(payload)?.to_string() }),
@@ -72,66 +52,52 @@ fn content(block: &FoundBlock) -> Option<Map<String, Json>> {
             json!({ "cluster": cluster.to_string(), "members": configuration.to_string() })
         }
         _ => return None,
-    };
-    fields.as_object().cloned()
+    })
 }
 
 /// Returns `None` unless all bytes are valid requests.
 fn transactions(payload: &[u8]) -> Option<Vec<Json>> {
     let valid_bytes: usize = Commands::of(payload).map(Batch::cost).sum();
-    let commands = Commands::of(payload).map(|command| KvCommand::decode(command).ok());
-    commands
-        .map(|command| command.map(|command| transaction(&command)))
-        .collect::<Option<_>>()
-        .filter(|_| valid_bytes == payload.len())
+    let transactions = Commands::of(payload).map(|command| Some(transaction(&KvCommand::decode(command).ok()?)));
+    transactions.collect::<Option<_>>().filter(|_| valid_bytes == payload.len())
 }
 
 fn transaction(command: &KvCommand) -> Json {
     match command {
         KvCommand::OpenSession { client } => json!({ "client": client, "operation": "open" }),
-        KvCommand::Write { request, operation, .. } => {
-            let mut object = Map::from_iter([
-                ("client".to_owned(), json!(request.client)),
-                ("session".to_owned(), json!(request.session)),
-                ("number".to_owned(), json!(request.number)),
-            ]);
-            object.extend(operation_json(operation).as_object().cloned().unwrap_or_default());
-            object.into()
-        }
+        KvCommand::Write { request, operation, .. } => merged(
+            json!({ "client": request.client, "session": request.session, "number": request.number }),
+            operation_json(operation),
+        ),
     }
 }
 
 fn operation_json(operation: &Operation) -> Json {
-    let literal = server_console::literal;
     match operation {
         Operation::Put { key, value } => {
-            json!({ "operation": "put", "key": literal(key.literal_or_canonical()), "value": literal(&value.0) })
+            json!({ "operation": "put", "key": key_text(key), "value": literal(&value.0) })
         }
-        Operation::Delete { key } => json!({ "operation": "del", "key": literal(key.literal_or_canonical()) }),
+        Operation::Delete { key } => json!({ "operation": "del", "key": key_text(key) }),
         Operation::CompareAndSwap { key, expected, new } => {
             let (expected, new) = (literal(&expected.0), literal(&new.0));
-            json!({ "operation": "cas", "key": literal(key.literal_or_canonical()), "expected": expected, "new": new })
+            json!({ "operation": "cas", "key": key_text(key), "expected": expected, "new": new })
         }
         Operation::Transaction { operations } => {
             let operations: Vec<Json> = operations.iter().map(|one| operation_json(&one.clone().into())).collect();
             json!({ "operation": "transaction", "operations": operations })
         }
         Operation::Add { key, amount } => {
-            json!({ "operation": "add", "key": literal(key.literal_or_canonical()), "amount": amount })
+            json!({ "operation": "add", "key": key_text(key), "amount": amount })
         }
         Operation::Read { query, .. } => json!({ "operation": "read", "query": server_console::query_text(query) }),
         Operation::PutIf { key, value, exists } => {
-            let (key, value) = (literal(key.literal_or_canonical()), literal(&value.0));
-            json!({ "operation": "put_if", "key": key, "value": value, "exists": exists })
+            json!({ "operation": "put_if", "key": key_text(key), "value": literal(&value.0), "exists": exists })
         }
     }
 }
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

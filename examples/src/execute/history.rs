@@ -24,12 +24,8 @@ pub(super) async fn verify(client: &mut KvClient) -> Result<CommandOutput, Reque
     };
     let text = format!("server {server} has blocks up to {}, head {}\n{comparison}", head.height, head.id());
     let summary = |head: ChainHead| json!({"height": head.height.0, "head": head.id().to_string()});
-    let fields = [
-        ("height", json!(head.height.0)),
-        ("hash", hash(Some(head.hash))),
-        ("head", json!(head.id().to_string())),
-        ("since", json!(since.map(summary))),
-    ];
+    let (id, since) = (head.id().to_string(), since.map(summary));
+    let fields = json!({"height": head.height.0, "hash": hash(Some(head.hash)), "head": id, "since": since});
     Ok(CommandOutput::ok("verify", text, fields))
 }
 
@@ -48,7 +44,7 @@ pub(super) async fn prove(client: &mut KvClient, key: &Literal) -> Result<Comman
     }
     let proof = Proof::Block(proof);
     let text = serde_json::to_string_pretty(&proof).unwrap_or_default();
-    let fields = [("height", json!(height.0)), ("head", json!(head.id().to_string())), ("proof", json!(proof))];
+    let fields = json!({"height": height.0, "head": head.id().to_string(), "proof": proof});
     let note = format!(
         "prove: block {height} wrote this key. To check the proof: chain check FILE --head {}. It does not prove that no \
          later block wrote the key",

@@ -2,7 +2,7 @@
 
 use std::io::BufRead as _;
 
-use raft_core::{LogIndex, NodeId, Replica, StateMachine, Storage, Transport};
+use raft_core::{LogIndex, NodeId};
 use raft_kv::KvMachine;
 use raft_net_tcp::protocol::MemberStatus;
 use raft_net_tcp::{Control, EngineHandle, EngineLog, Link, ServerHandle, ServerStopped};
@@ -127,25 +127,17 @@ fn print_blocks(handle: &KvServerHandle) -> Result<String, ServerStopped> {
     })?);
     let mut next = LogIndex(1);
     loop {
-        let (text, last) = handle.with_blocking(move |control| blocks(control.replica(), next, BLOCKS_PER_PART))?;
-        match last {
-            Some(last) => {
-                print_line(&text);
-                next = last.next();
-            }
-            None => return Ok(text),
-        }
+        let (text, last) = handle.with_blocking(move |control| blocks(control, next, BLOCKS_PER_PART))?;
+        let Some(last) = last else { return Ok(text) };
+        print_line(&text);
+        next = last.next();
     }
 }
 
 /// Returns at most `count` blocks, and the index of the last one. The index is `None` after the end of the log, or if a
 /// block cannot be read; then the text is the error.
-fn blocks<S: Storage, T: Transport, M: StateMachine>(
-    replica: &Replica<S, T, M>,
-    first: LogIndex,
-    count: u64,
-) -> (String, Option<LogIndex>) {
-    let (node, status) = (replica.node(), replica.status());
+fn blocks(control: &Control<'_, EngineLog, KvMachine>, first: LogIndex, count: u64) -> (String, Option<LogIndex>) {
+    let (node, status) = (control.replica().node(), control.replica().status());
     if first > status.last_index {
         return (String::new(), None);
     }

@@ -13,6 +13,7 @@ use raft_net_tcp::{Client, ClientOptions, Identity};
 use serde_json::{Value, json};
 
 use super::{SharedProcesses, lock};
+use crate::execute::merged;
 use crate::options::{CLIENT_MAX, SharedArgs};
 use crate::server_console;
 
@@ -49,7 +50,7 @@ impl Observer {
         let short = Duration::from_millis(300);
         let options =
             ClientOptions { deadline: short, attempt_max: short, connect_max: short, ..ClientOptions::default() };
-        let identity = Identity { cluster: shared.cluster_id().0, client: CLIENT_MAX.into(), role: Role::Admin };
+        let identity = Identity { role: Role::Admin, ..shared.identity(CLIENT_MAX) };
         let addresses = shared.addresses()?;
         let client = |id: NodeId| (id, Client::new(addresses.clone(), identity, options));
         Ok(Self {
@@ -81,8 +82,7 @@ impl Observer {
         self.update_links();
         self.fetch_blocks().await;
         self.count_seconds();
-        let leader = self.leader().map(|leader| leader.id);
-        if leader.is_some() {
+        if self.leader().is_some() {
             self.leader_seen_at = Some(Instant::now());
         }
         let running = self.servers.values().filter(|server| server.is_up);
@@ -200,19 +200,12 @@ impl Observer {
         }
     }
 
-    fn report(&mut self, kind: &str, mut event: Value) {
+    fn report(&mut self, kind: &str, event: Value) {
         self.last_event = self.last_event.saturating_add(1);
-        if let Some(event) = event.as_object_mut() {
-            event.extend([
-                ("n".into(), self.last_event.into()),
-                ("at_ms".into(), now_ms().into()),
-                ("kind".into(), kind.into()),
-            ]);
-        }
         if self.events.len() >= EVENTS_MAX {
             self.events.pop_front();
         }
-        self.events.push_back(event);
+        self.events.push_back(merged(event, json!({ "n": self.last_event, "at_ms": now_ms(), "kind": kind })));
     }
 
     /// Keeps the old blocks if no server can provide the newest.
@@ -239,24 +232,18 @@ impl Observer {
             return;
         }
         self.second_began = Instant::now();
-        self.writes_per_s.rotate_left(1);
-        self.commit_ms.rotate_left(1);
         let mut latencies = std::mem::take(&mut *lock(&self.latencies));
         latencies.sort_by(f64::total_cmp);
-        if let (Some(writes), Some(latency)) = (self.writes_per_s.back_mut(), self.commit_ms.back_mut()) {
-            *writes = std::mem::take(&mut self.writes);
-            *latency = latencies.get(latencies.len() / 2).copied();
-        }
+        self.commit_ms.pop_front();
+        self.commit_ms.push_back(latencies.get(latencies.len() / 2).copied());
+        self.writes_per_s.pop_front();
+        self.writes_per_s.push_back(std::mem::take(&mut self.writes));
     }
 }
 
 fn block(entry: &Entry, previous: &str, hash: &str) -> Value {
-    let (commands, note) = match &entry.payload {
-        Payload::Command(payload) => (server_console::requests(payload), String::new()),
-        Payload::Noop => (String::new(), server_console::NOOP.into()),
-        Payload::Configuration(bytes) => (String::new(), server_console::configuration(bytes)),
-        Payload::StateDigest(bytes) => (String::new(), server_console::state_digest(bytes)),
-    };
+    let content = server_console::content(entry.payload.kind(), entry.payload.bytes());
+    let (commands, note) = if matches!(entry.payload, Payload::Command(_)) { (&*content, "") } else { ("", &*content) };
     let commands: Vec<&str> = commands.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     json!({
         "height": entry.index.0,
