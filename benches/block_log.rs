@@ -4,20 +4,19 @@
 //!
 //! A write to the log includes hashing, syncing on the writer thread, and waking the caller. Each round runs every kind
 //! of write once, so that other load on the machine affects all of them.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a benchmark fails by panicking")]
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use clap::Parser;
-use raft_benches::figures::{bar, end, quantile, write};
+use raft_benches::figures::{bar, end, median, quantile, temporary_dir, write};
 use raft_benches::material::block;
-use raft_benches::served::{Wakeup, create_log};
-use raft_core::{Bytes, Entry, LogIndex, Payload, Storage as _, Term, Write, WriteId, WriteOp};
-use raft_kv::{BlockLog, FileDisk};
+use raft_benches::served::{append, create_log};
 use serde_json::json;
 
 /// Measure the latency of durable writes to the block log, and of the disk itself.
@@ -46,86 +45,34 @@ struct BlockLogArgs {
     json: Option<PathBuf>,
 }
 
-/// Latencies of one kind of write in microseconds, ascending.
-struct WriteTimes {
+/// One kind of write, and its latencies.
+struct WriteKind<'a> {
     name: String,
     bytes: usize,
-    times: Vec<f64>,
+    write: Box<dyn FnMut() -> Result<Duration> + 'a>,
+    times_us: Vec<f64>,
 }
 
-struct LogWrite {
-    commands: usize,
-    blocks: usize,
-    payload: Bytes,
-}
-
-impl LogWrite {
-    fn bytes(&self) -> usize {
-        self.payload.len() * self.blocks
-    }
-
-    fn entries(&self, after: LogIndex) -> impl Iterator<Item = Entry> {
-        let entry =
-            |index| Entry { index: LogIndex(index), term: Term(1), payload: Payload::Command(self.payload.clone()) };
-        (after.0 + 1..=after.0 + self.blocks as u64).map(entry)
-    }
-}
-
-struct MeasuredLog {
-    log: BlockLog<FileDisk>,
-    wakeup: Wakeup,
-    last_write: WriteId,
-}
-
-impl MeasuredLog {
-    fn new(dir: &Path) -> Result<Self, String> {
-        let wakeup = Wakeup::default();
-        let log = create_log(dir, &wakeup).map_err(|error| error.to_string())?;
-        Ok(Self { log, wakeup, last_write: WriteId(0) })
-    }
-
-    fn write(&mut self, cell: &LogWrite) -> Result<Duration, String> {
-        let entries = cell.entries(self.log.last_index()).collect();
-        let began = Instant::now();
-        self.last_write = self.last_write.next();
-        let write = Write { id: self.last_write, op: WriteOp::Append { entries, digests: None } };
-        self.log.write(write).map_err(|error| error.to_string())?;
-        while self.log.persisted().map_err(|error| error.to_string())? < self.last_write {
-            self.wakeup.wait(Duration::from_secs(1));
-        }
-        Ok(began.elapsed())
-    }
-}
-
-struct PlainFile {
-    file: File,
-    at: u64,
-    len: u64,
-    bytes: Vec<u8>,
-}
-
-impl PlainFile {
+impl WriteKind<'_> {
     /// Zeros fill the file, so that writes do not change its size.
-    fn zero_filled(path: &Path, bytes: usize) -> std::io::Result<Self> {
-        const LEN: usize = 64 << 20;
-        let len = LEN / bytes * bytes;
-        std::fs::write(path, vec![0; len])?;
-        let file = File::options().write(true).open(path)?;
+    fn zero_filled(name: &str, dir: &Path, bytes: usize) -> Result<Self> {
+        let (file, len) = (tempfile::NamedTempFile::new_in(dir)?.keep()?.0, (64 << 20) / bytes * bytes);
+        file.write_all_at(&vec![0; len], 0)?;
         file.sync_all()?;
-        Ok(Self { file, at: 0, len: len as u64, bytes: vec![7; bytes] })
+        Ok(Self::plain(name, file, len as u64, bytes))
     }
 
-    fn growing(path: &Path, bytes: usize) -> std::io::Result<Self> {
-        Ok(Self { file: File::create(path)?, at: 0, len: u64::MAX, bytes: vec![7; bytes] })
-    }
-
-    fn write(&mut self) -> std::io::Result<Duration> {
-        let began = Instant::now();
-        self.file.write_all_at(&self.bytes, self.at)?;
-        self.file.sync_data()?;
-        let took = began.elapsed();
-        self.at = (self.at + self.bytes.len() as u64) % self.len;
-        Ok(took)
+    /// Consecutive writes to a file. At `len`, they begin at the start again.
+    fn plain(name: &str, file: File, len: u64, bytes: usize) -> Self {
+        let (data, mut at) = (vec![7; bytes], 0);
+        let write = Box::new(move || {
+            let began = Instant::now();
+            file.write_all_at(&data, at)?;
+            file.sync_data()?;
+            at = (at + bytes as u64) % len;
+            Ok(began.elapsed())
+        });
+        Self { name: name.into(), bytes, write, times_us: Vec::new() }
     }
 }
 
@@ -133,95 +80,54 @@ fn main() -> ExitCode {
     end("block_log", run(&BlockLogArgs::parse()))
 }
 
-fn run(args: &BlockLogArgs) -> Result<(), String> {
-    let dir = tempfile::Builder::new().prefix("block-log-").tempdir_in(&args.dir);
-    let dir = dir.map_err(|error| format!("{}: {error}; choose another directory with --dir", args.dir.display()))?;
-    let cells = cells(args);
-    let measured = measure(args, &cells, dir.path())?;
-    print!("{}", table(args, &measured, cells.len()));
-    let all: Vec<_> =
-        measured.iter().map(|one| json!({"write": one.name, "bytes": one.bytes, "microseconds": one.times})).collect();
-    write(args.json.as_deref(), &json!(all).to_string())
-}
-
-/// Measures, in this order: a page to a zero-filled and to a growing file, as many bytes as each write to the log has,
-/// and the writes to the log.
-fn measure(args: &BlockLogArgs, cells: &[LogWrite], dir: &Path) -> Result<Vec<WriteTimes>, String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
-    let mut plain = vec![
-        (
-            String::from("disk, zero-filled file"),
-            PlainFile::zero_filled(&dir.join("zero-filled"), PAGE).map_err(failed)?,
-        ),
-        (String::from("disk, growing file"), PlainFile::growing(&dir.join("growing"), PAGE).map_err(failed)?),
+fn run(args: &BlockLogArgs) -> Result<()> {
+    const PAGE: usize = 4096;
+    let dir = temporary_dir(&args.dir)?;
+    let log = &RefCell::new(create_log(&dir.path().join("log"))?);
+    let mut pages = [
+        WriteKind::zero_filled("disk, zero-filled file", dir.path(), PAGE)?,
+        WriteKind::plain("disk, growing file", File::create(dir.path().join("growing"))?, u64::MAX, PAGE),
     ];
-    for (number, cell) in cells.iter().enumerate() {
-        let bytes = cell.bytes().max(1);
-        let file = PlainFile::zero_filled(&dir.join(format!("same-{number}")), bytes).map_err(failed)?;
-        plain.push((String::from("disk, same size"), file));
-    }
-    let mut log = MeasuredLog::new(&dir.join("log"))?;
-    let mut times = vec![Vec::new(); plain.len() + cells.len()];
-    let bar = bar("writing", args.rounds.into());
-    // The first tenth of the rounds is the warm-up.
-    for round in 0..args.rounds + args.rounds / 10 {
-        let mut took = Vec::with_capacity(times.len());
-        for (_, file) in &mut plain {
-            took.push(file.write().map_err(failed)?);
-        }
-        for cell in cells {
-            took.push(log.write(cell)?);
-        }
-        if round >= args.rounds / 10 {
-            times.iter_mut().zip(took).for_each(|(times, took)| times.push(took.as_secs_f64() * 1e6));
-            bar.inc(1);
+    let (mut same_size, mut logged) = (Vec::new(), Vec::new());
+    for &blocks in &args.blocks {
+        for &commands in &args.commands {
+            let payload = block(commands.into(), args.size as usize);
+            let (name, bytes) = (format!("log, {blocks} x {commands} commands"), payload.len() * usize::from(blocks));
+            let write = Box::new(move || append(&mut log.borrow_mut(), blocks.into(), &payload));
+            logged.push(WriteKind { name, bytes, write, times_us: Vec::new() });
+            same_size.push(WriteKind::zero_filled("disk, same size", dir.path(), bytes)?);
         }
     }
-    bar.finish_and_clear();
-    let name = |cell: &LogWrite| format!("log, {} x {} commands", cell.blocks, cell.commands);
-    let names = plain.iter().map(|(name, file)| (name.clone(), file.bytes.len()));
-    let names: Vec<_> = names.chain(cells.iter().map(|cell| (name(cell), cell.bytes()))).collect();
-    let measured = names.into_iter().zip(times).map(|((name, bytes), mut times)| {
-        times.sort_by(f64::total_cmp);
-        WriteTimes { name, bytes, times }
+    let warm_up = args.rounds / 10;
+    for round in bar("writing", (warm_up + args.rounds).into()).wrap_iter(0..warm_up + args.rounds) {
+        for kind in pages.iter_mut().chain(&mut same_size).chain(&mut logged) {
+            let took = (kind.write)()?;
+            if round >= warm_up {
+                kind.times_us.push(took.as_secs_f64() * 1e6);
+            }
+        }
+    }
+    print_table(args, &pages, &same_size, &logged);
+    let figures = pages.into_iter().chain(same_size).chain(logged).map(|mut kind| {
+        kind.times_us.sort_by(f64::total_cmp);
+        json!({"write": kind.name, "bytes": kind.bytes, "microseconds": kind.times_us})
     });
-    Ok(measured.collect())
+    write(args.json.as_deref(), figures.collect::<serde_json::Value>())
 }
 
-fn cells(args: &BlockLogArgs) -> Vec<LogWrite> {
-    let size = usize::try_from(args.size).unwrap();
-    let pairs = args.blocks.iter().flat_map(|blocks| args.commands.iter().map(|commands| (*blocks, *commands)));
-    let cell = |(blocks, commands): (u16, u16)| {
-        let (blocks, commands) = (usize::from(blocks), usize::from(commands));
-        LogWrite { commands, blocks, payload: block(commands, size) }
-    };
-    pairs.map(cell).collect()
-}
-
-const PAGE: usize = 4096;
-
-fn table(args: &BlockLogArgs, measured: &[WriteTimes], cells: usize) -> String {
-    let (pages, rest) = measured.split_at(2);
-    let (same, log) = rest.split_at(cells);
-    let p50 = |one: &WriteTimes| quantile(&one.times, 500);
-    let mut out = format!(
+fn print_table(args: &BlockLogArgs, pages: &[WriteKind; 2], same_size: &[WriteKind], logged: &[WriteKind]) {
+    println!(
         "{} rounds, commands of {} bytes; writes to the log include hashing and waking the caller\n\n\
          | durable write | bytes | p50 us | p99 us | p50 / 4 KiB zero-filled | / 4 KiB growing | / same size \
-         zero-filled |\n|---|---|---|---|---|---|---|\n",
+         zero-filled |\n|---|---|---|---|---|---|---|",
         args.rounds, args.size
     );
-    for (number, one) in pages.iter().chain(log).enumerate() {
-        let of_same = number.checked_sub(pages.len()).and_then(|number| same.get(number));
-        out += &format!(
-            "| {} | {} | {:.0} | {:.0} | {:.2} | {:.2} | {} |\n",
-            one.name,
-            one.bytes,
-            p50(one),
-            quantile(&one.times, 990),
-            p50(one) / p50(&pages[0]),
-            p50(one) / p50(&pages[1]),
-            of_same.map_or_else(String::new, |same| format!("{:.2}", p50(one) / p50(same))),
-        );
-    }
-    out
+    let print_row = |WriteKind { name, bytes, times_us, .. }: &WriteKind, same_size: Option<&WriteKind>| {
+        let (p50, p99) = (median(times_us), quantile(times_us, 990));
+        let ratio = |other: &WriteKind| format!("{:.2}", p50 / median(&other.times_us));
+        let ratios = [ratio(&pages[0]), ratio(&pages[1]), same_size.map(ratio).unwrap_or_default()].join(" | ");
+        println!("| {name} | {bytes} | {p50:.0} | {p99:.0} | {ratios} |");
+    };
+    pages.iter().for_each(|kind| print_row(kind, None));
+    logged.iter().zip(same_size).for_each(|(kind, same_size)| print_row(kind, Some(same_size)));
 }

@@ -9,7 +9,7 @@
 use std::hint::black_box;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
 use raft_benches::figures::end;
 use raft_benches::group::NodeGroup;
 use raft_benches::material::{BenchMachine, PseudoRandom, block, get, key};
@@ -21,17 +21,11 @@ use raft_kv::{BlockLog, ClusterId, LogOptions, MemDisk, link};
 
 mod wire;
 
-use wire::{WireMessage, WireReader};
+use wire::WireMessage;
 
 /// Run a hot path many times, so that benches/instructions can count its instructions.
 #[derive(Parser)]
 #[command(name = "instructions", version)]
-struct InstructionsArgs {
-    #[command(subcommand)]
-    command: InstructionsCommand,
-}
-
-#[derive(Subcommand)]
 enum InstructionsCommand {
     /// Print all workloads with their numbers of operations
     List,
@@ -56,52 +50,33 @@ struct HotPath {
     prepare: fn(usize) -> Box<dyn FnMut()>,
 }
 
+impl HotPath {
+    const fn new(name: &'static str, iterations: usize, prepare: fn(usize) -> Box<dyn FnMut()>) -> Self {
+        Self { name, iterations, operations: 1, prepare }
+    }
+}
+
 const HOT_PATHS: [HotPath; 16] = [
-    HotPath { name: "commit-3-batch-1", iterations: 4000, operations: 1, prepare: |_| commit(3, 1) },
-    HotPath { name: "commit-3-batch-64", iterations: 200, operations: 64, prepare: |_| commit(3, 64) },
-    HotPath { name: "commit-7-batch-1", iterations: 2000, operations: 1, prepare: |_| commit(7, 1) },
-    HotPath { name: "commit-7-batch-64", iterations: 100, operations: 64, prepare: |_| commit(7, 64) },
-    HotPath {
-        name: "append-encode-256",
-        iterations: 4000,
-        operations: 1,
-        prepare: |_| encode(WireMessage::append(1, 256)),
-    },
-    HotPath {
-        name: "append-decode-256",
-        iterations: 4000,
-        operations: 1,
-        prepare: |_| decode(&WireMessage::append(1, 256)),
-    },
-    HotPath {
-        name: "append-encode-16k",
-        iterations: 2000,
-        operations: 1,
-        prepare: |_| encode(WireMessage::append(1, 16 << 10)),
-    },
-    HotPath {
-        name: "append-decode-16k",
-        iterations: 2000,
-        operations: 1,
-        prepare: |_| decode(&WireMessage::append(1, 16 << 10)),
-    },
-    HotPath { name: "request-encode", iterations: 4000, operations: 1, prepare: |_| encode(WireMessage::put(256)) },
-    HotPath { name: "request-decode", iterations: 4000, operations: 1, prepare: |_| decode(&WireMessage::put(256)) },
-    HotPath {
-        name: "response-encode",
-        iterations: 4000,
-        operations: 1,
-        prepare: |_| encode(WireMessage::put_response()),
-    },
-    HotPath { name: "link-256", iterations: 2000, operations: 1, prepare: |_| hash(256) },
-    HotPath { name: "link-16k", iterations: 100, operations: 1, prepare: |_| hash(16 << 10) },
-    HotPath { name: "kv-put", iterations: 4000, operations: 1, prepare: puts },
-    HotPath { name: "kv-get", iterations: 4000, operations: 1, prepare: gets },
-    HotPath { name: "block-log-append", iterations: 4000, operations: 1, prepare: appends },
+    HotPath::new("commit-3-batch-1", 4000, |_| commit(3, 1)),
+    HotPath { operations: 64, ..HotPath::new("commit-3-batch-64", 200, |_| commit(3, 64)) },
+    HotPath::new("commit-7-batch-1", 2000, |_| commit(7, 1)),
+    HotPath { operations: 64, ..HotPath::new("commit-7-batch-64", 100, |_| commit(7, 64)) },
+    HotPath::new("append-encode-256", 4000, |_| WireMessage::append(1, 256).encoder()),
+    HotPath::new("append-decode-256", 4000, |_| WireMessage::append(1, 256).decoder()),
+    HotPath::new("append-encode-16k", 2000, |_| WireMessage::append(1, 16 << 10).encoder()),
+    HotPath::new("append-decode-16k", 2000, |_| WireMessage::append(1, 16 << 10).decoder()),
+    HotPath::new("request-encode", 4000, |_| WireMessage::put(256).encoder()),
+    HotPath::new("request-decode", 4000, |_| WireMessage::put(256).decoder()),
+    HotPath::new("response-encode", 4000, |_| WireMessage::put_response().encoder()),
+    HotPath::new("link-256", 2000, |_| hash(256)),
+    HotPath::new("link-16k", 100, |_| hash(16 << 10)),
+    HotPath::new("kv-put", 4000, puts),
+    HotPath::new("kv-get", 4000, gets),
+    HotPath::new("block-log-append", 4000, appends),
 ];
 
 fn main() -> ExitCode {
-    end("instructions", run(&InstructionsArgs::parse().command))
+    end("instructions", run(&InstructionsCommand::parse()))
 }
 
 fn run(command: &InstructionsCommand) -> Result<(), String> {
@@ -135,21 +110,6 @@ fn commit(nodes: u32, batch: usize) -> Box<dyn FnMut()> {
     })
 }
 
-fn encode(sent: WireMessage) -> Box<dyn FnMut()> {
-    let mut out = Vec::new();
-    Box::new(move || {
-        out.clear();
-        sent.encode(&mut out);
-        black_box(&out);
-    })
-}
-
-fn decode(sent: &WireMessage) -> Box<dyn FnMut()> {
-    let (mut bytes, mut reader) = (Vec::new(), WireReader::new());
-    sent.encode(&mut bytes);
-    Box::new(move || reader.read(&bytes))
-}
-
 fn hash(bytes: usize) -> Box<dyn FnMut()> {
     let mut last = Digest([0; 32]);
     let entry = Entry { index: LogIndex(1), term: Term(1), payload: Payload::Command(block(1, bytes)) };
@@ -159,7 +119,7 @@ fn hash(bytes: usize) -> Box<dyn FnMut()> {
 const KEYS: u64 = 1000;
 
 fn puts(iterations: usize) -> Box<dyn FnMut()> {
-    let (mut machine, mut random) = (BenchMachine::new(KEYS, 256), PseudoRandom::new());
+    let (mut machine, mut random) = (BenchMachine::new(KEYS, 256), PseudoRandom::default());
     let commands: Vec<_> = (0..iterations).map(|_| machine.next_put(key(random.below(KEYS)), 256)).collect();
     let mut commands = commands.into_iter();
     Box::new(move || {
@@ -171,7 +131,7 @@ fn puts(iterations: usize) -> Box<dyn FnMut()> {
 }
 
 fn gets(iterations: usize) -> Box<dyn FnMut()> {
-    let (machine, mut random) = (BenchMachine::new(KEYS, 256).machine, PseudoRandom::new());
+    let (machine, mut random) = (BenchMachine::new(KEYS, 256).machine, PseudoRandom::default());
     let queries: Vec<_> = (0..iterations).map(|_| get(&key(random.below(KEYS)))).collect();
     let mut next = 0;
     Box::new(move || {

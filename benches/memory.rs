@@ -4,25 +4,21 @@
 //! `cargo build --release --bin server && cargo run --release -p raft-benches --example memory`
 //!
 //! The servers are real processes, in clusters of one and of three. Keys have 16 bytes, such as `b'key-000000000001'`.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a benchmark fails by panicking")]
 
-use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
 
+use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
+use futures_util::future::try_join_all;
 use indicatif::ProgressBar;
-use raft_benches::figures::{bar, end, write};
-use raft_core::NodeId;
+use raft_benches::figures::{bar, end, temporary_dir, write};
+use raft_benches::processes::{self, Processes};
 use raft_kv::literal::Literal;
-use raft_kv::{ClusterId, Key, Operation, OperationOutcome, Value};
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{ClientOptions, Identity, KvClient};
+use raft_kv::{Key, Operation, OperationOutcome, Value};
+use raft_net_tcp::{ClientOptions, KvClient};
 use serde_json::json;
-use tempfile::TempDir;
-use tokio::task::JoinSet;
 
 /// Measure the memory of servers when they are idle, and when they store many keys.
 #[derive(Parser)]
@@ -64,174 +60,36 @@ struct MemoryArgs {
     json: Option<PathBuf>,
 }
 
-const CLUSTER: &str = "memory";
 const KEY_BYTES: u64 = 16;
 const MIB: f64 = 1_048_576.0;
 
-/// Memory in MiB.
-#[derive(Clone, Copy, Debug)]
+#[derive(serde::Serialize)]
 struct ProcessMemory {
-    rss: f64,
+    rss_mib: f64,
     /// Resident memory without mapped files: heap and stacks.
-    anonymous: f64,
-    peak: f64,
+    anonymous_mib: f64,
+    peak_mib: f64,
 }
 
 impl ProcessMemory {
-    fn of(process: u32) -> Result<Self, String> {
+    fn of(process: u32) -> Result<Self> {
         let file = format!("/proc/{process}/status");
-        let status =
-            std::fs::read_to_string(&file).map_err(|error| format!("{file}: {error}; this benchmark needs Linux"))?;
+        let status = std::fs::read_to_string(&file).with_context(|| format!("this benchmark needs Linux: {file}"))?;
         let field = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
             let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<f64>().ok());
-            kib.map(|kib| kib * 1024.0 / MIB).ok_or_else(|| format!("{file} has no {name}: has the server ended?"))
+            kib.map(|kib| kib * 1024.0 / MIB).with_context(|| format!("{file} has no {name}: has the server ended?"))
         };
-        Ok(Self { rss: field("VmRSS")?, anonymous: field("RssAnon")?, peak: field("VmHWM")? })
-    }
-
-    fn json(self) -> serde_json::Value {
-        let Self { rss, anonymous, peak } = self;
-        json!({"rss_mib": rss, "anonymous_mib": anonymous, "peak_mib": peak})
+        Ok(Self { rss_mib: field("VmRSS")?, anonymous_mib: field("RssAnon")?, peak_mib: field("VmHWM")? })
     }
 }
 
-/// Dropping this kills the servers and deletes their files.
-struct MemoryServers {
-    processes: Vec<Child>,
-    base_port: u16,
-    _dir: TempDir,
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    end("memory", run(&MemoryArgs::parse()).await)
 }
 
-impl MemoryServers {
-    fn start(args: &MemoryArgs, count: u16) -> Result<Self, String> {
-        let dir = tempfile::Builder::new().prefix("memory-").tempdir_in(&args.dir);
-        let dir =
-            dir.map_err(|error| format!("{}: {error}; choose another directory with --dir", args.dir.display()))?;
-        let mut servers = Self { processes: Vec::new(), base_port: args.base_port, _dir: dir };
-        for id in 1..=count {
-            let process = servers.spawn(&args.server, id, count).map_err(|error| {
-                format!("{}: {error}; to build it: cargo build --release --bin server", args.server.display())
-            })?;
-            servers.processes.push(process);
-        }
-        Ok(servers)
-    }
-
-    fn spawn(&self, program: &Path, id: u16, count: u16) -> std::io::Result<Child> {
-        let mut command = Command::new(program);
-        command.arg(id.to_string()).args(["--cluster", CLUSTER, "--servers", &count.to_string()]);
-        command.args(["--base-port", &self.base_port.to_string()]).arg("--data-dir").arg(self._dir.path());
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
-    }
-
-    fn client(&self, number: u64) -> KvClient {
-        let address = |id: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, self.base_port + id));
-        let ids = 1..=u16::try_from(self.processes.len()).unwrap();
-        let addresses: BTreeMap<_, _> = ids.map(|id| (NodeId(id.into()), address(id))).collect();
-        let identity = Identity { cluster: ClusterId::from_name(CLUSTER).0, client: 1000 + number, role: Role::Client };
-        let options = ClientOptions { deadline: Duration::from_secs(30), ..ClientOptions::default() };
-        KvClient::new(addresses, identity, options)
-    }
-
-    async fn wait_until_idle(&mut self) -> Result<(), String> {
-        let (mut client, until) = (self.client(0), Instant::now() + Duration::from_secs(60));
-        loop {
-            let answers = client.status().await;
-            let up: Vec<_> = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
-            let last = up.iter().map(|status| status.last_index).max();
-            let leads = up.iter().any(|status| status.leader.is_some());
-            let is_even = up.iter().all(|status| Some(status.last_applied) == last);
-            if leads && is_even && up.len() == self.processes.len() {
-                return Ok(());
-            }
-            if let Some(ended) = self.processes.iter_mut().find_map(|process| process.try_wait().ok().flatten()) {
-                return Err(format!("a server ended: {ended}; are the ports from {} free?", self.base_port + 1));
-            }
-            if Instant::now() > until {
-                return Err(format!("the servers did not apply all entries in time: {answers:?}"));
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    }
-
-    async fn memory(&mut self, idle: Duration) -> Result<Vec<ProcessMemory>, String> {
-        self.wait_until_idle().await?;
-        tokio::time::sleep(idle).await;
-        self.processes.iter().map(|process| ProcessMemory::of(process.id())).collect()
-    }
-
-    async fn fill(&self, args: &MemoryArgs) -> Result<(), String> {
-        let bar = bar("writing keys", args.keys);
-        let mut clients = JoinSet::new();
-        for number in 0..args.clients {
-            clients.spawn(put_part(self.client(1 + number), number, KeyShare::of(args), bar.clone()));
-        }
-        let all = async {
-            while let Some(ended) = clients.join_next().await {
-                ended.map_err(|error| error.to_string())??;
-            }
-            Ok(())
-        };
-        let at_most = Duration::from_secs(args.at_most);
-        let filled = tokio::time::timeout(at_most, all).await;
-        bar.finish_and_clear();
-        filled.unwrap_or_else(|_| {
-            Err(format!("the keys were not written within {} s: increase --at-most, or reduce --keys", args.at_most))
-        })
-    }
-}
-
-impl Drop for MemoryServers {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            // Errors mean that the process has already ended.
-            drop(process.kill());
-            drop(process.wait());
-        }
-    }
-}
-
-struct KeyShare {
-    keys: u64,
-    transaction: u64,
-    clients: u64,
-    value: Value,
-}
-
-impl KeyShare {
-    fn of(args: &MemoryArgs) -> Self {
-        let value = Value::from(&Literal::Bytes(vec![b'x'; usize::try_from(args.size).unwrap()]));
-        Self { keys: args.keys, transaction: args.transaction, clients: args.clients, value }
-    }
-}
-
-async fn put_part(mut client: KvClient, number: u64, part: KeyShare, bar: ProgressBar) -> Result<(), String> {
-    let put = |key: u64| {
-        let key = Key::from(&Literal::Bytes(format!("key-{key:012}").into_bytes()));
-        Operation::Put { key, value: part.value.clone() }
-    };
-    let mut first = number * part.transaction;
-    while first < part.keys {
-        let end = part.keys.min(first + part.transaction);
-        let operations = (first..end).map(put).collect();
-        let answer = client.write(Operation::Transaction { operations }).await.map_err(|error| error.to_string())?;
-        if !matches!(answer.value, OperationOutcome::Transaction { committed: true, .. }) {
-            return Err(format!("a transaction failed: {}", answer.value));
-        }
-        bar.inc(end - first);
-        first += part.transaction * part.clients;
-    }
-    Ok(())
-}
-
-fn main() -> ExitCode {
-    end("memory", run(&MemoryArgs::parse()))
-}
-
-fn run(args: &MemoryArgs) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("the Tokio runtime could not be created: {error}"))?;
+async fn run(args: &MemoryArgs) -> Result<()> {
     let stored = args.keys * (KEY_BYTES + u64::from(args.size));
     println!(
         "{} keys of {KEY_BYTES} B with values of {} B: {:.1} MiB of data. Goals: at most 20 MiB idle, at most 2.5x the data when full\n\n\
@@ -243,30 +101,57 @@ fn run(args: &MemoryArgs) -> Result<(), String> {
     );
     let mut figures = Vec::new();
     for count in &args.servers {
-        let (idle, full) = runtime.block_on(measure(args, *count))?;
-        for (number, (idle, full)) in idle.iter().zip(&full).enumerate() {
-            let ratio = |mib: f64| mib * MIB / stored as f64;
-            println!(
-                "| {count} | {} | {:.1} | {:.1} | {:.1} | {:.1} | {:.2}x | {:.2}x |",
-                number + 1,
-                idle.rss,
-                full.rss,
-                full.anonymous,
-                full.peak,
-                ratio(full.rss),
-                ratio(full.rss - idle.rss)
-            );
-            figures.push(json!({"servers": count, "server": number + 1, "stored_bytes": stored,
-                                "idle": idle.json(), "full": full.json(), "ratio": ratio(full.rss)}));
+        let (idle, full) = measure(args, *count).await?;
+        for ((idle, full), server) in idle.iter().zip(&full).zip(1..) {
+            let sizes = [idle.rss_mib, full.rss_mib, full.anonymous_mib, full.peak_mib].map(|mib| format!("{mib:.1}"));
+            let [ratio, growth] = [full.rss_mib, full.rss_mib - idle.rss_mib].map(|mib| mib * MIB / stored as f64);
+            println!("| {count} | {server} | {} | {ratio:.2}x | {growth:.2}x |", sizes.join(" | "));
+            figures.push(json!({"servers": count, "server": server, "stored_bytes": stored,
+                                "idle": idle, "full": full, "ratio": ratio}));
         }
     }
-    write(args.json.as_deref(), &json!(figures).to_string())
+    write(args.json.as_deref(), json!(figures))
 }
 
-async fn measure(args: &MemoryArgs, count: u16) -> Result<(Vec<ProcessMemory>, Vec<ProcessMemory>), String> {
-    let mut servers = MemoryServers::start(args, count)?;
-    let time = Duration::from_secs(args.idle);
-    let idle = servers.memory(time).await?;
-    servers.fill(args).await?;
-    Ok((idle, servers.memory(time).await?))
+/// Returns the memory of each server before and after the keys are written.
+async fn measure(args: &MemoryArgs, count: u16) -> Result<(Vec<ProcessMemory>, Vec<ProcessMemory>)> {
+    let options = ClientOptions { deadline: Duration::from_secs(30), ..ClientOptions::default() };
+    let client = |number| processes::client(count, args.base_port, number, options);
+    let memory = async |servers: &Processes| {
+        tokio::time::sleep(Duration::from_secs(args.idle)).await;
+        servers.pids().map(ProcessMemory::of).collect::<Result<Vec<_>>>()
+    };
+    let dir = temporary_dir(&args.dir)?;
+    let commands = processes::commands(&args.server, count, args.base_port, dir.path());
+    let mut servers = Processes::start(commands, || check_idle(client(0))).await?;
+    let idle = memory(&servers).await?;
+
+    let bar = bar("writing keys", args.keys);
+    let writers = try_join_all((0..args.clients).map(|number| put_share(args, client(1 + number), number, &bar)));
+    let written = tokio::time::timeout(Duration::from_secs(args.at_most), writers).await;
+    written.context("the keys were not written in time: increase --at-most, or reduce --keys")??;
+    servers.wait_until(|| check_idle(client(0))).await?;
+    Ok((idle, memory(&servers).await?))
+}
+
+async fn check_idle(mut client: KvClient) -> Result<()> {
+    let statuses = client.status().await.into_iter().map(|(_, status)| status).collect::<Result<Vec<_>, _>>()?;
+    let last = statuses.iter().map(|status| status.last_index).max();
+    ensure!(statuses.iter().any(|status| status.leader.is_some()), "there is no leader");
+    ensure!(statuses.iter().all(|status| Some(status.last_applied) == last), "entries are not applied: {statuses:?}");
+    Ok(())
+}
+
+/// Writes the keys of client `number`. The clients take turns with one transaction each.
+async fn put_share(args: &MemoryArgs, mut client: KvClient, number: u64, bar: &ProgressBar) -> Result<()> {
+    let value = Value::from(&Literal::Bytes(vec![b'x'; args.size as usize]));
+    let key = |number: u64| Key::from(&Literal::Bytes(format!("key-{number:012}").into_bytes()));
+    for first in (number * args.transaction..args.keys).step_by((args.transaction * args.clients) as usize) {
+        let end = args.keys.min(first + args.transaction);
+        let operations = (first..end).map(|number| Operation::Put { key: key(number), value: value.clone() }).collect();
+        let outcome = client.write(Operation::Transaction { operations }).await?.value;
+        ensure!(matches!(outcome, OperationOutcome::Transaction { committed: true, .. }), "a write failed: {outcome}");
+        bar.inc(end - first);
+    }
+    Ok(())
 }

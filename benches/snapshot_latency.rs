@@ -10,12 +10,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use indicatif::ProgressBar;
-use raft_benches::figures::bar;
-use raft_benches::material::PseudoRandom;
+use raft_benches::figures::{bar, quantile};
+use raft_benches::material::{self, PseudoRandom};
 use raft_benches::served::{DiskServer, TICK};
 use raft_core::{Action, Bytes, Config, Limits, NodeId, Outcome, RequestId};
-use raft_kv::{Key, KvCommand, Operation, Value};
+use raft_kv::{KvCommand, Operation, Value};
 
 /// Measure the latency of writes while a snapshot is created.
 #[derive(Parser)]
@@ -55,18 +54,11 @@ struct BenchClient {
 impl SnapshotBench {
     fn new(args: &SnapshotLatencyArgs, dir: &std::path::Path) -> Self {
         let config = Config { max_chunk_bytes: args.chunk_bytes, ..Config::new(NodeId(1)) };
-        let served = DiskServer::new(dir, config, Limits::default()).unwrap();
-        let mut bench = Self {
-            served,
-            keys: (args.state_mib << 20) / VALUE_BYTES,
-            clients: Vec::new(),
-            random: PseudoRandom::new(),
-        };
-        for client in 0..args.clients {
-            let session = bench.served.open_session(client);
-            bench.clients.push(BenchClient { session, number: 0, submitted: Instant::now() });
-        }
-        bench
+        let mut served = DiskServer::new(dir, config, Limits::default()).unwrap();
+        let client =
+            |client| BenchClient { session: served.open_session(client), number: 0, submitted: Instant::now() };
+        let clients = (0..args.clients).map(client).collect();
+        Self { served, keys: (args.state_mib << 20) / VALUE_BYTES, clients, random: PseudoRandom::default() }
     }
 
     fn write(&mut self, client: u64, operation: Operation) {
@@ -80,47 +72,33 @@ impl SnapshotBench {
 
     fn put<L>(&mut self, key: u64) -> Operation<Bytes, L> {
         let value: Vec<u8> = (0..VALUE_BYTES / 8).flat_map(|_| self.random.next_number().to_le_bytes()).collect();
-        let key = Key { canonical: Bytes::from(format!("key-{key:012}")), literal: None };
-        Operation::Put { key, value: Value(value.into()) }
+        Operation::Put { key: material::key(key), value: Value(value.into()) }
+    }
+
+    fn put_random_key(&mut self, client: u64) {
+        let key = self.random.below(self.keys);
+        let operation = self.put(key);
+        self.write(client, operation);
     }
 
     fn fill(&mut self) {
-        const WRITES: u64 = 16;
-        let (bar, mut key) = (bar("filling", self.keys), 0);
-        while key < self.keys {
-            let mut under_way = 0;
-            while under_way < WRITES && key < self.keys {
-                let end = self.keys.min(key + 128);
-                let operations = (key..end).map(|key| self.put(key)).collect();
+        const PUTS_PER_WRITE: u64 = 128;
+        const WRITES_IN_FLIGHT: usize = 16;
+        let first_keys: Vec<u64> = (0..self.keys).step_by(PUTS_PER_WRITE as usize).collect();
+        let rounds = first_keys.chunks(WRITES_IN_FLIGHT);
+        for writes in bar("filling", rounds.len() as u64).wrap_iter(rounds) {
+            for &first in writes {
+                let operations = (first..self.keys.min(first + PUTS_PER_WRITE)).map(|key| self.put(key)).collect();
                 self.write(0, Operation::Transaction { operations });
-                (key, under_way) = (end, under_way + 1);
             }
-            while under_way > 0 {
-                self.served.run_once();
-                let replied = std::iter::from_fn(|| self.served.replica.next_reply()).count() as u64;
-                under_way -= replied;
-                if replied == 0 {
-                    self.served.wait();
-                }
-            }
-            bar.set_position(key);
+            self.served.apply(writes.len());
         }
-        bar.finish_and_clear();
     }
 
-    fn measure(
-        &mut self,
-        bar: &ProgressBar,
-        mut is_over: impl FnMut(&mut DiskServer, &ProgressBar) -> bool,
-    ) -> Vec<Duration> {
+    fn measure(&mut self, mut is_over: impl FnMut(&mut DiskServer) -> bool) -> Vec<Duration> {
         let mut latencies = Vec::new();
-        let mut under_way = 0;
-        for client in 0..self.clients.len() as u64 {
-            let key = self.random.below(self.keys);
-            let operation = self.put(key);
-            self.write(client, operation);
-            under_way += 1;
-        }
+        let mut under_way = self.clients.len();
+        (0..under_way as u64).for_each(|client| self.put_random_key(client));
         let mut over = false;
         while under_way > 0 {
             self.served.run_once();
@@ -129,7 +107,7 @@ impl SnapshotBench {
                 assert!(matches!(reply.outcome, Outcome::Applied { .. }), "{reply:?}");
                 replied.push(reply.request.0);
             }
-            over = over || is_over(&mut self.served, bar);
+            over = over || is_over(&mut self.served);
             let now = Instant::now();
             for client in &replied {
                 latencies.push(now - self.clients[usize::try_from(*client).unwrap()].submitted);
@@ -137,24 +115,19 @@ impl SnapshotBench {
             if over {
                 under_way -= replied.len();
             } else {
-                for client in &replied {
-                    let key = self.random.below(self.keys);
-                    let operation = self.put(key);
-                    self.write(*client, operation);
-                }
+                replied.iter().for_each(|client| self.put_random_key(*client));
             }
             self.served.replica.poll();
             if replied.is_empty() {
                 self.served.wait();
             }
         }
-        bar.finish_and_clear();
         latencies
     }
 
     fn measure_for(&mut self, what: &'static str, time: Duration) -> Vec<Duration> {
         let (bar, began) = (bar(what, time.as_secs()), Instant::now());
-        self.measure(&bar, |_, bar| {
+        self.measure(|_| {
             bar.set_position(began.elapsed().as_secs());
             began.elapsed() >= time
         })
@@ -167,7 +140,7 @@ impl SnapshotBench {
         self.served.replica.create_snapshot();
         println!("starting the snapshot took {:?}", began.elapsed());
         let mut lasted = None;
-        let latencies = self.measure(&bar, |served, bar| {
+        let latencies = self.measure(|served| {
             bar.set_position(u64::try_from(began.elapsed().as_millis() / TICK.as_millis()).unwrap());
             while let Some(notice) = served.replica.next_notice() {
                 match notice {
@@ -183,19 +156,12 @@ impl SnapshotBench {
 }
 
 /// Returns the 99th percentile in milliseconds.
-fn report(what: &str, mut latencies: Vec<Duration>, lasted: Duration) -> f64 {
-    latencies.sort_unstable();
-    let at =
-        |permille: usize| latencies[(latencies.len() * permille / 1000).min(latencies.len() - 1)].as_secs_f64() * 1e3;
-    let (count, seconds) = (latencies.len(), lasted.as_secs_f64());
-    println!(
-        "{what:24} {count:8} puts in {seconds:6.1} s, p50 {:7.3} ms, p99 {:7.3} ms, p99.9 {:7.3} ms, max {:7.3} ms",
-        at(500),
-        at(990),
-        at(999),
-        at(1000)
-    );
-    at(990)
+fn report(what: &str, latencies: Vec<Duration>, lasted: Duration) -> f64 {
+    let latencies_ms: Vec<f64> = latencies.iter().map(|latency| latency.as_secs_f64() * 1e3).collect();
+    let [p50, p99, p99_9, max] = [500, 990, 999, 1000].map(|thousandths| quantile(&latencies_ms, thousandths));
+    print!("{what:24} {:8} puts in {:6.1} s, ", latencies.len(), lasted.as_secs_f64());
+    println!("p50 {p50:7.3} ms, p99 {p99:7.3} ms, p99.9 {p99_9:7.3} ms, max {max:7.3} ms");
+    p99
 }
 
 fn main() {

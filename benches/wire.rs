@@ -37,7 +37,33 @@ impl WireMessage {
         Self::Response(Response { number: 1, body })
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    /// Each call of the result encodes this message.
+    pub(crate) fn encoder(self) -> Box<dyn FnMut()> {
+        let mut out = Vec::new();
+        Box::new(move || {
+            out.clear();
+            self.encode(&mut out);
+            black_box(&out);
+        })
+    }
+
+    /// Each call of the result decodes this message.
+    pub(crate) fn decoder(&self) -> Box<dyn FnMut()> {
+        let (bytes, mut frames) = (self.bytes(), FrameReader::new(frame::PEER_FRAME_BYTES_MAX));
+        Box::new(move || {
+            frames.read_buffer().extend_from_slice(&bytes);
+            let body = read_body(frames.next_frame().unwrap().unwrap()).unwrap();
+            assert!(!matches!(black_box(&body), fuzzing::WireBody::Other));
+        })
+    }
+
+    pub(crate) fn bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        bytes
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
         let is_encoded = match self {
             Self::Append(message) => frame::encode_message_into(message, frame::PEER_FRAME_BYTES_MAX, out),
             Self::Request(command) => {
@@ -49,20 +75,5 @@ impl WireMessage {
             }
         };
         assert!(is_encoded);
-    }
-}
-
-pub(crate) struct WireReader(FrameReader);
-
-impl WireReader {
-    pub(crate) fn new() -> Self {
-        Self(FrameReader::new(frame::PEER_FRAME_BYTES_MAX))
-    }
-
-    pub(crate) fn read(&mut self, stream: &[u8]) {
-        self.0.read_buffer().extend_from_slice(stream);
-        let frame = self.0.next_frame().unwrap().unwrap();
-        let body = read_body(frame).unwrap();
-        assert!(!matches!(black_box(&body), fuzzing::WireBody::Other));
     }
 }

@@ -6,14 +6,16 @@
 //! affects wall times, but hardly CPU times.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a benchmark fails by panicking")]
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
-use raft_benches::figures::{end, write};
-use serde_json::json;
+use raft_benches::figures::{end, temporary_dir, write};
+use tempfile::TempDir;
 
 mod log;
+mod plot;
 mod replicas;
 mod start;
 
@@ -64,45 +66,25 @@ fn main() -> ExitCode {
     end("growth", run(&GrowthArgs::parse()))
 }
 
-fn run(args: &GrowthArgs) -> Result<(), String> {
-    let wants = |what| args.only.contains(&what);
+/// Each part prints its results, and returns them as JSON.
+fn run(args: &GrowthArgs) -> Result<()> {
     let mut figures = serde_json::Map::new();
-    if wants(GrowthPart::Log) {
-        let points = in_directory(args, args.entries * log::BYTES_PER_ENTRY, |dir| log::measure(args, dir))?;
-        print!("{}", log::table(args, &points));
-        plot(args, "growth-log.svg", &log::plot(args, &points))?;
-        figures.insert("log".into(), json!(points.iter().map(log::GrowthPoint::json).collect::<Vec<_>>()));
+    for part in &args.only {
+        match part {
+            GrowthPart::Log => figures.insert("log".into(), log::run(args)?),
+            GrowthPart::Replicas => figures.insert("replicas".into(), replicas::run(args)?),
+            GrowthPart::Start => figures.insert("start".into(), start::run(args)?),
+        };
     }
-    if wants(GrowthPart::Replicas) {
-        let rows = replicas::measure(args.passes);
-        print!("{}", replicas::table(&rows));
-        plot(args, "growth-replicas.svg", &replicas::plot(&rows))?;
-        figures.insert("replicas".into(), json!(rows.iter().map(replicas::ReplicasRow::json).collect::<Vec<_>>()));
-    }
-    if wants(GrowthPart::Start) {
-        let start = in_directory(args, args.blocks * start::BYTES_PER_BLOCK, |dir| start::measure(args, dir))?;
-        print!("{}", start.text());
-        figures.insert("start".into(), start.json());
-    }
-    write(args.json.as_deref(), &serde_json::Value::Object(figures).to_string())
+    write(args.json.as_deref(), serde_json::Value::Object(figures))
 }
 
 /// Fails if there is no free space for `bytes` and two more segments.
-fn in_directory<T>(args: &GrowthArgs, bytes: u64, work: impl FnOnce(&Path) -> Result<T, String>) -> Result<T, String> {
+fn log_directory(args: &GrowthArgs, bytes: u64) -> Result<TempDir> {
     const SEGMENTS: u64 = 128 << 20;
-    let failed =
-        |error: &dyn std::fmt::Display| format!("{}: {error}; choose another directory with --dir", args.dir.display());
-    let free = rustix::fs::statvfs(&args.dir).map_err(|error| failed(&error))?;
-    let (needed, free) = (bytes + SEGMENTS, free.f_bavail.saturating_mul(free.f_frsize));
-    if free < needed {
-        let mib = |bytes: u64| bytes >> 20;
-        return Err(failed(&format!("{} MiB are free, but {} MiB are needed", mib(free), mib(needed))));
-    }
-    let dir = tempfile::Builder::new().prefix("growth-").tempdir_in(&args.dir).map_err(|error| failed(&error))?;
-    work(&dir.path().join("log"))
-}
-
-fn plot(args: &GrowthArgs, file: &str, svg: &str) -> Result<(), String> {
-    std::fs::create_dir_all(&args.plots).map_err(|error| format!("{}: {error}", args.plots.display()))?;
-    write(Some(&args.plots.join(file)), svg)
+    let dir = temporary_dir(&args.dir)?;
+    let space = rustix::fs::statvfs(dir.path())?;
+    let [needed, free] = [bytes + SEGMENTS, space.f_bavail.saturating_mul(space.f_frsize)].map(|bytes| bytes >> 20);
+    ensure!(free >= needed, "{free} MiB are free, but {needed} MiB are needed; choose another directory with --dir");
+    Ok(dir)
 }

@@ -2,96 +2,50 @@
 
 use raft_benches::figures::{bar, median, thread_time};
 use raft_benches::group::NodeGroup;
-use raft_benches::plot::{Chart, ChartAxis, ChartLine};
 use serde_json::json;
 
-pub(crate) struct ReplicasRow {
-    replicas: u32,
-    batch: usize,
-    /// CPU time per entry: the median of the passes.
-    ns: f64,
-}
+use crate::GrowthArgs;
+use crate::plot::Chart;
 
-const REPLICAS: std::ops::RangeInclusive<u32> = 3..=7;
+const REPLICAS: [u64; 5] = [3, 4, 5, 6, 7];
 const BATCHES: [usize; 2] = [1, 64];
 const BYTES: usize = 256;
 
-/// Measures all groups in each pass, so that other load on the machine affects all of them.
-pub(crate) fn measure(passes: u16) -> Vec<ReplicasRow> {
-    let cells: Vec<_> = BATCHES.iter().flat_map(|batch| REPLICAS.map(|replicas| (replicas, *batch))).collect();
-    let mut groups: Vec<_> = cells.iter().map(|(replicas, _)| NodeGroup::new(*replicas)).collect();
-    let mut times = vec![Vec::new(); cells.len()];
-    let bar = bar("measuring replicas", passes.into());
-    for pass in 0..=passes {
-        for ((group, (_, batch)), times) in groups.iter_mut().zip(&cells).zip(&mut times) {
+pub(crate) fn run(args: &GrowthArgs) -> anyhow::Result<serde_json::Value> {
+    let measured = measure(args.passes);
+    let [fewest, .., most] = REPLICAS;
+    let linear = |replicas| replicas as f64 / fewest as f64;
+    println!("Cost of an entry of {BYTES} B in memory, all replicas together\n");
+    println!("| replicas | batch | CPU ns | relative to {fewest} replicas | linear growth |\n|---|---|---|---|---|");
+    let (mut figures, mut lines) = (Vec::new(), Vec::new());
+    for (batch, times) in BATCHES.into_iter().zip(measured) {
+        for (replicas, ns) in REPLICAS.into_iter().zip(times) {
+            println!("| {replicas} | {batch} | {ns:.0} | {:.2}x | {:.2}x |", ns / times[0], linear(replicas));
+            figures.push(json!({"replicas": replicas, "batch": batch, "cpu_ns": ns}));
+        }
+        lines.push((format!("batch {batch}"), REPLICAS.into_iter().zip(times.map(|ns| ns / times[0])).collect()));
+    }
+    println!();
+
+    lines.push(("linear growth".into(), REPLICAS.map(|replicas| (replicas, linear(replicas))).into()));
+    let title = "Cost of an entry as replicas are added (in memory, all replicas together)";
+    let chart = Chart { title, x_label: "replicas", y_label: &format!("CPU time, {fewest} replicas = 1"), lines };
+    chart.draw(fewest..most, &args.plots.join("growth-replicas.svg"))?;
+    Ok(figures.into())
+}
+
+/// Returns the medians. Each pass measures all groups, so that other load on the machine affects all of them.
+fn measure(passes: u16) -> [[f64; REPLICAS.len()]; BATCHES.len()] {
+    let mut cells = BATCHES.map(|batch| REPLICAS.map(|replicas| (NodeGroup::new(replicas as u32), batch, Vec::new())));
+    for _ in bar("measuring replicas", passes.into()).wrap_iter(0..=passes) {
+        for (group, batch, times) in cells.as_flattened_mut() {
             // Enough to make the time to fill and drain the pipeline negligible.
             let entries = 4096 * if *batch > 1 { 8 } else { 1 };
             let began = thread_time();
             group.commit(entries, *batch, BYTES);
-            let took = (thread_time() - began).as_nanos() as f64 / entries as f64;
-            // The first pass is the warm-up.
-            if pass > 0 {
-                times.push(took);
-            }
+            times.push((thread_time() - began).as_nanos() as f64 / entries as f64);
         }
-        bar.inc(1);
     }
-    bar.finish_and_clear();
-    let row = |((replicas, batch), times)| ReplicasRow { replicas, batch, ns: median(times) };
-    cells.into_iter().zip(times).map(row).collect()
-}
-
-fn ratio(rows: &[ReplicasRow], row: &ReplicasRow) -> f64 {
-    let first = rows.iter().find(|first| first.batch == row.batch && first.replicas == *REPLICAS.start());
-    first.map_or(1.0, |first| row.ns / first.ns)
-}
-
-pub(crate) fn table(rows: &[ReplicasRow]) -> String {
-    let fewest = REPLICAS.start();
-    let mut out = format!(
-        "Cost of an entry of {BYTES} B in memory, all replicas together\n\n\
-         | replicas | batch | CPU ns | relative to {fewest} replicas | linear growth |\n|---|---|---|---|---|\n"
-    );
-    for row in rows {
-        let linear = f64::from(row.replicas) / f64::from(*fewest);
-        out += &format!(
-            "| {} | {} | {:.0} | {:.2}x | {linear:.2}x |\n",
-            row.replicas,
-            row.batch,
-            row.ns,
-            ratio(rows, row)
-        );
-    }
-    out + "\n"
-}
-
-pub(crate) fn plot(rows: &[ReplicasRow]) -> String {
-    let measured = BATCHES.map(|batch| ChartLine {
-        name: format!("batch {batch}"),
-        points: rows
-            .iter()
-            .filter(|row| row.batch == batch)
-            .map(|row| (f64::from(row.replicas), ratio(rows, row)))
-            .collect(),
-        is_reference: false,
-    });
-    let fewest = f64::from(*REPLICAS.start());
-    let linear = ChartLine {
-        name: "linear growth".into(),
-        points: REPLICAS.map(|replicas| (f64::from(replicas), f64::from(replicas) / fewest)).collect(),
-        is_reference: true,
-    };
-    Chart {
-        title: "Cost of an entry as replicas are added (in memory, all replicas together)".into(),
-        x: ChartAxis { label: "replicas".into(), is_log: false },
-        y: format!("CPU time, {fewest} replicas = 1"),
-        lines: measured.into_iter().chain([linear]).collect(),
-    }
-    .svg()
-}
-
-impl ReplicasRow {
-    pub(crate) fn json(&self) -> serde_json::Value {
-        json!({"replicas": self.replicas, "batch": self.batch, "cpu_ns": self.ns})
-    }
+    // The first pass is the warm-up.
+    cells.map(|row| row.map(|(_, _, times)| median(&times[1..])))
 }

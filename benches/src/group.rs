@@ -52,6 +52,7 @@ pub struct NodeGroup {
     arriving: Vec<Message>,
     sent: Vec<Message>,
     actions: Vec<Action>,
+    /// Number of applied entries, summed over all nodes.
     applied: u64,
 }
 
@@ -91,12 +92,6 @@ impl NodeGroup {
             self.round();
             self.step(0, Event::Tick);
         }
-    }
-
-    /// Number of applied entries, summed over all nodes.
-    #[must_use]
-    pub const fn applied(&self) -> u64 {
-        self.applied
     }
 
     /// Commits `entries` entries of `bytes` bytes on all nodes, in batches.
@@ -149,7 +144,7 @@ mod tests {
         for nodes in [1, 3, 4, 7] {
             let mut group = NodeGroup::new(nodes);
             group.commit(128, 64, 16);
-            assert_eq!(group.applied(), 129 * u64::from(nodes));
+            assert_eq!(group.applied, 129 * u64::from(nodes));
         }
     }
 

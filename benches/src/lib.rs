@@ -4,5 +4,5 @@
 pub mod figures;
 pub mod group;
 pub mod material;
-pub mod plot;
+pub mod processes;
 pub mod served;

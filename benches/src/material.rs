@@ -12,17 +12,11 @@ pub fn key(number: u64) -> Key {
     Key { canonical: Bytes::from(format!("key-{number:012}")), literal: None }
 }
 
-/// A value of this size.
-#[must_use]
-pub fn value(bytes: usize) -> Value {
-    Value(vec![7; bytes].into())
-}
-
 /// Encodes write `number` of a session: a put of `bytes` bytes.
 #[must_use]
 pub fn put(session: u64, number: u64, key: Key, bytes: usize) -> Vec<u8> {
     let request = OperationId { client: CLIENT, session, number };
-    let operation = Operation::Put { key, value: value(bytes) };
+    let operation = Operation::Put { key, value: Value(vec![7; bytes].into()) };
     KvCommand::Write { request, acknowledged: number - 1, operation }.encode()
 }
 
@@ -89,12 +83,6 @@ impl BenchMachine {
 pub struct PseudoRandom(u64);
 
 impl PseudoRandom {
-    /// The start of the sequence.
-    #[must_use]
-    pub const fn new() -> Self {
-        Self(1)
-    }
-
     /// The next number, of 31 bits.
     pub const fn next_number(&mut self) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -109,6 +97,6 @@ impl PseudoRandom {
 
 impl Default for PseudoRandom {
     fn default() -> Self {
-        Self::new()
+        Self(1)
     }
 }

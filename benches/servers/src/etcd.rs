@@ -1,8 +1,9 @@
 //! etcd with three members, and a client for the few gRPC messages that the benchmark needs.
 
 use std::path::Path;
+use std::process::Command;
 
-use tokio::process::Command;
+use anyhow::{Context as _, Result};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
@@ -27,9 +28,6 @@ struct RangeRequest {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct StatusRequest {}
-
-#[derive(Clone, PartialEq, prost::Message)]
 struct ResponseHeader {
     #[prost(uint64, tag = "2")]
     member_id: u64,
@@ -43,35 +41,32 @@ struct StatusResponse {
     leader: u64,
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct IgnoredResponse {}
-
 pub(crate) struct Etcd(Grpc<Channel>);
 
 impl Etcd {
-    async fn request<Q, A>(&mut self, path: &'static str, request: Q) -> Result<A, String>
+    /// `()` is the empty message. As a response, it ignores all fields.
+    async fn request<Q, A>(&mut self, path: &'static str, request: Q) -> Result<A>
     where
         Q: prost::Message + Default + Send + Sync + 'static,
         A: prost::Message + Default + Send + Sync + 'static,
     {
-        self.0.ready().await.map_err(|error| error.to_string())?;
+        self.0.ready().await?;
         let codec = ProstCodec::<Q, A>::default();
-        let response = self.0.unary(tonic::Request::new(request), PathAndQuery::from_static(path), codec).await;
-        response.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+        Ok(self.0.unary(tonic::Request::new(request), PathAndQuery::from_static(path), codec).await?.into_inner())
     }
 }
 
 impl LoadTarget for Etcd {
-    type Error = String;
+    type Error = anyhow::Error;
 
-    async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
+    async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let request = PutRequest { key: key.to_vec(), value: value.to_vec() };
-        self.request::<_, IgnoredResponse>("/etcdserverpb.KV/Put", request).await.map(drop)
+        self.request("/etcdserverpb.KV/Put", request).await
     }
 
-    async fn get(&mut self, key: &[u8]) -> Result<(), String> {
+    async fn get(&mut self, key: &[u8]) -> Result<()> {
         let request = RangeRequest { key: key.to_vec() };
-        self.request::<_, IgnoredResponse>("/etcdserverpb.KV/Range", request).await.map(drop)
+        self.request("/etcdserverpb.KV/Range", request).await
     }
 }
 
@@ -96,16 +91,16 @@ pub(crate) fn commands(dir: &Path, base_port: u16) -> Vec<Command> {
     (1..=3).map(command).collect()
 }
 
-pub(crate) async fn targets(base_port: u16, clients: usize) -> Result<Vec<Etcd>, String> {
+pub(crate) async fn targets(base_port: u16, clients: usize) -> Result<Vec<Etcd>> {
     let mut leader = None;
     for id in 1..=3 {
         let StatusResponse { header, leader: leads } =
-            connect(base_port + id).await?.request("/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
+            connect(base_port + id).await?.request("/etcdserverpb.Maintenance/Status", ()).await?;
         if header.is_some_and(|header| header.member_id == leads) {
             leader = Some(base_port + id);
         }
     }
-    let port = leader.ok_or("etcd has no leader")?;
+    let port = leader.context("etcd has no leader")?;
     let mut targets = Vec::with_capacity(clients);
     while targets.len() < clients {
         let Etcd(connection) = connect(port).await?;
@@ -115,8 +110,8 @@ pub(crate) async fn targets(base_port: u16, clients: usize) -> Result<Vec<Etcd>,
     Ok(targets)
 }
 
-async fn connect(port: u16) -> Result<Etcd, String> {
-    let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).map_err(|error| error.to_string())?;
-    let channel = endpoint.connect().await.map_err(|error| format!("etcd at port {port}: {error}"))?;
+async fn connect(port: u16) -> Result<Etcd> {
+    let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?;
+    let channel = endpoint.connect().await.with_context(|| format!("etcd at port {port}"))?;
     Ok(Etcd(Grpc::new(channel)))
 }

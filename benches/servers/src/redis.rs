@@ -1,10 +1,11 @@
 //! Redis with one server that syncs its append-only file before it replies, and a client for its protocol.
 
 use std::path::Path;
+use std::process::Command;
 
+use anyhow::{Context as _, Result, bail};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 
 use raft_examples::load_generator::LoadTarget;
 
@@ -15,19 +16,14 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    async fn connect(port: u16) -> Result<Self, String> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await;
-        let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
-        let stream = stream.map_err(|error| format!("Redis at port {port}: {error}"))?;
+    async fn connect(port: u16) -> Result<Self> {
+        let stream = TcpStream::connect(("127.0.0.1", port)).await.with_context(|| format!("Redis at port {port}"))?;
+        stream.set_nodelay(true)?;
         Ok(Self { stream: BufReader::new(stream), buffer: Vec::new() })
     }
 
-    async fn request(&mut self, words: &[&[u8]]) -> Result<(), String> {
-        self.exchange(words).await.map_err(|error| error.to_string())?
-    }
-
     /// Any reply but a simple string or a bulk string is an error.
-    async fn exchange(&mut self, words: &[&[u8]]) -> std::io::Result<Result<(), String>> {
+    async fn request(&mut self, words: &[&[u8]]) -> Result<()> {
         let Self { stream, buffer } = self;
         buffer.clear();
         buffer.extend(format!("*{}\r\n", words.len()).into_bytes());
@@ -41,26 +37,25 @@ impl Redis {
         stream.read_until(b'\n', buffer).await?;
         let line = String::from_utf8_lossy(buffer).trim_end().to_owned();
         match line.split_at_checked(1) {
-            Some(("+", _)) | Some(("$", "-1")) => Ok(Ok(())),
+            Some(("+", _)) | Some(("$", "-1")) => Ok(()),
             Some(("$", length)) => {
-                let Ok(length) = length.parse::<usize>() else { return Ok(Err(line)) };
-                buffer.resize(length + 2, 0);
+                buffer.resize(length.parse::<usize>()? + 2, 0);
                 stream.read_exact(buffer).await?;
-                Ok(Ok(()))
+                Ok(())
             }
-            _ => Ok(Err(line)),
+            _ => bail!(line),
         }
     }
 }
 
 impl LoadTarget for Redis {
-    type Error = String;
+    type Error = anyhow::Error;
 
-    async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
+    async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.request(&[b"SET", key, value]).await
     }
 
-    async fn get(&mut self, key: &[u8]) -> Result<(), String> {
+    async fn get(&mut self, key: &[u8]) -> Result<()> {
         self.request(&[b"GET", key]).await
     }
 }
@@ -72,7 +67,7 @@ pub(crate) fn command(dir: &Path, port: u16) -> Command {
     command
 }
 
-pub(crate) async fn targets(port: u16, clients: usize) -> Result<Vec<Redis>, String> {
+pub(crate) async fn targets(port: u16, clients: usize) -> Result<Vec<Redis>> {
     let mut targets = Vec::with_capacity(clients);
     for _ in 0..clients {
         targets.push(Redis::connect(port).await?);

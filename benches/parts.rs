@@ -1,18 +1,55 @@
-//! Time to hash a block, to apply a put, to answer a get, and to create and restore a snapshot.
+//! Time of single parts: the protocol, the codec, the hash of a block, the key-value machine and its snapshots.
 //!
-//! Unit: time per operation, and bytes per second for blocks and snapshots. Run:
-//! `cargo bench -p raft-benches --bench kv`
+//! Unit: time per operation, and entries or bytes per second. Run: `cargo bench -p raft-benches [FILTER]`
 #![allow(missing_docs, reason = "criterion generates items without documentation")]
 #![allow(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use raft_benches::group::NodeGroup;
 use raft_benches::material::{BenchMachine, PseudoRandom, get, key, position, put};
 use raft_core::{Bytes, Digest, Entry, LogIndex, Payload, StateMachine as _, Term};
 use raft_kv::KvMachine;
 use std::hint::black_box;
 
+mod wire;
+
+use wire::WireMessage;
+
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 256;
+
+/// Three nodes in memory. An entry counts when all of them have applied it.
+fn protocol(criterion: &mut Criterion) {
+    /// Entries per measurement: enough to make the time to fill and drain the pipeline negligible.
+    const ENTRIES: usize = 4096;
+    let mut group = criterion.benchmark_group("three nodes");
+    group.throughput(Throughput::Elements(ENTRIES as u64));
+    for bytes in [16, 256] {
+        for batch in [1, 16, 256] {
+            group.bench_function(BenchmarkId::new(format!("{bytes} B payload, batch"), batch), |bencher| {
+                let mut nodes = NodeGroup::new(3);
+                bencher.iter(|| nodes.commit(ENTRIES, batch, bytes));
+            });
+        }
+    }
+}
+
+/// Includes frames and checksums.
+fn codec(criterion: &mut Criterion) {
+    for (name, sent) in [
+        ("append, 1 block of 256 B", WireMessage::append(1, 256)),
+        ("append, 1 block of 16 KiB", WireMessage::append(1, 16 << 10)),
+        ("append, 64 blocks of 256 B", WireMessage::append(64, 256)),
+        ("request, a put of 256 B", WireMessage::put(256)),
+        ("response to a put", WireMessage::put_response()),
+    ] {
+        let mut group = criterion.benchmark_group(name);
+        group.throughput(Throughput::Bytes(sent.bytes().len() as u64));
+        let (mut decode, mut encode) = (sent.decoder(), sent.encoder());
+        group.bench_function("encode", |bencher| bencher.iter(&mut encode));
+        group.bench_function("decode", |bencher| bencher.iter(&mut decode));
+    }
+}
 
 /// SHA-256 uses the instructions of the processor if it has them.
 fn link(criterion: &mut Criterion) {
@@ -25,13 +62,12 @@ fn link(criterion: &mut Criterion) {
             bencher.iter(|| raft_kv::link(black_box(&Digest([1; 32])), black_box(&entry)));
         });
     }
-    group.finish();
 }
 
 fn machine(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("machine of 100,000 keys");
     let BenchMachine { mut machine, session, mut writes } = BenchMachine::new(KEYS, VALUE_BYTES);
-    let mut random = PseudoRandom::new();
+    let mut random = PseudoRandom::default();
     group.bench_function("apply a put", |bencher| {
         bencher.iter_batched(
             || {
@@ -47,7 +83,6 @@ fn machine(criterion: &mut Criterion) {
         let mut queries = queries.iter().cycle();
         bencher.iter(|| machine.query(queries.next().unwrap()));
     });
-    group.finish();
 }
 
 fn snapshot(criterion: &mut Criterion) {
@@ -72,8 +107,7 @@ fn snapshot(criterion: &mut Criterion) {
             BatchSize::PerIteration,
         );
     });
-    group.finish();
 }
 
-criterion_group!(benches, link, machine, snapshot);
+criterion_group!(benches, protocol, codec, link, machine, snapshot);
 criterion_main!(benches);
