@@ -402,3 +402,27 @@ const TRANSFER_MAX: Duration = Duration::from_millis(300);
 const SHUTDOWN_STEP_MAX: Duration = Duration::from_millis(500);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Configuration, MemStorage, NodeId};
+    use raft_kv::KvMachine;
+
+    use super::*;
+
+    #[test]
+    fn p4_the_event_loop_does_not_wait_for_all_ready_clients() {
+        let (id, address) = (NodeId(1), SocketAddr::from(([127, 0, 0, 1], 0)));
+        let config = ServerConfig::new(id, [7; 16], address, [(id, address)]);
+        let storage = MemStorage::new(Configuration::new([id]));
+        let mut server = Server::bind(config, storage, KvMachine::default(), Waker::new(), drop).unwrap();
+        let (sender, mut is_answered) = mpsc::unbounded_channel();
+        server.services.push(Box::new(|local| {
+            let deadline = deadline_after(REQUEST_TIMEOUT);
+            let response = local.hub.borrow_mut().start_local_request(LocalRequest::Submit(b""), deadline);
+            (0..1000).for_each(|_| drop(spawn_local(async {})));
+            Ok(spawn_local(async move { sender.send(!response.is_empty()).unwrap() }))
+        }));
+        server.run_blocking(async { assert_eq!(is_answered.recv().await, Some(true)) }).unwrap();
+    }
+}
