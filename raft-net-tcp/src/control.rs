@@ -1,6 +1,6 @@
 //! Requests and commands from other threads, for the event loop of a server.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use raft_core::{LogIndex, MembershipChange, Refusal, Replica, StateMachine, Storage};
@@ -18,7 +18,7 @@ use crate::protocol::ServerStatus;
 ///
 /// Every server of the cluster accepts requests, and forwards them to the leader. A request fails after 5 s.
 pub struct ServerHandle<S, M> {
-    jobs: mpsc::Sender<Job<S, M>>,
+    jobs: Weak<mpsc::Sender<Job<S, M>>>,
     stop: Arc<Notify>,
 }
 
@@ -40,10 +40,18 @@ pub(crate) enum Job<S, M> {
     Write(Bytes, oneshot::Sender<Result<ByteBuf, RequestError>>),
 }
 
+/// Owns both ends of the channel. A job that is sent while the receiver closes stays in the channel until the last sender is
+/// dropped. If a handle kept a sender while it waits for the result, it would wait forever.
+pub(crate) struct JobQueue<S, M> {
+    pub(crate) receiver: mpsc::Receiver<Job<S, M>>,
+    _sender: Arc<mpsc::Sender<Job<S, M>>>,
+}
+
 impl<S, M> ServerHandle<S, M> {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Job<S, M>>) {
-        let (jobs, receiver) = mpsc::channel(JOBS_MAX);
-        (Self { jobs, stop: Arc::default() }, receiver)
+    pub(crate) fn new() -> (Self, JobQueue<S, M>) {
+        let (sender, receiver) = mpsc::channel(JOBS_MAX);
+        let sender = Arc::new(sender);
+        (Self { jobs: Arc::downgrade(&sender), stop: Arc::default() }, JobQueue { receiver, _sender: sender })
     }
 
     /// Replicates and applies a command, at most once. Returns the state machine's reply.
@@ -67,8 +75,12 @@ impl<S, M> ServerHandle<S, M> {
     async fn request(&self, request: LocalRequest<Bytes>, delivery: Delivery) -> Result<Bytes, ClientError> {
         let unknown = matches!(request, LocalRequest::Submit(_));
         let (sender, result) = oneshot::channel();
-        self.jobs.send(Job::Request(request, delivery, sender)).await.map_err(|_| ServerStopped)?;
+        self.send(Job::Request(request, delivery, sender)).await?;
         result.await.unwrap_or_else(|_| Err(ClientError::Stopped { reason: ServerStopped.to_string(), unknown }))
+    }
+
+    async fn send(&self, job: Job<S, M>) -> Result<(), ServerStopped> {
+        self.jobs.upgrade().ok_or(ServerStopped)?.send(job).await.map_err(|_| ServerStopped)
     }
 
     /// Runs `command` on the event loop.
@@ -77,7 +89,7 @@ impl<S, M> ServerHandle<S, M> {
         command: impl FnOnce(&mut Control<'_, S, M>) -> R + Send + 'static,
     ) -> Result<R, ServerStopped> {
         let (job, result) = job(command);
-        self.jobs.send(job).await.map_err(|_| ServerStopped)?;
+        self.send(job).await?;
         result.await.map_err(|_| ServerStopped)
     }
 
@@ -87,7 +99,7 @@ impl<S, M> ServerHandle<S, M> {
         command: impl FnOnce(&mut Control<'_, S, M>) -> R + Send + 'static,
     ) -> Result<R, ServerStopped> {
         let (job, result) = job(command);
-        self.jobs.blocking_send(job).map_err(|_| ServerStopped)?;
+        self.jobs.upgrade().ok_or(ServerStopped)?.blocking_send(job).map_err(|_| ServerStopped)?;
         result.blocking_recv().map_err(|_| ServerStopped)
     }
 
@@ -108,7 +120,7 @@ impl<S, M> ServerHandle<S, Sessions<M>> {
     /// The command was not applied, unless [`RequestError::is_unknown`] holds.
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<Bytes, RequestError> {
         let (sender, result) = oneshot::channel();
-        self.jobs.send(Job::Write(command.into(), sender)).await.map_err(|_| ClientError::from(ServerStopped))?;
+        self.send(Job::Write(command.into(), sender)).await.map_err(ClientError::from)?;
         let reply = result.await.map_err(|_| ClientError::Stopped { reason: ServerStopped.to_string(), unknown: true });
         Ok(reply??.into_vec().into())
     }
@@ -189,3 +201,22 @@ fn job<S, M, R: Send + 'static>(
 }
 
 const JOBS_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Tokio sends in two steps, and the server may stop between them.
+    #[test]
+    fn a_job_that_arrives_while_the_server_stops_fails() {
+        let (handle, queue) = ServerHandle::<(), ()>::new();
+        let (job, mut result) = job(|_| ());
+        let jobs = handle.jobs.upgrade().unwrap();
+        let slot = jobs.try_reserve().unwrap();
+        drop(queue);
+        slot.send(job);
+        drop(jobs);
+        assert_eq!(result.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+        assert_eq!(handle.with_blocking(|_| ()), Err(ServerStopped));
+    }
+}

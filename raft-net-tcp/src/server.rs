@@ -45,14 +45,14 @@ use raft_core::{Replica, StartError, StateMachine, Status, Storage};
 use raft_kv::proof::ChainSource;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, LocalSet, spawn_blocking, spawn_local, yield_now};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::client::deadline_after;
 use crate::config::ServerConfig;
 use crate::connecting::{SharedHub, accept, accept_peer, dial_members};
-use crate::control::{Control, Job, ServerHandle};
+use crate::control::{Control, Job, JobQueue, ServerHandle};
 use crate::hub::{Hub, LocalRequest};
 use crate::local_client::{LocalClient, REQUEST_TIMEOUT};
 use crate::notice::Notice;
@@ -82,7 +82,7 @@ pub struct Server<S, M> {
     run_machine: Option<fn(&SharedHub<S, M>)>,
     address: SocketAddr,
     handle: ServerHandle<S, M>,
-    jobs: mpsc::Receiver<Job<S, M>>,
+    jobs: JobQueue<S, M>,
 }
 
 /// Starts a task that serves other clients, within the event loop.
@@ -341,10 +341,10 @@ async fn run_machine<S: Storage, M: StateMachine + Send + 'static>(hub: SharedHu
 
 async fn run_jobs<S: Storage + 'static, M: StateMachine + 'static>(
     local: Rc<LocalClient<S, M>>,
-    mut jobs: mpsc::Receiver<Job<S, M>>,
+    mut jobs: JobQueue<S, M>,
 ) {
     let alarm = local.hub.borrow().alarm.clone();
-    while let Some(job) = jobs.recv().await {
+    while let Some(job) = jobs.receiver.recv().await {
         match job {
             Job::Control(command) => {
                 let mut hub = local.hub.borrow_mut();
