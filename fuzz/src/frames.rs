@@ -7,11 +7,11 @@ use raft_core::{
     Action, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Storage as _,
 };
 use raft_kv::proof::{NoProof, Tree};
-use raft_kv::{ClusterId, Genesis};
+use raft_kv::{ClusterId, Genesis, codec};
 use raft_net_tcp::frame::{
     BufferUse, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, WireFrame, encode_into,
 };
-use raft_net_tcp::fuzzing::{WireBody, read_body, read_value, write_body};
+use raft_net_tcp::fuzzing::{WireBody, read_body};
 use raft_net_tcp::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
 
 use crate::input::FuzzInput;
@@ -53,16 +53,16 @@ fn check(kind: FrameKind, body: &[u8], node: &mut Node<MemStorage>) {
     let mut events = Vec::new();
     match read_body(WireFrame { kind, body, memory: BufferUse::Pool(&mut BytesMut::new()) }) {
         Ok(WireBody::Message(message)) => {
-            assert_eq!(read_value::<Message>(&write_body(&message)).as_ref(), Ok(&message));
+            assert_eq!(codec::decode::<Message>(&codec::encode(&message)).as_ref(), Ok(&message));
             // The server replaces the sender by the peer that was authenticated in the handshake.
             events.push(Event::from(Message { from: NodeId(2), ..message }));
             step_all(node, &mut events);
         }
         Ok(WireBody::Request(request)) => {
-            assert_eq!(read_value::<ClientRequest<'_>>(&write_body(&request)), Ok(request))
+            assert_eq!(codec::decode::<ClientRequest<'_>>(&codec::encode(&request)), Ok(request))
         }
         Ok(WireBody::Response(response)) => {
-            let again = read_value::<Response>(&write_body(&response));
+            let again = codec::decode::<Response>(&codec::encode(&response));
             assert_eq!(again.as_ref(), Ok(&*response));
         }
         Ok(WireBody::Goodbye(_) | WireBody::Other) | Err(_) => {}

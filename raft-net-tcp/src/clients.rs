@@ -196,22 +196,15 @@ impl ConnectedClients {
     }
 
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<ClosedClient> {
-        let limits = self.limits;
-        let expired: Vec<_> = self
-            .connections
-            .iter()
-            .filter_map(|client| {
-                let reason = client.connection.timed_out(now, limits.client_idle_max, limits.stall_max)?;
-                Some((client.connection.id, (client.client, reason)))
-            })
-            .collect();
-        expired
-            .into_iter()
-            .map(|(id, closed)| {
-                self.connections.remove(id);
-                closed
-            })
-            .collect()
+        let (mut ids, mut closed) = (Vec::new(), Vec::new());
+        for ConnectedClient { client, connection, .. } in self.connections.iter() {
+            if let Some(reason) = connection.timed_out(now, self.limits.client_idle_max, self.limits.stall_max) {
+                ids.push(connection.id);
+                closed.push((*client, reason));
+            }
+        }
+        ids.into_iter().for_each(|id| self.connections.remove(id));
+        closed
     }
 }
 

@@ -1,15 +1,19 @@
 //! One open connection: its send queue and its timeouts.
 
-use std::task::Context;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use raft_core::Message;
 use serde::Serialize;
+use tokio::io::{AsyncWrite as _, WriteHalf};
 use tokio::task::AbortHandle;
 
 use crate::frame::FrameKind;
-use crate::output::{FlushResult, SendQueue, SocketWriter};
+use crate::output::SendQueue;
 use crate::protocol::CloseReason;
+use crate::tls::Socket;
 
 /// The number is never reused, the slot (an index into a table of connections) is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +27,10 @@ pub(crate) struct ConnectionId {
 #[derive(Debug)]
 pub(crate) struct OpenConnection {
     pub(crate) id: ConnectionId,
-    writer: SocketWriter,
+    socket: WriteHalf<Socket>,
+    queue: SendQueue,
+    /// Since this time, the socket has refused waiting bytes.
+    stalled_since: Option<Instant>,
     reader: Option<AbortHandle>,
     last_received: Instant,
     /// When the queue last became empty after a new frame.
@@ -43,8 +50,18 @@ pub(crate) enum AfterFlush {
 }
 
 impl OpenConnection {
-    pub(crate) const fn new(id: ConnectionId, writer: SocketWriter, now: Instant) -> Self {
-        Self { id, writer, reader: None, last_received: now, last_sent: now, has_new_frames: false, closing: None }
+    pub(crate) const fn new(id: ConnectionId, socket: WriteHalf<Socket>, queue: SendQueue, now: Instant) -> Self {
+        Self {
+            id,
+            socket,
+            queue,
+            stalled_since: None,
+            reader: None,
+            last_received: now,
+            last_sent: now,
+            has_new_frames: false,
+            closing: None,
+        }
     }
 
     pub(crate) fn set_reader(&mut self, reader: AbortHandle) {
@@ -65,14 +82,14 @@ impl OpenConnection {
     }
 
     fn push_with(&mut self, push: impl FnOnce(&mut SendQueue) -> bool) -> bool {
-        let is_queued = self.closing.is_none() && push(self.writer.queue_mut());
+        let is_queued = self.closing.is_none() && push(&mut self.queue);
         self.has_new_frames |= is_queued;
         is_queued
     }
 
     /// Drops the frames that are not sent yet, except one that is partly sent.
     pub(crate) fn discard_unsent(&mut self) {
-        self.writer.queue_mut().discard();
+        self.queue.discard();
     }
 
     /// Sends the reason if the queue has space for it; [`flush`](Self::flush) then returns [`AfterFlush::Remove`].
@@ -82,30 +99,45 @@ impl OpenConnection {
     }
 
     pub(crate) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> AfterFlush {
-        match self.writer.poll_flush(context, now) {
-            FlushResult::Failed(error) => AfterFlush::Remove(CloseReason::Closed { what: error.to_string() }),
-            FlushResult::Empty => {
-                if core::mem::take(&mut self.has_new_frames) {
-                    self.last_sent = now;
-                }
-                let Some(reason) = self.closing.take() else { return AfterFlush::Done };
-                if self.writer.shut_down(context) {
-                    // The reading task continues: if input were left unread, the operating system would reset the
-                    // connection, and the reason might not arrive.
-                    self.reader = None;
-                }
-                AfterFlush::Remove(reason)
-            }
-            FlushResult::Pending(due) => AfterFlush::Continue(due),
+        match self.poll_send(context, now) {
+            Poll::Ready(Ok(())) => self.stalled_since = None,
+            Poll::Ready(Err(error)) => return AfterFlush::Remove(CloseReason::Closed { what: error.to_string() }),
+            Poll::Pending => self.stalled_since = self.stalled_since.or(Some(now)),
         }
+        if self.stalled_since.is_some() || self.queue.next_due().is_some() {
+            return AfterFlush::Continue(self.queue.next_due());
+        }
+        if core::mem::take(&mut self.has_new_frames) {
+            self.last_sent = now;
+        }
+        let Some(reason) = self.closing.take() else { return AfterFlush::Done };
+        if Pin::new(&mut self.socket).poll_shutdown(context).is_ready() {
+            // The reading task continues: if input were left unread, the operating system would reset the connection, and
+            // the reason might not arrive.
+            self.reader = None;
+        }
+        AfterFlush::Remove(reason)
     }
 
-    pub(crate) const fn queued_bytes(&mut self) -> usize {
-        self.writer.queue_mut().queued_bytes()
+    /// Sends all frames that are due.
+    fn poll_send(&mut self, context: &mut Context<'_>, now: Instant) -> Poll<io::Result<()>> {
+        while let bytes @ [_, ..] = self.queue.ready(now) {
+            match ready!(Pin::new(&mut self.socket).poll_write(context, bytes))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => self.queue.mark_sent(count),
+            }
+            self.stalled_since = None;
+        }
+        // TLS may still have the end of the last frame.
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+
+    pub(crate) const fn queued_bytes(&self) -> usize {
+        self.queue.queued_bytes()
     }
 
     pub(crate) fn timed_out(&self, now: Instant, idle_max: Duration, stall_max: Duration) -> Option<CloseReason> {
-        if self.writer.stalled_for(now) > stall_max {
+        if self.stalled_since.is_some_and(|since| now.saturating_duration_since(since) > stall_max) {
             Some(CloseReason::TooSlow)
         } else if self.idle_for(now) > idle_max {
             Some(CloseReason::Idle)

@@ -5,7 +5,6 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use raft_core::{Message, NodeId};
-use serde::{Deserialize, Serialize};
 use tokio::io::{join, sink};
 
 use crate::codec;
@@ -56,18 +55,6 @@ pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Byt
         }
     }
     (commands, None)
-}
-
-/// Encodes the body of a frame.
-pub fn write_body<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    codec::encode_into(value, &mut bytes);
-    bytes
-}
-
-/// Decodes the output of [`write_body`].
-pub fn read_value<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, crate::CodecError> {
-    codec::decode(bytes)
 }
 
 /// Runs the acceptor's side of a handshake on these bytes.

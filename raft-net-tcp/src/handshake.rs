@@ -17,11 +17,11 @@ use std::io;
 
 use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::codec;
-use crate::frame::{self, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
-use crate::tls::{self, CertificateOwner, Socket, Tls};
+use crate::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+use crate::tls::{self, CertificateOwner, Socket, Stream, Tls};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
 ///
@@ -192,13 +192,7 @@ impl HandshakePolicy {
 
 impl Hello {
     pub(crate) fn response(&self, this: NodeId) -> Self {
-        Self {
-            version: self.version,
-            cluster: self.cluster,
-            sender: u64::from(this.0),
-            receiver: Some(self.sender),
-            role: Role::Server,
-        }
+        Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, ..*self }
     }
 
     fn check(&self, response: &Self) -> Result<(), HandshakeRefusal> {
@@ -248,59 +242,37 @@ pub(crate) async fn connect(
     }
 }
 
-pub(crate) async fn dial<T>(socket: &mut T, frames: &mut FrameReader, hello: &Hello) -> Result<u64, HandshakeError>
-where
-    T: AsyncRead + AsyncWrite + Unpin,
-{
+pub(crate) async fn dial(
+    socket: &mut impl Stream,
+    frames: &mut FrameReader,
+    hello: &Hello,
+) -> Result<u64, HandshakeError> {
     send(socket, FrameKind::Hello, hello).await?;
-    let server = match receive(socket, frames).await? {
-        Ok(response) => hello.check(&response).map(|()| response.sender),
-        Err(refusal) => Err(refusal),
-    };
-    match server {
-        Ok(server) => Ok(server),
+    let response = receive_hello(socket, frames).await?;
+    match hello.check(&response) {
+        Ok(()) => Ok(response.sender),
         Err(refusal) => refuse(socket, refusal).await,
     }
 }
 
-/// Receives the dialer's hello, and refuses it if it is invalid.
-pub(crate) async fn receive_hello<T>(socket: &mut T, frames: &mut FrameReader) -> Result<Hello, HandshakeError>
-where
-    T: AsyncRead + AsyncWrite + Unpin,
-{
-    match receive(socket, frames).await? {
-        Ok(hello) => Ok(hello),
-        Err(refusal) => refuse(socket, refusal).await,
-    }
-}
-
-pub(crate) async fn refuse<T, R>(socket: &mut T, refusal: HandshakeRefusal) -> Result<R, HandshakeError>
-where
-    T: AsyncWrite + Unpin,
-{
+pub(crate) async fn refuse<R>(socket: &mut impl Stream, refusal: HandshakeRefusal) -> Result<R, HandshakeError> {
     send(socket, FrameKind::Refusal, &refusal).await?;
     socket.shutdown().await?;
     Err(HandshakeError::Refusing(refusal))
 }
 
-pub(crate) async fn send<T, V>(socket: &mut T, kind: FrameKind, value: &V) -> io::Result<()>
-where
-    T: AsyncWrite + Unpin,
-    V: Serialize,
-{
+/// Sends one frame on a connection that has no send queue.
+pub(crate) async fn send(socket: &mut impl Stream, kind: FrameKind, value: &impl Serialize) -> io::Result<()> {
     let mut buffer = Vec::new();
-    if !frame::encode_into(kind, value, HANDSHAKE_FRAME_BYTES_MAX, &mut buffer) {
+    if !frame::encode_into(kind, value, CLIENT_FRAME_BYTES_MAX, &mut buffer) {
         return Err(io::ErrorKind::InvalidInput.into());
     }
     socket.write_all(&buffer).await?;
     socket.flush().await
 }
 
-/// The inner error is a refusal to be sent to the other side.
-async fn receive<T>(socket: &mut T, frames: &mut FrameReader) -> Result<Result<Hello, HandshakeRefusal>, HandshakeError>
-where
-    T: AsyncRead + Unpin,
-{
+/// Receives the hello of the other side, and refuses it if it is invalid.
+pub(crate) async fn receive_hello(socket: &mut impl Stream, frames: &mut FrameReader) -> Result<Hello, HandshakeError> {
     loop {
         if let Some(frame) = frames.next_frame()? {
             if frame.kind == FrameKind::Refusal
@@ -308,7 +280,11 @@ where
             {
                 return Err(HandshakeError::Refused(refusal));
             }
-            return Ok(if frame.kind == FrameKind::Hello { parse(frame.body) } else { Err(HandshakeRefusal::NoHello) });
+            let hello = if frame.kind == FrameKind::Hello { parse(frame.body) } else { Err(HandshakeRefusal::NoHello) };
+            return match hello {
+                Ok(hello) => Ok(hello),
+                Err(refusal) => refuse(socket, refusal).await,
+            };
         }
         if socket.read_buf(frames.read_buffer()).await? == 0 {
             return Err(HandshakeError::Io(io::ErrorKind::UnexpectedEof.into()));

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default)]
 pub struct LinkFaults {
     cut: BTreeSet<Link>,
-    generation: u64,
+    /// Frames may still be queued for a link that is cut.
+    pub(crate) has_new_cuts: bool,
 }
 
 /// A link of this server.
@@ -42,7 +43,7 @@ impl LinkFaults {
         if !self.cut.insert(link) {
             return Err(LinkError::AlreadyBroken(link));
         }
-        self.generation = self.generation.saturating_add(1);
+        self.has_new_cuts = true;
         Ok(())
     }
 
@@ -60,10 +61,6 @@ impl LinkFaults {
     /// The links that are cut.
     pub fn iter(&self) -> impl Iterator<Item = Link> {
         self.cut.iter().copied()
-    }
-
-    pub(crate) const fn generation(&self) -> u64 {
-        self.generation
     }
 }
 

@@ -8,32 +8,14 @@
 //! Invariant: `bytes` begins at a frame boundary, so that complete frames can be dropped.
 
 use std::collections::VecDeque;
-use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use raft_core::Message;
 use serde::Serialize;
-use tokio::io::{AsyncWrite, WriteHalf};
 
 use crate::buffer_budget::IDLE_CAPACITY_MAX;
+use crate::client::deadline_after;
 use crate::frame::{self, FrameKind};
-use crate::tls::Socket;
-
-#[derive(Debug)]
-pub(crate) struct SocketWriter {
-    socket: WriteHalf<Socket>,
-    queue: SendQueue,
-    stalled_since: Option<Instant>,
-}
-
-#[derive(Debug)]
-pub(crate) enum FlushResult {
-    Empty,
-    Pending(Option<Instant>),
-    Failed(io::Error),
-}
 
 #[derive(Debug)]
 pub(crate) struct SendQueue {
@@ -45,57 +27,6 @@ pub(crate) struct SendQueue {
     delay: Duration,
     frame_bytes_max: usize,
     budget_bytes: usize,
-}
-
-impl SocketWriter {
-    pub(crate) const fn new(socket: WriteHalf<Socket>, queue: SendQueue) -> Self {
-        Self { socket, queue, stalled_since: None }
-    }
-
-    pub(crate) const fn queue_mut(&mut self) -> &mut SendQueue {
-        &mut self.queue
-    }
-
-    pub(crate) fn stalled_for(&self, now: Instant) -> Duration {
-        self.stalled_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
-    }
-
-    /// Tells the other side that nothing follows. Returns `false` if the socket does not accept this now.
-    pub(crate) fn shut_down(&mut self, context: &mut Context<'_>) -> bool {
-        Pin::new(&mut self.socket).poll_shutdown(context).is_ready()
-    }
-
-    pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>, now: Instant) -> FlushResult {
-        loop {
-            let ready = self.queue.ready(now);
-            if ready.is_empty() {
-                // TLS may still have the end of the last frame.
-                return match Pin::new(&mut self.socket).poll_flush(context) {
-                    Poll::Ready(Ok(())) => {
-                        self.stalled_since = None;
-                        self.queue.next_due().map_or(FlushResult::Empty, |due| FlushResult::Pending(Some(due)))
-                    }
-                    Poll::Ready(Err(error)) => FlushResult::Failed(error),
-                    Poll::Pending => {
-                        self.stalled_since.get_or_insert(now);
-                        FlushResult::Pending(self.queue.next_due())
-                    }
-                };
-            }
-            match Pin::new(&mut self.socket).poll_write(context, ready) {
-                Poll::Ready(Ok(0)) => return FlushResult::Failed(io::ErrorKind::WriteZero.into()),
-                Poll::Ready(Ok(count)) => {
-                    self.queue.mark_sent(count);
-                    self.stalled_since = None;
-                }
-                Poll::Ready(Err(error)) => return FlushResult::Failed(error),
-                Poll::Pending => {
-                    self.stalled_since.get_or_insert(now);
-                    return FlushResult::Pending(self.queue.next_due());
-                }
-            }
-        }
-    }
 }
 
 impl SendQueue {
@@ -124,7 +55,7 @@ impl SendQueue {
         if self.delay.is_zero() {
             self.released = self.bytes.len();
         } else {
-            self.delayed.push_back((after(Instant::now(), self.delay), self.bytes.len()));
+            self.delayed.push_back((deadline_after(self.delay), self.bytes.len()));
         }
         true
     }
@@ -135,7 +66,7 @@ impl SendQueue {
 
     /// Drops all frames except one that is partly sent.
     pub(crate) fn discard(&mut self) {
-        let keep = if self.sent == 0 { 0 } else { self.frame_boundary(|end| end < self.sent) };
+        let keep = self.frame_boundaries().find(|end| *end >= self.sent).unwrap_or(self.bytes.len());
         self.bytes.truncate(keep);
         // A partly sent frame was released as a whole, so `keep` is at most `released`.
         self.released = keep;
@@ -143,18 +74,18 @@ impl SendQueue {
         self.remove_sent();
     }
 
-    fn ready(&mut self, now: Instant) -> &[u8] {
+    pub(crate) fn ready(&mut self, now: Instant) -> &[u8] {
         while let Some((_, end)) = self.delayed.pop_front_if(|(due, _)| *due <= now) {
             self.released = end;
         }
         self.bytes.get(self.sent..self.released).unwrap_or_default()
     }
 
-    fn next_due(&self) -> Option<Instant> {
+    pub(crate) fn next_due(&self) -> Option<Instant> {
         self.delayed.front().map(|(due, _)| *due)
     }
 
-    fn mark_sent(&mut self, count: usize) {
+    pub(crate) fn mark_sent(&mut self, count: usize) {
         self.sent = self.sent.saturating_add(count).min(self.released);
         self.remove_sent();
     }
@@ -166,13 +97,7 @@ impl SendQueue {
             self.bytes.shrink_to(if is_peer { PEER_IDLE_CAPACITY_MAX } else { IDLE_CAPACITY_MAX });
             (self.sent, self.released) = (0, 0);
         } else if self.sent > REMOVED_BYTES_MIN && self.sent > self.bytes.len() / 2 {
-            let mut done = 0;
-            self.frame_boundary(|end| {
-                if end <= self.sent {
-                    done = end;
-                }
-                end <= self.sent
-            });
+            let done = self.frame_boundaries().take_while(|end| *end <= self.sent).last().unwrap_or(0);
             self.bytes.drain(..done);
             self.sent = self.sent.saturating_sub(done);
             self.released = self.released.saturating_sub(done);
@@ -182,21 +107,10 @@ impl SendQueue {
         }
     }
 
-    /// Returns the first end of a frame for which `continues` is false, or else the end of the queue.
-    fn frame_boundary(&self, mut continues: impl FnMut(usize) -> bool) -> usize {
-        let mut end = 0_usize;
-        while let Some(bytes) = self.bytes.get(end..).and_then(frame::front_bytes) {
-            end = end.saturating_add(bytes);
-            if !continues(end) {
-                return end.min(self.bytes.len());
-            }
-        }
-        self.bytes.len()
+    /// Position 0, and the end of each frame.
+    fn frame_boundaries(&self) -> impl Iterator<Item = usize> {
+        std::iter::successors(Some(0), |start| frame::front_bytes(self.bytes.get(*start..)?)?.checked_add(*start))
     }
-}
-
-fn after(now: Instant, duration: Duration) -> Instant {
-    now.checked_add(duration).unwrap_or(now)
 }
 
 const PEER_IDLE_CAPACITY_MAX: usize = 1 << 20;

@@ -25,7 +25,6 @@ pub struct Peers {
     links: LinkFaults,
     peers: BTreeMap<NodeId, Peer>,
     limits: ConnectionLimits,
-    discarded_generation: u64,
 }
 
 #[derive(Debug, Default)]
@@ -48,19 +47,13 @@ impl Transport for Peers {
 
 impl Peers {
     pub(crate) fn new(limits: ConnectionLimits) -> Self {
-        Self { links: LinkFaults::default(), peers: BTreeMap::new(), limits, discarded_generation: 0 }
+        Self { links: LinkFaults::default(), peers: BTreeMap::new(), limits }
     }
 
     /// Connections of servers outside of `ids` stay open only if `allow_others` is set.
     pub(crate) fn keep(&mut self, ids: &[NodeId], allow_others: bool) -> Vec<NodeId> {
-        let mut closed = Vec::new();
-        self.peers.retain(|id, peer| {
-            let stays = ids.contains(id) || (allow_others && peer.connection.is_some());
-            if !stays && peer.connection.is_some() {
-                closed.push(*id);
-            }
-            stays
-        });
+        let closed = self.connected().filter(|id| !allow_others && !ids.contains(id)).collect();
+        self.peers.retain(|id, peer| ids.contains(id) || allow_others && peer.connection.is_some());
         for id in ids {
             self.peers.entry(*id).or_default();
         }
@@ -110,10 +103,9 @@ impl Peers {
 
     /// If links were cut since the last call, drops the messages that are queued for them and returns `true`.
     pub(crate) fn discard_for_cut_links(&mut self) -> bool {
-        if self.discarded_generation == self.links.generation() {
+        if !core::mem::take(&mut self.links.has_new_cuts) {
             return false;
         }
-        self.discarded_generation = self.links.generation();
         for (id, peer) in &mut self.peers {
             if self.links.is_cut(Link::Server(*id))
                 && let Some(connection) = &mut peer.connection
@@ -161,10 +153,8 @@ impl Peers {
     }
 
     pub(crate) fn restart_idle_timeouts(&mut self, now: Instant) {
-        for peer in self.peers.values_mut() {
-            if let Some(connection) = &mut peer.connection {
-                connection.mark_received(now);
-            }
+        for connection in self.peers.values_mut().filter_map(|peer| peer.connection.as_mut()) {
+            connection.mark_received(now);
         }
     }
 
@@ -210,7 +200,7 @@ mod tests {
 
     use super::*;
     use crate::frame::PEER_FRAME_BYTES_MAX;
-    use crate::output::{SendQueue, SocketWriter};
+    use crate::output::SendQueue;
     use crate::tls::Socket;
 
     const PEER: NodeId = NodeId(2);
@@ -237,9 +227,9 @@ mod tests {
         let (far, _) = listener.accept().await.unwrap();
         let (reading, writing) = tokio::io::split::<Socket>(Box::new(near));
         std::mem::forget(reading);
-        let writer = SocketWriter::new(writing, SendQueue::new(Duration::ZERO, PEER_FRAME_BYTES_MAX, BUDGET));
+        let queue = SendQueue::new(Duration::ZERO, PEER_FRAME_BYTES_MAX, BUDGET);
         let mut peers = peers();
-        peers.connect(PEER, OpenConnection::new(ConnectionId { number: 1, slot: 0 }, writer, Instant::now()));
+        peers.connect(PEER, OpenConnection::new(ConnectionId { number: 1, slot: 0 }, writing, queue, Instant::now()));
         (peers, far)
     }
 

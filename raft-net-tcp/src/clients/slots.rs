@@ -55,38 +55,34 @@ impl ConnectionSlots {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use tokio::net::{TcpListener, TcpStream};
-
     use super::*;
     use crate::connection::OpenConnection;
     use crate::frame::CLIENT_FRAME_BYTES_MAX;
     use crate::handshake::Role;
-    use crate::output::{SendQueue, SocketWriter};
+    use crate::output::SendQueue;
     use crate::tls::Socket;
 
-    async fn client(id: ConnectionId) -> ConnectedClient {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (_, socket) = tokio::io::split::<Socket>(Box::new(socket));
-        let writer = SocketWriter::new(socket, SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, 1 << 20));
-        let connection = OpenConnection::new(id, writer, Instant::now());
+    fn client(id: ConnectionId) -> ConnectedClient {
+        let (_, socket) = tokio::io::split::<Socket>(Box::new(tokio::io::empty()));
+        let queue = SendQueue::new(Duration::ZERO, CLIENT_FRAME_BYTES_MAX, 1 << 20);
+        let connection = OpenConnection::new(id, socket, queue, Instant::now());
         let (client, role) = (id.number, Role::Client);
         let unsent = crate::buffer_budget::BufferBudget::new(0).share();
         ConnectedClient { client, role, connection, unsent, pending_requests: 0, is_flushing: false }
     }
 
-    #[tokio::test]
-    async fn a_slot_is_reused_and_does_not_match_the_old_id() {
+    #[test]
+    fn a_slot_is_reused_and_does_not_match_the_old_id() {
         let mut connections = ConnectionSlots::default();
         let mut ids = Vec::new();
         for number in 0..3 {
             ids.push(ConnectionId { number, slot: connections.next_slot() });
-            connections.insert(client(ids[ids.len() - 1]).await);
+            connections.insert(client(ids[ids.len() - 1]));
         }
         connections.remove(ids[1]);
         let reused = ConnectionId { number: 3, slot: connections.next_slot() };
         assert_eq!(reused.slot, ids[1].slot);
-        connections.insert(client(reused).await);
+        connections.insert(client(reused));
         connections.remove(ids[1]);
         assert!(connections.get(ids[1]).is_none() && connections.get_mut(ids[1]).is_none());
         assert_eq!(connections.iter().map(|client| client.client).collect::<Vec<_>>(), [0, 3, 2]);

@@ -11,7 +11,7 @@ use crate::connection::{ConnectionId, OpenConnection};
 use crate::frame::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use crate::handshake::{PeerIdentity, Role};
 use crate::notice::Notice;
-use crate::output::{SendQueue, SocketWriter};
+use crate::output::SendQueue;
 use crate::protocol::CloseReason;
 use crate::tls::Socket;
 
@@ -24,10 +24,10 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
                 (CLIENT_FRAME_BYTES_MAX, limits.client_queue_bytes_max)
             }
         };
-        let writer = SocketWriter::new(socket, SendQueue::new(self.config.delay, frame_bytes_max, budget_bytes));
+        let queue = SendQueue::new(self.config.delay, frame_bytes_max, budget_bytes);
         self.last_connection = self.last_connection.saturating_add(1);
         let id = ConnectionId { number: self.last_connection, slot: self.clients.next_slot() };
-        let connection = OpenConnection::new(id, writer, Instant::now());
+        let connection = OpenConnection::new(id, socket, queue, Instant::now());
         match peer {
             PeerIdentity::Server(server) => {
                 self.replica.transport_mut().connect(server, connection);

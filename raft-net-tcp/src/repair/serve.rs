@@ -4,13 +4,13 @@
 
 use std::cell::OnceCell;
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use raft_core::{LogIndex, StorageError};
 use raft_kv::inspect::Inspection;
 use raft_kv::repair::intact_blocks;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -18,11 +18,11 @@ use tokio::time::{sleep, timeout};
 use super::{RETRY_PAUSE, RecoveryContext};
 use crate::codec;
 use crate::connecting::ACCEPT_PAUSE;
-use crate::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+use crate::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::handshake::{self, HandshakeError, HandshakePolicy, PeerIdentity};
 use crate::hub::BLOCKS_RESPONSE_BYTES;
 use crate::protocol::{ClientRequest, FetchedBlocks, RequestBody, Response, ResponseBody};
-use crate::tls::{self, Tls};
+use crate::tls;
 
 /// The blocks are read at the first request.
 type IntactBlocks = Arc<Mutex<OnceCell<Option<Inspection>>>>;
@@ -37,13 +37,10 @@ impl RecoveryContext {
             }
         };
         let blocks = IntactBlocks::default();
-        let policy = HandshakePolicy { cluster: self.genesis.cluster.0, this: self.id };
         let mut connections = JoinSet::new();
         loop {
             match listener.accept().await {
-                Ok((socket, _)) => {
-                    connections.spawn(serve(socket, self.tls.clone(), policy, self.dir.clone(), blocks.clone()));
-                }
+                Ok((socket, _)) => drop(connections.spawn(serve(self.clone(), socket, blocks.clone()))),
                 Err(_) => sleep(ACCEPT_PAUSE).await,
             }
             while connections.try_join_next().is_some() {}
@@ -52,16 +49,11 @@ impl RecoveryContext {
 }
 
 /// An error closes the connection. The other server then tries again.
-async fn serve(
-    socket: TcpStream,
-    tls: Option<Tls>,
-    policy: HandshakePolicy,
-    dir: PathBuf,
-    blocks: IntactBlocks,
-) -> Result<(), HandshakeError> {
+async fn serve(context: RecoveryContext, socket: TcpStream, blocks: IntactBlocks) -> Result<(), HandshakeError> {
+    let policy = HandshakePolicy { cluster: context.genesis.cluster.0, this: context.id };
     let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
     let identified = timeout(RETRY_PAUSE, async {
-        let (mut socket, owner) = tls::accept(tls.as_ref(), socket).await?;
+        let (mut socket, owner) = tls::accept(context.tls.as_ref(), socket).await?;
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
         Ok((socket, owner, hello))
     });
@@ -81,11 +73,8 @@ async fn serve(
             else {
                 return Ok(());
             };
-            let body = ResponseBody::Blocks(read(&dir, &blocks, first, last));
-            let mut bytes = Vec::new();
-            frame::encode_into(FrameKind::Response, &Response { number, body }, CLIENT_FRAME_BYTES_MAX, &mut bytes);
-            socket.write_all(&bytes).await?;
-            socket.flush().await?;
+            let body = ResponseBody::Blocks(read(&context.dir, &blocks, first, last));
+            handshake::send(&mut socket, FrameKind::Response, &Response { number, body }).await?;
         }
         if socket.read_buf(frames.read_buffer()).await? == 0 {
             return Ok(());
