@@ -7,10 +7,7 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{
-    Action, LogIndex, MachineTask, NodeId, Outcome, Refusal, Replica, Reply, RequestId, SnapshotChunk, StateMachine,
-    Status, Storage, StorageError,
-};
+use raft_core::{MachineTask, NodeId, Outcome, Refusal, Replica, Reply, RequestId, StateMachine, Status, Storage};
 use tokio::sync::watch;
 
 use crate::buffer_budget::BufferBudget;
@@ -26,10 +23,11 @@ use crate::notice::{Notice, NoticeSink};
 use crate::panic_alarm::PanicAlarm;
 use crate::peers::Peers;
 use crate::protocol::{
-    ClientRequest, CloseReason, FetchedBlocks, RequestBody, ResponseBody, ServerActivity, ServerStatus,
+    ClientRequest, CloseReason, FetchedBlocks, MemberStatus, RequestBody, ResponseBody, ServerActivity, ServerStatus,
 };
 use crate::waker::Waker;
 
+mod admin;
 mod commit_timer;
 mod connections;
 mod local_requests;
@@ -40,7 +38,7 @@ mod proofs;
 use commit_timer::CommitTimer;
 pub(crate) use local_requests::LocalRequest;
 use local_requests::LocalRequests;
-use members::MemberDirectory;
+use members::{MemberDirectory, is_settled};
 use open_batch::OpenBatch;
 use proofs::{ProofRequest, Proofs};
 
@@ -70,16 +68,15 @@ pub(crate) struct Hub<S, M> {
 
 impl<S: Storage, M: StateMachine> Hub<S, M> {
     pub(crate) fn new(config: ServerConfig, replica: Replica<S, Peers, M>, waker: Waker, notices: NoticeSink) -> Self {
-        let clients = ConnectedClients::new(config.connections);
-        let lease_clock = LeaseClock::new(&config);
         let mut hub = Self {
             buffers: BufferBudget::new(config.connections.client_buffers_bytes_max),
+            clients: ConnectedClients::new(config.connections),
+            lease_clock: LeaseClock::new(&config),
             replica,
             config,
             waker,
             machine_waker: Waker::new(),
             alarm: PanicAlarm::default(),
-            clients,
             local_requests: LocalRequests::default(),
             members: MemberDirectory::default(),
             proofs: Proofs::default(),
@@ -89,7 +86,6 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
             commit_timer: CommitTimer::default(),
             last_connection: 0,
             last_tick: None,
-            lease_clock,
             ticks: 0,
             replaced_ticks: 0,
         };
@@ -115,12 +111,32 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
             applied_commands: self.replica.applied_commands(),
             sent: self.replica.transport_mut().sent().collect(),
         };
-        let peers = self.replica.transport_mut();
-        let (connected, cut) = (peers.connected().collect(), peers.links().iter().collect());
-        let (change, remarks) = (self.members.deferred_change(), self.config.remarks.clone());
-        ServerStatus::new(&status, change, connected, cut, remarks, activity, |id| {
-            self.address_of(&status.configuration, id)
-        })
+        let member = |id| MemberStatus {
+            id,
+            role: self.member_role(&status, id),
+            address: self.address_of(&status.configuration, id),
+        };
+        ServerStatus {
+            id: status.id,
+            role: status.role,
+            term: status.term,
+            leader: status.leader,
+            members: status.configuration.members().into_iter().map(member).collect(),
+            is_changing: !is_settled(&status) || self.pending_change(&status).is_some(),
+            configuration_index: status.configuration_index,
+            last_index: status.last_index,
+            persisted_index: status.persisted_index,
+            commit_index: status.commit_index,
+            last_applied: status.last_applied,
+            head: status.head,
+            followers: status.followers.iter().map(|(id, progress)| (*id, progress.match_index())).collect(),
+            connected: self.replica.transport_mut().connected().collect(),
+            cut: self.replica.transport_mut().links().iter().collect(),
+            has_free_space: status.has_free_space,
+            remarks: self.config.remarks.clone(),
+            fault: status.fault,
+            activity,
+        }
     }
 }
 
@@ -171,72 +187,52 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         if self.clients.link(id).is_none_or(is_cut) {
             return Ok(());
         }
-        match body {
-            RequestBody::Submit(command) => {
-                if let (PeerIdentity::Client { id, is_certified: true }, Some(owner)) =
-                    (peer, self.config.command_owner)
-                    && owner(command) != Some(id)
-                {
-                    return Err(CloseReason::NotAllowed);
-                }
-                self.start_request(id, number, |hub, request| hub.replica.submit(request, command));
-            }
-            RequestBody::Query(query) => {
-                self.start_request(id, number, |hub, request| {
-                    hub.replica.query(request, Bytes::copy_from_slice(query));
-                });
-            }
-            RequestBody::Head => self.start_proof(id, number, ProofRequest::Head),
-            RequestBody::ProveBlock { height, head } => {
-                self.start_proof(id, number, ProofRequest::Block { height, head });
-            }
-            RequestBody::ProvePrefix { older, newer } => {
-                self.start_proof(id, number, ProofRequest::Prefix { older, newer });
-            }
-            RequestBody::Status => {
-                let response = self.status_response();
-                self.respond(id, number, response);
-            }
-            RequestBody::Blocks { first, last } if matches!(peer, PeerIdentity::Admin(_)) => {
-                self.respond(id, number, ResponseBody::Blocks(self.read_blocks(first, last)));
-            }
-            RequestBody::SnapshotChunk { offset } if matches!(peer, PeerIdentity::Admin(_)) => {
-                let response = self.read_snapshot(offset);
-                self.respond(id, number, response.unwrap_or(ResponseBody::Blocks(FetchedBlocks::Unable)));
-            }
-            RequestBody::CreateSnapshot if matches!(peer, PeerIdentity::Admin(_)) => {
-                let refusal = self.control_replica(Replica::create_snapshot, |notice| match notice {
-                    Action::SnapshotRefused(refusal) => Some(*refusal),
-                    _ => None,
-                });
-                let response = refusal.map_or_else(|| self.status_response(), ResponseBody::Refused);
-                self.respond(id, number, response);
-            }
-            RequestBody::TransferLeadership { target } if matches!(peer, PeerIdentity::Admin(_)) => {
-                let refusal = self.control_replica(
-                    |replica| replica.transfer_leadership(target),
-                    |notice| match notice {
-                        Action::TransferRefused { reason, .. } => Some(*reason),
-                        _ => None,
-                    },
-                );
-                let response = refusal.map_or_else(|| self.status_response(), ResponseBody::Refused);
-                self.respond(id, number, response);
-            }
-            RequestBody::Blocks { .. }
-            | RequestBody::SnapshotChunk { .. }
-            | RequestBody::CreateSnapshot
-            | RequestBody::TransferLeadership { .. } => return Err(CloseReason::NotAllowed),
-            RequestBody::AddMember { .. } | RequestBody::AddLearner { .. } | RequestBody::RemoveMember { .. } => {
-                let response = self.on_membership_request(peer, &body)?;
-                self.respond(id, number, response);
-            }
+        if !self.permits(peer, body) {
+            return Err(CloseReason::NotAllowed);
         }
+        self.serve_request(id, number, body);
         Ok(())
     }
 
-    fn status_response(&mut self) -> ResponseBody {
-        ResponseBody::Status(Box::new(self.status()))
+    fn permits(&self, peer: PeerIdentity, body: RequestBody<'_>) -> bool {
+        match (peer, body) {
+            (PeerIdentity::Admin(_), _) => true,
+            (PeerIdentity::Client { id, is_certified: true }, RequestBody::Submit(command)) => {
+                self.config.command_owner.is_none_or(|owner| owner(command) == Some(id))
+            }
+            _ => body.is_for_clients(),
+        }
+    }
+
+    /// Commands, queries and proofs get their responses in a later iteration, all other requests at once.
+    fn serve_request(&mut self, id: ConnectionId, number: u64, body: RequestBody<'_>) {
+        let response = match body {
+            RequestBody::Submit(command) => {
+                return self.start_request(id, number, |hub, request| hub.replica.submit(request, command));
+            }
+            RequestBody::Query(query) => {
+                let query = Bytes::copy_from_slice(query);
+                return self.start_request(id, number, |hub, request| hub.replica.query(request, query));
+            }
+            RequestBody::Head => return self.start_proof(id, number, ProofRequest::Head),
+            RequestBody::ProveBlock { height, head } => {
+                return self.start_proof(id, number, ProofRequest::Block { height, head });
+            }
+            RequestBody::ProvePrefix { older, newer } => {
+                return self.start_proof(id, number, ProofRequest::Prefix { older, newer });
+            }
+            RequestBody::Status => ResponseBody::Status(self.status().into()),
+            RequestBody::Blocks { first, last } => ResponseBody::Blocks(self.read_blocks(first, last)),
+            RequestBody::SnapshotChunk { offset } => {
+                self.read_snapshot(offset).unwrap_or(ResponseBody::Blocks(FetchedBlocks::Unable))
+            }
+            RequestBody::CreateSnapshot => self.on_create_snapshot(),
+            RequestBody::TransferLeadership { target } => self.on_transfer_leadership(target),
+            RequestBody::AddMember { id, address } => self.start_change(self.plan_to_add(id, address, true)),
+            RequestBody::AddLearner { id, address } => self.start_change(self.plan_to_add(id, address, false)),
+            RequestBody::RemoveMember { id } => self.start_change(self.plan_to_remove(id)),
+        };
+        self.respond(id, number, response);
     }
 
     fn start_request(&mut self, id: ConnectionId, number: u64, start: impl FnOnce(&mut Self, RequestId)) {
@@ -247,35 +243,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     }
 
     fn start_proof(&mut self, id: ConnectionId, number: u64, proof: ProofRequest) {
-        self.start_request(id, number, |hub, request| hub.proofs.push(request, proof));
-    }
-
-    /// Blocks may be uncommitted, because the requesting server checks them by hash.
-    fn read_blocks(&self, first: LogIndex, last: LogIndex) -> FetchedBlocks {
-        let node = self.replica.node();
-        let (storage, commit_index) = (node.storage(), node.commit_index());
-        let end = storage.last_index();
-        match storage.entries(first, last.min(end), BLOCKS_RESPONSE_BYTES) {
-            _ if self.replica.is_halted() => FetchedBlocks::Unable,
-            _ if first > end => FetchedBlocks::Behind { last: end },
-            Ok(entries) => {
-                let previous = node.digest(first.prev()).ok().flatten();
-                FetchedBlocks::Held { entries, previous, commit_index }
-            }
-            Err(StorageError::Compacted { first, .. }) => FetchedBlocks::Compacted { first },
-            Err(_) => FetchedBlocks::Unable,
-        }
-    }
-
-    fn read_snapshot(&self, offset: u64) -> Result<ResponseBody, StorageError> {
-        let storage = self.replica.node().storage();
-        let meta = storage.snapshot_meta()?;
-        if meta.last_included_index == LogIndex(0) {
-            return Ok(ResponseBody::SnapshotChunk(None));
-        }
-        let data = storage.snapshot_chunk(meta.last_included_index, offset, BLOCKS_RESPONSE_BYTES)?;
-        let done = data.len() < BLOCKS_RESPONSE_BYTES;
-        Ok(ResponseBody::SnapshotChunk(Some(SnapshotChunk { meta, offset, data, done }.into())))
+        self.start_request(id, number, |hub, request| hub.proofs.pending.push_back((request, proof)));
     }
 
     /// Call this before all other events, so that a lease ends in time.
@@ -285,7 +253,6 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     }
 
     pub(crate) fn tick(&mut self, now: Instant) {
-        let limits = self.config.connections;
         let since_last_tick = self.last_tick.map_or(Duration::ZERO, |last| now.saturating_duration_since(last));
         self.last_tick = Some(now);
         if self.lease_clock.is_some() {
@@ -293,7 +260,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         } else {
             self.replica.tick()
         }
-        if since_last_tick > limits.ping_interval {
+        if since_last_tick > self.config.connections.ping_interval {
             // This process was stopped. Messages of the peers may be waiting in the sockets.
             self.replica.transport_mut().restart_idle_timeouts(now);
         }
@@ -302,11 +269,9 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         let status = self.replica.status();
         self.report_replaced_disk(status.is_replaced);
         let status = Some(status);
-        self.published_status.send_if_modified(|published| {
-            let is_new = *published != status;
-            *published = status;
-            is_new
-        });
+        if *self.published_status.borrow() != status {
+            self.published_status.send_replace(status);
+        }
         self.ticks = self.ticks.saturating_add(1);
         if self.ticks.is_multiple_of(CLIENT_CHECK_TICKS) {
             self.local_requests.expire(now);

@@ -3,17 +3,16 @@
 //! Responses arrive in any order, and each contains the number of its request. If a connection closes, the outcome of
 //! its pending requests is unknown.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use raft_core::{
-    Body, Digest, Entry, Fault, LogIndex, MembershipChange, NodeId, Refusal, RoleName, SnapshotChunk, Status, Term,
-};
+use raft_core::{Digest, Entry, LogIndex, NodeId, Refusal, SnapshotChunk, Term};
 use raft_kv::proof::{BlockProof, ChainHead, NoProof, PrefixProof};
 use serde::{Deserialize, Serialize};
 
 use crate::handshake::PROTOCOL_VERSION_MIN;
-use crate::links::Link;
+
+mod status;
+
+pub use status::{MemberRole, MemberStatus, SentMessages, ServerActivity, ServerStatus};
 
 /// A client's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +96,12 @@ pub enum RequestBody<'a> {
 }
 
 impl RequestBody<'_> {
+    /// Whether this request is allowed without [`Role::Admin`](crate::handshake::Role::Admin).
+    pub(crate) const fn is_for_clients(&self) -> bool {
+        let is_proof = matches!(self, Self::Head | Self::ProveBlock { .. } | Self::ProvePrefix { .. });
+        is_proof || matches!(self, Self::Submit(_) | Self::Query(_) | Self::Status)
+    }
+
     /// The first [version](crate::handshake::PROTOCOL_VERSION) with this request.
     pub(crate) const fn since_version(&self) -> u32 {
         match self {
@@ -241,144 +246,6 @@ pub enum ChangeRefusal {
     },
 }
 
-/// A member of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberStatus {
-    /// The server.
-    pub id: NodeId,
-    /// Its role.
-    pub role: MemberRole,
-    /// Its address, if known.
-    pub address: Option<String>,
-}
-
-/// The role of a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MemberRole {
-    /// Votes, and counts towards a quorum.
-    Voter,
-    /// Votes until the current membership change is complete.
-    Leaving,
-    /// Receives the log, and becomes a voter once it has caught up.
-    CatchingUp,
-    /// Receives the log and does not vote. Only the leader can distinguish this from `CatchingUp`.
-    Learner,
-    /// Has lost its disk, and does not count until it is removed and added again (fault M10).
-    Replaced,
-}
-
-/// Programs may parse these texts.
-impl std::fmt::Display for MemberRole {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Voter => "votes",
-            Self::Leaving => "is leaving",
-            Self::CatchingUp => "is catching up, votes then",
-            Self::Learner => "receives, does not vote",
-            Self::Replaced => "has lost its disk, does not count: remove it and add it again",
-        })
-    }
-}
-
-/// The status of a server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServerStatus {
-    /// The server.
-    pub id: NodeId,
-    /// Its role.
-    pub role: RoleName,
-    /// Its current term.
-    pub term: Term,
-    /// The leader of that term, if known.
-    pub leader: Option<NodeId>,
-    /// The current members.
-    pub members: Vec<MemberStatus>,
-    /// Whether a membership change is in progress. Only the leader knows whether it still waits for new voters to catch
-    /// up.
-    pub is_changing: bool,
-    /// The entry that contains the current configuration.
-    pub configuration_index: LogIndex,
-    /// The last entry in the log, durable or not.
-    pub last_index: LogIndex,
-    /// The last durable entry.
-    pub persisted_index: LogIndex,
-    /// The last entry known to be committed.
-    pub commit_index: LogIndex,
-    /// The last applied entry.
-    pub last_applied: LogIndex,
-    /// The hash of the last entry's block, if the storage keeps a chain.
-    pub head: Option<Digest>,
-    /// On a leader: the `matchIndex` of each other member.
-    pub followers: Vec<(NodeId, LogIndex)>,
-    /// The connected servers.
-    pub connected: Vec<NodeId>,
-    /// The links that are cut on purpose.
-    pub cut: Vec<Link>,
-    /// Whether the disk has free space. Otherwise writes are refused (fault D6).
-    pub has_free_space: bool,
-    /// Remarks of the program that runs the server.
-    pub remarks: Vec<String>,
-    /// Why the server has halted.
-    pub fault: Option<Fault>,
-    /// Current activity.
-    pub activity: ServerActivity,
-}
-
-/// Current activity of a server, for live displays.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServerActivity {
-    /// Time since the server last received a message from a leader, granted a vote or asked for votes.
-    pub silence: Duration,
-    /// It asks for votes after this time.
-    pub election_timeout: Duration,
-    /// The number of votes that a candidate has, or of pre-votes.
-    pub votes: usize,
-    /// The number of commands applied since the start.
-    pub applied_commands: u64,
-    /// The number of messages sent to each server since the start.
-    pub sent: Vec<(NodeId, SentMessages)>,
-}
-
-/// The number of messages sent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SentMessages {
-    /// Heartbeats.
-    pub heartbeats: u64,
-    /// Entries and snapshots.
-    pub entries: u64,
-    /// Requests for votes and pre-votes.
-    pub vote_requests: u64,
-    /// Votes and pre-votes.
-    pub votes: u64,
-    /// All others, most of them responses.
-    pub responses: u64,
-}
-
-impl SentMessages {
-    /// The numbers with the names of their kinds.
-    #[must_use]
-    pub const fn by_kind(&self) -> [(&'static str, u64); 5] {
-        [
-            ("heartbeat", self.heartbeats),
-            ("entries", self.entries),
-            ("vote_request", self.vote_requests),
-            ("vote", self.votes),
-            ("response", self.responses),
-        ]
-    }
-
-    pub(crate) const fn count(&mut self, message: &Body) {
-        let counter = match message {
-            Body::Heartbeat(_) => &mut self.heartbeats,
-            Body::AppendEntries(_) | Body::InstallSnapshot(_) => &mut self.entries,
-            Body::PreVote(_) | Body::RequestVote(_) => &mut self.vote_requests,
-            Body::PreVoteResponse(..) | Body::RequestVoteResponse(..) => &mut self.votes,
-            _ => &mut self.responses,
-        };
-        *counter = counter.saturating_add(1);
-    }
-}
-
 /// Reasons for closing a connection after the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CloseReason {
@@ -409,76 +276,4 @@ pub enum CloseReason {
         /// The reason.
         what: String,
     },
-}
-
-impl ServerStatus {
-    pub(crate) fn new(
-        status: &Status,
-        deferred_change: Option<&MembershipChange>,
-        connected: Vec<NodeId>,
-        cut: Vec<Link>,
-        remarks: Vec<String>,
-        activity: ServerActivity,
-        address: impl Fn(NodeId) -> Option<String>,
-    ) -> Self {
-        let ids = status.configuration.members().into_iter();
-        let is_settled = !status.configuration.is_joint() && status.configuration_index <= status.commit_index;
-        let pending = status.promotion.as_ref().or(deferred_change);
-        let member = |id| MemberStatus { id, role: member_role(status, pending, id), address: address(id) };
-        Self {
-            id: status.id,
-            role: status.role,
-            term: status.term,
-            leader: status.leader,
-            members: ids.map(member).collect(),
-            is_changing: !is_settled || pending.is_some(),
-            configuration_index: status.configuration_index,
-            last_index: status.last_index,
-            persisted_index: status.persisted_index,
-            commit_index: status.commit_index,
-            last_applied: status.last_applied,
-            head: status.head,
-            followers: status.followers.iter().map(|(id, progress)| (*id, progress.match_index())).collect(),
-            connected,
-            cut,
-            has_free_space: status.has_free_space,
-            remarks,
-            fault: status.fault.clone(),
-            activity,
-        }
-    }
-
-    /// Returns whether the configuration is committed and no second step of a joint change follows.
-    pub(crate) fn is_settled(&self) -> bool {
-        let is_leaving = |member: &MemberStatus| member.role == MemberRole::Leaving;
-        self.configuration_index <= self.commit_index && !self.members.iter().any(is_leaving)
-    }
-
-    /// Returns `None` if the server is not a member.
-    #[must_use]
-    pub fn member_role(&self, id: NodeId) -> Option<MemberRole> {
-        self.members.iter().find(|member| member.id == id).map(|member| member.role)
-    }
-}
-
-pub(crate) fn member_role(status: &Status, pending: Option<&MembershipChange>, id: NodeId) -> MemberRole {
-    let configuration = &status.configuration;
-    let is_recognized = |(_, progress): &(NodeId, raft_core::Progress)| progress.is_recognized();
-    let is_replaced = match id == status.id {
-        true => status.is_replaced,
-        false => {
-            status.followers.iter().find(|(follower, _)| *follower == id).is_some_and(|found| !is_recognized(found))
-        }
-    };
-    if is_replaced {
-        MemberRole::Replaced
-    } else if configuration.voters().contains(&id) {
-        MemberRole::Voter
-    } else if configuration.is_voter(id) {
-        MemberRole::Leaving
-    } else if pending.is_some_and(|change| change.voters.contains(&id)) {
-        MemberRole::CatchingUp
-    } else {
-        MemberRole::Learner
-    }
 }

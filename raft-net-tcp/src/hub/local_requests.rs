@@ -24,14 +24,6 @@ pub(crate) struct LocalRequests {
 }
 
 impl LocalRequests {
-    fn begin(&mut self, deadline: Instant) -> (RequestId, oneshot::Receiver<ResponseBody>) {
-        let (sender, response) = oneshot::channel();
-        self.last = self.last.wrapping_add(1);
-        let request = RequestId(self.last | LOCAL);
-        self.pending.insert(request, (sender, deadline));
-        (request, response)
-    }
-
     pub(crate) fn awaits(&self, request: RequestId) -> bool {
         self.pending.get(&request).is_some_and(|(sender, _)| !sender.is_closed())
     }
@@ -61,7 +53,10 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         deadline: Instant,
     ) -> oneshot::Receiver<ResponseBody> {
         self.count_lease_ticks();
-        let (request, response) = self.local_requests.begin(deadline);
+        let (sender, response) = oneshot::channel();
+        self.local_requests.last = self.local_requests.last.wrapping_add(1);
+        let request = RequestId(self.local_requests.last | LOCAL);
+        self.local_requests.pending.insert(request, (sender, deadline));
         match local {
             LocalRequest::Submit(command) => self.replica.submit(request, command),
             LocalRequest::Query(query) => self.replica.query(request, Bytes::copy_from_slice(query)),

@@ -24,7 +24,7 @@ use crate::config::ServerConfig;
 use crate::handshake::{HandshakePolicy, HandshakeRefusal, Hello, PeerIdentity, Role};
 use crate::notice::Notice;
 use crate::peers::Peers;
-use crate::protocol::{ChangeRefusal, CloseReason, MemberRole, RequestBody, ResponseBody, member_role};
+use crate::protocol::{ChangeRefusal, CloseReason, MemberRole, ResponseBody};
 use crate::tls::CertificateOwner;
 
 #[derive(Debug, Default)]
@@ -124,99 +124,94 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         found
     }
 
-    pub(super) fn on_membership_request(
-        &mut self,
-        peer: PeerIdentity,
-        body: &RequestBody<'_>,
-    ) -> Result<ResponseBody, CloseReason> {
-        let status = self.replica.status();
-        let is_follower = status.role != RoleName::Leader && status.fault.is_none();
-        let planned = match (peer, body) {
-            // The client repeats its request at the leader, so the refusal is not worth a notice.
-            (PeerIdentity::Admin(_), _) if is_follower => {
-                Err(ChangeError::Raft(Refusal::NotLeader { leader: status.leader }))
-            }
-            (PeerIdentity::Admin(_), RequestBody::AddMember { id, address }) => {
-                self.plan_to_add(&status, *id, address, true)
-            }
-            (PeerIdentity::Admin(_), RequestBody::AddLearner { id, address }) => {
-                self.plan_to_add(&status, *id, address, false)
-            }
-            (PeerIdentity::Admin(_), RequestBody::RemoveMember { id }) if !status.configuration.is_member(*id) => {
-                Err(ChangeError::Request(ChangeRefusal::NoMember { id: *id }))
-            }
-            (PeerIdentity::Admin(_), RequestBody::RemoveMember { id }) => {
-                self.plan_at_once(&status, *id, |members| without_member(members, *id))
-            }
-            _ => return Err(CloseReason::NotAllowed),
-        };
-        let started = planned.and_then(|PlannedChange { change, deferred }| {
-            let started = self.change_members(change).map_err(ChangeError::Raft)?;
+    pub(super) fn start_change(&mut self, plan: Plan) -> ResponseBody {
+        let started = plan.and_then(|PlannedChange { change, deferred }| {
+            let (index, term) = self.change_members(change).map_err(ResponseBody::Refused)?;
             self.members.deferred_change = deferred;
-            Ok(started)
+            Ok(ResponseBody::ChangeBegun { index, term })
         });
-        Ok(match started {
-            Ok((index, term)) => ResponseBody::ChangeBegun { index, term },
-            Err(ChangeError::Raft(refusal)) => ResponseBody::Refused(refusal),
-            Err(ChangeError::Request(refusal)) => ResponseBody::ChangeRefused(refusal),
-        })
+        started.unwrap_or_else(|refusal| refusal)
     }
 
-    fn plan_to_add(
-        &self,
-        status: &Status,
-        id: NodeId,
-        new_address: &str,
-        votes: bool,
-    ) -> Result<PlannedChange, ChangeError> {
+    /// A follower refuses a change without a notice, because the client repeats its request at the leader.
+    fn leader_status(&self) -> Result<Status, ResponseBody> {
+        let status = self.replica.status();
+        let is_follower = status.role != RoleName::Leader && status.fault.is_none();
+        if is_follower { Err(ResponseBody::Refused(Refusal::NotLeader { leader: status.leader })) } else { Ok(status) }
+    }
+
+    pub(super) fn plan_to_remove(&self, id: NodeId) -> Plan {
+        let status = &self.leader_status()?;
+        if !status.configuration.is_member(id) {
+            return Err(ResponseBody::ChangeRefused(ChangeRefusal::NoMember { id }));
+        }
+        self.plan_at_once(status, id, |members| without_member(members, id))
+    }
+
+    pub(super) fn plan_to_add(&self, id: NodeId, new_address: &str, votes: bool) -> Plan {
+        let status = &self.leader_status()?;
         let current = &status.configuration;
-        let pending = status.promotion.as_ref().or(self.members.deferred_change());
-        if member_role(status, pending, id) == MemberRole::Replaced {
-            return Err(ChangeError::Request(ChangeRefusal::DiskLost { id }));
+        if self.member_role(status, id) == MemberRole::Replaced {
+            return Err(ResponseBody::ChangeRefused(ChangeRefusal::DiskLost { id }));
         }
         let has_address = |member: &NodeId| {
             *member != id && self.address_of(current, *member).is_some_and(|its| is_same_address(&its, new_address))
         };
         if let Some(holder) = current.members().into_iter().find(has_address) {
             let address = new_address.to_owned();
-            return Err(ChangeError::Request(ChangeRefusal::AddressTaken { address, holder }));
+            return Err(ResponseBody::ChangeRefused(ChangeRefusal::AddressTaken { address, holder }));
         }
         if votes && current.voters().contains(&id) && current.address(id) == Some(new_address) {
-            return Err(ChangeError::Raft(Refusal::Unchanged));
+            return Err(ResponseBody::Refused(Refusal::Unchanged));
         }
         if !votes {
             return self.plan_at_once(status, id, |members| with_member(members, id, new_address, false));
         }
-        let base = pending.map_or_else(|| current.clone(), MembershipChange::configuration);
+        let base = self.pending_change(status).map_or_else(|| current.clone(), MembershipChange::configuration);
         Ok(PlannedChange { change: with_member(&base, id, new_address, true), deferred: None })
     }
 
     /// The change of server `id` does not wait for a new voter that is catching up.
-    fn plan_at_once(
-        &self,
-        status: &Status,
-        id: NodeId,
-        change: impl Fn(&Configuration) -> MembershipChange,
-    ) -> Result<PlannedChange, ChangeError> {
+    fn plan_at_once(&self, status: &Status, id: NodeId, change: impl Fn(&Configuration) -> MembershipChange) -> Plan {
         let current = &status.configuration;
-        let pending = status.promotion.as_ref().or(self.members.deferred_change());
-        let deferred = pending.map(|pending| change(&pending.configuration()));
+        let deferred = self.pending_change(status).map(|pending| change(&pending.configuration()));
         let future_voter =
             deferred.as_ref().and_then(|change| change.voters.iter().find(|voter| !current.is_voter(**voter)));
         match future_voter {
             // The next leader would know nothing of the deferred change.
-            Some(voter) if id == status.id => Err(ChangeError::Request(ChangeRefusal::PendingVoter { id: *voter })),
+            Some(voter) if id == status.id => {
+                Err(ResponseBody::ChangeRefused(ChangeRefusal::PendingVoter { id: *voter }))
+            }
             Some(_) => Ok(PlannedChange { change: change(current), deferred }),
             None => Ok(PlannedChange { change: change(current), deferred: None }),
         }
     }
 
-    pub(super) fn resume_deferred_change(&mut self) {
-        let Some(change) = self.members.deferred_change.take() else { return };
-        let status = self.replica.status();
-        if status.configuration.is_joint() || status.configuration_index > status.commit_index {
-            self.members.deferred_change = Some(change);
+    /// The change that waits for new voters to catch up.
+    pub(super) fn pending_change<'a>(&'a self, status: &'a Status) -> Option<&'a MembershipChange> {
+        status.promotion.as_ref().or(self.members.deferred_change.as_ref())
+    }
+
+    pub(super) fn member_role(&self, status: &Status, id: NodeId) -> MemberRole {
+        let is_replaced = match id == status.id {
+            true => status.is_replaced,
+            false => status.followers.iter().any(|(follower, progress)| *follower == id && !progress.is_recognized()),
+        };
+        if is_replaced {
+            MemberRole::Replaced
+        } else if status.configuration.voters().contains(&id) {
+            MemberRole::Voter
+        } else if status.configuration.is_voter(id) {
+            MemberRole::Leaving
+        } else if self.pending_change(status).is_some_and(|change| change.voters.contains(&id)) {
+            MemberRole::CatchingUp
         } else {
+            MemberRole::Learner
+        }
+    }
+
+    pub(super) fn resume_deferred_change(&mut self) {
+        if let Some(change) = self.members.deferred_change.take_if(|_| is_settled(&self.replica.status())) {
             // A refusal has already been reported as a notice.
             let _ = self.change_members(change);
         }
@@ -247,20 +242,17 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     }
 }
 
-impl MemberDirectory {
-    pub(super) const fn deferred_change(&self) -> Option<&MembershipChange> {
-        self.deferred_change.as_ref()
-    }
-}
+/// The error is the response that refuses the change.
+type Plan = Result<PlannedChange, ResponseBody>;
 
-struct PlannedChange {
+pub(super) struct PlannedChange {
     change: MembershipChange,
     deferred: Option<MembershipChange>,
 }
 
-enum ChangeError {
-    Raft(Refusal),
-    Request(ChangeRefusal),
+/// Whether the configuration is committed and no second step of a joint change follows.
+pub(super) fn is_settled(status: &Status) -> bool {
+    !status.configuration.is_joint() && status.configuration_index <= status.commit_index
 }
 
 fn is_same_address(one: &str, other: &str) -> bool {

@@ -16,7 +16,7 @@ pub(crate) type ChainAccess<S> = fn(&mut S) -> &mut dyn ChainSource;
 pub(crate) struct Proofs<S> {
     pub(crate) source: Option<ChainAccess<S>>,
     prover: Prover,
-    pending: VecDeque<(RequestId, ProofRequest)>,
+    pub(super) pending: VecDeque<(RequestId, ProofRequest)>,
 }
 
 pub(super) enum ProofRequest {
@@ -32,10 +32,6 @@ impl<S> Default for Proofs<S> {
 }
 
 impl<S> Proofs<S> {
-    pub(super) fn push(&mut self, request: RequestId, proof: ProofRequest) {
-        self.pending.push_back((request, proof));
-    }
-
     fn prove(&self, proof: &ProofRequest, source: &dyn ChainSource) -> Result<ResponseBody, NoProof> {
         Ok(match *proof {
             ProofRequest::Head => ResponseBody::Head(self.prover.head()?),
@@ -57,15 +53,12 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         if let Some(source) = &mut source {
             is_behind = source.continue_search() | proofs.prover.follow(*source, applied, BLOCKS_PER_ITERATION);
         }
-        let Some((request, proof)) = proofs.pending.pop_front() else {
-            if is_behind {
-                self.waker.wake();
-            }
-            return;
-        };
+        if is_behind || !proofs.pending.is_empty() {
+            self.waker.wake();
+        }
+        let Some((request, proof)) = proofs.pending.pop_front() else { return };
         let source: Option<&dyn ChainSource> = source.map(|source| &*source);
         let body = source.map_or(Err(NoProof::NotServed), |source| proofs.prove(&proof, source));
-        self.waker.wake();
         self.finish_request(request, body.unwrap_or_else(ResponseBody::NoProof));
     }
 }
