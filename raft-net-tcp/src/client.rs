@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{Digest, LogIndex, NodeId, Refusal, Term};
+use raft_core::{Digest, LogIndex, NodeId, Term};
 use raft_kv::proof::ChainHead;
 
 use crate::address::ServerAddress;
@@ -73,8 +73,7 @@ pub struct ClientResponse {
     pub repeated: bool,
 }
 
-enum AttemptResult {
-    Response(ResponseBody),
+enum AttemptError {
     NotSent(HandshakeError),
     HistoryRejected(HistoryError),
     NoResponse,
@@ -159,11 +158,7 @@ impl Client {
             // Without a retry, a shorter timeout would only make the outcome unknown.
             search.attempt_timeout = Duration::MAX;
         }
-        match self.send_with_retries(body, delivery, &mut search).await {
-            // The error concerns only the last copy. An earlier one may have been applied.
-            Err(_) if search.outcome_unknown => Err(search.final_error()),
-            result => result,
-        }
+        self.send_with_retries(body, delivery, &mut search).await.map_err(|error| search.unless_unknown(error))
     }
 
     /// Returns the status of one server.
@@ -213,16 +208,13 @@ impl Client {
         body: RequestBody<'_>,
         deadline: Instant,
     ) -> Result<ResponseBody, ClientError> {
-        match self.attempt(server, body, self.options.attempt_max, deadline).await {
-            AttemptResult::Response(body) => Ok(body),
-            AttemptResult::NotSent(
+        self.attempt(server, body, self.options.attempt_max, deadline).await.map_err(|error| match error {
+            AttemptError::NotSent(
                 HandshakeError::Refused(refusal)
                 | HandshakeError::Refusing(refusal @ HandshakeRefusal::WrongVersion { .. }),
-            ) => Err(ClientError::Rejected { server, refusal }),
-            AttemptResult::NotSent(error) => Err(ClientError::Unreachable { reason: error.to_string() }),
-            AttemptResult::HistoryRejected(error) => Err(error.into()),
-            AttemptResult::NoResponse => Err(ClientError::Timeout { unknown: false }),
-        }
+            ) => ClientError::Rejected { server, refusal },
+            error => error.into(),
+        })
     }
 
     /// The deadline of a request that begins now.
@@ -235,152 +227,25 @@ impl Client {
         LeaderSearch::new(&self.options, deadline)
     }
 
-    async fn send_with_retries(
-        &mut self,
-        body: RequestBody<'_>,
-        delivery: Delivery,
-        search: &mut LeaderSearch,
-    ) -> Result<ClientResponse, ClientError> {
-        loop {
-            let is_over = Instant::now() >= search.deadline;
-            let Some(server) = self.target().filter(|_| !is_over) else { return Err(search.final_error()) };
-            search.start_at(server);
-            let result = self.attempt(server, body, search.attempt_timeout, search.deadline).await;
-            search.record(server, matches!(result, AttemptResult::Response(_)));
-            let repeated = search.outcome_unknown;
-            match result {
-                AttemptResult::Response(ResponseBody::Applied { index, term, hash, reply, .. }) => {
-                    return Ok(ClientResponse { server, index, term: Some(term), hash, reply, repeated });
-                }
-                AttemptResult::Response(ResponseBody::Answered { index, hash, reply }) => {
-                    return Ok(ClientResponse { server, index, term: None, hash, reply, repeated });
-                }
-                AttemptResult::Response(ResponseBody::ChangeBegun { index, term }) => {
-                    let (term, reply) = (Some(term), Bytes::new());
-                    return Ok(ClientResponse { server, index, term, hash: None, reply, repeated });
-                }
-                AttemptResult::Response(ResponseBody::Status(_)) => {
-                    let (index, reply) = (LogIndex(0), Bytes::new());
-                    return Ok(ClientResponse { server, index, term: None, hash: None, reply, repeated });
-                }
-                AttemptResult::Response(ResponseBody::ChangeRefused(refusal)) => {
-                    return Err(ClientError::NotChanged(refusal));
-                }
-                AttemptResult::Response(ResponseBody::Refused(refusal)) => {
-                    self.on_refusal(server, refusal, search).await?;
-                }
-                AttemptResult::Response(_) | AttemptResult::NoResponse => {
-                    search.attempt_timeout = search.attempt_timeout.saturating_mul(2);
-                    search.outcome_unknown |=
-                        !matches!(body, RequestBody::Query(_) | RequestBody::Status | RequestBody::Blocks { .. });
-                    search.last_error = ClientError::Timeout { unknown: false };
-                    if search.outcome_unknown && delivery == Delivery::AtMostOnce {
-                        return Err(search.final_error());
-                    }
-                    self.try_next_server(search);
-                    search.pause().await;
-                }
-                AttemptResult::NotSent(error) => self.on_not_sent(server, &error, search).await?,
-                AttemptResult::HistoryRejected(error) => self.on_history_rejected(error, search).await?,
-            }
-        }
-    }
-
-    async fn on_refusal(
-        &mut self,
-        server: NodeId,
-        refusal: Refusal,
-        search: &mut LeaderSearch,
-    ) -> Result<(), ClientError> {
-        if let Refusal::NotLeader { leader: Some(leader) } | Refusal::ReadTimeout { leader: Some(leader) } = refusal
-            && !self.servers.contains_key(&leader)
-        {
-            // The status contains the addresses of members that were added later.
-            drop(self.status_before(server, search.deadline).await);
-        }
-        match refusal {
-            Refusal::NotLeader { leader } | Refusal::ReadTimeout { leader } => {
-                // The reason of a leader that rejects connections is more useful than "no leader".
-                if !matches!(search.last_error, ClientError::Rejected { server, .. } if leader == Some(server)) {
-                    search.last_error = ClientError::NoLeader;
-                }
-                if leader.is_some_and(|leader| leader != server && self.follow_hint(leader, search)) {
-                    return Ok(());
-                }
-                self.try_next_server(search);
-            }
-            Refusal::Halted => {
-                search.last_error = ClientError::NoLeader;
-                self.try_next_server(search);
-            }
-            Refusal::LeadershipLost | Refusal::Superseded => search.last_error = ClientError::NoLeader,
-            Refusal::Overloaded
-            | Refusal::DiskFull
-            | Refusal::ChangeInProgress
-            | Refusal::NoCommitInTerm
-            | Refusal::VoterUnreachable { .. } => {
-                search.last_error = ClientError::Refused(refusal);
-            }
-            Refusal::TransferInProgress { target } => {
-                search.last_error = ClientError::NoLeader;
-                self.follow_hint(target, search);
-            }
-            refusal => return Err(ClientError::Refused(refusal)),
-        }
-        search.pause().await;
-        Ok(())
-    }
-
-    async fn on_not_sent(
-        &mut self,
-        server: NodeId,
-        error: &HandshakeError,
-        search: &mut LeaderSearch,
-    ) -> Result<(), ClientError> {
-        if let HandshakeError::Refused(refusal) | HandshakeError::Refusing(refusal) = error
-            && matches!(
-                refusal,
-                HandshakeRefusal::WrongCluster | HandshakeRefusal::WrongVersion { .. } | HandshakeRefusal::NotCertified
-            )
-            && !search.outcome_unknown
-        {
-            return Err(ClientError::Rejected { server, refusal: *refusal });
-        }
-        if let HandshakeError::Refused(refusal) = error {
-            // This server runs and may be the leader, so its reason takes precedence.
-            search.last_error = ClientError::Rejected { server, refusal: *refusal };
-        } else if matches!(search.last_error, ClientError::Unreachable { .. }) {
-            search.last_error = ClientError::Unreachable { reason: format!("server {server}: {error}") };
-        }
-        self.try_next_server(search);
-        search.pause().await;
-        Ok(())
-    }
-
     async fn attempt(
         &mut self,
         server: NodeId,
         body: RequestBody<'_>,
         timeout: Duration,
         deadline: Instant,
-    ) -> AttemptResult {
+    ) -> Result<ResponseBody, AttemptError> {
         let until = |now: Instant| now.checked_add(timeout).map_or(deadline, |until| until.min(deadline));
         let now = Instant::now();
-        let (connection, now) = match self.connection(server, now, until(now)).await {
-            Ok(found) => found,
-            Err(result) => return result,
-        };
+        let (connection, now) = self.connection(server, now, until(now)).await?;
         if connection.version() < body.since_version() {
             let refusal = HandshakeRefusal::WrongVersion { ours: body.since_version(), yours: connection.version() };
-            return AttemptResult::NotSent(HandshakeError::Refusing(refusal));
+            return Err(AttemptError::NotSent(HandshakeError::Refusing(refusal)));
         }
-        match connection.request(body, now, until(now)).await {
-            Some(body) => AttemptResult::Response(body),
-            None => {
-                self.connections.remove(&server);
-                AttemptResult::NoResponse
-            }
+        let response = connection.request(body, now, until(now)).await;
+        if response.is_none() {
+            self.connections.remove(&server);
         }
+        response.ok_or(AttemptError::NoResponse)
     }
 
     /// Also returns the current time, which is later than `now` if it had to connect.
@@ -389,16 +254,13 @@ impl Client {
         server: NodeId,
         mut now: Instant,
         deadline: Instant,
-    ) -> Result<(&mut CachedConnection, Instant), AttemptResult> {
+    ) -> Result<(&mut CachedConnection, Instant), AttemptError> {
         let is_open = match self.connections.get_mut(&server) {
             Some(connection) => connection.is_open(now).await,
             None => false,
         };
-        let unknown_server = || {
-            AttemptResult::NotSent(HandshakeError::Refusing(HandshakeRefusal::UnknownServer {
-                id: u64::from(server.0),
-            }))
-        };
+        let refusal = HandshakeRefusal::UnknownServer { id: u64::from(server.0) };
+        let unknown_server = || AttemptError::NotSent(HandshakeError::Refusing(refusal));
         if !is_open {
             self.connections.remove(&server);
             let address = self.servers.get(&server).cloned().ok_or_else(unknown_server)?;
@@ -409,32 +271,25 @@ impl Client {
                     .map(ConnectionKind::Exclusive),
                 Some(pool) => pool.get_or_connect(server, &address, connect_max).await.map(ConnectionKind::Shared),
             };
-            let mut connection = CachedConnection::new(kind.map_err(AttemptResult::NotSent)?);
+            let mut connection = CachedConnection::new(kind.map_err(AttemptError::NotSent)?);
             if self.options.check_history {
-                let checked = history::check(&mut connection, self.trusted_head, None, connect_max).await;
-                self.trusted_head = Some(checked.map_err(AttemptResult::HistoryRejected)?);
+                let checked = history::check(server, &mut connection, self.trusted_head, None, connect_max).await;
+                self.trusted_head = Some(checked.map_err(AttemptError::HistoryRejected)?);
             }
             self.connections.insert(server, connection);
             now = Instant::now();
         }
         self.connections.get_mut(&server).map(|connection| (connection, now)).ok_or_else(unknown_server)
     }
+}
 
-    fn target(&mut self) -> Option<NodeId> {
-        self.target = self.target.or_else(|| self.servers.keys().next().copied());
-        self.target
-    }
-
-    fn try_next_server(&mut self, search: &mut LeaderSearch) {
-        self.target = search.next_server(&self.servers);
-    }
-
-    fn follow_hint(&mut self, leader: NodeId, search: &mut LeaderSearch) -> bool {
-        let follows = self.servers.contains_key(&leader) && search.accepts_hint(leader);
-        if follows {
-            self.target = Some(leader);
+impl From<AttemptError> for ClientError {
+    fn from(error: AttemptError) -> Self {
+        match error {
+            AttemptError::NotSent(error) => Self::Unreachable { reason: error.to_string() },
+            AttemptError::HistoryRejected(error) => error.into(),
+            AttemptError::NoResponse => Self::Timeout { unknown: false },
         }
-        follows
     }
 }
 

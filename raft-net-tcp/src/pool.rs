@@ -41,7 +41,6 @@ pub(crate) struct SharedConnection(Arc<ConnectionTask>);
 
 #[derive(Debug)]
 struct ConnectionTask {
-    server: NodeId,
     requests: Arc<SharedRequests>,
     task: AbortHandle,
 }
@@ -124,13 +123,8 @@ impl SharedConnection {
             silent_since: None,
         };
         let requests = Arc::new(SharedRequests { state: Mutex::new(state), has_requests: Notify::new() });
-        let server = connection.server();
         let task = tokio::spawn(run(connection, CloseOnDrop(requests.clone()))).abort_handle();
-        Self(Arc::new(ConnectionTask { server, requests, task }))
-    }
-
-    pub(crate) fn server(&self) -> NodeId {
-        self.0.server
+        Self(Arc::new(ConnectionTask { requests, task }))
     }
 
     /// Returns `false` after [`SILENCE_MAX`] without a response, even if every client gives up sooner (fault N4).

@@ -5,7 +5,6 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
 use tokio::time::{Sleep, sleep};
 
 use crate::client_connection::{ClientConnection, ConnectionError, too_large_response};
@@ -33,13 +32,6 @@ struct ReusableTimer(Pin<Box<Sleep>>);
 impl CachedConnection {
     pub(super) fn new(kind: ConnectionKind) -> Self {
         Self { kind, timer: ReusableTimer(Box::pin(sleep(Duration::ZERO))), last_response: Instant::now() }
-    }
-
-    pub(super) fn server(&self) -> NodeId {
-        match &self.kind {
-            ConnectionKind::Exclusive(connection) => connection.server(),
-            ConnectionKind::Shared(connection) => connection.server(),
-        }
     }
 
     pub(super) fn version(&self) -> u32 {

@@ -14,7 +14,7 @@ use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::{BlockProof, ChainHead, NoProof, ProofError};
 
 use super::cached_connection::CachedConnection;
-use super::{AttemptResult, Client, ClientError, HistoryError, LeaderSearch, RewrittenHistory, deadline_after};
+use super::{AttemptError, Client, ClientError, HistoryError, LeaderSearch, RewrittenHistory, deadline_after};
 use crate::protocol::{RequestBody, ResponseBody};
 
 /// A head that continues the trusted one.
@@ -56,11 +56,14 @@ impl Client {
             match self.verify_with(server, floor, &search).await {
                 Ok(head) => return Ok(VerifiedHead { server, head, since }),
                 Err(error @ ClientError::History(HistoryError::Rewritten(_))) => return Err(error),
-                Err(error @ ClientError::History(_)) => {
-                    if is_permanent(&error) {
+                Err(ClientError::History(error)) => {
+                    if let HistoryError::ProofUnavailable {
+                        reason: NoProof::Gone { .. } | NoProof::NotServed, ..
+                    } = error
+                    {
                         without_proof.insert(server);
                     }
-                    search.last_error = error;
+                    search.last_error = error.into();
                 }
                 Err(error) if !matches!(search.last_error, ClientError::History(_)) => search.last_error = error,
                 Err(_) => {}
@@ -81,23 +84,12 @@ impl Client {
         search: &LeaderSearch,
     ) -> Result<ChainHead, ClientError> {
         let (trusted, timeout) = (self.trusted_head, search.attempt_timeout.min(search.remaining()));
-        let now = Instant::now();
-        let deadline = now.checked_add(timeout).unwrap_or(search.deadline);
-        let connection = match self.connection(server, now, deadline).await {
-            Ok((connection, _)) => connection,
-            Err(AttemptResult::HistoryRejected(error)) => return Err(error.into()),
-            Err(AttemptResult::NotSent(error)) => {
-                return Err(ClientError::Unreachable { reason: error.to_string() });
-            }
-            Err(_) => return Err(ClientError::Timeout { unknown: false }),
-        };
-        let checked = check(connection, trusted, Some(floor), timeout).await;
+        let (connection, _) = self.connection(server, Instant::now(), deadline_after(timeout)).await?;
+        let checked = check(server, connection, trusted, Some(floor), timeout).await;
         if checked == Err(HistoryError::NoResponse { server }) {
             self.connections.remove(&server);
         }
-        let head = checked?;
-        self.trusted_head = Some(head);
-        Ok(head)
+        Ok(*self.trusted_head.insert(checked?))
     }
 
     /// Returns a verified proof for the block at this height. `head` must be trusted.
@@ -109,12 +101,9 @@ impl Client {
     ) -> Result<BlockProof, ClientError> {
         let body = RequestBody::ProveBlock { height, head: head.height };
         let proof = match self.attempt(server, body, self.options.deadline, self.deadline()).await {
-            AttemptResult::Response(ResponseBody::BlockProof(proof)) => *proof,
-            AttemptResult::Response(ResponseBody::NoProof(reason)) => {
-                return Err(HistoryError::ProofUnavailable { server, reason }.into());
-            }
-            AttemptResult::HistoryRejected(error) => return Err(error.into()),
-            _ => return Err(HistoryError::NoResponse { server }.into()),
+            Ok(ResponseBody::BlockProof(proof)) => *proof,
+            Err(AttemptError::HistoryRejected(error)) => return Err(error.into()),
+            result => return Err(missing_proof(server, result.ok()).into()),
         };
         proof.verify_for(&head.id()).map_err(|error| HistoryError::InvalidProof { server, error })?;
         if proof.block.height != height {
@@ -123,33 +112,20 @@ impl Client {
         }
         Ok(proof)
     }
-
-    pub(super) async fn on_history_rejected(
-        &mut self,
-        error: HistoryError,
-        search: &mut LeaderSearch,
-    ) -> Result<(), ClientError> {
-        if matches!(error, HistoryError::Rewritten(_)) && !search.outcome_unknown {
-            return Err(error.into());
-        }
-        search.last_error = error.into();
-        self.try_next_server(search);
-        search.pause().await;
-        Ok(())
-    }
 }
 
 /// A shorter chain is rewritten only if it reaches `floor`: otherwise the server may just be behind.
 pub(super) async fn check(
+    server: NodeId,
     connection: &mut CachedConnection,
     trusted: Option<ChainHead>,
     floor: Option<LogIndex>,
     timeout: Duration,
 ) -> Result<ChainHead, HistoryError> {
-    let server = connection.server();
     let deadline = deadline_after(timeout);
-    let ResponseBody::Head(head) = request_proof(connection, RequestBody::Head, deadline).await? else {
-        return Err(HistoryError::NoResponse { server });
+    let head = match connection.request(RequestBody::Head, Instant::now(), deadline).await {
+        Some(ResponseBody::Head(head)) => head,
+        response => return Err(missing_proof(server, response)),
     };
     let needed = floor.or(trusted.map(|head| head.height)).unwrap_or_default();
     if head.height < needed {
@@ -161,34 +137,21 @@ pub(super) async fn check(
         return Err(rewritten(head));
     }
     let body = RequestBody::ProvePrefix { older: older.height, newer: head.height };
-    let ResponseBody::PrefixProof(proof) = request_proof(connection, body, deadline).await? else {
-        return Err(HistoryError::NoResponse { server });
+    let proof = match connection.request(body, Instant::now(), deadline).await {
+        Some(ResponseBody::PrefixProof(proof)) => proof,
+        response => return Err(missing_proof(server, response)),
     };
-    let is_valid = proof.verify().and(if proof.newer == head && proof.older.height == older.height {
-        Ok(())
-    } else {
-        Err(ProofError::OtherHead { trusted: head.id(), found: proof.newer.id(), height: proof.newer.height })
-    });
-    is_valid.map_err(|error| HistoryError::InvalidProof { server, error })?;
+    proof.verify().map_err(|error| HistoryError::InvalidProof { server, error })?;
+    if proof.newer != head || proof.older.height != older.height {
+        let error = ProofError::OtherHead { trusted: head.id(), found: proof.newer.id(), height: proof.newer.height };
+        return Err(HistoryError::InvalidProof { server, error });
+    }
     if proof.older == older { Ok(head) } else { Err(rewritten(proof.older)) }
 }
 
-async fn request_proof(
-    connection: &mut CachedConnection,
-    body: RequestBody<'_>,
-    deadline: Instant,
-) -> Result<ResponseBody, HistoryError> {
-    let server = connection.server();
-    match connection.request(body, Instant::now(), deadline).await {
-        Some(ResponseBody::NoProof(reason)) => Err(HistoryError::ProofUnavailable { server, reason }),
-        Some(body) => Ok(body),
-        None => Err(HistoryError::NoResponse { server }),
+fn missing_proof(server: NodeId, response: Option<ResponseBody>) -> HistoryError {
+    match response {
+        Some(ResponseBody::NoProof(reason)) => HistoryError::ProofUnavailable { server, reason },
+        _ => HistoryError::NoResponse { server },
     }
-}
-
-const fn is_permanent(error: &ClientError) -> bool {
-    matches!(
-        error,
-        ClientError::History(HistoryError::ProofUnavailable { reason: NoProof::Gone { .. } | NoProof::NotServed, .. })
-    )
 }

@@ -1,4 +1,4 @@
-//! Chooses the servers that a request is sent to.
+//! Retries a request until it reaches the leader.
 //!
 //! The search visits all servers in rounds, in the order of their ids. A server that was named as the leader is visited
 //! out of order, but only once per round, and not if it failed last time. Outdated hints therefore cannot keep the
@@ -7,11 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
+use bytes::Bytes;
+use raft_core::{LogIndex, NodeId, Refusal};
 use tokio::time::sleep;
 
-use super::{ClientError, ClientOptions};
+use super::{AttemptError, Client, ClientError, ClientOptions, ClientResponse, Delivery, HistoryError};
+use crate::handshake::{HandshakeError, HandshakeRefusal};
 use crate::peers::Backoff;
+use crate::protocol::{RequestBody, ResponseBody};
 
 pub(super) struct LeaderSearch {
     pub(super) deadline: Instant,
@@ -23,6 +26,104 @@ pub(super) struct LeaderSearch {
     last_in_order: Option<NodeId>,
     followed_hints: BTreeSet<NodeId>,
     failed: BTreeSet<NodeId>,
+}
+
+impl Client {
+    pub(super) async fn send_with_retries(
+        &mut self,
+        body: RequestBody<'_>,
+        delivery: Delivery,
+        search: &mut LeaderSearch,
+    ) -> Result<ClientResponse, ClientError> {
+        loop {
+            let is_over = Instant::now() >= search.deadline;
+            self.target = self.target.or_else(|| self.servers.keys().next().copied());
+            let Some(server) = self.target.filter(|_| !is_over) else { return Err(search.final_error()) };
+            search.start_at(server);
+            let result = self.attempt(server, body, search.attempt_timeout, search.deadline).await;
+            search.record(server, result.is_ok());
+            let repeated = search.outcome_unknown;
+            let done = |index, term, hash, reply| Ok(ClientResponse { server, index, term, hash, reply, repeated });
+            match result {
+                Ok(ResponseBody::Applied { index, term, hash, reply, .. }) => {
+                    return done(index, Some(term), hash, reply);
+                }
+                Ok(ResponseBody::Answered { index, hash, reply }) => return done(index, None, hash, reply),
+                Ok(ResponseBody::ChangeBegun { index, term }) => return done(index, Some(term), None, Bytes::new()),
+                Ok(ResponseBody::Status(_)) => return done(LogIndex(0), None, None, Bytes::new()),
+                Ok(ResponseBody::ChangeRefused(refusal)) => return Err(ClientError::NotChanged(refusal)),
+                Ok(ResponseBody::Refused(refusal)) => {
+                    self.on_refusal(server, refusal, search).await?;
+                    continue;
+                }
+                Ok(_) | Err(AttemptError::NoResponse) => {
+                    search.attempt_timeout = search.attempt_timeout.saturating_mul(2);
+                    search.outcome_unknown |=
+                        !matches!(body, RequestBody::Query(_) | RequestBody::Status | RequestBody::Blocks { .. });
+                    search.last_error = ClientError::Timeout { unknown: false };
+                    if search.outcome_unknown && delivery == Delivery::AtMostOnce {
+                        return Err(search.final_error());
+                    }
+                }
+                Err(AttemptError::NotSent(error)) => search.on_not_sent(server, &error)?,
+                Err(AttemptError::HistoryRejected(error @ HistoryError::Rewritten(_))) if !repeated => {
+                    return Err(error.into());
+                }
+                Err(AttemptError::HistoryRejected(error)) => search.last_error = error.into(),
+            }
+            self.target = search.next_server(&self.servers);
+            search.pause().await;
+        }
+    }
+
+    async fn on_refusal(
+        &mut self,
+        server: NodeId,
+        refusal: Refusal,
+        search: &mut LeaderSearch,
+    ) -> Result<(), ClientError> {
+        match refusal {
+            Refusal::NotLeader { leader } | Refusal::ReadTimeout { leader } => {
+                if leader.is_some_and(|leader| !self.servers.contains_key(&leader)) {
+                    // The status contains the addresses of members that were added later.
+                    drop(self.status_before(server, search.deadline).await);
+                }
+                // The reason of a leader that rejects connections is more useful than "no leader".
+                if !matches!(search.last_error, ClientError::Rejected { server, .. } if leader == Some(server)) {
+                    search.last_error = ClientError::NoLeader;
+                }
+                if leader.is_some_and(|leader| leader != server && self.follow_hint(leader, search)) {
+                    return Ok(());
+                }
+                self.target = search.next_server(&self.servers);
+            }
+            Refusal::Halted => {
+                search.last_error = ClientError::NoLeader;
+                self.target = search.next_server(&self.servers);
+            }
+            Refusal::LeadershipLost | Refusal::Superseded => search.last_error = ClientError::NoLeader,
+            Refusal::Overloaded
+            | Refusal::DiskFull
+            | Refusal::ChangeInProgress
+            | Refusal::NoCommitInTerm
+            | Refusal::VoterUnreachable { .. } => search.last_error = ClientError::Refused(refusal),
+            Refusal::TransferInProgress { target } => {
+                search.last_error = ClientError::NoLeader;
+                self.follow_hint(target, search);
+            }
+            refusal => return Err(ClientError::Refused(refusal)),
+        }
+        search.pause().await;
+        Ok(())
+    }
+
+    fn follow_hint(&mut self, leader: NodeId, search: &mut LeaderSearch) -> bool {
+        let follows = self.servers.contains_key(&leader) && search.accepts_hint(leader);
+        if follows {
+            self.target = Some(leader);
+        }
+        follows
+    }
 }
 
 impl LeaderSearch {
@@ -43,7 +144,7 @@ impl LeaderSearch {
         self.last_in_order = self.last_in_order.or(Some(server));
     }
 
-    pub(super) fn record(&mut self, server: NodeId, has_responded: bool) {
+    fn record(&mut self, server: NodeId, has_responded: bool) {
         if has_responded {
             self.failed.remove(&server);
         } else {
@@ -51,7 +152,26 @@ impl LeaderSearch {
         }
     }
 
-    pub(super) fn accepts_hint(&mut self, leader: NodeId) -> bool {
+    fn on_not_sent(&mut self, server: NodeId, error: &HandshakeError) -> Result<(), ClientError> {
+        if let HandshakeError::Refused(refusal) | HandshakeError::Refusing(refusal) = error
+            && matches!(
+                refusal,
+                HandshakeRefusal::WrongCluster | HandshakeRefusal::WrongVersion { .. } | HandshakeRefusal::NotCertified
+            )
+            && !self.outcome_unknown
+        {
+            return Err(ClientError::Rejected { server, refusal: *refusal });
+        }
+        if let HandshakeError::Refused(refusal) = error {
+            // This server runs and may be the leader, so its reason takes precedence.
+            self.last_error = ClientError::Rejected { server, refusal: *refusal };
+        } else if matches!(self.last_error, ClientError::Unreachable { .. }) {
+            self.last_error = ClientError::Unreachable { reason: format!("server {server}: {error}") };
+        }
+        Ok(())
+    }
+
+    fn accepts_hint(&mut self, leader: NodeId) -> bool {
         !self.failed.contains(&leader) && self.followed_hints.insert(leader)
     }
 
@@ -80,6 +200,11 @@ impl LeaderSearch {
     }
 
     pub(super) fn final_error(&self) -> ClientError {
-        if self.outcome_unknown { ClientError::Timeout { unknown: true } } else { self.last_error.clone() }
+        self.unless_unknown(self.last_error.clone())
+    }
+
+    /// An error concerns only the last copy of a request. An earlier one may have been applied.
+    pub(super) fn unless_unknown(&self, error: ClientError) -> ClientError {
+        if self.outcome_unknown { ClientError::Timeout { unknown: true } } else { error }
     }
 }

@@ -66,8 +66,7 @@ impl Client {
         if members.iter().any(|member| member.id == id && member.address.as_deref() != Some(address)) {
             self.check_new_address(id, address).await?;
         }
-        let is_done = |status: &ServerStatus| status.member_role(id) == Some(MemberRole::Voter);
-        self.change_members(RequestBody::AddMember { id, address }, id, is_done, deadline).await
+        self.change_members(RequestBody::AddMember { id, address }, id, Some(MemberRole::Voter), deadline).await
     }
 
     /// Adds the server at `address`, which then receives the log but does not vote. A voter becomes such a server. Requires
@@ -78,8 +77,8 @@ impl Client {
             self.check_new_address(id, address).await?;
         }
         self.find_leader().await?;
-        let is_done = |status: &ServerStatus| status.member_role(id) == Some(MemberRole::Learner);
-        self.change_members(RequestBody::AddLearner { id, address }, id, is_done, self.deadline()).await
+        self.change_members(RequestBody::AddLearner { id, address }, id, Some(MemberRole::Learner), self.deadline())
+            .await
     }
 
     /// Transfers the leadership to this server, and waits until it leads. Requires an [`operator`](Self::operator).
@@ -90,8 +89,7 @@ impl Client {
         match self.send_with_retries(body, Delivery::AtLeastOnce, &mut search).await {
             // It leads already.
             Ok(_) | Err(ClientError::Refused(Refusal::Unchanged)) => {}
-            Err(_) if search.outcome_unknown => return Err(search.final_error()),
-            Err(error) => return Err(error),
+            Err(error) => return Err(search.unless_unknown(error)),
         }
         while !search.remaining().is_zero() {
             let statuses = self.poll_statuses(&mut search).await;
@@ -128,15 +126,15 @@ impl Client {
 
     /// Removes a server, and waits until the change is committed. Requires an [`operator`](Self::operator).
     pub async fn remove_member(&mut self, id: NodeId) -> Result<Vec<MemberStatus>, ClientError> {
-        let is_done = |status: &ServerStatus| status.member_role(id).is_none();
-        self.change_members(RequestBody::RemoveMember { id }, id, is_done, self.deadline()).await
+        self.change_members(RequestBody::RemoveMember { id }, id, None, self.deadline()).await
     }
 
+    /// Sends the request, and waits until server `id` has this role.
     async fn change_members(
         &mut self,
         body: RequestBody<'_>,
         id: NodeId,
-        is_done: impl Fn(&ServerStatus) -> bool,
+        role: Option<MemberRole>,
         deadline: Instant,
     ) -> Result<Vec<MemberStatus>, ClientError> {
         let mut search = self.search(deadline);
@@ -144,26 +142,20 @@ impl Client {
             Ok(response) => response.term,
             // An earlier copy of the request has made the change.
             Err(error) if search.outcome_unknown && is_already_done(&error) => None,
-            Err(_) if search.outcome_unknown => return Err(search.final_error()),
-            Err(error) => return Err(error),
+            Err(error) => return Err(search.unless_unknown(error)),
         };
         let mut newest: Option<ServerStatus> = None;
         while !search.remaining().is_zero() {
             let statuses = self.poll_statuses(&mut search).await;
-            newest = newest_leader(&statuses)
-                .filter(|leader| term.is_none_or(|term| leader.term >= term))
-                .cloned()
-                .or(newest);
-            match &newest {
-                Some(leader) if leader.is_settled() && is_done(leader) => return Ok(leader.members.clone()),
-                Some(leader) if leader.is_settled() && leader.member_role(id) != Some(MemberRole::CatchingUp) => {
-                    let is_other_leader = term.is_some_and(|term| leader.term > term);
-                    let reason = if is_other_leader {
-                        UnfinishedChange::OtherLeader(leader.id)
-                    } else {
-                        UnfinishedChange::OtherChange
-                    };
-                    return Err(ClientError::Unfinished(reason));
+            let leader = newest_leader(&statuses).filter(|leader| term.is_none_or(|term| leader.term >= term));
+            newest = leader.cloned().or(newest);
+            match newest.as_ref().filter(|leader| leader.is_settled()) {
+                Some(leader) if leader.member_role(id) == role => return Ok(leader.members.clone()),
+                Some(leader) if leader.member_role(id) != Some(MemberRole::CatchingUp) => {
+                    return Err(ClientError::Unfinished(match term {
+                        Some(term) if leader.term > term => UnfinishedChange::OtherLeader(leader.id),
+                        _ => UnfinishedChange::OtherChange,
+                    }));
                 }
                 _ => search.pause().await,
             }
