@@ -128,7 +128,7 @@ impl<S, M> ServerHandle<S, Sessions<M>> {
 
 impl From<ServerStopped> for ClientError {
     fn from(stopped: ServerStopped) -> Self {
-        Self::Stopped { reason: stopped.to_string(), unknown: false }
+        Self::stopped(stopped.to_string())
     }
 }
 

@@ -12,142 +12,31 @@
 //!
 //! The engine logs with `tracing`, in a span that names the server.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use raft_core::{Configuration, LogIndex, NodeId, StateMachine, Status, Storage as _};
+use raft_core::{NodeId, StateMachine, Status};
 use raft_kv::recording::{RecordError, Recorder};
-use raft_kv::{BlockLog, ClusterId, FileDisk, Genesis, LogOptions, OpenError};
-use tokio::net::TcpStream;
+use raft_kv::{BlockLog, FileDisk, OpenError};
 use tokio::sync::watch;
-use tokio::time::timeout;
 use tracing::{info, info_span, warn};
 
-use crate::address::ServerAddress;
 use crate::client::{ClientError, RequestError};
-use crate::config::ServerConfig;
 use crate::control::ServerHandle;
-use crate::repair::{RecoveryContext, RepairError, RepairOutcome};
+use crate::repair::RepairError;
 use crate::server::{BindError, Server};
 
 mod notice_log;
+mod options;
 mod recovery;
 mod removal;
 mod run;
 mod scrub;
 
+pub(crate) use options::check_stopped;
+pub use options::{RaftOptions, RecordingOptions};
 use recovery::{RecoveryHistory, RecoveryStep};
-
-/// Options of a server with its own files.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct RaftOptions {
-    /// Addresses, timeouts and budgets.
-    pub server: ServerConfig,
-    /// The members of the cluster when it is created: the same on every server, and in later starts.
-    pub initial_members: Configuration,
-    /// Join a running cluster instead of creating one: the server waits until it is added. Needed at every start of a
-    /// server that was added later, or that has lost its files.
-    pub join: bool,
-    /// The directory of this server's files. It is created if it does not exist.
-    pub data_dir: PathBuf,
-    /// Options of the log.
-    pub log: LogOptions,
-    /// Rate at which the files are checked for damage in the background; 0 disables this.
-    pub scrub_mib_per_second: u32,
-    /// Record all events in a new file, for [`raft_kv::recording`].
-    pub recording: Option<RecordingOptions>,
-}
-
-/// Where to record the events of a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordingOptions {
-    /// Directory of the recordings.
-    pub dir: PathBuf,
-    /// The recording ends at about this size.
-    pub bytes_max: u64,
-}
-
-impl RaftOptions {
-    /// A server of a cluster with these initial members. All of them need the same list. The server listens on its own
-    /// address. If that is a host name, it listens on all IPv4 addresses of the machine.
-    pub fn new(
-        id: impl Into<NodeId>,
-        members: impl IntoIterator<Item = (impl Into<NodeId>, ServerAddress)>,
-        data_dir: impl Into<PathBuf>,
-    ) -> Self {
-        let id = id.into();
-        let peers: BTreeMap<NodeId, ServerAddress> =
-            members.into_iter().map(|(id, address)| (id.into(), address)).collect();
-        let initial_members = Configuration::new(peers.keys().copied());
-        let own = peers.get(&id).cloned();
-        let listen = own.as_ref().map_or((Ipv4Addr::UNSPECIFIED, 0).into(), |address| {
-            address.as_str().parse().unwrap_or((Ipv4Addr::UNSPECIFIED, address.port()).into())
-        });
-        let mut server = ServerConfig::new(id, ClusterId::from_name("raft").0, listen, peers);
-        server.advertise = own;
-        server.requests.snapshot_every_bytes = Some(SNAPSHOT_EVERY_BYTES);
-        Self {
-            server,
-            initial_members,
-            join: false,
-            data_dir: data_dir.into(),
-            log: LogOptions::default(),
-            scrub_mib_per_second: 4,
-            recording: None,
-        }
-    }
-
-    /// Uses another cluster id, derived from this name. Servers refuse connections from other clusters.
-    #[must_use]
-    pub fn cluster(mut self, name: &str) -> Self {
-        self.server.cluster = ClusterId::from_name(name).0;
-        self
-    }
-
-    fn id(&self) -> NodeId {
-        self.server.raft.id
-    }
-
-    /// Makes this server, which must be stopped, the only member of its cluster, after a majority of the servers is lost for
-    /// good. Returns the last block, or `None` if it is already the only member. See [`raft_core::force_new_cluster`].
-    ///
-    /// # Errors
-    /// There is no intact log, or another member responds.
-    pub fn force_new_cluster(&self) -> Result<Option<LogIndex>, EngineError> {
-        let (mut context, id) = (self.recovery_context(), self.id());
-        let disk = FileDisk::open(&context.dir, || ()).map_err(OpenError::Disk)?;
-        let Genesis { cluster, configuration } = context.genesis.clone();
-        let mut log = BlockLog::open(disk, cluster, configuration, context.options)?;
-        if let Some((_, newest)) = log.configurations().map_err(OpenError::Storage)?.pop() {
-            context = context.with_addresses(&newest, &self.server.moved);
-        }
-        check_stopped(&context.peers)?;
-        let forced =
-            raft_core::force_new_cluster(&mut log, id, context.address.as_str()).map_err(OpenError::Storage)?;
-        log.into_disk().shutdown().map_err(OpenError::Disk)?;
-        Ok(forced)
-    }
-
-    pub(crate) fn recovery_context(&self) -> RecoveryContext {
-        let id = self.id();
-        RecoveryContext {
-            id,
-            dir: self.data_dir.clone(),
-            genesis: Genesis { cluster: ClusterId(self.server.cluster), configuration: self.initial_members.clone() },
-            options: self.log,
-            listen: self.server.listen,
-            address: self.server.own_address(),
-            peers: self.server.peers.clone().into_iter().filter(|(peer, _)| *peer != id).collect(),
-            tls: self.server.tls.clone(),
-            election_timeout: self.server.election_timeout(),
-        }
-    }
-}
 
 /// The storage of a server that an [`Engine`] runs.
 pub type EngineLog = Recorder<BlockLog<FileDisk>>;
@@ -219,18 +108,6 @@ pub enum EngineError {
     Run(#[from] std::io::Error),
 }
 
-/// Refuses to replace a cluster that still runs.
-pub(crate) fn check_stopped(servers: &BTreeMap<NodeId, ServerAddress>) -> Result<(), EngineError> {
-    run::runtime()?.block_on(async {
-        for (id, address) in servers {
-            if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(address.as_str())).await {
-                return Err(EngineError::OtherServerRuns { id: *id });
-            }
-        }
-        Ok(())
-    })
-}
-
 impl<M: StateMachine + 'static> Engine<M> {
     /// `new_machine` returns a state machine in its initial state, for each run.
     pub fn new(options: RaftOptions, new_machine: impl Fn() -> M + Send + 'static) -> (Self, EngineHandle<M>) {
@@ -283,7 +160,8 @@ impl<M: StateMachine + 'static> Engine<M> {
             let Some(step) = history.next_step(&end) else { return Ok(()) };
             self.status.send_replace(None);
             self.state.send_replace(EngineState::Recovering);
-            let reset_reason = match step {
+            let log = |line: String| info!("{line}");
+            let outcome = match step {
                 RecoveryStep::RebuildState(message) => {
                     warn!("{message}");
                     history.add_remark(message);
@@ -296,10 +174,10 @@ impl<M: StateMachine + 'static> Engine<M> {
                     }
                     continue;
                 }
-                RecoveryStep::Repair => None,
-                RecoveryStep::Reset(reason) => Some(reason),
+                RecoveryStep::Repair => run_unless_stopped(&self.stop, context.repair(log))?,
+                RecoveryStep::Reset(reason) => run_unless_stopped(&self.stop, context.reset(reason, log))?,
             };
-            let Some(outcome) = self.recover(&context, reset_reason)? else { return Ok(()) };
+            let Some(outcome) = outcome.transpose()? else { return Ok(()) };
             warn!("{outcome}");
             history.repaired(end, &outcome);
             history.add_remark(outcome.to_string());
@@ -317,28 +195,6 @@ impl<M: StateMachine + 'static> Engine<M> {
         }
         false
     }
-
-    /// Resets the server if there is a `reset_reason`, else repairs its files. Returns `None` if it is stopped meanwhile.
-    fn recover(
-        &self,
-        context: &RecoveryContext,
-        reset_reason: Option<String>,
-    ) -> Result<Option<RepairOutcome>, EngineError> {
-        let log = |line: String| info!("{line}");
-        let recovery = async {
-            match reset_reason {
-                None => context.repair(log).await,
-                Some(reason) => context.reset(reason, log).await,
-            }
-        };
-        let outcome = run::runtime()?.block_on(async {
-            tokio::select! {
-                outcome = recovery => Some(outcome),
-                () = stopped(self.stop.clone()) => None,
-            }
-        });
-        Ok(outcome.transpose()?)
-    }
 }
 
 impl<M> EngineState<M> {
@@ -349,7 +205,7 @@ impl<M> EngineState<M> {
             Self::Stopped(None) => "the server has stopped",
             Self::Stopped(Some(error)) => error,
         };
-        Err(ClientError::Stopped { reason: reason.into(), unknown: false })
+        Err(ClientError::stopped(reason))
     }
 }
 
@@ -372,12 +228,8 @@ impl<M> EngineHandle<M> {
         match send(server).await {
             Err(RequestError::Client(ClientError::Stopped { unknown, .. })) => {
                 // The state changes after the end of the run.
-                let error = match state.changed().await {
-                    Ok(()) => state.borrow().server().err(),
-                    Err(_) => None,
-                };
-                let reason = match error {
-                    Some(ClientError::Stopped { reason, .. }) => reason,
+                let reason = match state.changed().await.map(|()| state.borrow().server()) {
+                    Ok(Err(ClientError::Stopped { reason, .. })) => reason,
                     _ => String::from("the server was interrupted"),
                 };
                 Err(ClientError::Stopped { reason, unknown }.into())
@@ -399,11 +251,11 @@ impl<M> EngineHandle<M> {
     }
 
     /// Waits for a state. Returns the error if the server has stopped.
-    pub(crate) async fn wait_for(&self, condition: impl Fn(&EngineState<M>) -> bool) -> Result<(), String> {
+    pub(crate) async fn wait_for(&self, condition: impl Fn(&EngineState<M>) -> bool) -> Result<(), ClientError> {
         match self.state.clone().wait_for(condition).await.as_deref() {
-            Ok(EngineState::Stopped(Some(error))) => Err(error.clone()),
+            Ok(EngineState::Stopped(Some(error))) => Err(ClientError::stopped(error)),
             Ok(_) => Ok(()),
-            Err(_) => Err(String::from("the server has panicked")),
+            Err(_) => Err(ClientError::stopped("the server has panicked")),
         }
     }
 }
@@ -412,6 +264,16 @@ impl<M> Clone for EngineHandle<M> {
     fn clone(&self) -> Self {
         Self { state: self.state.clone(), status: self.status.clone(), stop: self.stop.clone() }
     }
+}
+
+/// Runs `work` on this thread. Returns `None` if the engine is stopped meanwhile.
+fn run_unless_stopped<T>(stop: &watch::Receiver<bool>, work: impl Future<Output = T>) -> std::io::Result<Option<T>> {
+    run::runtime()?.block_on(async {
+        tokio::select! {
+            result = work => Ok(Some(result)),
+            () = stopped(stop.clone()) => Ok(None),
+        }
+    })
 }
 
 /// Also returns if all handles are dropped.
@@ -424,5 +286,3 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-const SNAPSHOT_EVERY_BYTES: usize = 64 << 20;

@@ -54,11 +54,8 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
         let thread = thread::Builder::new().name(format!("raft-{}", options.server.raft.id));
         // Callers get the error from the handle.
         let started = thread.spawn(move || drop(engine.run()));
-        started.map_err(|error| stopped(&format!("the thread cannot start: {error}"), false))?;
-        handle
-            .wait_for(|state| !matches!(state, EngineState::Recovering))
-            .await
-            .map_err(|error| stopped(&error, false))?;
+        started.map_err(|error| ClientError::stopped(format!("the thread cannot start: {error}")))?;
+        handle.wait_for(|state| !matches!(state, EngineState::Recovering)).await?;
         Ok(Self { engine: handle, options: Arc::new(options) })
     }
 
@@ -120,10 +117,7 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
     /// The server has failed before.
     pub async fn shutdown(self) -> Result<(), ClientError> {
         self.engine.stop();
-        self.engine
-            .wait_for(|state| matches!(state, EngineState::Stopped(_)))
-            .await
-            .map_err(|error| stopped(&error, false))
+        self.engine.wait_for(|state| matches!(state, EngineState::Stopped(_))).await
     }
 
     fn operator(&self) -> Client {
@@ -137,10 +131,6 @@ impl<A> Clone for Raft<A> {
     fn clone(&self) -> Self {
         Self { engine: self.engine.clone(), options: self.options.clone() }
     }
-}
-
-fn stopped(reason: &str, unknown: bool) -> ClientError {
-    ClientError::Stopped { reason: reason.into(), unknown }
 }
 
 fn refused(error: TypedError) -> RequestError {

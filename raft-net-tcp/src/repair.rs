@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use raft_core::{Configuration, NodeId, RoleName, Term};
+use raft_core::{Configuration, NodeId};
 use raft_kv::repair::{Diagnosis, is_reset_pending, reset};
 use raft_kv::{DiskError, FileDisk, Genesis, LogOptions, OpenError};
 use tokio::time::sleep;
@@ -25,7 +25,7 @@ use crate::client::{Client, ClientError, ClientOptions};
 use crate::client_connection::Identity;
 use crate::config::draw_incarnation;
 use crate::handshake::Role;
-use crate::protocol::{MemberRole, ServerStatus};
+use crate::protocol::MemberRole;
 use crate::tls::Tls;
 
 mod fetch;
@@ -163,7 +163,7 @@ impl RecoveryContext {
 
     fn reset_now(&self, disk: FileDisk, reason: String) -> Result<RepairOutcome, OpenError> {
         let old_files = reset(disk, &self.genesis, draw_incarnation(), self.options)?;
-        Ok(RepairOutcome::Reset { reason, old_files, resets: ResetDelay::of(&self.dir).resets() })
+        Ok(RepairOutcome::Reset { reason, old_files, resets: ResetDelay::of(&self.dir).resets })
     }
 
     /// A leader may still count responses that this server sent before it closed its files. Without a quorum of newer
@@ -171,24 +171,15 @@ impl RecoveryContext {
     /// term. Twice the timeout allows for late ticks.
     async fn wait_for_leader(&self, reason: &str, report: &mut impl FnMut(String)) {
         let mut client = self.client();
-        let mut is_reported = false;
-        let mut first_seen = None::<((NodeId, Term), Instant)>;
+        report(format!("the log must be reset ({reason}): waiting until the other servers have a leader"));
+        let (mut leader, mut since) = (None, Instant::now());
         loop {
-            let now = Instant::now();
-            let statuses = client.statuses().await.into_iter().filter_map(|(_, status)| status.ok());
-            let leaders = statuses.filter(|status| status.role == RoleName::Leader);
-            let leader = leaders.max_by_key(|status| status.term).map(|status| (status.id, status.term));
-            first_seen = match (leader, first_seen) {
-                (Some(leader), Some((before, since))) if leader == before => {
-                    if now.saturating_duration_since(since) > self.election_timeout.saturating_mul(2) {
-                        return;
-                    }
-                    first_seen
-                }
-                (leader, _) => leader.map(|leader| (leader, Instant::now())),
-            };
-            if !std::mem::replace(&mut is_reported, true) {
-                report(format!("the log must be reset ({reason}): waiting until the other servers have a leader"));
+            let asked = Instant::now();
+            let found = client.leader_status().await.map(|status| (status.id, status.term));
+            if found.is_none() || found != leader {
+                (leader, since) = (found, Instant::now());
+            } else if asked.saturating_duration_since(since) > self.election_timeout.saturating_mul(2) {
+                return;
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -224,49 +215,35 @@ impl RecoveryContext {
         servers.insert(self.id, self.address.clone());
         let mut client = Self { peers: servers, ..self.clone() }.client();
         let (mut removed_at, mut removals) = (None::<Instant>, 0_u32);
-        let mut last_report = String::new();
-        let mut report_once = |line: String| {
-            if line != last_report {
-                report(line.clone());
-                last_report = line;
-            }
-        };
+        let mut reported = None;
         loop {
             let own_status = client.status(self.id).await;
-            if own_status.is_ok_and(|status| is_voter(&status, self.id)) {
+            if own_status
+                .is_ok_and(|status| status.is_settled() && status.member_role(self.id) == Some(MemberRole::Voter))
+            {
                 return;
             }
-            let members = client.members().await;
-            let role = members
-                .as_ref()
-                .map(|members| members.members.iter().find(|member| member.id == self.id).map(|member| member.role));
+            let own = client.members().await.map(|list| list.members.into_iter().find(|member| member.id == self.id));
             let must_remove = removed_at.is_none_or(|since| since.elapsed() > rejoin_timeout(removals));
-            let result = match role {
+            let result = match own.map(|own| own.map(|member| member.role)) {
                 Ok(Some(MemberRole::CatchingUp | MemberRole::Learner | MemberRole::Voter)) if !must_remove => Ok(()),
-                Ok(Some(_)) => {
-                    let removed = client.remove_member(self.id).await;
-                    if removed.is_ok() {
-                        (removed_at, removals) = (Some(Instant::now()), removals.saturating_add(1));
-                    }
-                    removed.map(|_| ())
-                }
+                Ok(Some(_)) => client.remove_member(self.id).await.map(|_| {
+                    (removed_at, removals) = (Some(Instant::now()), removals.saturating_add(1));
+                }),
                 Ok(None) => {
                     removed_at = removed_at.or_else(|| Some(Instant::now()));
                     client.add_member(self.id, self.address.as_str()).await.map(|_| ())
                 }
-                Err(error) => Err(error.clone()),
+                Err(error) => Err(error),
             };
             match result {
                 Ok(()) | Err(ClientError::Waiting { .. }) => {}
-                Err(error) => report_once(format!("waiting to rejoin the cluster: {error}")),
+                Err(error) if reported.as_ref() == Some(&error) => {}
+                Err(error) => report(format!("waiting to rejoin the cluster: {}", reported.insert(error))),
             }
             sleep(RETRY_PAUSE).await;
         }
     }
-}
-
-fn is_voter(status: &ServerStatus, id: NodeId) -> bool {
-    status.is_settled() && status.member_role(id) == Some(MemberRole::Voter)
 }
 
 impl std::fmt::Display for RepairOutcome {

@@ -81,6 +81,10 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    pub(crate) fn stopped(reason: impl Into<String>) -> Self {
+        Self::Stopped { reason: reason.into(), unknown: false }
+    }
+
     /// Whether the request may have taken effect, or may still.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {

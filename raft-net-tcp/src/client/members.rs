@@ -163,6 +163,12 @@ impl Client {
         Err(newest.and_then(|leader| waiting_error(&leader, id)).unwrap_or(ClientError::Timeout { unknown: true }))
     }
 
+    /// Asks every server once.
+    pub(crate) async fn leader_status(&mut self) -> Option<ServerStatus> {
+        let statuses: Vec<_> = self.statuses().await.into_iter().flat_map(|(_, status)| status).collect();
+        newest_leader(&statuses).cloned()
+    }
+
     async fn poll_statuses(&mut self, search: &mut LeaderSearch) -> Vec<ServerStatus> {
         let mut servers: Vec<NodeId> = self.servers().collect();
         servers.sort_by_key(|server| Some(*server) != self.target);

@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use raft_core::{LogIndex, NodeId, RoleName, Status};
+use raft_core::{LogIndex, NodeId, Status};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::PROBE_TIMEOUT;
 use crate::address::ServerAddress;
-use crate::protocol::ServerStatus;
 use crate::repair::RecoveryContext;
 
 /// Completes once this server has been removed from the cluster for [`REMOVED_MAX`]. With `joins` and an empty log, it waits
@@ -58,12 +57,8 @@ pub(super) async fn removed(
 pub(super) async fn cluster_runs_without(context: &RecoveryContext) -> bool {
     let mut client = context.client();
     client.options.deadline = PROBE_TIMEOUT;
-    client
-        .statuses()
-        .await
-        .into_iter()
-        .flat_map(|(_, status)| status)
-        .any(|other| other.member_role(context.id).is_none())
+    let mut statuses = client.statuses().await.into_iter().flat_map(|(_, status)| status);
+    statuses.any(|other| other.member_role(context.id).is_none())
 }
 
 fn has_leader(own: &Status) -> bool {
@@ -71,9 +66,7 @@ fn has_leader(own: &Status) -> bool {
 }
 
 async fn is_removed(context: &RecoveryContext, own: &Status) -> bool {
-    let statuses = context.client().statuses().await;
-    let leaders = statuses.into_iter().flat_map(|(_, status)| status).filter(|other| other.role == RoleName::Leader);
-    leaders.max_by_key(|leader| leader.term).is_some_and(|leader: ServerStatus| {
+    context.client().leader_status().await.is_some_and(|leader| {
         leader.is_settled()
             && leader.configuration_index >= own.configuration_index
             && leader.member_role(own.id).is_none()

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use raft_core::{Action, Fault, LogIndex, StartError, StateMachine, Storage, StorageError};
 use raft_kv::recording::Recorder;
-use raft_kv::{BlockLog, DiskError, FileDisk, OpenError, repair};
+use raft_kv::{BlockLog, DiskError, FileDisk, Genesis, OpenError, repair};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tracing::{Span, error, info, warn};
@@ -13,7 +13,7 @@ use super::notice_log::NoticeLog;
 use super::recovery::RunEnd;
 use super::removal::{cluster_runs_without, removed};
 use super::scrub::Scrubber;
-use super::{Engine, EngineError, EngineLog, EngineState, stopped};
+use super::{Engine, EngineError, EngineLog, EngineState, run_unless_stopped, stopped};
 use crate::config::{ServerConfig, draw_incarnation};
 use crate::control::ServerHandle;
 use crate::notice::Notice;
@@ -26,9 +26,10 @@ type EndSender = watch::Sender<Option<RunEnd>>;
 impl<M: StateMachine + 'static> Engine<M> {
     pub(super) fn run_once(&self, context: &RecoveryContext, remarks: Vec<String>) -> Result<RunEnd, EngineError> {
         let waker = Waker::new();
-        let log = match open_log(context, &waker)? {
-            Ok(log) => log,
-            Err(end) => return Ok(end),
+        let log = match open_log(context, &waker) {
+            Ok(Some(log)) => log,
+            Ok(None) => return Ok(RunEnd::FilesDamaged(context.dir.display().to_string())),
+            Err(error) => return end_of_start(error.into()),
         };
         let (last, contents, is_rejoining) = (log.last_index(), contents(&log), repair::is_rejoining(&context.dir));
         let is_new = last == LogIndex(0) && !is_rejoining;
@@ -42,10 +43,7 @@ impl<M: StateMachine + 'static> Engine<M> {
         let notices = log_notices(end.clone(), LogIndex(first_comparison));
         let server = match Server::bind(config, log, (self.new_machine)(), waker, notices) {
             Ok(server) => (self.set_up)(server.with_status(self.status.clone()))?,
-            Err(BindError::Start(StartError::Storage(error))) => {
-                return end_of_start(error).map_err(|error| BindError::Start(error.into()).into());
-            }
-            Err(error) => return Err(error.into()),
+            Err(error) => return end_of_start(error.into()),
         };
         let address = server.address();
         info!("listens on {address}, files in {} ({contents}){recording}", context.dir.display());
@@ -59,10 +57,8 @@ impl<M: StateMachine + 'static> Engine<M> {
         if is_rejoining {
             self.rejoin(context.clone());
         }
-        let scrubber = self.start_scrubber(server.handle(), end);
-        let result = self.serve(server, context, joins, ended);
-        drop(scrubber);
-        result
+        let _scrubber = self.start_scrubber(server.handle(), end);
+        self.serve(server, context, joins, ended)
     }
 
     fn server_config(&self, remarks: Vec<String>, is_initial_member: bool) -> ServerConfig {
@@ -106,8 +102,7 @@ impl<M: StateMachine + 'static> Engine<M> {
         mut ended: watch::Receiver<Option<RunEnd>>,
     ) -> Result<RunEnd, EngineError> {
         let (mut end, stop) = (Ok(RunEnd::Stopped), self.stop.clone());
-        let runtime = runtime()?;
-        let served = runtime.block_on(server.run(async {
+        server.run_blocking(async {
             tokio::select! {
                 () = stopped(stop) => {}
                 () = removed(context, &self.options.server.moved, joins, &self.is_rejoining, self.status.subscribe()) => {
@@ -115,10 +110,7 @@ impl<M: StateMachine + 'static> Engine<M> {
                 }
                 Ok(reason) = ended.wait_for(Option::is_some) => end = Ok(reason.clone().unwrap_or(RunEnd::Stopped)),
             }
-        }));
-        // Does not wait for a slow state machine.
-        runtime.shutdown_background();
-        served?;
+})?;
         end
     }
 
@@ -132,16 +124,7 @@ impl<M: StateMachine + 'static> Engine<M> {
         let stop = self.stop.clone();
         std::thread::spawn(move || {
             let _span = span.entered();
-            let Ok(runtime) = runtime() else { return };
-            let is_member = runtime.block_on(async {
-                tokio::select! {
-                    () = context.rejoin(|line| info!("{line}")) => true,
-                    () = stopped(stop) => false,
-                }
-            });
-            if !is_member {
-                return;
-            }
+            let Ok(Some(())) = run_unless_stopped(&stop, context.rejoin(|line| info!("{line}"))) else { return };
             match repair::rejoined(&context.dir) {
                 Ok(()) => info!("member of the cluster again"),
                 Err(error) => warn!(
@@ -153,38 +136,36 @@ impl<M: StateMachine + 'static> Engine<M> {
     }
 }
 
-/// The inner error says why the log cannot be used yet.
-fn open_log(context: &RecoveryContext, waker: &Waker) -> Result<Result<BlockLog<FileDisk>, RunEnd>, EngineError> {
+/// Returns `None` if a reset was interrupted.
+fn open_log(context: &RecoveryContext, waker: &Waker) -> Result<Option<BlockLog<FileDisk>>, OpenError> {
     let notify = waker.clone();
-    let disk = match FileDisk::open(&context.dir, move || notify.wake()) {
-        Err(DiskError::Exhausted { what }) => return Ok(Err(RunEnd::Exhausted(what))),
-        disk => disk.map_err(OpenError::Disk)?,
-    };
+    let disk = FileDisk::open(&context.dir, move || notify.wake()).map_err(OpenError::Disk)?;
     // Checked while the directory is locked: another process may have been resetting it until now.
     if repair::is_reset_pending(&context.dir) {
-        return Ok(Err(RunEnd::FilesDamaged(context.dir.display().to_string())));
+        return Ok(None);
     }
-    let genesis = context.genesis.clone();
-    match BlockLog::open_or_create(disk, genesis.cluster, genesis.configuration, draw_incarnation(), context.options) {
-        Ok(log) => Ok(Ok(log)),
-        Err(OpenError::Storage(error)) => {
-            end_of_start(error).map(Err).map_err(|error| OpenError::Storage(error).into())
-        }
-        Err(OpenError::Disk(DiskError::Exhausted { what })) => Ok(Err(RunEnd::Exhausted(what))),
-        Err(error) => Err(error.into()),
-    }
+    let Genesis { cluster, configuration } = context.genesis.clone();
+    BlockLog::open_or_create(disk, cluster, configuration, draw_incarnation(), context.options).map(Some)
 }
 
 /// Logs damage. An error that the server cannot overcome is returned unchanged.
-fn end_of_start(error: StorageError) -> Result<RunEnd, StorageError> {
-    match error {
+fn end_of_start(error: EngineError) -> Result<RunEnd, EngineError> {
+    let cause = match &error {
+        EngineError::Open(OpenError::Disk(DiskError::Exhausted { what })) => {
+            return Ok(RunEnd::Exhausted(what.clone()));
+        }
+        EngineError::Open(OpenError::Storage(cause))
+        | EngineError::Bind(BindError::Start(StartError::Storage(cause))) => cause,
+        _ => return Err(error),
+    };
+    match cause {
         // The repair logs the details.
         StorageError::Damaged { place, .. } => {
             warn!("the files are damaged ({place}); repairing them");
-            Ok(RunEnd::FilesDamaged(place))
+            Ok(RunEnd::FilesDamaged(place.clone()))
         }
-        StorageError::Exhausted { what } => Ok(RunEnd::Exhausted(what)),
-        error => Err(error),
+        StorageError::Exhausted { what } => Ok(RunEnd::Exhausted(what.clone())),
+        _ => Err(error),
     }
 }
 

@@ -1,8 +1,7 @@
 //! Checks a server's files in the background again and again, at a limited rate.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
@@ -10,14 +9,11 @@ use raft_kv::{DiskError, ScrubOutcome, scrub};
 
 const PASS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Longest single sleep, so that a server that stops need not wait longer.
-const SLEEP_MAX: Duration = Duration::from_millis(50);
+/// Shorter pauses are combined.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
 
-/// Dropping this stops the thread.
-pub(super) struct Scrubber {
-    stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
-}
+/// Dropping this closes the channel, which stops the thread.
+pub(super) struct Scrubber(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 
 impl Scrubber {
     /// A rate of 0 disables the check. `check_files` finds files that are missing. `report` receives the result of each
@@ -28,55 +24,40 @@ impl Scrubber {
         check_files: impl Fn() -> Result<(), DiskError> + Send + 'static,
         mut report: impl FnMut(String, bool) + Send + 'static,
     ) -> Self {
-        let stop = Arc::new(AtomicBool::new(mib_per_second == 0));
-        let stopped = stop.clone();
-        let thread = std::thread::spawn(move || {
+        let (stop, stopped) = mpsc::channel();
+        let continues_after = move |pause| stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
+        let check = move || {
             let bytes_per_second = f64::from(mib_per_second) * f64::from(1 << 20);
             let mut unreadable = None;
-            while !stopped.load(Ordering::Relaxed) {
+            loop {
                 // Time to sleep for the bytes read so far.
-                let mut debt_seconds = 0.0;
-                let outcome = check_files().and_then(|()| {
-                    scrub(&dir, |bytes| {
-                        debt_seconds += f64::from(u32::try_from(bytes).unwrap_or(u32::MAX)) / bytes_per_second;
-                        if debt_seconds > SLEEP_MAX.as_secs_f64() {
-                            sleep(Duration::from_secs_f64(debt_seconds), &stopped);
-                            debt_seconds = 0.0;
-                        }
-                        !stopped.load(Ordering::Relaxed)
-                    })
-                });
+                let mut debt = Duration::ZERO;
+                let throttle = |bytes| {
+                    debt += Duration::from_secs_f64(bytes as f64 / bytes_per_second);
+                    continues_after(if debt > PAUSE_MIN { std::mem::take(&mut debt) } else { Duration::ZERO })
+                };
+                let outcome = check_files().and_then(|()| scrub(&dir, throttle));
                 if outcome == Ok(ScrubOutcome::Stopped) {
                     return;
                 }
                 let (message, is_damage) = evaluate(outcome, &mut unreadable);
                 report(format!("{message}, at {}", humantime::format_rfc3339_seconds(SystemTime::now())), is_damage);
-                if is_damage {
+                if is_damage || !continues_after(PASS_INTERVAL) {
                     return;
                 }
-                sleep(PASS_INTERVAL, &stopped);
             }
-        });
-        Self { stop, thread: Some(thread) }
+        };
+        Self((mib_per_second > 0).then(|| (stop, std::thread::spawn(check))))
     }
 }
 
 impl Drop for Scrubber {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
             // An error means that the thread panicked; it has ended in any case.
             let _ = thread.join();
         }
-    }
-}
-
-fn sleep(time: Duration, stopped: &AtomicBool) {
-    let mut left = time;
-    while !left.is_zero() && !stopped.load(Ordering::Relaxed) {
-        let step = left.min(SLEEP_MAX);
-        std::thread::sleep(step);
-        left = left.saturating_sub(step);
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ResetDelay {
-    resets: usize,
+    pub(super) resets: usize,
     remaining: Duration,
 }
 
@@ -25,17 +25,13 @@ impl ResetDelay {
     /// (fault P3).
     fn at(now: SystemTime, resets: &[SystemTime]) -> Self {
         let ages = resets.iter().map(|then| now.duration_since(*then).unwrap_or_default());
-        let ages: Vec<Duration> = ages.filter(|age| *age < DAY).collect();
+        let ages: Vec<Duration> = ages.filter(|age| *age < Duration::from_hours(24)).collect();
         let since_last = ages.iter().min().copied().unwrap_or_default();
         let delay = match u32::try_from(ages.len()).unwrap_or(u32::MAX).checked_sub(1) {
             Some(times) => doubled(FIRST_DELAY, times),
             None => Duration::ZERO,
         };
         Self { resets: ages.len(), remaining: delay.saturating_sub(since_last) }
-    }
-
-    pub(super) const fn resets(self) -> usize {
-        self.resets
     }
 
     pub(super) async fn wait(self, reason: &str, report: &mut impl FnMut(String)) {
@@ -57,16 +53,12 @@ pub(super) fn rejoin_timeout(removals: u32) -> Duration {
 }
 
 fn doubled(first: Duration, times: u32) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(times)).min(HOUR)
+    first.saturating_mul(2_u32.saturating_pow(times)).min(Duration::from_hours(1))
 }
 
 const FIRST_DELAY: Duration = Duration::from_secs(30);
 
 const FIRST_REJOIN_TIMEOUT: Duration = Duration::from_secs(60);
-
-const HOUR: Duration = Duration::from_secs(3600);
-
-const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,136 @@
+//! Options of an engine.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use raft_core::{Configuration, LogIndex, NodeId, Storage as _};
+use raft_kv::{BlockLog, ClusterId, FileDisk, Genesis, LogOptions, OpenError};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::{EngineError, PROBE_TIMEOUT, run};
+use crate::address::ServerAddress;
+use crate::config::ServerConfig;
+use crate::repair::RecoveryContext;
+
+/// Options of a server with its own files.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RaftOptions {
+    /// Addresses, timeouts and budgets.
+    pub server: ServerConfig,
+    /// The members of the cluster when it is created: the same on every server, and in later starts.
+    pub initial_members: Configuration,
+    /// Join a running cluster instead of creating one: the server waits until it is added. Needed at every start of a
+    /// server that was added later, or that has lost its files.
+    pub join: bool,
+    /// The directory of this server's files. It is created if it does not exist.
+    pub data_dir: PathBuf,
+    /// Options of the log.
+    pub log: LogOptions,
+    /// Rate at which the files are checked for damage in the background; 0 disables this.
+    pub scrub_mib_per_second: u32,
+    /// Record all events in a new file, for [`raft_kv::recording`].
+    pub recording: Option<RecordingOptions>,
+}
+
+/// Where to record the events of a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecordingOptions {
+    /// Directory of the recordings.
+    pub dir: PathBuf,
+    /// The recording ends at about this size.
+    pub bytes_max: u64,
+}
+
+impl RaftOptions {
+    /// A server of a cluster with these initial members. All of them need the same list. The server listens on its own
+    /// address. If that is a host name, it listens on all IPv4 addresses of the machine.
+    pub fn new(
+        id: impl Into<NodeId>,
+        members: impl IntoIterator<Item = (impl Into<NodeId>, ServerAddress)>,
+        data_dir: impl Into<PathBuf>,
+    ) -> Self {
+        let id = id.into();
+        let peers: BTreeMap<NodeId, ServerAddress> =
+            members.into_iter().map(|(id, address)| (id.into(), address)).collect();
+        let initial_members = Configuration::new(peers.keys().copied());
+        let own = peers.get(&id).cloned();
+        let listen = own.as_ref().map_or((Ipv4Addr::UNSPECIFIED, 0).into(), |address| {
+            address.as_str().parse().unwrap_or((Ipv4Addr::UNSPECIFIED, address.port()).into())
+        });
+        let mut server = ServerConfig::new(id, ClusterId::from_name("raft").0, listen, peers);
+        server.advertise = own;
+        server.requests.snapshot_every_bytes = Some(SNAPSHOT_EVERY_BYTES);
+        Self {
+            server,
+            initial_members,
+            join: false,
+            data_dir: data_dir.into(),
+            log: LogOptions::default(),
+            scrub_mib_per_second: 4,
+            recording: None,
+        }
+    }
+
+    /// Uses another cluster id, derived from this name. Servers refuse connections from other clusters.
+    #[must_use]
+    pub fn cluster(mut self, name: &str) -> Self {
+        self.server.cluster = ClusterId::from_name(name).0;
+        self
+    }
+
+    pub(super) fn id(&self) -> NodeId {
+        self.server.raft.id
+    }
+
+    /// Makes this server, which must be stopped, the only member of its cluster, after a majority of the servers is lost for
+    /// good. Returns the last block, or `None` if it is already the only member. See [`raft_core::force_new_cluster`].
+    ///
+    /// # Errors
+    /// There is no intact log, or another member responds.
+    pub fn force_new_cluster(&self) -> Result<Option<LogIndex>, EngineError> {
+        let (mut context, id) = (self.recovery_context(), self.id());
+        let disk = FileDisk::open(&context.dir, || ()).map_err(OpenError::Disk)?;
+        let Genesis { cluster, configuration } = context.genesis.clone();
+        let mut log = BlockLog::open(disk, cluster, configuration, context.options)?;
+        if let Some((_, newest)) = log.configurations().map_err(OpenError::Storage)?.pop() {
+            context = context.with_addresses(&newest, &self.server.moved);
+        }
+        check_stopped(&context.peers)?;
+        let forced =
+            raft_core::force_new_cluster(&mut log, id, context.address.as_str()).map_err(OpenError::Storage)?;
+        log.into_disk().shutdown().map_err(OpenError::Disk)?;
+        Ok(forced)
+    }
+
+    pub(crate) fn recovery_context(&self) -> RecoveryContext {
+        let id = self.id();
+        RecoveryContext {
+            id,
+            dir: self.data_dir.clone(),
+            genesis: Genesis { cluster: ClusterId(self.server.cluster), configuration: self.initial_members.clone() },
+            options: self.log,
+            listen: self.server.listen,
+            address: self.server.own_address(),
+            peers: self.server.peers.clone().into_iter().filter(|(peer, _)| *peer != id).collect(),
+            tls: self.server.tls.clone(),
+            election_timeout: self.server.election_timeout(),
+        }
+    }
+}
+
+/// Refuses to replace a cluster that still runs.
+pub(crate) fn check_stopped(servers: &BTreeMap<NodeId, ServerAddress>) -> Result<(), EngineError> {
+    run::runtime()?.block_on(async {
+        for (id, address) in servers {
+            if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(address.as_str())).await {
+                return Err(EngineError::OtherServerRuns { id: *id });
+            }
+        }
+        Ok(())
+    })
+}
+
+const SNAPSHOT_EVERY_BYTES: usize = 64 << 20;
