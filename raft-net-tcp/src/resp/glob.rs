@@ -79,22 +79,15 @@ fn match_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
     };
     let mut found = false;
     loop {
-        rest = match rest {
+        let (from, to, tail) = match rest {
             [] => return (found != is_negated, rest),
             [b']', tail @ ..] => return (found != is_negated, tail),
-            [b'\\', one, tail @ ..] => {
-                found |= *one == byte;
-                tail
-            }
-            [from, b'-', to, tail @ ..] => {
-                found |= (*from.min(to)..=*from.max(to)).contains(&byte);
-                tail
-            }
-            [one, tail @ ..] => {
-                found |= *one == byte;
-                tail
-            }
+            [b'\\', one, tail @ ..] => (one, one, tail),
+            [from, b'-', to, tail @ ..] => (from.min(to), from.max(to), tail),
+            [one, tail @ ..] => (one, one, tail),
         };
+        found |= (*from..=*to).contains(&byte);
+        rest = tail;
     }
 }
 

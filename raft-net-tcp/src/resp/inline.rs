@@ -20,66 +20,37 @@ pub(super) fn words(line: &[u8]) -> Option<Vec<Bytes>> {
 fn word(line: &[u8]) -> Option<(Bytes, &[u8])> {
     let (mut word, mut rest) = (Vec::new(), line);
     loop {
-        match rest {
-            [] => return Some((word.into(), rest)),
-            [blank, ..] if blank.is_ascii_whitespace() => return Some((word.into(), rest)),
-            [quote @ (b'"' | b'\''), quoted @ ..] => {
-                rest =
-                    if *quote == b'"' { double_quoted(quoted, &mut word) } else { single_quoted(quoted, &mut word) }?;
-                if rest.first().is_some_and(|tail| !tail.is_ascii_whitespace()) {
-                    return None;
-                }
+        match rest.split_off_first().filter(|byte| !byte.is_ascii_whitespace()) {
+            None => return Some((word.into(), rest)),
+            Some(quote @ (b'"' | b'\'')) => {
+                rest = quoted(*quote, rest, &mut word)?;
+                return rest.first().is_none_or(u8::is_ascii_whitespace).then(|| (word.into(), rest));
             }
-            [byte, tail @ ..] => {
-                word.push(*byte);
-                rest = tail;
-            }
+            Some(byte) => word.push(*byte),
         }
     }
 }
 
-fn double_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
+/// Appends the bytes before the closing `quote` to `word`, and returns those after it.
+fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        rest = match rest {
-            [] => return None,
-            [b'"', tail @ ..] => return Some(tail),
-            [b'\\', b'x', high, low, tail @ ..] if hex_digit(*high).is_some() && hex_digit(*low).is_some() => {
-                word.push(hex_digit(*high)? << 4 | hex_digit(*low)?);
-                tail
+        let (byte, tail) = match (quote, rest) {
+            (_, []) => return None,
+            (_, [byte, tail @ ..]) if *byte == quote => return Some(tail),
+            (b'"', [b'\\', b'x', high, low, tail @ ..]) if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
+                (hex_digit(*high)? << 4 | hex_digit(*low)?, tail)
             }
-            [b'\\', escaped, tail @ ..] => {
-                word.push(match escaped {
-                    b'n' => b'\n',
-                    b'r' => b'\r',
-                    b't' => b'\t',
-                    b'b' => 8,
-                    b'a' => 7,
-                    other => *other,
-                });
-                tail
-            }
-            [byte, tail @ ..] => {
-                word.push(*byte);
-                tail
-            }
-        }
-    }
-}
-
-fn single_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
-    loop {
-        rest = match rest {
-            [] => return None,
-            [b'\'', tail @ ..] => return Some(tail),
-            [b'\\', b'\'', tail @ ..] => {
-                word.push(b'\'');
-                tail
-            }
-            [byte, tail @ ..] => {
-                word.push(*byte);
-                tail
-            }
-        }
+            (b'"', [b'\\', b'n', tail @ ..]) => (b'\n', tail),
+            (b'"', [b'\\', b'r', tail @ ..]) => (b'\r', tail),
+            (b'"', [b'\\', b't', tail @ ..]) => (b'\t', tail),
+            (b'"', [b'\\', b'b', tail @ ..]) => (8, tail),
+            (b'"', [b'\\', b'a', tail @ ..]) => (7, tail),
+            (b'"', [b'\\', byte, tail @ ..]) => (*byte, tail),
+            (b'\'', [b'\\', b'\'', tail @ ..]) => (b'\'', tail),
+            (_, [byte, tail @ ..]) => (*byte, tail),
+        };
+        word.push(byte);
+        rest = tail;
     }
 }
 

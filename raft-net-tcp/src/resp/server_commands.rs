@@ -36,9 +36,7 @@ impl ServerCommands {
     pub(super) fn permit(&self, command: RedisCommand) -> RedisCommand {
         match command {
             command if self.is_authenticated => command,
-            RedisCommand::Server(spec, words) if matches!(spec.name, "auth" | "hello" | "quit") => {
-                RedisCommand::Server(spec, words)
-            }
+            RedisCommand::Server(spec, _) if matches!(spec.name, "auth" | "hello" | "quit") => command,
             RedisCommand::Http => command,
             _ => RedisCommand::Refused("NOAUTH Authentication required.".into()),
         }
@@ -56,12 +54,9 @@ impl ServerCommands {
         match (spec.name, arguments) {
             ("ping", []) => out.simple("PONG"),
             ("ping" | "echo", [text]) => out.bulk(text),
-            ("quit", _) => {
-                out.simple("OK");
-                return true;
-            }
-            ("auth", [password]) => self.auth(b"default", password, out),
-            ("auth", [user, password]) => self.auth(user, password, out),
+            ("quit", _) => out.simple("OK"),
+            ("auth", [password]) => confirm(self.authenticate(b"default", password), out),
+            ("auth", [user, password]) => confirm(self.authenticate(user, password), out),
             ("info", _) => out.bulk(info().text().as_bytes()),
             ("command", _) => command(arguments, out),
             ("config", _) => config(arguments, out),
@@ -69,14 +64,7 @@ impl ServerCommands {
             ("hello", _) => self.hello(arguments, out),
             _ => out.error(&format!("ERR wrong number of arguments for '{}' command", spec.name)),
         }
-        false
-    }
-
-    fn auth(&mut self, user: &[u8], password: &[u8], out: &mut ReplyBuffer) {
-        match self.authenticate(user, password) {
-            Ok(()) => out.simple("OK"),
-            Err(error) => out.error(error),
-        }
+        spec.is_quit()
     }
 
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<(), &'static str> {
@@ -92,10 +80,7 @@ impl ServerCommands {
     fn client(&mut self, arguments: &[Bytes], out: &mut ReplyBuffer) {
         match (&first_lowercase(arguments)[..], arguments.get(1..).unwrap_or_default()) {
             (b"id", []) => out.integer(i64::try_from(self.connection_id).unwrap_or(i64::MAX)),
-            (b"setname", [name]) => match self.set_name(name) {
-                Ok(()) => out.simple("OK"),
-                Err(error) => out.error(error),
-            },
+            (b"setname", [name]) => confirm(self.set_name(name), out),
             (b"getname", []) if self.client_name.is_empty() => out.null(),
             (b"getname", []) => out.bulk(&self.client_name),
             (b"setinfo", [_, _]) => out.simple("OK"),
@@ -107,8 +92,7 @@ impl ServerCommands {
         if name.len() > NAME_BYTES_MAX || !name.iter().all(u8::is_ascii_graphic) {
             return Err("ERR Client names cannot contain spaces, newlines or special characters.");
         }
-        // A copy, so that the name does not keep the whole read buffer alive.
-        self.client_name = Bytes::copy_from_slice(name);
+        self.client_name = name.clone();
         Ok(())
     }
 
@@ -224,6 +208,13 @@ fn config(arguments: &[Bytes], out: &mut ReplyBuffer) {
     for (name, value) in found {
         out.bulk(name.as_bytes());
         out.bulk(value.as_bytes());
+    }
+}
+
+fn confirm(result: Result<(), &str>, out: &mut ReplyBuffer) {
+    match result {
+        Ok(()) => out.simple("OK"),
+        Err(error) => out.error(error),
     }
 }
 
