@@ -333,7 +333,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
                 .replica
                 .next_reply_if(|request| self.clients.awaits(request) || self.local_requests.awaits(request))
         {
-            sent_bytes = sent_bytes.saturating_add(self.send_reply(reply).max(REPLY_BYTES_MIN));
+            sent_bytes = sent_bytes.saturating_add(self.send_reply(reply));
         }
         if sent_bytes >= REPLY_BYTES_PER_ITERATION {
             self.waker.wake();
@@ -383,9 +383,6 @@ fn malformed(error: impl std::fmt::Display) -> CloseReason {
 
 /// More replies wait for the next iteration, so that they do not delay heartbeats (fault P4).
 const REPLY_BYTES_PER_ITERATION: usize = 4 << 20;
-
-/// A shorter reply counts as this size, because it may need a system call of its own.
-const REPLY_BYTES_MIN: usize = 8 << 10;
 
 /// The last block may exceed this size, but the response still fits into a frame.
 pub(crate) const BLOCKS_RESPONSE_BYTES: usize = 512 << 10;

@@ -8,7 +8,7 @@ use raft_core::{Body, Configuration, Heartbeat, LogIndex, MemStorage, Message, N
 use raft_kv::{KvMachine, Query};
 use raft_net_tcp::frame::{self, FrameKind, FrameReader};
 use raft_net_tcp::handshake::{HandshakeError, HandshakeRefusal, Role};
-use raft_net_tcp::protocol::{CloseReason, RequestBody};
+use raft_net_tcp::protocol::{CloseReason, RequestBody, ResponseBody};
 use raft_net_tcp::{
     BindError, ClientConnection, ClientError, ConnectionError, Identity, Notice, RequestError, Server, ServerConfig,
     Waker,
@@ -158,7 +158,7 @@ async fn n5_requests_beyond_the_limit_of_a_connection_are_refused() {
     let mut connection = cluster.connect(NodeId(1), 7001).await;
     send(&mut connection, &[RequestBody::Query(b"")]).await;
     let response = connection.receive().await.unwrap();
-    assert_eq!(response.body, raft_net_tcp::protocol::ResponseBody::Refused(raft_core::Refusal::Overloaded));
+    assert_eq!(response.body, ResponseBody::Refused(raft_core::Refusal::Overloaded));
 }
 
 #[tokio::test]
@@ -239,4 +239,28 @@ fn the_error_for_a_port_in_use_contains_the_port() {
     let error = Server::bind(config, storage, KvMachine::default(), Waker::new(), |_| {}).err().unwrap();
     assert!(matches!(error, BindError::AddressInUse { address: named } if named == address));
     assert!(error.to_string().contains(&format!("port {}", address.port())), "{error}");
+}
+
+#[tokio::test]
+async fn n5_pipelined_writes_do_not_starve_a_query() {
+    const IN_FLIGHT: usize = 8192;
+    let cluster = Cluster::tuned(1, |config| config.connections.requests_max = 2 * IN_FLIGHT);
+    let mut connection = cluster.connect(cluster.leader().await, 7001).await;
+    for _ in 0..IN_FLIGHT {
+        connection.enqueue(RequestBody::Submit(b"write")).unwrap();
+    }
+    let (query, mut writes) = (connection.enqueue(RequestBody::Query(b"")).unwrap(), 0);
+    while writes < 4 * IN_FLIGHT {
+        connection.flush().await.unwrap();
+        let mut next = Some(connection.receive().await.unwrap());
+        while let Some(response) = next {
+            if response.number == query {
+                return assert!(matches!(response.body, ResponseBody::Answered { .. }), "{response:?}");
+            }
+            writes += 1;
+            connection.enqueue(RequestBody::Submit(b"write")).unwrap();
+            next = connection.received().unwrap();
+        }
+    }
+    panic!("the query still waits after {writes} writes");
 }
