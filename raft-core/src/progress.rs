@@ -14,7 +14,8 @@
 //! ```
 //!
 //! A rejection makes the leader send all appends in flight again. On a network that loses or reorders messages, a large
-//! window would therefore waste bandwidth. As in TCP, a rejection halves the window, and each acknowledgement grows it.
+//! window would therefore waste bandwidth. As in TCP, a rejection limits the window to half of the appends in flight, and
+//! each acknowledgement adds one.
 //!
 //! Invariants: `match_index < next_index`. `match_index` never decreases, unless another disk responds under the
 //! follower's id, or the follower reports that it has lost entries. Appends in flight end after `match_index` and before `next_index`.

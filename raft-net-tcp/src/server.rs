@@ -278,7 +278,7 @@ async fn run_event_loop<S: Storage, M: StateMachine>(hub: SharedHub<S, M>) {
     let waker = hub.borrow().waker.clone();
     let mut woken = pin!(waker.woken());
     let mut delay = pin!(sleep(Duration::ZERO));
-    // Reads all sockets that are ready before each iteration, so that their requests share one disk write.
+    // Lets the ready tasks read their sockets before each iteration, so that their requests share one disk write.
     let mut other_tasks = pin!(yield_now());
     poll_fn(|context| {
         ready!(other_tasks.as_mut().poll(context));
@@ -407,6 +407,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 mod tests {
     use raft_core::{Configuration, MemStorage, NodeId};
     use raft_kv::KvMachine;
+    use tokio::sync::mpsc;
 
     use super::*;
 

@@ -51,6 +51,7 @@ pub(crate) enum ProtocolError {
 impl RespParser {
     pub(crate) fn read_buffer(&mut self) -> &mut BytesMut {
         shrink(&mut self.bytes);
+        self.words.shrink_to(KEPT_WORDS_MAX);
         self.bytes.reserve(READ_BYTES);
         &mut self.bytes
     }
@@ -146,6 +147,9 @@ pub(super) const WORD_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// Bytes per command, including lengths and line ends.
 const COMMAND_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + (64 << 10);
+
+/// An idle connection keeps memory for this number of words.
+const KEPT_WORDS_MAX: usize = 16;
 
 const LINE_BYTES_MAX: usize = 64 << 10;
 
