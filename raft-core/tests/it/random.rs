@@ -135,7 +135,7 @@ fn slow_state_machines() -> impl Strategy<Value = RandomScript> {
         .prop_map(move |script| RandomScript(script.0.replace("expect recovery", &end)))
 }
 
-/// Divides the usual number of cases, 256 or `PROPTEST_CASES`, for tests with long cases.
+/// Divides the default of 256 cases, for tests with long cases. `PROPTEST_CASES` overrides the result, undivided.
 pub fn fewer_cases(divisor: u32) -> ProptestConfig {
     let config = ProptestConfig::default();
     ProptestConfig { cases: config.cases.div_ceil(divisor), ..config }
