@@ -33,28 +33,30 @@ fn committed_entries_do_not_count_towards_the_limit_of_uncommitted_bytes() {
 
 #[test]
 fn each_apply_action_is_limited_in_bytes() {
-    let mut cluster = Cluster::with_config(1, |config| config.max_apply_bytes = 100);
-    cluster.elect(1);
-    let payloads = (0..10).map(|_| Bytes::from(vec![7; 40])).collect();
-    cluster.sync = false;
-    cluster.step(1, Event::Propose(payloads));
-    let persisted = sync(&mut cluster);
-    let applies = |actions: &[Action]| -> Vec<(u64, u64)> {
-        let range = |action: &Action| match action {
-            Action::Apply { first, last } => Some((first.0, last.0)),
-            _ => None,
+    for limit in [100, 128] {
+        let mut cluster = Cluster::with_config(1, |config| config.max_apply_bytes = limit);
+        cluster.elect(1);
+        let payloads = (0..10).map(|_| Bytes::from(vec![7; 40])).collect();
+        cluster.sync = false;
+        cluster.step(1, Event::Propose(payloads));
+        let persisted = sync(&mut cluster);
+        let applies = |actions: &[Action]| -> Vec<(u64, u64)> {
+            let range = |action: &Action| match action {
+                Action::Apply { first, last } => Some((first.0, last.0)),
+                _ => None,
+            };
+            actions.iter().filter_map(range).collect()
         };
-        actions.iter().filter_map(range).collect()
-    };
-    let mut actions = cluster.node_mut(1).step(Event::Persisted(persisted));
-    let mut next = 2;
-    while next <= 11 {
-        let [(first, last)] = applies(&actions)[..] else { panic!("expected one range: {actions:?}") };
-        assert_eq!((first, last), (next, next + 1), "each entry costs 64 bytes, so two reach the limit");
-        actions = cluster.node_mut(1).step(Event::Applied(LogIndex(last)));
-        next = last + 1;
+        let mut actions = cluster.node_mut(1).step(Event::Persisted(persisted));
+        let mut next = 2;
+        while next <= 11 {
+            let [(first, last)] = applies(&actions)[..] else { panic!("expected one range: {actions:?}") };
+            assert_eq!((first, last), (next, next + 1), "each entry costs 64 bytes, so two reach the limit");
+            actions = cluster.node_mut(1).step(Event::Applied(LogIndex(last)));
+            next = last + 1;
+        }
+        assert_eq!(applies(&actions), []);
     }
-    assert_eq!(applies(&actions), []);
 }
 
 #[test]
@@ -75,14 +77,6 @@ fn an_apply_action_ends_at_the_limit_or_at_the_commit_index() {
     }
     assert!(seen.iter().all(|entries| *entries <= 2), "each entry costs 64 bytes: {seen:?}");
     assert!((1..=3).all(|id| cluster.node(id).last_applied() <= cluster.node(1).commit_index()));
-    let mut alone = Cluster::with_config(1, |config| config.max_apply_bytes = 128);
-    alone.elect(1);
-    let payloads = (0..4).map(|_| Bytes::from(vec![7; 40])).collect();
-    alone.sync = false;
-    alone.step(1, Event::Propose(payloads));
-    let persisted = sync(&mut alone);
-    let actions = alone.node_mut(1).step(Event::Persisted(persisted));
-    assert!(actions.contains(&Action::Apply { first: LogIndex(2), last: LogIndex(3) }), "exactly 128: {actions:?}");
 }
 
 #[test]

@@ -1190,10 +1190,13 @@ fn s7_figure_13_a_log_without_the_last_included_entry_is_discarded() {
 /// snapshot.
 #[test]
 fn s7_figure_13_entries_after_the_last_included_entry_are_retained() {
-    let mut solo = SingleNode::follower(&[1, 1, 2, 2, 2], 1);
-    let actions = solo.step(install(&meta(3, 2), 0, "state", true));
-    assert!(sent_to(&actions, 2).contains(&accepted(3)), "{actions:?}");
-    assert_eq!((solo.terms(), solo.node.commit_index()), (vec![1, 1, 2, 2, 2], LogIndex(3)));
+    for done in [true, false] {
+        let mut solo = SingleNode::follower(&[1, 1, 2, 2, 2], 1);
+        let actions = solo.step(install(&meta(3, 2), 0, "state", done));
+        assert!(sent_to(&actions, 2).contains(&accepted(3)), "{actions:?}");
+        assert_eq!((solo.terms(), solo.node.commit_index()), (vec![1, 1, 2, 2, 2], LogIndex(3)));
+        assert_eq!((solo.node.last_applied(), solo.node.status().receiving), (LogIndex(3), None));
+    }
 }
 
 /// Figure 13, receiver 1: "Reply immediately if term < currentTerm."

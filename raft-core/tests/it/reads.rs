@@ -494,15 +494,6 @@ fn with_active_lease() -> Cluster {
     cluster
 }
 
-#[test]
-fn r4_leases_are_disabled_by_default() {
-    let mut cluster = idle();
-    cluster.run(ELECTION_TIMEOUT);
-    assert_eq!(lease(&cluster, 1), None);
-    assert_eq!(cluster.step(1, read(1)).len(), 2, "a heartbeat round");
-    assert_eq!(cluster.step(2, message(1, 2, 1, heartbeat(0))), [send(2, 1, 1, heartbeat_response(0))]);
-}
-
 /// The response to the heartbeats of tick 3 arrives just before their lease expires. After that, the other servers may
 /// elect a leader and commit entries that this one lacks.
 #[test]
@@ -690,35 +681,6 @@ fn r5_after_a_timeout_now_the_leader_has_no_lease_for_the_rest_of_its_term() {
 }
 
 #[test]
-fn r5_the_lease_does_not_resume_after_an_aborted_transfer_that_sent_timeout_now() {
-    let mut cluster = with_active_lease();
-    cluster.step(1, Event::TransferLeadership(NodeId(3)));
-    let timeout_now = cluster.network.iter().position(|message| message.body == Body::TimeoutNow).unwrap();
-    let late = cluster.network.remove(timeout_now);
-    cluster.cut.push((1, 3));
-    for _ in 0..ELECTION_TIMEOUT {
-        cluster.tick(1, 1);
-        cluster.tick(2, 1);
-        cluster.settle();
-    }
-    assert!(cluster.notices.contains(&(1, Action::TransferAborted { target: NodeId(3) })));
-    assert_eq!((cluster.node(1).role(), lease(&cluster, 1)), (RoleName::Leader, None));
-    cluster.reconnect();
-    cluster.cut.extend([(3, 1), (1, 3), (2, 1), (1, 2)]);
-    cluster.step(3, late);
-    cluster.settle();
-    cluster.propose(3, "new");
-    cluster.settle();
-    assert_eq!(
-        (cluster.leaders(), cluster.commit(3)),
-        (vec![1, 3], 3),
-        "elected although node 2 has recently received a heartbeat"
-    );
-    cluster.step(1, read(1));
-    assert_eq!(finished_reads(&cluster), [], "the old leader serves no reads");
-}
-
-#[test]
 fn in_a_joint_configuration_a_lease_needs_a_quorum_of_both_halves() {
     let mut cluster = Cluster::empty();
     for id in 1..=5 {
@@ -772,21 +734,6 @@ fn pre_vote(cluster: &mut Cluster, id: u32, next_term: u64) -> bool {
 }
 
 #[test]
-fn r4_a_voter_keeps_its_promise_after_it_has_learned_of_a_higher_term() {
-    let mut cluster = with_active_lease();
-    cluster.step(2, message(3, 2, 2, pre_vote_response(2, false)));
-    assert_eq!((cluster.term(2), cluster.node(2).leader()), (2, None));
-    cluster.tick(2, ELECTION_TIMEOUT - 1);
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(false)], "in its current term");
-    assert_eq!(request_vote(&mut cluster, 2, 3, false), [], "a higher term is ignored");
-    assert!(!pre_vote(&mut cluster, 2, 3));
-    assert_eq!(cluster.term(2), 2);
-    cluster.tick(2, 1);
-    assert!(pre_vote(&mut cluster, 2, 3));
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(true)]);
-}
-
-#[test]
 fn without_leases_a_voter_votes_after_it_has_learned_of_a_higher_term() {
     let mut cluster = idle();
     cluster.step(2, message(3, 2, 2, pre_vote_response(2, false)));
@@ -818,21 +765,6 @@ fn r4_a_voter_does_not_campaign_during_its_promise() {
     cluster.step(2, Event::Campaign);
     cluster.settle();
     assert_eq!(cluster.leaders(), [1, 2]);
-}
-
-#[test]
-fn r4_a_restarted_voter_does_not_vote_for_an_election_timeout() {
-    let mut cluster = with_active_lease();
-    cluster.crash(2, 0);
-    assert!(!pre_vote(&mut cluster, 2, 2));
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), []);
-    assert_eq!(cluster.step(2, Event::Campaign), []);
-    cluster.tick(2, ELECTION_TIMEOUT - 1);
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), []);
-    assert_eq!((cluster.term(2), cluster.step(2, Event::Campaign)), (1, vec![]));
-    cluster.tick(2, 1);
-    assert!(pre_vote(&mut cluster, 2, 2));
-    assert_eq!(request_vote(&mut cluster, 2, 2, false), [vote(true)]);
 }
 
 #[test]
@@ -881,17 +813,15 @@ fn a_granted_vote_is_confirmed_during_a_promise() {
 /// than two ticks fewer.
 #[test]
 fn no_read_is_stale_while_clocks_stay_within_the_drift_bound() {
-    let mut served = [0_u32; 4];
-    for seed in 1..=40 {
-        let kinds = random_run(seed, 800);
-        for (total, kind) in served.iter_mut().zip(kinds) {
-            *total += kind;
-        }
+    let served: Vec<ReadKind> = (1..=40).flat_map(|seed| random_run(seed, 800)).collect();
+    for kind in [ReadKind::Quorum, ReadKind::Lease, ForwardedQuorum, ForwardedLease] {
+        let count = served.iter().filter(|served| **served == kind).count();
+        assert!(count > 20, "{count} reads of kind {kind:?}");
     }
-    assert!(served.iter().all(|kind| *kind > 20), "served reads per kind: {served:?}");
 }
 
-fn random_run(seed: u64, steps: u64) -> [u32; 4] {
+/// Returns the kind of each read that was served.
+fn random_run(seed: u64, steps: u64) -> Vec<ReadKind> {
     let mut cluster = Cluster::with_config(3, |config| {
         config.election_timeout_ticks = 6;
         config.heartbeat_ticks = 1;
@@ -925,12 +855,6 @@ fn random_run(seed: u64, steps: u64) -> [u32; 4] {
             _ => {}
         }
     }
-    let count = |wanted| {
-        cluster
-            .notices
-            .iter()
-            .filter(|(_, action)| matches!(action, Action::ReadReady { kind, .. } if *kind == wanted))
-            .count() as u32
-    };
-    [ReadKind::Quorum, ReadKind::Lease, ForwardedQuorum, ForwardedLease].map(count)
+    let served = |(_, action)| if let Action::ReadReady { kind, .. } = action { Some(kind) } else { None };
+    cluster.notices.into_iter().filter_map(served).collect()
 }

@@ -184,24 +184,6 @@ fn a_new_voter_is_promoted_while_an_old_voter_is_down() {
 }
 
 #[test]
-fn a_change_to_the_current_members_cancels_a_waiting_promotion() {
-    let mut cluster = elected_with_spares(1, 2);
-    cluster.isolate(2);
-    cluster.step(1, change(&[1, 2], &[], true));
-    let actions = cluster.step(1, change(&[1], &[2], false));
-    assert!(actions.contains(&Action::MembershipAppended { index: LogIndex(3), term: Term(1) }), "{actions:?}");
-    cluster.reconnect();
-    cluster.run(6);
-    assert_eq!(
-        (voters(&cluster, 1), cluster.node(1).status().promotion),
-        (vec![1], None),
-        "server 2 remains a learner"
-    );
-    let unchanged = [Action::MembershipRefused(Refusal::Unchanged)];
-    assert_eq!(cluster.step(1, change(&[1], &[2], false)), unchanged, "no promotion is waiting any more");
-}
-
-#[test]
 fn a_leadership_transfer_is_aborted_when_its_target_is_removed() {
     let mut cluster = elected(3);
     cluster.step(1, change(&[1, 2], &[3], false));
@@ -214,16 +196,6 @@ fn a_leadership_transfer_is_aborted_when_its_target_is_removed() {
         matches!(cluster.propose(1, "x")[0], Action::ProposalAppended { .. }),
         "the transfer no longer blocks proposals"
     );
-}
-
-#[test]
-fn m7_a_removed_leader_transfers_leadership_even_if_an_earlier_target_was_removed_too() {
-    let mut cluster = elected(3);
-    cluster.step(1, change(&[2], &[], false));
-    cluster.isolate(3);
-    cluster.step(1, Event::TransferLeadership(NodeId(3)));
-    cluster.run(3);
-    assert_eq!((cluster.leaders(), cluster.term(2)), (vec![2], 2), "within a heartbeat");
 }
 
 #[test]

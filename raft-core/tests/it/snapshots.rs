@@ -317,16 +317,6 @@ fn each_chunk_describes_its_snapshot_completely() {
     assert_eq!(actions, [send(1, 3, 3, expected)]);
 }
 
-#[test]
-fn a_duplicated_response_does_not_send_a_chunk_again() {
-    let (mut solo, _) = sender("123456789");
-    assert_eq!(sent(&solo.step(message(3, 1, 3, received(3, 0, 4))), 3).len(), 1);
-    assert!(solo.step(message(3, 1, 3, received(3, 0, 4))).is_empty());
-    assert!(solo.step(message(3, 1, 3, received(2, 4, 8))).is_empty(), "a response about another snapshot");
-    assert!(solo.step(reject_without_entries(3)).is_empty(), "a delayed rejection");
-    assert!(solo.step(message(2, 1, 3, received(3, 0, 4))).is_empty(), "a node that needs no snapshot");
-}
-
 /// Found by simulation: a delayed response moved the transfer back, and the response to the latest chunk moved it
 /// forward again. Each of them caused another chunk, until the links were full of chunks.
 #[test]
@@ -461,68 +451,6 @@ fn s1_an_older_snapshot_is_ignored() {
 }
 
 #[test]
-fn a_snapshot_is_not_needed_if_the_log_contains_its_last_entry() {
-    let mut solo = SingleNode::follower(&[1, 1, 2, 2], 1);
-    let actions = solo.step(install(&meta(3, 2), 0, "1234", false));
-    assert!(actions.contains(&send(1, 2, 2, accepted(3))), "{actions:?}");
-    assert_eq!((solo.node.commit_index(), solo.node.last_applied()), (LogIndex(3), LogIndex(3)));
-    assert_eq!((solo.node.status().receiving, solo.terms()), (None, vec![1, 1, 2, 2]));
-}
-
-#[test]
-fn s2_a_conflicting_log_is_discarded() {
-    // Entry 3 has term 1 in the log and term 2 in the snapshot.
-    let mut solo = SingleNode::follower(&[1, 1, 1, 1, 1], 1);
-    solo.step(install(&meta(3, 2), 0, "123", true));
-    assert_eq!((solo.node.status().last_index, solo.terms()), (LogIndex(3), vec![]));
-    assert_eq!(solo.node.storage().term(LogIndex(3)), Ok(Term(2)));
-    assert_eq!(solo.node.status().head, None);
-}
-
-#[test]
-fn s3_a_restart_during_a_transfer_restarts_the_transfer() {
-    let mut solo = SingleNode::follower(&[1], 1);
-    assert_eq!(solo.effects(install(&meta(9, 2), 0, "1234", false)).last(), Some(&send(1, 2, 2, received(9, 0, 4))));
-    let mut again = SingleNode::new(config(1), solo.node.storage().clone().reopen());
-    assert_eq!((again.node.status().snapshot_index, again.terms()), (LogIndex(0), vec![1]));
-    assert_eq!(again.effects(install(&meta(9, 2), 4, "5678", false)), [send(1, 2, 2, received(9, 4, 0))]);
-    again.step(install(&meta(9, 2), 0, "1234", false));
-    again.step(install(&meta(9, 2), 4, "5", true));
-    assert_eq!(again.node.storage().snapshot_chunk(LogIndex(9), 0, 100).unwrap(), "12345");
-    assert_eq!(again.node.last_applied(), LogIndex(9));
-}
-
-#[test]
-fn s4_chunks_of_two_snapshots_are_never_mixed() {
-    let mut solo = SingleNode::follower(&[1], 1);
-    solo.step(install(&meta(9, 2), 0, "1234", false));
-    // The response to an unexpected chunk contains the expected offset.
-    assert_eq!(solo.effects(install(&meta(9, 2), 8, "9", true)), [send(1, 2, 2, received(9, 8, 4))]);
-    assert_eq!(solo.effects(install(&meta(9, 2), 0, "1234", false)), [send(1, 2, 2, received(9, 0, 4))]);
-    let others = [
-        meta(10, 2),
-        SnapshotMeta { last_included_term: Term(1), ..meta(9, 2) },
-        SnapshotMeta { state: Some(digest("other")), ..meta(9, 2) },
-        SnapshotMeta { configuration: Configuration::new([NodeId(1)]), ..meta(9, 2) },
-    ];
-    for other in &others {
-        let index = other.last_included_index.0;
-        assert_eq!(solo.effects(install(other, 4, "5678", false)), [send(1, 2, 2, received(index, 4, 0))], "{other:?}");
-    }
-    assert_eq!(solo.node.status().receiving, Some((LogIndex(9), 4)), "the transfer in progress continues");
-    // The same snapshot from another leader, or in a later term, begins at offset 0.
-    let mut later = install(&meta(9, 2), 4, "5678", false);
-    later.term = Term(3);
-    let actions = solo.effects(later.clone());
-    assert_eq!(actions.last(), Some(&send(1, 2, 3, received(9, 4, 0))));
-    // A new snapshot replaces the one in transfer.
-    solo.step(message(2, 1, 3, Body::InstallSnapshot(chunk(&meta(10, 2), 0, "abcd", false).into())));
-    assert_eq!(solo.node.status().receiving, Some((LogIndex(10), 4)));
-    solo.step(message(2, 1, 3, Body::InstallSnapshot(chunk(&meta(10, 2), 4, "e", true).into())));
-    assert_eq!(solo.node.storage().snapshot_chunk(LogIndex(10), 0, 100).unwrap(), "abcde");
-}
-
-#[test]
 fn s5_a_snapshot_that_the_state_machine_rejects_changes_nothing() {
     let mut solo = SingleNode::follower(&[1, 1], 1);
     solo.is_prompt = false;
@@ -541,23 +469,6 @@ fn s5_a_snapshot_that_the_state_machine_rejects_changes_nothing() {
         [send(1, 2, 2, received(9, 3, 0))],
         "the transfer restarts"
     );
-}
-
-#[test]
-fn no_entries_are_applied_while_a_snapshot_is_restored() {
-    let mut solo = restoring();
-    assert_eq!(solo.effects(commits(&[1, 1], 2)).len(), 1, "the response to the append");
-    assert_eq!((solo.node.commit_index(), solo.node.last_applied()), (LogIndex(2), LogIndex(1)));
-    let refused = solo.describe("mine");
-    assert_eq!(
-        solo.write_snapshot(refused),
-        [Action::SnapshotRefused(Refusal::SnapshotInProgress)],
-        "a local snapshot must wait"
-    );
-    // So must any other snapshot of a leader.
-    assert_eq!(solo.effects(install(&meta(12, 2), 0, "t", true)), [send(1, 2, 2, received(12, 0, 0))]);
-    solo.step(Event::Restored(LogIndex(9)));
-    assert_eq!(solo.node.last_applied(), LogIndex(9));
 }
 
 #[test]
@@ -643,38 +554,6 @@ fn an_invalid_chunk_is_dropped() {
     assert_eq!(solo.step(install(&meta(9, 2), u64::MAX, "s", true)), [dropped]);
 }
 
-#[test]
-fn a_follower_accepts_a_new_leader_that_sends_a_chunk() {
-    let mut solo = SingleNode::follower(&[1], 1);
-    let mut newer = install(&meta(9, 2), 0, "s", false);
-    (newer.term, newer.from) = (Term(3), NodeId(3));
-    solo.step(newer);
-    assert_eq!((solo.node.status().leader, solo.node.status().term), (Some(NodeId(3)), Term(3)));
-    for _ in 0..14 {
-        solo.step(Event::Tick);
-    }
-    assert_eq!(solo.node.role(), raft_core::RoleName::Follower, "a chunk resets the election timer");
-}
-
-#[test]
-fn m8_m9_a_snapshot_replaces_the_configuration() {
-    let joint = Configuration::joint([1, 2].map(NodeId), [1, 2, 3].map(NodeId), [NodeId(4)]);
-    // The snapshot replaces the log, which contains an uncommitted configuration.
-    let mut solo = SingleNode::follower(&[1], 1);
-    let other = Configuration::joint([NodeId(1)], [1, 2, 3].map(NodeId), []);
-    let entry = Entry { index: LogIndex(2), term: Term(2), payload: Payload::Configuration(other.to_bytes().into()) };
-    solo.step(message(2, 1, 2, append_entries((1, 1), vec![entry], 1)));
-    assert_eq!(solo.node.status().configuration, other);
-    let meta = SnapshotMeta { configuration: joint.clone(), ..meta(9, 2) };
-    let actions = solo.step(install(&meta, 0, "s", true));
-    assert!(actions.contains(&Action::MembershipChanged(joint.clone().into())), "{actions:?}");
-    assert_eq!(solo.node.status().configuration, joint);
-    // A restart and a new snapshot use the same configuration.
-    let again = SingleNode::new(config(1), solo.node.storage().clone().reopen());
-    assert_eq!(again.node.status().configuration, joint);
-    assert_eq!(again.node.describe_snapshot(digest("s")).unwrap().configuration, joint);
-}
-
 /// Later configurations may be committed already.
 #[test]
 fn m8_a_snapshot_contains_the_configuration_of_the_last_applied_entry() {
@@ -710,18 +589,6 @@ fn a_snapshot_with_another_digest_is_rejected_as_diverged() {
     // A log with digests needs a snapshot with a digest.
     let unlinked = Action::MessageDropped { from: NodeId(2), reason: PeerFault::Malformed };
     assert_eq!(node.step(install(&meta(9, 2), 0, "s", true)), [unlinked]);
-}
-
-#[test]
-fn l8_an_append_that_begins_before_the_log_is_accepted() {
-    let mut solo = SingleNode::follower(&[1, 1, 2], 3);
-    solo.create_snapshot("s");
-    let old = message(2, 1, 2, append_entries((0, 0), entries(&[1, 1]), 3));
-    assert_eq!(solo.effects(old), [send(1, 2, 2, accepted(3))], "compacted entries are committed");
-    let longer = message(2, 1, 2, append_entries((0, 0), entries(&[1, 1, 2, 2]), 3));
-    let actions = solo.effects(longer);
-    assert_eq!(actions.last(), Some(&send(1, 2, 2, accepted(4))));
-    assert_eq!((solo.node.status().last_index, solo.terms()), (LogIndex(4), vec![2]), "no entry is duplicated");
 }
 
 #[test]

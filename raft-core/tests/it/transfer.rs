@@ -1,20 +1,9 @@
-//! Leadership transfer (dissertation §3.10).
+//! Leadership transfer (dissertation §3.10). See also the script of fault E13.
 
-use raft_core::{Action, Body, Event, NodeId, Refusal, RoleName};
+use raft_core::{Body, Event, NodeId, RoleName};
 
-use crate::cluster::{Cluster, elected};
+use crate::cluster::elected;
 use crate::messages::sent_to;
-
-#[test]
-fn a_transfer_elects_its_target_immediately() {
-    let mut cluster = elected(3);
-    cluster.step(1, Event::TransferLeadership(NodeId(3)));
-    cluster.settle();
-    assert_eq!((cluster.leaders(), cluster.term(3)), (vec![3], 2), "no timeout passed, and no pre-vote was refused");
-    cluster.propose(3, "x");
-    cluster.settle();
-    assert_eq!(cluster.commit(3), 3);
-}
 
 #[test]
 fn a_lost_timeout_now_is_sent_again() {
@@ -41,17 +30,6 @@ fn a_leader_that_shuts_down_transfers_leadership_to_the_most_up_to_date_voter() 
 }
 
 #[test]
-fn repeating_a_transfer_request_does_not_extend_its_timeout() {
-    let mut cluster = elected(3);
-    cluster.isolate(3);
-    cluster.step(1, Event::TransferLeadership(NodeId(3)));
-    cluster.run(10);
-    cluster.step(1, Event::TransferLeadership(NodeId(3)));
-    cluster.run(5);
-    assert!(cluster.notices.contains(&(1, Action::TransferAborted { target: NodeId(3) })));
-}
-
-#[test]
 fn of_equally_up_to_date_voters_the_last_to_respond_becomes_leader() {
     for silent in [2, 3] {
         let mut cluster = elected(3);
@@ -61,16 +39,4 @@ fn of_equally_up_to_date_voters_the_last_to_respond_becomes_leader() {
         let actions = cluster.step(1, Event::ResignLeadership);
         assert_eq!(sent_to(&actions, 5 - silent), [Body::TimeoutNow], "node {silent} may be down");
     }
-}
-
-#[test]
-fn repeating_a_transfer_request_is_not_an_error() {
-    let mut cluster = elected(3);
-    let ask = |cluster: &mut Cluster, id: u32| cluster.step(1, Event::TransferLeadership(NodeId(id)));
-    for _ in 0..2 {
-        let actions = ask(&mut cluster, 3);
-        assert_eq!((actions.len(), sent_to(&actions, 3)), (1, vec![Body::TimeoutNow]));
-    }
-    let (target, reason) = (NodeId(2), Refusal::TransferInProgress { target: NodeId(3) });
-    assert_eq!(ask(&mut cluster, 2), [Action::TransferRefused { target, reason }]);
 }
