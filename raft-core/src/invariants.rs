@@ -126,8 +126,7 @@ fn check_membership<S: Storage>(node: &Node<S>, leader: &Leader) -> Result<(), &
     // A list of all members would be allocated in each step.
     let mut members = current.voters().iter().chain(current.voters_outgoing()).chain(current.learners());
     let all_are_followers = members.all(|id| *id == node.config.id || leader.follower(*id).is_some());
-    let all_are_members =
-        leader.followers().iter().all(|(id, _)| current.is_voter(*id) || current.learners().contains(id));
+    let all_are_members = leader.followers().iter().all(|(id, _)| current.is_member(*id));
     // Configurations from before this leadership are the responsibility of earlier leaders.
     let previous = configurations.previous().filter(|_| configurations.index() >= leader.first_index);
     check([

@@ -5,9 +5,7 @@
 
 use core::cmp::Ordering;
 
-use crate::message::{
-    AppendEntriesResponse, Body, HeartbeatResponse, InstallSnapshotResponse, PreVoteResponse, RequestVoteResponse,
-};
+use crate::message::{AppendEntriesResponse, Body, HeartbeatResponse, InstallSnapshotResponse, RequestVoteResponse};
 use crate::node::Node;
 use crate::storage::Storage;
 use crate::types::{LogIndex, NodeId, Term};
@@ -54,10 +52,8 @@ impl<S: Storage> Node<S> {
             Body::AppendEntries(request) => {
                 let prev_log_index = request.prev_log_index;
                 let (hint_index, hint_term) = (LogIndex(0), Term(0));
-                Body::AppendEntriesResponse(
-                    own,
-                    AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term },
-                )
+                let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
+                Body::AppendEntriesResponse(own, response)
             }
             Body::InstallSnapshot(chunk) => {
                 let (last_included_index, offset) = (chunk.meta.last_included_index, chunk.offset);
@@ -68,10 +64,9 @@ impl<S: Storage> Node<S> {
             // R2).
             Body::Heartbeat(_) => Body::HeartbeatResponse(own, HeartbeatResponse { round: 0 }),
             Body::ReadIndex(request) => Body::ReadIndexResponse(request.refused()),
-            Body::PreVote(request) => {
-                Body::PreVoteResponse(own, PreVoteResponse { next_term: request.next_term, vote_granted: false })
-            }
-            Body::PreVoteResponse(_, _)
+            // These need no response. A pre-vote never gets here, because its term is not compared.
+            Body::PreVote(_)
+            | Body::PreVoteResponse(_, _)
             | Body::RequestVoteResponse(_, _)
             | Body::AppendEntriesResponse(_, _)
             | Body::HeartbeatResponse(_, _)

@@ -6,8 +6,7 @@
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 
-use crate::types::EntryMeta;
-use crate::types::{Digest, Entries, Entry, LogIndex};
+use crate::types::{Digest, Entries, Entry, EntryMeta, LogIndex};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct EntryCache {

@@ -149,13 +149,8 @@ mod tests {
     fn rejected(peer: u32, index: u64) -> Message {
         let (hint_index, hint_term) = (LogIndex(0), Term(0));
         let prev_log_index = LogIndex(index);
-        to(
-            peer,
-            Body::AppendEntriesResponse(
-                Incarnation::UNKNOWN,
-                AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term },
-            ),
-        )
+        let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
+        to(peer, Body::AppendEntriesResponse(Incarnation::UNKNOWN, response))
     }
 
     fn heartbeat_response(peer: u32, round: u64) -> Message {

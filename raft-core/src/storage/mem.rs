@@ -13,8 +13,7 @@ use crate::action::{HardState, Write, WriteOp};
 use crate::error::StorageError;
 use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::quorum::Configuration;
-use crate::types::EntryMeta;
-use crate::types::{Digest, Entries, Entry, Incarnation, LogIndex, Term, WriteId};
+use crate::types::{Digest, Entries, Entry, EntryMeta, Incarnation, LogIndex, Term, WriteId};
 
 /// A storage in memory. Writes are durable immediately: [`reopen`](Self::reopen) keeps them.
 #[derive(Clone, Debug)]

@@ -14,8 +14,7 @@ use crate::action::{HardState, WriteOp};
 use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::quorum::Configuration;
 use crate::storage::{Snapshot, Storage};
-use crate::types::EntryMeta;
-use crate::types::{Digest, Entry, LogIndex, NodeId, Payload, Term};
+use crate::types::{Digest, Entry, EntryMeta, LogIndex, NodeId, Payload, Term};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ExpectedState {
