@@ -73,7 +73,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             RunPhase::Leader { .. } => {
                 self.transfer_to_broken()?;
                 self.workload.finish();
-                self.phase = RunPhase::Pending(now + self.operation_timeout());
+                self.phase = RunPhase::Pending(now + OPERATION_TIMEOUT);
             }
             RunPhase::Pending(until) => {
                 if self.have_ended(until, "earlier operations")? {
@@ -81,7 +81,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     for client in 1..=self.plan.shape.clients {
                         self.wake_at(client, now);
                     }
-                    self.phase = RunPhase::Last(now + self.operation_timeout());
+                    self.phase = RunPhase::Last(now + OPERATION_TIMEOUT);
                 }
             }
             RunPhase::Last(until) => {
@@ -106,15 +106,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         Ok(())
     }
 
-    /// Ten times the longest election timeout, which grows with the latency of the disks.
+    /// Ten times the longest election timeout, which grows with the latency of the disks. The disks are fast again,
+    /// but a server keeps its long timeout until it has measured another write.
     fn election_deadline(&self) -> Time {
         let shape = &self.plan.shape;
         let election = shape.tick.times(u64::from(shape.election_ticks));
         election.max(shape.disk.sync_min.times(2)).times(20)
-    }
-
-    fn operation_timeout(&self) -> Time {
-        OPERATION_TIMEOUT + self.plan.shape.disk.sync_min.times(100)
     }
 
     fn is_broken(&self, id: NodeId) -> bool {
@@ -124,7 +121,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     fn have_ended(&self, until: Time, operations: &str) -> Result<bool, Failure> {
         let pending = self.workload.pending();
         if pending > 0 && self.now >= until {
-            let timeout = self.operation_timeout().as_secs_f64();
+            let timeout = OPERATION_TIMEOUT.as_secs_f64();
             let what = format!("{pending} {operations} have no reply {timeout} s after the faults ended");
             return Err(Failure::new("healing", what));
         }

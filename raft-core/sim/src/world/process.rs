@@ -174,8 +174,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             process.is_syncing = true;
             let shape = &self.plan.shape.disk;
             // After the faults all disks are fast, so that a server far behind catches up in time.
-            let most = if self.phase.has_faults() { shape.sync_mean } else { Time::micros(500) };
-            let (min, mean) = (shape.sync_min.min(most), shape.sync_mean.min(most));
+            let limited = |time: Time| if self.phase.has_faults() { time } else { time.min(Time::micros(500)) };
+            let (min, mean) = (limited(shape.sync_min), limited(shape.sync_mean));
             let normal = exponential(&mut self.disk_rng, min, mean);
             // A disk is slow only until the faults end.
             let until_healed = self.plan.shape.duration - self.now;

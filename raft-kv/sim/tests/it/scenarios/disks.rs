@@ -194,6 +194,22 @@ fn e14_a_leader_with_a_stuck_disk_is_replaced() {
 }
 
 #[test]
+fn e15_disks_slower_than_the_election_timeout_only_delay_writes() {
+    let sync = Time::millis(500);
+    for voters in [1, 3] {
+        let mut plan = world(voters);
+        plan.shape.disk.sync_min = sync;
+        let healed = plan.shape.duration;
+        let observed = run(plan);
+        let leader = observed.leader_at(healed);
+        let first = observed.commits_after(leader, Time::ZERO).expect("nothing was committed");
+        assert!(first >= sync.times(2), "the vote and the first entry were durable after only {first} s");
+        assert!(observed.commits_between(leader, first, healed) > 5, "writes do not continue");
+        assert_eq!(observed.leaders().len(), 1, "the leader was replaced");
+    }
+}
+
+#[test]
 fn d5_nothing_is_acknowledged_before_it_is_durable() {
     let stuck = |plan: RunPlan, id| {
         plan.with(Time::secs(3), InjectedFault::StuckDisk { target: server(id), lasts: Time::secs(2) })
