@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use raft_core::{
-    Configuration, Entry, HardState, LogIndex, MemStorage, Payload, SnapshotMeta, Storage, StorageError, Term, Write,
-    WriteId, WriteOp,
+    Bytes, Configuration, Digest, Entry, HardState, LogIndex, MemStorage, Payload, SnapshotMeta, Storage, StorageError,
+    Term, Write, WriteId, WriteOp,
 };
 
 use crate::Defect;
@@ -97,30 +97,19 @@ impl fmt::Debug for ModelDisk {
 }
 
 impl Storage for ModelDisk {
-    fn hard_state(&self) -> Result<HardState, StorageError> {
-        self.live.hard_state()
+    delegate::delegate! {
+        to self.live {
+            fn hard_state(&self) -> Result<HardState, StorageError>;
+            fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
+            fn first_index(&self) -> LogIndex;
+            fn last_index(&self) -> LogIndex;
+            fn snapshot_chunk(&self, index: LogIndex, offset: u64, bytes: usize) -> Result<Bytes, StorageError>;
+            fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
+            fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError>;
+            fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError>;
+        }
     }
-    fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
-        self.live.snapshot_meta()
-    }
-    fn first_index(&self) -> LogIndex {
-        self.live.first_index()
-    }
-    fn last_index(&self) -> LogIndex {
-        self.live.last_index()
-    }
-    fn snapshot_chunk(&self, index: LogIndex, offset: u64, bytes: usize) -> Result<raft_core::Bytes, StorageError> {
-        self.live.snapshot_chunk(index, offset, bytes)
-    }
-    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        self.live.term(index)
-    }
-    fn digest(&self, index: LogIndex) -> Result<Option<raft_core::Digest>, StorageError> {
-        self.live.digest(index)
-    }
-    fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
-        self.live.entries(first, last, max_bytes)
-    }
+
     fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError> {
         if self.forgets_configurations { Ok(Vec::new()) } else { self.live.configurations() }
     }

@@ -238,37 +238,21 @@ impl SimulatedDisk for SimStorage {
 }
 
 impl Storage for SimStorage {
-    fn hard_state(&self) -> Result<HardState, StorageError> {
-        self.written().hard_state()
-    }
-
-    fn incarnation(&self) -> Incarnation {
-        self.written().incarnation()
-    }
-
-    fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
-        self.written().snapshot_meta()
-    }
-
-    fn first_index(&self) -> LogIndex {
-        self.written().first_index()
-    }
-
-    fn last_index(&self) -> LogIndex {
-        self.written().last_index()
+    delegate::delegate! {
+        to self.written() {
+            fn hard_state(&self) -> Result<HardState, StorageError>;
+            fn incarnation(&self) -> Incarnation;
+            fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
+            fn first_index(&self) -> LogIndex;
+            fn last_index(&self) -> LogIndex;
+            fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
+            fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError>;
+        }
     }
 
     fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
         self.device.borrow().check_reads()?;
         self.written().snapshot_chunk(index, offset, max_bytes)
-    }
-
-    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        self.written().term(index)
-    }
-
-    fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError> {
-        self.written().digest(index)
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {

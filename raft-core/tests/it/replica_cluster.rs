@@ -69,32 +69,19 @@ impl ControlledStorage {
 }
 
 impl Storage for ControlledStorage {
-    fn hard_state(&self) -> Result<HardState, StorageError> {
-        self.inner.hard_state()
-    }
-    fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
-        self.inner.snapshot_meta()
-    }
-    fn first_index(&self) -> LogIndex {
-        self.inner.first_index()
+    delegate::delegate! {
+        to self.inner {
+            fn hard_state(&self) -> Result<HardState, StorageError>;
+            fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
+            fn first_index(&self) -> LogIndex;
+            fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError>;
+            fn last_index(&self) -> LogIndex;
+            fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
+            fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError>;
+            fn entries(&self, a: LogIndex, b: LogIndex, max: usize) -> Result<Vec<Entry>, StorageError>;
+        }
     }
 
-    fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
-        self.inner.snapshot_chunk(index, offset, max_bytes)
-    }
-
-    fn last_index(&self) -> LogIndex {
-        self.inner.last_index()
-    }
-    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        self.inner.term(index)
-    }
-    fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError> {
-        self.inner.digest(index)
-    }
-    fn entries(&self, a: LogIndex, b: LogIndex, max: usize) -> Result<Vec<Entry>, StorageError> {
-        self.inner.entries(a, b, max)
-    }
     fn has_free_space(&self) -> bool {
         !self.is_full
     }

@@ -275,20 +275,15 @@ impl SimulatedDisk for SimDisk {
 }
 
 impl Disk for SimDisk {
-    fn place(&self) -> String {
-        self.device.borrow().files.place()
-    }
-
-    fn files(&self) -> Vec<String> {
-        self.device.borrow().files.files()
-    }
-
-    fn holds(&self, file: &str) -> bool {
-        self.device.borrow().files.holds(file)
-    }
-
-    fn len(&self, file: &str) -> Result<u64, DiskError> {
-        self.device.borrow().files.len(file)
+    delegate::delegate! {
+        to self.device.borrow().files {
+            fn place(&self) -> String;
+            fn files(&self) -> Vec<String>;
+            fn holds(&self, file: &str) -> bool;
+            fn len(&self, file: &str) -> Result<u64, DiskError>;
+            fn lacks_space(&self) -> bool;
+            fn has_space_for(&self, bytes: u64) -> bool;
+        }
     }
 
     /// Refuses to read bytes that this run wrote and that are not durable (contract 4).
@@ -336,14 +331,6 @@ impl Disk for SimDisk {
         let mut device = self.device.borrow_mut();
         device.unreserved_len = device.files.len(file).unwrap_or(0);
         device.files.reserve(file, len);
-    }
-
-    fn lacks_space(&self) -> bool {
-        self.device.borrow().files.lacks_space()
-    }
-
-    fn has_space_for(&self, bytes: u64) -> bool {
-        self.device.borrow().files.has_space_for(bytes)
     }
 
     fn settle(&mut self, changes: &[FileOperation<'_>]) -> Result<(), DiskError> {

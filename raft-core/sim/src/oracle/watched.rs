@@ -53,48 +53,22 @@ impl<M> WatchedMachine<M> {
 }
 
 impl<S: Storage> Storage for WatchedStorage<S> {
-    fn hard_state(&self) -> Result<HardState, StorageError> {
-        self.inner.hard_state()
-    }
-
-    fn incarnation(&self) -> Incarnation {
-        self.inner.incarnation()
-    }
-
-    fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
-        self.inner.snapshot_meta()
-    }
-
-    fn first_index(&self) -> LogIndex {
-        self.inner.first_index()
-    }
-
-    fn last_index(&self) -> LogIndex {
-        self.inner.last_index()
-    }
-
-    fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
-        self.inner.snapshot_chunk(index, offset, max_bytes)
-    }
-
-    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        self.inner.term(index)
-    }
-
-    fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError> {
-        self.inner.digest(index)
-    }
-
-    fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
-        self.inner.entries(first, last, max_bytes)
-    }
-
-    fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError> {
-        self.inner.configurations()
-    }
-
-    fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {
-        self.inner.link(prev, entry)
+    delegate::delegate! {
+        to self.inner {
+            fn hard_state(&self) -> Result<HardState, StorageError>;
+            fn incarnation(&self) -> Incarnation;
+            fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
+            fn first_index(&self) -> LogIndex;
+            fn last_index(&self) -> LogIndex;
+            fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError>;
+            fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
+            fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError>;
+            fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError>;
+            fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError>;
+            fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest>;
+            fn has_free_space(&self) -> bool;
+            fn has_space_for_snapshot(&self, bytes: u64) -> bool;
+        }
     }
 
     fn step_begins(&mut self, event: &Event) {
@@ -117,17 +91,19 @@ impl<S: Storage> Storage for WatchedStorage<S> {
         self.tap.borrow_mut().complete_writes(durable);
         Ok(durable)
     }
-
-    fn has_free_space(&self) -> bool {
-        self.inner.has_free_space()
-    }
-
-    fn has_space_for_snapshot(&self, bytes: u64) -> bool {
-        self.inner.has_space_for_snapshot(bytes)
-    }
 }
 
 impl<M: StateMachine> StateMachine for WatchedMachine<M> {
+    delegate::delegate! {
+        to self.inner {
+            fn query(&self, query: &[u8]) -> Bytes;
+            fn snapshot(&self) -> Vec<u8>;
+            fn begin_snapshot(&mut self) -> Bytes;
+            fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes>;
+            fn end_snapshot(&mut self);
+        }
+    }
+
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
         let stride = at.index.0 / STRIDE;
         if self.stride.is_some_and(|before| before != stride) {
@@ -140,30 +116,10 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
         reply
     }
 
-    fn query(&self, query: &[u8]) -> Bytes {
-        self.inner.query(query)
-    }
-
-    fn snapshot(&self) -> Vec<u8> {
-        self.inner.snapshot()
-    }
-
-    fn begin_snapshot(&mut self) -> Bytes {
-        self.inner.begin_snapshot()
-    }
-
-    fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
-        self.inner.next_snapshot_chunk(bytes)
-    }
-
     /// With an altered state, the digest must not be computed from the snapshot, which is correct.
     fn snapshot_digest(&self) -> Option<Digest> {
         let digest = self.inner.snapshot_digest();
         digest.or_else(|| self.tap.borrow().state.is_altered.then(|| self.inner.digest()))
-    }
-
-    fn end_snapshot(&mut self) {
-        self.inner.end_snapshot();
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {

@@ -42,20 +42,14 @@ impl TracedDisk {
 }
 
 impl Disk for TracedDisk {
-    fn place(&self) -> String {
-        self.mem.place()
-    }
-
-    fn files(&self) -> Vec<String> {
-        self.mem.files()
-    }
-
-    fn holds(&self, file: &str) -> bool {
-        self.mem.holds(file)
-    }
-
-    fn len(&self, file: &str) -> Result<u64, DiskError> {
-        self.mem.len(file)
+    delegate::delegate! {
+        to self.mem {
+            fn place(&self) -> String;
+            fn files(&self) -> Vec<String>;
+            fn holds(&self, file: &str) -> bool;
+            fn len(&self, file: &str) -> Result<u64, DiskError>;
+            fn reserve(&mut self, file: &str, len: u64);
+        }
     }
 
     fn read_at(&self, file: &str, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
@@ -84,10 +78,6 @@ impl Disk for TracedDisk {
         if self.spares == Spares::AtOnce {
             self.make_spare();
         }
-    }
-
-    fn reserve(&mut self, file: &str, len: u64) {
-        self.mem.reserve(file, len);
     }
 
     fn settle(&mut self, changes: &[FileOperation<'_>]) -> Result<(), DiskError> {

@@ -22,8 +22,15 @@ struct Watching {
 }
 
 impl Workload for Watching {
-    fn wake(&mut self, client: u32, io: &mut ClientContext<'_>) {
-        self.clients.wake(client, io);
+    delegate::delegate! {
+        to self.clients {
+            fn wake(&mut self, client: u32, io: &mut ClientContext<'_>);
+            fn finish(&mut self);
+            fn begin_last(&mut self);
+            fn pending(&self) -> usize;
+            fn completed(&self) -> u64;
+            fn check(&self) -> Result<(), String>;
+        }
     }
 
     fn receive_response(
@@ -50,26 +57,6 @@ impl Workload for Watching {
             seen.from_snapshot += usize::from(came_before && is_new_here);
         }
         self.clients.applied(server, at, command, reply)
-    }
-
-    fn finish(&mut self) {
-        self.clients.finish();
-    }
-
-    fn begin_last(&mut self) {
-        self.clients.begin_last();
-    }
-
-    fn pending(&self) -> usize {
-        self.clients.pending()
-    }
-
-    fn completed(&self) -> u64 {
-        self.clients.completed()
-    }
-
-    fn check(&self) -> Result<(), String> {
-        self.clients.check()
     }
 }
 
