@@ -192,16 +192,7 @@ fn read(path: &Path) -> Result<Vec<u8>, ChainError> {
 }
 
 fn from_hex(text: &str) -> Option<Digest> {
-    let mut digest = [0; 32];
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    if pairs.len() != digest.len() || !rest.is_empty() {
-        return None;
-    }
-    for (byte, pair) in digest.iter_mut().zip(pairs) {
-        let digits = std::str::from_utf8(pair).ok().filter(|digits| digits.chars().all(|c| c.is_ascii_hexdigit()))?;
-        *byte = u8::from_str_radix(digits, 16).ok()?;
-    }
-    Some(Digest(digest))
+    base16ct::mixed::decode_vec(text).ok()?.try_into().ok().map(Digest)
 }
 
 const PROGRESS_BLOCKS: u64 = 1024;

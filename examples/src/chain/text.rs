@@ -28,7 +28,7 @@ pub(super) fn json(block: &FoundBlock) -> Json {
     let (hash, prev_hash) = (block.hash.to_string(), block.prev_hash.map(|hash| hash.to_string()));
     merged(
         json!({ "height": block.height.0, "term": block.term.0, "kind": kind, "hash": hash, "prev_hash": prev_hash }),
-        content(block).unwrap_or_else(|| json!({ "payload": hex(&block.payload) })),
+        content(block).unwrap_or_else(|| json!({ "payload": base16ct::lower::encode_string(&block.payload) })),
     )
 }
 
@@ -94,10 +94,6 @@ fn operation_json(operation: &Operation) -> Json {
             json!({ "operation": "put_if", "key": key_text(key), "value": literal(&value.0), "exists": exists })
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

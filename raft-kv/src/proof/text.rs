@@ -1,5 +1,6 @@
 //! Serializes heads and proofs: in hexadecimal for text formats such as JSON, and as bytes for binary formats.
 
+use base16ct::lower as hex;
 use bytes::Bytes;
 use raft_core::{Digest, LogIndex, Term};
 use serde::de::Error as _;
@@ -69,7 +70,7 @@ mod digest {
             return Digest::deserialize(deserializer);
         }
         let text = String::deserialize(deserializer)?;
-        let bytes = from_hex(&text).and_then(|bytes| bytes.try_into().ok());
+        let bytes = hex::decode_vec(&text).ok().and_then(|bytes| bytes.try_into().ok());
         bytes
             .map(Digest)
             .ok_or_else(|| D::Error::custom(format!("not a hash of 64 lower-case hexadecimal digits: {text}")))
@@ -93,7 +94,7 @@ mod payload {
 
     pub(super) fn serialize<S: Serializer>(payload: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
-            serializer.serialize_str(&to_hex(payload))
+            serializer.serialize_str(&hex::encode_string(payload))
         } else {
             payload.serialize(serializer)
         }
@@ -103,24 +104,7 @@ mod payload {
         if !deserializer.is_human_readable() {
             return Bytes::deserialize(deserializer);
         }
-        let bytes = from_hex(&String::deserialize(deserializer)?).map(Bytes::from);
-        bytes.ok_or_else(|| D::Error::custom("the payload is not lower-case hexadecimal"))
+        let bytes = hex::decode_vec(String::deserialize(deserializer)?).map(Bytes::from);
+        bytes.map_err(|_| D::Error::custom("the payload is not lower-case hexadecimal"))
     }
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    let digit = |nibble: u8| char::from_digit(nibble.into(), 16);
-    bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(digit).collect()
-}
-
-/// Refuses upper-case digits.
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |digit: u8| match digit {
-        b'0'..=b'9' => Some(digit.wrapping_sub(b'0')),
-        b'a'..=b'f' => Some(digit.wrapping_sub(b'a').wrapping_add(10)),
-        _ => None,
-    };
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let byte = |[high, low]: &[u8; 2]| Some(digit(*high)? << 4 | digit(*low)?);
-    pairs.iter().map(byte).collect::<Option<Vec<u8>>>().filter(|_| rest.is_empty())
 }
