@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::quorum::Configuration;
 use crate::types::{Digest, Entries, EntryMeta, Incarnation, LogIndex, NodeId, Term};
 
+mod display;
+
 /// A message from one server to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {

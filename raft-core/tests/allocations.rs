@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use alloc_tracker::{Allocator, Session};
 use raft_core::suite::{BufferedStorage, Cluster, ClusterStorage, StepObserver};
-use raft_core::{Action, Body, Bytes, Config, Event, MemStorage, Node, NodeId, ReadId, Storage};
+use raft_core::{Action, Bytes, Config, Event, MemStorage, Node, NodeId, ReadId, Storage};
 
 #[global_allocator]
 static ALLOCATOR: Allocator<System> = Allocator::system();
@@ -98,21 +98,8 @@ fn round<S: ClusterStorage>(cluster: &mut MeasuredCluster<S>, number: u64) {
 
 /// The role of the node and the kind of the event.
 fn path(at: usize, event: &Event) -> String {
-    let what = match event {
-        Event::Message(message) => match message.body {
-            Body::AppendEntries(_) => "AppendEntries",
-            Body::AppendEntriesResponse(_, _) => "AppendEntriesResponse",
-            Body::Heartbeat(_) => "Heartbeat",
-            Body::HeartbeatResponse(_, _) => "HeartbeatResponse",
-            _ => "another message",
-        },
-        Event::Tick => "Tick",
-        Event::Propose(_) => "Propose",
-        Event::Read(_) => "Read",
-        Event::Persisted(_) => "Persisted",
-        Event::Applied(_) => "Applied",
-        _ => "another event",
-    };
+    let text = if let Event::Message(message) = event { message.body.to_string() } else { format!("{event:?}") };
+    let what = text.split([' ', '(']).next().unwrap();
     format!("{}: {what}", if at == 0 { "leader" } else { "follower" })
 }
 

@@ -14,7 +14,6 @@ mod words;
 
 pub use html::{HtmlTimeline, html};
 pub use timeline::{Timeline, timeline};
-pub use words::describe;
 
 /// An event and its time.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -23,7 +23,7 @@ use crate::plan::{FaultTarget, RunPlan};
 use crate::report::{Failure, Report};
 use crate::simulation::Simulation;
 use crate::time::{Rng, Time, rng};
-use crate::trace::{TraceEntry, TraceEvent, describe};
+use crate::trace::{TraceEntry, TraceEvent};
 use crate::workload::{Call, Workload};
 
 mod broken;
@@ -333,7 +333,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     fn send(&mut self, message: Message) {
         self.messages = self.messages.saturating_add(1);
         let (number, from, to, term) = (self.messages, message.from, message.to, message.term);
-        self.record(|| TraceEvent::Sent { message: number, from, to, term, words: describe(&message.body) });
+        self.record(|| TraceEvent::Sent { message: number, from, to, term, words: message.body.to_string() });
         self.transmit(number, Box::new(message));
     }
 

@@ -1,10 +1,8 @@
 //! Formats the steps of a replay: one line per event, state and action.
 
-use raft_core::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
 use raft_core::{
-    Action, AppendEntries, Body, Bytes, Commands, Configuration, Entry, Event, LogIndex, MembershipChange, Message,
-    Node, NodeId, Payload, ReadKind, ReadToken, SnapshotChunk, SnapshotMeta, StateDigest, StateReport, Storage,
-    WriteOp,
+    Action, Body, Bytes, Commands, Configuration, Entry, Event, LogIndex, MembershipChange, Message, Node, NodeId,
+    Payload, ReadKind, SnapshotChunk, SnapshotMeta, StateDigest, StateReport, Storage, WriteOp,
 };
 use raft_kv::recording::ReplayedStep;
 
@@ -108,51 +106,18 @@ fn action(action: &Action) -> String {
     }
 }
 
-fn content(message: &Message) -> String {
-    let body = match &message.body {
-        Body::PreVote(request) => format!(
-            "request pre-vote for term {}, last entry {} of term {}",
-            request.next_term, request.last_log_index, request.last_log_term
-        ),
-        Body::PreVoteResponse(_, response) => {
-            format!("pre-vote for term {} {}", response.next_term, granted_or_denied(response.vote_granted))
-        }
-        Body::RequestVote(request) => {
-            let transfer = if request.leadership_transfer { " for a leadership transfer" } else { "" };
-            format!("request vote{transfer}, last entry {} of term {}", request.last_log_index, request.last_log_term)
-        }
-        Body::RequestVoteResponse(_, response) => format!("vote {}", granted_or_denied(response.vote_granted)),
-        Body::AppendEntries(request) => append(request),
-        Body::AppendEntriesResponse(_, response) => match response {
-            Accepted { match_index } => format!("accepted up to {match_index}"),
-            Rejected { prev_log_index, hint_index, hint_term } => {
-                format!("rejected after {prev_log_index}, hint: {hint_index} of term {hint_term}")
-            }
-            Diverged { prev_log_index } => format!("the logs have different hashes at {prev_log_index}"),
-            EntriesLost { last_log_index } => format!("lost the entries after {last_log_index}"),
-            SnapshotRejected { last_included_index: index } => format!("cannot restore the snapshot of entry {index}"),
-        },
-        Body::Heartbeat(request) => format!("heartbeat {}, commit {}", request.round, request.leader_commit),
-        Body::HeartbeatResponse(_, response) => format!("response to heartbeat {}", response.round),
-        Body::InstallSnapshot(part) => format!("install {}", chunk(part)),
-        Body::InstallSnapshotResponse(_, response) => {
-            format!("received {} bytes of the snapshot of entry {}", response.next_offset, response.last_included_index)
-        }
-        Body::TimeoutNow => "start an election now".into(),
-        Body::ReadIndex(request) => format!("request the read index, {}", read_token(request.token)),
+/// The summary of a message, followed by the details that it omits.
+fn content(Message { term, body, .. }: &Message) -> String {
+    let details = match body {
+        Body::AppendEntries(request) if !request.entries.is_empty() => format!("; {}", entries_text(&request.entries)),
+        Body::InstallSnapshot(chunk) => format!("; members {}", chunk.meta.configuration),
+        Body::ReadIndex(request) => format!("; run {:x}", request.token.boot_id),
         Body::ReadIndexResponse(response) => {
-            let lease = if response.lease { " by lease" } else { "" };
-            let index = response.index.map_or_else(|| "refused".into(), |index| index.to_string());
-            format!("read index {index}{lease}, {}", read_token(response.token))
+            format!("{}; run {:x}", if response.lease { " by lease" } else { "" }, response.token.boot_id)
         }
-        Body::StateDigest(report) => state_report(report),
+        _ => String::new(),
     };
-    format!("[term {}] {body}", message.term)
-}
-
-fn append(request: &AppendEntries) -> String {
-    let AppendEntries { prev_log_index, prev_log_term, leader_commit, entries, .. } = request;
-    format!("append after {prev_log_index} of term {prev_log_term}: {}; commit {leader_commit}", entries_text(entries))
+    format!("[term {term}] {body}{details}")
 }
 
 fn operation(op: &WriteOp) -> String {
@@ -241,10 +206,6 @@ fn id(id: Option<NodeId>) -> String {
     id.map_or_else(|| "none".into(), |id| id.to_string())
 }
 
-fn read_token(token: ReadToken) -> String {
-    format!("request {} of run {:x}", token.sequence, token.boot_id)
-}
-
 const fn read_kind(kind: ReadKind) -> &'static str {
     match kind {
         ReadKind::Quorum => "by a quorum",
@@ -252,10 +213,6 @@ const fn read_kind(kind: ReadKind) -> &'static str {
         ReadKind::ForwardedQuorum => "by the leader's quorum",
         ReadKind::ForwardedLease => "by the leader's lease",
     }
-}
-
-const fn granted_or_denied(granted: bool) -> &'static str {
-    if granted { "granted" } else { "denied" }
 }
 
 fn truncated(mut text: String) -> String {
@@ -271,8 +228,8 @@ const TEXT_CHARS_MAX: usize = 160;
 #[cfg(test)]
 mod tests {
     use raft_core::{
-        Config, Digest, InstallSnapshotResponse, MemStorage, PeerFault, ReadId, ReadIndex, ReadIndexResponse, Refusal,
-        RequestVote, Term, Write, WriteId,
+        Config, Digest, InstallSnapshotResponse, MemStorage, PeerFault, ReadId, ReadIndex, ReadIndexResponse,
+        ReadToken, Refusal, Term, Write, WriteId,
     };
 
     use super::*;
@@ -305,24 +262,18 @@ mod tests {
         let refused = Action::TransferRefused { target, reason };
         assert_eq!(action(&refused), format!("leadership transfer to server 3 refused: {reason}"));
         assert_eq!(action(&Action::TransferAborted { target }), "leadership transfer to server 3 aborted");
-        assert_eq!(body(Body::TimeoutNow), "start an election now");
-        let vote = RequestVote {
-            last_log_index: LogIndex(9),
-            last_log_term: Term(3),
-            leadership_transfer: true,
-            voter: raft_core::Incarnation::UNKNOWN,
-        };
-        assert_eq!(body(Body::RequestVote(vote)), "request vote for a leadership transfer, last entry 9 of term 3");
+        assert_eq!(body(Body::TimeoutNow), "TimeoutNow");
     }
 
     #[test]
     fn reads_are_described() {
         let token = ReadToken { boot_id: 0xbeef, sequence: 7 };
-        assert_eq!(body(Body::ReadIndex(ReadIndex { token })), "request the read index, request 7 of run beef");
-        for (index, lease, expected) in [(None, false, "refused"), (Some(9), false, "9"), (Some(9), true, "9 by lease")]
+        assert_eq!(body(Body::ReadIndex(ReadIndex { token })), "ReadIndex request 7; run beef");
+        for (index, lease, expected) in
+            [(None, false, "refused"), (Some(9), false, "read at 9"), (Some(9), true, "read at 9 by lease")]
         {
             let response = ReadIndexResponse { token, index: index.map(LogIndex), lease };
-            let expected = format!("read index {expected}, request 7 of run beef");
+            let expected = format!("ReadIndexResponse request 7: {expected}; run beef");
             assert_eq!(body(Body::ReadIndexResponse(response)), expected);
         }
         let ready = Action::ReadReady { read: ReadId(3), index: LogIndex(9), kind: ReadKind::ForwardedLease };
@@ -348,10 +299,10 @@ mod tests {
         let last = format!("1 bytes at offset 4 (last chunk) of {snapshot}");
         assert_eq!(event(&Event::SnapshotChunk(chunk(true).into())), format!("created {last}"));
         let install = body(Body::InstallSnapshot(Box::new(chunk(false))));
-        assert_eq!(install, format!("install 1 bytes at offset 4 of {snapshot}"));
+        assert_eq!(install, "InstallSnapshot 9/3, 1 bytes at 4; members 1,4, learners 5");
         let response = InstallSnapshotResponse { last_included_index: LogIndex(9), offset: 0, next_offset: 5 };
         let response = Body::InstallSnapshotResponse(raft_core::Incarnation::UNKNOWN, response);
-        assert_eq!(body(response), "received 5 bytes of the snapshot of entry 9");
+        assert_eq!(body(response), "InstallSnapshotResponse 9, 5 bytes received");
         let install = |keep_from| WriteOp::InstallSnapshot { index: LogIndex(9), keep_from };
         for (op, expected) in [
             (WriteOp::SnapshotChunk(Box::new(chunk(true))), last.as_str()),
