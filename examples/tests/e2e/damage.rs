@@ -178,10 +178,9 @@ fn d12_a_log_that_is_deleted_while_its_server_runs_is_restored() {
 #[test]
 fn d2_a_block_that_is_damaged_while_its_server_runs_is_found_by_the_scrubber() {
     let mut cluster = cluster_with_writes();
-    let process = cluster.server(3).child.id();
     damage_block(&cluster, 3, 20);
     expect_remark(&cluster, 3, REPAIRED);
-    assert_eq!(cluster.server(3).child.id(), process);
+    assert!(cluster.server_mut(3).child.try_wait().unwrap().is_none(), "the repair needs no new process");
     let has_scrubbed = |status: &Value| status["remarks"].to_string().contains("no damage in");
     wait_until("every server to have scrubbed", || {
         let statuses = cluster.statuses();

@@ -70,6 +70,9 @@ pub(crate) fn read(log: &Log<impl Disk>) -> LogModel {
     let (model, last) = (LogModel::read(log).unwrap(), log.last_index());
     let blocks: Vec<_> = log.blocks(log.first_index()).map(Result::unwrap).collect();
     assert_eq!((blocks.len(), log.blocks(LogIndex(0)).next()), (model.blocks.len(), Some(Ok(genesis().block()))));
+    if log.first_index() == LogIndex(1) {
+        assert_eq!(log.blocks(LogIndex(0)).skip(1).collect::<Result<Vec<_>, _>>().as_ref(), Ok(&blocks));
+    }
     for ((entry, hash), block) in model.blocks.iter().zip(blocks) {
         assert!(block.is_intact() && block.hash == *hash, "{block}");
         assert_eq!(log.entries(entry.index, last, 1).unwrap(), std::slice::from_ref(entry));
