@@ -44,12 +44,10 @@ use sha2::{Digest as _, Sha256};
 use crate::block::Block;
 
 mod prover;
-mod sparse_tree;
 mod text;
 mod tree;
 
 pub use prover::{ChainSource, NoProof, Prover};
-pub use sparse_tree::SparseTree;
 pub use tree::Tree;
 
 /// Identifies a chain of blocks up to some height.

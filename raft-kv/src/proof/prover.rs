@@ -3,7 +3,8 @@
 use raft_core::{Digest, LogIndex, StorageError};
 use serde::{Deserialize, Serialize};
 
-use super::{BlockProof, ChainHead, PrefixProof, ProofError, SparseTree};
+use super::tree::BlockHashes;
+use super::{BlockProof, ChainHead, PrefixProof, ProofError, Tree};
 use crate::block::Block;
 
 /// The chain of blocks that proofs are created from.
@@ -24,9 +25,10 @@ pub trait ChainSource {
 /// proof.
 ///
 /// It includes only committed blocks, so its heads never become invalid.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Prover {
-    tree: SparseTree,
+    /// Stores only the nodes above runs of `RUN` blocks. A proof reads the hashes of at most two runs from the chain.
+    tree: Tree,
     /// A block that was removed before the tree included it. No proofs are possible then.
     gone: Option<LogIndex>,
 }
@@ -63,11 +65,17 @@ pub enum NoProof {
     },
 }
 
+impl Default for Prover {
+    fn default() -> Self {
+        Self { tree: Tree::keeping_from(RUN.ilog2()), gone: None }
+    }
+}
+
 impl Prover {
     /// Includes up to `max` more blocks, up to the height `committed`. Returns whether more remain.
     pub fn follow(&mut self, source: &dyn ChainSource, committed: LogIndex, max: usize) -> bool {
         for _ in 0..max {
-            let next = self.tree.next();
+            let next = LogIndex(self.tree.size());
             if next > committed || self.gone.is_some() {
                 return false;
             }
@@ -77,7 +85,7 @@ impl Prover {
                 Err(_) => return false,
             }
         }
-        self.gone.is_none() && self.tree.next() <= committed
+        self.gone.is_none() && LogIndex(self.tree.size()) <= committed
     }
 
     /// The head of the included blocks.
@@ -97,7 +105,11 @@ impl Prover {
     ) -> Result<BlockProof, NoProof> {
         self.check_included(head)?;
         let block = source.block(height).map_err(|error| source_error(height, &error))?;
-        self.tree.prove_block(&block, head, |height| source.hash(height).map_err(|error| source_error(height, &error)))
+        if height > head {
+            return Err(ProofError::NotInChain { height, head }.into());
+        }
+        let hashes = read_runs(source, height, head)?;
+        Ok(self.tree.prove_block_with(&block, &self.head_at(head, &hashes)?, &hashes)?)
     }
 
     /// Proves that the chain up to `newer` extends the chain up to `older`.
@@ -108,13 +120,29 @@ impl Prover {
         newer: LogIndex,
     ) -> Result<PrefixProof, NoProof> {
         self.check_included(newer)?;
-        self.tree.prove_prefix(older, newer, |height| source.hash(height).map_err(|error| source_error(height, &error)))
+        if older > newer {
+            return Err(ProofError::NotOlder { older, newer }.into());
+        }
+        let hashes = read_runs(source, older, newer)?;
+        Ok(self.tree.prove_prefix_with(&self.head_at(older, &hashes)?, &self.head_at(newer, &hashes)?, &hashes)?)
+    }
+
+    fn head_at(&self, height: LogIndex, hashes: &BlockHashes) -> Result<ChainHead, ProofError> {
+        self.tree.head_with(height, hashes).ok_or(ProofError::OtherChain { height })
     }
 
     fn check_included(&self, height: LogIndex) -> Result<(), NoProof> {
         let last = self.head()?.height;
         if height <= last { Ok(()) } else { Err(NoProof::NotYet { last: Some(last) }) }
     }
+}
+
+/// Reads the hashes of the runs that contain these two blocks, up to `last`.
+fn read_runs(source: &dyn ChainSource, earlier: LogIndex, last: LogIndex) -> Result<BlockHashes, NoProof> {
+    let [earlier_run, last_run] = [earlier, last].map(|height| height.0 - height.0 % RUN);
+    let heights = (earlier_run..last_run.min(earlier_run.saturating_add(RUN))).chain(last_run..=last.0);
+    let read = |height| source.hash(height).map_err(|error| source_error(height, &error));
+    heights.map(|height| Ok((height, read(LogIndex(height))?))).collect()
 }
 
 fn source_error(height: LogIndex, error: &StorageError) -> NoProof {
@@ -124,13 +152,14 @@ fn source_error(height: LogIndex, error: &StorageError) -> NoProof {
     }
 }
 
+const RUN: u64 = 256;
+
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use raft_core::Term;
+    use std::cell::Cell;
 
     use super::*;
-    use crate::block;
+    use crate::proof::tests::chain;
 
     /// A chain whose blocks below `first` are removed, and whose block `broken` cannot be read.
     #[derive(Default)]
@@ -138,24 +167,18 @@ mod tests {
         blocks: Vec<Block>,
         first: u64,
         broken: Option<u64>,
+        hashes_read: Cell<u64>,
     }
 
     impl TestChain {
         fn new(len: u64) -> Self {
-            let mut chain = Self::default();
-            let mut prev_hash = Digest([0; 32]);
-            for height in 0..len {
-                let (height, term, payload) = (LogIndex(height), Term(1), Bytes::from(height.to_string()));
-                let hash = block::hash(&prev_hash, height, term, 1, &payload);
-                chain.blocks.push(Block { height, term, kind: 1, prev_hash, hash, payload });
-                prev_hash = hash;
-            }
-            chain
+            Self { blocks: chain(len).0, ..Self::default() }
         }
     }
 
     impl ChainSource for TestChain {
         fn hash(&self, height: LogIndex) -> Result<Digest, StorageError> {
+            self.hashes_read.update(|count| count + 1);
             self.block(height).map(|block| block.hash)
         }
 
@@ -187,6 +210,39 @@ mod tests {
         assert_eq!((proof.verify(), proof.newer), (Ok(()), head));
         let not_there = ProofError::NotInChain { height: LogIndex(9), head: LogIndex(8) };
         assert_eq!(prover.prove_block(&chain, LogIndex(9), LogIndex(8)), Err(NoProof::Impossible(not_there)));
+    }
+
+    #[test]
+    fn the_prover_creates_the_proofs_of_a_full_tree_from_at_most_two_runs() {
+        let (blocks, tree, heads) = chain(1100);
+        let (chain, mut prover) = (TestChain { blocks, ..TestChain::default() }, Prover::default());
+        for head in &heads {
+            assert!(!prover.follow(&chain, head.height, 1));
+            assert_eq!(prover.head(), Ok(*head));
+        }
+        let at = [0, 1, 7, 254, 255, 256, 257, 511, 512, 767, 768, 900, 1023, 1024, 1098, 1099].map(|at| heads[at]);
+        for (older, newer) in at.iter().flat_map(|older| at.iter().map(move |newer| (older, newer))) {
+            chain.hashes_read.set(0);
+            let expected = tree.prove_block(&chain.blocks[older.height.0 as usize], newer);
+            assert_eq!(prover.prove_block(&chain, older.height, newer.height), expected.map_err(NoProof::from));
+            let expected = tree.prove_prefix(older, newer);
+            assert_eq!(expected.is_ok(), older.height <= newer.height);
+            assert_eq!(prover.prove_prefix(&chain, older.height, newer.height), expected.map_err(NoProof::from));
+            assert!(chain.hashes_read.get() <= 4 * 256, "{:?} reads for two proofs", chain.hashes_read);
+        }
+    }
+
+    #[test]
+    fn the_prover_creates_no_proofs_beyond_its_end_or_from_changed_hashes() {
+        let (mut chain, mut prover, last) = (TestChain::new(300), Prover::default(), LogIndex(299));
+        prover.follow(&chain, last, 300);
+        for height in [300, 301, u64::MAX].map(LogIndex) {
+            assert_eq!(prover.prove_prefix(&chain, LogIndex(1), height), Err(NoProof::NotYet { last: Some(last) }));
+            assert_eq!(prover.prove_block(&chain, LogIndex(1), height), Err(NoProof::NotYet { last: Some(last) }));
+        }
+        chain.blocks[299].hash = chain.blocks[0].hash;
+        let proof = prover.prove_prefix(&chain, LogIndex(3), last).unwrap();
+        assert_ne!(proof.newer, prover.head().unwrap(), "a changed hash on disk leads to another head");
     }
 
     #[test]

@@ -58,7 +58,7 @@ fn split(len: usize) -> usize {
 
 type Chain = (Vec<Block>, Tree, Vec<ChainHead>);
 
-fn chain(len: u64) -> Chain {
+pub(super) fn chain(len: u64) -> Chain {
     let (mut tree, mut small) = (Tree::keeping_nodes(), Tree::new());
     let (mut blocks, mut heads, mut prev_hash) = (Vec::new(), Vec::new(), Digest([0; 32]));
     for height in 0..len {
@@ -128,56 +128,6 @@ fn the_id_of_a_head_covers_its_height() {
     proof.head.height = LogIndex(7);
     assert_eq!(proof.verify(), Ok(()), "the path is also valid for this height");
     assert!(matches!(proof.verify_for(&heads[6].id()), Err(ProofError::OtherHead { .. })));
-}
-
-#[test]
-fn a_sparse_tree_creates_the_same_proofs_from_at_most_two_runs() {
-    let (blocks, tree, heads) = chain(1100);
-    let mut sparse = SparseTree::default();
-    assert_eq!(sparse.head(), None);
-    let mut reads = 0_usize;
-    for (block, head) in blocks.iter().zip(&heads) {
-        assert_eq!(sparse.next(), block.height);
-        sparse.push(&block.hash);
-        assert_eq!(sparse.head(), Some(*head));
-    }
-    let at = [0, 1, 7, 254, 255, 256, 257, 511, 512, 767, 768, 900, 1023, 1024, 1098, 1099];
-    for (older, newer) in at.iter().flat_map(|older| at.iter().map(move |newer| (*older, *newer))) {
-        let mut read = |height: LogIndex| {
-            reads += 1;
-            Ok::<_, ProofError>(blocks[height.0 as usize].hash)
-        };
-        let (first, last) = (LogIndex(older), LogIndex(newer));
-        let block = sparse.prove_block(&blocks[older as usize], last, &mut read);
-        let prefix = sparse.prove_prefix(first, last, &mut read);
-        assert!(reads <= 4 * 256, "{reads} reads for two proofs");
-        reads = 0;
-        if older > newer {
-            assert_eq!(block, Err(ProofError::NotInChain { height: first, head: last }));
-            assert_eq!(prefix, Err(ProofError::NotOlder { older: first, newer: last }));
-            continue;
-        }
-        let (older, newer) = (&heads[older as usize], &heads[newer as usize]);
-        assert_eq!(block, tree.prove_block(&blocks[older.height.0 as usize], newer));
-        assert_eq!(prefix, tree.prove_prefix(older, newer));
-    }
-}
-
-#[test]
-fn a_sparse_tree_creates_no_proofs_beyond_its_end_or_from_changed_hashes() {
-    let (blocks, _, _) = chain(300);
-    let mut sparse = SparseTree::default();
-    blocks.iter().for_each(|block| sparse.push(&block.hash));
-    let read = |height: LogIndex| Ok::<_, ProofError>(blocks[height.0 as usize].hash);
-    for height in [300, 301, u64::MAX].map(LogIndex) {
-        assert_eq!(sparse.prove_prefix(LogIndex(1), height, read), Err(ProofError::OtherChain { height }));
-        assert_eq!(sparse.prove_block(&blocks[1], height, read), Err(ProofError::OtherChain { height }));
-    }
-    let wrong = |height: LogIndex| Ok::<_, ProofError>(blocks[height.0 as usize % 299].hash);
-    let proof = sparse.prove_prefix(LogIndex(3), LogIndex(299), wrong).unwrap();
-    assert_ne!(Some(proof.newer), sparse.head(), "a changed hash on disk leads to another head");
-    let gone = ProofError::NoNodes;
-    assert_eq!(sparse.prove_prefix(LogIndex(3), LogIndex(299), |_| Err::<Digest, _>(gone)), Err(gone));
 }
 
 #[test]
