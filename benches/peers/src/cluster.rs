@@ -41,7 +41,7 @@ pub(crate) fn payload(number: u64, bytes: usize) -> Bytes {
 }
 
 /// The state machine of a replica: checks that all payloads arrive once, complete and in order.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Applied {
     next: u64,
     bytes: usize,
@@ -62,10 +62,6 @@ impl Applied {
     pub(crate) const fn count(&self) -> u64 {
         self.next
     }
-}
-
-pub(crate) fn least<'a>(replicas: impl Iterator<Item = &'a Applied>) -> u64 {
-    replicas.map(Applied::count).min().unwrap_or_default()
 }
 
 const fn low_byte(number: u64) -> u8 {

@@ -1,41 +1,38 @@
 //! The codec for libraries whose messages support serde: bincode, with the same configuration as ours.
 
 use bincode::config::{Configuration, Fixint, LittleEndian};
-use bincode::enc::write::Writer;
-use bincode::error::EncodeError;
+use raft_kv::codec::encode_into;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::network::NetworkMessage;
+
 const CONFIGURATION: Configuration<LittleEndian, Fixint> = bincode::config::legacy();
 
-pub(crate) fn write<T: Serialize>(value: &T, stream: &mut Vec<u8>) {
-    bincode::serde::encode_into_writer(value, VecWriter(stream), CONFIGURATION).unwrap();
-}
+/// A message that is sent with this codec.
+pub(crate) trait SerdeMessage: Serialize + DeserializeOwned {}
 
-/// Copies `stream` to `received`, as a socket does, and decodes all values in it.
-pub(crate) fn read<T: DeserializeOwned>(received: &mut Vec<u8>, stream: &[u8], values: &mut Vec<T>) {
-    received.clear();
-    received.extend_from_slice(stream);
-    let mut left = received.as_slice();
-    while !left.is_empty() {
-        let (value, used) = bincode::serde::decode_from_slice(left, CONFIGURATION).unwrap();
-        values.push(value);
-        left = &left[used..];
+impl<M: SerdeMessage> NetworkMessage for M {
+    type Reader = Vec<u8>;
+
+    fn write(&self, stream: &mut Vec<u8>) {
+        assert!(encode_into(self, stream));
+    }
+
+    fn read(received: &mut Vec<u8>, stream: &[u8], inbox: &mut Vec<Self>) {
+        stream.clone_into(received);
+        let mut left = received.as_slice();
+        while !left.is_empty() {
+            let (message, used) = bincode::serde::decode_from_slice(left, CONFIGURATION).unwrap();
+            inbox.push(message);
+            left = &left[used..];
+        }
     }
 }
 
 pub(crate) fn round_trip<T: Serialize + DeserializeOwned>(value: &T) -> T {
     let mut stream = Vec::new();
-    write(value, &mut stream);
+    assert!(encode_into(value, &mut stream));
     let received = stream.clone();
     bincode::serde::decode_from_slice(&received, CONFIGURATION).unwrap().0
-}
-
-struct VecWriter<'a>(&'a mut Vec<u8>);
-
-impl Writer for VecWriter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
 }

@@ -110,11 +110,11 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::floor::Floor;
+    use crate::floor;
 
     const CELL: Cell = Cell { replicas: 3, batch: 16, payload: 16, encoded: false };
 
-    struct Faulty(Floor, fn(&mut Vec<Bytes>));
+    struct Faulty(Box<dyn BenchCluster>, fn(&mut Vec<Bytes>));
 
     impl BenchCluster for Faulty {
         fn propose(&mut self, mut batch: Vec<Bytes>) {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     fn drive(fault: fn(&mut Vec<Bytes>)) {
-        Driven::new(CELL, Box::new(Faulty(Floor::new(CELL), fault))).pass(Duration::from_millis(1));
+        Driven::new(CELL, Box::new(Faulty(Box::new(floor::cluster(CELL)), fault))).pass(Duration::from_millis(1));
     }
 
     #[test]

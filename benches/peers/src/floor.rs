@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT, least};
-use crate::codec;
-use crate::network::{NetworkMessage, RoundNetwork};
+use crate::cluster::{Applied, COMPACT_EVERY, Cell, KEPT};
+use crate::codec::SerdeMessage;
+use crate::network::{Network, RoundCluster, RoundReplica};
 
 #[derive(Serialize, Deserialize)]
-struct FloorMessage {
+pub(crate) struct FloorMessage {
     from: usize,
     to: usize,
     body: FloorBody,
@@ -23,7 +23,8 @@ enum FloorBody {
     Acknowledge(u64),
 }
 
-struct FloorReplica {
+#[derive(Default)]
+pub(crate) struct FloorReplica {
     /// The batches; `first` is the number of their first entry.
     log: VecDeque<Arc<[Bytes]>>,
     first: u64,
@@ -32,61 +33,22 @@ struct FloorReplica {
     applied: Applied,
     /// On the leader: the number of entries on each replica.
     holds: Vec<u64>,
-}
-
-pub(crate) struct Floor {
-    replicas: Vec<FloorReplica>,
     commit: u64,
-    network: RoundNetwork<FloorMessage>,
 }
 
-impl Floor {
-    pub(crate) fn new(cell: Cell) -> Self {
-        let replica = |_| FloorReplica {
-            log: VecDeque::new(),
-            first: 0,
-            last: 0,
-            applied_batches: 0,
-            applied: Applied::new(cell),
-            holds: vec![0; cell.replicas],
-        };
-        let network = RoundNetwork::new(cell.replicas, cell.encoded);
-        Self { replicas: (0..cell.replicas).map(replica).collect(), commit: 0, network }
-    }
-
-    fn send_to_all(&mut self, entries: &Arc<[Bytes]>) {
-        for to in 1..self.replicas.len() {
-            let body = FloorBody::Append { entries: Arc::clone(entries), commit: self.commit };
-            self.network.send(FloorMessage { from: 0, to, body });
-        }
-    }
-
-    fn receive(&mut self, message: FloorMessage) {
-        let FloorMessage { from, to, body } = message;
-        match body {
-            FloorBody::Append { entries, commit } => {
-                let replica = &mut self.replicas[to];
-                if !entries.is_empty() {
-                    replica.append(entries);
-                    let body = FloorBody::Acknowledge(replica.last);
-                    self.network.send(FloorMessage { from: to, to: from, body });
-                }
-                replica.apply(commit);
-            }
-            FloorBody::Acknowledge(last) => {
-                let leader = &mut self.replicas[to];
-                leader.holds[from] = last;
-                let holders = leader.holds.iter().filter(|holds| **holds >= last).count();
-                if holders > leader.holds.len() / 2 {
-                    self.commit = self.commit.max(last);
-                }
-                leader.apply(self.commit);
-            }
-        }
-    }
+pub(crate) fn cluster(cell: Cell) -> RoundCluster<FloorReplica> {
+    let replica = |_| FloorReplica { applied: Applied::new(cell), holds: vec![0; cell.replicas], ..Default::default() };
+    RoundCluster::of(cell, (0..cell.replicas).map(replica))
 }
 
 impl FloorReplica {
+    fn send_to_all(&self, entries: &Arc<[Bytes]>, network: &mut Network<FloorMessage>) {
+        for to in 1..self.holds.len() {
+            let body = FloorBody::Append { entries: Arc::clone(entries), commit: self.commit };
+            network.send(to, FloorMessage { from: 0, to, body });
+        }
+    }
+
     fn append(&mut self, entries: Arc<[Bytes]>) {
         self.last += entries.len() as u64;
         self.log.push_back(entries);
@@ -111,49 +73,45 @@ impl FloorReplica {
     }
 }
 
-impl BenchCluster for Floor {
-    fn propose(&mut self, batch: Vec<Bytes>) {
+impl RoundReplica for FloorReplica {
+    type Message = FloorMessage;
+
+    fn propose(&mut self, batch: Vec<Bytes>, network: &mut Network<Self::Message>) {
         let entries: Arc<[Bytes]> = batch.into();
-        let leader = &mut self.replicas[0];
-        leader.append(Arc::clone(&entries));
-        leader.holds[0] = leader.last;
-        self.send_to_all(&entries);
+        self.append(Arc::clone(&entries));
+        self.holds[0] = self.last;
+        self.send_to_all(&entries, network);
     }
 
-    fn round(&mut self) {
-        self.network.deliver();
-        for at in 0..self.replicas.len() {
-            let mut inbox = self.network.take(at);
-            inbox.drain(..).for_each(|message| self.receive(message));
-            self.network.give_back(at, inbox);
+    fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>) {
+        for FloorMessage { from, to, body } in inbox {
+            match body {
+                FloorBody::Append { entries, commit } => {
+                    if !entries.is_empty() {
+                        self.append(entries);
+                        network
+                            .send(from, FloorMessage { from: to, to: from, body: FloorBody::Acknowledge(self.last) });
+                    }
+                    self.apply(commit);
+                }
+                FloorBody::Acknowledge(last) => {
+                    self.holds[from] = last;
+                    if self.holds.iter().filter(|holds| **holds >= last).count() > self.holds.len() / 2 {
+                        self.commit = self.commit.max(last);
+                    }
+                    self.apply(self.commit);
+                }
+            }
         }
     }
 
-    fn tick(&mut self) {
-        self.send_to_all(&Arc::from([]));
-    }
-
     fn applied(&self) -> u64 {
-        least(self.replicas.iter().map(|replica| &replica.applied))
+        self.applied.count()
     }
 
-    fn messages(&self) -> u64 {
-        self.network.messages()
-    }
-}
-
-impl NetworkMessage for FloorMessage {
-    type Reader = Vec<u8>;
-
-    fn destination(&self) -> usize {
-        self.to
-    }
-
-    fn write(&self, stream: &mut Vec<u8>) {
-        codec::write(self, stream);
-    }
-
-    fn read(received: &mut Vec<u8>, stream: &[u8], inbox: &mut Vec<Self>) {
-        codec::read(received, stream, inbox);
+    fn tick(cluster: &mut RoundCluster<Self>) {
+        cluster.replicas[0].send_to_all(&Arc::from([]), &mut cluster.network);
     }
 }
+
+impl SerdeMessage for FloorMessage {}

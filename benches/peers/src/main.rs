@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use alloc_tracker::Allocator;
 use clap::Parser;
+use clap::builder::RangedU64ValueParser;
 use indicatif::{ProgressBar, ProgressStyle};
+use itertools::iproduct;
 
 use crate::cluster::{BenchCluster, COMPACT_EVERY, Cell};
 use crate::drive::Driven;
@@ -42,22 +44,22 @@ static ALLOCATOR: Allocator<System> = Allocator::system();
 #[derive(Parser)]
 struct PeersArgs {
     /// Number of replicas
-    #[arg(long, value_delimiter = ',', default_value = "3,5")]
+    #[arg(long, value_delimiter = ',', default_value = "3,5", value_parser = at_least(2))]
     replicas: Vec<usize>,
     /// Entries per batch
-    #[arg(long, value_delimiter = ',', default_value = "1,16,256")]
+    #[arg(long, value_delimiter = ',', default_value = "1,16,256", value_parser = at_least(1))]
     batch: Vec<usize>,
     /// Size of a payload in bytes, at least 16
-    #[arg(long, value_delimiter = ',', default_value = "16,256,4096")]
+    #[arg(long, value_delimiter = ',', default_value = "16,256,4096", value_parser = at_least(16))]
     payload: Vec<usize>,
     /// Number of measurements per library and table cell
-    #[arg(long, default_value_t = 9)]
+    #[arg(long, default_value_t = 9, value_parser = at_least(1))]
     rounds: usize,
     /// Length of a measurement
     #[arg(long, default_value_t = 20)]
     milliseconds: u64,
     /// Measure only these libraries
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', value_parser = IMPLEMENTATIONS.map(|peer| peer.name))]
     only: Vec<String>,
     /// Measure only with encoded messages, or with --encoded=false only without [default: both]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -65,6 +67,10 @@ struct PeersArgs {
     /// Also write all figures to this file, as JSON
     #[arg(long)]
     json: Option<PathBuf>,
+}
+
+fn at_least(min: u64) -> RangedU64ValueParser<usize> {
+    (min..).into()
 }
 
 struct Implementation {
@@ -75,31 +81,20 @@ struct Implementation {
 }
 
 const IMPLEMENTATIONS: [Implementation; 7] = [
-    Implementation { name: "ours", is_library: false, cluster: |cell| Box::new(ours::Ours::new(cell, false)) },
-    Implementation { name: "ours-chained", is_library: false, cluster: |cell| Box::new(ours::Ours::new(cell, true)) },
-    Implementation { name: "raft-rs", is_library: true, cluster: |cell| Box::new(raft_rs::RaftRs::new(cell, false)) },
-    Implementation {
-        name: "raft-rs-tuned",
-        is_library: true,
-        cluster: |cell| Box::new(raft_rs::RaftRs::new(cell, true)),
-    },
-    Implementation { name: "omnipaxos", is_library: true, cluster: |cell| Box::new(omni::Omni::new(cell)) },
+    Implementation { name: "ours", is_library: false, cluster: |cell| Box::new(ours::cluster(cell, false)) },
+    Implementation { name: "ours-chained", is_library: false, cluster: |cell| Box::new(ours::cluster(cell, true)) },
+    Implementation { name: "raft-rs", is_library: true, cluster: |cell| Box::new(raft_rs::cluster(cell, false)) },
+    Implementation { name: "raft-rs-tuned", is_library: true, cluster: |cell| Box::new(raft_rs::cluster(cell, true)) },
+    Implementation { name: "omnipaxos", is_library: true, cluster: |cell| Box::new(omni::cluster(cell)) },
     Implementation { name: "openraft", is_library: true, cluster: |cell| Box::new(open::Openraft::new(cell)) },
-    Implementation { name: "floor", is_library: false, cluster: |cell| Box::new(floor::Floor::new(cell)) },
+    Implementation { name: "floor", is_library: false, cluster: |cell| Box::new(floor::cluster(cell)) },
 ];
 
 impl PeersArgs {
     fn cells(&self) -> Vec<Cell> {
-        let mut cells = Vec::new();
-        for replicas in self.replicas.iter().copied() {
-            for encoded in [false, true].into_iter().filter(|encoded| self.encoded.is_none_or(|only| only == *encoded))
-            {
-                for payload in self.payload.iter().copied() {
-                    cells.extend(self.batch.iter().map(|batch| Cell { replicas, batch: *batch, payload, encoded }));
-                }
-            }
-        }
-        cells
+        let encoded = [false, true].into_iter().filter(|encoded| self.encoded.is_none_or(|only| only == *encoded));
+        let cells = iproduct!(&self.replicas, encoded, &self.payload, &self.batch);
+        cells.map(|(&replicas, encoded, &payload, &batch)| Cell { replicas, batch, payload, encoded }).collect()
     }
 
     fn peers(&self) -> Vec<&'static Implementation> {
@@ -136,19 +131,6 @@ fn measure(args: &PeersArgs, cell: Cell, progress: &ProgressBar) -> Vec<Row> {
 
 fn main() {
     let args = PeersArgs::parse();
-    let known = |name: &String| IMPLEMENTATIONS.iter().any(|peer| peer.name == name);
-    let fits = args.rounds > 0
-        && args.only.iter().all(known)
-        && args.replicas.iter().all(|replicas| *replicas >= 2)
-        && args.batch.iter().all(|batch| *batch >= 1)
-        && args.payload.iter().all(|bytes| *bytes >= 16);
-    if !fits {
-        let names = IMPLEMENTATIONS.map(|peer| peer.name).join(", ");
-        eprintln!(
-            "the minimum is 1 round, 2 replicas, a batch of 1 and a payload of 16 bytes; the libraries are {names}"
-        );
-        std::process::exit(2);
-    }
     let cells = args.cells();
     let passes = cells.len() * args.peers().len() * args.rounds;
     let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} passes, {eta} left: {msg}").unwrap();
@@ -166,44 +148,19 @@ mod tests {
     use super::*;
 
     /// Runs long enough to compact the logs. A replica that misses an entry panics.
-    fn drive(name: &str) {
-        let peer = IMPLEMENTATIONS.iter().find(|peer| peer.name == name).unwrap();
-        for (replicas, batch, payload, entries) in [(3, 16, 256, 2 * COMPACT_EVERY), (5, 1, 16, 100)] {
+    #[test]
+    fn each_implementation_applies_every_entry() {
+        let sizes = [(3, 16, 256, 2 * COMPACT_EVERY), (5, 1, 16, 100)];
+        for (peer, (replicas, batch, payload, entries)) in iproduct!(&IMPLEMENTATIONS, sizes) {
             for encoded in [false, true] {
                 let cell = Cell { replicas, batch, payload, encoded };
+                println!("{}: {cell:?}", peer.name);
                 let mut driven = Driven::new(cell, (peer.cluster)(cell));
                 let pass = driven.pass(Duration::from_millis(1));
                 assert!(pass.messages > 0.0 && pass.nanoseconds > 0.0, "{pass:?}");
                 assert!(driven.count_allocations(entries) > 1.0);
             }
         }
-    }
-
-    #[test]
-    fn ours_applies_every_entry() {
-        drive("ours");
-        drive("ours-chained");
-    }
-
-    #[test]
-    fn raft_rs_applies_every_entry() {
-        drive("raft-rs");
-        drive("raft-rs-tuned");
-    }
-
-    #[test]
-    fn omnipaxos_applies_every_entry() {
-        drive("omnipaxos");
-    }
-
-    #[test]
-    fn openraft_applies_every_entry() {
-        drive("openraft");
-    }
-
-    #[test]
-    fn the_floor_applies_every_entry() {
-        drive("floor");
     }
 
     #[test]

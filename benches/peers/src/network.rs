@@ -1,9 +1,35 @@
-//! The network of a cluster: messages that are sent in a round arrive in the next one.
+//! A cluster of replicas without I/O: messages that are sent in a round arrive in the next one.
+
+use bytes::Bytes;
+
+use crate::cluster::{BenchCluster, Cell};
+
+pub(crate) struct RoundCluster<R: RoundReplica> {
+    /// The first one is the leader.
+    pub(crate) replicas: Vec<R>,
+    pub(crate) network: Network<R::Message>,
+    /// The messages of the previous round.
+    arrived: Vec<Mailbox<R::Message>>,
+    readers: Vec<<R::Message as NetworkMessage>::Reader>,
+}
+
+pub(crate) trait RoundReplica: Sized {
+    type Message: NetworkMessage;
+
+    fn propose(&mut self, batch: Vec<Bytes>, network: &mut Network<Self::Message>);
+
+    /// Processes the messages of one round.
+    fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>);
+
+    fn applied(&self) -> u64;
+
+    fn tick(cluster: &mut RoundCluster<Self>);
+
+    fn end_round(_: &mut RoundCluster<Self>) {}
+}
 
 pub(crate) trait NetworkMessage: Sized {
     type Reader: Default;
-
-    fn destination(&self) -> usize;
 
     fn write(&self, stream: &mut Vec<u8>);
 
@@ -11,70 +37,62 @@ pub(crate) trait NetworkMessage: Sized {
     fn read(reader: &mut Self::Reader, stream: &[u8], inbox: &mut Vec<Self>);
 }
 
-pub(crate) struct RoundNetwork<M: NetworkMessage> {
-    mailboxes: Vec<Mailbox<M>>,
+pub(crate) struct Network<M> {
+    sent: Vec<Mailbox<M>>,
     encoded: bool,
     messages: u64,
 }
 
-struct Mailbox<M: NetworkMessage> {
-    /// Messages of this round and of the previous one, either as values or encoded.
-    sent: Vec<M>,
-    arrived: Vec<M>,
-    sent_bytes: Vec<u8>,
-    arrived_bytes: Vec<u8>,
-    reader: M::Reader,
+/// The messages for one replica, either as values or encoded.
+struct Mailbox<M> {
+    values: Vec<M>,
+    bytes: Vec<u8>,
 }
 
-impl<M: NetworkMessage> RoundNetwork<M> {
-    pub(crate) fn new(replicas: usize, encoded: bool) -> Self {
-        Self { mailboxes: (0..replicas).map(|_| Mailbox::default()).collect(), encoded, messages: 0 }
+impl<R: RoundReplica> RoundCluster<R> {
+    pub(crate) fn of(cell: Cell, replicas: impl Iterator<Item = R>) -> Self {
+        let mailboxes = || (0..cell.replicas).map(|_| Mailbox { values: Vec::new(), bytes: Vec::new() }).collect();
+        let network = Network { sent: mailboxes(), encoded: cell.encoded, messages: 0 };
+        let readers = (0..cell.replicas).map(|_| Default::default()).collect();
+        Self { replicas: replicas.collect(), network, arrived: mailboxes(), readers }
+    }
+}
+
+impl<R: RoundReplica> BenchCluster for RoundCluster<R> {
+    fn propose(&mut self, batch: Vec<Bytes>) {
+        self.replicas[0].propose(batch, &mut self.network);
     }
 
-    pub(crate) fn send(&mut self, message: M) {
+    fn round(&mut self) {
+        std::mem::swap(&mut self.network.sent, &mut self.arrived);
+        for (replica, mailbox, reader) in itertools::izip!(&mut self.replicas, &mut self.arrived, &mut self.readers) {
+            if !mailbox.bytes.is_empty() {
+                R::Message::read(reader, &mailbox.bytes, &mut mailbox.values);
+                mailbox.bytes.clear();
+            }
+            replica.receive(mailbox.values.drain(..), &mut self.network);
+        }
+        R::end_round(self);
+    }
+
+    fn tick(&mut self) {
+        R::tick(self);
+    }
+
+    fn applied(&self) -> u64 {
+        self.replicas.iter().map(R::applied).min().unwrap_or_default()
+    }
+
+    fn messages(&self) -> u64 {
+        self.network.messages
+    }
+}
+
+impl<M: NetworkMessage> Network<M> {
+    /// `to` is the position of the receiver.
+    pub(crate) fn send(&mut self, to: usize, message: M) {
         self.messages += 1;
-        let mailbox = &mut self.mailboxes[message.destination()];
-        if self.encoded {
-            message.write(&mut mailbox.sent_bytes);
-        } else {
-            mailbox.sent.push(message);
-        }
-    }
-
-    pub(crate) fn deliver(&mut self) {
-        for mailbox in &mut self.mailboxes {
-            std::mem::swap(&mut mailbox.sent, &mut mailbox.arrived);
-            std::mem::swap(&mut mailbox.sent_bytes, &mut mailbox.arrived_bytes);
-        }
-    }
-
-    /// The caller returns the empty buffer with `give_back`.
-    pub(crate) fn take(&mut self, at: usize) -> Vec<M> {
-        let mailbox = &mut self.mailboxes[at];
-        if !mailbox.arrived_bytes.is_empty() {
-            M::read(&mut mailbox.reader, &mailbox.arrived_bytes, &mut mailbox.arrived);
-            mailbox.arrived_bytes.clear();
-        }
-        std::mem::take(&mut mailbox.arrived)
-    }
-
-    pub(crate) fn give_back(&mut self, at: usize, inbox: Vec<M>) {
-        self.mailboxes[at].arrived = inbox;
-    }
-
-    pub(crate) const fn messages(&self) -> u64 {
-        self.messages
-    }
-}
-
-impl<M: NetworkMessage> Default for Mailbox<M> {
-    fn default() -> Self {
-        Self {
-            sent: Vec::new(),
-            arrived: Vec::new(),
-            sent_bytes: Vec::new(),
-            arrived_bytes: Vec::new(),
-            reader: M::Reader::default(),
-        }
+        let mailbox = &mut self.sent[to];
+        if self.encoded { message.write(&mut mailbox.bytes) } else { mailbox.values.push(message) }
     }
 }

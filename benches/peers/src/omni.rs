@@ -8,67 +8,48 @@ use omnipaxos::{ClusterConfig, OmniPaxos, ServerConfig};
 use omnipaxos_storage::memory_storage::MemoryStorage;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT, least};
-use crate::codec;
-use crate::network::{NetworkMessage, RoundNetwork};
+use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT};
+use crate::codec::SerdeMessage;
+use crate::network::{Network, RoundCluster, RoundReplica};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct OmniCommand(Bytes);
+pub(crate) struct OmniCommand(Bytes);
 
 impl Entry for OmniCommand {
     type Snapshot = NoSnapshot;
 }
 
-pub(crate) struct Omni {
-    replicas: Vec<OmniReplica>,
-    network: RoundNetwork<Message<OmniCommand>>,
+pub(crate) struct OmniReplica {
+    node: OmniPaxos<OmniCommand, MemoryStorage<OmniCommand>>,
+    applied: Applied,
     outgoing: Vec<Message<OmniCommand>>,
-    /// Number of entries that all replicas had applied at the last compaction.
+    /// On the leader: the number of entries that all replicas had applied at the last compaction.
     trimmed: u64,
 }
 
-struct OmniReplica {
-    node: OmniPaxos<OmniCommand, MemoryStorage<OmniCommand>>,
-    applied: Applied,
-}
-
-impl Omni {
-    pub(crate) fn new(cell: Cell) -> Self {
-        let nodes: Vec<u64> = (1..).take(cell.replicas).collect();
-        let replica = |pid: &u64| {
-            let cluster = ClusterConfig { configuration_id: 1, nodes: nodes.clone(), flexible_quorum: None };
-            let server = ServerConfig { pid: *pid, batch_size: cell.batch, ..ServerConfig::default() };
-            let node = cluster.build_for_server(server, MemoryStorage::default()).unwrap();
-            OmniReplica { node, applied: Applied::new(cell) }
-        };
-        let replicas = nodes.iter().map(replica).collect();
-        let network = RoundNetwork::new(cell.replicas, cell.encoded);
-        let mut omni = Self { replicas, network, outgoing: Vec::new(), trimmed: 0 };
-        omni.replicas[0].node.try_become_leader();
-        omni.send(0);
-        (0..10).for_each(|_| omni.round());
-        let leaders: Vec<_> = omni.replicas.iter().map(|replica| replica.node.get_current_leader()).collect();
-        assert_eq!(leaders, vec![Some((1, true)); cell.replicas]);
-        omni
-    }
-
-    fn send(&mut self, at: usize) {
-        self.replicas[at].node.take_outgoing_messages(&mut self.outgoing);
-        self.outgoing.drain(..).for_each(|message| self.network.send(message));
-    }
-
-    fn compact(&mut self) {
-        let applied = self.applied();
-        // The leader refuses until it knows that all replicas have these entries.
-        if applied >= self.trimmed + COMPACT_EVERY
-            && self.replicas[0].node.trim(Some((applied - KEPT) as usize)).is_ok()
-        {
-            self.trimmed = applied;
-        }
-    }
+pub(crate) fn cluster(cell: Cell) -> RoundCluster<OmniReplica> {
+    let nodes: Vec<u64> = (1..).take(cell.replicas).collect();
+    let replica = |pid: &u64| {
+        let cluster = ClusterConfig { configuration_id: 1, nodes: nodes.clone(), flexible_quorum: None };
+        let server = ServerConfig { pid: *pid, batch_size: cell.batch, ..ServerConfig::default() };
+        let node = cluster.build_for_server(server, MemoryStorage::default()).unwrap();
+        OmniReplica { node, applied: Applied::new(cell), outgoing: Vec::new(), trimmed: 0 }
+    };
+    let mut omni = RoundCluster::of(cell, nodes.iter().map(replica));
+    omni.replicas[0].node.try_become_leader();
+    omni.replicas[0].send(&mut omni.network);
+    (0..10).for_each(|_| omni.round());
+    let leaders: Vec<_> = omni.replicas.iter().map(|replica| replica.node.get_current_leader()).collect();
+    assert_eq!(leaders, vec![Some((1, true)); cell.replicas]);
+    omni
 }
 
 impl OmniReplica {
+    fn send(&mut self, network: &mut Network<Message<OmniCommand>>) {
+        self.node.take_outgoing_messages(&mut self.outgoing);
+        self.outgoing.drain(..).for_each(|message| network.send(message.get_receiver() as usize - 1, message));
+    }
+
     fn apply(&mut self) {
         let from = self.applied.count() as usize;
         if self.node.get_decided_idx() <= from {
@@ -81,52 +62,38 @@ impl OmniReplica {
     }
 }
 
-impl BenchCluster for Omni {
-    fn propose(&mut self, batch: Vec<Bytes>) {
+impl RoundReplica for OmniReplica {
+    type Message = Message<OmniCommand>;
+
+    fn propose(&mut self, batch: Vec<Bytes>, _: &mut Network<Self::Message>) {
         // The next round sends them, together with the responses to the other replicas.
-        batch.into_iter().for_each(|payload| self.replicas[0].node.append(OmniCommand(payload)).unwrap());
+        batch.into_iter().for_each(|payload| self.node.append(OmniCommand(payload)).unwrap());
     }
 
-    fn round(&mut self) {
-        self.network.deliver();
-        for at in 0..self.replicas.len() {
-            let mut inbox = self.network.take(at);
-            inbox.drain(..).for_each(|message| self.replicas[at].node.handle_incoming(message));
-            self.network.give_back(at, inbox);
-            self.replicas[at].apply();
-            self.send(at);
-        }
-        self.compact();
-    }
-
-    fn tick(&mut self) {
-        for at in 0..self.replicas.len() {
-            self.replicas[at].node.tick();
-            self.send(at);
-        }
+    fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>) {
+        inbox.for_each(|message| self.node.handle_incoming(message));
+        self.apply();
+        self.send(network);
     }
 
     fn applied(&self) -> u64 {
-        least(self.replicas.iter().map(|replica| &replica.applied))
+        self.applied.count()
     }
 
-    fn messages(&self) -> u64 {
-        self.network.messages()
-    }
-}
-
-impl NetworkMessage for Message<OmniCommand> {
-    type Reader = Vec<u8>;
-
-    fn destination(&self) -> usize {
-        self.get_receiver() as usize - 1
+    fn tick(cluster: &mut RoundCluster<Self>) {
+        for replica in &mut cluster.replicas {
+            replica.node.tick();
+            replica.send(&mut cluster.network);
+        }
     }
 
-    fn write(&self, stream: &mut Vec<u8>) {
-        codec::write(self, stream);
-    }
-
-    fn read(received: &mut Vec<u8>, stream: &[u8], inbox: &mut Vec<Self>) {
-        codec::read(received, stream, inbox);
+    /// Compacts the log. The leader refuses until it knows that all replicas have these entries.
+    fn end_round(cluster: &mut RoundCluster<Self>) {
+        let (applied, leader) = (cluster.applied(), &mut cluster.replicas[0]);
+        if applied >= leader.trimmed + COMPACT_EVERY && leader.node.trim(Some((applied - KEPT) as usize)).is_ok() {
+            leader.trimmed = applied;
+        }
     }
 }
+
+impl SerdeMessage for Message<OmniCommand> {}

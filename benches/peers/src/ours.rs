@@ -9,58 +9,49 @@ use raft_core::{
 use raft_net_tcp::frame::{self, FrameReader};
 use raft_net_tcp::fuzzing::{WireBody, read_body};
 
-use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT, least};
-use crate::network::{NetworkMessage, RoundNetwork};
+use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT};
+use crate::network::{Network, NetworkMessage, RoundCluster, RoundReplica};
 
-pub(crate) struct Ours {
-    replicas: Vec<RaftCoreReplica>,
-    network: RoundNetwork<Message>,
+pub(crate) struct RaftCoreReplica {
+    node: Node<MemStorage>,
     actions: Vec<Action>,
     chained: bool,
-}
-
-struct RaftCoreReplica {
-    node: Node<MemStorage>,
     applied: Applied,
     /// Number of applied payloads at the last compaction.
     compacted: u64,
 }
 
-impl Ours {
-    pub(crate) fn new(cell: Cell, chained: bool) -> Self {
-        let ids = || (1..).map(NodeId).take(cell.replicas);
-        let tail_entries = if chained { KEPT / cell.batch as u64 } else { KEPT };
-        let replica = |id| {
-            let memory = MemStorage::new(Configuration::new(ids()));
-            let memory = if chained { memory.with_hash_chain(raft_kv::link) } else { memory };
-            // Send each batch in one message, as raft-rs does.
-            let config = Config { tail_entries, max_append_bytes: usize::MAX, ..Config::new(id) };
-            let node = Node::new(config, memory).unwrap();
-            RaftCoreReplica { node, applied: Applied::new(cell), compacted: 0 }
-        };
-        let network = RoundNetwork::new(cell.replicas, cell.encoded);
-        let replicas = ids().map(replica).collect();
-        let mut ours = Self { replicas, network, actions: Vec::new(), chained };
-        ours.step(0, Event::Campaign);
-        (0..10).for_each(|_| ours.round());
-        assert_eq!(ours.replicas[0].node.status().role, RoleName::Leader);
-        ours
-    }
+pub(crate) fn cluster(cell: Cell, chained: bool) -> RoundCluster<RaftCoreReplica> {
+    let ids = || (1..).map(NodeId).take(cell.replicas);
+    let tail_entries = if chained { KEPT / cell.batch as u64 } else { KEPT };
+    let replica = |id| {
+        let memory = MemStorage::new(Configuration::new(ids()));
+        let memory = if chained { memory.with_hash_chain(raft_kv::link) } else { memory };
+        // Send each batch in one message, as raft-rs does.
+        let config = Config { tail_entries, max_append_bytes: usize::MAX, ..Config::new(id) };
+        let node = Node::new(config, memory).unwrap();
+        RaftCoreReplica { node, actions: Vec::new(), chained, applied: Applied::new(cell), compacted: 0 }
+    };
+    let mut ours = RoundCluster::of(cell, ids().map(replica));
+    ours.replicas[0].step(Event::Campaign, &mut ours.network);
+    (0..10).for_each(|_| ours.round());
+    assert_eq!(ours.replicas[0].node.status().role, RoleName::Leader);
+    ours
+}
 
+impl RaftCoreReplica {
     /// Steps a node with an event, and with the events that result from its actions.
-    fn step(&mut self, at: usize, event: impl Into<Event>) {
-        let replica = &mut self.replicas[at];
-        replica.node.step_into(event, &mut self.actions);
+    fn step(&mut self, event: impl Into<Event>, network: &mut Network<Message>) {
+        self.node.step_into(event, &mut self.actions);
         loop {
-            let (written, applied) = self.perform(at);
-            let replica = &mut self.replicas[at];
+            let (written, applied) = self.perform(network);
             if let Some(write) = written {
-                replica.node.step_into(Event::Persisted(write), &mut self.actions);
+                self.node.step_into(Event::Persisted(write), &mut self.actions);
             }
             if let Some(last) = applied {
-                replica.node.step_into(Event::Applied(last), &mut self.actions);
-                if let Some(snapshot) = replica.compact() {
-                    replica.node.step_into(snapshot, &mut self.actions);
+                self.node.step_into(Event::Applied(last), &mut self.actions);
+                if let Some(snapshot) = self.compact() {
+                    self.node.step_into(snapshot, &mut self.actions);
                 }
             }
             if self.actions.is_empty() {
@@ -70,18 +61,17 @@ impl Ours {
     }
 
     /// Returns the last write and the last applied entry, which must be reported to the node.
-    fn perform(&mut self, at: usize) -> (Option<WriteId>, Option<LogIndex>) {
-        let replica = &mut self.replicas[at];
+    fn perform(&mut self, network: &mut Network<Message>) -> (Option<WriteId>, Option<LogIndex>) {
         let (mut written, mut applied) = (None, None);
         for action in self.actions.drain(..) {
             match action {
-                Action::Send(message) => self.network.send(message),
+                Action::Send(message) => network.send(message.to.0 as usize - 1, message),
                 Action::Persist(write) => {
                     written = Some(write.id);
-                    replica.node.storage_mut().write(write).unwrap();
+                    self.node.storage_mut().write(write).unwrap();
                 }
                 Action::Apply { first, last } => {
-                    replica.apply(first, last, self.chained);
+                    Self::apply(&self.node, &mut self.applied, first, last, self.chained);
                     applied = Some(last);
                 }
                 Action::ProposalRefused(_)
@@ -93,19 +83,17 @@ impl Ours {
         }
         (written, applied)
     }
-}
 
-impl RaftCoreReplica {
-    fn apply(&mut self, first: LogIndex, last: LogIndex, chained: bool) {
+    fn apply(node: &Node<MemStorage>, applied: &mut Applied, first: LogIndex, last: LogIndex, chained: bool) {
         let mut next = first;
         while next <= last {
-            let entries = self.node.entries(next, last).unwrap();
+            let entries = node.entries(next, last).unwrap();
             for entry in entries.iter() {
                 match &entry.payload {
                     Payload::Command(block) if chained => {
-                        Commands::of(block).for_each(|command| self.applied.apply(command));
+                        Commands::of(block).for_each(|command| applied.apply(command));
                     }
-                    Payload::Command(payload) => self.applied.apply(payload),
+                    Payload::Command(payload) => applied.apply(payload),
                     _ => {}
                 }
                 next = entry.index.next();
@@ -126,8 +114,10 @@ impl RaftCoreReplica {
     }
 }
 
-impl BenchCluster for Ours {
-    fn propose(&mut self, batch: Vec<Bytes>) {
+impl RoundReplica for RaftCoreReplica {
+    type Message = Message;
+
+    fn propose(&mut self, batch: Vec<Bytes>, network: &mut Network<Self::Message>) {
         let payloads = if self.chained {
             let mut block = Batch::default();
             assert!(batch.iter().all(|payload| block.push(payload)));
@@ -135,38 +125,25 @@ impl BenchCluster for Ours {
         } else {
             batch
         };
-        self.step(0, Event::Propose(payloads));
+        self.step(Event::Propose(payloads), network);
     }
 
-    fn round(&mut self) {
-        self.network.deliver();
-        for at in 0..self.replicas.len() {
-            let mut inbox = self.network.take(at);
-            inbox.drain(..).for_each(|message| self.step(at, message));
-            self.network.give_back(at, inbox);
-        }
-    }
-
-    fn tick(&mut self) {
-        self.step(0, Event::Tick);
+    fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>) {
+        inbox.for_each(|message| self.step(message, network));
     }
 
     fn applied(&self) -> u64 {
-        least(self.replicas.iter().map(|replica| &replica.applied))
+        self.applied.count()
     }
 
-    fn messages(&self) -> u64 {
-        self.network.messages()
+    fn tick(cluster: &mut RoundCluster<Self>) {
+        cluster.replicas[0].step(Event::Tick, &mut cluster.network);
     }
 }
 
 /// The frames of `raft-net-tcp`.
 impl NetworkMessage for Message {
     type Reader = Frames;
-
-    fn destination(&self) -> usize {
-        self.to.0 as usize - 1
-    }
 
     fn write(&self, stream: &mut Vec<u8>) {
         assert!(frame::encode_message_into(self, frame::PEER_FRAME_BYTES_MAX, stream));

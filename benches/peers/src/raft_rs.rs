@@ -8,49 +8,43 @@ use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
 use slog::{Discard, Logger, o};
 
-use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT, least};
-use crate::network::{NetworkMessage, RoundNetwork};
+use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT};
+use crate::network::{Network, NetworkMessage, RoundCluster, RoundReplica};
 
-pub(crate) struct RaftRs {
-    replicas: Vec<RaftRsReplica>,
-    network: RoundNetwork<Message>,
-    is_tuned: bool,
-}
-
-struct RaftRsReplica {
+pub(crate) struct RaftRsReplica {
     node: RawNode<MemStorage>,
+    is_tuned: bool,
     applied: Applied,
     /// The last applied entry at the last compaction.
     compacted: u64,
 }
 
-impl RaftRs {
-    pub(crate) fn new(cell: Cell, is_tuned: bool) -> Self {
-        let ids: Vec<u64> = (1..).take(cell.replicas).collect();
-        let logger = Logger::root(Discard, o!());
-        let replica = |id: &u64| {
-            let plain = Config::new(*id);
-            let tuned =
-                Config { batch_append: true, skip_bcast_commit: true, max_size_per_msg: u64::MAX, ..plain.clone() };
-            let storage = MemStorage::new_with_conf_state((ids.clone(), vec![]));
-            let node = RawNode::new(if is_tuned { &tuned } else { &plain }, storage, &logger).unwrap();
-            RaftRsReplica { node, applied: Applied::new(cell), compacted: 0 }
-        };
-        let replicas = ids.iter().map(replica).collect();
-        let mut raft = Self { replicas, network: RoundNetwork::new(cell.replicas, cell.encoded), is_tuned };
-        raft.replicas[0].node.campaign().unwrap();
-        raft.ready(0);
-        (0..10).for_each(|_| raft.round());
-        assert_eq!(raft.replicas[0].node.raft.state, StateRole::Leader);
-        raft
-    }
+pub(crate) fn cluster(cell: Cell, is_tuned: bool) -> RoundCluster<RaftRsReplica> {
+    let ids: Vec<u64> = (1..).take(cell.replicas).collect();
+    let logger = Logger::root(Discard, o!());
+    let replica = |id: &u64| {
+        let plain = Config::new(*id);
+        let tuned = Config { batch_append: true, skip_bcast_commit: true, max_size_per_msg: u64::MAX, ..plain.clone() };
+        let storage = MemStorage::new_with_conf_state((ids.clone(), vec![]));
+        let node = RawNode::new(if is_tuned { &tuned } else { &plain }, storage, &logger).unwrap();
+        RaftRsReplica { node, is_tuned, applied: Applied::new(cell), compacted: 0 }
+    };
+    let mut raft = RoundCluster::of(cell, ids.iter().map(replica));
+    raft.replicas[0].node.campaign().unwrap();
+    raft.replicas[0].ready(&mut raft.network);
+    (0..10).for_each(|_| raft.round());
+    assert_eq!(raft.replicas[0].node.raft.state, StateRole::Leader);
+    raft
+}
 
+impl RaftRsReplica {
     /// Processes `Ready` in the order that the documentation requires.
-    fn ready(&mut self, at: usize) {
-        let RaftRsReplica { node, applied, compacted } = &mut self.replicas[at];
+    fn ready(&mut self, network: &mut Network<Message>) {
+        let Self { node, applied, compacted, .. } = self;
+        let mut send = |message: Message| network.send(message.to as usize - 1, message);
         while node.has_ready() {
             let mut ready = node.ready();
-            ready.take_messages().into_iter().for_each(|message| self.network.send(message));
+            ready.take_messages().into_iter().for_each(&mut send);
             let mut last = apply(applied, ready.take_committed_entries());
             {
                 let mut stored = node.store().wl();
@@ -59,12 +53,12 @@ impl RaftRs {
                     stored.set_hardstate(hard_state.clone());
                 }
             }
-            ready.take_persisted_messages().into_iter().for_each(|message| self.network.send(message));
+            ready.take_persisted_messages().into_iter().for_each(&mut send);
             let mut light = node.advance(ready);
             if let Some(commit) = light.commit_index() {
                 node.store().wl().mut_hard_state().set_commit(commit);
             }
-            light.take_messages().into_iter().for_each(|message| self.network.send(message));
+            light.take_messages().into_iter().for_each(&mut send);
             last = last.max(apply(applied, light.take_committed_entries()));
             node.advance_apply();
             if last >= *compacted + COMPACT_EVERY {
@@ -75,10 +69,9 @@ impl RaftRs {
     }
 
     fn propose_entries(&mut self, entries: Vec<Entry>) {
-        let node = &mut self.replicas[0].node;
-        let mut message = Message { from: node.raft.id, entries: entries.into(), ..Message::default() };
+        let mut message = Message { from: self.node.raft.id, entries: entries.into(), ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
-        node.step(message).unwrap();
+        self.node.step(message).unwrap();
     }
 }
 
@@ -90,48 +83,37 @@ fn apply(applied: &mut Applied, entries: Vec<Entry>) -> u64 {
     last
 }
 
-impl BenchCluster for RaftRs {
-    fn propose(&mut self, batch: Vec<Bytes>) {
-        let mut entries = batch.into_iter().map(|data| Entry { data, ..Entry::default() });
+impl RoundReplica for RaftRsReplica {
+    type Message = Message;
+
+    fn propose(&mut self, batch: Vec<Bytes>, network: &mut Network<Self::Message>) {
+        let entries = batch.into_iter().map(|data| Entry { data, ..Entry::default() });
         if self.is_tuned {
             self.propose_entries(entries.collect());
         } else {
-            entries.by_ref().for_each(|entry| self.propose_entries(vec![entry]));
+            entries.for_each(|entry| self.propose_entries(vec![entry]));
         }
-        self.ready(0);
+        self.ready(network);
     }
 
-    fn round(&mut self) {
-        self.network.deliver();
-        for at in 0..self.replicas.len() {
-            let mut inbox = self.network.take(at);
-            inbox.drain(..).for_each(|message| self.replicas[at].node.step(message).unwrap());
-            self.network.give_back(at, inbox);
-            self.ready(at);
-        }
-    }
-
-    fn tick(&mut self) {
-        self.replicas[0].node.tick();
-        self.ready(0);
+    fn receive(&mut self, inbox: impl Iterator<Item = Self::Message>, network: &mut Network<Self::Message>) {
+        inbox.for_each(|message| self.node.step(message).unwrap());
+        self.ready(network);
     }
 
     fn applied(&self) -> u64 {
-        least(self.replicas.iter().map(|replica| &replica.applied))
+        self.applied.count()
     }
 
-    fn messages(&self) -> u64 {
-        self.network.messages()
+    fn tick(cluster: &mut RoundCluster<Self>) {
+        cluster.replicas[0].node.tick();
+        cluster.replicas[0].ready(&mut cluster.network);
     }
 }
 
 /// Protobuf messages, each after its length. Decoded payloads share the received buffer.
 impl NetworkMessage for Message {
     type Reader = ();
-
-    fn destination(&self) -> usize {
-        self.to as usize - 1
-    }
 
     fn write(&self, stream: &mut Vec<u8>) {
         let start = stream.len();

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use itertools::Itertools as _;
 use serde::Serialize;
 
 use crate::cluster::Cell;
@@ -22,8 +23,7 @@ pub(crate) struct Row {
 }
 
 pub(crate) fn median(figures: impl Iterator<Item = f64>) -> f64 {
-    let mut figures: Vec<f64> = figures.collect();
-    figures.sort_by(f64::total_cmp);
+    let figures = figures.sorted_by(f64::total_cmp).collect_vec();
     let middle = figures.len() / 2;
     if figures.len() % 2 == 1 { figures[middle] } else { f64::midpoint(figures[middle - 1], figures[middle]) }
 }
@@ -41,28 +41,12 @@ pub(crate) fn text(rows: &[Row]) -> String {
         "For each batch size: CPU time per entry in ns, summed over all replicas; speed relative to the fastest other library\n\
          (x); messages and allocations per entry.\n",
     );
-    let mut batches: Vec<usize> = Vec::new();
-    for row in rows {
-        if !batches.contains(&row.cell.batch) {
-            batches.push(row.cell.batch);
+    let batches = rows.iter().map(|row| row.cell.batch).unique().collect_vec();
+    for block in rows.chunk_by(|one, next| one.cell == Cell { batch: one.cell.batch, ..next.cell }) {
+        heading(&mut text, block[0].cell, &batches);
+        for peer in block.iter().map(|row| row.peer).unique() {
+            let _ = writeln!(text, "{peer:13}{}", block.iter().filter(|row| row.peer == peer).map(figures).join(""));
         }
-    }
-    let mut lines: Vec<(Cell, &str)> = Vec::new();
-    for row in rows.iter().filter(|row| row.cell.batch == batches[0]) {
-        lines.push((row.cell, row.peer));
-    }
-    let mut block = None;
-    for (cell, peer) in lines {
-        if block != Some(cell) {
-            block = Some(cell);
-            heading(&mut text, cell, &batches);
-        }
-        let _ = write!(text, "{peer:13}");
-        for batch in &batches {
-            let is_it = |row: &&Row| row.peer == peer && row.cell == Cell { batch: *batch, ..cell };
-            rows.iter().filter(is_it).for_each(|row| figures(&mut text, row));
-        }
-        text.push('\n');
     }
     text
 }
@@ -77,9 +61,9 @@ fn heading(text: &mut String, cell: Cell, batches: &[usize]) {
     text.push('\n');
 }
 
-fn figures(text: &mut String, row: &Row) {
+fn figures(row: &Row) -> String {
     let ratio = row.ratio.map_or_else(|| String::from("-"), |ratio| format!("{ratio:.2}"));
-    let _ = write!(text, " | {:9.0} {ratio:>5} {:6.3} {:6.2}", row.nanoseconds, row.messages, row.allocations);
+    format!(" | {:9.0} {ratio:>5} {:6.3} {:6.2}", row.nanoseconds, row.messages, row.allocations)
 }
 
 #[cfg(test)]
