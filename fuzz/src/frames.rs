@@ -3,9 +3,7 @@
 //! panicking.
 
 use bytes::BytesMut;
-use raft_core::{
-    Action, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Storage as _,
-};
+use raft_core::{Action, Config, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Storage};
 use raft_kv::proof::{NoProof, Tree};
 use raft_kv::{ClusterId, Genesis, codec};
 use raft_net_tcp::frame::{
@@ -15,6 +13,7 @@ use raft_net_tcp::fuzzing::{WireBody, read_body};
 use raft_net_tcp::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
 
 use crate::input::FuzzInput;
+use crate::log::members;
 
 /// Input: whether to correct checksums, bytes per read, the stream.
 pub fn run(input: &[u8]) {
@@ -26,7 +25,7 @@ pub fn run(input: &[u8]) {
     }
     let whole = frames(&stream, stream.len().max(1));
     assert_eq!(frames(&stream, read_bytes), whole);
-    let mut node = node();
+    let mut node = node(1);
     for (kind, body) in &whole.0 {
         check(*kind, body, &mut node);
     }
@@ -50,13 +49,11 @@ fn frames(stream: &[u8], read_bytes: usize) -> (Vec<(FrameKind, Vec<u8>)>, Optio
 }
 
 fn check(kind: FrameKind, body: &[u8], node: &mut Node<MemStorage>) {
-    let mut events = Vec::new();
     match read_body(WireFrame { kind, body, memory: BufferUse::Pool(&mut BytesMut::new()) }) {
         Ok(WireBody::Message(message)) => {
             assert_eq!(codec::decode::<Message>(&codec::encode(&message)).as_ref(), Ok(&message));
             // The server replaces the sender by the peer that was authenticated in the handshake.
-            events.push(Event::from(Message { from: NodeId(2), ..message }));
-            step_all(node, &mut events);
+            step_all(node, Message { from: NodeId(2), ..message }.into());
         }
         Ok(WireBody::Request(request)) => {
             assert_eq!(codec::decode::<ClientRequest<'_>>(&codec::encode(&request)), Ok(request))
@@ -69,20 +66,26 @@ fn check(kind: FrameKind, body: &[u8], node: &mut Node<MemStorage>) {
     }
 }
 
-fn step_all(node: &mut Node<MemStorage>, events: &mut Vec<Event>) {
+/// Also performs the writes of the node. Returns the messages that it sends.
+pub(crate) fn step_all(node: &mut Node<impl Storage>, event: Event) -> Vec<Message> {
+    let (mut events, mut sent) = (vec![event], Vec::new());
     while let Some(event) = events.pop() {
         for action in node.step(event) {
-            if let Action::Persist(write) = action {
-                events.push(Event::Persisted(write.id));
-                node.storage_mut().write(write).expect("a valid write");
+            match action {
+                Action::Send(message) => sent.push(message),
+                Action::Persist(write) => {
+                    events.push(Event::Persisted(write.id));
+                    node.storage_mut().write(write).expect("a valid write");
+                }
+                _ => {}
             }
         }
     }
+    sent
 }
 
-fn node() -> Node<MemStorage> {
-    let storage = MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)));
-    Node::new(Config::new(NodeId(1)), storage).expect("a new node")
+fn node(id: u32) -> Node<MemStorage> {
+    Node::new(Config::new(NodeId(id)), MemStorage::new(members())).expect("a new node")
 }
 
 /// Corrects the group and the checksum of each frame, up to the first invalid length.
@@ -122,8 +125,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn proofs() -> Vec<ResponseBody> {
-    let configuration = Configuration::new([1, 2, 3].map(NodeId));
-    let block = Genesis { cluster: ClusterId([7; 16]), configuration }.block();
+    let block = Genesis { cluster: ClusterId([7; 16]), configuration: members() }.block();
     let mut tree = Tree::keeping_nodes();
     tree.push(&block.hash);
     let older = tree.head().expect("a head");
@@ -138,33 +140,13 @@ fn proofs() -> Vec<ResponseBody> {
 }
 
 fn messages() -> Vec<Message> {
-    let mut nodes = [1, 2, 3].map(|id| {
-        let storage = MemStorage::new(Configuration::new([1, 2, 3].map(NodeId)));
-        Node::new(Config::new(NodeId(id)), storage).expect("a new node")
-    });
-    let (mut sent, mut waiting) = (Vec::new(), Vec::new());
-    let step = |node: &mut Node<MemStorage>, event: Event, waiting: &mut Vec<Message>| {
-        for action in node.step(event) {
-            match action {
-                Action::Send(message) => waiting.push(message),
-                Action::Persist(write) => {
-                    for action in node.step(Event::Persisted(write.id)) {
-                        if let Action::Send(message) = action {
-                            waiting.push(message);
-                        }
-                    }
-                }
-                _ => {}
-            }
-        }
-    };
-    step(&mut nodes[0], Event::Campaign, &mut waiting);
+    let mut nodes = [1, 2, 3].map(node);
+    let (mut sent, mut waiting) = (Vec::new(), step_all(&mut nodes[0], Event::Campaign));
     while sent.len() < 40
         && let Some(message) = waiting.pop()
     {
-        let to = &mut nodes[message.to.0 as usize - 1];
         sent.push(message.clone());
-        step(to, Event::from(message), &mut waiting);
+        waiting.extend(step_all(&mut nodes[message.to.0 as usize - 1], message.into()));
     }
     assert!(sent.len() > 5, "{sent:?}");
     sent

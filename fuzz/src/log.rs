@@ -13,13 +13,13 @@ pub type Files = BTreeMap<String, Vec<u8>>;
 
 const OPTIONS: LogOptions = LogOptions { segment_bytes: 700, archive: false };
 
-fn cluster() -> (ClusterId, Configuration) {
-    (ClusterId::from_name("fuzz"), Configuration::new([1, 2, 3].map(NodeId)))
+pub fn members() -> Configuration {
+    Configuration::new([1, 2, 3].map(NodeId))
 }
 
 pub fn open(files: Files) -> Result<BlockLog<MemDisk>, OpenError> {
-    let (id, members) = cluster();
-    BlockLog::open_or_create(MemDisk::from_files(files), id, members, Incarnation(7), OPTIONS)
+    let cluster = ClusterId::from_name("fuzz");
+    BlockLog::open_or_create(MemDisk::from_files(files), cluster, members(), Incarnation(7), OPTIONS)
 }
 
 /// Everything that can be read from a log.
@@ -71,8 +71,7 @@ fn append(entry: Entry) -> WriteOp {
 
 /// The files of a directory with all kinds of content, after each of its writes.
 pub fn valid() -> Vec<Files> {
-    let (id, members) = cluster();
-    let mut log = BlockLog::create(MemDisk::new(), id, members.clone(), Incarnation(7), OPTIONS).expect("a log");
+    let mut log = open(Files::new()).expect("a new log");
     let mut history = vec![log.disk().contents()];
     let mut write = |log: &mut BlockLog<MemDisk>, op| {
         log.write(Write { id: WriteId(history.len() as u64), op }).expect("a write");
@@ -83,7 +82,7 @@ pub fn valid() -> Vec<Files> {
     };
     let block = |index: u64, term: u64| {
         let payload = match index % 5 {
-            0 => Payload::Configuration(members.to_bytes().into()),
+            0 => Payload::Configuration(members().to_bytes().into()),
             1 => Payload::Noop,
             _ => Payload::Command(Bytes::from(vec![index as u8; 20 * index as usize % 90])),
         };
@@ -99,7 +98,7 @@ pub fn valid() -> Vec<Files> {
         last_included_index: LogIndex(9),
         last_included_term: Term(2),
         digest: log.digest(LogIndex(9)).expect("a block"),
-        configuration: members.clone(),
+        configuration: members(),
         state: Some(Digest([5; 32])),
     };
     for (offset, data, done) in [(0, &b"the state, "[..], false), (11, b"in two chunks", true)] {

@@ -1,9 +1,10 @@
 //! Target: the file of a recording. It must be replayed up to its end or to the first error.
 
 use crc32c::{crc32c, crc32c_append};
-use raft_core::{Config, Configuration, Event, MemStorage, Node, NodeId, Storage as _};
+use raft_core::{Config, Configuration, Event, MemStorage, Node, NodeId};
 use raft_kv::recording::{Recorder, Recording, verify};
 
+use crate::frames::step_all;
 use crate::input::FuzzInput;
 
 const FILE_HEADER: usize = 16;
@@ -48,20 +49,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let recorder = Recorder::start(storage, &config, &dir, 1 << 20, |_| ()).expect("a recording");
     let path = recorder.path().expect("a file").to_owned();
     let mut node = Node::new(config, recorder).expect("a node");
-    let mut events = vec![Event::Tick, Event::Campaign];
-    while let Some(event) = events.pop() {
-        node.storage_mut().step_begins(&event);
-        let actions = node.step(event);
-        node.storage_mut().step_ends(&actions);
-        for action in actions {
-            if let raft_core::Action::Persist(write) = action {
-                events.push(Event::Persisted(write.id));
-                node.storage_mut().write(write).expect("a write");
-            }
-        }
-    }
+    step_all(&mut node, Event::Campaign);
+    step_all(&mut node, Event::Tick);
     drop(node);
     let file = std::fs::read(&path).expect("read the recording");
     std::fs::remove_dir_all(dir).expect("remove the directory");
+    verify(Recording::new(&file[..]).expect("a recording")).expect("the seed is replayed to its end");
     [0, 1].map(|correct| [&[correct][..], &file[..]].concat()).into()
 }

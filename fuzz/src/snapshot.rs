@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use raft_core::{Digest, LogIndex, Position, StateMachine as _, Storage as _, StorageError, Term};
 use raft_kv::literal::Literal;
-use raft_kv::{Key, KvCommand, KvMachine, Operation, OperationId, SessionLimits, Value};
+use raft_kv::{Key, KvCommand, KvMachine, Operation, OperationId, Value};
 
 use crate::checksums;
 use crate::log::{self, Files};
@@ -44,13 +44,9 @@ fn open(bytes: Vec<u8>) {
     log::check_append(log, &contents);
 }
 
-fn machine() -> KvMachine {
-    KvMachine::new(SessionLimits::default(), Value::same_literal)
-}
-
 /// A state that can be restored must equal the next snapshot.
 fn restore(bytes: &[u8]) {
-    let mut machine = machine();
+    let mut machine = KvMachine::default();
     if machine.restore(bytes).is_ok() {
         assert_eq!(machine.snapshot(), bytes);
     }
@@ -58,7 +54,7 @@ fn restore(bytes: &[u8]) {
 
 pub fn seeds() -> Vec<Vec<u8>> {
     let file = &VALID[NAME];
-    let mut machine = machine();
+    let mut machine = KvMachine::default();
     let at = |index| Position { index: LogIndex(index), term: Term(1), digest: Some(Digest([1; 32])), number: 0 };
     machine.apply(&at(1), &KvCommand::OpenSession { client: 7 }.encode());
     let (key, value) = (Literal::Int(5.into()), Literal::Str("five".into()));
