@@ -80,6 +80,8 @@ impl Openraft {
                 (0..cell.replicas as u64).map(|id| (id, BasicNode::default())).collect();
             leader.initialize(members).await.unwrap();
             leader.wait(None).state(ServerState::Leader, "the first replica leads").await.unwrap();
+            // A new leader refuses writes until a quorum has acknowledged it.
+            leader.wait(None).applied_index_at_least(Some(1), "its first entry is committed").await.unwrap();
             leader
         });
         Self { runtime, leader, applied, wires }
