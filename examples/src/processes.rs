@@ -192,7 +192,7 @@ impl ServerProcesses {
             server.signal(Signal::CONT);
         }
         let start = Instant::now();
-        for server in self.servers.values_mut() {
+        for mut server in std::mem::take(&mut self.servers).into_values() {
             while matches!(server.child.try_wait(), Ok(None)) && start.elapsed() < STOP_DEADLINE {
                 std::thread::sleep(Duration::from_millis(5));
             }
