@@ -286,6 +286,7 @@ impl SessionTable {
         self.open.iter().map(|(id, session)| (*id, Arc::clone(session)))
     }
 
+    #[cfg_attr(not(feature = "kv"), allow(dead_code, reason = "only the key-value machine compares sessions"))]
     pub(crate) fn sum(&self) -> SessionSum {
         let mut sum = self.sum.clone();
         for id in &self.unsummed {

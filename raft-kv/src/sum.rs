@@ -30,6 +30,7 @@ impl HashSum {
         XxHash3_128::oneshot(&self.buffer)
     }
 
+    #[cfg(any(feature = "kv", test))]
     pub(crate) fn to_bytes(&self) -> [u8; 16] {
         self.total.to_le_bytes()
     }

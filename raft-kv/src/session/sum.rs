@@ -82,6 +82,7 @@ impl SessionSum {
         self.0.hash(|out| write_reply(id, number, reply, out))
     }
 
+    #[cfg(any(feature = "kv", test))]
     pub(crate) fn to_bytes(&self) -> [u8; 16] {
         self.0.to_bytes()
     }
