@@ -8,7 +8,7 @@ use rand::RngExt;
 
 use super::model::{ExpectedState, WriteGenerator};
 use super::run::StorageRun;
-use super::storage::{check_ranges, generator, refuse_all, run_test};
+use super::storage::{generator, run_test};
 use super::{Clause, StorageHarness, Violation, ensure};
 use crate::action::WriteOp;
 use crate::error::StorageError;
@@ -23,199 +23,121 @@ pub(super) fn check_snapshots<H: StorageHarness>(harness: &mut H) -> Result<(), 
     for first in 1..=5 {
         let keep_from = LogIndex(first);
         let name = format!("snapshot of entry 4 of {LOG_LEN}, with entries kept from {first} on");
-        run_test(harness, &name, |run| install_over_log(run, LogIndex(4), keep_from))?;
+        run_test(harness, &name, |run| run.install_over_log(LogIndex(4), keep_from))?;
     }
     let last = LogIndex(LOG_LEN);
-    run_test(harness, "snapshot of the last entry", |run| install_over_log(run, last, last.next()))?;
+    run_test(harness, "snapshot of the last entry", |run| run.install_over_log(last, last.next()))?;
     for index in [3, LOG_LEN, LOG_LEN + 1, LOG_LEN + 9] {
         let name = format!("snapshot {index} that replaces a log of {LOG_LEN} entries");
-        run_test(harness, &name, |run| replace_log(run, LogIndex(index)))?;
+        run_test(harness, &name, |run| run.replace_log(LogIndex(index)))?;
     }
-    run_test(harness, "discarded snapshot", discard)?;
-    run_test(harness, "empty snapshots and empty chunks", install_empty)
-}
-
-fn fill_log<H: StorageHarness>(run: &mut StorageRun<'_, H>) -> Result<WriteGenerator, Violation> {
-    let mut generator = generator(4);
-    for _ in 0..LOG_LEN {
-        run.write(&generator.hard_state(&run.now, 2))?;
-        run.write(&generator.append(&run.now, 1))?;
-    }
-    run.wait_until_durable()?;
-    Ok(generator)
-}
-
-/// `first` is the first entry that the log keeps.
-fn install_over_log<H: StorageHarness>(
-    run: &mut StorageRun<'_, H>,
-    index: LogIndex,
-    first: LogIndex,
-) -> Result<(), Violation> {
-    let mut generator = fill_log(run)?;
-    run.write(&generator.first_chunk(&run.now, LogIndex(2), Some(7)))?;
-    receive(run, &mut generator, index)?;
-    refuse_all(run, &mut generator)?;
-    run.write(&install(index, Some(first)))?;
-    run.check_reads()?;
-    run.wait_until_durable()?;
-    check_installed(run, &mut generator)?;
-    let last = run.now.last_index();
-    receive(run, &mut generator, last.prev())?;
-    run.write(&install(last.prev(), Some(last)))?;
-    run.wait_until_durable()?;
-    check_installed(run, &mut generator)
-}
-
-/// Installs a snapshot whose last entry the log does not contain.
-fn replace_log<H: StorageHarness>(run: &mut StorageRun<'_, H>, index: LogIndex) -> Result<(), Violation> {
-    let mut generator = fill_log(run)?;
-    let other_term = run.now.last_term().next();
-    let chunk = generator.first_foreign_chunk(&run.now, index, other_term, Some(100));
-    run.write(&chunk)?;
-    refuse_all(run, &mut generator)?;
-    run.write(&generator.last_chunk(&run.now))?;
-    refuse_all(run, &mut generator)?;
-    run.write(&generator.hard_state(&run.now, 1))?;
-    run.write(&install(index, None))?;
-    run.check_reads()?;
-    // In the other cases, the next append begins while the installation is still in progress.
-    if index <= LogIndex(LOG_LEN) {
-        run.wait_until_durable()?;
-        run.check_reads()?;
-    }
-    run.write(&generator.append(&run.now, 2))?;
-    run.wait_until_durable()?;
-    check_installed(run, &mut generator)
-}
-
-/// Neither the bytes of a discarded snapshot nor later chunks may be accepted.
-fn discard<H: StorageHarness>(run: &mut StorageRun<'_, H>) -> Result<(), Violation> {
-    let mut generator = fill_log(run)?;
-    run.write(&WriteOp::DiscardSnapshot)?;
-    for is_durable in [false, true] {
-        run.write(&generator.first_chunk(&run.now, LogIndex(2), Some(7)))?;
-        if is_durable {
-            run.wait_until_durable()?;
-        }
-        let rest = generator.last_chunk(&run.now);
-        run.write(&WriteOp::DiscardSnapshot)?;
-        run.check_reads()?;
-        run.wait_until_durable()?;
-        run.check_chunks(LogIndex(2))?;
-        run.refuse(run.last_write().next(), &rest, "a chunk of a discarded snapshot")?;
-        refuse_all(run, &mut generator)?;
-    }
-    receive(run, &mut generator, LogIndex(2))?;
-    run.write(&install(LogIndex(2), Some(LogIndex(3))))?;
-    run.wait_until_durable()?;
-    check_installed(run, &mut generator)
-}
-
-fn install_empty<H: StorageHarness>(run: &mut StorageRun<'_, H>) -> Result<(), Violation> {
-    let mut generator = fill_log(run)?;
-    for (index, state) in [(1, &b""[..]), (2, b"abc")] {
-        let meta = generator.snapshot_meta(&run.now, LogIndex(index));
-        let chunk =
-            |offset, data: &'static [u8], done| SnapshotChunk { meta: meta.clone(), offset, data: data.into(), done };
-        run.write(&WriteOp::SnapshotChunk(chunk(0, b"", false).into()))?;
-        run.write(&WriteOp::SnapshotChunk(chunk(0, state, state.is_empty()).into()))?;
-        if !state.is_empty() {
-            run.write(&WriteOp::SnapshotChunk(chunk(3, b"", true).into()))?;
-        }
-        run.wait_until_durable()?;
-        run.check_reads()?;
-        run.write(&install(LogIndex(index), Some(LogIndex(index).next())))?;
-        run.wait_until_durable()?;
-        run.check_reads()?;
-    }
-    Ok(())
-}
-
-fn receive<H: StorageHarness>(
-    run: &mut StorageRun<'_, H>,
-    generator: &mut WriteGenerator,
-    index: LogIndex,
-) -> Result<(), Violation> {
-    run.write(&generator.first_chunk(&run.now, index, Some(600)))?;
-    run.check_reads()?;
-    refuse_all(run, generator)?;
-    run.wait_until_durable()?;
-    run.check_reads()?;
-    run.write(&generator.last_chunk(&run.now))?;
-    run.check_reads()
-}
-
-fn check_installed<H: StorageHarness>(
-    run: &mut StorageRun<'_, H>,
-    generator: &mut WriteGenerator,
-) -> Result<(), Violation> {
-    run.check_reads()?;
-    check_ranges(run)?;
-    refuse_all(run, generator)?;
-    run.write(&generator.append(&run.now, 3))?;
-    run.write(&WriteOp::Truncate(run.now.last_index()))?;
-    run.write(&generator.append(&run.now, 2))?;
-    run.wait_until_durable()?;
-    run.check_reads()?;
-    check_ranges(run)
-}
-
-pub(super) fn refuse_snapshot<H: StorageHarness>(
-    run: &mut StorageRun<'_, H>,
-    generator: &mut WriteGenerator,
-    kind: u32,
-) -> Result<(), Violation> {
-    let (now, id) = (run.now.clone(), run.last_write().next());
-    let far = LogIndex(now.last_index().0.saturating_add(50));
-    let chunk = |meta: &SnapshotMeta, offset| {
-        let chunk = SnapshotChunk { meta: meta.clone(), offset, data: Bytes::from_static(b"data"), done: false };
-        WriteOp::SnapshotChunk(chunk.into())
-    };
-    match kind {
-        11 => {
-            let other = generator.snapshot_meta(&now, far);
-            return run.refuse(id, &chunk(&other, 4), "a later chunk of a snapshot without its first chunk");
-        }
-        12 => return run.refuse(id, &chunk(&now.snapshot.meta, 0), "a snapshot that is already installed"),
-        13 => return run.refuse(id, &install(far, None), "an installation without chunks"),
-        14 => return run.refuse(id, &install(now.snapshot_index(), None), "an installation of the installed snapshot"),
-        15 if now.first_index() <= now.snapshot_index() => {
-            let truncate = WriteOp::Truncate(now.first_index());
-            return run.refuse(id, &truncate, "a truncation of trailing entries, which the snapshot covers");
-        }
-        _ => {}
-    }
-    let Some((Snapshot { meta, state }, done)) = &now.receiving else { return Ok(()) };
-    let (index, len) = (meta.last_included_index, state.len() as u64);
-    let other = SnapshotMeta { state: Some(Digest([0xff; 32])), ..meta.clone() };
-    let is_in_log = now.contains(meta);
-    match kind {
-        16 => run.refuse(id, &chunk(meta, len.saturating_add(1)), "a gap between two chunks"),
-        17 if len > 1 => run.refuse(id, &chunk(meta, len.saturating_sub(1)), "two chunks that overlap"),
-        18 if len > 0 => run.refuse(id, &chunk(&other, len), "a chunk of a different snapshot of the same entry"),
-        19 if *done && len > 0 => run.refuse(id, &chunk(meta, len), "a chunk after the last one"),
-        20 if !*done => run.refuse(id, &install(index, None), "an installation before the last chunk"),
-        21 if *done => {
-            let keep_from = if is_in_log { index.next().next() } else { now.first_index() };
-            run.refuse(
-                id,
-                &install(index, Some(keep_from)),
-                "an installation that keeps entries unrelated to the snapshot",
-            )
-        }
-        22 if *done && is_in_log => {
-            let keep_from = now.before.index;
-            run.refuse(id, &install(index, Some(keep_from)), "an installation that keeps a compacted entry")
-        }
-        _ => Ok(()),
-    }
-}
-
-const fn install(index: LogIndex, keep_from: Option<LogIndex>) -> WriteOp {
-    WriteOp::InstallSnapshot { index, keep_from }
+    run_test(harness, "discarded snapshot", StorageRun::discard)?;
+    run_test(harness, "empty snapshots and empty chunks", StorageRun::install_empty)
 }
 
 impl<H: StorageHarness> StorageRun<'_, H> {
+    fn fill_log(&mut self) -> Result<WriteGenerator, Violation> {
+        let mut generator = generator(4);
+        for _ in 0..LOG_LEN {
+            self.write(&generator.hard_state(&self.now, 2))?;
+            self.write(&generator.append(&self.now, 1))?;
+        }
+        self.wait_until_durable()?;
+        Ok(generator)
+    }
+
+    /// `first` is the first entry that the log keeps.
+    fn install_over_log(&mut self, index: LogIndex, first: LogIndex) -> Result<(), Violation> {
+        let mut generator = self.fill_log()?;
+        self.write(&generator.first_chunk(&self.now, LogIndex(2), Some(7)))?;
+        self.receive(&mut generator, index)?;
+        self.refuse_all(&mut generator)?;
+        self.write(&install(index, Some(first)))?;
+        self.check_reads()?;
+        self.check_installed(&mut generator)?;
+        let last = self.now.last_index();
+        self.receive(&mut generator, last.prev())?;
+        self.write(&install(last.prev(), Some(last)))?;
+        self.check_installed(&mut generator)
+    }
+
+    /// Installs a snapshot whose last entry the log does not contain.
+    fn replace_log(&mut self, index: LogIndex) -> Result<(), Violation> {
+        let mut generator = self.fill_log()?;
+        let other_term = self.now.last_term().next();
+        self.write(&generator.first_foreign_chunk(&self.now, index, other_term, Some(100)))?;
+        self.refuse_all(&mut generator)?;
+        self.write(&generator.last_chunk(&self.now))?;
+        self.refuse_all(&mut generator)?;
+        self.write(&generator.hard_state(&self.now, 1))?;
+        self.write(&install(index, None))?;
+        self.check_reads()?;
+        // In the other cases, the next append begins while the installation is still in progress.
+        if index <= LogIndex(LOG_LEN) {
+            self.check_durable_reads()?;
+        }
+        self.write(&generator.append(&self.now, 2))?;
+        self.check_installed(&mut generator)
+    }
+
+    /// Neither the bytes of a discarded snapshot nor later chunks may be accepted.
+    fn discard(&mut self) -> Result<(), Violation> {
+        let mut generator = self.fill_log()?;
+        self.write(&WriteOp::DiscardSnapshot)?;
+        for is_durable in [false, true] {
+            self.write(&generator.first_chunk(&self.now, LogIndex(2), Some(7)))?;
+            if is_durable {
+                self.wait_until_durable()?;
+            }
+            let rest = generator.last_chunk(&self.now);
+            self.write(&WriteOp::DiscardSnapshot)?;
+            self.check_reads()?;
+            self.wait_until_durable()?;
+            self.check_chunks(LogIndex(2))?;
+            self.refuse(self.last_write().next(), &rest, "a chunk of a discarded snapshot")?;
+            self.refuse_all(&mut generator)?;
+        }
+        self.receive(&mut generator, LogIndex(2))?;
+        self.write(&install(LogIndex(2), Some(LogIndex(3))))?;
+        self.check_installed(&mut generator)
+    }
+
+    fn install_empty(&mut self) -> Result<(), Violation> {
+        let mut generator = self.fill_log()?;
+        for (index, state) in [(1, &b""[..]), (2, b"abc")] {
+            let meta = generator.snapshot_meta(&self.now, LogIndex(index));
+            self.write(&chunk(&meta, 0, b"", false))?;
+            self.write(&chunk(&meta, 0, state, state.is_empty()))?;
+            if !state.is_empty() {
+                self.write(&chunk(&meta, 3, b"", true))?;
+            }
+            self.check_durable_reads()?;
+            self.write(&install(LogIndex(index), Some(LogIndex(index).next())))?;
+            self.check_durable_reads()?;
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, generator: &mut WriteGenerator, index: LogIndex) -> Result<(), Violation> {
+        self.write(&generator.first_chunk(&self.now, index, Some(600)))?;
+        self.check_reads()?;
+        self.refuse_all(generator)?;
+        self.check_durable_reads()?;
+        self.write(&generator.last_chunk(&self.now))?;
+        self.check_reads()
+    }
+
+    fn check_installed(&mut self, generator: &mut WriteGenerator) -> Result<(), Violation> {
+        self.check_durable_reads()?;
+        self.check_ranges()?;
+        self.refuse_all(generator)?;
+        self.write(&generator.append(&self.now, 3))?;
+        self.write(&WriteOp::Truncate(self.now.last_index()))?;
+        self.write(&generator.append(&self.now, 2))?;
+        self.check_durable_reads()?;
+        self.check_ranges()
+    }
+
     /// Also checks snapshots that do not exist.
     pub(super) fn check_snapshots(&self) -> Result<(), Violation> {
         let (meta, first) = (self.storage.snapshot_meta(), self.storage.first_index());
@@ -300,6 +222,21 @@ impl WriteGenerator {
         SnapshotMeta { last_included_index: index, last_included_term, digest, configuration, state }
     }
 
+    /// A snapshot write that a storage must refuse, and the reason. `None` if this state has none of this kind.
+    pub(super) fn invalid_snapshot_write(&mut self, now: &ExpectedState, kind: u32) -> Option<(WriteOp, &'static str)> {
+        let far = LogIndex(now.last_index().0.saturating_add(50));
+        Some(match kind {
+            11 => (any_chunk(&self.snapshot_meta(now, far), 4), "a later chunk of a snapshot without its first chunk"),
+            12 => (any_chunk(&now.snapshot.meta, 0), "a snapshot that is already installed"),
+            13 => (install(far, None), "an installation without chunks"),
+            14 => (install(now.snapshot_index(), None), "an installation of the installed snapshot"),
+            15 if now.first_index() <= now.snapshot_index() => {
+                (WriteOp::Truncate(now.first_index()), "a truncation of trailing entries, which the snapshot covers")
+            }
+            _ => invalid_continuation(now, kind)?,
+        })
+    }
+
     fn digest(&mut self) -> Digest {
         Digest(core::array::from_fn(|_| self.rng.random_range(0..=u8::MAX)))
     }
@@ -328,10 +265,9 @@ impl WriteGenerator {
             Some(len) => self.bytes(len.saturating_add(1), len.saturating_add(700)),
             None => self.bytes(0, 50),
         };
-        let data = state.get(..len.unwrap_or(state.len())).map(Bytes::copy_from_slice).unwrap_or_default();
-        let chunk = SnapshotChunk { meta: meta.clone(), offset: 0, data, done: len.is_none() };
+        let write = chunk(&meta, 0, state.get(..len.unwrap_or(state.len())).unwrap_or_default(), len.is_none());
         self.sending = Some(Snapshot { meta, state });
-        WriteOp::SnapshotChunk(chunk.into())
+        write
     }
 
     pub(super) fn last_chunk(&mut self, state: &ExpectedState) -> WriteOp {
@@ -342,9 +278,8 @@ impl WriteGenerator {
         let (received, done) = state.receiving.as_ref()?;
         let sending = self.sending.as_ref().filter(|sending| sending.meta == received.meta && !*done)?;
         let rest = sending.state.get(received.state.len()..)?;
-        let data = Bytes::copy_from_slice(rest.get(..max_bytes).unwrap_or(rest));
-        let (offset, done) = (received.state.len() as u64, data.len() == rest.len());
-        Some(WriteOp::SnapshotChunk(SnapshotChunk { meta: sending.meta.clone(), offset, data, done }.into()))
+        let data = rest.get(..max_bytes).unwrap_or(rest);
+        Some(chunk(&sending.meta, received.state.len() as u64, data, data.len() == rest.len()))
     }
 
     /// `None` in term 0, which has no entries.
@@ -375,4 +310,37 @@ impl WriteGenerator {
             self.first_chunk(state, index, len)
         })
     }
+}
+
+/// The kinds of invalid writes that require a snapshot that is being received.
+fn invalid_continuation(now: &ExpectedState, kind: u32) -> Option<(WriteOp, &'static str)> {
+    let (Snapshot { meta, state }, done) = now.receiving.as_ref()?;
+    let (index, len) = (meta.last_included_index, state.len() as u64);
+    let other = SnapshotMeta { state: Some(Digest([0xff; 32])), ..meta.clone() };
+    let is_in_log = now.contains(meta);
+    let unrelated = Some(if is_in_log { index.next().next() } else { now.first_index() });
+    let compacted = Some(now.before.index);
+    Some(match kind {
+        16 => (any_chunk(meta, len.saturating_add(1)), "a gap between two chunks"),
+        17 if len > 1 => (any_chunk(meta, len.saturating_sub(1)), "two chunks that overlap"),
+        18 if len > 0 => (any_chunk(&other, len), "a chunk of a different snapshot of the same entry"),
+        19 if *done && len > 0 => (any_chunk(meta, len), "a chunk after the last one"),
+        20 if !*done => (install(index, None), "an installation before the last chunk"),
+        21 if *done => (install(index, unrelated), "an installation that keeps entries unrelated to the snapshot"),
+        22 if *done && is_in_log => (install(index, compacted), "an installation that keeps a compacted entry"),
+        _ => return None,
+    })
+}
+
+fn any_chunk(meta: &SnapshotMeta, offset: u64) -> WriteOp {
+    chunk(meta, offset, b"data", false)
+}
+
+fn chunk(meta: &SnapshotMeta, offset: u64, data: &[u8], done: bool) -> WriteOp {
+    let data = Bytes::copy_from_slice(data);
+    WriteOp::SnapshotChunk(SnapshotChunk { meta: meta.clone(), offset, data, done }.into())
+}
+
+const fn install(index: LogIndex, keep_from: Option<LogIndex>) -> WriteOp {
+    WriteOp::InstallSnapshot { index, keep_from }
 }

@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use super::crash::{check_random, check_scripts};
 use super::model::{ExpectedState, WriteGenerator};
 use super::run::StorageRun;
-use super::snapshot::{check_snapshots, refuse_snapshot};
+use super::snapshot::check_snapshots;
 use super::{Clause, Violation, ensure};
 use crate::action::{Write, WriteOp};
 use crate::error::StorageError;
@@ -161,26 +161,18 @@ fn check_links(harness: &mut impl StorageHarness) -> Result<(), Violation> {
 fn check_order<H: StorageHarness>(harness: &mut H) -> Result<(), Violation> {
     run_test(harness, "invalid writes", |run| {
         let mut generator = generator(0);
-        refuse_all(run, &mut generator)?;
+        run.refuse_all(&mut generator)?;
         for step in 0..4 {
             run.write(&generator.hard_state(&run.now, 2))?;
             run.write(&generator.append(&run.now, 3))?;
-            refuse_all(run, &mut generator)?;
+            run.refuse_all(&mut generator)?;
             if step % 2 == 1 {
                 run.wait_until_durable()?;
-                refuse_all(run, &mut generator)?;
+                run.refuse_all(&mut generator)?;
             }
         }
-        run.wait_until_durable()?;
-        run.check_reads()
+        run.check_durable_reads()
     })
-}
-
-pub(super) fn refuse_all<H: StorageHarness>(
-    run: &mut StorageRun<'_, H>,
-    generator: &mut WriteGenerator,
-) -> Result<(), Violation> {
-    (0..INVALID_WRITES).try_for_each(|kind| refuse(run, generator, kind))
 }
 
 /// Kinds from 11 on are about snapshots.
@@ -212,8 +204,7 @@ pub(super) fn refuse<H: StorageHarness>(
         8 => run.refuse(id, &append(&[one, two], &[above, term]), "terms that decrease between two entries"),
         9 => run.refuse(id, &WriteOp::Truncate(last.next()), "a truncation above the last entry"),
         10 => run.refuse(id, &WriteOp::Truncate(snapshot), "a truncation of entries that the snapshot covers"),
-        7 => Ok(()),
-        _ => refuse_snapshot(run, generator, kind),
+        _ => generator.invalid_snapshot_write(&now, kind).map_or(Ok(()), |(op, why)| run.refuse(id, &op, why)),
     }
 }
 
@@ -227,28 +218,17 @@ fn check_limits<H: StorageHarness>(harness: &mut H) -> Result<(), Violation> {
             run.check_reads()?;
         }
         run.wait_until_durable()?;
-        check_ranges(run)?;
+        run.check_ranges()?;
         run.write(&generator.append(&run.now, 2))?;
-        run.wait_until_durable()?;
-        run.check_reads()
+        run.check_durable_reads()
     })
-}
-
-pub(super) fn check_ranges<H: StorageHarness>(run: &StorageRun<'_, H>) -> Result<(), Violation> {
-    let (first, end) = (run.now.first_index(), run.now.last_index());
-    for from in first.0..=end.0 {
-        for to in from..=end.0 {
-            run.check_range(LogIndex(from), LogIndex(to))?;
-        }
-    }
-    run.check_bounds()
 }
 
 /// Contract 5.
 fn check_failure<H: StorageHarness>(harness: &mut H) -> Result<(), Violation> {
     for (appends, loses_writes) in [(0, true), (1, false), (1, true), (3, false), (3, true)] {
         let mut run = create(harness)?;
-        let has_failed = run.traced(|run| fail(run, appends))?;
+        let has_failed = run.traced(|run| run.fail(appends))?;
         let points = run.harness.crash_points(&run.storage);
         if has_failed && points > 0 {
             run.crash(if loses_writes { 0 } else { points.saturating_sub(1) })?;
@@ -257,56 +237,74 @@ fn check_failure<H: StorageHarness>(harness: &mut H) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Returns `false` if the harness cannot make a disk fail.
-fn fail<H: StorageHarness>(run: &mut StorageRun<'_, H>, appends: u64) -> Result<bool, Violation> {
-    let mut generator = generator(3);
-    for _ in 0..appends {
-        run.write(&generator.append(&run.now, 2))?;
+impl<H: StorageHarness> StorageRun<'_, H> {
+    pub(super) fn check_durable_reads(&mut self) -> Result<(), Violation> {
+        self.wait_until_durable()?;
+        self.check_reads()
     }
-    run.wait_until_durable()?;
-    if !run.harness.fail(&mut run.storage) {
-        return Ok(false);
-    }
-    run.record(String::from("the next write or sync of the disk fails"));
-    wait_for_failure(run, &mut generator)?;
-    for _ in 0..3 {
-        run.harness.advance(&mut run.storage);
-        let persisted = run.storage.persisted();
-        ensure(matches!(persisted, Err(StorageError::Poisoned { .. })), || {
-            let found = format_args!("{persisted:?}");
-            Violation::new(Clause::Failure, "persisted() after a failure", "Err(Poisoned)", found)
-        })?;
-        let (op, _) = run.now.prepare(&run.storage, &generator.hard_state(&run.now, 1))?;
-        let result = run.storage.write(Write { id: run.last_write().next(), op });
-        ensure(matches!(result, Err(StorageError::Poisoned { .. })), || {
-            let found = format_args!("{result:?}");
-            Violation::new(Clause::Failure, "write() after a failure", "Err(Poisoned)", found)
-        })?;
-    }
-    Ok(true)
-}
 
-fn wait_for_failure<H: StorageHarness>(
-    run: &mut StorageRun<'_, H>,
-    generator: &mut WriteGenerator,
-) -> Result<(), Violation> {
-    for _ in 0..WRITES_UNTIL_FAILURE_MAX {
-        let id = run.last_write().next();
-        let (op, next) = run.now.prepare(&run.storage, &generator.hard_state(&run.now, 1))?;
-        if let Err(error) = run.storage.write(Write { id, op }) {
-            run.record(format!("write {} fails: {error}", id.0));
-            return Ok(());
-        }
-        run.began(next);
-        run.harness.advance(&mut run.storage);
-        if let Err(error) = run.storage.persisted() {
-            run.record(format!("persisted fails: {error}"));
-            return Ok(());
-        }
-        run.poll()?;
+    pub(super) fn refuse_all(&mut self, generator: &mut WriteGenerator) -> Result<(), Violation> {
+        (0..INVALID_WRITES).try_for_each(|kind| refuse(self, generator, kind))
     }
-    let check = format!("{WRITES_UNTIL_FAILURE_MAX} writes after the disk was made to fail");
-    Err(Violation::new(Clause::Failure, check, "an error from write() or persisted()", "no error"))
+
+    pub(super) fn check_ranges(&self) -> Result<(), Violation> {
+        let (first, end) = (self.now.first_index(), self.now.last_index());
+        for from in first.0..=end.0 {
+            for to in from..=end.0 {
+                self.check_range(LogIndex(from), LogIndex(to))?;
+            }
+        }
+        self.check_bounds()
+    }
+
+    /// Returns `false` if the harness cannot make a disk fail.
+    fn fail(&mut self, appends: u64) -> Result<bool, Violation> {
+        let mut generator = generator(3);
+        for _ in 0..appends {
+            self.write(&generator.append(&self.now, 2))?;
+        }
+        self.wait_until_durable()?;
+        if !self.harness.fail(&mut self.storage) {
+            return Ok(false);
+        }
+        self.record(String::from("the next write or sync of the disk fails"));
+        self.wait_for_failure(&mut generator)?;
+        for _ in 0..3 {
+            self.harness.advance(&mut self.storage);
+            let persisted = self.storage.persisted();
+            ensure(matches!(persisted, Err(StorageError::Poisoned { .. })), || {
+                let found = format_args!("{persisted:?}");
+                Violation::new(Clause::Failure, "persisted() after a failure", "Err(Poisoned)", found)
+            })?;
+            let (op, _) = self.now.prepare(&self.storage, &generator.hard_state(&self.now, 1))?;
+            let result = self.storage.write(Write { id: self.last_write().next(), op });
+            ensure(matches!(result, Err(StorageError::Poisoned { .. })), || {
+                let found = format_args!("{result:?}");
+                Violation::new(Clause::Failure, "write() after a failure", "Err(Poisoned)", found)
+            })?;
+        }
+        Ok(true)
+    }
+
+    fn wait_for_failure(&mut self, generator: &mut WriteGenerator) -> Result<(), Violation> {
+        for _ in 0..WRITES_UNTIL_FAILURE_MAX {
+            let id = self.last_write().next();
+            let (op, next) = self.now.prepare(&self.storage, &generator.hard_state(&self.now, 1))?;
+            if let Err(error) = self.storage.write(Write { id, op }) {
+                self.record(format!("write {} fails: {error}", id.0));
+                return Ok(());
+            }
+            self.began(next);
+            self.harness.advance(&mut self.storage);
+            if let Err(error) = self.storage.persisted() {
+                self.record(format!("persisted fails: {error}"));
+                return Ok(());
+            }
+            self.poll()?;
+        }
+        let check = format!("{WRITES_UNTIL_FAILURE_MAX} writes after the disk was made to fail");
+        Err(Violation::new(Clause::Failure, check, "an error from write() or persisted()", "no error"))
+    }
 }
 
 const WRITES_UNTIL_FAILURE_MAX: u32 = 100;

@@ -85,19 +85,13 @@ pub fn check_transport(harness: impl TransportHarness) -> Result<(), Violation> 
 /// Small responses, and `AppendEntries` of up to 20 kB.
 #[must_use]
 pub fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
-    let (index, term) = (LogIndex(number), Term(number % 7 + 1));
+    let (run, index, term) = (Incarnation(number), LogIndex(number), Term(number % 7 + 1));
     let body = match number % 4 {
-        0 => Body::HeartbeatResponse(Incarnation(number), HeartbeatResponse { round: number }),
-        1 => Body::PreVoteResponse(
-            Incarnation(number),
-            PreVoteResponse { next_term: Term(number), vote_granted: number % 8 == 1 },
-        ),
+        0 => Body::HeartbeatResponse(run, HeartbeatResponse { round: number }),
+        1 => Body::PreVoteResponse(run, PreVoteResponse { next_term: Term(number), vote_granted: number % 8 == 1 }),
         2 => {
             let (prev_log_index, hint_index, hint_term) = (index, LogIndex(u64::MAX), Term(3));
-            Body::AppendEntriesResponse(
-                Incarnation(number),
-                AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term },
-            )
+            Body::AppendEntriesResponse(run, AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term })
         }
         _ => {
             let len = usize::try_from(number.wrapping_mul(797) % 20_000).unwrap_or_default();
