@@ -7,10 +7,12 @@ use raft_core::{
     Storage, StorageError, Term, Write, WriteId, WriteOp,
 };
 
+use StorageFault::*;
+
 /// The fault of a storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageFault {
-    None,
+    NoFault,
     NewWithVote,
     AcceptsGaps,
     AcceptsDecreasingTerms,
@@ -58,53 +60,23 @@ pub enum StorageFault {
     ForgetsThePreviousDigest,
 }
 
-/// Every fault, with the clause that it violates.
-pub const FAULTS: [(StorageFault, Clause); 45] = [
-    (StorageFault::NewWithVote, Clause::New),
-    (StorageFault::AcceptsGaps, Clause::Order),
-    (StorageFault::AcceptsDecreasingTerms, Clause::Order),
-    (StorageFault::AcceptsAnyId, Clause::Order),
-    (StorageFault::AcceptsAnyTruncation, Clause::Order),
-    (StorageFault::KeepsHalfOfARefusedAppend, Clause::Order),
-    (StorageFault::ReportsEarly, Clause::Reports),
-    (StorageFault::ReportsFutureWrites, Clause::Reports),
-    (StorageFault::ReportsDecrease, Clause::Reports),
-    (StorageFault::NeverReports, Clause::Reports),
-    (StorageFault::ForgetsTruncations, Clause::Reports),
-    (StorageFault::TearsAppends, Clause::Crash),
-    (StorageFault::WritesHardStateFirst, Clause::Crash),
-    (StorageFault::ForgetsVotes, Clause::Crash),
-    (StorageFault::DoesNotOpen, Clause::Crash),
-    (StorageFault::ContinuesIds, Clause::Reopen),
-    (StorageFault::OpensWithoutSync, Clause::Reopen),
-    (StorageFault::ZeroTermForCompacted, Clause::Reads),
-    (StorageFault::ZeroTermBeyondTheEnd, Clause::Reads),
-    (StorageFault::EmptyBeyondTheEnd, Clause::Reads),
-    (StorageFault::EmptyCommandsBecomeNoops, Clause::Reads),
-    (StorageFault::OldTermAfterTruncation, Clause::Reads),
-    (StorageFault::StopsBeforeTheLimit, Clause::Limits),
-    (StorageFault::StopsAnEntryLate, Clause::Limits),
-    (StorageFault::LinksSometimes, Clause::Digests),
-    (StorageFault::LinksWithoutTerm, Clause::Digests),
-    (StorageFault::KeepsOldDigests, Clause::Digests),
-    (StorageFault::KeepsWritingAfterAFailure, Clause::Failure),
-    (StorageFault::RetriesAFailedSync, Clause::Failure),
-    (StorageFault::AcceptsChunksInAnyOrder, Clause::Order),
-    (StorageFault::MixesSnapshots, Clause::Order),
-    (StorageFault::KeepsDiscardedSnapshots, Clause::Snapshots),
-    (StorageFault::AcceptsOldSnapshots, Clause::Order),
-    (StorageFault::InstallsUnfinishedSnapshots, Clause::Order),
-    (StorageFault::KeepsConflictingEntries, Clause::Order),
-    (StorageFault::TruncatesCoveredEntries, Clause::Order),
-    (StorageFault::ReturnsTheOldState, Clause::Snapshots),
-    (StorageFault::TruncatesTheState, Clause::Snapshots),
-    (StorageFault::ReadsBeyondTheEnd, Clause::Snapshots),
-    (StorageFault::InstallsHalf, Clause::Install),
-    (StorageFault::InstallsTooEarly, Clause::Install),
-    (StorageFault::LosesTheConfiguration, Clause::Install),
-    (StorageFault::LosesTrailingEntries, Clause::Install),
-    (StorageFault::KeepsReplacedEntries, Clause::Reads),
-    (StorageFault::ForgetsThePreviousDigest, Clause::Digests),
+/// Every fault, grouped by the clause that it violates.
+pub const FAULTS: &[(Clause, &[StorageFault])] = &[
+    (Clause::New, &[NewWithVote]),
+    (Clause::Order, &[AcceptsAnyId, AcceptsGaps, AcceptsDecreasingTerms, KeepsHalfOfARefusedAppend]),
+    (Clause::Order, &[AcceptsAnyTruncation, TruncatesCoveredEntries]),
+    (Clause::Order, &[AcceptsChunksInAnyOrder, MixesSnapshots, AcceptsOldSnapshots]),
+    (Clause::Order, &[InstallsUnfinishedSnapshots, KeepsConflictingEntries]),
+    (Clause::Reports, &[ReportsEarly, ReportsFutureWrites, ReportsDecrease, NeverReports, ForgetsTruncations]),
+    (Clause::Crash, &[TearsAppends, WritesHardStateFirst, ForgetsVotes, DoesNotOpen]),
+    (Clause::Reopen, &[ContinuesIds, OpensWithoutSync]),
+    (Clause::Reads, &[ZeroTermForCompacted, ZeroTermBeyondTheEnd, OldTermAfterTruncation]),
+    (Clause::Reads, &[EmptyBeyondTheEnd, EmptyCommandsBecomeNoops, KeepsReplacedEntries]),
+    (Clause::Limits, &[StopsBeforeTheLimit, StopsAnEntryLate]),
+    (Clause::Digests, &[LinksSometimes, LinksWithoutTerm, KeepsOldDigests, ForgetsThePreviousDigest]),
+    (Clause::Failure, &[KeepsWritingAfterAFailure, RetriesAFailedSync]),
+    (Clause::Snapshots, &[KeepsDiscardedSnapshots, ReturnsTheOldState, TruncatesTheState, ReadsBeyondTheEnd]),
+    (Clause::Install, &[InstallsHalf, InstallsTooEarly, LosesTheConfiguration, LosesTrailingEntries]),
 ];
 
 /// The content of a storage.
@@ -150,6 +122,10 @@ impl FaultyStorage {
         &self.states[self.states.len() - 1]
     }
 
+    fn snapshot_index(&self) -> LogIndex {
+        self.current().snapshot.meta.last_included_index
+    }
+
     fn is(&self, fault: StorageFault) -> bool {
         self.fault == fault
     }
@@ -169,15 +145,12 @@ impl FaultyStorage {
 
     fn check(&mut self, write: &Write) -> Result<(), &'static str> {
         let (last, last_term) = (self.last_index(), self.term(self.last_index()).unwrap());
-        if write.id.0 != self.states.len() as u64 && !self.is(StorageFault::AcceptsAnyId) {
+        if write.id.0 != self.states.len() as u64 && !self.is(AcceptsAnyId) {
             return Err("unexpected write id");
         }
         match &write.op {
-            WriteOp::Truncate(from) if *from > last && self.is(StorageFault::AcceptsAnyTruncation) => Ok(()),
-            WriteOp::Truncate(from)
-                if *from <= self.current().snapshot.meta.last_included_index
-                    && !self.is(StorageFault::TruncatesCoveredEntries) =>
-            {
+            WriteOp::Truncate(from) if *from > last && self.is(AcceptsAnyTruncation) => Ok(()),
+            WriteOp::Truncate(from) if *from <= self.snapshot_index() && !self.is(TruncatesCoveredEntries) => {
                 Err("cannot truncate: the snapshot covers the entry")
             }
             WriteOp::Truncate(from) => {
@@ -186,10 +159,10 @@ impl FaultyStorage {
             WriteOp::Append { entries, .. } => {
                 let (mut index, mut term) = (last, last_term);
                 for (at, entry) in entries.iter().enumerate() {
-                    let gap = entry.index != index.next() && !self.is(StorageFault::AcceptsGaps);
-                    let falls = entry.term < term && !self.is(StorageFault::AcceptsDecreasingTerms);
+                    let gap = entry.index != index.next() && !self.is(AcceptsGaps);
+                    let falls = entry.term < term && !self.is(AcceptsDecreasingTerms);
                     if gap || falls {
-                        if self.is(StorageFault::KeepsHalfOfARefusedAppend) {
+                        if self.is(KeepsHalfOfARefusedAppend) {
                             let end = self.states.len() - 1;
                             let half = entries[..at].iter().map(|entry| (entry.clone(), None));
                             self.states[end].entries.extend(half);
@@ -207,16 +180,14 @@ impl FaultyStorage {
     }
 
     fn check_chunk(&self, chunk: &SnapshotChunk) -> Result<(), &'static str> {
-        let installed = self.current().snapshot.meta.last_included_index;
-        if chunk.meta.last_included_index <= installed && !self.is(StorageFault::AcceptsOldSnapshots) {
+        if chunk.meta.last_included_index <= self.snapshot_index() && !self.is(AcceptsOldSnapshots) {
             return Err("expected a newer snapshot");
         }
         match &self.current().receiving {
             _ if chunk.offset == 0 => Ok(()),
             Some((snapshot, false)) => {
-                let other = snapshot.meta != chunk.meta && !self.is(StorageFault::MixesSnapshots);
-                let gap =
-                    snapshot.state.len() as u64 != chunk.offset && !self.is(StorageFault::AcceptsChunksInAnyOrder);
+                let other = snapshot.meta != chunk.meta && !self.is(MixesSnapshots);
+                let gap = snapshot.state.len() as u64 != chunk.offset && !self.is(AcceptsChunksInAnyOrder);
                 if other || gap { Err("expected the next chunk") } else { Ok(()) }
             }
             _ => Err("expected the first chunk"),
@@ -227,10 +198,10 @@ impl FaultyStorage {
         let received =
             self.current().receiving.as_ref().filter(|(snapshot, _)| snapshot.meta.last_included_index == index);
         let Some((Snapshot { meta, .. }, done)) = received else { return Err("there is no such snapshot") };
-        if !done && !self.is(StorageFault::InstallsUnfinishedSnapshots) {
+        if !done && !self.is(InstallsUnfinishedSnapshots) {
             return Err("the snapshot is incomplete");
         }
-        let Some(first) = keep_from.filter(|_| !self.is(StorageFault::KeepsConflictingEntries)) else { return Ok(()) };
+        let Some(first) = keep_from.filter(|_| !self.is(KeepsConflictingEntries)) else { return Ok(()) };
         let has_entry =
             self.entry(index).is_ok_and(|(e, digest)| (e.term, *digest) == (meta.last_included_term, meta.digest));
         let follows = (self.first_index()..=index.next()).contains(&first);
@@ -250,20 +221,19 @@ impl FaultyStorage {
         let (mut snapshot, _) = next.receiving.take().unwrap();
         let last = snapshot.meta.last_included_index;
         let keep_from = keep_from.filter(|first| self.entry(*first).is_ok() || self.entry(first.prev()).is_ok());
-        let keep_from =
-            keep_from.map(|first| if self.is(StorageFault::LosesTrailingEntries) { last.next() } else { first });
+        let keep_from = keep_from.map(|first| if self.is(LosesTrailingEntries) { last.next() } else { first });
         next.before = match keep_from {
             Some(first) => (first.prev(), self.term(first.prev()).unwrap(), self.digest(first.prev()).unwrap()),
             None => (last, snapshot.meta.last_included_term, snapshot.meta.digest),
         };
-        if self.is(StorageFault::ForgetsThePreviousDigest) {
+        if self.is(ForgetsThePreviousDigest) {
             next.before.2 = None;
         }
-        let kept = keep_from.or(self.is(StorageFault::KeepsReplacedEntries).then_some(last.next()));
+        let kept = keep_from.or(self.is(KeepsReplacedEntries).then_some(last.next()));
         next.entries.retain(|(entry, _)| kept.is_some_and(|first| entry.index >= first));
         match self.fault {
-            StorageFault::ReturnsTheOldState => snapshot.state = next.snapshot.state.clone(),
-            StorageFault::TruncatesTheState => snapshot.state.truncate(snapshot.state.len().saturating_sub(1)),
+            ReturnsTheOldState => snapshot.state = next.snapshot.state.clone(),
+            TruncatesTheState => snapshot.state.truncate(snapshot.state.len().saturating_sub(1)),
             _ => {}
         }
         next.snapshot = snapshot;
@@ -274,28 +244,27 @@ impl FaultyStorage {
         let at = self.durable + point;
         let mut state = self.states[at].clone();
         match self.fault {
-            StorageFault::ReportsEarly | StorageFault::None => {}
-            StorageFault::ForgetsVotes => state.hard_state.voted_for = None,
-            StorageFault::WritesHardStateFirst => state.hard_state = self.current().hard_state,
-            StorageFault::ForgetsTruncations if at > 0 && state.entries.len() < self.states[at - 1].entries.len() => {
+            ForgetsVotes => state.hard_state.voted_for = None,
+            WritesHardStateFirst => state.hard_state = self.current().hard_state,
+            ForgetsTruncations if at > 0 && state.entries.len() < self.states[at - 1].entries.len() => {
                 state.entries = self.states[at - 1].entries.clone();
             }
-            StorageFault::TearsAppends if point > 0 && state.entries.len() > self.states[at - 1].entries.len() + 1 => {
+            TearsAppends if point > 0 && state.entries.len() > self.states[at - 1].entries.len() + 1 => {
                 state.entries.pop();
             }
-            StorageFault::InstallsHalf if at > 0 && state.snapshot != self.states[at - 1].snapshot => {
+            InstallsHalf if at > 0 && state.snapshot != self.states[at - 1].snapshot => {
                 state.entries = self.states[at - 1].entries.clone();
                 state.before = self.states[at - 1].before;
             }
-            StorageFault::InstallsTooEarly => {
+            InstallsTooEarly => {
                 if let Some((snapshot, true)) = state.receiving.take() {
                     state.snapshot = snapshot;
                 }
             }
-            StorageFault::LosesTheConfiguration if state.snapshot.meta.last_included_index.0 > 0 => {
+            LosesTheConfiguration if state.snapshot.meta.last_included_index.0 > 0 => {
                 state.snapshot.meta.configuration = Configuration::new([NodeId(1)]);
             }
-            StorageFault::OpensWithoutSync if point == 0 && self.states.len() == 1 => {
+            OpensWithoutSync if point == 0 && self.states.len() == 1 => {
                 state = self.before_crash.clone().unwrap_or(state);
             }
             _ => {}
@@ -323,7 +292,7 @@ impl Storage for FaultyStorage {
         let mut known = [received, Some(&self.current().snapshot)].into_iter().flatten();
         let found = known.find(|known| known.meta.last_included_index == index && index.0 > 0);
         let rest = found.and_then(|found| match found.state.get(offset as usize..) {
-            None if self.is(StorageFault::ReadsBeyondTheEnd) => Some(&[][..]),
+            None if self.is(ReadsBeyondTheEnd) => Some(&[][..]),
             rest => rest,
         });
         let rest = rest.ok_or(StorageError::NoSnapshot { index, offset })?;
@@ -339,10 +308,10 @@ impl Storage for FaultyStorage {
             return Ok(self.current().before.1);
         }
         match self.entry(index) {
-            Ok(_) if self.is(StorageFault::OldTermAfterTruncation) => Ok(self.first_ever(index).unwrap().1),
+            Ok(_) if self.is(OldTermAfterTruncation) => Ok(self.first_ever(index).unwrap().1),
             Ok((entry, _)) => Ok(entry.term),
-            Err(StorageError::Compacted { .. }) if self.is(StorageFault::ZeroTermForCompacted) => Ok(Term(0)),
-            Err(StorageError::OutOfRange { .. }) if self.is(StorageFault::ZeroTermBeyondTheEnd) => Ok(Term(0)),
+            Err(StorageError::Compacted { .. }) if self.is(ZeroTermForCompacted) => Ok(Term(0)),
+            Err(StorageError::OutOfRange { .. }) if self.is(ZeroTermBeyondTheEnd) => Ok(Term(0)),
             Err(error) => Err(error),
         }
     }
@@ -352,25 +321,25 @@ impl Storage for FaultyStorage {
             return Ok(self.current().before.2);
         }
         let digest = self.entry(index).map(|(_, digest)| *digest)?;
-        let first = self.first_ever(index).filter(|_| self.is(StorageFault::KeepsOldDigests));
+        let first = self.first_ever(index).filter(|_| self.is(KeepsOldDigests));
         Ok(first.map_or(digest, |(.., digest)| *digest))
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
-        if first > last || (self.is(StorageFault::EmptyBeyondTheEnd) && first > self.last_index()) {
+        if first > last || (self.is(EmptyBeyondTheEnd) && first > self.last_index()) {
             return Ok(Vec::new());
         }
         self.entry(first)?;
         self.entry(last)?;
-        let (mut bytes, mut late) = (0_usize, self.is(StorageFault::StopsAnEntryLate));
+        let (mut bytes, mut late) = (0_usize, self.is(StopsAnEntryLate));
         let mut entries = Vec::new();
         for index in first.0..=last.0 {
             let mut entry = self.entry(LogIndex(index))?.0.clone();
             bytes = bytes.saturating_add(entry.cost());
-            if bytes > max_bytes && self.is(StorageFault::StopsBeforeTheLimit) {
+            if bytes > max_bytes && self.is(StopsBeforeTheLimit) {
                 break;
             }
-            if entry.payload.bytes().is_empty() && self.is(StorageFault::EmptyCommandsBecomeNoops) {
+            if entry.payload.bytes().is_empty() && self.is(EmptyCommandsBecomeNoops) {
                 entry.payload = Payload::Noop;
             }
             entries.push(entry);
@@ -383,17 +352,15 @@ impl Storage for FaultyStorage {
 
     fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {
         self.current().snapshot.meta.digest?;
-        if self.is(StorageFault::LinksSometimes) && entry.payload == Payload::Noop {
+        if self.is(LinksSometimes) && entry.payload == Payload::Noop {
             return None;
         }
-        let term = if self.is(StorageFault::LinksWithoutTerm) { Term(0) } else { entry.term };
+        let term = if self.is(LinksWithoutTerm) { Term(0) } else { entry.term };
         Some(short_hash(prev, &Entry { term, ..entry.clone() }))
     }
 
     fn write(&mut self, write: Write) -> Result<(), StorageError> {
-        if self.fails
-            && !matches!(self.fault, StorageFault::KeepsWritingAfterAFailure | StorageFault::RetriesAFailedSync)
-        {
+        if self.fails && !matches!(self.fault, KeepsWritingAfterAFailure | RetriesAFailedSync) {
             return Err(StorageError::Poisoned { what: String::from("a write failed") });
         }
         self.check(&write).map_err(|what| StorageError::OutOfOrder { what: what.into() })?;
@@ -410,7 +377,7 @@ impl Storage for FaultyStorage {
                     next.entries.push((entry.clone(), digest));
                 }
             }
-            WriteOp::DiscardSnapshot if self.is(StorageFault::KeepsDiscardedSnapshots) => {}
+            WriteOp::DiscardSnapshot if self.is(KeepsDiscardedSnapshots) => {}
             WriteOp::DiscardSnapshot => next.receiving = None,
             WriteOp::SnapshotChunk(chunk) => Self::receive(&mut next, *chunk),
             WriteOp::InstallSnapshot { keep_from, .. } => self.install(&mut next, keep_from),
@@ -420,16 +387,16 @@ impl Storage for FaultyStorage {
     }
 
     fn persisted(&mut self) -> Result<WriteId, StorageError> {
-        let retries = self.is(StorageFault::RetriesAFailedSync);
+        let retries = self.is(RetriesAFailedSync);
         if self.fails && !std::mem::replace(&mut self.failure_reported, retries) {
             return Err(StorageError::Poisoned { what: String::from("a sync failed") });
         }
         let durable = self.durable as u64 + self.first_id;
         Ok(WriteId(match self.fault {
-            StorageFault::ReportsEarly => self.states.len() as u64 - 1,
-            StorageFault::ReportsFutureWrites if durable > 0 => self.states.len() as u64,
-            StorageFault::ReportsDecrease if durable % 4 == 3 => durable - 2,
-            StorageFault::NeverReports => 0,
+            ReportsEarly => self.states.len() as u64 - 1,
+            ReportsFutureWrites if durable > 0 => self.states.len() as u64,
+            ReportsDecrease if durable % 4 == 3 => durable - 2,
+            NeverReports => 0,
             _ => durable,
         }))
     }
@@ -439,40 +406,38 @@ impl StorageHarness for FaultyHarness {
     type Storage = FaultyStorage;
 
     fn create(&mut self, genesis: Configuration) -> FaultyStorage {
-        let voted_for = (self.fault == StorageFault::NewWithVote).then_some(NodeId(1));
+        let voted_for = (self.fault == NewWithVote).then_some(NodeId(1));
         let hard_state = HardState { current_term: Term(0), voted_for };
         let meta = SnapshotMeta { digest: self.links.then_some(Digest([9; 32])), ..SnapshotMeta::genesis(genesis) };
         let before = (LogIndex(0), Term(0), meta.digest);
         let snapshot = Snapshot { meta, state: Bytes::new() };
-        FaultyStorage::open(
-            self.fault,
-            StorageState { hard_state, snapshot, before, entries: Vec::new(), receiving: None },
-        )
+        let state = StorageState { hard_state, snapshot, before, entries: Vec::new(), receiving: None };
+        FaultyStorage::open(self.fault, state)
     }
 
-    fn advance(&mut self, toy: &mut FaultyStorage) {
-        let more = toy.durable + 1 < toy.states.len();
-        let stuck = toy.fails && !toy.is(StorageFault::RetriesAFailedSync);
-        toy.durable += usize::from(more && !stuck);
+    fn advance(&mut self, storage: &mut FaultyStorage) {
+        let more = storage.durable + 1 < storage.states.len();
+        let stuck = storage.fails && !storage.is(RetriesAFailedSync);
+        storage.durable += usize::from(more && !stuck);
     }
 
-    fn crash_points(&self, toy: &FaultyStorage) -> u64 {
-        (toy.states.len() - toy.durable) as u64
+    fn crash_points(&self, storage: &FaultyStorage) -> u64 {
+        (storage.states.len() - storage.durable) as u64
     }
 
-    fn crash(&mut self, toy: FaultyStorage, point: u64) -> Result<FaultyStorage, String> {
-        if toy.is(StorageFault::DoesNotOpen) && point == 1 {
+    fn crash(&mut self, storage: FaultyStorage, point: u64) -> Result<FaultyStorage, String> {
+        if storage.is(DoesNotOpen) && point == 1 {
             return Err(String::from("a torn tail"));
         }
-        let mut opened = FaultyStorage::open(toy.fault, toy.after_crash(point as usize));
-        opened.before_crash = Some(toy.states[0].clone());
-        opened.first_id = if toy.is(StorageFault::ContinuesIds) { toy.durable as u64 } else { 0 };
+        let mut opened = FaultyStorage::open(storage.fault, storage.after_crash(point as usize));
+        opened.before_crash = Some(storage.states[0].clone());
+        opened.first_id = if storage.is(ContinuesIds) { storage.durable as u64 } else { 0 };
         opened.first_ever = opened.current().entries.iter().map(|(e, digest)| (e.index, e.term, *digest)).collect();
         Ok(opened)
     }
 
-    fn fail(&mut self, toy: &mut FaultyStorage) -> bool {
-        toy.fails = true;
+    fn fail(&mut self, storage: &mut FaultyStorage) -> bool {
+        storage.fails = true;
         true
     }
 }

@@ -1,7 +1,6 @@
 //! Creating snapshots in the background, in chunks (§7).
 
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::cell::Cell;
 
 use raft_core::{
     Action, Body, Bytes, Config, Configuration, Digest, Entry, Event, Fault, Limits, LogIndex, MemStorage, Message,
@@ -265,13 +264,7 @@ struct ChunkedMachine {
     pauses: Cell<u32>,
     /// Corrupts the first byte of the next snapshot.
     corrupts: Cell<bool>,
-    calls: CallLog,
-}
-
-impl ChunkedMachine {
-    fn log_call(&self, what: &str) {
-        self.calls.borrow_mut().push(what.into());
-    }
+    calls: Vec<String>,
 }
 
 impl StateMachine for ChunkedMachine {
@@ -286,12 +279,12 @@ impl StateMachine for ChunkedMachine {
         self.state.clone()
     }
     fn begin_snapshot(&mut self) -> Bytes {
-        self.log_call("begin");
+        self.calls.push("begin".into());
         (self.frozen, self.returned) = (Some(self.state.clone()), Vec::new());
         Bytes::new()
     }
     fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
-        self.log_call(&bytes.to_string());
+        self.calls.push(bytes.to_string());
         let frozen = self.frozen.as_mut()?;
         if let Some(pauses) = self.pauses.get().checked_sub(1) {
             self.pauses.set(pauses);
@@ -308,11 +301,11 @@ impl StateMachine for ChunkedMachine {
         Some(digest(&self.returned))
     }
     fn end_snapshot(&mut self) {
-        self.log_call("end");
+        self.calls.push("end".into());
         self.frozen = None;
     }
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.log_call("restore");
+        self.calls.push("restore".into());
         self.state = snapshot.into();
         Ok(())
     }
@@ -321,41 +314,45 @@ impl StateMachine for ChunkedMachine {
     }
 }
 
-type CallLog = Rc<RefCell<Vec<String>>>;
+type ChunkedServer = Replica<MemStorage, Vec<Message>, ChunkedMachine>;
 
 /// A single server with this state.
-fn server_with_state(bytes: &[u8], chunk: usize) -> (Replica<MemStorage, Vec<Message>, ChunkedMachine>, CallLog) {
+fn server_with_state(bytes: &[u8], chunk: usize) -> ChunkedServer {
     let mut config = Config::new(NodeId(1));
     (config.max_chunk_bytes, config.tail_entries) = (chunk, 0);
     let storage = MemStorage::new(Configuration::new([NodeId(1)]));
-    let mut server =
-        Replica::new(config, Limits::default(), storage, Vec::<Message>::new(), ChunkedMachine::default()).unwrap();
+    let mut server = Replica::new(config, Limits::default(), storage, Vec::new(), ChunkedMachine::default()).unwrap();
     server.campaign();
     server.poll();
     server.submit(RequestId(1), bytes);
     server.poll();
     assert!(matches!(server.next_reply(), Some(Reply { outcome: Outcome::Applied { .. }, .. })));
-    let calls = Rc::clone(&server.machine().calls);
-    (server, calls)
+    server
+}
+
+fn tick(server: &mut ChunkedServer, times: u32) {
+    for _ in 0..times {
+        server.tick();
+        server.poll();
+    }
 }
 
 #[test]
 fn parts_of_a_state_machines_snapshot_are_combined_into_chunks() {
     // Chunk size, and the number of chunks for seven bytes.
     for (chunk, count) in [(1, 7), (2, 4), (3, 3), (6, 2), (7, 1), (100, 1)] {
-        let (mut server, calls) = server_with_state(b"abcdefg", chunk);
+        let mut server = server_with_state(b"abcdefg", chunk);
         let before = server.storage_mut().persisted().unwrap().0;
         server.create_snapshot();
         let mut ticks = 0;
         while server.status().snapshot_index == LogIndex(0) {
             assert_eq!(server.storage_mut().persisted().unwrap().0, before + 1 + ticks, "one chunk per tick");
-            server.tick();
-            server.poll();
+            tick(&mut server, 1);
             ticks += 1;
         }
         assert_eq!(ticks + 1, count, "{chunk}");
         assert_eq!(server.node().storage().snapshot_chunk(LogIndex(2), 0, 100).unwrap(), "abcdefg");
-        let calls = calls.borrow();
+        let calls = &server.machine().calls;
         assert_eq!((calls[0].as_str(), calls.last().unwrap().as_str()), ("begin", "end"));
         assert!(calls[1..calls.len() - 1].iter().all(|call| *call == chunk.to_string()), "{calls:?}");
     }
@@ -365,16 +362,13 @@ fn parts_of_a_state_machines_snapshot_are_combined_into_chunks() {
 #[test]
 fn i12_a_state_that_was_corrupted_in_memory_is_not_written() {
     for chunk in [2, 100] {
-        let (mut server, calls) = server_with_state(b"abcdefg", chunk);
+        let mut server = server_with_state(b"abcdefg", chunk);
         server.machine().corrupts.set(true);
         server.create_snapshot();
-        for _ in 0..10 {
-            server.tick();
-            server.poll();
-        }
+        tick(&mut server, 10);
         assert_eq!(server.status().snapshot_index, LogIndex(0), "{chunk}");
         assert_eq!(server.status().fault, Some(Fault::StateCorrupted { index: LogIndex(2) }));
-        assert_eq!(calls.borrow().last().map(String::as_str), Some("end"));
+        assert_eq!(server.machine().calls.last().map(String::as_str), Some("end"));
     }
 }
 
@@ -382,33 +376,29 @@ fn i12_a_state_that_was_corrupted_in_memory_is_not_written() {
 #[test]
 fn a_state_machine_that_needs_more_time_continues_at_the_next_tick() {
     for chunk in [2, 100] {
-        let (mut server, calls) = server_with_state(b"abcdefg", chunk);
+        let mut server = server_with_state(b"abcdefg", chunk);
         server.machine().pauses.set(5);
         server.create_snapshot();
         server.poll();
-        assert_eq!((server.machine().pauses.get(), calls.borrow().len()), (4, 2), "once");
+        assert_eq!((server.machine().pauses.get(), server.machine().calls.len()), (4, 2), "once");
         for pauses in (0..4).rev() {
-            server.tick();
-            server.poll();
+            tick(&mut server, 1);
             assert_eq!(server.machine().pauses.get(), pauses);
         }
-        for _ in 0..5 {
-            server.tick();
-            server.poll();
-        }
+        tick(&mut server, 5);
         assert_eq!(server.node().storage().snapshot_chunk(LogIndex(2), 0, 100).unwrap(), "abcdefg");
     }
 }
 
 #[test]
 fn a_state_machine_can_release_a_snapshot_that_is_not_needed() {
-    let (mut server, calls) = server_with_state(b"abcdefg", 3);
+    let mut server = server_with_state(b"abcdefg", 3);
     server.create_snapshot();
     // The leader of a later term sends a newer snapshot.
     server.receive(install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
     server.poll();
     assert_eq!((server.machine().state.as_slice(), server.status().snapshot_index), (&b"xyz"[..], LogIndex(9)));
-    let calls = calls.borrow();
+    let calls = &server.machine().calls;
     let calls: Vec<&str> = calls.iter().map(String::as_str).filter(|call| call.parse::<u8>().is_err()).collect();
     assert_eq!(calls, ["begin", "end", "restore"]);
 }

@@ -17,8 +17,16 @@ fn cluster(size: u32) -> ReplicaCluster {
     ReplicaCluster::with(size, |_, limits| limits.state_digest_every = Some(4))
 }
 
+/// Like [`cluster`], after one command. From now on, `servers[wrong]` computes wrong states.
+fn diverging_cluster(size: u32, wrong: usize) -> ReplicaCluster {
+    let mut cluster = cluster(size);
+    submit_all(&mut cluster, 1, 1);
+    cluster.servers[wrong].machine().miscounts.set(true);
+    cluster
+}
+
 /// Submits this number of commands, one after the other.
-fn submit_all(cluster: &mut ReplicaCluster, leader: u32, count: u8) {
+fn submit_all(cluster: &mut ReplicaCluster, leader: u32, count: u64) {
     for _ in 0..count {
         cluster.submit(leader, &[1]);
         cluster.settle();
@@ -46,10 +54,8 @@ fn i12_the_leader_regularly_appends_the_digest_of_the_majority() {
     let decided = (5, StateDigest { index: LogIndex(4), state: digest([3]) });
     assert_eq!(decided_digests(&cluster.servers[0]), [decided]);
     submit_all(&mut cluster, 1, 3);
-    assert_eq!(
-        decided_digests(&cluster.servers[0]).iter().map(|(at, digest)| (*at, digest.index.0)).collect::<Vec<_>>(),
-        [(5, 4), (9, 8)]
-    );
+    let indexes = decided_digests(&cluster.servers[0]).into_iter().map(|(at, digest)| (at, digest.index.0));
+    assert_eq!(Vec::from_iter(indexes), [(5, 4), (9, 8)]);
     // Digest entries alone do not cause further digests.
     let last = cluster.servers[0].status().last_index;
     cluster.ticks(&[1, 2, 3], 100);
@@ -68,9 +74,7 @@ fn i12_state_digests_can_be_disabled() {
 
 #[test]
 fn i12_a_follower_with_another_state_halts_and_recovers_after_a_restart() {
-    let mut cluster = cluster(3);
-    submit_all(&mut cluster, 1, 1);
-    cluster.servers[2].machine().miscounts.set(true);
+    let mut cluster = diverging_cluster(3, 2);
     submit_all(&mut cluster, 1, 4);
     let expected = Fault::StateDiverged { index: LogIndex(4) };
     assert_eq!(fault(&cluster.servers[2]), Some(expected.clone()));
@@ -85,10 +89,8 @@ fn i12_a_follower_with_another_state_halts_and_recovers_after_a_restart() {
     let (write, read) = (cluster.submit(3, &[1]), cluster.query(3));
     cluster.settle();
     cluster.ticks(&[3], 100);
-    assert_eq!(
-        [write, read].map(|request| cluster.outcomes[&request].clone()),
-        [Refusal::Halted; 2].map(Outcome::Refused)
-    );
+    assert_eq!(cluster.outcomes[&write], Outcome::Refused(Refusal::Halted));
+    assert_eq!(cluster.outcomes[&read], Outcome::Refused(Refusal::Halted));
     assert_eq!(cluster.servers[2].status().last_applied, applied);
     assert_eq!(cluster.servers[2].storage_mut().inner.last_index(), written);
     // Only its memory was wrong. After a restart, it computes its state from the log again.
@@ -109,9 +111,7 @@ fn i12_a_replica_whose_state_machine_is_wrong_halts_again_after_a_restart() {
 
 #[test]
 fn i12_a_leader_with_another_state_halts() {
-    let mut cluster = cluster(3);
-    submit_all(&mut cluster, 1, 1);
-    cluster.servers[0].machine().miscounts.set(true);
+    let mut cluster = diverging_cluster(3, 0);
     let read = cluster.query(1);
     submit_all(&mut cluster, 1, 3);
     assert_eq!(fault(&cluster.servers[0]), Some(Fault::StateDiverged { index: LogIndex(4) }));
@@ -125,9 +125,7 @@ fn i12_a_leader_with_another_state_halts() {
 
 #[test]
 fn i12_a_confirmed_read_is_refused_if_the_state_has_diverged_meanwhile() {
-    let mut cluster = cluster(3);
-    submit_all(&mut cluster, 1, 1);
-    cluster.servers[0].machine().miscounts.set(true);
+    let mut cluster = diverging_cluster(3, 0);
     submit_all(&mut cluster, 1, 1);
     // The read is confirmed, but its reply is not taken before the others report their digests.
     let read = cluster.query(1);
@@ -152,9 +150,7 @@ fn i12_a_confirmed_read_is_refused_if_the_state_has_diverged_meanwhile() {
 #[test]
 fn i12_without_a_majority_the_leader_only_reports_the_difference() {
     for wrong in [0, 1] {
-        let mut cluster = cluster(2);
-        submit_all(&mut cluster, 1, 1);
-        cluster.servers[wrong].machine().miscounts.set(true);
+        let mut cluster = diverging_cluster(2, wrong);
         submit_all(&mut cluster, 1, 6);
         assert!(cluster.servers.iter().all(|server| fault(server).is_none()));
         assert_eq!(decided_digests(&cluster.servers[0]), []);
@@ -169,7 +165,7 @@ fn compacting_cluster(every: u64) -> ReplicaCluster {
 }
 
 /// Submits commands while a follower is isolated, and then sends it a snapshot.
-fn catch_up_by_snapshot(cluster: &mut ReplicaCluster, leader: u32, follower: u32, count: u8) {
+fn catch_up_by_snapshot(cluster: &mut ReplicaCluster, leader: u32, follower: u32, count: u64) {
     cluster.cut = Some(follower);
     submit_all(cluster, leader, count);
     cluster.servers[leader as usize - 1].create_snapshot();
@@ -222,9 +218,7 @@ fn i12_if_all_voters_agree_states_of_a_common_origin_count_again() {
     catch_up_by_snapshot(&mut cluster, 1, 3, 3);
     let last = cluster.servers[0].status().last_index.0;
     cluster.cut = Some(3);
-    for _ in last..40 {
-        submit_all(&mut cluster, 1, 1);
-    }
+    submit_all(&mut cluster, 1, 40 - last);
     assert_eq!(decided_digests(&cluster.servers[0]), [], "one independent state of three, and a copy of it");
     cluster.cut = None;
     cluster.ticks(&[1], 10);
@@ -256,14 +250,16 @@ fn i12_a_restored_state_is_compared_even_without_new_commands() {
     assert_eq!(decided_digests(&cluster.servers[0]).iter().map(|(_, digest)| *digest).collect::<Vec<_>>(), [decided]);
 }
 
-/// The leader of a cluster of three that has committed two entries.
-fn leader() -> Node<MemStorage> {
+/// The leader of a cluster of three that has committed two entries, and then received these reports.
+fn leader_after(reports: impl IntoIterator<Item = Event>) -> Node<MemStorage> {
     let mut cluster: Cluster<MemStorage> = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, "x");
     cluster.settle();
     assert_eq!(cluster.commit(1), 2);
-    cluster.nodes.swap_remove(0)
+    let mut node = cluster.nodes.swap_remove(0);
+    reports.into_iter().for_each(|report| _ = node.step(report));
+    node
 }
 
 fn report(from: u32, index: u64, state: u8) -> Event {
@@ -290,39 +286,31 @@ fn appends(actions: &[Action]) -> bool {
 
 #[test]
 fn i12_a_leader_decides_once_and_only_after_it_has_its_own_digest() {
-    let mut node = leader();
+    let mut node = leader_after([]);
     assert_eq!(node.step(report(2, 2, 7)), [], "the leader has no digest of its own");
     assert!(appends(&node.step(report(1, 2, 7))));
     assert_eq!(node.step(report(3, 2, 7)), [], "the digest is already decided");
-    let mut node = leader();
-    node.step(report(1, 2, 7));
+    let mut node = leader_after([report(1, 2, 7)]);
     assert_eq!(node.step(report(2, 2, 8)), [Action::StateDiffers { peer: NodeId(2), index: LogIndex(2) }]);
     assert_eq!(node.step(report(2, 2, 7)), [], "the first report of a server counts");
     let actions = node.step(report(3, 2, 8));
     assert!(actions.contains(&Action::Halt(Fault::StateDiverged { index: LogIndex(2) })), "{actions:?}");
-    let mut node = leader();
-    node.step(report(2, 2, 8));
+    let mut node = leader_after([report(2, 2, 8)]);
     let differs = Action::StateDiffers { peer: NodeId(2), index: LogIndex(2) };
     assert_eq!(node.step(report(1, 2, 7)), [differs], "the other report arrived first");
 }
 
 #[test]
 fn i12_restored_states_do_not_count_for_a_majority_but_for_agreement_of_all_voters() {
-    let mut node = leader();
-    node.step(report(1, 2, 7));
+    let mut node = leader_after([report(1, 2, 7)]);
     assert_eq!(node.step(restored_report(2, 2, 7)), [], "one independent state, and a copy of it");
     assert!(appends(&node.step(restored_report(3, 2, 7))), "all voters agree");
-    let mut node = leader();
-    node.step(report(1, 2, 7));
-    node.step(restored_report(2, 2, 7));
+    let mut node = leader_after([report(1, 2, 7), restored_report(2, 2, 7)]);
     assert!(appends(&node.step(report(3, 2, 7))), "two independent states");
-    let mut node = leader();
-    node.step(restored_report(1, 2, 7));
-    node.step(report(2, 2, 7));
+    let mut node = leader_after([restored_report(1, 2, 7), report(2, 2, 7)]);
     assert!(appends(&node.step(report(3, 2, 7))), "the state of the leader may be restored");
     // Restored states cannot prove that another state is wrong.
-    let mut node = leader();
-    node.step(report(1, 2, 7));
+    let mut node = leader_after([report(1, 2, 7)]);
     let differs = |peer| [Action::StateDiffers { peer: NodeId(peer), index: LogIndex(2) }];
     assert_eq!(node.step(restored_report(2, 2, 8)), differs(2));
     assert_eq!(node.step(report(3, 2, 8)), differs(3));
@@ -330,7 +318,7 @@ fn i12_restored_states_do_not_count_for_a_majority_but_for_agreement_of_all_vote
 
 #[test]
 fn i12_digests_of_uncommitted_entries_and_of_non_members_are_ignored() {
-    let mut node = leader();
+    let mut node = leader_after([]);
     assert_eq!(node.step(report(1, 3, 7)), []);
     assert_eq!([node.step(report(2, 3, 7)), node.step(report(9, 3, 7))], [[], []]);
     node.step(report(1, 2, 7));
@@ -341,8 +329,7 @@ fn i12_digests_of_uncommitted_entries_and_of_non_members_are_ignored() {
 
 #[test]
 fn e13_no_digest_is_appended_during_a_leadership_transfer() {
-    let mut node = leader();
-    node.step(report(1, 2, 7));
+    let mut node = leader_after([report(1, 2, 7)]);
     node.step(Event::TransferLeadership(NodeId(3)));
     assert!(!appends(&node.step(report(2, 2, 7))));
 }

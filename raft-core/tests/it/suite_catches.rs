@@ -10,10 +10,12 @@ use crate::faulty_storage::{FAULTS, FaultyHarness, StorageFault};
 #[test]
 fn each_storage_fault_is_detected_as_a_violation_of_its_clause() {
     let mut missed = Vec::new();
-    for (fault, clause) in FAULTS {
-        match check_storage(FaultyHarness { fault, links: true }) {
-            Err(violation) if violation.clause == clause => assert!(!violation.steps.is_empty(), "{violation}"),
-            other => missed.push(format!("{fault:?}: {other:?}")),
+    for &(clause, faults) in FAULTS {
+        for &fault in faults {
+            match check_storage(FaultyHarness { fault, links: true }) {
+                Err(violation) if violation.clause == clause => assert!(!violation.steps.is_empty(), "{violation}"),
+                other => missed.push(format!("{fault:?}: {other:?}")),
+            }
         }
     }
     assert!(missed.is_empty(), "{missed:#?}");

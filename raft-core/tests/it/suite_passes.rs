@@ -39,7 +39,7 @@ fn mem_storage_conforms_after_crashes() {
 #[test]
 fn a_correct_storage_with_slow_writes_and_failures_conforms() {
     for links in [false, true] {
-        assert_eq!(check_storage(FaultyHarness { fault: StorageFault::None, links }), Ok(()));
+        assert_eq!(check_storage(FaultyHarness { fault: StorageFault::NoFault, links }), Ok(()));
     }
 }
 
