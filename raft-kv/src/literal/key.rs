@@ -247,29 +247,10 @@ mod tests {
 
     #[test]
     fn numbers_sort_by_value() {
-        let ascending = [
-            "-1e400",
-            "-0x1_00000000_00000000",
-            "-1.5",
-            "-1",
-            "-0.5",
-            "-5e-324",
-            "0",
-            "5e-324",
-            "1e-300",
-            "0.5",
-            "1",
-            "1.5",
-            "2",
-            "255",
-            "255.5",
-            "256",
-            "9007199254740992.0",
-            "9007199254740993",
-            "1e300",
-            "1e400",
-        ];
-        assert!(ascending.map(key).is_sorted_by(|left, right| left < right));
+        let negative = ["-1e400", "-0x1_00000000_00000000", "-1.5", "-1", "-0.5", "-5e-324"];
+        let small = ["0", "5e-324", "1e-300", "0.5", "1", "1.5", "2", "255", "255.5", "256"];
+        let large = ["9007199254740992.0", "9007199254740993", "1e300", "1e400"];
+        assert!(negative.into_iter().chain(small).chain(large).map(key).is_sorted_by(|left, right| left < right));
     }
 
     /// Python's `==`, except that all NaNs are equal.

@@ -10,6 +10,7 @@ use raft_core::{LogIndex, Term};
 
 use super::pair_sum::PairSum;
 use super::*;
+use crate::command::OperationOutcome::*;
 use crate::command::{Key, KvReply, OperationOutcome, SingleOperation, SingleOutcome};
 use crate::literal::Literal;
 use crate::session::SessionSum;
@@ -17,9 +18,8 @@ use crate::session::SessionSum;
 /// Refers to earlier steps by their distance from the end.
 #[derive(Clone, Debug)]
 enum LogStep {
-    Open {
-        client: u64,
-    },
+    /// With the id of the client.
+    Open(u64),
     Write {
         /// 0 is the newest session.
         session: usize,
@@ -29,25 +29,21 @@ enum LogStep {
         outstanding: u64,
         operation: Operation,
     },
-    Retry {
-        command: usize,
-    },
+    Retry(usize),
     /// Acknowledges all writes before the retried one.
-    RetryAcknowledging {
-        command: usize,
-    },
+    RetryAcknowledging(usize),
     Garbage(Vec<u8>),
 }
 
 fn steps() -> impl Strategy<Value = Vec<LogStep>> {
     let session = || prop_oneof![9 => 0..3_usize, 1 => 0..9_usize];
     let step = prop_oneof![
-        2 => (1..4_u64).prop_map(|client| LogStep::Open { client }),
+        2 => (1..4_u64).prop_map(LogStep::Open),
         9 => (session(), prop_oneof![4 => Just(0_u64), 1 => 1..3_u64, 1 => 250..300_u64], 0..6_u64, operation()).prop_map(
             |(session, skipped, outstanding, operation)| LogStep::Write { session, skipped, outstanding, operation }
         ),
-        6 => (0..12_usize).prop_map(|command| LogStep::Retry { command }),
-        2 => (0..12_usize).prop_map(|command| LogStep::RetryAcknowledging { command }),
+        6 => (0..12_usize).prop_map(LogStep::Retry),
+        2 => (0..12_usize).prop_map(LogStep::RetryAcknowledging),
         1 => proptest::collection::vec(any::<u8>(), 0..80).prop_map(LogStep::Garbage),
     ];
     proptest::collection::vec(step, 1..120)
@@ -104,7 +100,7 @@ fn log(steps: &[LogStep]) -> Vec<Vec<u8>> {
     for step in steps {
         let before = |back: usize| commands.iter().rev().nth(back).cloned();
         let command = match step.clone() {
-            LogStep::Open { client } => Some(KvCommand::OpenSession { client }),
+            LogStep::Open(client) => Some(KvCommand::OpenSession { client }),
             LogStep::Write { session: back, skipped, outstanding, operation } => {
                 let session = sessions.len().saturating_sub(back + 1);
                 sessions.get_mut(session).map(|(client, last)| {
@@ -113,8 +109,8 @@ fn log(steps: &[LogStep]) -> Vec<Vec<u8>> {
                     KvCommand::Write { request, acknowledged: (*last - 1).saturating_sub(outstanding), operation }
                 })
             }
-            LogStep::Retry { command } => before(command),
-            LogStep::RetryAcknowledging { command } => before(command).map(|command| match command {
+            LogStep::Retry(back) => before(back),
+            LogStep::RetryAcknowledging(back) => before(back).map(|command| match command {
                 KvCommand::Write { request, operation, .. } => {
                     KvCommand::Write { request, acknowledged: request.number - 1, operation }
                 }
@@ -201,46 +197,41 @@ impl NaiveMachine {
             Operation::Put { key, value } => {
                 let key = self.pairs.get(&key.canonical).map_or(key, |(first, _)| first.key.clone());
                 self.pairs.insert(key.canonical.clone(), (Pair { key, value }, at));
-                OperationOutcome::Success
+                Success
             }
-            Operation::Delete { key } => {
-                OperationOutcome::Deleted { existed: self.pairs.remove(&key.canonical).is_some() }
-            }
+            Operation::Delete { key } => Deleted { existed: self.pairs.remove(&key.canonical).is_some() },
             Operation::CompareAndSwap { key, expected, new } => {
                 let actual = self.value(&key.canonical);
                 if actual != Some(expected) {
-                    return OperationOutcome::NotSwapped { actual };
+                    return NotSwapped { actual };
                 }
                 self.perform(Operation::Put { key, value: new }, at);
-                OperationOutcome::Swapped
+                Swapped
             }
             Operation::Transaction { operations } => {
                 let before = self.pairs.clone();
                 let mut outcomes: Vec<SingleOutcome> = Vec::new();
                 for operation in operations {
                     outcomes.extend(self.perform(operation.into(), at).into_singles());
-                    if let Some(
-                        OperationOutcome::NotSwapped { .. } | OperationOutcome::Read { is_expected: false, .. },
-                    ) = outcomes.last()
-                    {
+                    if let Some(NotSwapped { .. } | Read { is_expected: false, .. }) = outcomes.last() {
                         self.pairs = before;
-                        return OperationOutcome::Transaction { committed: false, outcomes };
+                        return Transaction { committed: false, outcomes };
                     }
                 }
-                OperationOutcome::Transaction { committed: true, outcomes }
+                Transaction { committed: true, outcomes }
             }
             Operation::Add { key, amount } => {
                 let before = self.value(&key.canonical);
-                let Some((sum, value)) = sum(before, amount) else { return OperationOutcome::NotAdded };
+                let Some((sum, value)) = sum(before, amount) else { return NotAdded };
                 self.perform(Operation::Put { key, value }, at);
-                OperationOutcome::Added { sum }
+                Added { sum }
             }
             Operation::PutIf { key, value, exists } => {
                 let stored = self.pairs.contains_key(&key.canonical) == exists;
                 if stored {
                     self.perform(Operation::Put { key, value }, at);
                 }
-                OperationOutcome::PutIf { stored }
+                PutIf { stored }
             }
             Operation::Read { query, expected } => {
                 let reply = match *query {
@@ -248,7 +239,7 @@ impl NaiveMachine {
                     Query::Written { key } => QueryReply::Written { height: self.written(&key) },
                     other => panic!("{other:?}"),
                 };
-                OperationOutcome::Read { is_expected: expected.is_none_or(|expected| *expected == reply), reply }
+                Read { is_expected: expected.is_none_or(|expected| *expected == reply), reply }
             }
         }
     }

@@ -24,11 +24,14 @@ impl Run {
         Self { machine: KvMachine::new(limits, Value::same_literal), index: 0 }
     }
 
-    /// Also returns the id of an open session.
     fn with_session() -> (Self, u64) {
-        let mut run = Self::new(4, 1000);
-        let session = run.open();
-        (run, session)
+        Self::new(4, 1000).and_session()
+    }
+
+    /// Opens a session, and also returns its id.
+    fn and_session(mut self) -> (Self, u64) {
+        let session = self.open();
+        (self, session)
     }
 
     fn bytes(&mut self, command: &KvCommand) -> Bytes {
@@ -41,10 +44,9 @@ impl Run {
     }
 
     fn open(&mut self) -> u64 {
-        match self.apply(&KvCommand::OpenSession { client: CLIENT }) {
-            KvReply::SessionOpened { session } => session,
-            other => panic!("{other:?}"),
-        }
+        let reply = self.apply(&KvCommand::OpenSession { client: CLIENT });
+        let KvReply::SessionOpened { session } = reply else { panic!("{reply:?}") };
+        session
     }
 
     fn outcome(&mut self, session: u64, number: u64, operation: Operation) -> OperationOutcome {
@@ -55,10 +57,9 @@ impl Run {
     }
 
     fn get(&self, key: &str) -> Option<Value> {
-        match self.query(&Query::Get { key: key_of(key).canonical }) {
-            QueryReply::Value { value } => value,
-            other => panic!("{other:?}"),
-        }
+        let reply = self.query(&Query::Get { key: key_of(key).canonical });
+        let QueryReply::Value { value } = reply else { panic!("{reply:?}") };
+        value
     }
 
     fn scan(&self, prefix: Option<&str>, after: Option<&str>, limit: u32) -> (Vec<String>, bool) {
@@ -132,13 +133,11 @@ fn equal_python_keys_are_one_key_that_keeps_its_first_literal() {
     run.outcome(session, 1, put("1", "'a'"));
     run.outcome(session, 2, put("True", "'b'"));
     assert_eq!(run.outcome(session, 3, swap("1.0", "'b'", "'c'")), Swapped);
-    let pairs: Vec<Pair> = run.machine.pairs().collect();
-    assert_eq!(pairs, [Pair { key: key_of("1"), value: value_of("'c'") }]);
+    assert_eq!(Vec::from_iter(run.machine.pairs()), [Pair { key: key_of("1"), value: value_of("'c'") }]);
 
     run.outcome(session, 4, delete("1.0"));
     run.outcome(session, 5, put("True", "'d'"));
-    let pairs: Vec<Pair> = run.machine.pairs().collect();
-    assert_eq!(pairs, [Pair { key: key_of("True"), value: value_of("'d'") }]);
+    assert_eq!(Vec::from_iter(run.machine.pairs()), [Pair { key: key_of("True"), value: value_of("'d'") }]);
 }
 
 #[test]
@@ -181,8 +180,7 @@ fn c1_a_retried_write_is_applied_once_and_has_the_same_reply() {
 #[test]
 fn c1_writes_of_a_session_are_applied_in_the_order_of_the_log() {
     let (mut run, session) = Run::with_session();
-    let commands: Vec<KvCommand> =
-        (1..=4).map(|number| write(session, number, 0, put("'k'", &number.to_string()))).collect();
+    let commands = [1, 2, 3, 4].map(|number| write(session, number, 0, put("'k'", &number.to_string())));
     let replies: Vec<Bytes> = [3, 0, 2, 1].map(|at: usize| run.bytes(&commands[at])).to_vec();
     assert_eq!(run.get("'k'"), Some(value_of("2")));
     let again: Vec<Bytes> = [3, 0, 2, 1].map(|at: usize| run.bytes(&commands[at])).to_vec();
@@ -221,8 +219,7 @@ fn c1_the_acknowledged_number_never_decreases() {
 
 #[test]
 fn c1_a_restarted_client_gets_no_replies_of_its_old_session() {
-    let mut run = Run::new(4, 1000);
-    let former = run.open();
+    let (mut run, former) = Run::with_session();
     run.outcome(former, 1, put("'k'", "1"));
     let session = run.open();
     assert_ne!(session, former);
@@ -231,12 +228,10 @@ fn c1_a_restarted_client_gets_no_replies_of_its_old_session() {
 
 #[test]
 fn c1_a_write_whose_reply_was_discarded_is_not_applied_again() {
-    let mut run = Run::new(4, 300);
-    let session = run.open();
+    let (mut run, session) = Run::new(4, 300).and_session();
     let value = raw_value(vec![b'x'; 200]);
     run.bytes(&write(session, 1, 0, raw_put(key_of("'k'"), value.clone())));
-    let commands: Vec<KvCommand> =
-        (2..=4).map(|number| write(session, number, 0, swap("'k'", "0", &number.to_string()))).collect();
+    let commands = [2, 3, 4].map(|number| write(session, number, 0, swap("'k'", "0", &number.to_string())));
     let replies: Vec<Bytes> = commands.iter().map(|command| run.bytes(command)).collect();
     assert!(replies.iter().all(|reply| reply.len() > 200));
     assert_eq!(run.apply(&commands[0]), KvReply::Stale);
@@ -246,8 +241,7 @@ fn c1_a_write_whose_reply_was_discarded_is_not_applied_again() {
     assert_eq!(run.get("'k'"), Some(value));
 
     // A single reply is stored even if it exceeds the limit.
-    let mut run = Run::new(4, 10);
-    let session = run.open();
+    let (mut run, session) = Run::new(4, 10).and_session();
     let command = write(session, 1, 0, raw_put(key_of("'k'"), raw_value("y")));
     assert_eq!(run.bytes(&command), run.bytes(&command));
 }
@@ -264,8 +258,7 @@ fn c1_a_client_cannot_use_the_session_of_another() {
 
 #[test]
 fn write_numbers_out_of_range_are_refused_and_change_nothing() {
-    let mut run = Run::new(4, 1 << 20);
-    let session = run.open();
+    let (mut run, session) = Run::new(4, 1 << 20).and_session();
     let before = run.machine.digest();
     for (number, acknowledged) in [(0, 0), (3, 3), (3, 4), (0, u64::MAX), (OUTSTANDING_MAX + 1, 0), (u64::MAX, 0)] {
         let reply = run.apply(&write(session, number, acknowledged, put("1", "1")));
@@ -311,14 +304,12 @@ fn c2_the_session_least_recently_used_in_the_log_expires() {
     let fourth = run.open();
     assert_eq!(run.apply(&write(second, 1, 0, put("1", "2"))), KvReply::SessionExpired);
     assert_eq!(run.get("1"), Some(value_of("1")));
-    let open: Vec<u64> = run.machine.sessions().map(|(name, _)| name).collect();
-    assert_eq!(open, [first, third, fourth]);
+    assert_eq!(Vec::from_iter(run.machine.sessions().map(|(name, _)| name)), [first, third, fourth]);
     // A retry counts as use, but a refused command does not.
     run.bytes(&write(third, 0, 0, put("1", "2")));
     run.bytes(&write(first, 1, 0, put("1", "1")));
     let fifth = run.open();
-    let open: Vec<u64> = run.machine.sessions().map(|(name, _)| name).collect();
-    assert_eq!(open, [first, fourth, fifth]);
+    assert_eq!(Vec::from_iter(run.machine.sessions().map(|(name, _)| name)), [first, fourth, fifth]);
 }
 
 #[test]
@@ -365,9 +356,8 @@ fn c3_a_snapshot_contains_the_sessions_with_their_replies() {
 
 #[test]
 fn c3_a_snapshot_records_which_replies_were_discarded() {
-    let mut run = Run::new(2, 0);
-    let session = run.open();
-    let commands: Vec<KvCommand> = (1..=2).map(|number| write(session, number, 0, put("'k'", "1"))).collect();
+    let (mut run, session) = Run::new(2, 0).and_session();
+    let commands = [1, 2].map(|number| write(session, number, 0, put("'k'", "1")));
     let replies: Vec<Bytes> = commands.iter().map(|command| run.bytes(command)).collect();
     let mut restored = Run::new(1, 1);
     restored.machine.restore(&run.machine.snapshot()).unwrap();
@@ -396,8 +386,7 @@ fn s6_restoring_an_invalid_snapshot_fails_and_changes_nothing() {
     run.outcome(session, 1, put("'a'", "1"));
     run.outcome(session, 2, put("'b'", "2"));
     let good = run.machine.snapshot();
-    let mut longer = good.clone();
-    longer.push(0);
+    let longer = [&good[..], &[0]].concat();
     let mut format = good.clone();
     format[7] += 1;
     for snapshot in [&longer, &format, &Vec::new(), &good[..good.len() - 1].to_vec()] {
@@ -518,8 +507,7 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
     };
     let pair = |key: &'static str| codec::encode(&(Pair { key: raw_key(key), value: raw_value("v") }, 1_u64));
     let restore = |opened: u64, sessions: &[Vec<u8>], pairs: &[Vec<u8>]| {
-        let (some_sessions, some_pairs) = (count(sessions.len()), count(pairs.len()));
-        let state = StateHeader { limits, opened, sessions: some_sessions, pairs: some_pairs };
+        let state = StateHeader { limits, opened, sessions: count(sessions.len()), pairs: count(pairs.len()) };
         let header = SnapshotHeader { format: FORMAT, state };
         let snapshot = [codec::encode(&header), sessions.concat(), pairs.concat()].concat();
         let mut machine = KvMachine::default();
@@ -565,8 +553,7 @@ fn n2_random_bytes_get_a_reply_and_change_nothing() {
 
 #[test]
 fn a_scan_returns_the_keys_in_order_page_by_page() {
-    let mut run = Run::new(4, 100_000);
-    let session = run.open();
+    let (mut run, session) = Run::new(4, 100_000).and_session();
     for (number, key) in (1..).zip(["b", "a2", "a", "c", "a1", "aa"]) {
         run.outcome(session, number, raw_put(raw_key(key), raw_value("v")));
     }
@@ -618,11 +605,9 @@ fn each_operation_of_a_transaction_sees_the_changes_of_those_before_it() {
     let (mut run, session) = Run::with_session();
     let all = [put("'a'", "1"), swap("'a'", "1", "2"), put("'b'", "3"), delete("'a'")];
     let outcomes = vec![Success, Swapped, Success, Deleted { existed: true }];
-    let outcome = run.outcome(session, 1, transaction(all));
-    assert_eq!(outcome, Transaction { committed: true, outcomes });
+    assert_eq!(run.outcome(session, 1, transaction(all)), Transaction { committed: true, outcomes });
     assert_eq!((run.get("'a'"), run.get("'b'")), (None, Some(value_of("3"))));
-    let outcome = run.outcome(session, 2, transaction([]));
-    assert_eq!(outcome, Transaction { committed: true, outcomes: vec![] });
+    assert_eq!(run.outcome(session, 2, transaction([])), Transaction { committed: true, outcomes: vec![] });
 }
 
 #[test]
@@ -641,16 +626,9 @@ fn a_transaction_with_a_failed_swap_changes_nothing() {
         swap("2", "'b'", "'d'"),
         delete("2"),
     ];
-    let outcomes = vec![
-        Success,
-        Success,
-        Deleted { existed: true },
-        Success,
-        Swapped,
-        NotSwapped { actual: Some(value_of("'c'")) },
-    ];
-    let outcome = run.outcome(session, 3, transaction(all));
-    assert_eq!(outcome, Transaction { committed: false, outcomes });
+    let failed = NotSwapped { actual: Some(value_of("'c'")) };
+    let outcomes = vec![Success, Success, Deleted { existed: true }, Success, Swapped, failed];
+    assert_eq!(run.outcome(session, 3, transaction(all)), Transaction { committed: false, outcomes });
     assert_eq!(run.machine.pairs().collect::<Vec<_>>(), before);
 }
 
@@ -755,8 +733,7 @@ fn several_queries_get_as_many_replies_as_the_limit_allows() {
 #[test]
 fn n8_the_replies_of_all_sessions_share_one_budget() {
     const VALUE: usize = 1_000_000;
-    let mut run = Run::new(4096, 1 << 20);
-    let first = run.open();
+    let (mut run, first) = Run::new(4096, 1 << 20).and_session();
     run.outcome(first, 1, raw_put(key_of("'a'"), raw_value(vec![b'x'; VALUE])));
     let swap = || Operation::CompareAndSwap { key: key_of("'a'"), expected: raw_value("y"), new: raw_value("z") };
     let sessions: Vec<u64> = (0..200).map(|_| run.open()).collect();

@@ -93,31 +93,8 @@ impl TextGenerator {
 
     /// There are few different values, so that two of them are often equal in Python.
     pub(crate) fn small_literal(&mut self, levels: u32) -> String {
-        const SMALL: &[&str] = &[
-            "0",
-            "1",
-            "2",
-            "True",
-            "False",
-            "0.0",
-            "-0.0",
-            "1.0",
-            "2.0",
-            "1+0j",
-            "1j",
-            "-1",
-            "None",
-            "'a'",
-            "'b'",
-            "b'a'",
-            "''",
-            "'a\\0'",
-            "0x20000000000000",
-            "9007199254740993",
-            "9007199254740992.0",
-        ];
         if levels == 0 || self.one_in(3) {
-            return self.pick(SMALL).to_owned();
+            return self.small_scalar().to_owned();
         }
         let items: Vec<String> = (0..self.below(4)).map(|_| self.small_literal(levels - 1)).collect();
         match self.below(4) {
@@ -126,7 +103,7 @@ impl TextGenerator {
             2 if items.is_empty() => "set()".to_owned(),
             2 => format!("{{{}}}", items.join(", ")),
             _ => {
-                let entries: Vec<_> = items.iter().map(|item| format!("{}: {item}", self.pick(SMALL))).collect();
+                let entries: Vec<_> = items.iter().map(|item| format!("{}: {item}", self.small_scalar())).collect();
                 format!("{{{}}}", entries.join(", "))
             }
         }
@@ -145,7 +122,7 @@ impl TextGenerator {
             ("1", "2"),
             ("'a'", "'b'"),
         ];
-        let (from, to) = SPELLINGS[self.below(SPELLINGS.len() as u64) as usize];
+        let (from, to) = self.pick(SPELLINGS);
         if self.one_in(2) { text.replace(from, to) } else { text.replacen(from, to, 1) }
     }
 
@@ -163,6 +140,14 @@ impl TextGenerator {
             chars.splice(at..end, piece.chars());
         }
         chars.into_iter().collect()
+    }
+
+    fn small_scalar(&mut self) -> &'static str {
+        const NUMBERS: &[&str] = &["0", "1", "2", "True", "False", "0.0", "-0.0", "1.0", "2.0", "1+0j", "1j", "-1"];
+        const OTHERS: &[&str] = &["None", "'a'", "'b'", "b'a'", "''", "'a\\0'"];
+        // Above 2^53, a float cannot represent every integer.
+        const PRECISION_LIMIT: &[&str] = &["0x20000000000000", "9007199254740993", "9007199254740992.0"];
+        self.pick(&[NUMBERS, OTHERS, PRECISION_LIMIT].concat())
     }
 
     fn group(&mut self, open: &str, levels: u32, closes: &[&str]) -> String {
@@ -225,7 +210,7 @@ impl TextGenerator {
                 body.push_str(self.pick(TEXT));
                 continue;
             }
-            let (first, last) = RANGES[self.below(RANGES.len() as u64) as usize];
+            let (first, last) = self.pick(RANGES);
             let code = first + self.below(u64::from(last - first + 1)) as u32;
             match self.below(4) {
                 0 => body.push_str(&format!("\\U{code:08x}")),
@@ -244,7 +229,7 @@ impl TextGenerator {
         self.next() % bound
     }
 
-    fn pick<'a>(&mut self, choices: &[&'a str]) -> &'a str {
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len() as u64) as usize]
     }
 }

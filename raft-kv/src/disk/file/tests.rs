@@ -89,6 +89,11 @@ impl TestDisk {
         self.began.recv_timeout(DEADLINE).unwrap()
     }
 
+    /// Expects these calls in this order, and lets them succeed.
+    fn allow(&self, calls: &[&str]) {
+        calls.iter().for_each(|call| self.expect(call, Ok(())));
+    }
+
     fn expect(&self, call: &str, result: Result<(), DiskError>) {
         assert_eq!(self.began(), call);
         self.results.send(result).unwrap();
@@ -98,6 +103,17 @@ impl TestDisk {
 fn open(dir: &Path) -> (FileDisk, Receiver<()>) {
     let (notify, notified) = channel();
     (FileDisk::open(dir, move || notify.send(()).unwrap_or_default()).unwrap(), notified)
+}
+
+fn open_empty() -> (tempfile::TempDir, FileDisk, Receiver<()>) {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, notified) = open(dir.path());
+    (dir, disk, notified)
+}
+
+fn complete(disk: &mut FileDisk, notified: &Receiver<()>, operation: FileOperation<'_>) {
+    let ticket = disk.submit(operation).unwrap();
+    wait_durable(disk, notified, ticket);
 }
 
 fn wait_durable(disk: &mut FileDisk, notified: &Receiver<()>, ticket: u64) {
@@ -121,12 +137,10 @@ fn writes_that_wait_for_a_sync_are_merged_per_file() {
     assert_eq!(test_disk.disk.submit(write("a", 7, b"seven")), Ok(3));
     assert_eq!(test_disk.disk.submit(write("b", 0, b"b")), Ok(4));
     test_disk.results.send(Ok(())).unwrap();
-    test_disk.expect("sync a", Ok(()));
+    test_disk.allow(&["sync a"]);
     test_disk.notified.recv_timeout(DEADLINE).unwrap();
     assert_eq!(test_disk.disk.durable(), Ok(1));
-    for call in ["write 9 at 3 of a", "write 1 at 0 of b", "sync a", "sync b"] {
-        test_disk.expect(call, Ok(()));
-    }
+    test_disk.allow(&["write 9 at 3 of a", "write 1 at 0 of b", "sync a", "sync b"]);
     test_disk.notified.recv_timeout(DEADLINE).unwrap();
     assert_eq!(test_disk.disk.durable(), Ok(4));
     test_disk.disk.shutdown().unwrap();
@@ -145,13 +159,9 @@ fn d4_all_operations_except_writes_are_barriers() {
     test_disk.disk.submit(FileOperation::Remove { file: "b" }).unwrap();
     assert_eq!(test_disk.disk.files(), ["a", "d"], "as everything submitted leaves them");
     test_disk.results.send(Ok(())).unwrap();
-    test_disk.expect("sync a", Ok(()));
-    for call in ["write 3 at 3 of a", "sync a", "create c", "write 1 at 0 of c", "sync c", "rename c to d"] {
-        test_disk.expect(call, Ok(()));
-    }
-    for call in ["write 1 at 1 of d", "sync d", "remove b"] {
-        test_disk.expect(call, Ok(()));
-    }
+    test_disk.allow(&["sync a"]);
+    test_disk.allow(&["write 3 at 3 of a", "sync a", "create c", "write 1 at 0 of c", "sync c", "rename c to d"]);
+    test_disk.allow(&["write 1 at 1 of d", "sync d", "remove b"]);
     wait_durable(&mut test_disk.disk, &test_disk.notified, 7);
     test_disk.disk.shutdown().unwrap();
 }
@@ -160,7 +170,7 @@ fn d4_all_operations_except_writes_are_barriers() {
 fn d3_a_failed_fsync_is_permanent_and_never_retried() {
     let mut test_disk = test_disk();
     test_disk.disk.submit(write("a", 0, b"one")).unwrap();
-    test_disk.expect("write 3 at 0 of a", Ok(()));
+    test_disk.allow(&["write 3 at 0 of a"]);
     test_disk.disk.submit(write("a", 3, b"waits")).unwrap();
     test_disk.expect("sync a", Err(io("the device is gone")));
     test_disk.notified.recv_timeout(DEADLINE).unwrap();
@@ -178,7 +188,7 @@ fn d3_a_failed_fsync_is_permanent_and_never_retried() {
 fn d5_a_write_is_durable_only_after_its_own_sync() {
     let mut test_disk = test_disk();
     test_disk.disk.submit(write("a", 0, b"one")).unwrap();
-    test_disk.expect("write 3 at 0 of a", Ok(()));
+    test_disk.allow(&["write 3 at 0 of a"]);
     assert_eq!(test_disk.began(), "sync a");
     test_disk.disk.submit(write("a", 3, b"two")).unwrap();
     assert_eq!(test_disk.disk.durable(), Ok(0));
@@ -186,7 +196,7 @@ fn d5_a_write_is_durable_only_after_its_own_sync() {
     assert_eq!(test_disk.began(), "write 3 at 3 of a");
     assert_eq!(test_disk.disk.durable(), Ok(1));
     test_disk.results.send(Ok(())).unwrap();
-    test_disk.expect("sync a", Ok(()));
+    test_disk.allow(&["sync a"]);
     test_disk.disk.shutdown().unwrap();
 }
 
@@ -218,8 +228,7 @@ fn a_panic_of_the_writer_thread_is_an_error_and_not_a_hang() {
 
 #[test]
 fn shutdown_completes_all_submitted_operations() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, _notified) = open(dir.path());
+    let (dir, mut disk, _notified) = open_empty();
     disk.settle(&[FileOperation::Create { file: "a" }, write("a", 0, b"head")]).unwrap();
     for at in 0..100 {
         disk.submit(write("a", 4 + 10 * at, b"0123456789")).unwrap();
@@ -231,8 +240,7 @@ fn shutdown_completes_all_submitted_operations() {
     disk.settle(&[write("b", 14, b"tail"), write("b", 18, &[0; 986])]).unwrap();
     disk.reserve("b", 1500);
     disk.reserve("b", 1200);
-    let ticket = disk.submit(write("b", 18, b"!")).unwrap();
-    wait_durable(&mut disk, &notified, ticket);
+    complete(&mut disk, &notified, write("b", 18, b"!"));
     let (bytes, zeros) = (read(&disk, "b"), vec![0; 1481]);
     assert_eq!((&bytes[..19], &bytes[19..]), (b"head0123456789tail!".as_slice(), zeros.as_slice()));
     assert!(matches!(disk.read_at("b", 1, &mut [0; 1500]), Err(DiskError::PastEnd { end: 1501, .. })));
@@ -241,11 +249,9 @@ fn shutdown_completes_all_submitted_operations() {
 
 #[test]
 fn a_file_can_be_read_while_it_is_renamed() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, notified) = open(dir.path());
+    let (_dir, mut disk, notified) = open_empty();
     disk.submit(FileOperation::Create { file: "a" }).unwrap();
-    let ticket = disk.submit(write("a", 0, b"abc")).unwrap();
-    wait_durable(&mut disk, &notified, ticket);
+    complete(&mut disk, &notified, write("a", 0, b"abc"));
     for (from, to) in [("a", "b"), ("b", "c"), ("c", "below/d"), ("below/d", "a")].repeat(20) {
         disk.submit(FileOperation::Rename { from, to }).unwrap();
         assert_eq!(read(&disk, to), b"abc");
@@ -269,8 +275,7 @@ fn a_prepared_file_contains_zeros_and_is_then_like_any_other() {
         let name = format!("file {round}");
         disk.submit(FileOperation::Rename { from: "spare", to: &name }).unwrap();
         assert!(!disk.holds("spare"));
-        let ticket = disk.submit(write(&name, 1, b"x")).unwrap();
-        wait_durable(&mut disk, &notified, ticket);
+        complete(&mut disk, &notified, write(&name, 1, b"x"));
         let bytes = read(&disk, &name);
         assert_eq!((bytes.len(), bytes[1], bytes.iter().filter(|byte| **byte != 0).count()), (3_000_000, b'x', 1));
     }
@@ -282,15 +287,13 @@ fn a_prepared_file_contains_zeros_and_is_then_like_any_other() {
 /// Otherwise a write to this name would go to another file than the one that is read after a restart.
 #[test]
 fn d6_a_prepared_file_never_replaces_another_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, notified) = open(dir.path());
+    let (dir, mut disk, notified) = open_empty();
     disk.settle(&[FileOperation::Create { file: "a" }, write("a", 0, b"kept")]).unwrap();
     disk.prepare("spare", 20_000_000);
     disk.submit(FileOperation::Rename { from: "a", to: "spare" }).unwrap();
     disk.preparing.take().unwrap().join().unwrap();
     let files = disk.files();
-    let ticket = disk.submit(write("spare", 4, b"!")).unwrap();
-    wait_durable(&mut disk, &notified, ticket);
+    complete(&mut disk, &notified, write("spare", 4, b"!"));
     assert_eq!(disk.len("spare"), Ok(5));
     assert_eq!((files, read(&disk, "spare")), (vec![String::from("spare")], b"kept!".to_vec()));
     disk.submit(FileOperation::Rename { from: "spare", to: "b" }).unwrap();
@@ -303,23 +306,17 @@ fn d6_a_prepared_file_never_replaces_another_file() {
 
 #[test]
 fn many_files_can_be_read_with_few_open() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, notified) = open(dir.path());
+    let (dir, mut disk, notified) = open_empty();
     let names: Vec<String> = (0..200).map(|number| number.to_string()).collect();
     let changes = names.iter().flat_map(|file| [FileOperation::Create { file }, write(file, 0, file.as_bytes())]);
     disk.settle(&changes.collect::<Vec<_>>()).unwrap();
     for name in &names {
         assert_eq!(read(&disk, name), name.as_bytes());
     }
-    let open_files = || {
-        std::fs::read_dir("/proc/self/fd")
-            .unwrap()
-            .filter_map(Result::ok)
-            .filter_map(|entry| std::fs::read_link(entry.path()).ok().filter(|path| path.starts_with(dir.path())))
-    };
-    assert!(open_files().count() < 80, "{}", open_files().count());
-    let ticket = disk.submit(write("7", 1, b"!")).unwrap();
-    wait_durable(&mut disk, &notified, ticket);
+    let targets = std::fs::read_dir("/proc/self/fd").unwrap().flatten().flat_map(|entry| entry.path().read_link());
+    let open_files = targets.filter(|path| path.starts_with(dir.path())).count();
+    assert!(open_files < 80, "{open_files}");
+    complete(&mut disk, &notified, write("7", 1, b"!"));
     assert_eq!(read(&disk, "7"), b"7!");
 }
 
@@ -335,8 +332,7 @@ fn d4_missing_parent_directories_are_created() {
 
 #[test]
 fn d7_a_directory_cannot_be_opened_twice() {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, _notified) = open(dir.path());
+    let (dir, disk, _notified) = open_empty();
     let error = FileDisk::open(dir.path(), || ()).unwrap_err();
     assert_eq!(error, DiskError::InUse { dir: dir.path().display().to_string() });
     disk.shutdown().unwrap();
@@ -346,8 +342,7 @@ fn d7_a_directory_cannot_be_opened_twice() {
 /// A child process that is being started shares our open files until it executes its program.
 #[test]
 fn d7_closing_releases_the_lock_even_if_a_copy_of_its_file_is_open() {
-    let dir = tempfile::tempdir().unwrap();
-    let (disk, _notified) = open(dir.path());
+    let (dir, disk, _notified) = open_empty();
     let copy = disk._lock.0.try_clone().unwrap();
     disk.shutdown().unwrap();
     FileDisk::open(dir.path(), || ()).unwrap();
@@ -389,8 +384,7 @@ fn a_path_that_is_not_a_directory_is_refused() {
 
 #[test]
 fn d6_preparing_a_file_on_a_full_disk_is_retried_after_a_delay() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, _notified) = open(dir.path());
+    let (_dir, mut disk, _notified) = open_empty();
     assert!(!disk.lacks_space() && disk.has_space_for(1) && !disk.has_space_for(u64::MAX));
     disk.queue.set_full_since(Some(Instant::now()));
     disk.prepare("spare", 10);
@@ -403,12 +397,10 @@ fn d6_preparing_a_file_on_a_full_disk_is_retried_after_a_delay() {
 
 #[test]
 fn d12_a_deleted_replaced_or_truncated_file_is_noticed() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut disk, notified) = open(dir.path());
+    let (dir, mut disk, notified) = open_empty();
     for file in ["a", "b", "c"] {
         disk.submit(FileOperation::Create { file }).unwrap();
-        let ticket = disk.submit(write(file, 0, b"kept")).unwrap();
-        wait_durable(&mut disk, &notified, ticket);
+        complete(&mut disk, &notified, write(file, 0, b"kept"));
         assert_eq!(disk.check_file(file, 4), Ok(()));
     }
     assert!(matches!(disk.check_file("a", 5), Err(DiskError::PastEnd { end: 5, .. })));
@@ -427,14 +419,9 @@ fn d13_an_operation_is_repeated_while_the_system_lacks_a_resource() {
     let mut test_disk = test_disk();
     test_disk.disk.submit(FileOperation::Create { file: "c" }).unwrap();
     test_disk.disk.submit(write("c", 0, b"one")).unwrap();
-    for result in [lacking(), lacking(), Ok(())] {
-        test_disk.expect("create c", result);
-    }
-    for result in [lacking(), Ok(())] {
-        test_disk.expect("write 3 at 0 of c", result);
-    }
-    for result in [lacking(), Ok(())] {
-        test_disk.expect("sync c", result);
+    for (call, failures) in [("create c", 2), ("write 3 at 0 of c", 1), ("sync c", 1)] {
+        (0..failures).for_each(|_| test_disk.expect(call, lacking()));
+        test_disk.allow(&[call]);
     }
     wait_durable(&mut test_disk.disk, &test_disk.notified, 2);
     test_disk.disk.shutdown().unwrap();
