@@ -46,7 +46,7 @@ use crate::hub::LocalRequest;
 use crate::local_client::{LocalClient, REQUEST_TIMEOUT};
 use crate::notice::Notice;
 use crate::server::{BindError, Server, listen};
-use crate::tls::{self, Socket};
+use crate::tls;
 
 mod command;
 mod command_table;
@@ -101,25 +101,19 @@ async fn serve<S: Storage + 'static, M: StateMachine + 'static>(local: Rc<LocalC
 
 impl<S: Storage + 'static, M: StateMachine + 'static> RedisServer<S, M> {
     async fn accept_client(self: Rc<Self>, socket: TcpStream, from: SocketAddr, id: u64) {
-        let (limits, tls) = {
-            let config = &self.local.hub.borrow().config;
-            (config.connections, config.tls.clone())
-        };
+        let hub = &self.local.hub;
+        let (limits, tls) = (hub.borrow().config.connections, hub.borrow().config.tls.clone());
         let accepted = timeout(limits.handshake_deadline, tls::accept(tls.as_ref(), socket)).await;
-        match accepted.map_err(io::Error::from).flatten() {
-            Ok((socket, _)) => self.admit(socket, id).await,
-            Err(error) => self.local.hub.borrow_mut().notice(Notice::Refused { from, reason: error.to_string() }),
-        }
-    }
-
-    async fn admit(self: Rc<Self>, mut socket: Socket, id: u64) {
-        let max = self.local.hub.borrow().config.connections.redis_clients_max;
-        if !self.open.make_room(max, Instant::now()) {
+        let mut socket = match accepted.map_err(io::Error::from).flatten() {
+            Ok((socket, _)) => socket,
+            Err(error) => return hub.borrow_mut().notice(Notice::Refused { from, reason: error.to_string() }),
+        };
+        if !self.open.make_room(limits.redis_clients_max, Instant::now()) {
             let refusal = b"-ERR max number of clients reached\r\n";
             drop(timeout(ACCEPT_PAUSE, socket.write_all(refusal)).await);
             return;
         }
-        let alarm = self.local.hub.borrow().alarm.clone();
+        let alarm = hub.borrow().alarm.clone();
         let task = alarm.spawn(RedisConnection::new(self.clone(), socket, id).serve());
         self.open.set_task(id, task.abort_handle());
     }

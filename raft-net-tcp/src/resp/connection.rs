@@ -52,21 +52,12 @@ pub(super) struct RedisConnection<S, M> {
 #[derive(Debug)]
 pub(super) struct ConnectionClosed;
 
-enum CommandBatch {
-    Reads(VecDeque<ReadCommand>),
-    Writes(Vec<WriteCommand>),
-    Other(RedisCommand),
-    Invalid(ProtocolError),
-}
-
 impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     pub(super) fn new(server: Rc<RedisServer<S, M>>, socket: Socket, id: u64) -> Self {
         let usage = server.open.insert(id);
         let buffers = server.local.hub.borrow().buffers.share();
-        let (limits, password) = {
-            let config = &server.local.hub.borrow().config;
-            (config.connections, config.redis_password.clone())
-        };
+        let limits = server.local.hub.borrow().config.connections;
+        let password = server.local.hub.borrow().config.redis_password.clone();
         Self {
             server,
             id,
@@ -90,8 +81,8 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
 
     async fn run(&mut self) -> Result<(), ConnectionClosed> {
         loop {
-            while let Some(batch) = self.next_batch() {
-                self.execute(batch).await?;
+            while let Some(command) = self.next_command().transpose() {
+                self.execute(command).await?;
                 self.flush().await?;
             }
             self.check_memory().await?;
@@ -191,20 +182,6 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         self.parser.next(|words| self.server_commands.permit(RedisCommand::parse(words, &self.server.cursors.borrow())))
     }
 
-    fn next_batch(&mut self) -> Option<CommandBatch> {
-        match self.next_command() {
-            Ok(None) => None,
-            Ok(Some(command)) if self.transaction.is_open() => Some(CommandBatch::Other(command)),
-            Ok(Some(RedisCommand::Read(first))) => Some(CommandBatch::Reads(self.group_reads(first))),
-            Ok(Some(RedisCommand::Write(first))) if first.can_be_grouped() => {
-                Some(CommandBatch::Writes(self.group_writes(first)))
-            }
-            Ok(Some(RedisCommand::Write(single))) => Some(CommandBatch::Writes(vec![single])),
-            Ok(Some(other)) => Some(CommandBatch::Other(other)),
-            Err(error) => Some(CommandBatch::Invalid(error)),
-        }
-    }
-
     fn group_reads(&mut self, first: ReadCommand) -> VecDeque<ReadCommand> {
         let mut count = first.queries.len();
         let mut reads = VecDeque::from([first]);
@@ -227,8 +204,8 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     fn group_writes(&mut self, first: WriteCommand) -> Vec<WriteCommand> {
         let size = |write: &WriteCommand| -> usize { write.operations.iter().map(SingleOperation::bytes).sum() };
         let (mut count, mut bytes) = (first.operations.len(), size(&first));
-        let mut writes = vec![first];
-        while let Ok(Some(command)) = self.next_command() {
+        let (can_be_grouped, mut writes) = (first.can_be_grouped(), vec![first]);
+        while can_be_grouped && let Ok(Some(command)) = self.next_command() {
             match command {
                 RedisCommand::Write(write)
                     if write.can_be_grouped()
@@ -248,30 +225,25 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         writes
     }
 
-    async fn execute(&mut self, batch: CommandBatch) -> Result<(), ConnectionClosed> {
-        match batch {
-            CommandBatch::Reads(reads) => self.read(reads).await?,
-            CommandBatch::Writes(writes) => self.write(&writes).await,
-            CommandBatch::Other(RedisCommand::Http) => return self.close().await,
-            CommandBatch::Other(RedisCommand::Transaction(command)) => {
-                Box::pin(self.control_transaction(command)).await;
-            }
-            CommandBatch::Other(RedisCommand::Server(spec, words)) if !self.transaction.is_open() || spec.is_quit() => {
-                let server = &self.server;
-                let quits = self.server_commands.execute(spec, &words, || server.info(), &mut self.replies);
-                if quits {
+    /// Executes the batch that begins with this command.
+    async fn execute(&mut self, command: Result<RedisCommand, ProtocolError>) -> Result<(), ConnectionClosed> {
+        let is_quit = matches!(command, Ok(RedisCommand::Server(spec, _)) if spec.is_quit());
+        match command {
+            Ok(RedisCommand::Http) => return self.close().await,
+            Ok(RedisCommand::Transaction(command)) => Box::pin(self.control_transaction(command)).await,
+            Ok(command) if self.transaction.is_open() && !is_quit => self.transaction.queue(command, &mut self.replies),
+            Ok(RedisCommand::Read(first)) => self.read(first).await?,
+            Ok(RedisCommand::Write(first)) => self.write(first).await,
+            Ok(RedisCommand::Server(spec, words)) => {
+                if self.server_commands.execute(spec, &words, || self.server.info(), &mut self.replies) {
                     return self.close().await;
                 }
             }
-            CommandBatch::Other(command) if self.transaction.is_open() => {
-                self.transaction.queue(command, &mut self.replies);
-            }
-            CommandBatch::Other(RedisCommand::Refused(error)) => self.replies.error(&error),
-            CommandBatch::Invalid(error) => {
+            Ok(RedisCommand::Refused(error)) => self.replies.error(&error),
+            Err(error) => {
                 self.replies.error(&format!("ERR {error}"));
                 return self.close().await;
             }
-            CommandBatch::Other(_) => {}
         }
         Ok(())
     }
@@ -317,7 +289,8 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     }
 
     /// A response of limited size may answer only the first queries, so the others are sent again.
-    async fn read(&mut self, mut reads: VecDeque<ReadCommand>) -> Result<(), ConnectionClosed> {
+    async fn read(&mut self, first: ReadCommand) -> Result<(), ConnectionClosed> {
+        let mut reads = self.group_reads(first);
         while let Some(first) = reads.front() {
             let queries = reads.iter().flat_map(|read| &read.queries).collect();
             let replies = match self.server.read(queries).await {
@@ -333,14 +306,12 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
                 continue;
             }
             let mut rest = &replies[..];
-            while let Some((own, others)) = reads.front().and_then(|read| rest.split_at_checked(read.queries.len())) {
-                if let Some(read) = reads.pop_front() {
-                    read.reply(own, &mut self.server.cursors.borrow_mut(), &mut self.replies);
-                    if read.is_slow() {
-                        yield_now().await;
-                    }
+            while let Some(read) = reads.pop_front_if(|read| read.queries.len() <= rest.len()) {
+                let own = rest.split_off(..read.queries.len()).unwrap_or_default();
+                read.reply(own, &mut self.server.cursors.borrow_mut(), &mut self.replies);
+                if read.is_slow() {
+                    yield_now().await;
                 }
-                rest = others;
             }
             if !reads.is_empty() {
                 drop(replies);
@@ -350,13 +321,14 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         Ok(())
     }
 
-    async fn write(&mut self, writes: &[WriteCommand]) {
+    async fn write(&mut self, first: WriteCommand) {
+        let writes = self.group_writes(first);
         let outcomes = match self.server.write(writes.iter().flat_map(|write| &write.operations).collect()).await {
             Ok(outcomes) => outcomes,
             Err(error) => return writes.iter().for_each(|_| self.replies.error(&error_reply(&error))),
         };
         let mut rest = &outcomes[..];
-        for write in writes {
+        for write in &writes {
             write.reply(rest.split_off(..write.operations.len()).unwrap_or_default(), &mut self.replies);
         }
     }
