@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::{Action, MembershipChange, NodeId, Refusal};
+use raft_core::{Action, LogIndex, MembershipChange, NodeId, Refusal};
 use raft_net_tcp::handshake::Role;
 use raft_net_tcp::protocol::{ChangeRefusal, CloseReason, MemberRole, RequestBody, ResponseBody, ServerStatus};
 use raft_net_tcp::{ClientConnection, ClientError, ClientOptions, ConnectionError, Identity, Notice, UnfinishedChange};
@@ -113,10 +113,20 @@ async fn an_impossible_change_is_refused_with_a_reason() {
 async fn n6_a_client_cannot_change_the_members() {
     let cluster = Cluster::new(1);
     cluster.leader().await;
-    let mut connection = cluster.connect(NodeId(1), 7001).await;
-    send(&mut connection, &[RequestBody::RemoveMember { id: NodeId(1) }]).await;
-    let closed = connection.receive().await.unwrap_err();
-    assert!(matches!(closed, ConnectionError::Closed(CloseReason::NotAllowed)), "{closed}");
+    for request in [
+        RequestBody::RemoveMember { id: NodeId(1) },
+        RequestBody::AddMember { id: NodeId(2), address: UNREACHABLE },
+        RequestBody::AddLearner { id: NodeId(2), address: UNREACHABLE },
+        RequestBody::TransferLeadership { target: NodeId(1) },
+        RequestBody::CreateSnapshot,
+        RequestBody::SnapshotChunk { offset: 0 },
+        RequestBody::Blocks { first: LogIndex(1), last: LogIndex(1) },
+    ] {
+        let mut connection = cluster.connect(NodeId(1), 7001).await;
+        send(&mut connection, &[request]).await;
+        let closed = connection.receive().await.unwrap_err();
+        assert!(matches!(closed, ConnectionError::Closed(CloseReason::NotAllowed)), "{request:?}: {closed}");
+    }
     assert_eq!(voters(&cluster.status(NodeId(1)).await), [1]);
 }
 
