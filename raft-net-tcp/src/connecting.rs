@@ -1,7 +1,6 @@
 //! Accepts and dials connections, and reads from them.
 
 use std::cell::RefCell;
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -100,18 +99,11 @@ pub(crate) async fn dial_members<S: Storage + 'static, M: StateMachine + 'static
     let mut dialing: BTreeMap<NodeId, (String, JoinHandle<()>)> = BTreeMap::new();
     loop {
         let (wanted, changed) = hub.borrow().addresses();
-        dialing.retain(|peer, (address, task)| {
-            let stays = wanted.get(peer) == Some(address);
-            if !stays {
-                task.abort();
-            }
-            stays
-        });
+        for (_, (_, task)) in dialing.extract_if(.., |peer, (address, _)| wanted.get(peer) != Some(address)) {
+            task.abort();
+        }
         for (peer, address) in wanted {
-            if let Entry::Vacant(vacant) = dialing.entry(peer) {
-                let task = spawn_local(dial(hub.clone(), peer, address.clone()));
-                vacant.insert((address, task));
-            }
+            dialing.entry(peer).or_insert_with(|| (address.clone(), spawn_local(dial(hub.clone(), peer, address))));
         }
         changed.notified().await;
     }

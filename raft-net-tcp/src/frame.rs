@@ -287,6 +287,7 @@ const PEER_IDLE_CAPACITY_MAX: usize = 256 << 10;
 mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
+    use proptest::sample::select;
 
     use super::*;
 
@@ -391,12 +392,7 @@ mod tests {
     }
 
     fn bodies() -> impl Strategy<Value = Vec<(FrameKind, Bytes)>> {
-        let kind = prop_oneof![
-            Just(FrameKind::Message),
-            Just(FrameKind::Request),
-            Just(FrameKind::Response),
-            Just(FrameKind::Hello)
-        ];
+        let kind = select(&[FrameKind::Message, FrameKind::Request, FrameKind::Response, FrameKind::Hello]);
         let body = prop::collection::vec(any::<u8>(), 0..300).prop_map(Bytes::from);
         prop::collection::vec((kind, body), 0..8)
     }

@@ -244,9 +244,7 @@ mod tests {
     proptest! {
         #[test]
         fn the_bytes_are_those_of_the_codec(message in any_message()) {
-            let mut bytes = Vec::new();
-            prop_assert!(codec::encode_into(&message, &mut bytes));
-            prop_assert_eq!(encode(&message), bytes);
+            prop_assert_eq!(encode(&message), codec::encode(&message));
         }
 
         #[test]
@@ -271,10 +269,7 @@ mod tests {
             let bytes = Bytes::from(bytes);
             let decoded = codec::decode::<Message>(&bytes);
             for read in [read_body(&bytes), read_shared(&bytes)] {
-                prop_assert_eq!(read.is_ok(), decoded.is_ok(), "{:?}, {:?}", read, decoded);
-                if let (Ok(read), Ok(decoded)) = (read, decoded.as_ref()) {
-                    prop_assert_eq!(&read, decoded);
-                }
+                prop_assert_eq!(read.as_ref().ok(), decoded.as_ref().ok(), "{:?}, {:?}", read, decoded);
             }
         }
     }

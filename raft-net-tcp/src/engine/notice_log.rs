@@ -1,6 +1,6 @@
 //! Logs the notices of a server, without repetitions that could fill a disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use raft_core::{Action, NodeId};
@@ -17,7 +17,7 @@ pub(super) struct NoticeLog {
 /// Suppresses a repeated notice about a server until its connection changes, or the members do.
 #[derive(Debug, Default)]
 struct RepeatFilter {
-    logged: BTreeMap<Option<NodeId>, Vec<String>>,
+    logged: BTreeMap<Option<NodeId>, BTreeSet<String>>,
     /// The last notice about the members. When a leader records the ids of their disks, the text stays the same.
     members: String,
 }
@@ -25,8 +25,8 @@ struct RepeatFilter {
 #[derive(Debug, Default)]
 struct RefusalLimit {
     period_start: Option<Instant>,
-    logged: u32,
-    suppressed: u64,
+    /// Refusals in this period, logged or not.
+    count: u64,
 }
 
 impl NoticeLog {
@@ -78,12 +78,7 @@ impl RepeatFilter {
         if self.logged.len() >= SERVERS_MAX {
             self.logged.clear();
         }
-        let (logged, line) = (self.logged.entry(subject).or_default(), notice.to_string());
-        let is_new = !logged.contains(&line);
-        if is_new {
-            logged.push(line);
-        }
-        is_new
+        self.logged.entry(subject).or_default().insert(notice.to_string())
     }
 }
 
@@ -93,24 +88,20 @@ impl RefusalLimit {
         if now.saturating_duration_since(start) < REFUSALS_PERIOD {
             return None;
         }
-        let suppressed = self.suppressed;
+        let suppressed = self.count.saturating_sub(REFUSALS_MAX);
         *self = Self { period_start: Some(now), ..Self::default() };
         (suppressed > 0).then_some(suppressed)
     }
 
     const fn allows_one(&mut self) -> bool {
-        if self.logged < REFUSALS_MAX {
-            self.logged = self.logged.saturating_add(1);
-            return true;
-        }
-        self.suppressed = self.suppressed.saturating_add(1);
-        false
+        self.count = self.count.saturating_add(1);
+        self.count <= REFUSALS_MAX
     }
 }
 
 const SERVERS_MAX: usize = 64;
 
-const REFUSALS_MAX: u32 = 5;
+const REFUSALS_MAX: u64 = 5;
 
 const REFUSALS_PERIOD: Duration = Duration::from_secs(1);
 

@@ -102,15 +102,16 @@ impl<M: StateMachine + 'static> Engine<M> {
         mut ended: watch::Receiver<Option<RunEnd>>,
     ) -> Result<RunEnd, EngineError> {
         let (mut end, stop) = (Ok(RunEnd::Stopped), self.stop.clone());
+        let moved = &self.options.server.moved;
         server.run_blocking(async {
             tokio::select! {
                 () = stopped(stop) => {}
-                () = removed(context, &self.options.server.moved, joins, &self.is_rejoining, self.status.subscribe()) => {
+                () = removed(context, moved, joins, &self.is_rejoining, self.status.subscribe()) => {
                     end = Err(EngineError::Removed);
                 }
                 Ok(reason) = ended.wait_for(Option::is_some) => end = Ok(reason.clone().unwrap_or(RunEnd::Stopped)),
             }
-})?;
+        })?;
         end
     }
 

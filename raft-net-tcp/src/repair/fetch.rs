@@ -45,8 +45,7 @@ impl RecoveryContext {
             let Some((peer, count)) = self.fill_gap(&mut client, repair, gap, report).await? else {
                 return Ok(FetchResult::Impossible(format!("no other server has blocks {first} to {last} any more")));
             };
-            let total = fetched.entry(peer).or_insert(0_u64);
-            *total = total.saturating_add(count);
+            *fetched.entry(peer).or_default() += count;
         }
         Ok(FetchResult::Complete(fetched))
     }
@@ -58,7 +57,7 @@ impl RecoveryContext {
         (first, last): (LogIndex, LogIndex),
         report: &mut impl FnMut(String),
     ) -> Result<Option<(NodeId, u64)>, RepairError> {
-        let (mut excluded, mut reported) = (BTreeSet::new(), BTreeSet::new());
+        let (mut candidates, mut reported) = (BTreeSet::from_iter(self.peers.keys()), BTreeSet::new());
         let mut report_once = |line: String| {
             if reported.insert(line.clone()) {
                 report(line);
@@ -67,14 +66,11 @@ impl RecoveryContext {
         let mut last_unavailable = Instant::now();
         loop {
             let mut waiting_for = None;
-            for peer in self.peers.keys() {
-                if excluded.contains(peer) {
-                    continue;
-                }
+            for peer in candidates.clone() {
                 match fetch_gap(client, repair, *peer).await? {
                     PeerResult::Filled(count) => return Ok(Some((*peer, count))),
                     PeerResult::Never(reason) => {
-                        excluded.insert(*peer);
+                        candidates.remove(peer);
                         report_once(format!("server {peer}: {reason}"));
                     }
                     PeerResult::NotYet(reason) => waiting_for = Some(format!("server {peer}: {reason}")),

@@ -9,6 +9,7 @@ use raft_kv::OperationOutcome;
 use raft_net_tcp::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, ConnectionPool, Notice};
 use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 
 use crate::cluster::{Cluster, PATIENCE, identity, key, value, within};
 use crate::fake_server::FakeServer;
@@ -23,14 +24,17 @@ async fn reply(server: &mut FakeServer, number: u64, reply: Bytes) {
     server.respond(number, ResponseBody::Answered { index: LogIndex(1), hash: None, reply }).await;
 }
 
-fn clients<const N: usize>(listener: &TcpListener, options: [ClientOptions; N]) -> [Client; N] {
+/// The port of a server, and clients that share their connection to it.
+async fn clients<const N: usize>(options: [ClientOptions; N]) -> (TcpListener, [Client; N]) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let servers = BTreeMap::from([(NodeId(1), listener.local_addr().unwrap())]);
     let pool = ConnectionPool::new(identity(POOL));
     let mut id = POOL;
-    options.map(|options| {
+    let clients = options.map(|options| {
         id += 1;
         Client::new(servers.clone(), identity(id), options).with_pool(pool.clone())
-    })
+    });
+    (listener, clients)
 }
 
 fn encoded(query: &[u8]) -> Bytes {
@@ -40,9 +44,9 @@ fn encoded(query: &[u8]) -> Bytes {
 #[tokio::test]
 async fn each_client_gets_the_response_to_its_own_request() {
     const COUNT: usize = 40;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let options = ClientOptions { attempt_max: PATIENCE, ..ClientOptions::default() };
-    let queries = clients(&listener, [options; COUNT]).map(|mut client| {
+    let (listener, clients) = clients([options; COUNT]).await;
+    let queries = clients.map(|mut client| {
         tokio::spawn(async move {
             let query = client.id().to_le_bytes();
             (encoded(&query), client.query(&query).await.unwrap().reply)
@@ -62,17 +66,13 @@ async fn each_client_gets_the_response_to_its_own_request() {
     }
 }
 
-async fn clients_with_short_and_long_timeout() -> (TcpListener, Client, Client) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let short = within(Duration::from_millis(100));
-    let long = ClientOptions { attempt_max: PATIENCE, deadline: PATIENCE, ..ClientOptions::default() };
-    let [first, second] = clients(&listener, [short, long]);
-    (listener, first, second)
+async fn clients_with_short_and_long_timeout() -> (TcpListener, [Client; 2]) {
+    clients([within(Duration::from_millis(100)), ClientOptions { attempt_max: PATIENCE, ..within(PATIENCE) }]).await
 }
 
 #[tokio::test]
 async fn a_timeout_on_a_working_connection_affects_only_one_client() {
-    let (listener, mut short, mut long) = clients_with_short_and_long_timeout().await;
+    let (listener, [mut short, mut long]) = clients_with_short_and_long_timeout().await;
     let times_out = tokio::spawn(async move { short.query(b"first").await });
     let mut server = accept(&listener).await;
     let (unanswered, query) = server.next_request().await.unwrap();
@@ -93,10 +93,9 @@ async fn a_timeout_on_a_working_connection_affects_only_one_client() {
 
 #[tokio::test]
 async fn a_connection_without_responses_is_replaced() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let options = ClientOptions { attempt_max: Duration::from_millis(100), ..within(PATIENCE) };
-    let queries =
-        clients(&listener, [options; 3]).map(|mut client| tokio::spawn(async move { client.query(b"?").await }));
+    let (listener, clients) = clients([options; 3]).await;
+    let queries = clients.map(|mut client| tokio::spawn(async move { client.query(b"?").await }));
     let mut silent = accept(&listener).await;
     for _ in 0..3 {
         silent.next_request().await.unwrap();
@@ -117,28 +116,25 @@ async fn c1_clients_of_a_pool_lose_and_repeat_no_write_when_the_leader_stops() {
     let leader = cluster.leader().await;
     let pool = ConnectionPool::new(identity(POOL));
     let (sender, mut halfway) = tokio::sync::mpsc::unbounded_channel();
-    let counters: Vec<_> = (7001..7011)
-        .map(|id| {
-            let (mut client, halfway) = (cluster.client(id).with_pool(pool.clone()), sender.clone());
-            tokio::spawn(async move {
-                let name = id.to_string();
-                client.put(key(&name), value("0")).await.unwrap();
-                for step in 0..20 {
-                    let [before, after] = [step, step + 1].map(|count: u32| value(&count.to_string()));
-                    let swapped = client.compare_and_swap(key(&name), before, after).await.unwrap();
-                    assert_eq!(swapped.value, OperationOutcome::Swapped, "{name}: a write was lost or applied twice");
-                    if step == 5 {
-                        halfway.send(()).unwrap();
-                    }
+    let mut counters = JoinSet::new();
+    for id in 7001..7011 {
+        let (mut client, halfway) = (cluster.client(id).with_pool(pool.clone()), sender.clone());
+        counters.spawn(async move {
+            let name = id.to_string();
+            client.put(key(&name), value("0")).await.unwrap();
+            for step in 0..20 {
+                let [before, after] = [step, step + 1].map(|count: u32| value(&count.to_string()));
+                let swapped = client.compare_and_swap(key(&name), before, after).await.unwrap();
+                assert_eq!(swapped.value, OperationOutcome::Swapped, "{name}: a write was lost or applied twice");
+                if step == 5 {
+                    halfway.send(()).unwrap();
                 }
-            })
-        })
-        .collect();
+            }
+        });
+    }
     halfway.recv().await.unwrap();
     cluster.stop(leader);
-    for counter in counters {
-        counter.await.unwrap();
-    }
+    counters.join_all().await;
     let mut reader = cluster.client(7011).with_pool(pool);
     for id in 7001..7011 {
         let found = reader.get(key(&id.to_string()).canonical).await.unwrap().value;
@@ -148,7 +144,7 @@ async fn c1_clients_of_a_pool_lose_and_repeat_no_write_when_the_leader_stops() {
 
 #[tokio::test]
 async fn pending_requests_can_complete_on_a_replaced_connection() {
-    let (listener, mut short, mut long) = clients_with_short_and_long_timeout().await;
+    let (listener, [mut short, mut long]) = clients_with_short_and_long_timeout().await;
     let waits = tokio::spawn(async move { (long.submit(b"second").await, long) });
     let mut slow = accept(&listener).await;
     let (number, _) = slow.next_request().await.unwrap();
@@ -170,13 +166,12 @@ async fn pending_requests_can_complete_on_a_replaced_connection() {
 
 #[tokio::test]
 async fn n4_waiting_for_another_clients_handshake_counts_towards_the_deadline() {
-    // The operating system accepts connections to this listener, but no handshake follows.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // The operating system accepts connections to the listener, but no handshake follows.
     let options = |millis| {
         let time = Duration::from_millis(millis);
         ClientOptions { deadline: time, attempt_max: time, connect_max: time, ..ClientOptions::default() }
     };
-    let [mut first, mut second] = clients(&listener, [800, 1000].map(options));
+    let (listener, [mut first, mut second]) = clients([800, 1000].map(options)).await;
     // This client has its own connection, and only measures time.
     let servers = BTreeMap::from([(NodeId(1), listener.local_addr().unwrap())]);
     let mut clock = Client::new(servers, identity(7003), options(1600));
@@ -194,15 +189,11 @@ async fn large_responses_reach_all_clients_of_a_connection() {
     let large = value(&"v".repeat(1_000_000));
     cluster.client(7100).put(key("k"), large.clone()).await.unwrap();
     let pool = ConnectionPool::new(identity(POOL));
-    let reads: Vec<_> = (7001..7065)
-        .map(|id| {
-            let mut client = cluster.client(id).with_pool(pool.clone());
-            tokio::spawn(async move { client.get(key("k").canonical).await.map(|response| response.value) })
-        })
-        .collect();
-    for read in reads {
-        assert_eq!(read.await.unwrap(), Ok(Some(large.clone())));
+    let mut reads = JoinSet::new();
+    for mut client in (7001..7065).map(|id| cluster.client(id).with_pool(pool.clone())) {
+        reads.spawn(async move { client.get(key("k").canonical).await.unwrap().value });
     }
+    assert_eq!(reads.join_all().await, vec![Some(large); 64]);
     let is_closed = |(_, notice): &(NodeId, Notice)| matches!(notice, Notice::ClientClosed(..));
     assert!(!cluster.notices.lock().unwrap().iter().any(is_closed), "the server closed a connection");
 }
@@ -210,8 +201,7 @@ async fn large_responses_reach_all_clients_of_a_connection() {
 /// The caller cancels each request before the client's own timeout, so the client cannot report one.
 #[tokio::test]
 async fn n4_a_silent_connection_is_replaced_even_if_all_requests_are_cancelled() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let [mut client] = clients(&listener, [ClientOptions::default()]);
+    let (listener, [mut client]) = clients([ClientOptions::default()]).await;
     let query = tokio::spawn(async move {
         loop {
             if let Ok(Ok(response)) = tokio::time::timeout(Duration::from_millis(100), client.query(b"?")).await {

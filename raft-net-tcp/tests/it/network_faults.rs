@@ -16,7 +16,7 @@ use raft_net_tcp::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::cluster::{CLUSTER, Cluster, PATIENCE, Running, identity, key, send, value, within};
+use crate::cluster::{CLUSTER, Cluster, PATIENCE, Running, identity, key, send, value, wait_for, within};
 use crate::fake_server::{framed, hello};
 
 /// Opens a connection to server 1, and sends these bytes.
@@ -199,12 +199,8 @@ async fn n7_idle_connections_of_one_client_do_not_lock_out_others() {
     let mut other = cluster.connect(NodeId(1), 7001).await;
     let (mut first, _second) = (cluster.connect(NodeId(1), 7002).await, cluster.connect(NodeId(1), 7002).await);
     let address = cluster.addresses[&NodeId(1)];
-    let connected = async {
-        while ClientConnection::connect(address, None, identity(7003), PATIENCE).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, connected).await.unwrap();
+    let connect = || ClientConnection::connect(address, None, identity(7003), PATIENCE);
+    wait_for("a free connection", connect, Result::is_ok).await.unwrap();
     let closed = tokio::time::timeout(PATIENCE, first.receive()).await.unwrap();
     assert!(matches!(closed, Err(ConnectionError::Io(_))));
     assert!(other.is_open().await);

@@ -1,6 +1,5 @@
 //! State machines that panic (fault P5), and that are slow (fault P4).
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use raft_core::{Bytes, Configuration, Digest, MemStorage, NodeId, Position, Rest
 use raft_net_tcp::{Client, Notice, Server, ServerConfig, Waker};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::cluster::{CLUSTER, PATIENCE, identity, within};
+use crate::cluster::{CLUSTER, identity, wait_for, within};
 
 struct Faulty;
 
@@ -38,45 +37,31 @@ impl StateMachine for Faulty {
     }
 }
 
-#[test]
-fn p5_a_panic_of_the_state_machine_ends_the_server_with_an_error() {
-    let id = NodeId(1);
-    let listen: SocketAddr = ([127, 0, 0, 1], 0).into();
-    let config = ServerConfig::new(id, CLUSTER, listen, BTreeMap::<NodeId, SocketAddr>::new());
-    let storage = MemStorage::new(Configuration::new([id]));
-    let server = Server::bind(config, storage, Faulty, Waker::new(), |_| ()).unwrap();
-    let servers = BTreeMap::from([(id, server.address())]);
-    let client = std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(Client::new(servers, identity(7001), within(Duration::from_secs(2))).submit(b"panic"))
-    });
+fn faulty_server(notices: impl FnMut(Notice) + Send + 'static) -> Server<MemStorage, Faulty> {
+    let (id, address) = (NodeId(1), SocketAddr::from(([127, 0, 0, 1], 0)));
+    let config = ServerConfig::new(id, CLUSTER, address, [(id, address)]);
+    Server::bind(config, MemStorage::new(Configuration::new([id])), Faulty, Waker::new(), notices).unwrap()
+}
+
+#[tokio::test]
+async fn p5_a_panic_of_the_state_machine_ends_the_server_with_an_error() {
+    let server = faulty_server(drop);
+    let mut client = Client::new([(NodeId(1), server.address())], identity(7001), within(Duration::from_secs(2)));
     let handle = server.handle();
-    let embedded = std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(handle.submit("panic"))
-    });
-    let ended = server.run_blocking(std::future::pending());
-    assert!(ended.unwrap_err().to_string().contains("panicked"));
-    assert!(client.join().unwrap().is_err());
-    assert!(embedded.join().unwrap().is_err());
+    let running = std::thread::spawn(|| server.run_blocking(std::future::pending()));
+    let (remote, embedded) = tokio::join!(client.submit(b"panic"), handle.submit("panic"));
+    assert!(remote.is_err() && embedded.is_err());
+    assert!(running.join().unwrap().unwrap_err().to_string().contains("panicked"));
 }
 
 #[test]
 fn p4_a_slow_command_on_the_event_loop_is_reported() {
-    let id = NodeId(1);
-    let config = ServerConfig::new(id, CLUSTER, ([127, 0, 0, 1], 0).into(), BTreeMap::<NodeId, SocketAddr>::new());
-    let storage = MemStorage::new(Configuration::new([id]));
     let (notices, received) = mpsc::channel();
-    let server = Server::bind(config, storage, Faulty, Waker::new(), move |notice| drop(notices.send(notice))).unwrap();
+    let server = faulty_server(move |notice| drop(notices.send(notice)));
     let handle = server.handle();
-    let caller = std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let submitted = runtime.block_on(handle.submit("slow"));
-        let mut notices = std::iter::from_fn(|| received.recv_timeout(PATIENCE).ok());
-        let is_reported = submitted.is_ok() && notices.any(|notice| matches!(notice, Notice::LoopBusy(_)));
-        handle.stop();
-        is_reported
-    });
-    server.run_blocking(std::future::pending()).unwrap();
-    assert!(caller.join().unwrap());
+    let test = async {
+        handle.submit("slow").await.unwrap();
+        wait_for("the notice", async || received.try_recv(), |it| matches!(it, Ok(Notice::LoopBusy(_)))).await.unwrap();
+    };
+    server.run_blocking(test).unwrap();
 }
