@@ -58,10 +58,7 @@ Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could 
   outcome: the command may have been executed";
 
 fn time(text: &str) -> Result<Duration, humantime::DurationError> {
-    match text.parse() {
-        Ok(seconds) => Ok(Duration::from_secs(seconds)),
-        Err(_) => humantime::parse_duration(text),
-    }
+    text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text))
 }
 
 /// Runs a client. Exits with the code of the first command that failed.

@@ -109,7 +109,10 @@ impl ClientCommand {
             "remove" => one_id(rest, "remove").map(Self::Remove),
             "transfer" => one_id(rest, "transfer").map(Self::Transfer),
             "snapshot" => without_arguments(rest, Self::Snapshot),
-            "backup" => backup(rest),
+            "backup" if rest.is_empty() => {
+                Err(UsageError("usage: backup <file>, for example: backup monday.backup".into()))
+            }
+            "backup" => Ok(Self::Backup(rest.trim().into())),
             "help" => without_arguments(rest, Self::Help),
             "exit" | "quit" => without_arguments(rest, Self::Exit),
             _ => {
@@ -155,13 +158,10 @@ impl ClientCommand {
 fn literals<const N: usize>(text: &str, usage: &str) -> Result<[Literal; N], UsageError> {
     let mut rest = text.trim_start();
     let mut found = Vec::with_capacity(N);
-    while !rest.is_empty() {
+    while !rest.is_empty() && found.len() <= N {
         let (literal, after) = Literal::parse_prefix(rest).map_err(|error| invalid_literal(&error, usage))?;
         found.push(literal);
         rest = after.trim_start();
-        if found.len() > N {
-            break;
-        }
     }
     found.try_into().map_err(|_| UsageError(format!("usage: {usage}")))
 }
@@ -203,13 +203,6 @@ fn add(text: &str) -> Result<ClientCommand, UsageError> {
 
 fn one_id(text: &str, name: &str) -> Result<NodeId, UsageError> {
     server_id(text.trim()).ok_or_else(|| UsageError(format!("usage: {name} <id>, for example: {name} 4")))
-}
-
-fn backup(text: &str) -> Result<ClientCommand, UsageError> {
-    match text.trim() {
-        "" => Err(UsageError("usage: backup <file>, for example: backup monday.backup".into())),
-        path => Ok(ClientCommand::Backup(path.into())),
-    }
 }
 
 /// Ids of servers begin at 1.

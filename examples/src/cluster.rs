@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, RoleName};
 use raft_net_tcp::{ClientOptions, KvClient};
-use tokio::runtime::Runtime;
 
 use crate::client_command::{self, ClientCommand};
 use crate::execute::{CommandOutput, execute, status_text, unreachable};
@@ -73,7 +72,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
         print_line("Try: put 'greeting' 'hello', get 'greeting', kill 1, servers, help");
     }
     while let Some(line) = input.next_line()? {
-        if !run_line(&String::from_utf8_lossy(&line), servers, &runtime, &mut client, &processes) {
+        if !runtime.block_on(run_line(&String::from_utf8_lossy(&line), &args.shared, &mut client, &processes)) {
             break;
         }
     }
@@ -82,11 +81,8 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
 }
 
 /// Returns `false` if the demo is to end.
-fn run_line(line: &str, servers: u16, runtime: &Runtime, client: &mut KvClient, processes: &SharedProcesses) -> bool {
-    let id = |word: &str| {
-        let known = word.parse().ok().filter(|id| (1..=servers).contains(id));
-        known.ok_or_else(|| format!("no server {word}: the ids are 1 to {servers}"))
-    };
+async fn run_line(line: &str, shared: &SharedArgs, client: &mut KvClient, processes: &SharedProcesses) -> bool {
+    let id = |word| shared.server_id(word);
     let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["kill", a] => id(a).and_then(|a| processes.lock().kill(a)),
         ["start", a] => id(a).and_then(|a| processes.lock().start_one(a)),
@@ -96,20 +92,20 @@ fn run_line(line: &str, servers: u16, runtime: &Runtime, client: &mut KvClient, 
         ["restore", a, b] => id(a).and_then(|a| processes.lock().restore(a, id(b)?)),
         [name @ ("kill" | "start" | "pause" | "resume"), ..] => Err(format!("usage: {name} <id>")),
         [name @ ("cut" | "restore"), ..] => Err(format!("usage: {name} <id> <id>")),
-        ["servers"] => return print_line(&server_list(runtime, client, processes)),
-        _ => return run_client_command(line, runtime, client),
+        ["servers"] => return print_line(&server_list(client, processes).await),
+        _ => return run_client_command(line, client).await,
     };
     result.unwrap_or_else(|error| print_error(&error));
     true
 }
 
 /// The output also names the server that replied, and the block.
-fn run_client_command(line: &str, runtime: &Runtime, client: &mut KvClient) -> bool {
+async fn run_client_command(line: &str, client: &mut KvClient) -> bool {
     let output = match ClientCommand::parse(line) {
         Ok(None) => return true,
         Ok(Some(ClientCommand::Exit)) => return false,
         Ok(Some(ClientCommand::Help)) => return print_line(&format!("{}\n{HELP}", client_command::HELP)),
-        Ok(Some(command)) => runtime.block_on(execute(client, &command)),
+        Ok(Some(command)) => execute(client, &command).await,
         Err(error) => CommandOutput::usage_error(line, &error),
     };
     let origin = output.origin.map_or_else(String::new, |(server, height)| {
@@ -125,8 +121,8 @@ fn run_client_command(line: &str, runtime: &Runtime, client: &mut KvClient) -> b
     output.text.is_empty() || print_line(&format!("{}{origin}", output.text))
 }
 
-fn server_list(runtime: &Runtime, client: &mut KvClient, processes: &SharedProcesses) -> String {
-    let statuses = runtime.block_on(client.status());
+async fn server_list(client: &mut KvClient, processes: &SharedProcesses) -> String {
+    let statuses = client.status().await;
     let mut processes = processes.lock();
     let line = |(id, status): &(NodeId, Result<_, _>)| match (processes.state(*id), status) {
         (Some(state), _) => format!("server {id}: {state}"),

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 
 use raft_core::{Digest, NodeId, Refusal, RoleName};
 use raft_kv::literal::Literal;
-use raft_kv::{Key, OperationOutcome, Pair, Value};
+use raft_kv::{OperationOutcome, Pair, Value};
 use raft_net_tcp::handshake::HandshakeRefusal;
 use raft_net_tcp::protocol::{ChangeRefusal, MemberRole, MemberStatus, ServerStatus};
 use raft_net_tcp::{BackupError, ClientError, KvClient, KvResponse, MemberList, RequestError};
@@ -31,6 +31,8 @@ pub struct CommandOutput {
     /// Exit code of the program if this is its only command.
     pub exit: Exit,
 }
+
+type CommandResult = Result<CommandOutput, RequestError>;
 
 /// Exit codes of `client`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,35 +75,46 @@ pub const MISSING: &str = "KEY_DOES_NOT_EXIST";
 
 /// Executes `command`. The caller handles `Help` and `Exit`.
 pub async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
+    let failed = |error: RequestError| CommandOutput::error(command.name(), &error.to_string(), Exit::from(&error));
+    try_execute(client, command).await.unwrap_or_else(failed)
+}
+
+async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandResult {
     let name = command.name();
-    let result = match command {
-        ClientCommand::Get(key) => get(client, key).await,
-        ClientCommand::Put(key, value) => written(name, client.put(Key::from(key), Value::from(value)).await),
-        ClientCommand::Del(key) => written(name, client.delete(Key::from(key)).await),
+    Ok(match command {
+        ClientCommand::Get(key) => {
+            let answer = client.get(key.key().into()).await?;
+            let text = value_text(answer.value.as_ref());
+            let fields = json!({"found": answer.value.is_some(), "result": text});
+            CommandOutput::ok(name, text, fields).with_origin(&answer)
+        }
+        ClientCommand::Put(key, value) => written(name, &client.put(key.into(), value.into()).await?),
+        ClientCommand::Del(key) => written(name, &client.delete(key.into()).await?),
         ClientCommand::Cas(key, expected, new) => {
-            let (expected, new) = (Value::from(expected), Value::from(new));
-            written(name, client.compare_and_swap(Key::from(key), expected, new).await)
+            written(name, &client.compare_and_swap(key.into(), expected.into(), new.into()).await?)
         }
-        ClientCommand::Scan { prefix, limit } => scan(client, prefix.as_ref(), *limit).await,
-        ClientCommand::Verify => history::verify(client).await,
-        ClientCommand::Prove(key) => history::prove(client, key).await,
-        ClientCommand::Status => Ok(status(client).await),
-        ClientCommand::Members => members(client).await,
-        ClientCommand::Add(id, address) => members_changed(name, client.operator().add_member(*id, address).await),
-        ClientCommand::AddLearner(id, address) => {
-            members_changed(name, client.operator().add_learner(*id, address).await)
+        ClientCommand::Scan { prefix, limit } => scan(client, prefix.as_ref(), *limit).await?,
+        ClientCommand::Verify => history::verify(client).await?,
+        ClientCommand::Prove(key) => history::prove(client, key).await?,
+        ClientCommand::Status => status(client).await,
+        ClientCommand::Members => members(client.members().await?),
+        ClientCommand::Add(id, address) => listed(name, &client.operator().add_member(*id, address).await?, true),
+        ClientCommand::AddLearner(id, at) => listed(name, &client.operator().add_learner(*id, at).await?, true),
+        ClientCommand::Promote(id) => {
+            let member = client.members().await?.members.into_iter().find(|member| member.id == *id);
+            let no_member = ClientError::NotChanged(ChangeRefusal::NoMember { id: *id });
+            let address = member.and_then(|member| member.address).ok_or(no_member)?;
+            listed(name, &client.operator().add_member(*id, &address).await?, true)
         }
-        ClientCommand::Promote(id) => promote(client, *id).await,
+        ClientCommand::Remove(id) => listed(name, &client.operator().remove_member(*id).await?, true),
         ClientCommand::Transfer(id) => {
-            let transferred = client.operator().transfer_leadership(*id).await;
-            transferred.map(|()| CommandOutput::ok(name, format!("server {id} leads"), json!({}))).map_err(Into::into)
+            client.operator().transfer_leadership(*id).await?;
+            CommandOutput::ok(name, format!("server {id} leads"), json!({}))
         }
-        ClientCommand::Snapshot => snapshot(client).await,
-        ClientCommand::Remove(id) => members_changed(name, client.operator().remove_member(*id).await),
-        ClientCommand::Backup(path) => return backup(client, path).await,
-        ClientCommand::Help | ClientCommand::Exit => Ok(CommandOutput::ok(name, String::new(), json!({}))),
-    };
-    result.unwrap_or_else(|error| CommandOutput::error(name, &error.to_string(), Exit::from(&error)))
+        ClientCommand::Snapshot => snapshot(client).await?,
+        ClientCommand::Backup(path) => backup(client, path).await?,
+        ClientCommand::Help | ClientCommand::Exit => CommandOutput::ok(name, String::new(), json!({})),
+    })
 }
 
 impl CommandOutput {
@@ -128,54 +141,35 @@ impl CommandOutput {
     }
 }
 
-async fn get(client: &mut KvClient, key: &Literal) -> Result<CommandOutput, RequestError> {
-    let answer = client.get(key.key().into()).await?;
-    let found = answer.value.is_some();
-    let text = answer.value.as_ref().map_or_else(|| MISSING.into(), |value| literal(&value.0));
-    let fields = json!({"found": found, "result": text});
-    Ok(CommandOutput::ok("get", text, fields).with_origin(&answer))
+fn value_text(value: Option<&Value>) -> String {
+    value.map_or_else(|| MISSING.into(), |value| literal(&value.0))
 }
 
-fn written(
-    name: &str,
-    answer: Result<KvResponse<OperationOutcome>, RequestError>,
-) -> Result<CommandOutput, RequestError> {
-    let answer = answer?;
+fn written(name: &str, answer: &KvResponse<OperationOutcome>) -> CommandOutput {
+    let failed = |error: String| CommandOutput::error(name, &error, Exit::Failed).with_origin(answer);
     let result = match &answer.value {
-        OperationOutcome::Success
-        | OperationOutcome::Swapped
-        | OperationOutcome::Deleted { existed: true }
-        | OperationOutcome::Read { .. }
-        | OperationOutcome::PutIf { stored: true }
-        | OperationOutcome::Transaction { committed: true, .. } => "success".to_owned(),
-        OperationOutcome::Deleted { existed: false } => MISSING.to_owned(),
-        OperationOutcome::Added { sum } => sum.to_string(),
-        OperationOutcome::Transaction { committed: false, .. }
-        | OperationOutcome::NotAdded
-        | OperationOutcome::PutIf { stored: false } => {
-            return Ok(CommandOutput::error(name, &answer.value.to_string(), Exit::Failed).with_origin(&answer));
+        OperationOutcome::Success | OperationOutcome::Swapped | OperationOutcome::Deleted { existed: true } => {
+            "success"
         }
+        OperationOutcome::Deleted { existed: false } => MISSING,
         OperationOutcome::NotSwapped { actual } => {
-            let actual = actual.as_ref().map_or_else(|| MISSING.into(), |value| literal(&value.0));
-            let error = format!("the value was not changed: it is {actual}");
-            return Ok(CommandOutput::error(name, &error, Exit::Failed).with_origin(&answer));
+            return failed(format!("the value was not changed: it is {}", value_text(actual.as_ref())));
         }
+        // Only the operations of Redis clients have other outcomes.
+        other => return failed(other.to_string()),
     };
     let fields = json!({"result": result, "height": answer.height, "hash": hash(answer.hash)});
-    Ok(CommandOutput::ok(name, result, fields).with_origin(&answer))
+    CommandOutput::ok(name, result.into(), fields).with_origin(answer)
 }
 
-async fn scan(client: &mut KvClient, prefix: Option<&Literal>, limit: u32) -> Result<CommandOutput, RequestError> {
+async fn scan(client: &mut KvClient, prefix: Option<&Literal>, limit: u32) -> CommandResult {
     let prefix = prefix.map(|prefix| prefix.key().into());
     let mut answer = client.scan(prefix.clone(), None, limit).await?;
     // A reply contains about 1 MiB at most.
-    while let Some(last) = answer.value.pairs.last().filter(|_| answer.value.more) {
-        let left = limit.saturating_sub(u32::try_from(answer.value.pairs.len()).unwrap_or(u32::MAX));
-        if left == 0 {
-            break;
-        }
-        let after = Some(last.key.canonical.clone());
-        let page = client.scan(prefix.clone(), after, left).await?;
+    while let Some(last) = answer.value.pairs.last().filter(|_| answer.value.more)
+        && let left @ 1.. = limit.saturating_sub(u32::try_from(answer.value.pairs.len()).unwrap_or(u32::MAX))
+    {
+        let page = client.scan(prefix.clone(), Some(last.key.canonical.clone()), left).await?;
         answer.value.pairs.extend(page.value.pairs);
         answer.value.more = page.value.more;
     }
@@ -186,9 +180,7 @@ async fn scan(client: &mut KvClient, prefix: Option<&Literal>, limit: u32) -> Re
     let fields = json!({"result": result, "more": answer.value.more});
     let mut output = CommandOutput::ok("scan", text.join("\n"), fields).with_origin(&answer);
     output.note = match (answer.value.more, pairs.len()) {
-        (true, count) => {
-            Some(format!("scan: there are more keys than the limit of {count}. To list all, give no limit"))
-        }
+        (true, n) => Some(format!("scan: there are more keys than the limit of {n}. To list all, give no limit")),
         (false, 0) => Some("scan: no keys found".into()),
         (false, _) => None,
     };
@@ -235,8 +227,8 @@ async fn status(client: &mut KvClient) -> CommandOutput {
 }
 
 /// Only the owner can read the file. If the backup fails, the incomplete file is deleted.
-async fn backup(client: &KvClient, path: &str) -> CommandOutput {
-    let failed = |error: String| CommandOutput::error("backup", &error, Exit::Failed);
+async fn backup(client: &KvClient, path: &str) -> CommandResult {
+    let failed = |error: String| Ok(CommandOutput::error("backup", &error, Exit::Failed));
     let result = match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
         Ok(file) => client.operator().backup(&file).await.inspect_err(|_| drop(std::fs::remove_file(path))),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
@@ -247,41 +239,27 @@ async fn backup(client: &KvClient, path: &str) -> CommandOutput {
     match result {
         Ok(last) => {
             let text = format!("saved all data up to block {last} in {path}");
-            CommandOutput::ok("backup", text, json!({"height": last.0}))
+            Ok(CommandOutput::ok("backup", text, json!({"height": last.0})))
         }
-        Err(BackupError::Client(error)) => {
-            CommandOutput::error("backup", &error.to_string(), Exit::from(&RequestError::Client(error)))
-        }
+        Err(BackupError::Client(error)) => Err(error.into()),
         Err(error) => failed(format!("{path}: {error}")),
     }
 }
 
 /// Without a reachable leader, this shows the list of another server, and a remark.
-async fn members(client: &mut KvClient) -> Result<CommandOutput, RequestError> {
-    let MemberList { members, server, leader } = client.members().await?;
+fn members(MemberList { members, server, leader }: MemberList) -> CommandOutput {
     let warning = match leader {
-        Some(leader) if leader == server => None,
-        Some(leader) => Some(format!("the leader, server {leader}, does not respond; according to server {server}:")),
-        None => Some(format!("there is no leader; according to server {server}:")),
+        Some(leader) if leader == server => String::new(),
+        Some(leader) => format!("the leader, server {leader}, does not respond; according to server {server}:\n"),
+        None => format!("there is no leader; according to server {server}:\n"),
     };
     // Only the leader shows whether a learner is catching up to become a voter. Without a leader, no learner is.
-    let shows_catching_up = leader.is_none_or(|leader| leader == server);
-    let lines = members.iter().map(|member| member_text(member, shows_catching_up));
-    let text: Vec<String> = warning.into_iter().chain(lines).collect();
-    let result: Vec<Json> = members.iter().map(member_json).collect();
-    let fields = json!({"result": result, "by": server.0, "leader": leader.map(|leader| leader.0)});
-    Ok(CommandOutput::ok("members", text.join("\n"), fields))
+    let list = listed("members", &members, leader.is_none_or(|leader| leader == server));
+    let json = merged(list.json, json!({"by": server.0, "leader": leader.map(|leader| leader.0)}));
+    CommandOutput { json, text: warning + &list.text, ..list }
 }
 
-async fn promote(client: &mut KvClient, id: NodeId) -> Result<CommandOutput, RequestError> {
-    let members = client.members().await?.members;
-    match members.iter().find(|member| member.id == id).and_then(|member| member.address.as_deref()) {
-        Some(address) => members_changed("promote", client.operator().add_member(id, address).await),
-        None => Err(ClientError::NotChanged(ChangeRefusal::NoMember { id }).into()),
-    }
-}
-
-async fn snapshot(client: &mut KvClient) -> Result<CommandOutput, RequestError> {
+async fn snapshot(client: &mut KvClient) -> CommandResult {
     let members = client.members().await?.members;
     let mut operator = client.operator();
     let (mut lines, mut exit) = (Vec::new(), Exit::Ok);
@@ -301,24 +279,19 @@ async fn snapshot(client: &mut KvClient) -> Result<CommandOutput, RequestError> 
     Ok(CommandOutput { exit, ..CommandOutput::ok("snapshot", lines.join("\n"), fields) })
 }
 
-fn members_changed(name: &str, members: Result<Vec<MemberStatus>, ClientError>) -> Result<CommandOutput, RequestError> {
-    let members = members?;
-    let text: Vec<String> = members.iter().map(|member| member_text(member, true)).collect();
-    let result: Vec<Json> = members.iter().map(member_json).collect();
-    Ok(CommandOutput::ok(name, text.join("\n"), json!({"result": result})))
+fn listed(name: &str, members: &[MemberStatus], shows_catching_up: bool) -> CommandOutput {
+    let (mut lines, mut result) = (Vec::new(), Vec::new());
+    for member @ MemberStatus { id, role, address } in members {
+        let is_learner = *role == MemberRole::Learner && shows_catching_up;
+        let advice = if is_learner { format!("; to make it a voter: promote {id}") } else { String::new() };
+        lines.push(format!("{}, {role}{advice}", member_address(member)));
+        result.push(json!({"server": id.0, "address": address, "standing": role.to_string()}));
+    }
+    CommandOutput::ok(name, lines.join("\n"), json!({"result": result}))
 }
 
-fn member_text(member: &MemberStatus, shows_catching_up: bool) -> String {
-    let MemberStatus { id, role: standing, address } = member;
-    let advice = match standing {
-        MemberRole::Learner if shows_catching_up => format!("; to make it a voter: promote {id}"),
-        _ => String::new(),
-    };
-    format!("server {id}: {}, {standing}{advice}", address.as_deref().unwrap_or("address unknown"))
-}
-
-fn member_json(member: &MemberStatus) -> Json {
-    json!({"server": member.id.0, "address": member.address, "standing": member.role.to_string()})
+pub(crate) fn member_address(member: &MemberStatus) -> String {
+    format!("server {}: {}", member.id, member.address.as_deref().unwrap_or("address unknown"))
 }
 
 /// Why a server did not send its status.
@@ -340,15 +313,10 @@ pub fn status_text(status: &ServerStatus) -> String {
         None => ", no leader".into(),
     };
     let head = status.head.map_or_else(|| "none".into(), |head| format!("{head:.16}"));
+    let ServerStatus { id, role, term, last_index, persisted_index, commit_index, last_applied, .. } = status;
     let mut text = format!(
-        "server {}: {} in term {}{leader}, last block {}, durable {}, committed {}, applied {}, hash {head}",
-        status.id,
-        status.role,
-        status.term,
-        status.last_index,
-        status.persisted_index,
-        status.commit_index,
-        status.last_applied,
+        "server {id}: {role} in term {term}{leader}, last block {last_index}, durable {persisted_index}, \
+         committed {commit_index}, applied {last_applied}, hash {head}"
     );
     for (id, match_index) in &status.followers {
         let lag = status.last_index.0.saturating_sub(match_index.0);

@@ -3,7 +3,7 @@
 //!
 //! | program | modules |
 //! |---|---|
-//! | `server` | [`server`], [`settings`] (options), [`server_console`] (commands on standard input), [`monitoring`] |
+//! | `server` | [`server`], [`settings`] (options), [`server_console`] (blocks as text), [`monitoring`] |
 //! | `client` | [`client`], [`client_command`] (parser), [`execute`] |
 //! | `client bench` | [`mod@bench`], [`load_generator`] |
 //! | `cluster`, the demo | [`cluster`], [`processes`], [`web`] (its live page) |

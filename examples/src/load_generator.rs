@@ -5,6 +5,7 @@
 //! same machine share its cores with the load generator.
 
 use std::fmt::Display;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -70,12 +71,6 @@ pub enum LoadError<E> {
     Setup(String),
 }
 
-#[derive(Clone, Copy)]
-struct MeasuredPeriod {
-    from: Instant,
-    until: Instant,
-}
-
 impl LoadGenerator {
     /// Measures one round. First, all clients connect by writing: all keys if `fill_keys`, else one key each.
     pub async fn round<T: LoadTarget>(
@@ -99,8 +94,8 @@ impl LoadGenerator {
         }
         bar.finish_and_clear();
         let from = Instant::now() + self.warm_up;
-        let period = MeasuredPeriod { from, until: from + self.measured };
-        let mut running: JoinSet<LoadRound> = connected.into_iter().map(|client| client.run(period)).collect();
+        let period = from..from + self.measured;
+        let mut running: JoinSet<LoadRound> = connected.into_iter().map(|client| client.run(period.clone())).collect();
         let cpu_us = self.watch(clients, period).await.map_err(|error| setup_error(&error))?;
         let mut round = LoadRound { clients, seconds: self.measured.as_secs_f64(), ..LoadRound::default() };
         while let Some(result) = running.join_next().await {
@@ -114,17 +109,17 @@ impl LoadGenerator {
     }
 
     /// Returns the CPU time in microseconds that each process used.
-    async fn watch(&self, clients: usize, period: MeasuredPeriod) -> Result<Vec<f64>, String> {
+    async fn watch(&self, clients: usize, period: Range<Instant>) -> Result<Vec<f64>, String> {
         const INTERVAL: Duration = Duration::from_millis(100);
         let times = || self.pids.iter().map(|pid| process_cpu_us(*pid)).collect::<Result<Vec<f64>, String>>();
         let start = Instant::now();
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let bar = progress_bar("{msg} {wide_bar} {eta} left", millis(period.until - start));
+        let bar = progress_bar("{msg} {wide_bar} {eta} left", millis(period.end - start));
         bar.set_message(format!("{clients} clients"));
         let mut before = None;
-        while Instant::now() < period.until {
+        while Instant::now() < period.end {
             bar.set_position(millis(start.elapsed()));
-            if before.is_none() && Instant::now() >= period.from {
+            if before.is_none() && Instant::now() >= period.start {
                 before = Some(times()?);
             }
             tokio::time::sleep(INTERVAL).await;
@@ -169,16 +164,16 @@ impl<T: LoadTarget> LoadClient<T> {
         Ok(self)
     }
 
-    async fn run(mut self, period: MeasuredPeriod) -> LoadRound {
+    async fn run(mut self, period: Range<Instant>) -> LoadRound {
         let mut round = LoadRound::default();
         let mut start = Instant::now();
-        while start < period.until {
+        while start < period.end {
             let key = key_bytes(self.next_random() % self.keys);
             let is_get = (self.next_random() % 1_000_000) as f64 / 1e6 < self.read_ratio;
             let result = if is_get { self.target.get(&key).await } else { self.target.put(&key, &self.value).await };
             let end = Instant::now();
             match result {
-                Ok(()) if end >= period.from && end < period.until => {
+                Ok(()) if period.contains(&end) => {
                     let latency = u64::try_from((end - start).as_micros()).unwrap_or(u64::MAX);
                     if is_get { round.gets.push(latency) } else { round.puts.push(latency) }
                 }

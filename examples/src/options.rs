@@ -1,6 +1,7 @@
 //! Options that must be equal for all servers and clients of a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -88,6 +89,12 @@ impl SharedArgs {
             format!("--base-port {} is too high: the port of server {id} would be above 65535", self.base_port)
         })?;
         Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())
+    }
+
+    /// Checks that the demo has a server with this id.
+    pub(crate) fn server_id(&self, id: impl Display) -> Result<u16, String> {
+        let known = id.to_string().parse().ok().filter(|id| (1..=self.servers).contains(id));
+        known.ok_or_else(|| format!("no server {id}: the ids are 1 to {}", self.servers))
     }
 
     /// The identity of a client of this cluster.

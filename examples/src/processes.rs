@@ -26,11 +26,12 @@ pub struct ServerProcesses {
     data_dir: PathBuf,
     /// Server N accepts Redis clients on this port + N.
     resp_base_port: Option<u16>,
-    delay_ms: u16,
+    /// The artificial delay of each message.
+    pub(crate) delay_ms: u16,
     /// By id. [`running`](Self::running) removes those that have ended.
     servers: BTreeMap<u16, ChildServer>,
     /// Each link has the lower id first.
-    cut: BTreeSet<(u16, u16)>,
+    pub(crate) cut: BTreeSet<(u16, u16)>,
 }
 
 struct ChildServer {
@@ -91,8 +92,7 @@ impl ServerProcesses {
         let child = self.spawn(id).map_err(|error| format!("server {id} cannot be started: {error}"))?;
         self.servers.insert(id, ChildServer { child, is_paused: false });
         // The new process does not know which links are cut.
-        let cut: Vec<(u16, u16)> = self.cut.iter().copied().filter(|(a, b)| *a == id || *b == id).collect();
-        for (a, b) in cut {
+        for (a, b) in self.cut.clone().into_iter().filter(|(a, b)| *a == id || *b == id) {
             self.send_link_command(id, "failLink", if a == id { b } else { a });
         }
         Ok(())
@@ -141,18 +141,6 @@ impl ServerProcesses {
         Ok(())
     }
 
-    /// The links that are cut.
-    #[must_use]
-    pub fn cut_links(&self) -> Vec<(u16, u16)> {
-        self.cut.iter().copied().collect()
-    }
-
-    /// The artificial delay of each message, in milliseconds.
-    #[must_use]
-    pub const fn delay(&self) -> u16 {
-        self.delay_ms
-    }
-
     /// Restarts the running servers with another delay of each message.
     pub fn set_delay(&mut self, delay_ms: u16) -> Result<(), String> {
         self.delay_ms = delay_ms;
@@ -173,15 +161,10 @@ impl ServerProcesses {
 
     /// Checks, soon after the start, that no server has exited. The error contains the last line of its log.
     pub fn check(&mut self) -> Result<(), String> {
-        for id in 1..=self.shared.servers {
-            if self.running(id).is_err() {
-                let log = std::fs::read_to_string(self.log(id)).unwrap_or_default();
-                let last = log.lines().last().unwrap_or("its log is empty");
-                let reason = last.strip_prefix(&format!("server {id}: ")).unwrap_or(last);
-                return Err(format!("server {id} did not start: {reason}"));
-            }
-        }
-        Ok(())
+        let Some(id) = (1..=self.shared.servers).find(|id| self.running(*id).is_err()) else { return Ok(()) };
+        let log = std::fs::read_to_string(self.log(id)).unwrap_or_default();
+        let last = log.lines().last().unwrap_or("its log is empty");
+        Err(format!("server {id} did not start: {}", last.strip_prefix(&format!("server {id}: ")).unwrap_or(last)))
     }
 
     /// Stops all servers in an orderly way.

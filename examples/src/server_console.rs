@@ -1,93 +1,8 @@
-//! Commands on the standard input of a server, and the text form of blocks, requests and keys.
+//! The text form of blocks, requests and keys.
 
 use raft_core::{Commands, Configuration, Digest, Entry, LogIndex, StateDigest};
 use raft_kv::literal::Literal;
 use raft_kv::{GENESIS_KIND, Genesis, Key, KvCommand, Operation, Pair, Query, SingleQuery};
-
-/// A command on the standard input of a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConsoleCommand {
-    /// `failProcess`
-    FailProcess,
-    /// `failLink <port>`
-    FailLink(u16),
-    /// `fixLink <port>`
-    FixLink(u16),
-    /// `print …`
-    Print(PrintSubject),
-    /// `status`
-    Status,
-    /// `help`
-    Help,
-}
-
-/// Argument of `print`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PrintSubject {
-    /// All blocks.
-    Blockchain,
-    /// All keys and values.
-    KvStore,
-    /// The height of the last block.
-    Depth,
-    /// Requests that are not yet applied.
-    RequestQueue,
-    /// Links that were cut with `failLink`.
-    BrokenLinks,
-    /// The members and their addresses.
-    ServerList,
-}
-
-/// Output of `help`.
-pub const HELP: &str = "\
-failProcess              kill this server (SIGKILL)
-failLink <port>          cut the link to the server or client with this port
-fixLink <port>           restore a link that was cut
-print blockchain | bc    all blocks: height, term, requests, hashes
-print kvstore | kv       all keys and values
-print depth              height of the last block
-print requestQueue | rq  requests that are not yet applied
-print brokenLinks | bl   links that are cut
-print serverList | sl    members and their addresses
-status                   role, term, log and followers of this server
-help                     show this help";
-
-const PRINT_USAGE: &str =
-    "usage: print blockchain|bc, kvstore|kv, depth, requestQueue|rq, brokenLinks|bl, serverList|sl";
-
-impl ConsoleCommand {
-    /// Parses a line; `None` if it is empty.
-    pub fn parse(line: &str) -> Result<Option<Self>, String> {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let port = |word: &str| word.parse().map_err(|_| format!("{word} is not a port"));
-        Ok(Some(match words[..] {
-            [] => return Ok(None),
-            ["failProcess"] => Self::FailProcess,
-            ["failLink", word] => Self::FailLink(port(word)?),
-            ["fixLink", word] => Self::FixLink(port(word)?),
-            [command @ ("failLink" | "fixLink"), ..] => return Err(format!("usage: {command} <port>")),
-            ["print", subject] => Self::Print(PrintSubject::parse(subject).ok_or(PRINT_USAGE)?),
-            ["print", ..] => return Err(PRINT_USAGE.into()),
-            ["status"] => Self::Status,
-            ["help"] => Self::Help,
-            [other, ..] => return Err(format!("unknown command: {other}; type help for a list of commands")),
-        }))
-    }
-}
-
-impl PrintSubject {
-    fn parse(word: &str) -> Option<Self> {
-        Some(match word {
-            "blockchain" | "bc" => Self::Blockchain,
-            "kvstore" | "kv" => Self::KvStore,
-            "depth" => Self::Depth,
-            "requestQueue" | "rq" => Self::RequestQueue,
-            "brokenLinks" | "bl" => Self::BrokenLinks,
-            "serverList" | "sl" => Self::ServerList,
-            _ => return None,
-        })
-    }
-}
 
 /// A block as text.
 #[must_use]
@@ -183,34 +98,6 @@ mod tests {
     use raft_kv::{OperationId, Value};
 
     use super::*;
-
-    #[test]
-    fn commands_and_their_short_forms_are_parsed() {
-        let parse = |line: &str| ConsoleCommand::parse(line).unwrap().unwrap();
-        assert_eq!(parse("failLink 8002"), ConsoleCommand::FailLink(8002));
-        assert_eq!(parse(" fixLink  7001 "), ConsoleCommand::FixLink(7001));
-        for (long, short) in [
-            ("blockchain", "bc"),
-            ("kvstore", "kv"),
-            ("requestQueue", "rq"),
-            ("brokenLinks", "bl"),
-            ("serverList", "sl"),
-        ] {
-            assert_eq!(parse(&format!("print {long}")), parse(&format!("print {short}")));
-        }
-        assert_eq!(parse("print depth"), ConsoleCommand::Print(PrintSubject::Depth));
-        assert_eq!(ConsoleCommand::parse(""), Ok(None));
-    }
-
-    #[test]
-    fn an_invalid_line_gives_an_error_with_the_usage() {
-        let error = |line: &str| ConsoleCommand::parse(line).unwrap_err();
-        assert_eq!(error("failLink"), "usage: failLink <port>");
-        assert_eq!(error("failLink here"), "here is not a port");
-        assert_eq!(error("fixLink 70000"), "70000 is not a port");
-        assert!(error("print everything").starts_with("usage: print blockchain|bc"));
-        assert_eq!(error("frobnicate"), "unknown command: frobnicate; type help for a list of commands");
-    }
 
     #[test]
     fn a_block_shows_its_requests_and_whether_it_is_committed() {

@@ -19,14 +19,14 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use futures_util::stream::{Stream, unfold};
+use futures_util::stream::unfold;
 use raft_net_tcp::{ClientOptions, KvClient};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::client_command::ClientCommand;
-use crate::execute::{CommandOutput, MISSING, execute};
+use crate::execute::{MISSING, execute};
 use crate::options::{CLIENT_MAX, SharedArgs};
 use crate::processes::ServerProcesses;
 use crate::server::DELAY_MS_MAX;
@@ -64,23 +64,6 @@ enum PageAction {
     Delay { ms: u16 },
     Put { key: String, value: String },
     Get { key: String },
-}
-
-impl PageAction {
-    fn check(&self, servers: u16) -> Result<(), String> {
-        let ids: Vec<u16> = match self {
-            Self::Stop { server } | Self::Start { server } => vec![*server],
-            Self::Cut { links } | Self::Restore { links } => links.iter().flat_map(|(a, b)| [*a, *b]).collect(),
-            Self::Delay { ms } if u64::from(*ms) > DELAY_MS_MAX => {
-                return Err(format!("the delay can be at most {DELAY_MS_MAX} ms"));
-            }
-            Self::Delay { .. } | Self::Put { .. } | Self::Get { .. } => Vec::new(),
-        };
-        match ids.iter().find(|id| !(1..=servers).contains(id)) {
-            Some(id) => Err(format!("no server {id}: the ids are 1 to {servers}")),
-            None => Ok(()),
-        }
-    }
 }
 
 impl SharedProcesses {
@@ -125,15 +108,12 @@ async fn events(State(page): State<WebPage>, headers: HeaderMap) -> Response {
     if !page.has_valid_host(&headers) {
         return StatusCode::FORBIDDEN.into_response();
     }
-    Sse::new(messages(page.state)).into_response()
-}
-
-fn messages(state: watch::Receiver<String>) -> impl Stream<Item = Result<Event, Infallible>> {
-    unfold(state, async |mut state| {
+    let messages = unfold(page.state, async |mut state| {
         state.changed().await.ok()?;
         let event = Event::default().data(&*state.borrow_and_update());
-        Some((Ok(event), state))
-    })
+        Some((Ok::<_, Infallible>(event), state))
+    });
+    Sse::new(messages).into_response()
 }
 
 async fn act(State(page): State<WebPage>, headers: HeaderMap, Json(action): Json<PageAction>) -> Response {
@@ -141,7 +121,7 @@ async fn act(State(page): State<WebPage>, headers: HeaderMap, Json(action): Json
     if !page.has_valid_host(&headers) || !origin.is_some_and(|origin| page.hosts.iter().any(|host| host == origin)) {
         return StatusCode::FORBIDDEN.into_response();
     }
-    Json(page.run(action).await).into_response()
+    Json(page.run(action).await.unwrap_or_else(|error| json!({ "error": error }))).into_response()
 }
 
 impl WebPage {
@@ -151,44 +131,33 @@ impl WebPage {
         headers.get(header::HOST).is_some_and(|host| self.hosts.iter().any(|own| own.as_bytes() == host.as_bytes()))
     }
 
-    async fn run(&self, action: PageAction) -> Value {
-        if let Err(error) = action.check(self.shared.servers) {
-            return json!({ "error": error });
-        }
-        let result = match action {
-            PageAction::Stop { server } => self.processes.lock().kill(server),
-            PageAction::Start { server } => self.processes.lock().start_one(server),
-            // The page names each direction of a link, but a server always cuts both. The second change therefore fails.
-            PageAction::Cut { links } => {
-                links.into_iter().for_each(|(a, b)| drop(self.processes.lock().cut(a, b)));
-                Ok(())
+    async fn run(&self, action: PageAction) -> Result<Value, String> {
+        match action {
+            PageAction::Stop { server } => self.processes.lock().kill(self.shared.server_id(server)?)?,
+            PageAction::Start { server } => self.processes.lock().start_one(self.shared.server_id(server)?)?,
+            PageAction::Cut { ref links } | PageAction::Restore { ref links } => {
+                links.iter().flat_map(|(a, b)| [a, b]).try_for_each(|id| self.shared.server_id(id).map(drop))?;
+                let cuts = matches!(action, PageAction::Cut { .. });
+                let change = if cuts { ServerProcesses::cut } else { ServerProcesses::restore };
+                // The page names each direction of a link, but a server always cuts both. The second change therefore fails.
+                links.iter().for_each(|(a, b)| drop(change(&mut self.processes.lock(), *a, *b)));
             }
-            PageAction::Restore { links } => {
-                links.into_iter().for_each(|(a, b)| drop(self.processes.lock().restore(a, b)));
-                Ok(())
-            }
-            PageAction::Delay { ms } => self.processes.lock().set_delay(ms),
+            PageAction::Delay { ms } if u64::from(ms) <= DELAY_MS_MAX => self.processes.lock().set_delay(ms)?,
+            PageAction::Delay { .. } => return Err(format!("the delay can be at most {DELAY_MS_MAX} ms")),
             PageAction::Put { key, value } => return self.execute(&format!("put {key} {value}")).await,
             PageAction::Get { key } => return self.execute(&format!("get {key}")).await,
-        };
-        result.map_or_else(|error| json!({ "error": error }), |()| json!({}))
+        }
+        Ok(json!({}))
     }
 
-    async fn execute(&self, line: &str) -> Value {
+    async fn execute(&self, line: &str) -> Result<Value, String> {
         let start = Instant::now();
-        let output = match ClientCommand::parse(line) {
-            Ok(Some(command)) => {
-                let idle = lock(&self.idle_clients).pop();
-                let mut client = idle.unwrap_or_else(|| self.new_client());
-                let output = execute(&mut client, &command).await;
-                lock(&self.idle_clients).push(client);
-                output
-            }
-            Ok(None) => return json!({}),
-            Err(error) => CommandOutput::usage_error(line, &error),
-        };
+        let Some(command) = ClientCommand::parse(line).map_err(|error| error.0)? else { return Ok(json!({})) };
+        let mut client = lock(&self.idle_clients).pop().unwrap_or_else(|| self.new_client());
+        let output = execute(&mut client, &command).await;
+        lock(&self.idle_clients).push(client);
         if let Some(error) = output.note {
-            return json!({ "error": error });
+            return Err(error);
         }
         let ms = start.elapsed().as_secs_f64() * 1000.0;
         let is_put = line.starts_with("put");
@@ -196,7 +165,7 @@ impl WebPage {
             lock(&self.latencies).push(ms);
         }
         let value = Some(output.text).filter(|text| !is_put && text != MISSING);
-        json!({ "block": output.origin.map(|(_, block)| block), "ms": ms, "value": value })
+        Ok(json!({ "block": output.origin.map(|(_, block)| block), "ms": ms, "value": value }))
     }
 
     fn new_client(&self) -> KvClient {

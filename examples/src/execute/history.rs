@@ -4,12 +4,12 @@ use raft_core::Commands;
 use raft_kv::literal::Literal;
 use raft_kv::proof::{ChainHead, Proof};
 use raft_kv::{Block, KvCommand};
-use raft_net_tcp::{KvClient, RequestError, VerifiedHead};
+use raft_net_tcp::{KvClient, VerifiedHead};
 use serde_json::json;
 
-use super::{CommandOutput, Exit, MISSING, hash};
+use super::{CommandOutput, CommandResult, Exit, MISSING, hash};
 
-pub(super) async fn verify(client: &mut KvClient) -> Result<CommandOutput, RequestError> {
+pub(super) async fn verify(client: &mut KvClient) -> CommandResult {
     let VerifiedHead { server, head, since } = client.verify().await?;
     let comparison = match since {
         Some(since) => format!(
@@ -30,7 +30,7 @@ pub(super) async fn verify(client: &mut KvClient) -> Result<CommandOutput, Reque
 }
 
 /// The proof shows that this block wrote the key, but not that no later block did.
-pub(super) async fn prove(client: &mut KvClient, key: &Literal) -> Result<CommandOutput, RequestError> {
+pub(super) async fn prove(client: &mut KvClient, key: &Literal) -> CommandResult {
     let written = client.last_write(key.key().into()).await?;
     let Some(height) = written.value else {
         let error = format!("{MISSING}: there is no block to prove");

@@ -1,57 +1,78 @@
 //! Executes the commands that a server reads from its standard input.
 
+use std::error::Error;
 use std::io::BufRead as _;
 
-use raft_core::{LogIndex, NodeId};
+use raft_core::{Entry, LogIndex, NodeId};
 use raft_kv::KvMachine;
-use raft_net_tcp::protocol::MemberStatus;
+use raft_net_tcp::protocol::{MemberStatus, ServerStatus};
 use raft_net_tcp::{Control, EngineHandle, EngineLog, Link, ServerHandle, ServerStopped};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::ServerArgs;
-use crate::execute::status_text;
+use crate::execute::{member_address, status_text};
 use crate::options::CLIENT_MAX;
-use crate::server_console::{self, ConsoleCommand, PrintSubject};
+use crate::server_console::{self, request};
 use crate::terminal::print_line;
 
 type KvServerHandle = ServerHandle<EngineLog, KvMachine>;
+
+const HELP: &str = "\
+failProcess              kill this server (SIGKILL)
+failLink <port>          cut the link to the server or client with this port
+fixLink <port>           restore a link that was cut
+print blockchain | bc    all blocks: height, term, requests, hashes
+print kvstore | kv       all keys and values
+print depth              height of the last block
+print requestQueue | rq  requests that are not yet applied
+print brokenLinks | bl   links that are cut
+print serverList | sl    members and their addresses
+status                   role, term, log and followers of this server
+help                     show this help";
+
+const PRINT_USAGE: &str =
+    "usage: print blockchain|bc, kvstore|kv, depth, requestQueue|rq, brokenLinks|bl, serverList|sl";
 
 /// The server continues after the end of standard input.
 pub(super) fn read(args: &ServerArgs, engine: &EngineHandle<KvMachine>) {
     for line in std::io::stdin().lock().split(b'\n') {
         let Ok(line) = line else { return };
-        let output = match ConsoleCommand::parse(&String::from_utf8_lossy(&line)) {
-            Ok(None) => continue,
-            Ok(Some(command)) => {
-                let output = engine.server().and_then(|server| Ok(run_command(args, &server, command)?));
-                output.unwrap_or_else(|error| error.to_string())
-            }
-            Err(error) => error,
-        };
+        let output = run_line(args, engine, &String::from_utf8_lossy(&line)).unwrap_or_else(|error| error.to_string());
         if !output.is_empty() {
             print_line(&output);
         }
     }
 }
 
-fn run_command(args: &ServerArgs, handle: &KvServerHandle, command: ConsoleCommand) -> Result<String, ServerStopped> {
-    Ok(match command {
-        ConsoleCommand::FailProcess => {
-            // SIGKILL, so that the server cannot flush anything or transfer leadership.
-            let _ = kill_process(getpid(), Signal::KILL);
-            String::new()
+fn run_line(args: &ServerArgs, engine: &EngineHandle<KvMachine>, line: &str) -> Result<String, Box<dyn Error>> {
+    // Every valid command fails while the server opens or repairs its files.
+    let server = engine.server();
+    Ok(match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [] => String::new(),
+        // SIGKILL, so that the server cannot flush anything or transfer leadership.
+        ["failProcess"] => server.map(|_| kill_process(getpid(), Signal::KILL)).map(|_| String::new())?,
+        [command @ ("failLink" | "fixLink"), port] => {
+            let port = port.parse().map_err(|_| format!("{port} is not a port"))?;
+            change_link(args, &server?, port, command == "failLink")?
         }
-        ConsoleCommand::FailLink(port) => change_link(args, handle, port, true)?,
-        ConsoleCommand::FixLink(port) => change_link(args, handle, port, false)?,
-        ConsoleCommand::Print(subject) => print(handle, subject)?,
-        ConsoleCommand::Status => handle.with_blocking(|control| status_text(&control.status()))?,
-        ConsoleCommand::Help => server_console::HELP.into(),
+        [command @ ("failLink" | "fixLink"), ..] => format!("usage: {command} <port>"),
+        ["print", "blockchain" | "bc"] => print_blocks(&server?)?,
+        ["print", "kvstore" | "kv"] => server?.with_blocking(|control| {
+            lines_or(control.replica().machine().pairs().map(|pair| server_console::pair(&pair)), "the store is empty")
+        })?,
+        ["print", "depth"] => status(&server?)?.last_index.to_string(),
+        ["print", "requestQueue" | "rq"] => server?.with_blocking(request_queue)?,
+        ["print", "brokenLinks" | "bl"] => lines_or(status(&server?)?.cut, "no link is cut"),
+        ["print", "serverList" | "sl"] => lines_or(status(&server?)?.members.iter().map(member_address), ""),
+        ["print", ..] => PRINT_USAGE.into(),
+        ["status"] => status_text(&status(&server?)?),
+        ["help"] => server.map(|_| HELP.into())?,
+        [other, ..] => format!("unknown command: {other}; type help for a list of commands"),
     })
 }
 
 fn change_link(args: &ServerArgs, handle: &KvServerHandle, port: u16, cut: bool) -> Result<String, ServerStopped> {
-    let members = members(handle)?;
-    let Some(link) = link_of_port(args, &members, port) else {
+    let Some(link) = link_of_port(args, &status(handle)?.members, port) else {
         let ports = |base: u16, count: u16| format!("{} to {}", base.saturating_add(1), base.saturating_add(count));
         let servers = ports(args.shared.base_port, args.shared.servers);
         let clients = ports(args.client_base_port, CLIENT_MAX);
@@ -88,33 +109,12 @@ fn link_of_port(args: &ServerArgs, members: &[MemberStatus], port: u16) -> Optio
     }
 }
 
-fn members(handle: &KvServerHandle) -> Result<Vec<MemberStatus>, ServerStopped> {
-    handle.with_blocking(|control| control.status().members)
+fn status(handle: &KvServerHandle) -> Result<ServerStatus, ServerStopped> {
+    handle.with_blocking(|control| control.status())
 }
 
-fn print(handle: &KvServerHandle, subject: PrintSubject) -> Result<String, ServerStopped> {
-    match subject {
-        PrintSubject::Blockchain => print_blocks(handle),
-        PrintSubject::KvStore => handle.with_blocking(|control| {
-            let pairs = control.replica().machine().pairs();
-            lines_or(pairs.map(|pair| server_console::pair(&pair)), "the store is empty")
-        }),
-        PrintSubject::Depth => handle.with_blocking(|control| control.replica().status().last_index.to_string()),
-        PrintSubject::RequestQueue => handle.with_blocking(request_queue),
-        PrintSubject::BrokenLinks => handle
-            .with_blocking(|control| lines_or(control.links().iter().map(|link| link.to_string()), "no link is cut")),
-        PrintSubject::ServerList => {
-            let line = |member: &MemberStatus| {
-                let address = member.address.as_deref().unwrap_or("address unknown");
-                format!("server {}: {address}", member.id)
-            };
-            Ok(members(handle)?.iter().map(line).collect::<Vec<_>>().join("\n"))
-        }
-    }
-}
-
-fn lines_or(lines: impl Iterator<Item = String>, if_empty: &str) -> String {
-    let lines: Vec<String> = lines.collect();
+fn lines_or(lines: impl IntoIterator<Item = impl ToString>, if_empty: &str) -> String {
+    let lines: Vec<String> = lines.into_iter().map(|line| line.to_string()).collect();
     if lines.is_empty() { if_empty.into() } else { lines.join("\n") }
 }
 
@@ -147,11 +147,8 @@ fn blocks(control: &Control<'_, EngineLog, KvMachine>, first: LogIndex, count: u
         Err(error) => return (format!("block {first} cannot be read: {error}"), None),
     };
     let hash = |index| node.digest(index).ok().flatten();
-    let text: Vec<String> = entries
-        .iter()
-        .map(|entry| server_console::block(entry, hash(entry.index.prev()), hash(entry.index), status.commit_index))
-        .collect();
-    (text.join("\n"), entries.last().map(|entry| entry.index))
+    let text = |it: &Entry| server_console::block(it, hash(it.index.prev()), hash(it.index), status.commit_index);
+    (lines_or(entries.iter().map(text), ""), entries.last().map(|entry| entry.index))
 }
 
 /// Requests in blocks that are not yet applied, followed by requests that are not yet in a block.
@@ -164,14 +161,10 @@ fn request_queue(control: &mut Control<'_, EngineLog, KvMachine>) -> String {
         let Some(last) = entries.last() else { break };
         for entry in entries.iter() {
             let commands = raft_core::Commands::of(entry.payload.bytes());
-            lines.extend(
-                commands.map(|command| format!("{} (block {})", server_console::request(command), entry.index)),
-            );
+            lines.extend(commands.map(|command| format!("{} (block {})", request(command), entry.index)));
         }
         next = last.index.next();
     }
-    lines.extend(
-        replica.queued_commands().map(|command| format!("{} (not in a block yet)", server_console::request(command))),
-    );
-    lines_or(lines.into_iter(), "no requests are pending")
+    lines.extend(replica.queued_commands().map(|command| format!("{} (not in a block yet)", request(command))));
+    lines_or(lines, "no requests are pending")
 }

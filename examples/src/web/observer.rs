@@ -1,6 +1,6 @@
 //! Collects the state of all servers, and derives events from its changes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -20,9 +20,9 @@ use crate::server_console;
 pub(super) struct Observer {
     cluster: String,
     processes: SharedProcesses,
-    clients: Vec<(NodeId, Client)>,
+    clients: BTreeMap<NodeId, Client>,
     servers: BTreeMap<NodeId, PolledServer>,
-    cut: Vec<(u16, u16)>,
+    cut: BTreeSet<(u16, u16)>,
     /// Newest first.
     blocks: Vec<Value>,
     events: VecDeque<Value>,
@@ -58,7 +58,7 @@ impl Observer {
             processes,
             clients: addresses.keys().copied().map(client).collect(),
             servers: BTreeMap::new(),
-            cut: Vec::new(),
+            cut: BTreeSet::new(),
             blocks: Vec::new(),
             events: VecDeque::new(),
             last_event: 0,
@@ -85,16 +85,15 @@ impl Observer {
         if self.leader().is_some() {
             self.leader_seen_at = Some(Instant::now());
         }
-        let running = self.servers.values().filter(|server| server.is_up);
         json!({
             "cluster": self.cluster,
-            "via": running.clone().map(|server| server.status.id.0).next(),
+            "via": self.running().map(|status| status.id.0).next(),
             "read_only": false,
-            "delay_ms": self.processes.lock().delay(),
+            "delay_ms": self.processes.lock().delay_ms,
             "now_ms": now_ms(),
             "servers": self.servers.values().map(|server| self.server(server)).collect::<Vec<_>>(),
             "cut": self.cut.iter().flat_map(|(a, b)| [[a, b], [b, a]]).collect::<Vec<_>>(),
-            "commit": running.map(|server| server.status.commit_index.0).max().unwrap_or_default(),
+            "commit": self.running().map(|status| status.commit_index.0).max().unwrap_or_default(),
             "blocks": self.blocks,
             "messages": messages,
             "events": self.events,
@@ -103,9 +102,12 @@ impl Observer {
         })
     }
 
+    fn running(&self) -> impl Iterator<Item = &ServerStatus> {
+        self.servers.values().filter(|server| server.is_up).map(|server| &server.status)
+    }
+
     fn leader(&self) -> Option<&ServerStatus> {
-        let running = self.servers.values().filter(|server| server.is_up).map(|server| &server.status);
-        running.filter(|status| status.role == RoleName::Leader).max_by_key(|status| status.term)
+        self.running().filter(|status| status.role == RoleName::Leader).max_by_key(|status| status.term)
     }
 
     fn server(&self, PolledServer { is_up, status }: &PolledServer) -> Value {
@@ -129,22 +131,17 @@ impl Observer {
     }
 
     fn update(&mut self, id: NodeId, status: Option<ServerStatus>, messages: &mut Vec<Value>) {
-        let before = self.servers.remove(&id);
-        let server = id.0;
-        let was_up = before.as_ref().is_some_and(|before| before.is_up);
+        let before = self.running().find(|status| status.id == id).cloned();
         let Some(status) = status else {
-            if let Some(PolledServer { status, .. }) = before {
-                if was_up {
-                    self.report("stopped", json!({ "server": server, "led": status.role == RoleName::Leader }));
-                }
+            if let Some(status) = before {
+                self.report("stopped", json!({ "server": id.0, "led": status.role == RoleName::Leader }));
                 self.servers.insert(id, PolledServer { is_up: false, status });
             }
             return;
         };
-        if !was_up {
-            self.report("started", json!({ "server": server }));
+        if before.is_none() {
+            self.report("started", json!({ "server": id.0 }));
         }
-        let before = before.filter(|before| before.is_up).map(|before| before.status);
         self.report_role(before.as_ref(), &status);
         if let Some(before) = &before {
             messages.extend(sent_between(before, &status));
@@ -186,14 +183,10 @@ impl Observer {
     }
 
     fn update_links(&mut self) {
-        let cut = self.processes.lock().cut_links();
-        let changed = |from: &[(u16, u16)], to: &[(u16, u16)]| {
-            let links = to.iter().filter(|link| !from.contains(link)).flat_map(|(a, b)| [[*a, *b], [*b, *a]]);
-            links.collect::<Vec<_>>()
-        };
-        let (lost, restored) = (changed(&self.cut, &cut), changed(&cut, &self.cut));
-        self.cut = cut;
-        for (kind, links) in [("cut", lost), ("restored", restored)] {
+        let cut = self.processes.lock().cut.clone();
+        let before = std::mem::replace(&mut self.cut, cut.clone());
+        for (kind, changed) in [("cut", cut.difference(&before)), ("restored", before.difference(&cut))] {
+            let links: Vec<_> = changed.flat_map(|(a, b)| [[a, b], [b, a]]).collect();
             if !links.is_empty() {
                 self.report(kind, json!({ "links": links }));
             }
@@ -210,20 +203,19 @@ impl Observer {
 
     /// Keeps the old blocks if no server can provide the newest.
     async fn fetch_blocks(&mut self) {
-        let running = self.servers.values().filter(|server| server.is_up).map(|server| &server.status);
-        let source = running.max_by_key(|status| (status.role == RoleName::Leader, status.term, status.last_index));
+        let source =
+            self.running().max_by_key(|status| (status.role == RoleName::Leader, status.term, status.last_index));
         let Some((source, last)) = source.map(|status| (status.id, status.last_index)) else { return };
-        let Some((_, client)) = self.clients.iter_mut().find(|(id, _)| *id == source) else { return };
+        let Some(client) = self.clients.get_mut(&source) else { return };
         let first = LogIndex(last.0.saturating_sub(BLOCKS.saturating_sub(1)).max(1));
         if let Ok(FetchedBlocks::Held { entries, previous, .. }) = client.blocks(source, first, last).await {
             let mut previous = previous.unwrap_or(Digest([0; 32]));
-            let mut blocks: Vec<Value> = Vec::new();
+            self.blocks.clear();
             for entry in &entries {
                 let hash = link(&previous, entry);
-                blocks.insert(0, block(entry, &format!("{previous:.16}"), &format!("{hash:.16}")));
+                self.blocks.insert(0, block(entry, &format!("{previous:.16}"), &format!("{hash:.16}")));
                 previous = hash;
             }
-            self.blocks = blocks;
         }
     }
 
@@ -267,9 +259,8 @@ fn sent_between(before: &ServerStatus, now: &ServerStatus) -> impl Iterator<Item
     })
 }
 
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+fn now_ms() -> u128 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()
 }
 
 /// Number of blocks that the page shows.

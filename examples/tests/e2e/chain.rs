@@ -19,15 +19,6 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn killed_server() -> (Cluster, PathBuf) {
-    let mut cluster = Cluster::start(1);
-    cluster.script(1, &[], "put 'a' 1\nput 'b' [2]\ncas 'a' 1 'new'\ndel 'b'\n").code(0);
-    let dir = cluster.server_dir(1);
-    chain(&["verify", text(&dir)]).code(2).logs("in use");
-    cluster.kill(1);
-    (cluster, dir)
-}
-
 /// A log of 40 blocks in small segments, with a snapshot of block 30.
 fn log_directory(archive: bool) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
@@ -77,7 +68,11 @@ fn flip(path: &Path, at: usize) {
 
 #[test]
 fn the_chain_of_a_killed_server_is_verified_shown_and_exported() {
-    let (_cluster, dir) = killed_server();
+    let mut cluster = Cluster::start(1);
+    cluster.script(1, &[], "put 'a' 1\nput 'b' [2]\ncas 'a' 1 'new'\ndel 'b'\n").code(0);
+    let dir = cluster.server_dir(1);
+    chain(&["verify", text(&dir)]).code(2).logs("in use");
+    cluster.kill(1);
     let ran = chain(&["verify", text(&dir)]);
     assert!(ran.status.success() && ran.stderr.is_empty(), "{}{}", ran.stdout, ran.stderr);
     let lines: Vec<&str> = ran.stdout.lines().collect();
@@ -121,12 +116,8 @@ fn a_flipped_byte_is_reported_with_file_and_offset() {
     assert!((600..=900).contains(&byte), "the frame with byte 900 begins at {byte}");
     assert!(damage[1].starts_with(&format!("damage: {} at byte 0: ", live.display())), "{}", ran.stdout);
     assert!(ran.stdout.contains("what to do: "), "{}", ran.stdout);
-    let json = chain(&["verify", text(dir.path()), "-o", "json"]);
-    let lines = json.lines();
-    assert_eq!(
-        (json.status.code(), &lines[0]["byte"], &lines[0]["severity"]),
-        (Some(1), &byte.into(), &"damage".into())
-    );
+    let lines = chain(&["verify", text(dir.path()), "-o", "json"]).code(1).lines();
+    assert_eq!((&lines[0]["byte"], &lines[0]["severity"]), (&byte.into(), &"damage".into()));
     assert_eq!(lines.last().unwrap()["sound"], false);
     let export = chain(&["export", text(dir.path())]);
     assert!(export.status.code() == Some(1) && export.stdout.lines().count() > 35, "the intact blocks are exported");
@@ -200,15 +191,10 @@ fn errors_say_what_to_do() {
     chain(&["prove", text(dir.path()), "35"]).code(1).logs("a proof needs every block from 0").logs("--archive");
     let dir = log_directory(true);
     chain(&["prove", text(dir.path()), "41"]).code(1).logs("the last block is 40");
-    for (arguments, expected) in [
-        (vec!["verify", "/nowhere"], "/nowhere: No such file"),
-        (vec!["prove", text(dir.path())], "HEIGHT"),
-        (vec!["check", "/nowhere"], "cannot read /nowhere"),
-        (vec!["verify"], "<DIR>"),
-    ] {
-        let ran = chain(&arguments);
-        assert!(ran.status.code() == Some(2) && ran.stderr.contains(expected), "{arguments:?}: {}", ran.stderr);
-    }
+    chain(&["verify", "/nowhere"]).code(2).logs("/nowhere: No such file");
+    chain(&["prove", text(dir.path())]).code(2).logs("HEIGHT");
+    chain(&["check", "/nowhere"]).code(2).logs("cannot read /nowhere");
+    chain(&["verify"]).code(2).logs("<DIR>");
     let empty = tempfile::tempdir().unwrap();
     chain(&["verify", text(empty.path())]).code(2);
     assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0, "it creates no file");

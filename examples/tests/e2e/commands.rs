@@ -157,14 +157,20 @@ fn a_server_prints_its_chain_its_store_and_its_links() {
         assert!(chain[block - 1].starts_with(&format!("block {} term ", put["height"])), "{chain:?}");
         assert!(chain[block - 1].ends_with(" committed"));
     }
-    assert_eq!(cluster.server(leader).console("print kv", |_| true), ["'a': [1]"]);
-    assert_eq!(cluster.server(leader).console("print depth", |_| true), [put["height"].to_string()]);
-    assert_eq!(cluster.server(leader).console("print rq", |_| true), ["no requests are pending"]);
-    assert_eq!(cluster.server(leader).console("print bl", |_| true), ["no link is cut"]);
-    assert_eq!(cluster.server(leader).console("print sl", |line| line.starts_with("server 3")).len(), 3);
+    let run = |command: &str| cluster.server(leader).console(command, |_| true).join("\n");
+    assert_eq!(["print kvstore", "print kv"].map(run), ["'a': [1]"; 2]);
+    assert_eq!(run("\n print  depth "), put["height"].to_string(), "empty lines and extra spaces are ignored");
+    assert_eq!(["print requestQueue", "print rq"].map(run), ["no requests are pending"; 2]);
+    assert_eq!(run("print bl"), "no link is cut");
+    for command in ["print serverList", "print sl"] {
+        assert_eq!(cluster.server(leader).console(command, |line| line.starts_with("server 3")).len(), 3);
+    }
+    assert_eq!(run("failLink"), "usage: failLink <port>");
+    assert_eq!(["failLink here", "fixLink 70000"].map(run), ["here is not a port", "70000 is not a port"]);
+    assert!(run("print everything").starts_with("usage: print blockchain|bc"));
+    assert_eq!(run("frobnicate"), "unknown command: frobnicate; type help for a list of commands");
     let other = leader % 3 + 1;
     let port = cluster.base_port + other;
-    let run = |command: &str| cluster.server(leader).console(command, |_| true).remove(0);
     assert_eq!(run(&format!("failLink {port}")), format!("the link to server {other} is cut"));
     assert!(run(&format!("failLink {port}")).contains("already"));
     assert_eq!(run("print brokenLinks"), format!("server {other}"));
@@ -200,8 +206,7 @@ fn bench_reports_throughput_for_each_number_of_clients() {
 
 #[test]
 fn c5_output_that_cannot_be_written_is_an_error() {
-    let mut cluster = Cluster::start(1);
-    cluster.client(1, &["put", "1", "2"]).ok();
+    let mut cluster = Cluster::storing(1, "1", "2");
     let into_full_disk = |command: &mut Command| {
         let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
         let output = command.stdout(full).stderr(std::process::Stdio::piped()).output().unwrap();
@@ -236,12 +241,8 @@ fn the_status_without_a_leader_is_a_failure() {
     let mut cluster = Cluster::start(3);
     cluster.kill(1);
     cluster.kill(2);
-    let status = wait_for("the leader to step down", || {
-        let status = cluster.client(1, &["--timeout=5s", "status"]);
-        (!status.status.success()).then_some(status)
-    });
-    assert_eq!(status.status.code(), Some(3));
-    assert!(status.stdout.contains("\"ok\":false") && status.stdout.contains("\"server\":3"), "{}", status.stdout);
+    let failure = || Some(cluster.client(1, &["--timeout=5s", "status"])).filter(|ran| !ran.status.success());
+    wait_for("the leader to step down", failure).code(3).prints("\"ok\":false").prints("\"server\":3");
 }
 
 /// `script` runs the client in a terminal.

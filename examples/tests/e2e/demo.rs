@@ -15,15 +15,10 @@ pub fn demo_command(cluster: &Cluster) -> Command {
 #[test]
 fn the_demo_continues_after_a_server_is_killed() {
     let cluster = Cluster::new(3);
-    let ran = run_program(
-        &mut demo_command(&cluster),
-        "put 'a' 1\nkill 1\nput 'a' 2\nget 'a'\nservers\nstart 1\nget 'a'\nexit\n",
-    );
-    assert!(ran.status.success(), "{}{}", ran.stdout, ran.stderr);
-    assert!(ran.stdout.contains(" leads"), "{}", ran.stdout);
+    let script = "put 'a' 1\nkill 1\nput 'a' 2\nget 'a'\nservers\nstart 1\nget 'a'\nexit\n";
+    let ran = run_program(&mut demo_command(&cluster), script).code(0);
     assert_eq!(ran.stdout.matches("success").count(), 2, "{}", ran.stdout);
-    assert!(ran.stdout.contains("block "), "each result names its block: {}", ran.stdout);
-    assert!(ran.stdout.contains("server 1: not running"), "{}", ran.stdout);
+    ran.prints(" leads").prints("block ").prints("server 1: not running");
 }
 
 #[test]

@@ -5,22 +5,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 
 use crate::support::{Cluster, Process, wait_for, wait_until};
-
-#[test]
-fn the_cluster_continues_after_the_leader_is_killed() {
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
-    let first = cluster.leader();
-    cluster.kill(first);
-    cluster.client(1, &["put", "'b'", "2"]).ok();
-    assert_eq!(cluster.client(1, &["get", "'a'"]).ok()["result"], "1");
-    assert_ne!(cluster.leader(), first);
-    cluster.start_server(first);
-    cluster.converged();
-}
 
 #[test]
 fn no_write_is_lost_when_all_servers_are_killed_and_restarted() {
@@ -36,8 +22,7 @@ fn no_write_is_lost_when_all_servers_are_killed_and_restarted() {
 
 #[test]
 fn a_minority_serves_neither_reads_nor_writes() {
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
+    let mut cluster = Cluster::storing(3, "'a'", "1");
     let leader = cluster.leader();
     for id in (1..=3).filter(|id| *id != leader) {
         cluster.kill(id);
@@ -53,8 +38,7 @@ fn a_minority_serves_neither_reads_nor_writes() {
 
 #[test]
 fn an_isolated_leader_is_replaced_and_becomes_a_follower() {
-    let cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
+    let cluster = Cluster::storing(3, "'a'", "1");
     let old = cluster.leader();
     let base_port = cluster.base_port;
     let others: Vec<u16> = (1..=3).filter(|id| *id != old).collect();
@@ -62,11 +46,8 @@ fn an_isolated_leader_is_replaced_and_becomes_a_follower() {
         cluster.server(old).console(format!("failLink {}", base_port + other), |line| line.ends_with("cut"));
     }
     cluster.client(1, &["put", "'a'", "2"]).ok();
-    let leaders = || cluster.statuses().into_iter().filter(|status| status["role"] == "leader");
-    wait_until("the old leader to step down", || {
-        let leaders: Vec<Value> = leaders().collect();
-        leaders.len() == 1 && leaders[0]["server"] != old
-    });
+    let leaders = || cluster.statuses().into_iter().filter(|status| status["role"] == "leader").collect::<Vec<_>>();
+    wait_until("the old leader to step down", || matches!(&leaders()[..], [leader] if leader["server"] != old));
     for other in &others {
         cluster.server(old).console(format!("fixLink {}", base_port + other), |line| line.ends_with("restored"));
     }
@@ -117,8 +98,7 @@ fn a_server_continues_when_its_standard_error_is_blocked() {
 
 #[test]
 fn each_failed_leader_is_replaced() {
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
+    let mut cluster = Cluster::storing(3, "'a'", "1");
     let mut times: Vec<Duration> = (0..5)
         .map(|_| {
             let leader = cluster.leader();
@@ -139,8 +119,7 @@ fn each_failed_leader_is_replaced() {
 
 #[test]
 fn a_leader_that_stops_transfers_leadership_first() {
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
+    let mut cluster = Cluster::storing(3, "'a'", "1");
     cluster.converged();
     let old = cluster.leader();
     cluster.server(old).signal(Signal::TERM);
@@ -152,8 +131,7 @@ fn a_leader_that_stops_transfers_leadership_first() {
 
 #[test]
 fn a_paused_leader_serves_no_stale_read_when_it_resumes() {
-    let cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
+    let cluster = Cluster::storing(3, "'a'", "1");
     let old = cluster.leader();
     cluster.server(old).signal(Signal::STOP);
     cluster.client(1, &["--timeout=30s", "put", "'a'", "2"]).ok();
@@ -168,8 +146,7 @@ fn a_paused_leader_serves_no_stale_read_when_it_resumes() {
 #[test]
 fn c1_no_increment_of_a_counter_is_applied_twice() {
     const STEPS: u32 = 300;
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'n'", "0"]).ok();
+    let mut cluster = Cluster::storing(3, "'n'", "0");
     let script: String = (0..STEPS).map(|n| format!("cas 'n' {n} {}\n", n + 1)).collect();
     let start = |id| Process::start(cluster.client_command(id).args(["--keep-going", "--timeout=30s"]));
     let clients = [1, 2].map(start);

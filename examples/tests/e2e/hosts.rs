@@ -46,9 +46,7 @@ impl Hosts {
             run("ip", &format!("-n raft-{host} address add 10.77.0.{host}/24 dev eth0"));
             run("ip", &format!("-n raft-{host} link set eth0 up"));
         }
-        let created =
-            run_program(program("server").arg("certs").arg(hosts.dir.path().join(CERTIFICATES)).arg(PEERS), "");
-        assert!(created.status.success(), "{}", created.stderr);
+        run_program(program("server").arg("certs").arg(hosts.dir.path().join(CERTIFICATES)).arg(PEERS), "").code(0);
         hosts
     }
 

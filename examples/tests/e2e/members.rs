@@ -33,8 +33,7 @@ fn voters(cluster: &Cluster, line: &Value) -> Vec<u64> {
 /// A cluster of three in which a follower returns without its files. Also returns the leader, this follower, and the
 /// other one.
 fn cluster_with_a_lost_disk() -> (Cluster, [u16; 3]) {
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
+    let mut cluster = Cluster::storing(3, "'a'", "1");
     cluster.converged();
     let leader = cluster.leader();
     let [lost, other] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
@@ -189,8 +188,7 @@ fn m10_an_initial_member_that_lost_its_files_joins_instead_of_creating_a_second_
 /// A removed server does not notice that the leader has failed, and still redirects clients to it.
 #[test]
 fn a_client_redirected_to_a_failed_leader_tries_the_other_servers() {
-    let mut cluster = Cluster::start(4);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
+    let mut cluster = Cluster::storing(4, "'a'", "1");
     cluster.converged();
     let leader = cluster.leader();
     let next = leader % 4 + 1;
@@ -274,8 +272,7 @@ fn invalid_membership_commands_fail() {
 
 #[test]
 fn a_lost_majority_is_replaced_by_a_new_cluster_from_the_survivor() {
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "'a'", "1"]).ok();
+    let mut cluster = Cluster::storing(3, "'a'", "1");
     cluster.converged();
     cluster.kill_all();
     cluster.delete_files(1);
@@ -336,8 +333,7 @@ fn a_backup_is_restored_as_a_new_cluster() {
 
 #[test]
 fn mistakes_during_a_restore_create_no_second_cluster() {
-    let old = Cluster::start(1);
-    old.client(1, &["put", "1", "2"]).ok();
+    let old = Cluster::storing(1, "1", "2");
     let backup = old.dir.path().join("backup").display().to_string();
     old.client(1, &["backup", &backup]).ok();
 
@@ -362,8 +358,7 @@ fn mistakes_during_a_restore_create_no_second_cluster() {
 
 #[test]
 fn status_fails_if_old_servers_return_after_a_forced_cluster() {
-    let mut cluster = Cluster::start(3);
-    cluster.client(1, &["put", "1", "2"]).ok();
+    let mut cluster = Cluster::storing(3, "1", "2");
     cluster.converged();
     cluster.kill_all();
     assert!(run_program(cluster.server_command(3).arg("--force-new-cluster"), "").status.success());

@@ -4,10 +4,9 @@ use std::path::Path;
 
 #[test]
 fn the_program_in_the_readme_is_an_example() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let readme = std::fs::read_to_string(root.join("README.md")).unwrap();
+    let readme = include_str!("../../../README.md");
     let program = readme.split("```rust\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
-    assert!(std::fs::read_to_string(root.join("examples/counter.rs")).unwrap().ends_with(program));
+    assert!(include_str!("../../counter.rs").ends_with(program));
 }
 
 #[test]

@@ -54,6 +54,13 @@ impl Cluster {
         Self::start_with(count, &[])
     }
 
+    /// Starts `count` servers and stores one value.
+    pub fn storing(count: u16, key: &str, value: &str) -> Self {
+        let cluster = Self::start(count);
+        cluster.client(1, &["put", key, value]).ok();
+        cluster
+    }
+
     pub fn start_with(count: u16, options: &[&'static str]) -> Self {
         let mut cluster = Self { options: options.into(), ..Self::new(count) };
         cluster.start_all();

@@ -2,7 +2,7 @@
 
 use raft_core::{
     Action, Body, Bytes, Commands, Configuration, Entry, Event, LogIndex, MembershipChange, Message, Node, NodeId,
-    Payload, ReadKind, SnapshotChunk, SnapshotMeta, StateDigest, StateReport, Storage, WriteOp,
+    Payload, ReadKind, SnapshotChunk, SnapshotMeta, StateDigest, StateReport, Status, Storage, WriteOp,
 };
 use raft_kv::recording::ReplayedStep;
 
@@ -25,17 +25,11 @@ pub(crate) fn state<S: Storage>(node: &Node<S>) -> String {
         .map(|change| format!(", waiting for new voters to catch up: {}", members(&change)))
         .unwrap_or_default();
     let fault = status.fault.map(|fault| format!(", halted: {fault}")).unwrap_or_default();
+    let Status { role, term, last_index, persisted_index, commit_index, last_applied, configuration, .. } = status;
+    let (vote, leader) = (id(node.voted_for()), id(status.leader));
     format!(
-        "    {} term {} vote {} leader {} last {} durable {} commit {} applied {} members {}{lease}{transfer}{promotion}{fault}",
-        status.role,
-        status.term,
-        id(node.voted_for()),
-        id(status.leader),
-        status.last_index,
-        status.persisted_index,
-        status.commit_index,
-        status.last_applied,
-        status.configuration,
+        "    {role} term {term} vote {vote} leader {leader} last {last_index} durable {persisted_index} \
+         commit {commit_index} applied {last_applied} members {configuration}{lease}{transfer}{promotion}{fault}"
     )
 }
 
