@@ -4,6 +4,7 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
@@ -11,7 +12,7 @@ use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _, P
 use toml::{Table, Value};
 
 use crate::server::ServerArgs;
-use crate::terminal::print_line;
+use crate::terminal::{exit_code, print_line};
 
 /// Parses the options of a server. Exits if they are invalid, or after `--help` and `--print-config`.
 #[must_use]
@@ -31,10 +32,8 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ServerArgs {
     }
     let matches = command.clone().get_matches_from(arguments);
     if matches.get_flag("print_config") {
-        for line in describe(&command, &matches) {
-            print_line(&line);
-        }
-        std::process::exit(0);
+        print_line(&describe(&command, &matches).join("\n"));
+        std::process::exit(i32::from(exit_code(ExitCode::SUCCESS) != ExitCode::SUCCESS));
     }
     let mut args = ServerArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if names_local_cluster(&matches) {

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use indicatif::ProgressBar;
-use raft_examples::terminal::{check_output, print_error, print_line, progress_bar};
+use raft_examples::terminal::{check_output, finish, print_line, progress_bar};
 use raft_kv::recording::{Recording, RecordingError, RecordingStart, Replay};
 
 /// Replay the events that a server recorded. Prints the number, time and event of each step, the state after it, and
@@ -30,18 +30,8 @@ struct ReplayArgs {
 }
 
 fn main() -> ExitCode {
-    match run(&ReplayArgs::parse()) {
-        Ok(summary) => {
-            if let Some(summary) = summary {
-                print_line(&summary);
-            }
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            print_error(&format!("replay: {error}"));
-            ExitCode::FAILURE
-        }
-    }
+    let print = |summary: Option<String>| _ = summary.as_deref().map(print_line);
+    finish("replay", run(&ReplayArgs::parse()).map(print))
 }
 
 /// Returns the summary, or `None` if standard output was closed.
