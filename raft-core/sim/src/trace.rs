@@ -42,7 +42,7 @@ pub enum TraceEvent {
     Resumed { server: NodeId },
     /// The role or term of a server changes to these values.
     Role { server: NodeId, role: RoleName, term: Term },
-    /// A server sends a message in its current term. The description comes from [`describe`].
+    /// A server sends a message in its current term. The description is the text of its [`Body`](raft_core::Body).
     Sent { message: u64, from: NodeId, to: NodeId, term: Term, words: String },
     /// A copy of a message arrives.
     Delivered { message: u64 },

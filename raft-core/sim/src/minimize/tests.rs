@@ -16,6 +16,9 @@ fn plan() -> RunPlan {
         (0..30).map(|number| ScheduledFault { at: Time::millis(100 * u64::from(number)), fault: fault(number) });
     let mut shape = ClusterShape { others: 2, clients: 8, duration: Time::secs(60), ..RunPlan::calm(1, 5).shape };
     shape.limits = ServerLimits { max_inflight: 4, tail_entries: 10, state_digest_every: None, ..shape.limits };
+    let limits = &mut shape.limits;
+    (limits.max_append_bytes, limits.max_uncommitted_bytes, limits.max_apply_bytes) = (1024, 1024, 1024);
+    (limits.cache_bytes, limits.max_chunk_bytes, limits.max_batch_bytes) = (1024, 1024, 1024);
     (shape.network.loss, shape.network.duplication, shape.network.capacity) = (300, 200, Some(10));
     shape.disk = DiskProfile { sync_min: Time::millis(5), sync_mean: Time::millis(20) };
     RunPlan { seed: 1, shape, faults: faults.collect() }

@@ -58,6 +58,7 @@ fn a_seed_always_has_the_same_plan() {
     let mut drawn = String::new();
     for seed in 0..100 {
         let text = serde_json::to_string(&RunPlan::draw(seed)).unwrap();
+        assert_eq!(serde_json::from_str::<RunPlan>(&text).unwrap(), RunPlan::draw(seed), "saving changes the plan");
         let _ = writeln!(drawn, "{seed} {:016x}", fnv(text.as_bytes()));
     }
     super::golden(Path::new(DRAWN), &drawn);
