@@ -40,12 +40,12 @@ pub use crate::properties::{
     STATE_MACHINE_SAFETY,
 };
 pub use crate::state::ClusterState;
-use crate::state::{ModelServer, RemainingSteps, start};
+use crate::state::{ModelServer, start};
 
 const SERVERS: u32 = 3;
 
 /// Limits of the exploration.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
     /// The highest term in which a server campaigns.
     pub max_term: u64,
@@ -132,9 +132,7 @@ impl Model for ClusterModel {
             let genesis = Configuration::new(self.initial_voters.iter().copied().map(NodeId));
             Arc::new(ModelServer::new(start(id, ModelDisk::new(MemStorage::new(genesis)))))
         });
-        let Bounds { campaigns, proposals, changes, crashes, repeats, ticks, .. } = self.bounds;
-        let remaining = RemainingSteps { campaigns, proposals, changes, crashes, repeats, ticks };
-        vec![ClusterState { servers, network: Vec::new(), remaining, history: ClusterPast::default() }]
+        vec![ClusterState { servers, network: Vec::new(), remaining: self.bounds, history: ClusterPast::default() }]
     }
 
     fn actions(&self, state: &ClusterState, steps: &mut Vec<ModelStep>) {

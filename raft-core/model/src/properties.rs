@@ -1,11 +1,12 @@
 //! Properties that hold in every state, and situations that must occur in some state.
 
 use raft_core::{Body, Configuration, Entry, LogIndex, NodeId, RoleName};
-use stateright::Property;
 
 use crate::ClusterModel;
 use crate::membership::{configurations, quorums_meet};
 use crate::state::ClusterState;
+
+type Property = stateright::Property<ClusterModel>;
 
 /// A term has at most one leader.
 pub const ELECTION_SAFETY: &str = "Election Safety";
@@ -25,45 +26,39 @@ pub const CONSECUTIVE_QUORUMS: &str = "Consecutive quorums overlap";
 /// A log has at most one uncommitted configuration.
 pub const ONE_CHANGE: &str = "One change at a time";
 
-pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property<ClusterModel>> {
+pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property> {
     let ClusterModel { bounds, initial_voters, .. } = cluster;
     let mut properties = vec![
-        Property::always(ELECTION_SAFETY, |_, state: &ClusterState| state.election_safety()),
-        Property::always(LOG_MATCHING, |_, state: &ClusterState| state.log_matching()),
-        Property::always(LEADER_COMPLETENESS, |_, state: &ClusterState| state.leader_completeness()),
-        Property::always(STATE_MACHINE_SAFETY, |_, state: &ClusterState| state.state_machine_safety()),
-        Property::always(COMMIT_EVIDENCE, |_, state: &ClusterState| state.history.broken != Some(COMMIT_EVIDENCE)),
-        Property::always(PROMISES, |_, state: &ClusterState| state.history.broken != Some(PROMISES)),
-        Property::always(CONSECUTIVE_QUORUMS, |model: &ClusterModel, state: &ClusterState| {
+        Property::always(ELECTION_SAFETY, |_, state| state.election_safety()),
+        Property::always(LOG_MATCHING, |_, state| state.log_matching()),
+        Property::always(LEADER_COMPLETENESS, |_, state| state.leader_completeness()),
+        Property::always(STATE_MACHINE_SAFETY, |_, state| state.state_machine_safety()),
+        Property::always(COMMIT_EVIDENCE, |_, state| state.history.broken != Some(COMMIT_EVIDENCE)),
+        Property::always(PROMISES, |_, state| state.history.broken != Some(PROMISES)),
+        Property::always(CONSECUTIVE_QUORUMS, |model, state| {
             state.configurations(model).all(|held| held.windows(2).all(|two| quorums_meet(&two[0].1, &two[1].1)))
         }),
-        Property::always(ONE_CHANGE, |model: &ClusterModel, state: &ClusterState| {
+        Property::always(ONE_CHANGE, |model, state| {
             let committed = state.history.committed.len() as u64;
             state.configurations(model).all(|held| held.iter().filter(|(index, _)| *index > committed).count() <= 1)
         }),
-        Property::sometimes("a leader is elected", |_, state: &ClusterState| !state.history.leaders.is_empty()),
-        Property::sometimes("a follower learns of a commit", |_, state: &ClusterState| {
+        Property::sometimes("a leader is elected", |_, state| !state.history.leaders.is_empty()),
+        Property::sometimes("a follower learns of a commit", |_, state| {
             state.servers.iter().filter(|server| server.node.commit_index() > LogIndex(0)).count() > 1
         }),
     ];
     if bounds.max_term > 1 {
-        properties.push(Property::sometimes("two terms have leaders", |_, state: &ClusterState| {
-            state.history.leaders.len() > 1
-        }));
+        properties.push(Property::sometimes("two terms have leaders", |_, state| state.history.leaders.len() > 1));
     }
     // With two voters, a leader needs both logs, so no entry is ever replaced.
     if bounds.max_term > 1 && initial_voters.len() > 2 {
-        properties
-            .push(Property::sometimes("an entry is replaced", |_, state: &ClusterState| state.history.entry_removed));
+        properties.push(Property::sometimes("an entry is replaced", |_, state| state.history.entry_removed));
     }
     if bounds.proposals > 0 {
-        properties.push(Property::sometimes(
-            "all commands are committed",
-            |model: &ClusterModel, state: &ClusterState| {
-                let commands = state.history.committed.iter().filter(|(_, kind, _)| *kind == COMMAND);
-                commands.count() == usize::from(model.bounds.proposals)
-            },
-        ));
+        properties.push(Property::sometimes("all commands are committed", |model, state| {
+            let commands = state.history.committed.iter().filter(|(_, kind, _)| *kind == COMMAND);
+            commands.count() == usize::from(model.bounds.proposals)
+        }));
     }
     if bounds.changes > 0 {
         properties.extend(of_a_change(cluster));
@@ -71,35 +66,30 @@ pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property<ClusterModel>> {
     properties
 }
 
-fn of_a_change(cluster: &ClusterModel) -> Vec<Property<ClusterModel>> {
+fn of_a_change(cluster: &ClusterModel) -> Vec<Property> {
     let mut properties = vec![
-        Property::sometimes("the change is committed", |model: &ClusterModel, state: &ClusterState| {
+        Property::sometimes("the change is committed", |model, state| {
             let target = Configuration::new(model.target_voters.iter().copied().map(NodeId)).to_bytes();
             state.history.committed.iter().any(|(_, _, payload)| **payload == *target)
         }),
-        Property::sometimes(
-            "a leader that the change removes stays leader until the end",
-            |model: &ClusterModel, state: &ClusterState| {
-                state.servers.iter().zip(state.configurations(model)).any(|(server, held)| {
-                    let status = server.node.status();
-                    status.role == RoleName::Leader
-                        && held.last().is_some_and(|(_, newest)| !newest.is_voter(status.id))
-                })
-            },
-        ),
-        Property::sometimes("it transfers leadership", |_, state: &ClusterState| {
+        Property::sometimes("a leader that the change removes stays leader until the end", |model, state| {
+            state.servers.iter().zip(state.configurations(model)).any(|(server, held)| {
+                let status = server.node.status();
+                status.role == RoleName::Leader && held.last().is_some_and(|(_, newest)| !newest.is_voter(status.id))
+            })
+        }),
+        Property::sometimes("it transfers leadership", |_, state| {
             state.network.iter().any(|sent| matches!(sent.message.body, Body::TimeoutNow))
         }),
     ];
     if cluster.bounds.max_term > 1 {
-        properties.push(Property::sometimes("a later leader completes the change", |_, state: &ClusterState| {
+        properties.push(Property::sometimes("a later leader completes the change", |_, state| {
             let mut terms = state.history.committed.iter().filter(|(_, kind, _)| *kind == CONFIGURATION);
             terms.next().zip(terms.next()).is_some_and(|(joint, left)| joint.0 < left.0)
         }));
         if cluster.initial_voters.len() > 2 {
-            properties.push(Property::sometimes("a change is taken back", |_, state: &ClusterState| {
-                state.history.configuration_reverted
-            }));
+            properties
+                .push(Property::sometimes("a change is taken back", |_, state| state.history.configuration_reverted));
         }
     }
     properties

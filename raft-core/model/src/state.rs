@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use raft_core::{Config, Entry, Message, Node, NodeId};
 
-use crate::SERVERS;
 use crate::disk::ModelDisk;
 use crate::past::ClusterPast;
+use crate::{Bounds, SERVERS};
 
 /// A state of the exploration.
 #[derive(Clone)]
 pub struct ClusterState {
     pub(crate) servers: [Arc<ModelServer>; SERVERS as usize],
     pub(crate) network: Vec<SentMessage>,
-    pub(crate) remaining: RemainingSteps,
+    /// The bounds without the steps that led to this state.
+    pub(crate) remaining: Bounds,
     pub(crate) history: ClusterPast,
 }
 
@@ -29,14 +30,10 @@ pub(crate) struct SentMessage {
     pub(crate) digest: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct RemainingSteps {
-    pub(crate) campaigns: u8,
-    pub(crate) proposals: u8,
-    pub(crate) changes: u8,
-    pub(crate) crashes: u8,
-    pub(crate) repeats: u8,
-    pub(crate) ticks: u8,
+impl ClusterState {
+    fn digests(&self) -> impl Iterator<Item = u64> {
+        self.servers.iter().map(|server| server.digest).chain(self.network.iter().map(|sent| sent.digest))
+    }
 }
 
 impl ModelServer {
@@ -77,24 +74,14 @@ pub(crate) fn digest(of: &impl fmt::Debug) -> u64 {
 
 impl Hash for ClusterState {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        for server in &self.servers {
-            server.digest.hash(hasher);
-        }
-        for sent in &self.network {
-            sent.digest.hash(hasher);
-        }
-        self.remaining.hash(hasher);
-        self.history.hash(hasher);
+        self.digests().for_each(|digest| digest.hash(hasher));
+        (self.remaining, &self.history).hash(hasher);
     }
 }
 
 impl PartialEq for ClusterState {
     fn eq(&self, other: &Self) -> bool {
-        let servers = |state: &Self| state.servers.each_ref().map(|server| server.digest);
-        servers(self) == servers(other)
-            && self.network.iter().map(|sent| sent.digest).eq(other.network.iter().map(|sent| sent.digest))
-            && self.remaining == other.remaining
-            && self.history == other.history
+        self.digests().eq(other.digests()) && self.remaining == other.remaining && self.history == other.history
     }
 }
 

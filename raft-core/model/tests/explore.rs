@@ -157,18 +157,7 @@ fn two_terms() {
 #[test]
 #[ignore = "takes five minutes in release mode and stops early"]
 fn everything_at_once() {
-    let all = Bounds {
-        max_term: 2,
-        campaigns: 3,
-        proposals: 2,
-        changes: 0,
-        crashes: 1,
-        repeats: 1,
-        ticks: 1,
-        late_writes: true,
-        pre_votes: false,
-        leader_stickiness: true,
-    };
+    let all = Bounds { campaigns: 3, proposals: 2, crashes: 1, repeats: 1, ticks: 1, late_writes: true, ..TWO_TERMS };
     explore("everything at once", same(all), Duration::from_secs(300));
 }
 
