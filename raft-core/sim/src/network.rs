@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::{Body, Message, NodeId, Transport};
+use smallvec::SmallVec;
 
 use crate::plan;
 use crate::time::{Rng, Time, between, chance, exponential};
@@ -24,6 +25,8 @@ pub use faults::FaultId;
 const QUEUE_MAX: Time = Time::secs(1);
 
 const MESSAGE_BYTES: u64 = 64;
+
+const COPIES_MAX: usize = 3;
 
 /// All links of a cluster.
 #[derive(Debug)]
@@ -51,15 +54,8 @@ impl Network {
     /// Creates working links between `servers` servers.
     #[must_use]
     pub fn new(shape: plan::NetworkProfile, servers: u32, rng: Rng) -> Self {
-        let links = (servers as usize).saturating_mul(servers as usize);
-        Self {
-            shape,
-            rng,
-            servers,
-            links: vec![DirectedLink::default(); links],
-            faults: BTreeMap::new(),
-            last_fault: FaultId::default(),
-        }
+        let links = vec![DirectedLink::default(); (servers as usize).saturating_pow(2)];
+        Self { shape, rng, servers, links, faults: BTreeMap::new(), last_fault: FaultId::default() }
     }
 
     /// Changes the properties of all links. Messages in transit are not affected.
@@ -86,7 +82,7 @@ impl Network {
         }
         loop {
             arrivals.push(link.arrival(sent, shape, rng));
-            if arrivals.is_full() || !chance(rng, shape.duplication) {
+            if arrivals.len() == COPIES_MAX || !chance(rng, shape.duplication) {
                 return arrivals;
             }
         }
@@ -169,49 +165,8 @@ impl DirectedLink {
     }
 }
 
-/// The arrival times of all copies of a message. Empty if the message is lost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Arrivals {
-    times: [Time; Self::MAX],
-    count: usize,
-}
-
-impl Arrivals {
-    /// The maximum number of copies.
-    pub const MAX: usize = 3;
-
-    /// The times are not sorted.
-    #[must_use]
-    pub fn as_slice(&self) -> &[Time] {
-        self.times.get(..self.count).unwrap_or_default()
-    }
-
-    /// Returns whether the message is lost.
-    #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-
-    const fn is_full(&self) -> bool {
-        self.count == Self::MAX
-    }
-
-    fn push(&mut self, time: Time) {
-        if let Some(free) = self.times.get_mut(self.count) {
-            *free = time;
-            self.count = self.count.saturating_add(1);
-        }
-    }
-}
-
-impl IntoIterator for Arrivals {
-    type Item = Time;
-    type IntoIter = std::iter::Take<std::array::IntoIter<Time, { Self::MAX }>>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.times.into_iter().take(self.count)
-    }
-}
+/// The arrival times of up to three copies of a message, not sorted. Empty if the message is lost.
+pub type Arrivals = SmallVec<[Time; COPIES_MAX]>;
 
 /// The transport of one server.
 ///

@@ -267,14 +267,12 @@ impl Oracle {
     /// # Errors
     /// The response is wrong, or may be lost.
     pub fn replied(&mut self, id: NodeId, outcome: &Outcome) -> Result<(), Failure> {
-        let Some(seen) = self.servers.get(&id).and_then(|server| server.view) else { return Ok(()) };
+        let Some(ObservedServer { view: Some(seen), tap, .. }) = self.servers.get(&id) else { return Ok(()) };
         match outcome {
             Outcome::Applied { position, .. } => {
                 self.check_committed(id, position.index, EntryMark { term: position.term, digest: position.digest })?;
-                let durable =
-                    self.servers.get(&id).map_or(Ok(()), |server| server.tap.borrow().check_durable(position.index));
                 let rule = "durable responses";
-                durable.map_err(|what| {
+                tap.borrow().check_durable(position.index).map_err(|what| {
                     Failure::new(rule, format!("server {id} responds from entry {}: {what}", position.index))
                 })
             }

@@ -1,17 +1,15 @@
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::hash::Hash;
+
+use smallvec::SmallVec;
 
 pub(super) struct BitSet {
     words: Vec<u64>,
 }
 
+/// Most ranges fit into one word and need no allocation.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) struct BitRange {
-    /// Most ranges fit into this word and need no allocation.
-    first: u64,
-    rest: Vec<u64>,
-}
+pub(super) struct BitRange(SmallVec<[u64; 1]>);
 
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct SearchConfiguration<S> {
@@ -25,7 +23,7 @@ pub(super) struct SearchConfiguration<S> {
 ///
 /// Invariant: no set of a configuration contains another set of the same configuration.
 pub(super) struct VisitedConfigurations<S> {
-    entered: HashMap<SearchConfiguration<S>, (BitRange, Vec<BitRange>)>,
+    entered: HashMap<SearchConfiguration<S>, SmallVec<[BitRange; 1]>>,
 }
 
 impl BitSet {
@@ -50,8 +48,7 @@ impl BitSet {
     }
 
     pub(super) fn range(&self, from: usize, to: usize) -> BitRange {
-        let words = |at| self.word_from(at);
-        BitRange { first: words(from), rest: (from.saturating_add(WORD)..to).step_by(WORD).map(words).collect() }
+        BitRange((from..to).step_by(WORD).map(|at| self.word_from(at)).collect())
     }
 
     fn word_from(&self, from: usize) -> u64 {
@@ -68,7 +65,7 @@ impl BitSet {
 impl BitRange {
     /// Both ranges must have the same bounds.
     fn is_subset(&self, other: &Self) -> bool {
-        self.first & !other.first == 0 && self.rest.iter().zip(&other.rest).all(|(mine, others)| mine & !others == 0)
+        self.0.iter().zip(&other.0).all(|(mine, others)| mine & !others == 0)
     }
 }
 
@@ -79,25 +76,13 @@ impl<S: Eq + Hash> VisitedConfigurations<S> {
 
     /// Returns `false` if it was already entered with the same or fewer pending operations.
     pub(super) fn enter(&mut self, placed: SearchConfiguration<S>, used: BitRange) -> bool {
-        match self.entered.entry(placed) {
-            Entry::Vacant(entry) => {
-                entry.insert((used, Vec::new()));
-                true
-            }
-            Entry::Occupied(mut entry) => {
-                let (first, others) = entry.get_mut();
-                if first.is_subset(&used) || others.iter().any(|other| other.is_subset(&used)) {
-                    return false;
-                }
-                others.retain(|other| !used.is_subset(other));
-                if used.is_subset(first) {
-                    *first = used;
-                } else {
-                    others.push(used);
-                }
-                true
-            }
+        let sets = self.entered.entry(placed).or_default();
+        if sets.iter().any(|set| set.is_subset(&used)) {
+            return false;
         }
+        sets.retain(|set| !used.is_subset(set));
+        sets.push(used);
+        true
     }
 }
 
@@ -117,10 +102,7 @@ mod tests {
         assert!((0..300).all(|number| bits.contains(number) == members.contains(&number)));
         for from in 0..300 {
             let range = bits.range(from, 300);
-            let has = |at: usize| {
-                let word = if at < 64 { range.first } else { range.rest[at / 64 - 1] };
-                word >> (at % 64) & 1 == 1
-            };
+            let has = |at: usize| range.0[at / 64] >> (at % 64) & 1 == 1;
             assert!((from..300).all(|number| has(number - from) == members.contains(&number)), "from {from}");
         }
     }

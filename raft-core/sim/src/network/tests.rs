@@ -119,48 +119,33 @@ fn links_of_clients_have_no_queue_and_cannot_be_cut() {
     }
 }
 
-fn received_from(network: &mut Network) -> Vec<Vec<u32>> {
-    let mut from = |to: u32| {
+/// For each server, the ids of the servers whose messages it receives, one digit each.
+fn received_from(network: &mut Network) -> [String; 5] {
+    let senders = |to: u32| {
         let arrives = |from: &u32| {
             let arrives = !network.transmit(Time::ZERO, *from, to, 1).is_empty();
             assert_eq!(arrives, !network.is_cut(*from, to));
             arrives
         };
-        (1..=5).filter(|from| *from != to).filter(arrives).collect()
+        (1..=5).filter(|from| *from != to).filter(arrives).map(|from| from.to_string()).collect()
     };
-    (1..=5).map(&mut from).collect()
+    [1, 2, 3, 4, 5].map(senders)
 }
 
-fn all_connected() -> Vec<Vec<u32>> {
-    vec![vec![2, 3, 4, 5], vec![1, 3, 4, 5], vec![1, 2, 4, 5], vec![1, 2, 3, 5], vec![1, 2, 3, 4]]
-}
+const ALL_CONNECTED: [&str; 5] = ["2345", "1345", "1245", "1235", "1234"];
 
 #[test]
 fn each_fault_cuts_the_expected_links_until_it_ends() {
     let target = FaultTarget::Server(3);
+    let partition = |sides| InjectedFault::Partition { sides, lasts: LASTS };
     let cases = [
-        (
-            InjectedFault::Partition { sides: vec![vec![1, 2], vec![3, 4]], lasts: LASTS },
-            vec![vec![2], vec![1], vec![4], vec![3], vec![]],
-        ),
-        (
-            // Server 3 is in both parts and connects them.
-            InjectedFault::Partition { sides: vec![vec![1, 2, 3], vec![3, 4, 5]], lasts: LASTS },
-            vec![vec![2, 3], vec![1, 3], vec![1, 2, 4, 5], vec![3, 5], vec![3, 4]],
-        ),
-        (
-            InjectedFault::Isolate { target, lasts: LASTS },
-            vec![vec![2, 4, 5], vec![1, 4, 5], vec![], vec![1, 2, 5], vec![1, 2, 4]],
-        ),
-        (
-            InjectedFault::OneWay { target, outgoing: true, lasts: LASTS },
-            vec![vec![2, 4, 5], vec![1, 4, 5], vec![1, 2, 4, 5], vec![1, 2, 5], vec![1, 2, 4]],
-        ),
-        (
-            InjectedFault::OneWay { target, outgoing: false, lasts: LASTS },
-            vec![vec![2, 3, 4, 5], vec![1, 3, 4, 5], vec![], vec![1, 2, 3, 5], vec![1, 2, 3, 4]],
-        ),
-        (InjectedFault::Chain { lasts: LASTS }, vec![vec![2], vec![1, 3], vec![2, 4], vec![3, 5], vec![4]]),
+        (partition(vec![vec![1, 2], vec![3, 4]]), ["2", "1", "4", "3", ""]),
+        // Server 3 is in both parts and connects them.
+        (partition(vec![vec![1, 2, 3], vec![3, 4, 5]]), ["23", "13", "1245", "35", "34"]),
+        (InjectedFault::Isolate { target, lasts: LASTS }, ["245", "145", "", "125", "124"]),
+        (InjectedFault::OneWay { target, outgoing: true, lasts: LASTS }, ["245", "145", "1245", "125", "124"]),
+        (InjectedFault::OneWay { target, outgoing: false, lasts: LASTS }, ["2345", "1345", "", "1235", "1234"]),
+        (InjectedFault::Chain { lasts: LASTS }, ["2", "13", "24", "35", "4"]),
     ];
     for (fault, expected) in cases {
         let mut network = network(calm());
@@ -168,7 +153,7 @@ fn each_fault_cuts_the_expected_links_until_it_ends() {
         assert_eq!(received_from(&mut network), expected, "{fault:?}");
         network.end_fault(id);
         network.end_fault(id);
-        assert_eq!(received_from(&mut network), all_connected(), "{fault:?}");
+        assert_eq!(received_from(&mut network), ALL_CONNECTED, "{fault:?}");
     }
 }
 
@@ -184,7 +169,7 @@ fn a_link_works_again_when_all_its_faults_have_ended() {
     assert!(!network.is_cut(1, 2) && !network.is_cut(5, 1) && network.is_cut(1, 5));
     network.restore(1, 5);
     network.restore(1, 5);
-    assert_eq!(received_from(&mut network), all_connected());
+    assert_eq!(received_from(&mut network), ALL_CONNECTED);
     network.cut(1, 5);
     assert!(network.is_cut(1, 5), "restoring a working link must have no effect on later cuts");
 }
@@ -223,7 +208,7 @@ fn healing_ends_all_faults_and_ending_them_again_has_no_effect() {
     network.cut(4, 5);
     network.heal();
     assert!(!network.is_clogged(1, 2));
-    assert_eq!(received_from(&mut network), all_connected());
+    assert_eq!(received_from(&mut network), ALL_CONNECTED);
     network.cut(1, 3);
     network.clog(1, 2);
     network.end_fault(chain);
@@ -236,7 +221,7 @@ fn faults_of_other_kinds_and_unresolved_targets_are_refused() {
     let mut network = network(calm());
     assert_eq!(network.apply(&InjectedFault::HandOver), None);
     assert_eq!(network.apply(&InjectedFault::Isolate { target: FaultTarget::Leader, lasts: LASTS }), None);
-    assert_eq!(received_from(&mut network), all_connected());
+    assert_eq!(received_from(&mut network), ALL_CONNECTED);
 }
 
 #[test]

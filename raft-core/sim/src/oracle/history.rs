@@ -123,13 +123,7 @@ impl ClusterHistory {
     }
 
     /// Invariant 12.
-    pub(super) fn record_snapshot(
-        &mut self,
-        server: NodeId,
-        index: LogIndex,
-        state: Option<Digest>,
-    ) -> Result<(), Failure> {
-        let Some(state) = state else { return Ok(()) };
+    pub(super) fn record_snapshot(&mut self, server: NodeId, index: LogIndex, state: Digest) -> Result<(), Failure> {
         let (other, first) = *self.snapshots.entry(index).or_insert((server, state));
         let what = || {
             format!(

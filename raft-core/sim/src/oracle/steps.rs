@@ -32,10 +32,9 @@ impl Oracle {
         if before != now || tap.changes.any || tap.failure.is_some() {
             tap.finish_entry();
             tap.was_full = !replica.node().storage().has_free_space();
-            std::mem::swap(&mut tap.changes, &mut self.changes);
+            let mut changes = std::mem::replace(&mut tap.changes, std::mem::take(&mut self.changes));
             let failure = tap.failure.take();
             drop(tap);
-            let mut changes = std::mem::take(&mut self.changes);
             let held = failure.map_or(Ok(()), Err).and_then(|()| self.check_changes(id, &before, &now, &changes));
             changes.clear();
             self.changes = changes;
@@ -241,7 +240,9 @@ impl Oracle {
         }
         for (index, mark, state) in &changes.snapshots {
             self.check_committed(id, *index, *mark)?;
-            self.history.record_snapshot(id, *index, *state)?;
+            if let Some(state) = state {
+                self.history.record_snapshot(id, *index, *state)?;
+            }
         }
         Ok(())
     }

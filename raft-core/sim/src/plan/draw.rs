@@ -5,6 +5,8 @@
 //!
 //! Any change to the order or the number of random choices gives every seed another plan; a test detects this.
 
+use std::iter::repeat_n;
+
 use rand::RngExt;
 
 use super::scenarios::FaultScenario;
@@ -17,20 +19,19 @@ impl RunPlan {
     /// Returns the plan of a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
-        let (mut segments, mut states) = (rng(seed, "segments"), rng(seed, "states"));
-        let (mut disks, mut resources) = (rng(seed, "disks"), rng(seed, "resources"));
-        let mut machines = rng(seed, "machines");
-        let rng = &mut rng(seed, "plan");
+        let stream = |part| rng(seed, part);
+        let rng = &mut stream("plan");
         let mut shape = shape(rng);
-        shape.limits.segment_bytes = pick(&mut segments, &[1 << 10, 4 << 10, 16 << 10, 64 << 10]);
+        shape.limits.segment_bytes = pick(&mut stream("segments"), &[1 << 10, 4 << 10, 16 << 10, 64 << 10]);
         let faults = FaultMix::draw(&shape, rng);
         faults.scenarios.iter().for_each(|scenario| scenario.prepare(&mut shape.limits));
         let faults = faults.schedule(shape.duration, rng);
         let mut plan = Self { seed, shape, faults };
-        plan.alter_states(&mut states);
-        plan.slow_down_disks(&mut disks);
-        plan.refuse_resources(&mut resources);
-        plan.slow_down_machines(&mut machines);
+        plan.alter_states(&mut stream("states"));
+        plan.slow_down_disks(&mut stream("disks"));
+        plan.refuse_resources(&mut stream("resources"));
+        plan.slow_down_machines(&mut stream("machines"));
+        plan.faults.sort_by_key(|timed| timed.at);
         plan
     }
 
@@ -61,7 +62,6 @@ impl RunPlan {
             let fault = InjectedFault::LackingResources { target, lasts: lasts(rng) };
             self.faults.push(ScheduledFault { at: between(rng, Time::ZERO, duration), fault });
         }
-        self.faults.sort_by_key(|timed| timed.at);
     }
 
     /// Changes only plans in which servers compare their states and no server is ever the only voter.
@@ -69,12 +69,8 @@ impl RunPlan {
         let ClusterShape { voters, others, duration, .. } = self.shape;
         let has_single_voter = |timed: &ScheduledFault| matches!(&timed.fault, InjectedFault::Membership { voters, .. } if voters.len() < 2);
         let is_compared = self.shape.limits.state_digest_every.is_some();
-        if !is_compared
-            || voters < 3
-            || self.faults.is_empty()
-            || self.faults.iter().any(has_single_voter)
-            || chance(rng, 500)
-        {
+        let has_peers = voters >= 3 && !self.faults.iter().any(has_single_voter);
+        if !is_compared || !has_peers || self.faults.is_empty() || chance(rng, 500) {
             return;
         }
         for _ in 0..rng.random_range(1..=8) {
@@ -82,7 +78,6 @@ impl RunPlan {
             let target = if chance(rng, 300) { FaultTarget::Leader } else { FaultTarget::Server(server) };
             self.faults.push(ScheduledFault { at, fault: InjectedFault::AlteredState { target } });
         }
-        self.faults.sort_by_key(|timed| timed.at);
     }
 }
 
@@ -150,7 +145,7 @@ fn limits(rng: &mut Rng) -> ServerLimits {
 struct FaultMix {
     servers: u32,
     voters: u32,
-    kinds: Vec<(u32, DrawFault)>,
+    kinds: Vec<(usize, DrawFault)>,
     scenarios: Vec<FaultScenario>,
     election: Time,
     every: Time,
@@ -160,7 +155,7 @@ struct FaultMix {
 
 type DrawFault = fn(&FaultMix, &mut Rng) -> InjectedFault;
 
-const CLOCK_FAULTS: [(u32, DrawFault); 3] = [
+const CLOCK_FAULTS: [(usize, DrawFault); 3] = [
     (3, |faults, rng| InjectedFault::Pause { target: faults.target(rng), lasts: lasts(rng) }),
     (2, |faults, rng| InjectedFault::Drift {
         target: faults.target(rng),
@@ -170,7 +165,7 @@ const CLOCK_FAULTS: [(u32, DrawFault); 3] = [
     (2, |faults, rng| InjectedFault::Jump { target: faults.target(rng), ticks: pick(rng, &[2, 10, 30, 100]) }),
 ];
 
-const OTHER_FAULTS: [(u32, DrawFault); 18] = [
+const OTHER_FAULTS: [(usize, DrawFault); 18] = [
     (6, |faults, rng| InjectedFault::Crash { target: faults.target(rng), down: down(rng) }),
     (4, |faults, rng| InjectedFault::CrashAtWrite {
         target: faults.target(rng),
@@ -231,7 +226,7 @@ impl FaultMix {
                 at = at + end;
                 continue;
             }
-            let Some(fault) = self.draw_fault(rng) else { break };
+            let fault = self.draw_fault(rng);
             let next = if chance(rng, self.together) { self.aggravating_faults(&fault, rng) } else { Vec::new() };
             faults.push(ScheduledFault { at, fault });
             for fault in next {
@@ -240,20 +235,12 @@ impl FaultMix {
             }
         }
         faults.retain(|timed| timed.at < duration);
-        faults.sort_by_key(|timed| timed.at);
         faults
     }
 
-    fn draw_fault(&self, rng: &mut Rng) -> Option<InjectedFault> {
-        let total: u32 = self.kinds.iter().map(|(weight, _)| weight).sum();
-        let mut left = if total > 0 { rng.random_range(0..total) } else { return None };
-        for (weight, kind) in &self.kinds {
-            if left < *weight {
-                return Some(kind(self, rng));
-            }
-            left = left.saturating_sub(*weight);
-        }
-        None
+    fn draw_fault(&self, rng: &mut Rng) -> InjectedFault {
+        let weighted = self.kinds.iter().flat_map(|(weight, kind)| repeat_n(*kind, *weight));
+        pick(rng, &weighted.collect::<Vec<_>>())(self, rng)
     }
 
     /// Returns faults that make the previous one worse.

@@ -34,14 +34,10 @@ pub(crate) fn message_traces(trace: &[TraceEntry]) -> BTreeMap<u64, MessageTrace
                 fates.entry(*message).or_insert(fate);
             }
             TraceEvent::Delivered { message } => {
-                if let Some(fate) = fates.get_mut(message) {
-                    fate.arrivals.push(*at);
-                }
+                fates.entry(*message).and_modify(|fate| fate.arrivals.push(*at));
             }
             TraceEvent::Lost { message } => {
-                if let Some(fate) = fates.get_mut(message) {
-                    fate.losses.push(*at);
-                }
+                fates.entry(*message).and_modify(|fate| fate.losses.push(*at));
             }
             _ => {}
         }

@@ -238,20 +238,7 @@ impl<'a, 'f, 'g> TimelineWriter<'a, 'f, 'g> {
     }
 
     fn add_line(&mut self, at: Time, event: &'a TraceEvent) -> fmt::Result {
-        match event {
-            TraceEvent::Sent { message, from, words, .. } => {
-                let new = || Broadcast { at, from: *from, words, copies: Vec::new() };
-                self.broadcast.get_or_insert_with(new).copies.push(*message);
-                return Ok(());
-            }
-            TraceEvent::Violation { .. } => self.has_violation = true,
-            _ => {}
-        }
-        let (who, text) = self.text(event);
-        self.line(at, who, &text)
-    }
-
-    fn text(&self, event: &TraceEvent) -> (Option<NodeId>, String) {
+        self.has_violation |= matches!(event, TraceEvent::Violation { .. });
         let text = match event {
             TraceEvent::Started { server, boot_id: 1 } => format!("s{server} starts"),
             TraceEvent::Started { server, boot_id } => format!("s{server} restarts (run {boot_id})"),
@@ -259,27 +246,29 @@ impl<'a, 'f, 'g> TimelineWriter<'a, 'f, 'g> {
             TraceEvent::Halted { server, why } => format!("s{server} HALTS: {why}"),
             TraceEvent::Paused { server } => format!("s{server} is paused"),
             TraceEvent::Resumed { server } => format!("s{server} continues"),
-            TraceEvent::Role { server, role, term } => {
-                format!("s{server} becomes {role} in term {term}")
-            }
+            TraceEvent::Role { server, role, term } => format!("s{server} becomes {role} in term {term}"),
             TraceEvent::Committed { server, index } => format!("s{server} has committed {index}"),
             TraceEvent::Server { server, words } => format!("s{server}: {words}"),
-            TraceEvent::Delivered { message } => return self.arrival(*message, "arrives"),
-            TraceEvent::Lost { message } => return self.arrival(*message, "is lost"),
+            TraceEvent::Delivered { message } => return self.arrival(at, *message, "arrives"),
+            TraceEvent::Lost { message } => return self.arrival(at, *message, "is lost"),
             TraceEvent::Fault { words } => format!("! {words}"),
             TraceEvent::Client { client, words } => format!("client {client}: {words}"),
             TraceEvent::Healed => "all faults end".into(),
             TraceEvent::Violation { words } => format!("VIOLATION: {words}"),
-            TraceEvent::Sent { .. } => String::new(),
+            TraceEvent::Sent { message, from, words, .. } => {
+                let new = || Broadcast { at, from: *from, words, copies: Vec::new() };
+                self.broadcast.get_or_insert_with(new).copies.push(*message);
+                return Ok(());
+            }
         };
-        (event.server(), text)
+        self.line(at, event.server(), &text)
     }
 
-    fn arrival(&self, message: u64, fate: &str) -> (Option<NodeId>, String) {
+    fn arrival(&mut self, at: Time, message: u64, fate: &str) -> fmt::Result {
         let Some(MessageTrace { sent, from, to, words, .. }) = self.messages.get(&message) else {
-            return (None, format!("message {message} {fate}"));
+            return self.line(at, None, &format!("message {message} {fate}"));
         };
-        (Some(*to), format!("  s{from} -> s{to}  {fate}, sent at {sent}: {words}"))
+        self.line(at, Some(*to), &format!("  s{from} -> s{to}  {fate}, sent at {sent}: {words}"))
     }
 
     fn flush(&mut self) -> fmt::Result {
@@ -289,9 +278,7 @@ impl<'a, 'f, 'g> TimelineWriter<'a, 'f, 'g> {
             return Ok(());
         }
         let mut parts: Vec<String> = counts.kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
-        if counts.lost > 0 {
-            parts.push(format!("{} of them lost", counts.lost));
-        }
+        parts.extend((counts.lost > 0).then(|| format!("{} of them lost", counts.lost)));
         parts.extend((counts.commits > 0).then(|| plural(counts.commits, "commit")));
         parts.extend((counts.client_steps > 0).then(|| plural(counts.client_steps, "client event")));
         self.line(counts.last, None, &format!("... {}", parts.join(", ")))

@@ -235,11 +235,8 @@ fn i12_a_state_machine_makes_a_mistake() {
         assert_eq!(broken_rule(|| (0..12).for_each(|_| group.settle())), rule);
     }
     let mut history = ClusterHistory::default();
-    history.record_snapshot(NodeId(1), LogIndex(4), Some(Digest([1; 32]))).unwrap();
-    assert_eq!(
-        history.record_snapshot(NodeId(2), LogIndex(4), Some(Digest([2; 32]))).unwrap_err().rule,
-        "equal states"
-    );
+    history.record_snapshot(NodeId(1), LogIndex(4), Digest([1; 32])).unwrap();
+    assert_eq!(history.record_snapshot(NodeId(2), LogIndex(4), Digest([2; 32])).unwrap_err().rule, "equal states");
 }
 
 #[test]
