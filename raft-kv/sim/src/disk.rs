@@ -96,11 +96,7 @@ impl SimDisk {
     pub fn rot(&self, rng: &mut Rng) -> Option<(String, u64)> {
         let mut device = self.device.borrow_mut();
         let mut covered = device.coverage.covered();
-        if let Some(snapshot) = device.coverage.snapshot() {
-            let len = device.files.bytes(&snapshot).len() as u64;
-            covered.push((snapshot, len));
-        }
-        covered.retain(|(_, len)| *len > 0);
+        covered.extend(device.coverage.snapshot().map(|file| (file.clone(), device.files.bytes(&file).len() as u64)));
         let total: u64 = covered.iter().map(|(_, len)| len).sum();
         if total == 0 {
             return None;
@@ -113,13 +109,8 @@ impl SimDisk {
         };
         let (file, len) = covered.iter().find(contains_offset).cloned()?;
         let end = len.saturating_mul(8);
-        let range = match chance(rng, 500) {
-            true => {
-                let start = rng.random_range(0..end);
-                start..start.saturating_add(LOCAL_DAMAGE_BITS).min(end)
-            }
-            false => 0..end,
-        };
+        let local_start = chance(rng, 500).then(|| rng.random_range(0..end));
+        let range = local_start.map_or(0..end, |start| start..start.saturating_add(LOCAL_DAMAGE_BITS).min(end));
         let count = rng.random_range(1..=FLIPPED_BITS_MAX);
         // A set, because a bit that flips twice is undamaged.
         let bits: BTreeSet<u64> = (0..count).map(|_| rng.random_range(range.clone())).collect();

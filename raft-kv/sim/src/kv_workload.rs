@@ -26,7 +26,7 @@ use raft_core_sim::{ClientContext, Rng, Workload, rng};
 
 use crate::model::{KvOperation, check_keys};
 use applications::AppliedWrites;
-use client::SimulatedClient;
+use client::{ClientStep, SimulatedClient};
 use history::KvHistory;
 use mix::OperationMix;
 
@@ -78,7 +78,7 @@ impl KvWorkload {
         let at = number.checked_sub(1).and_then(|at| usize::try_from(at).ok());
         let client = at.and_then(|at| self.clients.get_mut(at));
         if client.is_none() {
-            self.shared.fail(|| format!("there is no client {number}"));
+            self.shared.fail(format!("there is no client {number}"));
         }
         client.map(|client| (client, &mut self.shared))
     }
@@ -87,7 +87,7 @@ impl KvWorkload {
 impl Workload for KvWorkload {
     fn wake(&mut self, client: u32, io: &mut ClientContext<'_>) {
         if let Some((client, shared)) = self.client(client) {
-            client.wake(shared, io);
+            ClientStep { client, shared, io }.wake();
         }
     }
 
@@ -100,7 +100,7 @@ impl Workload for KvWorkload {
         io: &mut ClientContext<'_>,
     ) {
         if let Some((client, shared)) = self.client(client) {
-            client.answer(server, call, outcome, shared, io);
+            ClientStep { client, shared, io }.answer(server, call, outcome);
         }
     }
 
@@ -136,8 +136,8 @@ impl Workload for KvWorkload {
 }
 
 impl SharedState {
-    fn fail(&mut self, error: impl FnOnce() -> String) {
-        self.error.get_or_insert_with(error);
+    fn fail(&mut self, error: String) {
+        self.error.get_or_insert(error);
     }
 }
 

@@ -94,8 +94,8 @@ pub(crate) fn run(args: &RunArgs, engine: SimEngine, interrupt: &Interrupt) -> (
     for (seed, failure) in total.failures.iter().take(FAILURES_PRINTED) {
         let _ = writeln!(out, "\nseed {seed} fails: {failure}\n  replay it: {COMMAND} replay --seed {seed}");
     }
-    if let Some(more) = total.failures.len().checked_sub(FAILURES_PRINTED + 1) {
-        let _ = writeln!(out, "\n... and {} more seeds", more + 1);
+    if total.failures.len() > FAILURES_PRINTED {
+        let _ = writeln!(out, "\n... and {} more seeds", total.failures.len() - FAILURES_PRINTED);
     }
     if args.minimize {
         out += &minimized(args, engine, &total, interrupt);

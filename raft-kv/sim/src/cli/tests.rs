@@ -17,17 +17,13 @@ fn parse(line: &str) -> Result<SimulatorCommand, String> {
 }
 
 fn run_args(line: &str) -> run::RunArgs {
-    match parse(line) {
-        Ok(SimulatorCommand::Run(args)) => args,
-        other => panic!("{other:?}"),
-    }
+    let Ok(SimulatorCommand::Run(args)) = parse(line) else { panic!("{:?}", parse(line)) };
+    args
 }
 
 fn replay_args(line: &str) -> replay::ReplayArgs {
-    match parse(line) {
-        Ok(SimulatorCommand::Replay(args)) => args,
-        other => panic!("{other:?}"),
-    }
+    let Ok(SimulatorCommand::Replay(args)) = parse(line) else { panic!("{:?}", parse(line)) };
+    args
 }
 
 fn ran(line: &str) -> (RunTotals, String) {

@@ -111,8 +111,6 @@ impl Coverage {
         if self.acknowledged < self.last.end {
             self.last = CoveringFrame::default();
         }
-        // Tickets begin again.
-        self.last.ticket = 0;
     }
 
     fn change(&mut self, change: FileOperation<'_>) {

@@ -1,3 +1,4 @@
+use itertools::Itertools;
 use raft_core_sim::rng;
 
 use super::*;
@@ -6,9 +7,9 @@ fn io(what: &str) -> DiskError {
     DiskError::Io { what: String::from(what) }
 }
 
-fn holding(bytes: &[u8]) -> SimDisk {
+fn with_file(file: &str, bytes: &[u8]) -> SimDisk {
     let mut disk = SimDisk::new(String::from("disk 1"));
-    disk.settle(&[FileOperation::Create { file: "a" }, write(0, bytes)]).unwrap();
+    disk.settle(&[FileOperation::Create { file }, frame(file, 0, bytes)]).unwrap();
     disk
 }
 
@@ -32,7 +33,7 @@ fn sync(disk: &SimDisk) {
 
 #[test]
 fn contract_2_writes_during_a_sync_wait_for_the_next_one() {
-    let mut disk = holding(b"");
+    let mut disk = with_file("a", b"");
     assert_eq!(disk.begin_sync(), None);
     assert_eq!(disk.submit(write(0, b"ab")), Ok(1));
     assert_eq!(disk.begin_sync(), Some(2));
@@ -52,7 +53,7 @@ fn contract_2_writes_during_a_sync_wait_for_the_next_one() {
 fn contract_3_a_crash_keeps_durable_writes_and_any_part_of_the_others_in_order() {
     let (mut lengths, mut torn, mut whole, mut renamed) = (BTreeSet::new(), 0, 0, 0);
     for seed in 0..2_000 {
-        let mut disk = holding(&[1; 1600]);
+        let mut disk = with_file("a", &[1; 1600]);
         disk.submit(write(1600, &[3; 1000])).unwrap();
         let _ = disk.begin_sync();
         disk.submit(write(2600, &[4; 500])).unwrap();
@@ -88,7 +89,7 @@ fn contract_3_a_crash_keeps_durable_writes_and_any_part_of_the_others_in_order()
 
 #[test]
 fn contract_4_reads_return_only_bytes_that_are_durable_or_older_than_this_run() {
-    let mut disk = holding(b"abc");
+    let mut disk = with_file("a", b"abc");
     disk.submit(write(3, b"de")).unwrap();
     let past = |end| Err(DiskError::PastEnd { place: String::from("disk 1/a"), end });
     assert_eq!(read(&disk, 1, 2), Ok(b"bc".to_vec()));
@@ -105,7 +106,7 @@ fn contract_4_reads_return_only_bytes_that_are_durable_or_older_than_this_run() 
 
 #[test]
 fn contract_5_there_is_no_write_after_a_failure() {
-    let mut disk = holding(b"abc");
+    let mut disk = with_file("a", b"abc");
     disk.submit(write(3, b"de")).unwrap();
     let _ = disk.begin_sync();
     disk.fail(io("first"));
@@ -126,7 +127,7 @@ fn contract_5_there_is_no_write_after_a_failure() {
 
 #[test]
 fn a_failure_without_a_running_sync_hits_the_next_one() {
-    let mut disk = holding(b"");
+    let mut disk = with_file("a", b"");
     disk.fail(io("next"));
     assert_eq!((disk.durable(), disk.submit(write(0, b"a"))), (Ok(0), Ok(1)));
     sync(&disk);
@@ -143,7 +144,7 @@ fn a_failure_without_a_running_sync_hits_the_next_one() {
 
 #[test]
 fn contract_6_settle_comes_before_the_first_write() {
-    let mut disk = holding(b"abcdef");
+    let mut disk = with_file("a", b"abcdef");
     disk.crash_with(0, |_, _| true);
     assert_eq!(disk.settle(&[write(2, b"xy"), write(4, &[0, 0])]), Ok(()));
     assert_eq!(contents_of(&disk), b"abxy\0\0");
@@ -153,7 +154,7 @@ fn contract_6_settle_comes_before_the_first_write() {
 
 #[test]
 fn a_full_disk_refuses_writes_until_it_is_opened_again() {
-    let mut disk = holding(b"abc");
+    let mut disk = with_file("a", b"abc");
     disk.submit(write(3, b"d")).unwrap();
     let _ = disk.begin_sync();
     disk.set_full(true);
@@ -179,7 +180,7 @@ fn a_full_disk_refuses_writes_until_it_is_opened_again() {
 
 #[test]
 fn reads_fail_until_the_fault_ends() {
-    let mut disk = holding(b"abc");
+    let mut disk = with_file("a", b"abc");
     disk.fail_reads(true);
     assert!(matches!(read(&disk, 0, 1), Err(DiskError::Exhausted { .. })));
     assert_eq!(disk.submit(write(3, b"d")), Ok(1));
@@ -196,7 +197,7 @@ fn d3_bytes_of_a_failed_sync_are_unreliable_until_they_are_written_again() {
     let (mut looked_whole, mut went) = (0, 0);
     for seed in 0..200 {
         for rewrites in [true, false] {
-            let (mut rng, mut disk) = (rng(seed, "doubtful"), holding(&[1; 600]));
+            let (mut rng, mut disk) = (rng(seed, "doubtful"), with_file("a", &[1; 600]));
             disk.submit(write(600, &[2; 2000])).unwrap();
             disk.fail(io("sync"));
             sync(&disk);
@@ -216,7 +217,7 @@ fn d3_bytes_of_a_failed_sync_are_unreliable_until_they_are_written_again() {
 
 #[test]
 fn a_wiped_disk_is_empty() {
-    let mut disk = holding(b"abc");
+    let mut disk = with_file("a", b"abc");
     disk.submit(write(3, b"d")).unwrap();
     disk.fail(io("never"));
     disk.wipe();
@@ -233,25 +234,14 @@ const fn frame<'a>(file: &'a str, offset: u64, bytes: &'a [u8]) -> FileOperation
     FileOperation::Write { file, offset, bytes }
 }
 
-fn with_segment() -> SimDisk {
-    let mut disk = SimDisk::new(String::from("disk 1"));
-    disk.settle(&[FileOperation::Create { file: ONE }, frame(ONE, 0, &[1; 100])]).unwrap();
-    disk
-}
-
 fn last_damage(disk: &SimDisk) -> BTreeMap<String, u64> {
-    let (mut rng, mut last) = (rng(1, "rot"), BTreeMap::new());
-    for _ in 0..800 {
-        let Some((file, at)) = disk.rot(&mut rng) else { continue };
-        let furthest = last.entry(file).or_insert(at);
-        *furthest = at.max(*furthest);
-    }
-    last
+    let mut rng = rng(1, "rot");
+    (0..800).filter_map(|_| disk.rot(&mut rng)).into_grouping_map().max().into_iter().collect()
 }
 
 #[test]
 fn rot_spares_bytes_that_no_durable_frame_covers() {
-    let mut disk = with_segment();
+    let mut disk = with_file(ONE, &[1; 100]);
     disk.submit(frame(ONE, 100, &[1; 50])).unwrap();
     assert!(last_damage(&disk).is_empty());
     sync(&disk);
@@ -273,7 +263,7 @@ fn rot_spares_bytes_that_no_durable_frame_covers() {
 
 #[test]
 fn rot_hits_earlier_segments_and_installed_snapshots() {
-    let mut disk = with_segment();
+    let mut disk = with_file(ONE, &[1; 100]);
     disk.submit(frame(ONE, 100, &[1; 50])).unwrap();
     disk.submit(FileOperation::Create { file: "receiving-1" }).unwrap();
     disk.submit(frame("receiving-1", 0, &[1; 80])).unwrap();
@@ -296,7 +286,7 @@ fn rot_hits_earlier_segments_and_installed_snapshots() {
 #[test]
 fn a_frame_covers_bytes_after_a_restart_if_it_survived() {
     for (len, covers) in [(105, true), (102, false)] {
-        let mut disk = with_segment();
+        let mut disk = with_file(ONE, &[1; 100]);
         disk.submit(frame(ONE, 100, b"frame")).unwrap();
         disk.crash_with(5, |_, _| true);
         assert!(last_damage(&disk).is_empty());
@@ -312,8 +302,7 @@ fn a_frame_covers_bytes_after_a_restart_if_it_survived() {
 fn rot_flips_one_to_eight_bits_close_together_or_anywhere() {
     let (mut counts, mut near) = (BTreeSet::new(), 0);
     for seed in 0..400 {
-        let mut disk = SimDisk::new(String::from("disk 1"));
-        disk.settle(&[FileOperation::Create { file: ONE }, frame(ONE, 0, &[1; 10_000])]).unwrap();
+        let mut disk = with_file(ONE, &[1; 10_000]);
         disk.submit(frame(ONE, 10_000, b"x")).unwrap();
         sync(&disk);
         let first = disk.rot(&mut rng(seed, "rot")).unwrap().1 as usize;
@@ -330,7 +319,7 @@ fn rot_flips_one_to_eight_bits_close_together_or_anywhere() {
 #[test]
 fn equal_seeds_give_equal_bytes() {
     let run = |seed| {
-        let (mut rng, mut disk, mut end) = (rng(seed, "disk"), holding(&[7; 300]), 300);
+        let (mut rng, mut disk, mut end) = (rng(seed, "disk"), with_file("a", &[7; 300]), 300);
         for number in 0..20_u8 {
             let bytes = vec![number + 1; 200 + 31 * usize::from(number)];
             disk.submit(write(end, &bytes)).unwrap();
@@ -355,7 +344,7 @@ fn equal_seeds_give_equal_bytes() {
 fn a_crash_during_creation_keeps_any_part_of_the_files() {
     let left: BTreeSet<Option<usize>> = (0..200)
         .map(|seed| {
-            let disk = holding(&[7; 100]);
+            let disk = with_file("a", &[7; 100]);
             disk.crash_during_creation(&mut rng(seed, "disk"));
             disk.contents().get("a").map(Vec::len)
         })

@@ -49,7 +49,12 @@ impl AppliedWrites {
         };
         let position = (at.index.0, at.number);
         if let Some(first) = self.first.get(&request) {
-            return first.compare(&request, server, position, reply);
+            if first.allows(position, reply) {
+                return Ok(());
+            }
+            let copy = |at, server, reply| format!("at {} by server {server}: {}", describe(at), describe_reply(reply));
+            let (first, second) = (copy(first.position, first.server, &first.reply), copy(position, server, reply));
+            return Err(format!("{request} was applied {first}; and {second}"));
         }
         let Ok(KvReply::Done { height, .. }) = KvReply::decode(reply) else {
             return Ok(());
@@ -87,31 +92,13 @@ impl AppliedWrites {
 }
 
 impl RecordedWrite {
-    fn compare(
-        &self,
-        request: &OperationId,
-        server: NodeId,
-        position: CommandPosition,
-        reply: &[u8],
-    ) -> Result<(), String> {
+    /// Whether a server may give this reply to a copy of the write at this position.
+    fn allows(&self, position: CommandPosition, reply: &[u8]) -> bool {
         if *self.reply == *reply {
-            if position >= self.position {
-                return Ok(());
-            }
-        } else if !matches!(KvReply::decode(reply), Ok(KvReply::Done { .. })) {
-            // Expired or stale: every copy may be refused, except the one that was applied.
-            if position != self.position {
-                return Ok(());
-            }
+            return position >= self.position;
         }
-        Err(format!(
-            "{request} was applied at {} by server {}: {}; and at {} by server {server}: {}",
-            describe(self.position),
-            self.server,
-            describe_reply(&self.reply),
-            describe(position),
-            describe_reply(reply)
-        ))
+        // Expired or stale: every copy may be refused, except the one that was applied.
+        position != self.position && !matches!(KvReply::decode(reply), Ok(KvReply::Done { .. }))
     }
 }
 

@@ -20,6 +20,13 @@ pub(super) struct SimulatedClient {
     last: Option<FinalOperation>,
 }
 
+/// A client and its environment while it handles one event.
+pub(super) struct ClientStep<'a, 'io> {
+    pub(super) client: &'a mut SimulatedClient,
+    pub(super) shared: &'a mut SharedState,
+    pub(super) io: &'a mut ClientContext<'io>,
+}
+
 #[derive(Debug)]
 struct KvSession {
     name: u64,
@@ -83,119 +90,120 @@ impl SimulatedClient {
         }
     }
 
-    pub(super) fn wake(&mut self, shared: &mut SharedState, io: &mut ClientContext<'_>) {
-        // An operation that is sent again is due later, so this loop ends.
-        while let Some(at) = self.open.iter().position(|open| open.due <= io.now) {
-            let open = self.open.swap_remove(at);
-            self.timed_out(open, shared, io);
-        }
-        self.continue_work(shared, io);
+    fn invocation(&self, open: &PendingOperation) -> Invocation {
+        Invocation { client: self.number, at: open.begun }
     }
 
-    pub(super) fn answer(
-        &mut self,
-        server: NodeId,
-        call: u64,
-        outcome: Outcome,
-        shared: &mut SharedState,
-        io: &mut ClientContext<'_>,
-    ) {
+    fn own_key(&self) -> Bytes {
+        format!("last of client {}", self.number).into()
+    }
+}
+
+impl ClientStep<'_, '_> {
+    pub(super) fn wake(&mut self) {
+        // An operation that is sent again is due later, so this loop ends.
+        while let Some(at) = self.client.open.iter().position(|open| open.due <= self.io.now) {
+            let open = self.client.open.swap_remove(at);
+            self.timed_out(open);
+        }
+        self.continue_work();
+    }
+
+    pub(super) fn answer(&mut self, server: NodeId, call: u64, outcome: Outcome) {
         // The reply to another attempt may have ended the operation.
-        let Some(at) = self.open.iter().position(|open| open.name == call >> ATTEMPT_BITS) else {
-            return;
-        };
-        let mut open = self.open.swap_remove(at);
+        let Some(at) = self.client.open.iter().position(|open| open.name == call >> ATTEMPT_BITS) else { return };
+        let mut open = self.client.open.swap_remove(at);
         // A result counts whichever attempt it belongs to. A refusal counts only for the current attempt.
         let is_current = open.attempt & ATTEMPT_MASK == call & ATTEMPT_MASK;
         match outcome {
             Outcome::Applied { position, reply } => {
-                self.leader = server;
-                self.applied(open, &position, &reply, shared, io);
+                self.client.leader = server;
+                self.applied(open, &position, &reply);
             }
-            Outcome::Answered { reply, .. } => self.answered(open, &reply, shared, io),
-            Outcome::Refused(refusal) if is_current => self.refused(open, server, refusal, shared, io),
+            Outcome::Answered { reply, .. } => self.answered(open, &reply),
+            Outcome::Refused(refusal) if is_current => self.refused(open, server, refusal),
             Outcome::Unknown if is_current => {
-                open.due = io.now + backoff(io, open.attempt);
-                self.open.push(open);
+                open.due = self.io.now + backoff(self.io, open.attempt);
+                self.client.open.push(open);
             }
-            Outcome::Refused(_) | Outcome::Unknown => self.open.push(open),
+            Outcome::Refused(_) | Outcome::Unknown => self.client.open.push(open),
         }
-        self.continue_work(shared, io);
+        self.continue_work();
     }
 
-    fn continue_work(&mut self, shared: &mut SharedState, io: &mut ClientContext<'_>) {
-        if self.open.is_empty() && self.begin_at <= io.now {
-            self.begin(shared, io);
+    fn continue_work(&mut self) {
+        if self.client.open.is_empty() && self.client.begin_at <= self.io.now {
+            self.begin();
         }
-        let begins = (self.open.is_empty() && (self.last.is_some() || !shared.finishing)).then_some(self.begin_at);
-        io.wake_at = self.open.iter().map(|open| open.due).chain(begins).min();
+        let Self { client, shared, io } = self;
+        let begins = client.open.is_empty() && (client.last.is_some() || !shared.finishing);
+        io.wake_at = client.open.iter().map(|open| open.due).chain(begins.then_some(client.begin_at)).min();
     }
 
-    fn begin(&mut self, shared: &mut SharedState, io: &mut ClientContext<'_>) {
-        if shared.finishing && self.last.is_none() {
+    fn begin(&mut self) {
+        if self.shared.finishing && self.client.last.is_none() {
             return;
         }
-        if self.last.is_none() && chance(io.rng, shared.mix.habits.renew) {
-            self.session = None;
+        if self.client.last.is_none() && chance(self.io.rng, self.shared.mix.habits.renew) {
+            self.client.session = None;
         }
-        if self.session.is_none() {
-            return self.start(ClientTask::OpenSession, shared, io);
+        if self.client.session.is_none() {
+            return self.start(ClientTask::OpenSession);
         }
-        match self.last {
+        match self.client.last {
             Some(FinalOperation::Write) => {
-                let key = Key { canonical: self.own_key(), literal: None };
-                let value = shared.mix.value(io.rng);
-                self.write(Operation::Put { key, value }, shared, io);
+                let key = Key { canonical: self.client.own_key(), literal: None };
+                let value = self.shared.mix.value(self.io.rng);
+                self.write(Operation::Put { key, value });
             }
-            Some(FinalOperation::Read) => self.start(ClientTask::Read(Query::Get { key: self.own_key() }), shared, io),
-            None => self.begin_some(shared, io),
+            Some(FinalOperation::Read) => self.start(ClientTask::Read(Query::Get { key: self.client.own_key() })),
+            None => self.begin_some(),
         }
     }
 
-    fn begin_some(&mut self, shared: &mut SharedState, io: &mut ClientContext<'_>) {
-        let several = chance(io.rng, shared.mix.habits.burst);
-        let count = if several { io.rng.random_range(2..=shared.mix.habits.burst_max) } else { 1 };
+    fn begin_some(&mut self) {
+        let several = chance(self.io.rng, self.shared.mix.habits.burst);
+        let count = if several { self.io.rng.random_range(2..=self.shared.mix.habits.burst_max) } else { 1 };
         for _ in 0..count {
-            match shared.mix.next(io.rng, several) {
-                Some(NextOperation::Write(operation)) => self.write(operation, shared, io),
-                Some(NextOperation::Read(query)) => self.start(ClientTask::Read(query), shared, io),
+            match self.shared.mix.next(self.io.rng, several) {
+                Some(NextOperation::Write(operation)) => self.write(operation),
+                Some(NextOperation::Read(query)) => self.start(ClientTask::Read(query)),
                 None => break,
             }
         }
-        if self.open.is_empty() {
-            self.schedule_next(io);
+        if self.client.open.is_empty() {
+            self.schedule_next();
         }
     }
 
-    fn write(&mut self, operation: Operation, shared: &mut SharedState, io: &mut ClientContext<'_>) {
-        let Some(session) = &mut self.session else {
-            return;
-        };
+    fn write(&mut self, operation: Operation) {
+        let Some(session) = &mut self.client.session else { return };
         session.number += 1;
-        let request = OperationId { client: client_id(self.number), session: session.name, number: session.number };
-        shared.mix.begun(&operation);
-        self.start(ClientTask::Write { request, operation }, shared, io);
+        let request =
+            OperationId { client: client_id(self.client.number), session: session.name, number: session.number };
+        self.shared.mix.begun(&operation);
+        self.start(ClientTask::Write { request, operation });
     }
 
-    fn start(&mut self, task: ClientTask, shared: &mut SharedState, io: &mut ClientContext<'_>) {
-        self.begun += 1;
+    fn start(&mut self, task: ClientTask) {
+        self.client.begun += 1;
         let server = match task {
-            ClientTask::Read(_) if chance(io.rng, shared.mix.habits.read_anywhere) => any_server(io),
-            _ => self.leader,
+            ClientTask::Read(_) if chance(self.io.rng, self.shared.mix.habits.read_anywhere) => any_server(self.io),
+            _ => self.client.leader,
         };
-        let is_last = self.last.is_some() && !matches!(task, ClientTask::OpenSession);
-        let open = PendingOperation { name: self.begun, task, begun: io.now, attempt: 0, due: io.now, server, is_last };
-        self.send(open, server, shared, io);
+        let is_last = self.client.last.is_some() && !matches!(task, ClientTask::OpenSession);
+        let (name, now) = (self.client.begun, self.io.now);
+        self.send(PendingOperation { name, task, begun: now, attempt: 0, due: now, server, is_last }, server);
     }
 
-    fn send(&mut self, mut open: PendingOperation, server: NodeId, shared: &SharedState, io: &mut ClientContext<'_>) {
+    fn send(&mut self, mut open: PendingOperation, server: NodeId) {
         open.attempt += 1;
         open.server = server;
-        let habits = &shared.mix.habits;
-        open.due = io.now + between(io.rng, habits.patience_min, habits.patience_max);
+        let habits = &self.shared.mix.habits;
+        open.due = self.io.now + between(self.io.rng, habits.patience_min, habits.patience_max);
         let call = match &open.task {
             ClientTask::OpenSession => {
-                Call::Command(KvCommand::OpenSession { client: client_id(self.number) }.encode().into())
+                Call::Command(KvCommand::OpenSession { client: client_id(self.client.number) }.encode().into())
             }
             ClientTask::Write { request, operation } => {
                 let acknowledged = self.acknowledged(request, habits.unacknowledged);
@@ -204,45 +212,39 @@ impl SimulatedClient {
             }
             ClientTask::Read(query) => Call::Query(query.encode().into()),
         };
-        io.record(|| match open.attempt {
+        self.io.record(|| match open.attempt {
             1 => format!("{} to server {server}", open.words()),
             attempt => format!("{} to server {server} (attempt {attempt})", open.words()),
         });
-        io.calls.push((server, open.name << ATTEMPT_BITS | open.attempt & ATTEMPT_MASK, call));
-        self.open.push(open);
+        self.io.calls.push((server, open.name << ATTEMPT_BITS | open.attempt & ATTEMPT_MASK, call));
+        self.client.open.push(open);
     }
 
     /// Every lower write has ended.
     fn acknowledged(&self, request: &OperationId, less: u64) -> u64 {
-        let open = self.open.iter().filter_map(|open| match &open.task {
+        let open = self.client.open.iter().filter_map(|open| match &open.task {
             ClientTask::Write { request: other, .. } if other.session == request.session => Some(other.number),
             _ => None,
         });
         open.fold(request.number, u64::min).saturating_sub(1).saturating_sub(less)
     }
 
-    fn timed_out(&mut self, open: PendingOperation, shared: &mut SharedState, io: &mut ClientContext<'_>) {
-        let gives_up = !open.is_last && chance(io.rng, shared.mix.habits.give_up) && shared.mix.give_up();
+    fn timed_out(&mut self, open: PendingOperation) {
+        let gives_up =
+            !open.is_last && chance(self.io.rng, self.shared.mix.habits.give_up) && self.shared.mix.give_up();
         if gives_up && !matches!(open.task, ClientTask::OpenSession) {
-            io.record(|| format!("{}: timed out, not repeated", open.words()));
-            return self.end_unknown(&open, shared, io);
+            self.io.record(|| format!("{}: timed out, not repeated", open.words()));
+            return self.end_unknown(&open);
         }
-        let server = any_server_but(open.server, io);
+        let server = any_server_but(open.server, self.io);
         if !matches!(open.task, ClientTask::Read(_)) {
-            self.leader = server;
+            self.client.leader = server;
         }
-        self.send(open, server, shared, io);
+        self.send(open, server);
     }
 
-    fn refused(
-        &mut self,
-        mut open: PendingOperation,
-        server: NodeId,
-        refusal: Refusal,
-        shared: &SharedState,
-        io: &mut ClientContext<'_>,
-    ) {
-        io.record(|| format!("{}: refused by server {server}: {refusal}", open.words()));
+    fn refused(&mut self, mut open: PendingOperation, server: NodeId, refusal: Refusal) {
+        self.io.record(|| format!("{}: refused by server {server}: {refusal}", open.words()));
         let hint = match refusal {
             Refusal::NotLeader { leader } | Refusal::ReadTimeout { leader } => leader,
             Refusal::TransferInProgress { target } => Some(target),
@@ -250,128 +252,94 @@ impl SimulatedClient {
         };
         let known = hint.filter(|leader| *leader != server);
         if let Some(leader) = known {
-            self.leader = leader;
+            self.client.leader = leader;
             // Two servers may name each other as the leader: pause after every third attempt.
             if matches!(refusal, Refusal::NotLeader { .. }) && !open.attempt.is_multiple_of(3) {
-                return self.send(open, leader, shared, io);
+                return self.send(open, leader);
             }
         }
-        open.due = io.now + backoff(io, open.attempt);
-        self.open.push(open);
+        open.due = self.io.now + backoff(self.io, open.attempt);
+        self.client.open.push(open);
     }
 
-    fn applied(
-        &mut self,
-        open: PendingOperation,
-        at: &Position,
-        reply: &Bytes,
-        shared: &mut SharedState,
-        io: &mut ClientContext<'_>,
-    ) {
+    fn applied(&mut self, open: PendingOperation, at: &Position, reply: &Bytes) {
         let decoded = KvReply::decode(reply);
-        io.record(|| match &decoded {
+        self.io.record(|| match &decoded {
             Ok(decoded) => format!("{}: {decoded}", open.words()),
             Err(error) => format!("{}: {error}", open.words()),
         });
         match (&open.task, decoded) {
             (ClientTask::OpenSession, Ok(KvReply::SessionOpened { session })) => {
-                self.session = Some(KvSession { name: session, number: 0 });
-                self.begin_at = io.now;
+                self.client.session = Some(KvSession { name: session, number: 0 });
+                self.client.begin_at = self.io.now;
             }
             (ClientTask::Write { request, operation }, Ok(KvReply::Done { outcome, height, .. })) => {
-                let decoded = shared.applications.check_reply(request, reply);
-                let fits = shared.history.add_write(self.invocation(&open), operation, io.now, &outcome);
+                let decoded = self.shared.applications.check_reply(request, reply);
+                let fits =
+                    self.shared.history.add_write(self.client.invocation(&open), operation, self.io.now, &outcome);
                 if let Err(what) = decoded.and(fits) {
-                    shared.fail(|| what);
+                    self.shared.fail(what);
                 } else if height > at.index.0 {
-                    shared.fail(|| {
-                        format!("{request} was applied in block {height} after its reply in block {}", at.index.0)
-                    });
+                    let what = format!("{request} was applied in block {height} after its reply in block {}", at.index);
+                    self.shared.fail(what);
                 }
-                shared.mix.learn(operation, &outcome);
-                self.end_write(&open, operation, Some(FinalOperation::Read), shared, io);
+                self.shared.mix.learn(operation, &outcome);
+                if open.is_last {
+                    self.client.last = Some(FinalOperation::Read);
+                }
+                self.end(&open);
             }
             (ClientTask::Write { request, .. }, Ok(decoded @ (KvReply::SessionExpired | KvReply::Stale))) => {
-                let expired = self.session.as_ref().is_some_and(|session| session.name == request.session);
+                let expired = self.client.session.as_ref().is_some_and(|session| session.name == request.session);
                 if expired && decoded == KvReply::SessionExpired {
-                    self.session = None;
+                    self.client.session = None;
                 }
-                self.end_unknown(&open, shared, io);
+                self.end_unknown(&open);
             }
             (_, decoded) => {
-                shared.fail(|| format!("client {}: {} got the reply {decoded:?}", self.number, open.words()));
-                self.end_unknown(&open, shared, io);
+                self.shared.fail(format!("client {}: {} got the reply {decoded:?}", self.client.number, open.words()));
+                self.end_unknown(&open);
             }
         }
     }
 
-    fn answered(
-        &mut self,
-        open: PendingOperation,
-        reply: &Bytes,
-        shared: &mut SharedState,
-        io: &mut ClientContext<'_>,
-    ) {
+    fn answered(&mut self, open: PendingOperation, reply: &Bytes) {
         let decoded = QueryReply::decode(reply);
         let (ClientTask::Read(query), Ok(decoded)) = (&open.task, &decoded) else {
-            shared.fail(|| format!("client {}: {} got the reply {decoded:?}", self.number, open.words()));
-            return self.end_unknown(&open, shared, io);
+            self.shared.fail(format!("client {}: {} got the reply {decoded:?}", self.client.number, open.words()));
+            return self.end_unknown(&open);
         };
-        io.record(|| format!("{}: {}", open.words(), words::found(decoded)));
-        if let Err(what) = shared.history.add_read(self.invocation(&open), query, io.now, decoded) {
-            shared.fail(|| what);
+        self.io.record(|| format!("{}: {}", open.words(), words::found(decoded)));
+        if let Err(what) = self.shared.history.add_read(self.client.invocation(&open), query, self.io.now, decoded) {
+            self.shared.fail(what);
         }
         if let (Query::Get { key }, QueryReply::Value { value }) = (query, decoded) {
-            shared.mix.saw(key, value.as_ref());
+            self.shared.mix.saw(key, value.as_ref());
         }
         if open.is_last {
-            self.last = None;
+            self.client.last = None;
         }
-        shared.completed += 1;
-        self.schedule_next(io);
+        self.end(&open);
     }
 
-    fn end_unknown(&mut self, open: &PendingOperation, shared: &mut SharedState, io: &mut ClientContext<'_>) {
-        match &open.task {
-            ClientTask::Write { operation, .. } => {
-                shared.history.add_unknown_write(self.invocation(open), operation);
-                self.end_write(open, operation, self.last, shared, io);
-            }
-            ClientTask::Read(_) => {
-                shared.completed += 1;
-                self.schedule_next(io);
-            }
-            ClientTask::OpenSession => self.schedule_next(io),
+    fn end_unknown(&mut self, open: &PendingOperation) {
+        if let ClientTask::Write { operation, .. } = &open.task {
+            self.shared.history.add_unknown_write(self.client.invocation(open), operation);
         }
+        self.end(open);
     }
 
-    fn end_write(
-        &mut self,
-        open: &PendingOperation,
-        operation: &Operation,
-        next: Option<FinalOperation>,
-        shared: &mut SharedState,
-        io: &mut ClientContext<'_>,
-    ) {
-        shared.mix.ended(operation);
-        shared.completed += 1;
-        if open.is_last {
-            self.last = next;
+    fn end(&mut self, open: &PendingOperation) {
+        if let ClientTask::Write { operation, .. } = &open.task {
+            self.shared.mix.ended(operation);
         }
-        self.schedule_next(io);
+        self.shared.completed += u64::from(!matches!(open.task, ClientTask::OpenSession));
+        self.schedule_next();
     }
 
-    fn schedule_next(&mut self, io: &mut ClientContext<'_>) {
-        let think = if self.last.is_some() { Time::millis(1) } else { exponential(io.rng, Time::millis(1), io.think) };
-        self.begin_at = io.now + think;
-    }
-
-    fn invocation(&self, open: &PendingOperation) -> Invocation {
-        Invocation { client: self.number, at: open.begun }
-    }
-
-    fn own_key(&self) -> Bytes {
-        format!("last of client {}", self.number).into()
+    fn schedule_next(&mut self) {
+        let (Self { client, io, .. }, least) = (self, Time::millis(1));
+        client.begin_at = io.now + if client.last.is_some() { least } else { exponential(io.rng, least, io.think) };
     }
 }
 

@@ -99,7 +99,8 @@ impl OperationMix {
     pub(super) fn value(&mut self, rng: &mut Rng) -> Value {
         self.values += 1;
         let padding = if self.padding > 0 { rng.random_range(0..=self.padding) } else { 0 };
-        padded(&format!("v{}", self.values), padding)
+        let name = format!("v{}", self.values);
+        Value(Bytes::from(if padding == 0 { name } else { format!("{name}+{padding}{:.<padding$}", "") }))
     }
 
     pub(super) fn give_up(&mut self) -> bool {
@@ -109,11 +110,11 @@ impl OperationMix {
     }
 
     pub(super) fn begun(&mut self, operation: &Operation) {
-        self.each_key(operation, &mut |open| *open = open.saturating_add(1));
+        self.count_open(operation, 1);
     }
 
     pub(super) fn ended(&mut self, operation: &Operation) {
-        self.each_key(operation, &mut |open| *open = open.saturating_sub(1));
+        self.count_open(operation, -1);
     }
 
     pub(super) fn saw(&mut self, canonical: &Bytes, value: Option<&Value>) {
@@ -146,11 +147,10 @@ impl OperationMix {
         }
     }
 
-    fn each_key(&mut self, operation: &Operation, change: &mut impl FnMut(&mut u32)) {
+    fn count_open(&mut self, operation: &Operation, change: i32) {
         for key in operation.keys() {
-            let at = self.keys.binary_search(&key.canonical).ok();
-            if let Some(open) = at.and_then(|at| self.open.get_mut(at)) {
-                change(open);
+            if let Some(open) = self.keys.binary_search(&key.canonical).ok().and_then(|at| self.open.get_mut(at)) {
+                *open = open.saturating_add_signed(change);
             }
         }
     }
@@ -204,14 +204,6 @@ impl OperationMix {
     fn scan(&self, rng: &mut Rng) -> Query {
         let after = if chance(rng, 300) { self.keys.get(rng.random_range(0..self.keys.len())).cloned() } else { None };
         Query::Scan { prefix: Some(Bytes::from_static(b"k")), after, limit: rng.random_range(1..=10) }
-    }
-}
-
-fn padded(name: &str, padding: usize) -> Value {
-    if padding == 0 {
-        Value(name.to_owned().into())
-    } else {
-        Value(format!("{name}+{padding}{:.<padding$}", "").into())
     }
 }
 

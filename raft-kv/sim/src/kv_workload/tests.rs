@@ -216,9 +216,7 @@ impl TestCluster {
 fn run(seed: u64, bug: Option<ServerBug>, reports: bool, words: bool) -> (Result<(), String>, KvWorkload, TestCluster) {
     let clients = 1 + u32::try_from(seed % 6).unwrap();
     let mut workload = KvWorkload::new(seed, clients);
-    let mut world = TestCluster::new(seed, bug);
-    world.reports = reports;
-    world.words = words.then(Vec::new);
+    let mut world = TestCluster { reports, words: words.then(Vec::new), ..TestCluster::new(seed, bug) };
     let result = whole(&mut workload, &mut world, clients);
     (result, workload, world)
 }
@@ -279,28 +277,11 @@ fn c1_a_server_that_applies_every_copy_is_found() {
 }
 
 #[test]
-fn a_server_that_loses_an_acknowledged_write_is_found() {
-    assert!(count_found(ServerBug::LosesWrites, false) >= 15);
-}
-
-#[test]
-fn a_stale_read_is_found() {
-    assert!(count_found(ServerBug::ReadsOldState, false) >= 15);
-}
-
-#[test]
-fn a_compare_and_swap_that_ignores_the_expected_value_is_found() {
-    assert!(count_found(ServerBug::SwapsAlways, false) >= 15);
-}
-
-#[test]
-fn a_server_that_sends_the_reply_to_another_write_is_found() {
-    assert!(count_found(ServerBug::RepliesToAnother, false) >= 15);
+fn wrong_replies_and_wrong_states_are_found() {
+    for bug in [ServerBug::LosesWrites, ServerBug::ReadsOldState, ServerBug::SwapsAlways, ServerBug::RepliesToAnother] {
+        assert!(count_found(bug, false) >= 15, "{bug:?}");
+    }
     assert!(count_found(ServerBug::RepliesToAnother, true) >= 15);
-}
-
-#[test]
-fn a_failed_transaction_that_changes_a_key_is_found() {
     assert!(count_found(ServerBug::HalfTransacts, false) >= 5);
 }
 

@@ -31,12 +31,6 @@ fn open(disk: &SimDisk) -> Result<Log, OpenError> {
     BlockLog::open(disk.clone(), cluster(), members(), SHORT)
 }
 
-fn create(options: LogOptions) -> (SimDisk, Log) {
-    let disk = SimDisk::new(String::from("disk 1"));
-    let log = BlockLog::create(disk.clone(), cluster(), members(), Incarnation(7), options).unwrap();
-    (disk, log)
-}
-
 fn sync(disk: &SimDisk) {
     let _ = disk.begin_sync();
     disk.end_sync();
@@ -66,7 +60,7 @@ impl StorageHarness for Suite {
 
     fn create(&mut self, genesis: Configuration) -> Log {
         assert_eq!(genesis, members());
-        create(SHORT).1
+        LogRun::new(SHORT).log
     }
 
     fn advance(&mut self, log: &mut Log) {
@@ -147,7 +141,8 @@ struct LogRun {
 
 impl LogRun {
     fn new(options: LogOptions) -> Self {
-        let (disk, log) = create(options);
+        let disk = SimDisk::new(String::from("disk 1"));
+        let log = BlockLog::create(disk.clone(), cluster(), members(), Incarnation(7), options).unwrap();
         Self { disk, held: vec![Held::read(&log)], log }
     }
 
@@ -229,13 +224,19 @@ impl LogRun {
         }
     }
 
-    fn random_step(&mut self, rng: &mut Rng) {
-        match rng.random_range(0..10) {
-            0..5 => self.random_write(rng),
-            5..7 => drop(self.disk.begin_sync()),
-            7..9 => self.disk.end_sync(),
-            _ => drop(self.log.persisted().unwrap()),
+    fn random_steps(mut self, count: u32, crash_permille: u32, rng: &mut Rng) -> Self {
+        for _ in 0..count {
+            match rng.random_range(0..10) {
+                0..5 => self.random_write(rng),
+                5..7 => drop(self.disk.begin_sync()),
+                7..9 => self.disk.end_sync(),
+                _ => drop(self.log.persisted().unwrap()),
+            }
+            if chance(rng, crash_permille) {
+                self = self.crash(rng);
+            }
         }
+        self
     }
 
     /// The reopened log must have its content after some write, and nothing that was reported may be lost.
@@ -255,13 +256,9 @@ impl LogRun {
 }
 
 fn is_found_in_snapshot(opened: Result<Log, OpenError>) -> bool {
-    opened.map_or_else(
-        |error| damaged(Err(error)),
-        |log| {
-            let index = log.snapshot_meta().unwrap().last_included_index;
-            matches!(log.snapshot_chunk(index, 0, usize::MAX), Err(StorageError::Damaged { .. }))
-        },
-    )
+    let Ok(log) = &opened else { return damaged(opened) };
+    let index = log.snapshot_meta().unwrap().last_included_index;
+    matches!(log.snapshot_chunk(index, 0, usize::MAX), Err(StorageError::Damaged { .. }))
 }
 
 fn holding(bytes: Vec<u8>) -> SimDisk {
@@ -274,14 +271,8 @@ const FIRST: &str = "segment-0000000000000001";
 fn d2_random_damage_is_always_found() {
     let (mut rotten, mut crashed_first, mut of_snapshots) = (0, 0, 0);
     for seed in 0..3_000 {
-        let (mut rng, mut run) = (rng(seed, "rot"), LogRun::new(if seed % 2 == 0 { SHORT } else { LONG }));
-        for _ in 0..rng.random_range(5..60) {
-            run.random_step(&mut rng);
-            if chance(&mut rng, 30) {
-                run = run.crash(&mut rng);
-            }
-        }
-        let (disk, ..) = run.end();
+        let (mut rng, run) = (rng(seed, "rot"), LogRun::new(if seed % 2 == 0 { SHORT } else { LONG }));
+        let (disk, ..) = run.random_steps(rng.random_range(5..60), 30, &mut rng).end();
         let crashes_first = chance(&mut rng, 500);
         if crashes_first {
             disk.crash(&mut rng);
@@ -325,18 +316,15 @@ fn damage_in_the_last_frame_looks_like_a_torn_write() {
 #[test]
 fn d1_a_torn_tail_is_cut_and_nothing_acknowledged_is_lost() {
     let mut found = BTreeSet::new();
-    let unsynced = {
-        let mut run = LogRun::with(&[10, 600, 30]);
-        run.append(&[700, 20]).unwrap();
-        run.vote(1).unwrap();
-        run.disk.unsynced()
-    };
-    for (kept, pattern) in (0..=unsynced).flat_map(|kept| [(kept, 3), (kept, 1), (kept, 2), (kept, 0)]) {
+    let interrupted = || {
         let mut run = LogRun::with(&[10, 600, 30]);
         run.append(&[700, 20]).unwrap();
         let _ = run.disk.begin_sync();
         run.vote(1).unwrap();
-        let (disk, held, reported) = run.end();
+        run
+    };
+    for (kept, pattern) in itertools::iproduct!(0..=interrupted().disk.unsynced(), 0..4) {
+        let (disk, held, reported) = interrupted().end();
         assert_eq!(reported, 3);
         disk.crash_with(kept, |_, sector| pattern & (1 << (sector % 2)) != 0);
         let mut log = open(&disk).unwrap();
@@ -386,18 +374,13 @@ fn d3_a_failed_sync_is_final_until_the_log_is_opened_again() {
         assert!(poisoned(run.log.persisted()) && poisoned(run.append(&[1])) && poisoned(run.vote(1)));
         sync(&run.disk);
         assert!(poisoned(run.log.persisted()));
-        let held = run.held.clone();
-        run.disk.crash(&mut rng);
-        let log = open(&run.disk).unwrap();
-        let found = Held::read(&log);
-        assert!(held[2..].contains(&found), "seed {seed}");
-        drop(log);
-        run.disk.crash(&mut rng);
-        assert_eq!(
-            Held::read(&open(&run.disk).unwrap()),
-            found,
-            "seed {seed}: content of the opened log was not durable"
-        );
+        let mut restart = || {
+            run.disk.crash(&mut rng);
+            Held::read(&open(&run.disk).unwrap())
+        };
+        let found = restart();
+        assert!(run.held[2..].contains(&found), "seed {seed}");
+        assert_eq!(restart(), found, "seed {seed}: content of the opened log was not durable");
     }
 }
 
@@ -464,13 +447,7 @@ fn d9_a_read_error_is_not_an_empty_result() {
 #[test]
 fn equal_seeds_give_equal_logs() {
     let lead = |seed| {
-        let (mut rng, mut run) = (rng(seed, "life"), LogRun::new(SHORT));
-        for _ in 0..200 {
-            run.random_step(&mut rng);
-            if chance(&mut rng, 50) {
-                run = run.crash(&mut rng);
-            }
-        }
+        let run = LogRun::new(SHORT).random_steps(200, 50, &mut rng(seed, "life"));
         (run.disk.contents(), run.disk.writes(), run.held)
     };
     assert_eq!(lead(1), lead(1));

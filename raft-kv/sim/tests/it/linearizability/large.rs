@@ -1,6 +1,6 @@
 //! Histories with thousands of operations.
 
-use raft_sim::linearizability::{CheckError, check_within};
+use raft_sim::linearizability::{CheckError, NotLinearizable, check_within};
 use raft_sim::model::{KvInput, KvModel, KvOperation, KvOutput};
 use raft_sim::{Time, rng};
 use rand::RngExt;
@@ -21,9 +21,12 @@ fn reads(history: &[KvOperation]) -> Vec<(usize, Time)> {
     (0..history.len()).filter(|at| is_read(&history[*at])).map(|at| (at, history[at].invoked)).collect()
 }
 
-fn set_output(history: &mut [KvOperation], read: usize, value: &bytes::Bytes) -> Option<KvOutput> {
-    let (_, output) = history[read].returned.as_mut()?;
-    Some(std::mem::replace(output, KvOutput::Value(Some(value.clone()))))
+/// Changes the result of a read. The checker must report that read.
+fn falsify(history: &mut [KvOperation], read: usize, value: bytes::Bytes) -> Box<NotLinearizable> {
+    history[read].returned.as_mut().unwrap().1 = KvOutput::Value(Some(value));
+    let why = verdict(history).expect_err("the history is accepted");
+    assert_eq!(why.stuck, read);
+    why
 }
 
 #[test]
@@ -43,9 +46,7 @@ fn a_read_of_a_value_that_was_never_written_is_found() {
         let mut history = truth(&mut rng, SHAPE);
         let reads = reads(&history);
         let (read, _) = reads[rng.random_range(0..reads.len())];
-        set_output(&mut history, read, &bytes("nobody"));
-        let why = verdict(&history).expect_err("the history is accepted");
-        assert_eq!(why.stuck, read);
+        let why = falsify(&mut history, read, bytes("nobody"));
         let ended_before = |one: &&KvOperation| {
             let ends = |one: &KvOperation| one.returned.as_ref().map(|(at, _)| *at);
             ends(one).is_some_and(|end| Some(end) < ends(&history[read]))
@@ -67,9 +68,7 @@ fn a_read_of_a_value_that_was_overwritten_long_ago_is_found() {
             matches!(one.input, KvInput::Put(_)) && one.returned.as_ref().is_some_and(|(end, _)| end.times(2) < began)
         });
         let Some(value) = old.and_then(|one| written(&one.input)) else { continue };
-        set_output(&mut history, read, &value);
-        let why = verdict(&history).expect_err("the history is accepted");
-        assert_eq!(why.stuck, read);
+        falsify(&mut history, read, value);
         changed += 1;
     }
     assert!(changed > 4, "{changed}");
@@ -85,9 +84,7 @@ fn a_false_success_of_a_swap_is_found() {
         let Some(at) = history.iter().rposition(failed) else { continue };
         let KvInput::CompareAndSwap { expected, .. } = &mut history[at].input else { continue };
         *expected = bytes("nobody");
-        if let Some((_, output)) = &mut history[at].returned {
-            *output = KvOutput::Swapped;
-        }
+        history[at].returned.as_mut().unwrap().1 = KvOutput::Swapped;
         assert!(!is_linearizable(&history));
         changed += 1;
     }

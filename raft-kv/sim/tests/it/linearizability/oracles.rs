@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use itertools::Itertools;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use raft_sim::model::{KvInput, KvOperation, KvOutput};
@@ -43,25 +44,11 @@ fn small() -> impl Strategy<Value = Vec<KvOperation>> {
 
 /// For some choice of pending operations that took effect, some order respects time and gives all outputs.
 fn by_definition(history: &[KvOperation]) -> bool {
-    let completed = history.iter().filter(|operation| operation.returned.is_some());
-    let pending: Vec<_> = history.iter().filter(|operation| operation.returned.is_none()).collect();
-    (0..1_usize << pending.len()).any(|happened| {
-        let chosen = pending.iter().enumerate().filter(|(at, _)| happened >> at & 1 == 1).map(|(_, one)| *one);
-        let mut order: Vec<_> = completed.clone().chain(chosen).collect();
-        let all = order.len();
-        any_permutation(&mut order, all, &|order| respects_time(order) && gives_every_output(order))
-    })
-}
-
-/// Tries all permutations with Heap's algorithm.
-fn any_permutation<T>(items: &mut [T], length: usize, holds: &impl Fn(&[T]) -> bool) -> bool {
-    if length <= 1 {
-        return holds(items);
-    }
-    (0..length).any(|at| {
-        let found = any_permutation(items, length - 1, holds);
-        items.swap(if length.is_multiple_of(2) { at } else { 0 }, length - 1);
-        found
+    let (completed, pending): (Vec<_>, Vec<_>) = history.iter().partition(|operation| operation.returned.is_some());
+    pending.into_iter().powerset().any(|mut chosen| {
+        chosen.extend(&completed);
+        let mut orders = chosen.iter().copied().permutations(chosen.len());
+        orders.any(|order| respects_time(&order) && gives_every_output(&order))
     })
 }
 
