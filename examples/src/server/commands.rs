@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::io::BufRead as _;
 
-use raft_core::{Entry, LogIndex, NodeId};
+use raft_core::{Entry, LogIndex, NodeId, Payload};
 use raft_kv::KvMachine;
 use raft_net_tcp::protocol::{MemberStatus, ServerStatus};
 use raft_net_tcp::{Control, EngineHandle, EngineLog, Link, ServerHandle, ServerStopped};
@@ -50,7 +50,7 @@ fn run_line(args: &ServerArgs, engine: &EngineHandle<KvMachine>, line: &str) -> 
     Ok(match line.split_whitespace().collect::<Vec<_>>()[..] {
         [] => String::new(),
         // SIGKILL, so that the server cannot flush anything or transfer leadership.
-        ["failProcess"] => server.map(|_| kill_process(getpid(), Signal::KILL)).map(|_| String::new())?,
+        ["failProcess"] => kill_process(getpid(), Signal::KILL).map(|()| String::new())?,
         [command @ ("failLink" | "fixLink"), port] => {
             let port = port.parse().map_err(|_| format!("{port} is not a port"))?;
             change_link(args, &server?, port, command == "failLink")?
@@ -66,7 +66,7 @@ fn run_line(args: &ServerArgs, engine: &EngineHandle<KvMachine>, line: &str) -> 
         ["print", "serverList" | "sl"] => lines_or(status(&server?)?.members.iter().map(member_address), ""),
         ["print", ..] => PRINT_USAGE.into(),
         ["status"] => status_text(&status(&server?)?),
-        ["help"] => server.map(|_| HELP.into())?,
+        ["help"] => HELP.into(),
         [other, ..] => format!("unknown command: {other}; type help for a list of commands"),
     })
 }
@@ -141,6 +141,10 @@ fn blocks(control: &Control<'_, EngineLog, KvMachine>, first: LogIndex, count: u
     if first > status.last_index {
         return (String::new(), None);
     }
+    if first < status.first_index {
+        let last = status.first_index.prev();
+        return (format!("blocks {first} to {last} are in the snapshot"), Some(last));
+    }
     let last = status.last_index.min(LogIndex(first.0.saturating_add(count.saturating_sub(1))));
     let entries = match node.entries(first, last) {
         Ok(entries) => entries,
@@ -159,7 +163,7 @@ fn request_queue(control: &mut Control<'_, EngineLog, KvMachine>) -> String {
     let mut next = status.last_applied.next();
     while let Ok(entries) = replica.node().entries(next, status.last_index) {
         let Some(last) = entries.last() else { break };
-        for entry in entries.iter() {
+        for entry in entries.iter().filter(|entry| matches!(entry.payload, Payload::Command(_))) {
             let commands = raft_core::Commands::of(entry.payload.bytes());
             lines.extend(commands.map(|command| format!("{} (block {})", request(command), entry.index)));
         }

@@ -145,6 +145,8 @@ fn an_export_contains_the_snapshot_in_place_of_deleted_blocks() {
     cluster.script(1, &["--timeout=30s"], &script).code(0);
     let dir = cluster.server_dir(1);
     wait_until("the first segment to be deleted", || !dir.join("segment-0000000000000001").exists());
+    cluster.server(1).send("print blockchain");
+    wait_until("the chain", || cluster.server(1).output().iter().any(|line| line.ends_with("are in the snapshot")));
     cluster.kill(1);
     let ran = chain(&["export", text(&dir)]).code(0);
     let pairs: Vec<Value> = ran.lines().into_iter().filter(|line| line.get("snapshot").is_some()).collect();
