@@ -23,8 +23,8 @@ impl OpenBatch {
     }
 }
 
-/// Limits the delay if commands arrive without a pause.
-const OPEN_MAX: Duration = Duration::from_micros(500);
+/// Limits the delay if commands arrive without a pause. With thousands of clients, a lower limit causes small batches.
+const OPEN_MAX: Duration = Duration::from_millis(3);
 
 #[cfg(test)]
 mod tests {
