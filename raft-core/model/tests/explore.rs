@@ -1,7 +1,7 @@
 //! Short explorations for every test run, and long ones on demand:
 //! `cargo test --release -p raft-model -- --ignored --nocapture --test-threads 1`
 //!
-//! For a membership change, on two busy cores:
+//! These figures for a membership change, on two busy cores, show the order of magnitude. Each test prints its current ones.
 //!
 //! | exploration | states | steps | depth | time |
 //! |---|---|---|---|---|
