@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use bincode::config::{Config, Configuration, Fixint, Limit, LittleEndian, Varint};
-use bincode::enc::write::{SizeWriter, Writer};
+use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
 use bytes::{Bytes, TryGetError};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -30,10 +30,10 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 
 /// Measures the value first, because a buffer without spare capacity becomes [`Bytes`] without a copy.
 fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    let mut counter = SizeWriter::default();
+    let mut counter = ByteCounter(0);
     // `encode_into` reports a type without an encoding.
     _ = bincode::serde::encode_into_writer(value, &mut counter, configuration::<ENCODED_BYTES_MAX>());
-    let mut buffer = Vec::with_capacity(counter.bytes_written);
+    let mut buffer = Vec::with_capacity(counter.0);
     encode_into(value, &mut buffer);
     buffer
 }
@@ -181,6 +181,17 @@ impl Writer for Appender<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+/// Needs fewer instructions than bincode's `SizeWriter`.
+struct ByteCounter(usize);
+
+impl Writer for &mut ByteCounter {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        self.0 = self.0.saturating_add(bytes.len());
         Ok(())
     }
 }
