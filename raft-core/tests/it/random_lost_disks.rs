@@ -114,7 +114,8 @@ impl RandomRun {
     /// Replaces the disk of a server, unless the protocol cannot tolerate that now.
     fn wipe(&mut self, id: u32) {
         self.forget_repaired();
-        if !self.lost.contains(&id) && (self.lost.len() == LOST_MAX || !self.is_recorded_everywhere(id)) {
+        let may_lose = self.lost.len() < LOST_MAX && self.is_recorded_everywhere(id) && self.is_dispensable(id);
+        if !self.lost.contains(&id) && !may_lose {
             return;
         }
         if !self.lost.contains(&id) {
@@ -160,9 +161,14 @@ impl RandomRun {
         })
     }
 
+    /// Whether no quorum needs this server. While a server is added again, two lost disks are half of the old voters.
+    fn is_dispensable(&self, id: u32) -> bool {
+        self.configurations().iter().all(|configuration| self.has_quorum(configuration, Some(id)))
+    }
+
     /// Replaces the disk of a server, unless a quorum needs it. The server waits to be added, like `server --join`.
     fn wipe_to_join(&mut self, id: u32) {
-        if self.configurations().iter().all(|configuration| self.has_quorum(configuration, Some(id))) {
+        if self.is_dispensable(id) {
             self.wipes += 1;
             self.script.cluster.wipe_to_join(id, 100 + self.wipes);
         }
