@@ -173,6 +173,10 @@ fn print_gap(
         print_note(&format!("the snapshot of block {index} cannot be read: {error}"));
         return Ok(false);
     }
+    if meta.state != Some(machine.digest()) {
+        print_note(&format!("the snapshot of block {index} does not have the state that its digest describes"));
+        return Ok(false);
+    }
     print_note(&format!("printing the keys and values after block {index} instead"));
     for pair in machine.pairs() {
         print(match output {

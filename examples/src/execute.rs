@@ -1,8 +1,6 @@
 //! Executes a command of `client` and formats its result as text and as JSON.
 
-use std::fs::OpenOptions;
-use std::io::ErrorKind;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 
 use raft_core::{Digest, NodeId, Refusal, RoleName};
 use raft_kv::literal::Literal;
@@ -226,23 +224,14 @@ async fn status(client: &mut KvClient) -> CommandOutput {
     output
 }
 
-/// Only the owner can read the file. If the backup fails, the incomplete file is deleted.
 async fn backup(client: &KvClient, path: &str) -> CommandResult {
-    let failed = |error: String| Ok(CommandOutput::error("backup", &error, Exit::Failed));
-    let result = match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
-        Ok(file) => client.operator().backup(&file).await.inspect_err(|_| drop(std::fs::remove_file(path))),
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            return failed(format!("{path} already exists: choose another name"));
-        }
-        Err(error) => Err(error.into()),
-    };
-    match result {
+    match client.operator().backup(Path::new(path)).await {
         Ok(last) => {
             let text = format!("saved all data up to block {last} in {path}");
             Ok(CommandOutput::ok("backup", text, json!({"height": last.0})))
         }
         Err(BackupError::Client(error)) => Err(error.into()),
-        Err(error) => failed(format!("{path}: {error}")),
+        Err(error) => Ok(CommandOutput::error("backup", &format!("{path}: {error}"), Exit::Failed)),
     }
 }
 

@@ -1,7 +1,6 @@
 //! `server <id>`: runs one server of a cluster. Commands on its standard input show its state and make it fail.
 
 use std::fmt;
-use std::fs::File;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -165,9 +164,8 @@ fn run(args: &ServerArgs) -> Result<(), String> {
         return Ok(());
     }
     if let Some(path) = &args.restore {
-        let failed = |error: &dyn fmt::Display| format!("--restore {}: {error}", path.display());
-        let mut file = File::open(path).map_err(|error| failed(&error))?;
-        let last = options.restore(&mut file).map_err(|error| failed(&error))?;
+        let restored = options.restore(path, KvMachine::default());
+        let last = restored.map_err(|error| format!("--restore {}: {error}", path.display()))?;
         print_line(&format!(
             "server {} has all data up to block {last}. Start it again without --restore. {ADD_OTHERS}",
             args.id

@@ -71,6 +71,7 @@ pub mod inspect;
 mod reclaim;
 mod recovery;
 pub mod repair;
+mod restore;
 mod scrub;
 mod segment_reader;
 mod segments;
@@ -185,6 +186,7 @@ impl<D: Disk> BlockLog<D> {
         options: LogOptions,
     ) -> Result<Self, OpenError> {
         let genesis = Genesis { cluster, configuration };
+        restore::check_not_restoring(&disk)?;
         let found = recovery::recover(&disk, &genesis)?.ok_or_else(|| OpenError::Missing { place: disk.place() })?;
         found.repair_tail(&mut disk)?;
         let mut log = Self::with_parts(disk, options, (genesis, found.incarnation), found.contents, found.segments)?;
@@ -205,6 +207,7 @@ impl<D: Disk> BlockLog<D> {
         options: LogOptions,
     ) -> Result<Self, OpenError> {
         let genesis = Genesis { cluster, configuration };
+        restore::check_not_restoring(&disk)?;
         if recovery::is_torn_creation(&disk, &genesis)? {
             raft_core::mark!(TornFoundingCut);
             disk.settle(&[FileOperation::Remove { file: &segment_name(1) }])?;

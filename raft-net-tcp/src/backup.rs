@@ -1,36 +1,30 @@
 //! Backups of a running cluster: the newest snapshot of one server, and its entries after that.
 //!
-//! A backup is a file of frames, like a connection, so damage is detected. Each contains a [`BackupRecord`]:
-//!
-//! ```text
-//!   Begin, Snapshot (a chunk) ..., Entries ..., End
-//! ```
+//! A backup is verified after it is written, and again before a restore creates any file (fault D16). `backup/file.rs` has the
+//! format and the checks.
 
-use std::fs::File;
-use std::io::{self, BufWriter, Read as _, Seek as _, Write as _};
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufWriter, Seek as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
-use raft_core::{Entry, LogIndex, NodeId, Payload, SnapshotChunk, Storage as _, StorageError, Write, WriteId, WriteOp};
-use raft_kv::{BlockLog, CodecError, FileDisk, Genesis};
-use serde::{Deserialize, Serialize};
+use raft_core::{
+    Digest, LogIndex, NodeId, Payload, RestoreError, SnapshotMeta, StateMachine, Storage as _, StorageError, Write,
+    WriteId, WriteOp,
+};
+use raft_kv::BlockLog;
 
 use crate::client::{Client, ClientError, ClientResponse};
-use crate::codec;
 use crate::config::draw_incarnation;
 use crate::engine::{EngineError, RaftOptions, check_stopped};
-use crate::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
 use crate::protocol::{FetchedBlocks, RequestBody, ResponseBody};
 use crate::repair::RecoveryContext;
 
-#[derive(Debug, Serialize, Deserialize)]
-enum BackupRecord {
-    Begin { format: u32 },
-    Snapshot(Box<SnapshotChunk>),
-    Entries(Vec<Entry>),
-    End { last: LogIndex },
-}
+mod file;
+
+use file::{BackupRecord, BackupWriter, EndMark, damaged, read};
 
 /// Why a backup cannot be created or restored.
 #[derive(Debug, thiserror::Error)]
@@ -63,12 +57,18 @@ pub enum BackupError {
         /// The server.
         server: NodeId,
     },
-    /// The directory of the restored server is in use.
-    #[error("{} already exists: move it away, or choose another directory", dir.display())]
-    Exists {
-        /// The directory.
-        dir: PathBuf,
+    /// The storage of the server computes no hashes, so its blocks cannot be verified.
+    #[error("server {server} keeps no hash chain: back up its storage by other means")]
+    NoChain {
+        /// The server.
+        server: NodeId,
     },
+    /// A backup never replaces a file.
+    #[error("the file already exists: choose another name")]
+    Exists,
+    /// The state machine cannot restore the snapshot in the backup.
+    #[error("{0}. Restore the backup with the application and the release that wrote it")]
+    OtherMachine(#[from] RestoreError),
     /// Each restored server is a cluster of its own, so only the initial member with the lowest id may be restored.
     #[error("restore the backup on server {first} only. The other servers then join it with empty directories")]
     NotFirst {
@@ -80,10 +80,33 @@ pub enum BackupError {
     Engine(#[from] EngineError),
 }
 
+/// A backup under a temporary name. Dropping this deletes the file, unless it has been renamed.
+struct IncompleteFile(PathBuf);
+
 impl Client {
-    /// Saves the state of the cluster in an empty file, and returns the last block of the backup. It contains all writes that
+    /// Saves the state of the cluster in a new file, and returns the last block of the backup. It contains all writes that
     /// were acknowledged before. Needs the rights of an [`operator`](Self::operator), and blocks the thread while it writes.
-    pub async fn backup(&self, file: &File) -> Result<LogIndex, BackupError> {
+    ///
+    /// Only the owner can read the file. It gets its name after it has been read back and verified.
+    pub async fn backup(&self, path: &Path) -> Result<LogIndex, BackupError> {
+        if path.try_exists()? {
+            return Err(BackupError::Exists);
+        }
+        let incomplete = IncompleteFile(path.with_added_extension(format!("incomplete-{:x}", rand::random::<u32>())));
+        let mut file = create_private(&incomplete.0)?;
+        self.copy_with_retries(&file).await?;
+        file.sync_all()?;
+        file.rewind()?;
+        let end = read(&file, |_| Ok(()))?;
+        // Reserves the name, because a rename would replace a file that was created meanwhile.
+        create_private(path)?;
+        std::fs::rename(&incomplete.0, path)?;
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
+        Ok(end.last)
+    }
+
+    async fn copy_with_retries(&self, file: &File) -> Result<(), BackupError> {
         let mut client = self.operator();
         client.options.attempt_max = client.options.deadline;
         let mut attempts = 1;
@@ -103,46 +126,52 @@ impl Client {
         }
     }
 
-    async fn copy_state(&mut self, file: &File) -> Result<LogIndex, BackupError> {
+    async fn copy_state(&mut self, file: &File) -> Result<(), BackupError> {
         // The answer does not matter. The server that gives it has applied all acknowledged writes.
-        let ClientResponse { server, index, .. } = self.query(&[]).await?;
-        let mut out = BufWriter::new(file);
-        write(&mut out, &BackupRecord::Begin { format: FORMAT })?;
-        let mut last = self.copy_snapshot(server, &mut out).await?;
+        let ClientResponse { server, index, hash, .. } = self.query(&[]).await?;
+        let mut out = BackupWriter::begin(BufWriter::new(file))?;
+        let chained = |hash: Option<Digest>| hash.ok_or(BackupError::NoChain { server });
+        let mut last = match self.copy_snapshot(server, &mut out).await? {
+            Some(meta) if meta.last_included_index > index => {
+                return out.finish(meta.last_included_index, chained(meta.digest)?);
+            }
+            meta => meta.map_or(LogIndex(0), |meta| meta.last_included_index),
+        };
+        let hash = chained(hash)?;
         while last < index {
-            let entries = match self.blocks(server, last.next(), index).await? {
-                FetchedBlocks::Held { entries, .. } => entries,
+            let (entries, previous) = match self.blocks(server, last.next(), index).await? {
+                FetchedBlocks::Held { entries, previous: Some(previous), .. } => (entries, previous),
                 FetchedBlocks::Compacted { .. } => return Err(BackupError::Interrupted),
-                FetchedBlocks::Behind { .. } | FetchedBlocks::Unable => return Err(BackupError::Unreadable { server }),
+                _ => return Err(BackupError::Unreadable { server }),
             };
-            last = entries.last().map_or(index, |entry| entry.index);
-            write(&mut out, &BackupRecord::Entries(entries))?;
+            last = entries.last().ok_or(BackupError::Unreadable { server })?.index;
+            out.write(&BackupRecord::Entries { previous, entries })?;
         }
-        write(&mut out, &BackupRecord::End { last })?;
-        out.flush()?;
-        file.sync_all()?;
-        Ok(last)
+        out.finish(index, hash)
     }
 
-    /// Returns the last block of the snapshot, or 0 if there is none.
-    async fn copy_snapshot(&mut self, server: NodeId, out: &mut BufWriter<&File>) -> Result<LogIndex, BackupError> {
-        let (mut offset, mut index) = (0, None);
+    /// Returns `None` if the server has no snapshot.
+    async fn copy_snapshot(
+        &mut self,
+        server: NodeId,
+        out: &mut BackupWriter<BufWriter<&File>>,
+    ) -> Result<Option<SnapshotMeta>, BackupError> {
+        let (mut offset, mut meta) = (0, None);
         loop {
             let response = self.ask_server(server, RequestBody::SnapshotChunk { offset }, self.deadline()).await?;
             let chunk = match response {
                 ResponseBody::SnapshotChunk(Some(chunk)) => chunk,
-                ResponseBody::SnapshotChunk(None) => return Ok(LogIndex(0)),
+                ResponseBody::SnapshotChunk(None) if meta.is_none() => return Ok(None),
                 _ => return Err(BackupError::Unreadable { server }),
             };
-            let last = chunk.meta.last_included_index;
-            if *index.get_or_insert(last) != last {
+            if *meta.get_or_insert_with(|| chunk.meta.clone()) != chunk.meta {
                 return Err(BackupError::Interrupted);
             }
             offset = offset.saturating_add(chunk.data.len() as u64);
             let done = chunk.done;
-            write(out, &BackupRecord::Snapshot(chunk))?;
+            out.write(&BackupRecord::Snapshot(chunk))?;
             if done {
-                return Ok(last);
+                return Ok(meta);
             }
         }
     }
@@ -150,46 +179,52 @@ impl Client {
 
 impl RaftOptions {
     /// Creates the files of this server from a backup. The server is then the only member of a new cluster. Returns the last
-    /// block of the backup.
+    /// block of the backup. `machine` is a state machine in its initial state, for a trial restore of the snapshot.
     ///
     /// # Errors
-    /// The directory exists, the backup is incomplete, or another initial member runs or has a lower id. Nothing was
-    /// changed.
-    pub fn restore(&self, file: &mut File) -> Result<LogIndex, BackupError> {
+    /// The directory is not empty, the backup is incomplete or of another state machine, or another initial member runs or
+    /// has a lower id. Nothing was changed then. If a write fails, no server starts in the directory until a restore succeeds.
+    pub fn restore(&self, backup: &Path, machine: impl StateMachine) -> Result<LogIndex, BackupError> {
         let first = self.initial_members.members().into_iter().min();
         if let Some(first) = first.filter(|first| *first != self.server.raft.id) {
             return Err(BackupError::NotFirst { first });
         }
-        // Read everything once, before any file is created.
-        read(file, |_| Ok(()))?;
+        let mut file = File::open(backup)?;
+        let end = verify(&file, machine)?;
         file.rewind()?;
-        let mut context = self.recovery_context();
+        let context = self.recovery_context();
         check_stopped(&context.peers)?;
-        let dir = context.dir.clone();
-        if dir.exists() {
-            return Err(BackupError::Exists { dir });
-        }
-        // An interrupted restore leaves no directory that a server could use.
-        context.dir.add_extension("restoring");
-        if context.dir.exists() {
-            std::fs::remove_dir_all(&context.dir)?;
-        }
-        let last = restore_into(&context, file)?;
-        std::fs::rename(&context.dir, &dir)?;
-        let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
-        Ok(last)
+        restore_into(&context, &file, end)?;
+        Ok(end.last)
     }
 }
 
-fn restore_into(context: &RecoveryContext, file: &mut File) -> Result<LogIndex, BackupError> {
+/// Checks the file, and restores its snapshot as a server does when it starts.
+fn verify(file: &File, mut machine: impl StateMachine) -> Result<EndMark, BackupError> {
+    let (mut meta, mut state) = (None, Vec::new());
+    let end = read(file, |record| {
+        if let BackupRecord::Snapshot(chunk) = record {
+            state.extend_from_slice(&chunk.data);
+            meta = Some(chunk.meta);
+        }
+        Ok(())
+    })?;
+    if let Some(meta) = meta {
+        machine.restore(&state)?;
+        if meta.state != Some(machine.digest()) {
+            return Err(RestoreError { what: "the restored state has another digest".into() }.into());
+        }
+    }
+    Ok(end)
+}
+
+fn restore_into(context: &RecoveryContext, file: &File, verified: EndMark) -> Result<(), BackupError> {
     let open = |error| BackupError::Engine(EngineError::Open(error));
     let storage = |error: StorageError| open(error.into());
-    let disk = FileDisk::open(&context.dir, || ()).map_err(|error| open(error.into()))?;
-    let (Genesis { cluster, configuration }, incarnation) = (context.genesis.clone(), draw_incarnation());
-    let mut log = BlockLog::create(disk, cluster, configuration, incarnation, context.options).map_err(open)?;
+    let (genesis, incarnation) = (context.genesis.clone(), draw_incarnation());
+    let mut log = BlockLog::begin_restore(&context.dir, genesis, incarnation, context.options).map_err(open)?;
     let mut last_write = log.persisted().map_err(storage)?;
-    let last = read(file, |record| {
+    let end = read(file, |record| {
         let has_snapshot = log.snapshot_meta().map_err(storage)?.last_included_index > LogIndex(0);
         for op in operations(record, has_snapshot) {
             last_write = WriteId(last_write.0.saturating_add(1));
@@ -201,9 +236,11 @@ fn restore_into(context: &RecoveryContext, file: &mut File) -> Result<LogIndex, 
         }
         Ok(())
     })?;
+    if end != verified {
+        return Err(damaged("it has changed during the restore"));
+    }
     raft_core::force_new_cluster(&mut log, context.id, context.address.as_str()).map_err(storage)?;
-    log.into_disk().shutdown().map_err(|error| open(error.into()))?;
-    Ok(last)
+    log.finish_restore().map_err(|error| open(error.into()))
 }
 
 /// Without a snapshot, all blocks get other hashes, because the first one depends on the cluster. Then the digests of the state
@@ -215,7 +252,7 @@ fn operations(record: BackupRecord, has_snapshot: bool) -> Vec<WriteOp> {
             let install = done.then_some(WriteOp::InstallSnapshot { index, keep_from: None });
             [WriteOp::SnapshotChunk(chunk)].into_iter().chain(install).collect()
         }
-        BackupRecord::Entries(mut entries) => {
+        BackupRecord::Entries { mut entries, .. } => {
             for entry in &mut entries {
                 if !has_snapshot && matches!(entry.payload, Payload::StateDigest(_)) {
                     entry.payload = Payload::Noop;
@@ -223,55 +260,21 @@ fn operations(record: BackupRecord, has_snapshot: bool) -> Vec<WriteOp> {
             }
             vec![WriteOp::Append { entries: entries.into(), digests: None }]
         }
-        BackupRecord::Begin { .. } | BackupRecord::End { .. } => Vec::new(),
+        BackupRecord::Begin { .. } | BackupRecord::End(_) => Vec::new(),
     }
 }
 
-fn write(out: &mut impl io::Write, record: &BackupRecord) -> Result<(), BackupError> {
-    let mut bytes = Vec::new();
-    if !frame::encode_into(FrameKind::Response, record, CLIENT_FRAME_BYTES_MAX, &mut bytes) {
-        return Err(BackupError::Interrupted);
-    }
-    Ok(out.write_all(&bytes)?)
+fn create_private(path: &Path) -> Result<File, BackupError> {
+    let created = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
+    created
+        .map_err(|error| if error.kind() == io::ErrorKind::AlreadyExists { BackupError::Exists } else { error.into() })
 }
 
-/// Returns the last block.
-fn read(
-    file: &mut File,
-    mut handle: impl FnMut(BackupRecord) -> Result<(), BackupError>,
-) -> Result<LogIndex, BackupError> {
-    let mut frames = FrameReader::new(CLIENT_FRAME_BYTES_MAX);
-    loop {
-        while let Some(frame) = frames.next_frame()? {
-            match codec::decode(frame.body)? {
-                BackupRecord::Begin { format } if format != FORMAT => {
-                    return Err(BackupError::Format { format });
-                }
-                BackupRecord::End { last } => return Ok(last),
-                record => handle(record)?,
-            }
-        }
-        let mut bytes = [0; 64 << 10];
-        match file.read(&mut bytes)? {
-            0 => return Err(BackupError::Damaged { what: "its end is missing".into() }),
-            count => frames.read_buffer().extend_from_slice(bytes.get(..count).unwrap_or_default()),
-        }
+impl Drop for IncompleteFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
     }
 }
-
-impl From<FrameError> for BackupError {
-    fn from(error: FrameError) -> Self {
-        Self::Damaged { what: error.to_string() }
-    }
-}
-
-impl From<CodecError> for BackupError {
-    fn from(error: CodecError) -> Self {
-        Self::Damaged { what: error.to_string() }
-    }
-}
-
-const FORMAT: u32 = 1;
 
 const ATTEMPTS_MAX: u32 = 3;
 

@@ -1,13 +1,15 @@
 //! Replicates a Rust type from within an application.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use raft_core::{NodeId, Status};
+use raft_core::{LogIndex, NodeId, Status};
 use raft_kv::typed::{Application, Typed, TypedError, decode, encode};
 use raft_kv::{SessionLimits, Sessions};
 use tokio::sync::watch;
 
+use crate::backup::BackupError;
 use crate::client::{Client, ClientError, ClientOptions, RequestError};
 use crate::client_connection::Identity;
 use crate::engine::{Engine, EngineHandle, EngineState, RaftOptions};
@@ -57,6 +59,14 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
         started.map_err(|error| ClientError::stopped(format!("the thread cannot start: {error}")))?;
         handle.wait_for(|state| !matches!(state, EngineState::Recovering)).await?;
         Ok(Self { engine: handle, options: Arc::new(options) })
+    }
+
+    /// Creates the files of a server from a backup of [`Client::backup`]. [Start](Self::start) the server afterwards.
+    ///
+    /// # Errors
+    /// As for [`RaftOptions::restore`].
+    pub fn restore(options: &RaftOptions, backup: &Path, initial: A) -> Result<LogIndex, BackupError> {
+        options.restore(backup, Sessions::new(Typed::new(initial), SessionLimits::default()))
     }
 
     /// Replicates a command, and applies it exactly once. Works on every server: a follower forwards it to the leader.

@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod backups;
 mod chain;
 mod chaos;
 mod commands;

@@ -377,7 +377,7 @@ fn a_backup_without_a_snapshot_is_restored_under_another_name() {
     let backup = cluster.dir.path().join("backup").display().to_string();
     cluster.client(1, &["backup", &backup]).ok();
     let restore = |cluster: &Cluster| run_program(cluster.server_command(1).args(["--restore", &backup]), "");
-    assert!(restore(&cluster).stderr.contains("already exists"));
+    assert!(restore(&cluster).stderr.contains("is not empty"));
     cluster.kill(1);
     cluster.delete_files(1);
     cluster.options = vec!["--cluster=other"];

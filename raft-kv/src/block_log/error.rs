@@ -34,6 +34,20 @@ pub enum OpenError {
         /// The directory.
         place: String,
     },
+    /// A restore needs an empty directory.
+    #[error("{place} is not empty, it contains {file}: move its files away, or choose another directory")]
+    NotEmpty {
+        /// The directory.
+        place: String,
+        /// One of its files.
+        file: String,
+    },
+    /// The directory has only a part of a backup (fault D16).
+    #[error("{place} is incomplete, because a restore was interrupted: restore the backup again")]
+    RestoreInterrupted {
+        /// The directory.
+        place: String,
+    },
     /// The log has another format version.
     #[error(
         "{place} has format version {found}, but this program supports version {known}: use the release that wrote it"

@@ -125,6 +125,7 @@ impl Inspection {
         if disk.holds(OLD_FILE) {
             return Err(OpenError::OldFormat { place: disk.place_of(OLD_FILE) });
         }
+        super::restore::check_not_restoring(&disk)?;
         let mut walk = SegmentWalk::new(&disk, progress);
         walk.segments()?;
         walk.snapshots();

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::DiskError;
 
-pub(super) const LOCK_NAME: &str = "LOCK";
+pub(crate) const LOCK_NAME: &str = "LOCK";
 
 #[derive(Debug)]
 pub(super) struct DirectoryLock(pub(super) File);

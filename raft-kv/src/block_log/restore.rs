@@ -1,0 +1,121 @@
+//! Creates a log from a backup, so that an incomplete copy is never used (fault D16).
+//!
+//! The directory may be a mount point, so the log cannot be written elsewhere and renamed. Instead, a marker file is created
+//! first and deleted last. While it exists, the log cannot be opened, and only another restore replaces it.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use raft_core::Incarnation;
+
+use super::segments::{RECEIVING, SPARE, is_snapshot, segment_number};
+use super::{BlockLog, LogOptions, OpenError};
+use crate::block::Genesis;
+use crate::disk::{Disk, DiskError, FileDisk, FileOperation, LOCK_NAME};
+
+const RESTORING: &str = "restoring";
+
+impl BlockLog<FileDisk> {
+    /// Creates a log that cannot be opened again before [`finish_restore`](Self::finish_restore). The directory must be
+    /// missing or empty, or contain an interrupted restore.
+    ///
+    /// # Errors
+    /// The directory has other files, or cannot be written.
+    pub fn begin_restore(
+        dir: &Path,
+        Genesis { cluster, configuration }: Genesis,
+        incarnation: Incarnation,
+        options: LogOptions,
+    ) -> Result<Self, OpenError> {
+        // Opening the disk already changes the directory, and a server may use it until the lock is taken.
+        check_empty(dir)?;
+        let mut disk = FileDisk::open(dir, || ())?;
+        check_empty(dir)?;
+        if !disk.holds(RESTORING) {
+            disk.settle(&[FileOperation::Create { file: RESTORING }])?;
+        }
+        for file in disk.files().iter().filter(|file| is_part_of_log(file)) {
+            disk.settle(&[FileOperation::Remove { file }])?;
+        }
+        Self::create(disk, cluster, configuration, incarnation, LogOptions { archive: false, ..options })
+    }
+
+    /// Makes all writes durable, then allows the log to be opened.
+    ///
+    /// # Errors
+    /// A write has failed. The restore must be repeated.
+    pub fn finish_restore(self) -> Result<(), DiskError> {
+        let mut disk = self.into_disk();
+        disk.submit(FileOperation::Remove { file: RESTORING })?;
+        disk.shutdown()
+    }
+}
+
+pub(super) fn check_not_restoring(disk: &impl Disk) -> Result<(), OpenError> {
+    if disk.holds(RESTORING) { Err(OpenError::RestoreInterrupted { place: disk.place() }) } else { Ok(()) }
+}
+
+fn check_empty(dir: &Path) -> Result<(), OpenError> {
+    let entries = match std::fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(|error| DiskError::io("list", dir, &error))?,
+    };
+    let names: Vec<String> = entries.iter().map(|entry| entry.file_name().to_string_lossy().into()).collect();
+    let was_interrupted = names.iter().any(|name| name == RESTORING);
+    let is_allowed =
+        |name: &str| [LOCK_NAME, "lost+found", RESTORING].contains(&name) || was_interrupted && is_part_of_log(name);
+    match names.into_iter().filter(|name| !is_allowed(name)).min() {
+        Some(file) => Err(OpenError::NotEmpty { place: dir.display().to_string(), file }),
+        None => Ok(()),
+    }
+}
+
+fn is_part_of_log(name: &str) -> bool {
+    segment_number(name).is_some() || is_snapshot(name) || name.starts_with(RECEIVING) || name.starts_with(SPARE)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Configuration, NodeId, Storage as _};
+
+    use super::*;
+    use crate::ClusterId;
+    use crate::inspect::Inspection;
+
+    const OPTIONS: LogOptions = LogOptions { segment_bytes: 1 << 16, archive: false };
+
+    fn genesis() -> Genesis {
+        Genesis { cluster: ClusterId([7; 16]), configuration: Configuration::new([NodeId(1)]) }
+    }
+
+    fn begin(dir: &Path, incarnation: u64) -> Result<BlockLog<FileDisk>, OpenError> {
+        BlockLog::begin_restore(dir, genesis(), Incarnation(incarnation), OPTIONS)
+    }
+
+    fn start(dir: &Path) -> Result<Incarnation, OpenError> {
+        let (Genesis { cluster, configuration }, disk) = (genesis(), FileDisk::open(dir, || ())?);
+        BlockLog::open_or_create(disk, cluster, configuration, Incarnation(9), OPTIONS).map(|log| log.incarnation())
+    }
+
+    #[test]
+    fn d16_an_interrupted_restore_can_only_be_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let is_refused = |error| matches!(error, Some(OpenError::RestoreInterrupted { .. }));
+        std::fs::write(dir.path().join(RESTORING), "").unwrap();
+        assert!(is_refused(start(dir.path()).err()), "before the first segment, it is no new server");
+        drop(begin(dir.path(), 1).unwrap());
+        assert!(is_refused(start(dir.path()).err()));
+        assert!(is_refused(Inspection::of(dir.path(), |_, _| ()).err()));
+        begin(dir.path(), 2).unwrap().finish_restore().unwrap();
+        assert_eq!(start(dir.path()), Ok(Incarnation(2)));
+        assert!(matches!(begin(dir.path(), 3), Err(OpenError::NotEmpty { .. })));
+    }
+
+    #[test]
+    fn d16_a_restore_leaves_other_files_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("notes.new"), "").unwrap();
+        assert!(matches!(begin(dir.path(), 1), Err(OpenError::NotEmpty { file, .. }) if file == "notes.new"));
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+}

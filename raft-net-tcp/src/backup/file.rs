@@ -1,0 +1,255 @@
+//! The file of a backup: a sequence of frames, like a connection. Each contains a [`BackupRecord`]:
+//!
+//! ```text
+//!   Begin, Snapshot (a chunk) ..., Entries ..., End
+//! ```
+//!
+//! There are three checks (fault D16):
+//!
+//! * The checksum of a frame detects damage within it.
+//! * The checksum in the end mark detects frames that are missing, repeated, reordered or from another backup.
+//! * The blocks must form a hash chain up to the height and hash in the end mark. The server reports these separately from
+//!   the blocks, so this also detects blocks that were wrong before they reached the file.
+
+use std::io::{Read, Write};
+
+use raft_core::{Digest, Entry, LogIndex, SnapshotChunk};
+use raft_kv::{CodecError, link};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::BackupError;
+use crate::codec;
+use crate::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum BackupRecord {
+    Begin {
+        format: u32,
+    },
+    Snapshot(Box<SnapshotChunk>),
+    Entries {
+        /// Hash of the block before the first entry.
+        previous: Digest,
+        entries: Vec<Entry>,
+    },
+    End(EndMark),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct EndMark {
+    pub(super) last: LogIndex,
+    /// Hash of the last block.
+    hash: Digest,
+    /// SHA-256 of all earlier records.
+    checksum: Digest,
+}
+
+pub(super) struct BackupWriter<W> {
+    out: W,
+    checksum: Sha256,
+}
+
+/// How far the records of a file have continued the chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReadPosition {
+    BeforeBegin,
+    AfterBegin,
+    InSnapshot { index: LogIndex, offset: u64 },
+    AfterBlock { height: LogIndex, hash: Digest },
+}
+
+impl<W: Write> BackupWriter<W> {
+    pub(super) fn begin(out: W) -> Result<Self, BackupError> {
+        let mut writer = Self { out, checksum: Sha256::new() };
+        writer.write(&BackupRecord::Begin { format: FORMAT })?;
+        Ok(writer)
+    }
+
+    pub(super) fn write(&mut self, record: &BackupRecord) -> Result<(), BackupError> {
+        let mut bytes = Vec::new();
+        if !frame::encode_into(FrameKind::Response, record, CLIENT_FRAME_BYTES_MAX, &mut bytes) {
+            return Err(damaged("a block is too large for a frame"));
+        }
+        self.checksum.update(codec::encode(record));
+        Ok(self.out.write_all(&bytes)?)
+    }
+
+    pub(super) fn finish(mut self, last: LogIndex, hash: Digest) -> Result<(), BackupError> {
+        let checksum = Digest(self.checksum.clone().finalize().into());
+        self.write(&BackupRecord::End(EndMark { last, hash, checksum }))?;
+        Ok(self.out.flush()?)
+    }
+}
+
+/// Passes the records before the end mark to `handle`. They are verified only when this returns successfully.
+pub(super) fn read(
+    mut file: impl Read,
+    mut handle: impl FnMut(BackupRecord) -> Result<(), BackupError>,
+) -> Result<EndMark, BackupError> {
+    let mut frames = FrameReader::new(CLIENT_FRAME_BYTES_MAX);
+    let (mut position, mut checksum) = (ReadPosition::BeforeBegin, Sha256::new());
+    loop {
+        while let Some(frame) = frames.next_frame()? {
+            let record = codec::decode(frame.body)?;
+            position = position.after(&record)?;
+            if let BackupRecord::End(end) = record {
+                if end.checksum != Digest(checksum.finalize().into()) {
+                    return Err(damaged("its content does not have the checksum in its end mark"));
+                }
+                let has_more = !frames.read_buffer().is_empty() || file.read(&mut [0])? > 0;
+                return if has_more { Err(damaged("there is data after its end mark")) } else { Ok(end) };
+            }
+            checksum.update(frame.body);
+            handle(record)?;
+        }
+        let mut bytes = [0; 64 << 10];
+        match file.read(&mut bytes)? {
+            0 => return Err(damaged("its end is missing")),
+            count => frames.read_buffer().extend_from_slice(bytes.get(..count).unwrap_or_default()),
+        }
+    }
+}
+
+impl ReadPosition {
+    fn after(self, record: &BackupRecord) -> Result<Self, BackupError> {
+        match (self, record) {
+            (Self::BeforeBegin, BackupRecord::Begin { format: FORMAT }) => Ok(Self::AfterBegin),
+            (Self::BeforeBegin, BackupRecord::Begin { format }) => Err(BackupError::Format { format: *format }),
+            (Self::BeforeBegin, _) => Err(damaged("its beginning is missing")),
+            (_, BackupRecord::Begin { .. }) => Err(damaged("it has a second beginning")),
+            (_, BackupRecord::Snapshot(chunk)) => self.after_chunk(chunk),
+            (Self::InSnapshot { .. }, _) => Err(damaged("the end of its snapshot is missing")),
+            (Self::AfterBegin, BackupRecord::Entries { previous, entries }) => chain(LogIndex(0), *previous, entries),
+            (Self::AfterBlock { height, hash }, BackupRecord::Entries { entries, .. }) => chain(height, hash, entries),
+            (Self::AfterBegin, BackupRecord::End(_)) => Err(damaged("it has no blocks")),
+            (Self::AfterBlock { height, .. }, BackupRecord::End(end)) if height != end.last => {
+                Err(damaged(format!("its last block is {height}, but should be {}", end.last)))
+            }
+            (Self::AfterBlock { height, hash }, BackupRecord::End(end)) if hash != end.hash => {
+                Err(damaged(format!("block {height} does not have the hash in its end mark")))
+            }
+            (Self::AfterBlock { .. }, BackupRecord::End(_)) => Ok(self),
+        }
+    }
+
+    fn after_chunk(self, chunk: &SnapshotChunk) -> Result<Self, BackupError> {
+        let (index, offset) = (chunk.meta.last_included_index, chunk.offset);
+        let expected = if offset == 0 { Self::AfterBegin } else { Self::InSnapshot { index, offset } };
+        if self != expected {
+            return Err(damaged("a chunk of its snapshot is missing or out of place"));
+        }
+        let hash = chunk.meta.digest.ok_or_else(|| damaged("its snapshot has no hash"))?;
+        let offset = offset.saturating_add(chunk.data.len() as u64);
+        Ok(if chunk.done { Self::AfterBlock { height: index, hash } } else { Self::InSnapshot { index, offset } })
+    }
+}
+
+fn chain(mut height: LogIndex, mut hash: Digest, entries: &[Entry]) -> Result<ReadPosition, BackupError> {
+    for entry in entries {
+        if entry.index != height.next() {
+            return Err(damaged(format!("block {} follows block {height}", entry.index)));
+        }
+        (height, hash) = (entry.index, link(&hash, entry));
+    }
+    Ok(ReadPosition::AfterBlock { height, hash })
+}
+
+pub(super) fn damaged(what: impl Into<String>) -> BackupError {
+    BackupError::Damaged { what: what.into() }
+}
+
+impl From<FrameError> for BackupError {
+    fn from(error: FrameError) -> Self {
+        damaged(error.to_string())
+    }
+}
+
+impl From<CodecError> for BackupError {
+    fn from(error: CodecError) -> Self {
+        damaged(error.to_string())
+    }
+}
+
+const FORMAT: u32 = 2;
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Configuration, NodeId, Payload, SnapshotMeta, Term};
+
+    use super::*;
+
+    /// Three chunks if the snapshot covers blocks, then three blocks. `data` distinguishes backups.
+    fn records(snapshot: u64, data: u8) -> (Vec<BackupRecord>, LogIndex, Digest) {
+        let mut hash = Digest([1; 32]);
+        let meta = SnapshotMeta {
+            last_included_index: LogIndex(snapshot),
+            digest: Some(hash),
+            ..SnapshotMeta::genesis(Configuration::new([NodeId(1)]))
+        };
+        let chunk = |offset| SnapshotChunk { meta: meta.clone(), offset, data: vec![data].into(), done: offset == 2 };
+        let mut records: Vec<_> =
+            (0..3).filter(|_| snapshot > 0).map(|offset| BackupRecord::Snapshot(chunk(offset).into())).collect();
+        for index in (snapshot + 1..=snapshot + 3).map(LogIndex) {
+            let entry = Entry { index, term: Term(1), payload: Payload::Command(vec![data].into()) };
+            let previous = hash;
+            hash = link(&previous, &entry);
+            records.push(BackupRecord::Entries { previous, entries: vec![entry] });
+        }
+        (records, LogIndex(snapshot + 3), hash)
+    }
+
+    fn frames((records, last, hash): (Vec<BackupRecord>, LogIndex, Digest)) -> Vec<Vec<u8>> {
+        let mut bytes = Vec::new();
+        let mut writer = BackupWriter::begin(&mut bytes).unwrap();
+        records.iter().for_each(|record| writer.write(record).unwrap());
+        writer.finish(last, hash).unwrap();
+        let mut rest = &bytes[..];
+        std::iter::from_fn(|| Some(rest.split_off(..frame::front_bytes(rest)?)?.to_vec())).collect()
+    }
+
+    fn verify(frames: &[Vec<u8>]) -> Result<LogIndex, BackupError> {
+        read(&frames.concat()[..], |_| Ok(())).map(|end| end.last)
+    }
+
+    #[test]
+    fn d16_a_backup_with_a_missing_repeated_moved_or_foreign_frame_is_refused() {
+        for snapshot in [0, 7] {
+            let (good, other) = (frames(records(snapshot, 1)), frames(records(snapshot, 2)));
+            assert_eq!(verify(&good).unwrap(), LogIndex(snapshot + 3));
+            for (at, to) in (0..good.len()).flat_map(|at| (0..good.len()).map(move |to| (at, to))) {
+                let mut changed: [_; 5] = std::array::from_fn(|_| good.clone());
+                changed[0].drain(at.min(to)..=at.max(to));
+                changed[1].insert(to + 1, good[at].clone());
+                changed[2].swap(at, to);
+                changed[3][to] = other[at].clone();
+                changed[4][at].push(0);
+                for (change, frames) in changed.iter().enumerate().filter(|(_, frames)| **frames != good) {
+                    let result = verify(frames);
+                    assert!(matches!(result, Err(BackupError::Damaged { .. })), "{change}, {at}, {to}: {result:?}");
+                }
+            }
+        }
+    }
+
+    /// The checksum of the file is correct in these cases.
+    #[test]
+    fn d16_records_that_were_wrong_before_they_were_written_are_refused() {
+        let ((good, last, hash), (other, ..)) = (records(7, 1), records(7, 2));
+        for at in 0..good.len() {
+            let mut incomplete = good.clone();
+            incomplete.remove(at);
+            assert!(verify(&frames((incomplete, last, hash))).is_err(), "without record {at}");
+        }
+        let mixed = [&good[..4], &other[4..5], &good[5..]].concat();
+        let error = verify(&frames((mixed, last, hash))).unwrap_err().to_string();
+        assert!(error.ends_with("block 10 does not have the hash in its end mark"), "{error}");
+    }
+
+    #[test]
+    fn a_backup_of_an_older_format_is_refused() {
+        let mut bytes = Vec::new();
+        frame::encode_into(FrameKind::Response, &BackupRecord::Begin { format: 1 }, CLIENT_FRAME_BYTES_MAX, &mut bytes);
+        assert!(matches!(verify(&[bytes]), Err(BackupError::Format { format: 1 })));
+    }
+}
