@@ -9,8 +9,8 @@ use std::time::Duration;
 use raft_core::{Configuration, Lease, NodeId};
 use raft_kv::KvMachine;
 use raft_net_tcp::{
-    CertificateOwner, ConnectionLimits, Engine, EngineError, Password, RaftOptions, RecordingOptions, ServerAddress,
-    Tls, session_client,
+    BackupError, CertificateOwner, ConnectionLimits, Engine, EngineError, Password, RaftOptions, RecordingOptions,
+    ServerAddress, Tls, session_client,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -64,6 +64,9 @@ pub struct ServerArgs {
     /// member of a new cluster: start it again without this option, and add the others. Only for the lowest id
     #[arg(long, value_name = "FILE")]
     pub(crate) restore: Option<PathBuf>,
+    /// For --force-new-cluster and --restore: these servers cannot be reached, and you have made sure that they do not run
+    #[arg(long, value_name = "ID", value_delimiter = ',')]
+    pub(crate) assume_stopped: Vec<u32>,
     /// Store the files in DIR/server-ID
     #[arg(long, value_name = "DIR", default_value = "./data")]
     pub(crate) data_dir: PathBuf,
@@ -156,7 +159,7 @@ fn run(args: &ServerArgs) -> Result<(), String> {
     }
     let options = options(args)?;
     if args.force_new_cluster {
-        let message = match options.force_new_cluster().map_err(|error| error.to_string())? {
+        let message = match options.force_new_cluster().map_err(|error| explain(&error))? {
             Some(last) => format!("is now the only member. Writes that were acknowledged after block {last} are lost"),
             None => "was already the only member".into(),
         };
@@ -165,7 +168,10 @@ fn run(args: &ServerArgs) -> Result<(), String> {
     }
     if let Some(path) = &args.restore {
         let restored = options.restore(path, KvMachine::default());
-        let last = restored.map_err(|error| format!("--restore {}: {error}", path.display()))?;
+        let last = restored.map_err(|error| match error {
+            BackupError::Engine(error) => format!("--restore: {}", explain(&error)),
+            error => format!("--restore {}: {error}", path.display()),
+        })?;
         print_line(&format!(
             "server {} has all data up to block {last}. Start it again without --restore. {ADD_OTHERS}",
             args.id
@@ -204,12 +210,21 @@ fn run(args: &ServerArgs) -> Result<(), String> {
     }
 }
 
+/// Adds the names of the options that help.
+fn explain(error: &EngineError) -> String {
+    match error {
+        EngineError::OtherServerMayRun { id, .. } => format!("{error}: add {id} to --assume-stopped ID,ID"),
+        _ => error.to_string(),
+    }
+}
+
 fn options(args: &ServerArgs) -> Result<RaftOptions, String> {
     let ServerArgs { id, shared, .. } = args;
     let data_dir = args.data_dir.join(format!("server-{id}"));
     let mut options = RaftOptions::new(u32::from(*id), shared.addresses()?, data_dir).cluster(&shared.cluster);
     options.initial_members = Configuration::new(shared.members());
     options.join = args.join;
+    options.assume_stopped = args.assume_stopped.iter().copied().map(NodeId).collect();
     options.log.archive = args.archive;
     options.scrub_mib_per_second = args.scrub_mib_s;
     let bytes_max = args.record_max_mib.saturating_mul(1 << 20);

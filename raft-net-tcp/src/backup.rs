@@ -193,7 +193,7 @@ impl RaftOptions {
         let end = verify(&file, machine)?;
         file.rewind()?;
         let context = self.recovery_context();
-        check_stopped(&context.peers)?;
+        check_stopped(&context.peers, &self.assume_stopped)?;
         restore_into(&context, &file, end)?;
         Ok(end.last)
     }

@@ -22,6 +22,7 @@ use raft_kv::{BlockLog, FileDisk, OpenError};
 use tokio::sync::watch;
 use tracing::{info, info_span, warn};
 
+use crate::address::ServerAddress;
 use crate::client::{ClientError, RequestError};
 use crate::control::ServerHandle;
 use crate::repair::RepairError;
@@ -87,6 +88,19 @@ pub enum EngineError {
     OtherServerRuns {
         /// The other server.
         id: NodeId,
+    },
+    /// It is unknown whether another server runs. See [`RaftOptions::assume_stopped`].
+    #[error(
+        "server {id} cannot be reached at {address} ({cause}), so it may still run. Make sure that it is shut down or \
+         locked out, then assume that it is stopped"
+    )]
+    OtherServerMayRun {
+        /// The other server.
+        id: NodeId,
+        /// Its address.
+        address: ServerAddress,
+        /// Why it cannot be reached.
+        cause: std::io::Error,
     },
     /// The files cannot be used.
     #[error(transparent)]

@@ -117,7 +117,7 @@ impl RecoveryContext {
 
     async fn try_to_repair(&self, mut report: impl FnMut(String)) -> Result<RepairOutcome, RepairError> {
         let disk = self.lock()?;
-        if is_reset_pending(&self.dir) {
+        if is_reset_pending(&disk) {
             return Ok(self.reset_now(disk, "an earlier reset was interrupted".into())?);
         }
         let (reason, disk) = match Diagnosis::of(disk, &self.genesis)? {

@@ -19,8 +19,9 @@
 //!   other literals. `SCAN` omits keys that are not bytes; `DBSIZE` counts them.
 //! * `CAS key expected new` returns 1 if the value was `expected` and is now `new`, else 0.
 //! * `SET key value GET` also stores the value if it replies with `WRONGTYPE`.
-//! * In a transaction, a `CAS` that does not swap undoes everything, and `EXEC` returns null. A watched key may be created
-//!   and deleted again.
+//! * In a transaction, a `CAS` that does not swap undoes everything, and `EXEC` returns null.
+//! * `EXEC` fails after a `WATCH` that has failed. It does not notice that a watched key was created and deleted again, unless
+//!   this connection has read the key in between.
 //! * There are no databases, expiration, users, or types other than strings.
 
 use std::cell::RefCell;

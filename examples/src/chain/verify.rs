@@ -16,9 +16,8 @@ pub(super) fn run(dir: &Path, output: ChainOutputFormat) -> Result<(), ChainErro
         ChainOutputFormat::Text => text(dir, &inspection),
         ChainOutputFormat::Json => json(&inspection),
     };
-    if !print_line(&text) {
-        return Err(ChainError::OutputEnded);
-    }
+    // The exit code must report damage also if nobody reads the output (fault C7).
+    print_line(&text);
     if inspection.is_intact() {
         return Ok(());
     }

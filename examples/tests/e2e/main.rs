@@ -12,6 +12,7 @@ mod backups;
 mod chain;
 mod chaos;
 mod commands;
+mod conditions;
 mod damage;
 mod demo;
 mod embedding;

@@ -58,7 +58,7 @@ impl ReadOnlyDisk {
 
     /// Checks that no server has started since this directory was opened, and may have changed the files.
     pub(crate) fn recheck(&self) -> Result<(), DiskError> {
-        if self.lock.is_none() && self.dir.join(LOCK_NAME).exists() {
+        if self.lock.is_none() && !matches!(self.dir.join(LOCK_NAME).try_exists(), Ok(false)) {
             return Err(DiskError::InUse { dir: self.place() });
         }
         Ok(())

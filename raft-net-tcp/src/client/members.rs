@@ -62,8 +62,13 @@ impl Client {
     /// The change may continue if [`ClientError::is_unknown`] holds.
     pub async fn add_member(&mut self, id: NodeId, address: &str) -> Result<Vec<MemberStatus>, ClientError> {
         let deadline = self.deadline();
-        let members = self.members().await?.members;
-        if members.iter().any(|member| member.id == id && member.address.as_deref() != Some(address)) {
+        let MemberList { members, server, leader } = self.members().await?;
+        let is_address_change = match members.iter().find(|member| member.id == id) {
+            Some(member) => member.address.as_deref() != Some(address),
+            // The list of a follower may lack a member (fault C7).
+            None => leader != Some(server),
+        };
+        if is_address_change {
             self.check_new_address(id, address).await?;
         }
         self.change_members(RequestBody::AddMember { id, address }, id, Some(MemberRole::Voter), deadline).await

@@ -1,6 +1,7 @@
 //! Options of an engine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
@@ -25,6 +26,9 @@ pub struct RaftOptions {
     /// Join a running cluster instead of creating one: the server waits until it is added. Needed at every start of a
     /// server that was added later, or that has lost its files.
     pub join: bool,
+    /// Servers that the operator has shut down or locked out for good. A forced recovery and a restore need this for each
+    /// server that neither accepts nor refuses a connection, because it may run behind a broken network (fault C7).
+    pub assume_stopped: BTreeSet<NodeId>,
     /// The directory of this server's files. It is created if it does not exist.
     pub data_dir: PathBuf,
     /// Options of the log.
@@ -67,6 +71,7 @@ impl RaftOptions {
             server,
             initial_members,
             join: false,
+            assume_stopped: BTreeSet::new(),
             data_dir: data_dir.into(),
             log: LogOptions::default(),
             scrub_mib_per_second: 4,
@@ -89,16 +94,16 @@ impl RaftOptions {
     /// good. Returns the last block, or `None` if it is already the only member. See [`raft_core::force_new_cluster`].
     ///
     /// # Errors
-    /// There is no intact log, or another member responds.
+    /// There is no intact log, or another member responds or [may run](Self::assume_stopped).
     pub fn force_new_cluster(&self) -> Result<Option<LogIndex>, EngineError> {
         let (mut context, id) = (self.recovery_context(), self.id());
         let disk = FileDisk::open(&context.dir, || ()).map_err(OpenError::Disk)?;
         let Genesis { cluster, configuration } = context.genesis.clone();
         let mut log = BlockLog::open(disk, cluster, configuration, context.options)?;
-        if let Some((_, newest)) = log.configurations().map_err(OpenError::Storage)?.pop() {
-            context = context.with_addresses(&newest, &self.server.moved);
-        }
-        check_stopped(&context.peers)?;
+        let newest = log.configurations().map_err(OpenError::Storage)?.pop().map(|(_, newest)| newest);
+        let newest = newest.unwrap_or(log.snapshot_meta().map_err(OpenError::Storage)?.configuration);
+        context = context.with_addresses(&newest, &self.server.moved);
+        check_stopped(&context.peers, &self.assume_stopped)?;
         let forced =
             raft_core::force_new_cluster(&mut log, id, context.address.as_str()).map_err(OpenError::Storage)?;
         log.into_disk().shutdown().map_err(OpenError::Disk)?;
@@ -121,12 +126,18 @@ impl RaftOptions {
     }
 }
 
-/// Refuses to replace a cluster that still runs.
-pub(crate) fn check_stopped(servers: &BTreeMap<NodeId, ServerAddress>) -> Result<(), EngineError> {
+/// Refuses to replace a cluster that may still run. Only a refused connection shows that a server is stopped.
+pub(crate) fn check_stopped(
+    servers: &BTreeMap<NodeId, ServerAddress>,
+    assume_stopped: &BTreeSet<NodeId>,
+) -> Result<(), EngineError> {
     run::runtime()?.block_on(async {
-        for (id, address) in servers {
-            if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(address.as_str())).await {
-                return Err(EngineError::OtherServerRuns { id: *id });
+        for (&id, address) in servers {
+            let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address.as_str())).await;
+            match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                Ok(_) => return Err(EngineError::OtherServerRuns { id }),
+                Err(cause) if cause.kind() == io::ErrorKind::ConnectionRefused || assume_stopped.contains(&id) => {}
+                Err(cause) => return Err(EngineError::OtherServerMayRun { id, address: address.clone(), cause }),
             }
         }
         Ok(())

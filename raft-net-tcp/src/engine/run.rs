@@ -31,7 +31,7 @@ impl<M: StateMachine + 'static> Engine<M> {
             Ok(None) => return Ok(RunEnd::FilesDamaged(context.dir.display().to_string())),
             Err(error) => return end_of_start(error.into()),
         };
-        let (last, contents, is_rejoining) = (log.last_index(), contents(&log), repair::is_rejoining(&context.dir));
+        let (last, contents, is_rejoining) = (log.last_index(), contents(&log), repair::is_rejoining(log.disk()));
         let is_new = last == LogIndex(0) && !is_rejoining;
         let joins = self.options.join || is_new && runtime()?.block_on(cluster_runs_without(context));
         let config = self.server_config(remarks, !joins && !is_rejoining);
@@ -142,7 +142,7 @@ fn open_log(context: &RecoveryContext, waker: &Waker) -> Result<Option<BlockLog<
     let notify = waker.clone();
     let disk = FileDisk::open(&context.dir, move || notify.wake()).map_err(OpenError::Disk)?;
     // Checked while the directory is locked: another process may have been resetting it until now.
-    if repair::is_reset_pending(&context.dir) {
+    if repair::is_reset_pending(&disk) {
         return Ok(None);
     }
     let Genesis { cluster, configuration } = context.genesis.clone();

@@ -81,7 +81,11 @@ impl RedisCommand {
         }
         let Some(spec) = command_table::find(name) else { return Self::Refused(unknown_command(words)) };
         if !spec.accepts_length(words.len()) {
-            return Self::Refused(format!("ERR wrong number of arguments for '{}' command", spec.name));
+            let error = format!("ERR wrong number of arguments for '{}' command", spec.name);
+            return match spec.name {
+                "watch" => Self::Transaction(TransactionCommand::RefusedWatch(error)),
+                _ => Self::Refused(error),
+            };
         }
         let arguments = words.get(1..).unwrap_or_default();
         let command = match spec.name {

@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Instant;
 
 use raft_core::{Refusal, StateMachine, Storage};
-use raft_kv::{QUERIES_MAX, SingleOperation, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use raft_kv::{QUERIES_MAX, SingleOperation, SingleQuery, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
@@ -259,14 +259,16 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
                 self.transaction = RedisTransaction::default();
                 Ok(())
             }
-            (TransactionCommand::Watch(queries), false) => match self.server.read(queries.iter().collect()).await {
-                Ok(replies) => self.transaction.watch(queries, replies),
-                Err(error) => return self.replies.error(&error_reply(&error)),
-            },
+            (TransactionCommand::Watch(queries), false) => return self.watch(queries).await,
+            (TransactionCommand::RefusedWatch(error), _) => {
+                return self.transaction.refuse_watch(&error, &mut self.replies);
+            }
             (TransactionCommand::Exec, false) => Err("ERR EXEC without MULTI"),
             (TransactionCommand::Discard, false) => Err("ERR DISCARD without MULTI"),
             (TransactionCommand::Multi, true) => Err("ERR MULTI calls can not be nested"),
-            (TransactionCommand::Watch(_), true) => Err("ERR WATCH inside MULTI is not allowed"),
+            (TransactionCommand::Watch(_), true) => {
+                return self.transaction.refuse_watch("ERR WATCH inside MULTI is not allowed", &mut self.replies);
+            }
             (command @ TransactionCommand::Unwatch, true) => {
                 return self.transaction.queue(RedisCommand::Transaction(command), &mut self.replies);
             }
@@ -277,10 +279,19 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         }
     }
 
+    async fn watch(&mut self, queries: Vec<SingleQuery>) {
+        let replies = self.server.read(queries.iter().collect()).await.map_err(|error| error_reply(&error));
+        match replies.and_then(|replies| Ok(self.transaction.watch(queries, replies)?)) {
+            Ok(()) => self.replies.simple("OK"),
+            Err(error) => self.transaction.refuse_watch(&error, &mut self.replies),
+        }
+    }
+
     async fn execute_transaction(&mut self) {
         let mut transaction = core::mem::take(&mut self.transaction);
         match transaction.operation() {
-            Ok(operation) => match self.server.local.write(&operation).await {
+            Ok(None) => self.replies.null_array(),
+            Ok(Some(operation)) => match self.server.local.write(&operation).await {
                 Ok(outcome) => transaction.reply(outcome, &self.server.cursors, &mut self.replies).await,
                 Err(error) => self.replies.error(&error_reply(&error)),
             },
@@ -308,6 +319,7 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
             let mut rest = &replies[..];
             while let Some(read) = reads.pop_front_if(|read| read.queries.len() <= rest.len()) {
                 let own = rest.split_off(..read.queries.len()).unwrap_or_default();
+                self.transaction.on_read(&read.queries, own);
                 read.reply(own, &mut self.server.cursors.borrow_mut(), &mut self.replies);
                 if read.is_slow() {
                     yield_now().await;

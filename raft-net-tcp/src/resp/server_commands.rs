@@ -8,6 +8,7 @@ use super::command::RedisCommand;
 use super::command_table::{self, COMMANDS, CommandSpec};
 use super::glob::Glob;
 use super::reply_buffer::ReplyBuffer;
+use super::transaction::TransactionCommand;
 use crate::config::Password;
 use crate::protocol::ServerStatus;
 
@@ -38,7 +39,10 @@ impl ServerCommands {
             command if self.is_authenticated => command,
             RedisCommand::Server(spec, _) if matches!(spec.name, "auth" | "hello" | "quit") => command,
             RedisCommand::Http => command,
-            _ => RedisCommand::Refused("NOAUTH Authentication required.".into()),
+            RedisCommand::Transaction(TransactionCommand::Watch(_) | TransactionCommand::RefusedWatch(_)) => {
+                RedisCommand::Transaction(TransactionCommand::RefusedWatch(NO_AUTH.into()))
+            }
+            _ => RedisCommand::Refused(NO_AUTH.into()),
         }
     }
 
@@ -221,6 +225,8 @@ fn confirm(result: Result<(), &str>, out: &mut ReplyBuffer) {
 fn first_lowercase(words: &[Bytes]) -> Vec<u8> {
     words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default()
 }
+
+const NO_AUTH: &str = "NOAUTH Authentication required.";
 
 const NAME_BYTES_MAX: usize = 256;
 

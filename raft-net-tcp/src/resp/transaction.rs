@@ -1,8 +1,12 @@
 //! Transactions of Redis clients: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 //!
 //! Between `MULTI` and `EXEC`, commands are only queued. `EXEC` submits them as one transaction of the state machine,
-//! which first checks that no watched key has been written since `WATCH`.
+//! which first checks that no watched key has been written since `WATCH`. If a `WATCH` has failed, `EXEC` fails too, because a
+//! client may not look at the reply to `WATCH` (fault C7).
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use raft_kv::{
     Operation, OperationOutcome, SingleOperation, SingleOutcome, SingleQuery, SingleReply, TRANSACTION_BYTES_MAX,
     TRANSACTION_OPERATIONS_MAX,
@@ -20,6 +24,8 @@ pub(super) enum TransactionCommand {
     Discard,
     /// Contains a query for the last write of each key.
     Watch(Vec<SingleQuery>),
+    /// A `WATCH` that gets this error.
+    RefusedWatch(String),
     Unwatch,
 }
 
@@ -33,6 +39,11 @@ pub(super) struct RedisTransaction {
     watched: usize,
     /// A command could not be queued, so `EXEC` must fail.
     has_error: bool,
+    has_failed_watch: bool,
+    /// Watched keys that did not exist. The state machine cannot tell whether such a key was created and deleted again.
+    missing: BTreeSet<Bytes>,
+    /// The client has read one of the `missing` keys while it existed, so the transaction may depend on its value.
+    has_seen_created_key: bool,
 }
 
 impl RedisTransaction {
@@ -50,12 +61,38 @@ impl RedisTransaction {
 
     /// `replies` are the present replies to `queries`.
     pub(super) fn watch(&mut self, queries: Vec<SingleQuery>, replies: Vec<SingleReply>) -> Result<(), &'static str> {
+        if queries.len() != replies.len() || !replies.iter().all(|reply| matches!(reply, SingleReply::Written { .. })) {
+            return Err(super::command::UNEXPECTED_REPLY);
+        }
+        let missing = queries.iter().zip(&replies).filter_map(|watched| match watched {
+            (SingleQuery::Written { key }, SingleReply::Written { height: None }) => Some(key.clone()),
+            _ => None,
+        });
+        let missing: Vec<Bytes> = missing.collect();
         let checks = queries.into_iter().zip(replies);
         let checks = checks
             .map(|(query, reply)| Operation::Read { query: query.into(), expected: Some(reply.into()) })
             .collect();
         self.watched = self.watched.saturating_add(self.add(checks)?);
+        self.missing.extend(missing);
         Ok(())
+    }
+
+    /// The next `EXEC` fails, unless `UNWATCH` or `DISCARD` comes first.
+    pub(super) fn refuse_watch(&mut self, error: &str, out: &mut ReplyBuffer) {
+        self.has_failed_watch = true;
+        out.error(error);
+    }
+
+    /// Call this for each read outside of `MULTI`.
+    pub(super) fn on_read(&mut self, queries: &[SingleQuery], replies: &[SingleReply]) {
+        let shows_created_key = |read: (&SingleQuery, &SingleReply)| match read {
+            (SingleQuery::Get { key }, SingleReply::Value { value: Some(_) })
+            | (SingleQuery::Written { key }, SingleReply::Written { height: Some(_) }) => self.missing.contains(key),
+            (_, SingleReply::Page { pairs, .. }) => pairs.iter().any(|pair| self.missing.contains(&pair.key.canonical)),
+            _ => false,
+        };
+        self.has_seen_created_key |= !self.missing.is_empty() && queries.iter().zip(replies).any(shows_created_key);
     }
 
     /// Returns the number of added operations.
@@ -103,12 +140,16 @@ impl RedisTransaction {
         out.error(error);
     }
 
-    /// Returns the operation for `EXEC`.
-    pub(super) fn operation(&mut self) -> Result<Operation, &'static str> {
+    /// Returns the operation for `EXEC`, or `None` if a watched key is already known to have changed.
+    pub(super) fn operation(&mut self) -> Result<Option<Operation>, &'static str> {
         if self.has_error {
             return Err("EXECABORT Transaction discarded because of previous errors.");
         }
-        Ok(Operation::Transaction { operations: core::mem::take(&mut self.operations) })
+        if self.has_failed_watch {
+            return Err("EXECABORT Transaction discarded because WATCH has failed: begin again with WATCH");
+        }
+        let operations = core::mem::take(&mut self.operations);
+        Ok((!self.has_seen_created_key).then_some(Operation::Transaction { operations }))
     }
 
     /// Writes the reply to `EXEC`.

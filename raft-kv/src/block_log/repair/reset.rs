@@ -21,14 +21,14 @@ const ASIDE_PREFIX: &str = "aside-";
 
 /// Whether a crash interrupted a reset, which must then be repeated.
 #[must_use]
-pub fn is_reset_pending(dir: &Path) -> bool {
-    dir.join(RESET_PENDING).exists()
+pub fn is_reset_pending(disk: &FileDisk) -> bool {
+    disk.holds(RESET_PENDING)
 }
 
 /// Whether the server still has to be added to the cluster again after a reset.
 #[must_use]
-pub fn is_rejoining(dir: &Path) -> bool {
-    dir.join(REJOINING).exists()
+pub fn is_rejoining(disk: &FileDisk) -> bool {
+    disk.holds(REJOINING)
 }
 
 /// Call this when the cluster has accepted the server with its new log.

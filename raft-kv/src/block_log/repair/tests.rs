@@ -96,13 +96,15 @@ fn d2_a_damaged_log_is_repaired_from_peers_or_reset() {
                 Diagnosis::Unrepairable { disk, .. } => {
                     std::fs::create_dir(dir.join("archive")).unwrap();
                     let aside = reset(disk, &genesis(), Incarnation(99), OPTIONS).unwrap();
-                    assert!(is_rejoining(dir.path()) && !is_reset_pending(dir.path()));
+                    assert!(is_rejoining(&FileDisk::open(dir.path(), || ()).unwrap()));
+                    assert!(!is_reset_pending(&FileDisk::open(dir.path(), || ()).unwrap()));
                     assert!(aside.join(&file).exists() && aside.join("archive").exists());
                     assert!(!dir.join("archive").exists());
                     let log = dir.open().unwrap();
                     assert_eq!((log.incarnation(), log.last_index()), (Incarnation(99), LogIndex(0)), "{place}");
+                    drop(log);
                     rejoined(dir.path()).unwrap();
-                    assert!(!is_rejoining(dir.path()));
+                    assert!(!is_rejoining(&FileDisk::open(dir.path(), || ()).unwrap()));
                     resets += 1;
                 }
             }
@@ -272,7 +274,8 @@ fn p2_an_interrupted_reset_is_repeated() {
         }
         let disk = FileDisk::open(dir.path(), || ()).unwrap();
         let aside = reset(disk, &genesis(), Incarnation(99), OPTIONS).unwrap();
-        assert!(aside.ends_with("aside-2") && is_rejoining(dir.path()) && !is_reset_pending(dir.path()));
+        assert!(aside.ends_with("aside-2") && is_rejoining(&FileDisk::open(dir.path(), || ()).unwrap()));
+        assert!(!is_reset_pending(&FileDisk::open(dir.path(), || ()).unwrap()));
         assert_eq!(reset_times(dir.path()).len(), 2);
         let log = dir.open().unwrap();
         assert_eq!((log.incarnation(), log.last_index()), (Incarnation(99), LogIndex(0)));

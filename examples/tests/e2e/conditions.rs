@@ -1,0 +1,123 @@
+//! A check that fails does not count as passed (fault C7).
+
+use std::process::Stdio;
+
+use redis::{Connection, RedisResult, cmd, pipe};
+use rustix::process::Signal;
+
+use crate::redis_clients::{cluster, connect};
+use crate::support::{Cluster, program, run_program, wait_for, wait_until};
+
+/// Returns `None` if a watched key has changed.
+fn set_in_transaction(connection: &mut Connection, value: u32) -> RedisResult<Option<(String,)>> {
+    pipe().atomic().cmd("SET").arg("balance").arg(value).query(connection)
+}
+
+#[track_caller]
+fn assert_exec_fails(connection: &mut Connection) {
+    cmd("MULTI").exec(connection).unwrap();
+    cmd("SET").arg("balance").arg(0).exec(connection).unwrap();
+    assert_eq!(cmd("EXEC").exec(connection).unwrap_err().code(), Some("EXECABORT"));
+}
+
+#[test]
+fn c7_exec_fails_after_a_watch_without_a_leader() {
+    let cluster = cluster();
+    let mut connection = connect(cluster.redis_port(1)).unwrap();
+    (2..=3).for_each(|id| cluster.server(id).signal(Signal::STOP));
+    assert!(cmd("WATCH").arg("balance").exec(&mut connection).is_err());
+    (2..=3).for_each(|id| cluster.server(id).signal(Signal::CONT));
+    cluster.client(1, &["put", "b'balance'", "500"]).ok();
+    assert_exec_fails(&mut connection);
+    assert_eq!(wait_for("a read", || cmd("GET").arg("balance").query::<u32>(&mut connection).ok()), 500);
+}
+
+#[test]
+fn c7_exec_fails_after_a_refused_watch() {
+    let mut cluster = Cluster::new(1);
+    (cluster.redis, cluster.options) = (true, vec!["--resp-password=secret"]);
+    cluster.start_all();
+    let connection = &mut connect(cluster.redis_port(1)).unwrap();
+    let watch = |keys: u32, connection: &mut Connection| cmd("WATCH").arg(Vec::from_iter(0..keys)).exec(connection);
+    assert!(watch(1, connection).is_err());
+    cmd("AUTH").arg("secret").exec(connection).unwrap();
+    assert_exec_fails(connection);
+    // No key, and too many for one transaction. A later success changes nothing.
+    for (before, keys) in [(1, 0), (600, 600)] {
+        watch(before, connection).unwrap();
+        assert!(watch(keys, connection).is_err());
+        watch(1, connection).unwrap();
+        assert_exec_fails(connection);
+    }
+    cmd("MULTI").exec(connection).unwrap();
+    assert!(watch(1, connection).is_err());
+    assert_eq!(cmd("EXEC").exec(connection).unwrap_err().code(), Some("EXECABORT"));
+    assert_eq!(cmd("EXISTS").arg("balance").query(connection), Ok(0));
+
+    assert!(watch(0, connection).is_err());
+    cmd("UNWATCH").exec(connection).unwrap();
+    assert!(set_in_transaction(connection, 1).unwrap().is_some());
+}
+
+#[test]
+fn c7_exec_notices_a_watched_key_that_was_changed_back() {
+    let mut cluster = Cluster::new(1);
+    cluster.redis = true;
+    cluster.start_all();
+    let [one, other] = &mut [1, 1].map(|id| connect(cluster.redis_port(id)).unwrap());
+    cmd("WATCH").arg("balance").exec(one).unwrap();
+    cmd("SET").arg("balance").arg(5).exec(other).unwrap();
+    assert_eq!(cmd("GET").arg("balance").query(one), Ok(5));
+    cmd("DEL").arg("balance").exec(other).unwrap();
+    assert_eq!(set_in_transaction(one, 6), Ok(None));
+
+    cmd("SET").arg("balance").arg(5).exec(other).unwrap();
+    cmd("WATCH").arg("balance").exec(one).unwrap();
+    pipe().cmd("DEL").arg("balance").cmd("SET").arg("balance").arg(5).exec(other).unwrap();
+    assert_eq!(set_in_transaction(one, 6), Ok(None));
+}
+
+#[test]
+fn c7_a_server_that_cannot_be_reached_is_not_taken_for_stopped() {
+    let mut cluster = Cluster::storing(2, "1", "2");
+    let backup = cluster.dir.path().join("backup").display().to_string();
+    cluster.client(1, &["backup", &backup]).ok();
+    cluster.kill_all();
+    // TCP cannot connect to a multicast address.
+    cluster.options = vec!["--moved=2=224.0.0.1:8002"];
+    for action in [&["--force-new-cluster"][..], &["--restore", &backup]] {
+        let run = |options: &[&str]| run_program(cluster.server_command(1).args(action).args(options), "");
+        run(&[]).code(1).logs("may still run").logs("--assume-stopped");
+        run(&["--assume-stopped=2"]).code(0);
+        cluster.delete_files(1);
+    }
+}
+
+#[test]
+fn c7_a_forced_recovery_also_checks_members_that_only_the_snapshot_lists() {
+    let mut cluster = Cluster::with_spare_ports(1, 2);
+    cluster.start_all();
+    cluster.start_server(2);
+    cluster.client(1, &["add", "2", &format!("127.0.0.1:{}", cluster.base_port + 2)]).ok();
+    cluster.converged();
+    cluster.client(1, &["snapshot"]).ok();
+    wait_until("the snapshot to be installed", || {
+        let mut files = std::fs::read_dir(cluster.server_dir(1)).unwrap().flatten();
+        files.any(|file| file.file_name().to_string_lossy().starts_with("snapshot-"))
+    });
+    cluster.client(1, &["put", "1", "2"]).ok();
+    cluster.kill(1);
+    run_program(cluster.server_command(1).arg("--force-new-cluster"), "").code(1).logs("server 2 responds");
+}
+
+#[test]
+fn c7_chain_verify_reports_damage_although_nobody_reads_its_output() {
+    let mut cluster = Cluster::storing(1, "1", "2");
+    cluster.kill(1);
+    std::fs::write(cluster.server_dir(1).join("segment-0000000000000005"), "not a segment").unwrap();
+    std::fs::write(cluster.server_dir(1).join("segment-0000000000000001"), "not a segment").unwrap();
+    let (_, closed) = std::io::pipe().map(|(reader, writer)| (drop(reader), writer)).unwrap();
+    let status =
+        program("chain").arg("verify").arg(cluster.server_dir(1)).stdout(closed).stderr(Stdio::null()).status();
+    assert_eq!(status.unwrap().code(), Some(1));
+}
