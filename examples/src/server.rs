@@ -9,8 +9,7 @@ use std::time::Duration;
 use raft_core::{Configuration, Lease, NodeId};
 use raft_kv::KvMachine;
 use raft_net_tcp::{
-    BackupError, CertificateOwner, ConnectionLimits, Engine, EngineError, Password, RaftOptions, RecordingOptions,
-    ServerAddress, Tls, session_client,
+    BackupError, BindError, Engine, EngineError, Password, RaftOptions, RecordingOptions, ServerAddress,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -153,13 +152,16 @@ pub fn main(args: &ServerArgs) -> ExitCode {
 }
 
 fn run(args: &ServerArgs) -> Result<(), String> {
-    check_id(args)?;
     if args.lease_drift_ms.is_some_and(|drift| u64::from(drift) > args.election_timeout_ms) {
         return Err("--lease-drift-ms must not exceed --election-timeout-ms".into());
     }
     let options = options(args)?;
+    options.check().map_err(|error| explain(args, &error))?;
+    if let Some(address) = args.http {
+        options.server.check_exposure(address).map_err(|error| explain(args, &error.into()))?;
+    }
     if args.force_new_cluster {
-        let message = match options.force_new_cluster().map_err(|error| explain(&error))? {
+        let message = match options.force_new_cluster().map_err(|error| explain(args, &error))? {
             Some(last) => format!("is now the only member. Writes that were acknowledged after block {last} are lost"),
             None => "was already the only member".into(),
         };
@@ -169,7 +171,7 @@ fn run(args: &ServerArgs) -> Result<(), String> {
     if let Some(path) = &args.restore {
         let restored = options.restore(path, KvMachine::default());
         let last = restored.map_err(|error| match error {
-            BackupError::Engine(error) => format!("--restore: {}", explain(&error)),
+            BackupError::Engine(error) => format!("--restore: {}", explain(args, &error)),
             error => format!("--restore {}: {error}", path.display()),
         })?;
         print_line(&format!(
@@ -188,7 +190,6 @@ fn run(args: &ServerArgs) -> Result<(), String> {
         server.with_redis(address)
     });
     if let Some(address) = args.http {
-        check_exposure(args, address)?;
         monitoring::start(address, handle.clone())?;
         info!("monitoring on http://{address}/metrics");
     }
@@ -211,9 +212,13 @@ fn run(args: &ServerArgs) -> Result<(), String> {
 }
 
 /// Adds the names of the options that help.
-fn explain(error: &EngineError) -> String {
+fn explain(args: &ServerArgs, error: &EngineError) -> String {
     match error {
         EngineError::OtherServerMayRun { id, .. } => format!("{error}: add {id} to --assume-stopped ID,ID"),
+        EngineError::NoMember { .. } => no_member(args),
+        EngineError::Bind(BindError::ZeroId) if args.shared.peers.is_empty() => no_member(args),
+        EngineError::Bind(BindError::Exposed { .. }) => format!("{error}: use --tls, or add --insecure"),
+        EngineError::Bind(BindError::OtherCertificate { .. }) => format!("--tls: {error}"),
         _ => error.to_string(),
     }
 }
@@ -232,15 +237,12 @@ fn options(args: &ServerArgs) -> Result<RaftOptions, String> {
 
     let server = &mut options.server;
     server.tls = args.tls.load()?;
-    if let Some(owner) =
-        server.tls.as_ref().map(Tls::owner).filter(|owner| *owner != CertificateOwner::Server(server.raft.id))
-    {
-        return Err(format!("--tls: the certificate belongs to {owner}: use that of server {id}"));
-    }
-    server.command_owner = Some(session_client);
+    server.insecure = args.insecure;
     server.redis_password = args.resp_password.as_deref().map(|password| Password(password.into()));
-    limit_clients(&mut server.connections, raise_open_files_max());
-    let own_address = args.advertise.clone().map_or_else(|| shared.address(NodeId(u32::from(*id))), Ok)?;
+    raise_open_files_max();
+    (server.connections.clients_max, server.connections.redis_clients_max) = (CLIENTS_MAX, CLIENTS_MAX);
+    let own_address = args.advertise.clone().map_or_else(|| shared.address(server.raft.id), Ok);
+    let own_address = own_address.map_err(|error| if args.join { error } else { no_member(args) })?;
     server.listen = listen_address(args, &own_address)?;
     server.advertise = Some(own_address);
     server.moved = shared.moved.iter().cloned().collect();
@@ -259,39 +261,15 @@ fn options(args: &ServerArgs) -> Result<RaftOptions, String> {
 
 fn listen_address(args: &ServerArgs, own: &ServerAddress) -> Result<SocketAddr, String> {
     let listen = args.listen.or_else(|| own.as_str().parse().ok());
-    let listen = listen.ok_or_else(|| format!("{own} has a host name: also give --listen 0.0.0.0:{}", own.port()))?;
-    check_exposure(args, listen)?;
-    Ok(listen)
+    listen.ok_or_else(|| format!("{own} has a host name: also give --listen 0.0.0.0:{}", own.port()))
 }
 
-fn check_exposure(args: &ServerArgs, address: SocketAddr) -> Result<(), String> {
-    if address.ip().is_loopback() || args.insecure || args.tls.tls.is_some() {
-        return Ok(());
-    }
-    Err(format!(
-        "{address} can be reached from other machines. Connections are neither encrypted nor authenticated: everybody who \
-         reaches the port can read and erase all data. Use --tls, or add --insecure if only trusted machines can"
-    ))
-}
-
-/// Raises this process's limit of open files as far as the system allows, and returns it.
-fn raise_open_files_max() -> usize {
+/// Raises this process's limit of open files as far as the system allows.
+fn raise_open_files_max() {
     let limit = getrlimit(Resource::Nofile);
-    // If it cannot be raised, the present limit remains.
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    let current = if raised.is_ok() { limit.maximum } else { limit.current };
-    current.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
+    // If it cannot be raised, the server accepts fewer clients.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
-
-/// Redis clients get the spare file descriptors first, because each of them needs a connection of its own.
-fn limit_clients(limits: &mut ConnectionLimits, files_max: usize) {
-    let spare = files_max.saturating_sub(OTHER_FILES_MAX);
-    limits.redis_clients_max = spare.min(CLIENTS_MAX);
-    limits.clients_max = (limits.clients_max + (spare - limits.redis_clients_max)).min(CLIENTS_MAX);
-}
-
-/// Files of the log, and connections of servers, operators and the default number of clients.
-const OTHER_FILES_MAX: usize = 512;
 
 const CLIENTS_MAX: usize = 10_000;
 
@@ -325,18 +303,14 @@ where
     }
 }
 
-fn check_id(args: &ServerArgs) -> Result<(), String> {
-    let ServerArgs { id, join, shared, .. } = args;
-    if *id > 0 && (*join || shared.members().contains(&NodeId(u32::from(*id)))) {
-        return Ok(());
-    }
+fn no_member(ServerArgs { id, shared, .. }: &ServerArgs) -> String {
     let SharedArgs { servers, peers, .. } = shared;
-    Err(if peers.is_empty() {
+    if peers.is_empty() {
         format!(
             "invalid id: the ids are 1 to {servers}. For a cluster of another size, use --servers; to add a server to a \
              cluster that is running, use a higher id and --join"
         )
     } else {
         format!("--peers has no server {id}: use --join if the cluster exists. For a new one, add it on all machines")
-    })
+    }
 }

@@ -32,6 +32,7 @@ mod mem;
 mod read_only;
 
 pub use file::FileDisk;
+pub(crate) use file::create_dir;
 pub(crate) use lock::LOCK_NAME;
 pub use mem::MemDisk;
 pub(crate) use read_only::ReadOnlyDisk;

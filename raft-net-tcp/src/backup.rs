@@ -185,6 +185,7 @@ impl RaftOptions {
     /// The directory is not empty, the backup is incomplete or of another state machine, or another initial member runs or
     /// has a lower id. Nothing was changed then. If a write fails, no server starts in the directory until a restore succeeds.
     pub fn restore(&self, backup: &Path, machine: impl StateMachine) -> Result<LogIndex, BackupError> {
+        self.check()?;
         let first = self.initial_members.members().into_iter().min();
         if let Some(first) = first.filter(|first| *first != self.server.raft.id) {
             return Err(BackupError::NotFirst { first });

@@ -7,10 +7,12 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Config, Incarnation, Limits, NodeId};
+use raft_core::{Config, Incarnation, Limits, NodeId, StartError};
 
 use crate::address::ServerAddress;
-use crate::tls::Tls;
+use crate::server::BindError;
+use crate::session_writer::session_client;
+use crate::tls::{CertificateOwner, Tls};
 
 /// Configuration of a [`Server`](crate::Server).
 #[derive(Clone, Debug)]
@@ -18,7 +20,7 @@ use crate::tls::Tls;
 pub struct ServerConfig {
     /// The id of the cluster. Connections from other clusters are refused (fault N3).
     pub cluster: [u8; 16],
-    /// The address to listen on.
+    /// The address to listen on. Other than a loopback address, it needs [`tls`](Self::tls) or [`insecure`](Self::insecure).
     pub listen: SocketAddr,
     /// The address under which other machines reach this server. `None`: the same as [`listen`](Self::listen).
     pub advertise: Option<ServerAddress>,
@@ -36,10 +38,13 @@ pub struct ServerConfig {
     pub tick: Duration,
     /// Artificial latency of every message and response.
     pub delay: Duration,
-    /// Encrypts and authenticates all connections. Without it, everybody who reaches the port can read and erase all data.
+    /// Encrypts and authenticates all connections. The certificate must belong to this server.
     pub tls: Option<Tls>,
-    /// Returns the client to which a command belongs, such as [`session_client`](crate::session_client). A client with a
-    /// certificate may then submit only its own commands.
+    /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read and
+    /// erase all data.
+    pub insecure: bool,
+    /// Returns the client to which a command belongs. A client with a certificate may submit only its own commands. The
+    /// default is [`session_client`]: replace it if the state machine has no sessions. `None` permits all commands.
     pub command_owner: Option<CommandOwner>,
     /// Redis clients must send this password with `AUTH`.
     pub redis_password: Option<Password>,
@@ -47,6 +52,8 @@ pub struct ServerConfig {
     pub connections: ConnectionLimits,
     /// Lines that every status contains.
     pub remarks: Vec<String>,
+    /// An id that the list of servers had twice.
+    pub(crate) duplicate_id: Option<NodeId>,
 }
 
 /// A password. `Debug` does not print it.
@@ -70,6 +77,8 @@ pub fn draw_incarnation() -> Incarnation {
 
 /// Budgets and deadlines of connections. Servers and clients have separate budgets, so that a flood of clients cannot
 /// disconnect servers (fault N7).
+///
+/// A server reduces the numbers of connections if the process's limit of open files does not allow them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionLimits {
@@ -77,8 +86,7 @@ pub struct ConnectionLimits {
     pub handshakes_max: usize,
     /// Connections of clients; 0 refuses all. Beyond this number, the client with the most connections loses an idle one.
     pub clients_max: usize,
-    /// Connections of Redis clients; 0 refuses all. Beyond this number, the one that is idle for longest is closed. All
-    /// connections together should stay below the limit of open files, usually 1024.
+    /// Connections of Redis clients; 0 refuses all. Beyond this number, the one that is idle for longest is closed.
     pub redis_clients_max: usize,
     /// Connections of operators' tools; 0 refuses all.
     pub admins_max: usize,
@@ -118,11 +126,15 @@ impl ServerConfig {
         listen: SocketAddr,
         peers: impl IntoIterator<Item = (NodeId, impl Into<ServerAddress>)>,
     ) -> Self {
+        let (mut addresses, mut duplicate_id) = (BTreeMap::new(), None);
+        for (id, address) in peers {
+            duplicate_id = addresses.insert(id, address.into()).map(|_| id).or(duplicate_id);
+        }
         Self {
             cluster,
             listen,
             advertise: None,
-            peers: peers.into_iter().map(|(id, address)| (id, address.into())).collect(),
+            peers: addresses,
             moved: BTreeMap::new(),
             raft: Config {
                 announce_commits: false,
@@ -134,11 +146,40 @@ impl ServerConfig {
             tick: Duration::from_millis(20),
             delay: Duration::ZERO,
             tls: None,
-            command_owner: None,
+            insecure: false,
+            command_owner: Some(session_client),
             redis_password: None,
             connections: ConnectionLimits::default(),
             remarks: Vec::new(),
+            duplicate_id,
         }
+    }
+
+    /// Refuses settings that are invalid or unsafe (fault N11).
+    pub(crate) fn check(&self) -> Result<(), BindError> {
+        let id = self.raft.id;
+        if id == NodeId(0) || self.peers.contains_key(&NodeId(0)) {
+            return Err(BindError::ZeroId);
+        }
+        if let Some(id) = self.duplicate_id {
+            return Err(BindError::DuplicateId { id });
+        }
+        if self.tick.is_zero() {
+            return Err(BindError::ZeroTick);
+        }
+        self.raft.validate().map_err(StartError::Config)?;
+        if let Some(owner) = self.tls.as_ref().map(Tls::owner).filter(|owner| *owner != CertificateOwner::Server(id)) {
+            return Err(BindError::OtherCertificate { owner, id });
+        }
+        self.check_exposure(self.listen)
+    }
+
+    /// Checks whether this server may open a port on `address`. Use it for further ports of your application.
+    ///
+    /// # Errors
+    /// Other machines can reach the address, and there is neither [`tls`](Self::tls) nor [`insecure`](Self::insecure).
+    pub fn check_exposure(&self, address: SocketAddr) -> Result<(), BindError> {
+        check_exposure(address, self.tls.as_ref(), self.insecure)
     }
 
     /// The address under which other machines reach this server.
@@ -150,6 +191,23 @@ impl ServerConfig {
     #[must_use]
     pub fn election_timeout(&self) -> Duration {
         self.tick.saturating_mul(self.raft.election_timeout_ticks)
+    }
+}
+
+pub(crate) fn check_exposure(address: SocketAddr, tls: Option<&Tls>, insecure: bool) -> Result<(), BindError> {
+    let is_allowed = address.ip().to_canonical().is_loopback() || tls.is_some() || insecure;
+    if is_allowed { Ok(()) } else { Err(BindError::Exposed { address }) }
+}
+
+impl ConnectionLimits {
+    /// Leaves file descriptors for the log and the other servers. Beyond a minimum for other clients, Redis clients get the spare
+    /// ones first, because each of them needs a connection of its own.
+    pub(crate) fn within_open_files(self, files_max: usize) -> Self {
+        let spare = files_max.saturating_sub(OTHER_FILES_MAX).max(files_max / 4);
+        let reserved = self.clients_max.min(CLIENTS_RESERVED).min(spare / 2);
+        let redis_clients_max = self.redis_clients_max.min(spare - reserved);
+        let clients_max = self.clients_max.min(spare - redis_clients_max);
+        Self { clients_max, redis_clients_max, handshakes_max: self.handshakes_max.min(files_max / 4), ..self }
     }
 }
 
@@ -171,6 +229,29 @@ impl Default for ConnectionLimits {
             stall_max: Duration::from_secs(5),
             redial_min: Duration::from_millis(20),
             redial_max: Duration::from_millis(150),
+        }
+    }
+}
+
+/// Files of the log, and connections of servers and operators.
+const OTHER_FILES_MAX: usize = 256;
+
+const CLIENTS_RESERVED: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn n11_connections_stay_below_the_limit_of_open_files() {
+        let default = ConnectionLimits::default();
+        assert_eq!(default.within_open_files(1024), default);
+        let many = ConnectionLimits { clients_max: 10_000, redis_clients_max: 10_000, ..default };
+        for (files_max, expected) in
+            [(256, (32, 32)), (1024, (256, 512)), (11_000, (744, 10_000)), (usize::MAX, (10_000, 10_000))]
+        {
+            let limits = many.within_open_files(files_max);
+            assert_eq!((limits.clients_max, limits.redis_clients_max), expected, "{files_max}");
         }
     }
 }

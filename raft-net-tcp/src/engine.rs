@@ -163,10 +163,7 @@ impl<M: StateMachine + 'static> Engine<M> {
     }
 
     fn run_until_stopped(&self) -> Result<(), EngineError> {
-        let id = self.options.id();
-        if !self.options.join && !self.options.initial_members.is_member(id) {
-            return Err(EngineError::NoMember { id });
-        }
+        self.options.check()?;
         let context = self.options.recovery_context();
         let mut history = RecoveryHistory::default();
         loop {

@@ -14,7 +14,6 @@ use crate::client::{Client, ClientError, ClientOptions, RequestError};
 use crate::client_connection::Identity;
 use crate::engine::{Engine, EngineHandle, EngineState, RaftOptions};
 use crate::handshake::Role;
-use crate::session_writer::session_client;
 
 /// A server in this process that replicates an [`Application`].
 ///
@@ -23,13 +22,15 @@ use crate::session_writer::session_client;
 /// # use raft_net_tcp::{Raft, RaftOptions};
 /// # async fn example<Jobs: Application<Command = String, Query = ()> + Clone + Default + Send + 'static>(
 /// # ) -> Result<(), Box<dyn std::error::Error>> {
-/// let members = [(1, "10.0.0.1:8000".parse()?), (2, "10.0.0.2:8000".parse()?), (3, "10.0.0.3:8000".parse()?)];
+/// let members = [(1, "127.0.0.1:8001".parse()?), (2, "127.0.0.1:8002".parse()?), (3, "127.0.0.1:8003".parse()?)];
 /// let raft = Raft::start(RaftOptions::new(1, members, "data"), Jobs::default()).await?;
 /// let reply = raft.write("mail".into()).await?;
 /// let answer = raft.read(()).await?;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// On several machines, the servers need [certificates](crate::ServerConfig::tls).
 ///
 /// Clones refer to the same server. It has a thread of its own, so that other work of the application does not delay it.
 /// It stops when the last clone is dropped.
@@ -48,8 +49,7 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
     ///
     /// # Errors
     /// The server cannot start, for example because its address is in use.
-    pub async fn start(mut options: RaftOptions, initial: A) -> Result<Self, ClientError> {
-        options.server.command_owner = Some(session_client);
+    pub async fn start(options: RaftOptions, initial: A) -> Result<Self, ClientError> {
         let new_machine = move || Sessions::new(Typed::new(initial.clone()), SessionLimits::default());
         let (engine, handle) = Engine::new(options.clone(), new_machine.clone());
         let engine = engine.with_server(move |server| Ok(server.with_machine_thread(new_machine())));

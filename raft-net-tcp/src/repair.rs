@@ -23,9 +23,10 @@ use tokio::time::sleep;
 use crate::address::ServerAddress;
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::client_connection::Identity;
-use crate::config::draw_incarnation;
+use crate::config::{check_exposure, draw_incarnation};
 use crate::handshake::Role;
 use crate::protocol::MemberRole;
+use crate::server::BindError;
 use crate::tls::Tls;
 
 mod fetch;
@@ -54,6 +55,8 @@ pub struct RecoveryContext {
     pub peers: BTreeMap<NodeId, ServerAddress>,
     /// Encrypts and authenticates the connections.
     pub tls: Option<Tls>,
+    /// As in [`ServerConfig::insecure`](crate::ServerConfig::insecure).
+    pub insecure: bool,
     /// The longest [election timeout](crate::ServerConfig::election_timeout) of all servers.
     pub election_timeout: Duration,
 }
@@ -86,6 +89,9 @@ pub enum RepairError {
     /// The directory cannot be read or written.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// The intact blocks cannot be served on this address.
+    #[error(transparent)]
+    Bind(#[from] BindError),
     /// There is no other server.
     #[error("{what}, and there is no other server to repair it from: restore {} from its latest backup", dir.display())]
     NoPeers {
@@ -100,6 +106,7 @@ impl RecoveryContext {
     /// Repairs the directory, or resets it if that is impossible. Waits for the other servers without a time limit.
     /// Meanwhile they can fetch the intact blocks of this directory (fault D14).
     pub async fn repair(&self, mut report: impl FnMut(String)) -> Result<RepairOutcome, RepairError> {
+        check_exposure(self.listen, self.tls.as_ref(), self.insecure)?;
         loop {
             let outcome = tokio::select! {
                 outcome = self.try_to_repair(&mut report) => outcome,

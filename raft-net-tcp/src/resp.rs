@@ -77,7 +77,11 @@ struct RedisServer<S, M> {
 impl<S: Storage + 'static> Server<S, KvMachine> {
     /// Also serves Redis clients, on the given address. [`ServerConfig`](crate::ServerConfig) says whether they need a
     /// certificate or a password. Every client can read and write all keys.
+    ///
+    /// # Errors
+    /// The address is in use, or [exposed](crate::ServerConfig::check_exposure). A password does not replace TLS.
     pub fn with_redis(mut self, address: SocketAddr) -> Result<Self, BindError> {
+        self.hub.config.check_exposure(address)?;
         let listener = listen(address)?;
         listener.set_nonblocking(true).map_err(|source| BindError::Listen { address, source })?;
         self.services.push(Box::new(|local| Ok(spawn_local(serve(local, TcpListener::from_std(listener)?)))));

@@ -41,8 +41,9 @@ use std::rc::Rc;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
-use raft_core::{Replica, StartError, StateMachine, Status, Storage};
+use raft_core::{NodeId, Replica, StartError, StateMachine, Status, Storage};
 use raft_kv::proof::ChainSource;
+use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -57,6 +58,7 @@ use crate::hub::{Hub, LocalRequest};
 use crate::local_client::{LocalClient, REQUEST_TIMEOUT};
 use crate::notice::Notice;
 use crate::peers::Peers;
+use crate::tls::CertificateOwner;
 use crate::waker::Waker;
 
 /// A server that listens but does not run yet.
@@ -76,7 +78,7 @@ use crate::waker::Waker;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Server<S, M> {
-    hub: Hub<S, M>,
+    pub(crate) hub: Hub<S, M>,
     listener: StdListener,
     pub(crate) services: Vec<Service<S, M>>,
     run_machine: Option<fn(&SharedHub<S, M>)>,
@@ -106,6 +108,32 @@ pub enum BindError {
         /// The reason.
         source: io::Error,
     },
+    /// Other machines could connect without TLS (fault N11). See [`ServerConfig::insecure`].
+    #[error(
+        "{address} can be reached from other machines. Without TLS, everybody who reaches the port can read and erase all \
+         data. Listen on a loopback address, use TLS, or allow an insecure server if only trusted machines can reach it"
+    )]
+    Exposed {
+        /// The address.
+        address: SocketAddr,
+    },
+    /// The certificate is not that of this server.
+    #[error("the certificate belongs to {owner}: use that of server {id}")]
+    OtherCertificate {
+        /// Its owner.
+        owner: CertificateOwner,
+        /// This server.
+        id: NodeId,
+    },
+    /// A server has the id 0.
+    #[error("invalid id 0: the ids of servers begin at 1")]
+    ZeroId,
+    /// Two servers have the same id.
+    #[error("the list of servers has server {id} twice")]
+    DuplicateId {
+        /// The id.
+        id: NodeId,
+    },
     /// [`ServerConfig::tick`] is zero.
     #[error("the tick must be longer than 0")]
     ZeroTick,
@@ -126,8 +154,8 @@ impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
         waker: Waker,
         notices: impl FnMut(Notice) + Send + 'static,
     ) -> Result<Self, BindError> {
-        let address = config.listen;
-        let listener = listen(address)?;
+        config.check()?;
+        let listener = listen(config.listen)?;
         Self::with_listener(config, listener, storage, machine, waker, notices)
     }
 
@@ -140,13 +168,13 @@ impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
         waker: Waker,
         notices: impl FnMut(Notice) + Send + 'static,
     ) -> Result<Self, BindError> {
-        if config.tick.is_zero() {
-            return Err(BindError::ZeroTick);
-        }
         let listen_error = |source| BindError::Listen { address: config.listen, source };
         listener.set_nonblocking(true).map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
         config.listen = address;
+        config.check()?;
+        let files_max = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+        config.connections = config.connections.within_open_files(files_max.unwrap_or(usize::MAX));
         config.peers.remove(&config.raft.id);
         let peers = Peers::new(config.connections);
         let replica = Replica::new(config.raft.clone(), config.requests, storage, peers, machine)?;

@@ -102,6 +102,10 @@ impl fmt::Display for CertificateOwner {
 
 #[cfg(not(feature = "tls"))]
 impl Tls {
+    pub(crate) const fn owner(&self) -> CertificateOwner {
+        match *self {}
+    }
+
     async fn accept(&self, _: TcpStream) -> io::Result<(Socket, CertificateOwner)> {
         match *self {}
     }

@@ -14,7 +14,8 @@ use super::{Disk, DiskError, FileOperation};
 mod directory;
 mod queue;
 
-use directory::{Directory, FileSystem as _, create_dir, parent, sync_dir};
+pub(crate) use directory::create_dir;
+use directory::{Directory, FileSystem as _, parent, sync_dir};
 use queue::{PreparedFile, QueuedOperation, WriteQueue};
 
 const PREPARING_SUFFIX: &str = ".new";

@@ -1,6 +1,7 @@
 //! The lock of a directory. Without it, two processes would overwrite each other's files (fault D7).
 
 use std::fs::{File, TryLockError};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use super::DiskError;
@@ -14,7 +15,7 @@ impl DirectoryLock {
     /// The lock of a server.
     pub(super) fn exclusive(dir: &Path) -> Result<Self, DiskError> {
         let path = dir.join(LOCK_NAME);
-        let opened = File::options().write(true).create(true).truncate(false).open(&path);
+        let opened = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path);
         Self::take(dir, opened.map_err(|error| DiskError::io("open", path, &error))?, File::try_lock)
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use raft_core::{Configuration, LogIndex, NodeId, Storage as _};
@@ -29,7 +29,7 @@ pub struct RaftOptions {
     /// Servers that the operator has shut down or locked out for good. A forced recovery and a restore need this for each
     /// server that neither accepts nor refuses a connection, because it may run behind a broken network (fault C7).
     pub assume_stopped: BTreeSet<NodeId>,
-    /// The directory of this server's files. It is created if it does not exist.
+    /// The directory of this server's files. It is created if it does not exist. Only the owner can read the files.
     pub data_dir: PathBuf,
     /// Options of the log.
     pub log: LogOptions,
@@ -50,20 +50,21 @@ pub struct RecordingOptions {
 
 impl RaftOptions {
     /// A server of a cluster with these initial members. All of them need the same list. The server listens on its own
-    /// address. If that is a host name, it listens on all IPv4 addresses of the machine.
+    /// address. If that is a host name other than `localhost`, it listens on all IPv4 addresses of the machine. A server that
+    /// is not in the list must set [`ServerConfig::listen`].
+    ///
+    /// A server that other machines can reach starts only with [`ServerConfig::tls`] or [`ServerConfig::insecure`].
     pub fn new(
         id: impl Into<NodeId>,
         members: impl IntoIterator<Item = (impl Into<NodeId>, ServerAddress)>,
         data_dir: impl Into<PathBuf>,
     ) -> Self {
         let id = id.into();
-        let peers: BTreeMap<NodeId, ServerAddress> =
+        let peers: Vec<(NodeId, ServerAddress)> =
             members.into_iter().map(|(id, address)| (id.into(), address)).collect();
-        let initial_members = Configuration::new(peers.keys().copied());
-        let own = peers.get(&id).cloned();
-        let listen = own.as_ref().map_or((Ipv4Addr::UNSPECIFIED, 0).into(), |address| {
-            address.as_str().parse().unwrap_or((Ipv4Addr::UNSPECIFIED, address.port()).into())
-        });
+        let initial_members = Configuration::new(peers.iter().map(|(id, _)| *id));
+        let own = peers.iter().find(|(member, _)| *member == id).map(|(_, address)| address.clone());
+        let listen = own.as_ref().map_or((Ipv4Addr::LOCALHOST, 0).into(), listen_address);
         let mut server = ServerConfig::new(id, ClusterId::from_name("raft").0, listen, peers);
         server.advertise = own;
         server.requests.snapshot_every_bytes = Some(SNAPSHOT_EVERY_BYTES);
@@ -86,6 +87,16 @@ impl RaftOptions {
         self
     }
 
+    /// Refuses options that are invalid or unsafe (fault N11). A server does this before it touches a file or a port.
+    ///
+    /// # Errors
+    /// The first such option.
+    pub fn check(&self) -> Result<(), EngineError> {
+        self.server.check()?;
+        let id = self.id();
+        if self.join || self.initial_members.is_member(id) { Ok(()) } else { Err(EngineError::NoMember { id }) }
+    }
+
     pub(super) fn id(&self) -> NodeId {
         self.server.raft.id
     }
@@ -96,6 +107,7 @@ impl RaftOptions {
     /// # Errors
     /// There is no intact log, or another member responds or [may run](Self::assume_stopped).
     pub fn force_new_cluster(&self) -> Result<Option<LogIndex>, EngineError> {
+        self.check()?;
         let (mut context, id) = (self.recovery_context(), self.id());
         let disk = FileDisk::open(&context.dir, || ()).map_err(OpenError::Disk)?;
         let Genesis { cluster, configuration } = context.genesis.clone();
@@ -121,9 +133,16 @@ impl RaftOptions {
             address: self.server.own_address(),
             peers: self.server.peers.clone().into_iter().filter(|(peer, _)| *peer != id).collect(),
             tls: self.server.tls.clone(),
+            insecure: self.server.insecure,
             election_timeout: self.server.election_timeout(),
         }
     }
+}
+
+fn listen_address(own: &ServerAddress) -> SocketAddr {
+    let is_local = own.as_str().to_ascii_lowercase().starts_with("localhost:");
+    let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+    own.as_str().parse().unwrap_or((ip, own.port()).into())
 }
 
 /// Refuses to replace a cluster that may still run. Only a refused connection shows that a server is stopped.

@@ -15,4 +15,5 @@ mod members;
 mod network_faults;
 mod panics;
 mod repair;
+mod safe_defaults;
 mod transport;

@@ -130,6 +130,7 @@ fn context(dir: &Path, peers: impl IntoIterator<Item = (NodeId, SocketAddr)>) ->
         address: "127.0.0.1:0".parse().unwrap(),
         peers: peers.into_iter().map(|(id, address)| (id, address.into())).collect(),
         tls: None,
+        insecure: false,
         election_timeout: Duration::from_millis(300),
     }
 }

@@ -9,7 +9,7 @@ use super::super::segments::ARCHIVE;
 use super::super::{BlockLog, LogOptions, OpenError};
 use super::DAMAGED;
 use crate::block::Genesis;
-use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation};
+use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, create_dir};
 
 /// Marker file: a reset must be completed.
 const RESET_PENDING: &str = "starting-over";
@@ -80,7 +80,7 @@ pub fn reset(
     disk.settle(&moves)?;
     // The new log will use the same archive names.
     let to = dir.join(&aside);
-    std::fs::create_dir_all(&to).map_err(|error| OpenError::Disk(DiskError::io("create", &to, &error)))?;
+    create_dir(&to).map_err(OpenError::Disk)?;
     for below in [ARCHIVE, DAMAGED].into_iter().filter(|below| dir.join(below).is_dir()) {
         let from = dir.join(below);
         let moved = std::fs::rename(&from, to.join(below));

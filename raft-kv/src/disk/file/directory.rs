@@ -1,9 +1,9 @@
 //! The system calls for a real directory.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -79,7 +79,7 @@ impl FileSystem for Directory {
     /// Replaces a file that an earlier attempt may have left.
     fn create(&self, file: u64, name: &str) -> Result<(), DiskError> {
         let (path, parent) = (self.path.join(name), self.open_parent_of(name)?);
-        let created = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path);
+        let created = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path);
         let created = created.map_err(|error| self.failed("create", name, &error))?;
         self.files().insert(file, Arc::new(created));
         self.synced(name, parent.sync_all())
@@ -119,14 +119,14 @@ impl FileSystem for Directory {
     }
 }
 
-/// Creates a directory and its parents, all of them durable (fault D4).
-pub(super) fn create_dir(dir: &Path) -> Result<(), DiskError> {
+/// Creates a directory and its parents, all of them durable (fault D4). Only the owner can use them (fault N11).
+pub(crate) fn create_dir(dir: &Path) -> Result<(), DiskError> {
     if dir.is_dir() {
         return Ok(());
     }
     let parent = parent(dir);
     create_dir(parent)?;
-    match std::fs::create_dir(dir) {
+    match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(DiskError::io("create", dir, &error)),
         _ => sync_dir(parent),
     }
