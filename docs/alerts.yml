@@ -31,7 +31,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: Each write waits for the disks of a majority. Check this disk.}
       - alert: FollowerBehind
-        expr: raft_follower_lag > 10000
+        expr: raft_follower_lag > 10000 or raft_follower_has_responded == 0
         for: 5m
         labels: {severity: warning}
         annotations: {summary: Another failure could stop the cluster. Check this follower.}

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use raft_core::{Digest, NodeId, Refusal, RoleName};
+use raft_core::{Digest, LogIndex, NodeId, Refusal, RoleName};
 use raft_kv::literal::Literal;
 use raft_kv::{OperationOutcome, Pair, Value};
 use raft_net_tcp::handshake::HandshakeRefusal;
@@ -308,8 +308,12 @@ pub fn status_text(status: &ServerStatus) -> String {
          committed {commit_index}, applied {last_applied}, hash {head}"
     );
     for (id, match_index) in &status.followers {
-        let lag = status.last_index.0.saturating_sub(match_index.0);
-        text.push_str(&format!("\n  follower {id}: last block {match_index}, {lag} behind"));
+        text.push_str(&match match_index {
+            Some(last) => {
+                format!("\n  follower {id}: last block {last}, {} behind", last_index.0.saturating_sub(last.0))
+            }
+            None => format!("\n  follower {id}: no response"),
+        });
     }
     for remark in &status.remarks {
         text.push_str(&format!("\n  {remark}"));
@@ -332,7 +336,7 @@ pub(crate) fn lost_disks(status: &ServerStatus) -> impl Iterator<Item = NodeId> 
 }
 
 pub(crate) fn status_json(status: &ServerStatus) -> Json {
-    let follower = |(id, match_index): &(NodeId, raft_core::LogIndex)| json!({"server": id.0, "match": match_index.0});
+    let follower = |(id, match_index): &(NodeId, Option<LogIndex>)| json!({"server": id.0, "responded": match_index.is_some(), "match": match_index.map(|index| index.0)});
     json!({
         "server": status.id.0,
         "role": status.role.to_string(),

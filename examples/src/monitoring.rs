@@ -15,7 +15,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use raft_core::{RoleName, Status};
+use raft_core::{NodeId, RoleName, Status};
 use raft_kv::KvMachine;
 use raft_net_tcp::EngineHandle;
 use raft_net_tcp::protocol::ServerStatus;
@@ -110,14 +110,20 @@ fn metrics(status: &ServerStatus, raft: Option<&Status>) -> String {
         "Known members that have lost their disks.",
         one(lost_disks(status).count() as u64),
     );
-    let lag = status
-        .followers
-        .iter()
-        .map(|(id, match_index)| (format!("{{peer=\"{id}\"}}"), status.last_index.0.saturating_sub(match_index.0)));
-    add("raft_follower_lag", "gauge", "On a leader: blocks that a follower lacks.", lag.collect());
+    let label = |id: &NodeId| format!("{{peer=\"{id}\"}}");
+    let responded = status.followers.iter().map(|(id, match_index)| (label(id), match_index.is_some().into()));
+    add(
+        "raft_follower_has_responded",
+        "gauge",
+        "On a leader: 1 if a follower has responded to it.",
+        responded.collect(),
+    );
+    let lag = status.followers.iter().filter_map(|(id, match_index)| {
+        match_index.map(|index| (label(id), status.last_index.0.saturating_sub(index.0)))
+    });
+    add("raft_follower_lag", "gauge", "On a leader: blocks that a follower lacks, if it has responded.", lag.collect());
     let peers = status.members.iter().filter(|member| member.id != status.id);
-    let active =
-        peers.map(|member| (format!("{{peer=\"{}\"}}", member.id), status.connected.contains(&member.id).into()));
+    let active = peers.map(|member| (label(&member.id), status.connected.contains(&member.id).into()));
     add("raft_network_active_peers", "gauge", "1 if the member is connected.", active.collect());
     let sent = activity.sent.iter().flat_map(|(id, sent)| {
         sent.by_kind().map(|(kind, count)| (format!("{{peer=\"{id}\",kind=\"{kind}\"}}"), count))

@@ -119,6 +119,12 @@ impl Progress {
         self.match_index
     }
 
+    /// Like [`match_index`](Self::match_index), but `None` if that is 0 only because the follower has not responded.
+    #[must_use]
+    pub fn known_match_index(&self) -> Option<LogIndex> {
+        (self.match_index > LogIndex(0) || self.last_response.is_some()).then_some(self.match_index)
+    }
+
     /// Next entry to send.
     #[must_use]
     pub const fn next_index(&self) -> LogIndex {

@@ -129,7 +129,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
             commit_index: status.commit_index,
             last_applied: status.last_applied,
             head: status.head,
-            followers: status.followers.iter().map(|(id, progress)| (*id, progress.match_index())).collect(),
+            followers: status.followers.iter().map(|(id, progress)| (*id, progress.known_match_index())).collect(),
             connected: self.replica.transport_mut().connected().collect(),
             cut: self.replica.transport_mut().links().iter().collect(),
             has_free_space: status.has_free_space,

@@ -114,7 +114,9 @@ impl Observer {
         let followers = self.leader().map(|leader| leader.followers.as_slice()).unwrap_or_default();
         let known = followers.iter().find(|(id, _)| *id == status.id).map(|(_, match_index)| *match_index);
         // The leader knows how far the log of a follower equals its own.
-        let matching = known.map_or(status.last_index, |known| known.max(status.commit_index).min(status.last_index));
+        let matching = known.map_or(status.last_index, |known| {
+            known.unwrap_or_default().max(status.commit_index).min(status.last_index)
+        });
         let activity = &status.activity;
         json!({
             "id": status.id.0,
@@ -126,6 +128,7 @@ impl Observer {
             "timeout_ms": activity.election_timeout.as_millis(),
             "last": status.last_index.0,
             "match": matching.0,
+            "no_response": known == Some(None),
             "commit": status.commit_index.0,
         })
     }

@@ -219,3 +219,15 @@ fn one_run(run: u32, crash_interval: Duration) {
         acknowledged.len()
     );
 }
+
+#[test]
+fn status_says_that_a_follower_has_not_responded_to_the_new_leader() {
+    let mut cluster = Cluster::storing(3, "1", "2");
+    let old = cluster.leader();
+    cluster.kill(old);
+    let leader = cluster.leader();
+    cluster.client(1, &["-o", "repr", "status"]).prints(&format!("  follower {old}: no response\n"));
+    let status = cluster.statuses().into_iter().find(|status| status["server"] == leader).unwrap();
+    let expected = serde_json::json!({"server": old, "responded": false, "match": null});
+    assert!(status["followers"].as_array().unwrap().contains(&expected), "{status}");
+}

@@ -74,8 +74,8 @@ pub struct ServerStatus {
     pub last_applied: LogIndex,
     /// The hash of the last entry's block, if the storage keeps a chain.
     pub head: Option<Digest>,
-    /// On a leader: the `matchIndex` of each other member.
-    pub followers: Vec<(NodeId, LogIndex)>,
+    /// On a leader: the `matchIndex` of each other member, or `None` if it has not responded to this leader.
+    pub followers: Vec<(NodeId, Option<LogIndex>)>,
     /// The connected servers.
     pub connected: Vec<NodeId>,
     /// The links that are cut on purpose.
