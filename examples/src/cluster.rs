@@ -7,7 +7,7 @@ use raft_core::{NodeId, RoleName};
 use raft_net_tcp::{ClientOptions, KvClient};
 
 use crate::client_command::{self, ClientCommand};
-use crate::execute::{CommandOutput, execute, status_text, unreachable};
+use crate::execute::{CommandOutput, Exit, execute, status_text, unreachable};
 use crate::options::{CLIENT_MAX, SharedArgs};
 use crate::processes::ServerProcesses;
 use crate::terminal::{CommandInput, print_error, print_line};
@@ -31,20 +31,24 @@ pub struct ClusterArgs {
 }
 
 const HELP: &str = "
-Make servers fail:
-kill <id>                   kill the process of a server (SIGKILL)
+Make servers fail, and look inside them:
+failProcess <id>            kill the process of a server (SIGKILL)
 start <id>                  start a server that is not running
 pause <id>                  suspend the process of a server (SIGSTOP)
 resume <id>                 resume a paused server
-cut <id> <id>               cut the link between two servers
-restore <id> <id>           restore a link that was cut
-servers                     show the role, term and log of each server";
+failLink <id> <id>          cut the link between two servers
+fixLink <id> <id>           restore a link that was cut
+print blockchain [id]       show the blocks of a server, by default those of the leader
+                            also: kvstore, depth, requestQueue, brokenLinks, serverList
+servers                     show the role, term and log of each server
+A server can also be named by its port.";
 
-const COMMANDS: [&str; 7] = ["kill", "start", "pause", "resume", "cut", "restore", "servers"];
+const COMMANDS: [&str; 8] = ["failProcess", "start", "pause", "resume", "failLink", "fixLink", "print", "servers"];
 
 const ELECTION_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Runs the demo until its input ends.
+/// Runs the demo until its input ends. A script continues after a command that fails, because it may show a failure, but the
+/// demo then ends with an error.
 pub fn run(args: &ClusterArgs) -> Result<(), String> {
     if !args.shared.peers.is_empty() {
         return Err(
@@ -69,42 +73,108 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
         }
     }
     if input.is_terminal() {
-        print_line("Try: put 'greeting' 'hello', get 'greeting', kill 1, servers, help");
+        print_line("Try: put 'greeting' 'hello', get 'greeting', failProcess 1, failLink 2 3, print blockchain, help");
     }
+    let mut failures = 0_u32;
     while let Some(line) = input.next_line()? {
-        if !runtime.block_on(run_line(&String::from_utf8_lossy(&line), &args.shared, &mut client, &processes)) {
-            break;
+        match runtime.block_on(run_line(&String::from_utf8_lossy(&line), &args.shared, &mut client, &processes)) {
+            Some(Exit::Ok) => {}
+            Some(_) => failures = failures.saturating_add(1),
+            None => break,
         }
     }
     processes.lock().stop_all();
-    Ok(())
+    if failures == 0 || input.is_terminal() { Ok(()) } else { Err(format!("{failures} of the commands failed")) }
 }
 
-/// Returns `false` if the demo is to end.
-async fn run_line(line: &str, shared: &SharedArgs, client: &mut KvClient, processes: &SharedProcesses) -> bool {
-    let id = |word| shared.server_id(word);
+/// Returns `None` if the demo is to end.
+async fn run_line(line: &str, shared: &SharedArgs, client: &mut KvClient, processes: &SharedProcesses) -> Option<Exit> {
     let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
-        ["kill", a] => id(a).and_then(|a| processes.lock().kill(a)),
-        ["start", a] => id(a).and_then(|a| processes.lock().start_one(a)),
-        ["pause", a] => id(a).and_then(|a| processes.lock().set_paused(a, true)),
-        ["resume", a] => id(a).and_then(|a| processes.lock().set_paused(a, false)),
-        ["cut", a, b] => id(a).and_then(|a| processes.lock().cut(a, id(b)?)),
-        ["restore", a, b] => id(a).and_then(|a| processes.lock().restore(a, id(b)?)),
-        [name @ ("kill" | "start" | "pause" | "resume"), ..] => Err(format!("usage: {name} <id>")),
-        [name @ ("cut" | "restore"), ..] => Err(format!("usage: {name} <id> <id>")),
-        ["servers"] => return print_line(&server_list(client, processes).await),
+        [name @ ("failProcess" | "start" | "pause" | "resume"), ref arguments @ ..] => {
+            change_process(name, arguments, shared, &mut processes.lock())
+        }
+        [name @ ("failLink" | "fixLink"), ref arguments @ ..] => {
+            change_link(name, arguments, shared, &mut processes.lock())
+        }
+        ["print", ref arguments @ ..] => print(arguments, shared, client, processes).await,
+        ["servers"] => Ok(server_list(client, processes).await),
         _ => return run_client_command(line, client).await,
     };
-    result.unwrap_or_else(|error| print_error(&error));
-    true
+    match result {
+        Ok(text) => print_line(&text).then_some(Exit::Ok),
+        Err(error) => {
+            print_error(&error);
+            Some(Exit::Failed)
+        }
+    }
+}
+
+fn change_process(
+    name: &str,
+    arguments: &[&str],
+    shared: &SharedArgs,
+    processes: &mut ServerProcesses,
+) -> Result<String, String> {
+    let [id] = arguments else { return Err(format!("usage: {name} <id>, for example: {name} 1")) };
+    let id = server_id(id, shared)?;
+    let done = match name {
+        "failProcess" => processes.kill(id).map(|()| "killed"),
+        "start" => processes.start_one(id).map(|()| "started"),
+        "pause" => processes.set_paused(id, true).map(|()| "paused"),
+        _ => processes.set_paused(id, false).map(|()| "resumed"),
+    }?;
+    Ok(format!("server {id} is {done}"))
+}
+
+fn change_link(
+    name: &str,
+    arguments: &[&str],
+    shared: &SharedArgs,
+    processes: &mut ServerProcesses,
+) -> Result<String, String> {
+    let [a, b] = arguments else { return Err(format!("usage: {name} <id> <id>, for example: {name} 1 2")) };
+    let (a, b) = (server_id(a, shared)?, server_id(b, shared)?);
+    let done = match name {
+        "failLink" => processes.cut(a, b).map(|()| "cut"),
+        _ => processes.restore(a, b).map(|()| "restored"),
+    }?;
+    Ok(format!("the link between servers {a} and {b} is {done}"))
+}
+
+/// Without a leader, the default is the server with the most committed blocks.
+async fn print(
+    arguments: &[&str],
+    shared: &SharedArgs,
+    client: &mut KvClient,
+    processes: &SharedProcesses,
+) -> Result<String, String> {
+    let (what, id) = match arguments {
+        [what, id] => (what, server_id(id, shared)?),
+        [what] => {
+            let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+            let newest = statuses.max_by_key(|status| (status.role == RoleName::Leader, status.commit_index));
+            (what, shared.server_id(newest.ok_or("no server responds")?.id)?)
+        }
+        _ => return Err("usage: print blockchain [id]; type help for more".into()),
+    };
+    let output = processes.lock().console(id, &format!("print {what}"))?;
+    if output.starts_with("usage: ") { Err(output) } else { Ok(format!("server {id}:\n{output}")) }
+}
+
+/// `word` is an id, or a port as in the console of a server.
+fn server_id(word: &str, shared: &SharedArgs) -> Result<u16, String> {
+    let by_port = word.parse::<u16>().ok().and_then(|port| shared.server_id(port.checked_sub(shared.base_port)?).ok());
+    shared.server_id(word).or_else(|error| by_port.ok_or(error))
 }
 
 /// The output also names the server that replied, and the block.
-async fn run_client_command(line: &str, client: &mut KvClient) -> bool {
+async fn run_client_command(line: &str, client: &mut KvClient) -> Option<Exit> {
     let output = match ClientCommand::parse(line) {
-        Ok(None) => return true,
-        Ok(Some(ClientCommand::Exit)) => return false,
-        Ok(Some(ClientCommand::Help)) => return print_line(&format!("{}\n{HELP}", client_command::HELP)),
+        Ok(None) => return Some(Exit::Ok),
+        Ok(Some(ClientCommand::Exit)) => return None,
+        Ok(Some(ClientCommand::Help)) => {
+            return print_line(&format!("{}\n{HELP}", client_command::HELP)).then_some(Exit::Ok);
+        }
         Ok(Some(command)) => execute(client, &command).await,
         Err(error) => CommandOutput::usage_error(line, &error),
     };
@@ -118,7 +188,7 @@ async fn run_client_command(line: &str, client: &mut KvClient) -> bool {
         Some(note) => print_error(note),
         None => {}
     }
-    output.text.is_empty() || print_line(&format!("{}{origin}", output.text))
+    (output.text.is_empty() || print_line(&format!("{}{origin}", output.text))).then_some(output.exit)
 }
 
 async fn server_list(client: &mut KvClient, processes: &SharedProcesses) -> String {

@@ -1,16 +1,17 @@
 //! The servers of the demo: child processes that can be killed, paused and cut off from each other.
 //!
 //! The servers read commands from standard input: after `failLink PORT`, a server neither sends to nor accepts anything
-//! from the server with this port, until `fixLink PORT`.
+//! from the server with this port, until `fixLink PORT`. An empty line ends the output of each command.
 //!
 //! A child never outlives its parent: the kernel kills it when the parent dies (`PR_SET_PDEATHSIG`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use clap::Parser as _;
@@ -37,6 +38,10 @@ pub struct ServerProcesses {
 struct ChildServer {
     child: Child,
     is_paused: bool,
+    /// The lines of its standard output.
+    output: Receiver<String>,
+    /// Commands whose output has not been read completely.
+    unanswered: usize,
 }
 
 /// First argument with which the demo runs itself as a server.
@@ -51,7 +56,8 @@ pub fn serve(mut arguments: impl Iterator<Item = String>) -> ExitCode {
     if set_parent_process_death_signal(Some(Signal::KILL)).is_err() || getppid() != parent {
         return ExitCode::FAILURE;
     }
-    server::main(&ServerArgs::parse_from(std::iter::once("server".into()).chain(arguments)))
+    let args = ServerArgs::parse_from(std::iter::once("server".into()).chain(arguments));
+    server::main(&ServerArgs { is_in_demo: true, ..args })
 }
 
 impl ServerProcesses {
@@ -90,7 +96,7 @@ impl ServerProcesses {
             return Err(format!("server {id} is already running"));
         }
         let child = self.spawn(id).map_err(|error| format!("server {id} cannot be started: {error}"))?;
-        self.servers.insert(id, ChildServer { child, is_paused: false });
+        self.servers.insert(id, ChildServer::new(child));
         // The new process does not know which links are cut.
         for (a, b) in self.cut.clone().into_iter().filter(|(a, b)| *a == id || *b == id) {
             self.send_link_command(id, "failLink", if a == id { b } else { a });
@@ -121,7 +127,7 @@ impl ServerProcesses {
     /// Cuts the link between two servers in both directions.
     pub fn cut(&mut self, a: u16, b: u16) -> Result<(), String> {
         if a == b {
-            return Err("name two different servers, for example: cut 1 2".into());
+            return Err("name two different servers, for example: failLink 1 2".into());
         }
         if !self.cut.insert((a.min(b), a.max(b))) {
             return Err(format!("the link between servers {a} and {b} is already cut"));
@@ -139,6 +145,16 @@ impl ServerProcesses {
         self.send_link_command(a, "fixLink", b);
         self.send_link_command(b, "fixLink", a);
         Ok(())
+    }
+
+    /// Runs a command in the console of a server, and returns its output.
+    pub fn console(&mut self, id: u16, command: &str) -> Result<String, String> {
+        let server = self.running(id)?;
+        if server.is_paused {
+            return Err(format!("server {id} is paused; to resume it: resume {id}"));
+        }
+        server.send(command);
+        server.last_output().ok_or_else(|| format!("server {id} does not respond"))
     }
 
     /// Restarts the running servers with another delay of each message.
@@ -191,11 +207,11 @@ impl ServerProcesses {
 
     fn send_link_command(&mut self, id: u16, command: &str, other: u16) {
         let port = self.shared.base_port.saturating_add(other);
-        if let Ok(server) = self.running(id)
-            && let Some(stdin) = &mut server.child.stdin
-        {
-            // Writing fails only if the process has just died; then it has no links.
-            let _ = writeln!(stdin, "{command} {port}");
+        let Ok(server) = self.running(id) else { return };
+        server.send(&format!("{command} {port}"));
+        // Waits until the command has taken effect. A paused server executes it when it is resumed.
+        if !server.is_paused {
+            server.last_output();
         }
     }
 
@@ -216,13 +232,44 @@ impl ServerProcesses {
             .arg(&self.data_dir)
             .args(self.resp_base_port.map(|base| format!("--resp-port={}", base.saturating_add(id))))
             .stdin(Stdio::piped())
-            .stdout(log.try_clone()?)
+            .stdout(Stdio::piped())
             .stderr(log)
             .spawn()
     }
 }
 
 impl ChildServer {
+    fn new(mut child: Child) -> Self {
+        let (sender, output) = channel();
+        if let Some(stdout) = child.stdout.take() {
+            let mut lines = BufReader::new(stdout).lines().map_while(Result::ok);
+            std::thread::spawn(move || lines.try_for_each(|line| sender.send(line)));
+        }
+        Self { child, is_paused: false, output, unanswered: 0 }
+    }
+
+    fn send(&mut self, command: &str) {
+        if let Some(stdin) = &mut self.child.stdin {
+            // Writing fails only if the process has just died. Its output then ends too.
+            let _ = writeln!(stdin, "{command}");
+            self.unanswered += 1;
+        }
+    }
+
+    /// Waits for the output of the last command.
+    fn last_output(&mut self) -> Option<String> {
+        const LINE_DEADLINE: Duration = Duration::from_secs(5);
+        let mut lines = Vec::new();
+        while self.unanswered > 0 {
+            match self.output.recv_timeout(LINE_DEADLINE).ok()? {
+                line if line.is_empty() => self.unanswered -= 1,
+                line if self.unanswered == 1 => lines.push(line),
+                _ => {}
+            }
+        }
+        Some(lines.join("\n"))
+    }
+
     fn signal(&self, signal: Signal) {
         // The process may already have ended.
         let _ = kill_process(Pid::from_child(&self.child), signal);

@@ -113,6 +113,9 @@ pub struct ServerArgs {
     /// Stop recording at this file size
     #[arg(long, value_name = "MIB", default_value_t = 1024)]
     pub(crate) record_max_mib: u64,
+    /// The demo sends the commands on standard input, and reads their output.
+    #[arg(skip)]
+    pub(crate) is_in_demo: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

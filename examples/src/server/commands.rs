@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io::BufRead as _;
+use std::time::Duration;
 
 use raft_core::{Entry, LogIndex, NodeId, Payload};
 use raft_kv::KvMachine;
@@ -33,13 +34,20 @@ help                     show this help";
 const PRINT_USAGE: &str =
     "usage: print blockchain|bc, kvstore|kv, depth, requestQueue|rq, brokenLinks|bl, serverList|sl";
 
-/// The server continues after the end of standard input.
+/// The server continues after the end of standard input. In the demo, a command waits until the server has started, and an
+/// empty line ends its output.
 pub(super) fn read(args: &ServerArgs, engine: &EngineHandle<KvMachine>) {
     for line in std::io::stdin().lock().split(b'\n') {
         let Ok(line) = line else { return };
+        while args.is_in_demo && engine.server().is_err() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         let output = run_line(args, engine, &String::from_utf8_lossy(&line)).unwrap_or_else(|error| error.to_string());
         if !output.is_empty() {
             print_line(&output);
+        }
+        if args.is_in_demo {
+            print_line("");
         }
     }
 }

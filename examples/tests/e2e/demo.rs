@@ -15,7 +15,7 @@ pub fn demo_command(cluster: &Cluster) -> Command {
 #[test]
 fn the_demo_continues_after_a_server_is_killed() {
     let cluster = Cluster::new(3);
-    let script = "put 'a' 1\nkill 1\nput 'a' 2\nget 'a'\nservers\nstart 1\nget 'a'\nexit\n";
+    let script = "put 'a' 1\nfailProcess 1\nput 'a' 2\nget 'a'\nservers\nstart 1\nget 'a'\nexit\n";
     let ran = run_program(&mut demo_command(&cluster), script).code(0);
     assert_eq!(ran.stdout.matches("success").count(), 2, "{}", ran.stdout);
     ran.prints(" leads").prints("block ").prints("server 1: not running");
@@ -24,7 +24,7 @@ fn the_demo_continues_after_a_server_is_killed() {
 #[test]
 fn the_demo_continues_after_links_are_cut_and_servers_are_paused() {
     let cluster = Cluster::new(3);
-    let script = "put 'a' 1\ncut 1 2\ncut 1 3\nput 'a' 2\nget 'a'\nrestore 1 2\nrestore 1 3\npause 2\nput 'a' 3\nresume 2\nget 'a'\n";
+    let script = "put 'a' 1\nfailLink 1 2\nfailLink 1 3\nput 'a' 2\nget 'a'\nfixLink 1 2\nfixLink 1 3\npause 2\nput 'a' 3\nresume 2\nget 'a'\n";
     let ran = run_program(&mut demo_command(&cluster), script).code(0);
     assert_eq!(ran.stdout.matches("success").count(), 3, "{}{}", ran.stdout, ran.stderr);
 }
@@ -41,27 +41,18 @@ fn the_servers_of_the_demo_end_when_it_is_killed() {
     });
 }
 
-/// Server numbers are ignored, because another server may become the leader. The address and the hint appear only at a
-/// terminal.
 #[test]
-fn the_transcript_in_the_readme_is_real() {
-    let readme = include_str!("../../../README.md");
-    let block = readme.split("```console\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
-    let commands = block.lines().filter_map(|line| line.strip_prefix("cluster> "));
-    let shown = block
-        .lines()
-        .filter(|line| !["$ ", "cluster> ", "watch it ", "Try: "].iter().any(|start| line.starts_with(start)))
-        .map(|line| line.replace(" ./data", " DIR"));
-    let script: String = commands.map(|command| format!("{command}\n")).collect();
+fn a_link_stays_cut_when_its_server_restarts() {
     let cluster = Cluster::new(3);
-    let ran = run_program(&mut demo_command(&cluster), &script);
-    let directory = cluster.data_dir().display().to_string();
-    let printed = ran.stdout.lines().map(|line| line.replace(&directory, "DIR"));
-    let without_numbers = |line: String| {
-        let (result, origin) = line.split_at(line.find("(server").or(line.find("server")).unwrap_or(line.len()));
-        result.to_owned() + &origin.replace(|c: char| c.is_ascii_digit(), "")
-    };
-    assert!(printed.map(without_numbers).eq(shown.map(without_numbers)), "{ran:?}");
+    let script = format!("failLink 1 {}\nfailProcess 1\nstart 1\nprint brokenLinks 1\n", cluster.base_port + 2);
+    run_program(&mut demo_command(&cluster), script).code(0).prints("server 1 is started\nserver 1:\nserver 2\n");
+}
+
+#[test]
+fn c7_a_script_with_a_failed_command_ends_with_an_error() {
+    let cluster = Cluster::new(3);
+    let ran = run_program(&mut demo_command(&cluster), "failLink 1 9\nprint nothing\nput 1 2\n").code(1);
+    ran.logs("no server 9").logs("2 of the commands failed").prints("success");
 }
 
 #[test]

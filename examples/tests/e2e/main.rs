@@ -28,5 +28,6 @@ mod redis_clients;
 mod redis_tools;
 mod support;
 mod tls;
+mod transcripts;
 mod upgrade;
 mod web;

@@ -1,0 +1,86 @@
+//! Replays the transcripts in the README with real processes.
+
+use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt as _;
+
+use crate::demo::demo_command;
+use crate::support::{Cluster, Process, run_program, wait_until};
+
+/// A command, the terminal in which it is typed, and the lines after it.
+struct Step {
+    terminal: &'static str,
+    command: &'static str,
+    shown: Vec<&'static str>,
+}
+
+/// Returns the number after `--servers`, the lines before the first prompt, and the steps.
+fn transcript(number: usize) -> (u16, Vec<&'static str>, Vec<Step>) {
+    let block =
+        include_str!("../../../README.md").split("```console\n").nth(number).unwrap().split("```").next().unwrap();
+    let servers = block.split("--servers ").nth(1).unwrap().split_whitespace().next().unwrap().parse().unwrap();
+    let (mut start, mut steps) = (Vec::new(), Vec::<Step>::new());
+    for line in block.lines().filter(|line| !line.starts_with("$ ")) {
+        match line.split_once("> ") {
+            Some((terminal, command)) => steps.push(Step { terminal, command, shown: Vec::new() }),
+            None => steps.last_mut().map_or(&mut start, |step| &mut step.shown).push(line),
+        }
+    }
+    (servers, start, steps)
+}
+
+/// A line `...` stands for any lines.
+fn matches(shown: &[&str], printed: &[String]) -> bool {
+    match (shown, printed) {
+        (["...", rest @ ..], _) => (0..=printed.len()).any(|skip| matches(rest, &printed[skip..])),
+        ([line, rest @ ..], [first, later @ ..]) => stable(line) == stable(first) && matches(rest, later),
+        _ => shown.is_empty() && printed.is_empty(),
+    }
+}
+
+/// Removes hashes, ports, terms, heights and the leader, which differ from run to run.
+fn stable(line: &str) -> String {
+    if line.starts_with("  prev ") || line.starts_with("  hash ") {
+        return line[..6].into();
+    }
+    let varies = ["block ", " leads ", " ports "].iter().any(|word| line.contains(word));
+    line.replace(|c: char| varies && c.is_ascii_digit(), "")
+}
+
+#[test]
+fn the_transcript_of_the_servers_and_clients_is_real() {
+    let (servers, _, steps) = transcript(1);
+    let mut cluster = Cluster::start(servers);
+    let client = |id| (id, Process::start(cluster.client_command(id).args(["-o", "repr"])));
+    let clients = BTreeMap::from([1, 2].map(client));
+    for Step { terminal, command, shown } in steps {
+        let (program, id) = terminal.split_once(' ').unwrap();
+        let id = id.parse().unwrap();
+        if command.starts_with("print") {
+            cluster.converged();
+        }
+        let process = if program == "client" { &clients[&id] } else { cluster.server(id) };
+        let before = process.output().len();
+        process.send(command.replace("8002", &(cluster.base_port + 2).to_string()));
+        // A new leader may have added blocks.
+        let shown = [&shown[..], if command.starts_with("print") { &["..."] } else { &[] }].concat();
+        wait_until(&format!("{terminal} to print {shown:?}"), || matches(&shown, &process.output()[before..]));
+        if command == "failProcess" {
+            assert_eq!(cluster.wait_for_exit(id).signal(), Some(9));
+        }
+    }
+}
+
+#[test]
+fn the_transcript_of_the_demo_is_real() {
+    let (servers, mut shown, steps) = transcript(2);
+    // The address appears only at a terminal.
+    shown.retain(|line| !line.starts_with("watch it "));
+    shown.extend(steps.iter().flat_map(|step| &step.shown));
+    let script: String = steps.iter().map(|step| format!("{}\n", step.command)).collect();
+    let cluster = Cluster::new(servers);
+    let ran = run_program(demo_command(&cluster).arg(format!("--servers={servers}")), script).code(0);
+    let directory = cluster.data_dir().display().to_string();
+    let printed: Vec<String> = ran.stdout.lines().map(|line| line.replace(&directory, "./data")).collect();
+    assert!(matches(&shown, &printed), "{ran:?}");
+    ran.prints("put 'greeting' 'hello'\n  prev ");
+}
