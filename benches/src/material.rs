@@ -56,7 +56,7 @@ impl BenchMachine {
     #[must_use]
     pub fn new(keys: u64, bytes: usize) -> Self {
         let mut machine = KvMachine::default();
-        let opened = machine.apply(&position(1), &KvCommand::OpenSession { client: CLIENT }.encode());
+        let opened = machine.apply(&position(1), &KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode());
         let KvReply::SessionOpened { session } = KvReply::decode(&opened).unwrap() else { panic!("{opened:?}") };
         let mut this = Self { machine, session, writes: 0 };
         for number in 0..keys {

@@ -64,7 +64,7 @@ impl DiskServer {
     pub fn open_session(&mut self, client: u64) -> u64 {
         loop {
             assert!(!self.replica.is_halted(), "the disk has failed");
-            self.replica.submit(RequestId(0), &KvCommand::OpenSession { client }.encode());
+            self.replica.submit(RequestId(0), &KvCommand::OpenSession { client, nonce: 0 }.encode());
             // The server refuses the command until it is the leader.
             if let Outcome::Applied { reply, .. } = self.next_outcome() {
                 let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&reply) else { panic!("{reply:?}") };

@@ -34,7 +34,7 @@ pub(crate) fn content(kind: u8, payload: &[u8]) -> String {
 #[must_use]
 pub fn request(command: &[u8]) -> String {
     match KvCommand::decode(command) {
-        Ok(KvCommand::OpenSession { client }) => format!("({client}, 0) open a session"),
+        Ok(KvCommand::OpenSession { client, .. }) => format!("({client}, 0) open a session"),
         Ok(KvCommand::Write { request, operation, .. }) => {
             format!("({}, {}) {}", request.client, request.number, operation_text(&operation))
         }

@@ -45,17 +45,27 @@ fn query(machine: &KvMachine, bytes: &[u8]) {
     QueryReply::decode(&machine.query(bytes)).expect("a valid reply");
 }
 
+/// Opens a session of client 7 in entry 1, and returns its id.
+pub fn open_session(machine: &mut KvMachine) -> u64 {
+    let at = Position { index: LogIndex(1), term: Term(1), digest: None, number: 0 };
+    match KvReply::decode(&machine.apply(&at, &KvCommand::OpenSession { client: 7, nonce: 0 }.encode())) {
+        Ok(KvReply::SessionOpened { session }) => session,
+        other => panic!("{other:?}"),
+    }
+}
+
 pub fn seeds() -> Vec<Vec<u8>> {
     let key = Key::from(&Literal::Str("key".into()));
     let [one, two] = [1, 2].map(|n| Value::from(&Literal::Int(n.into())));
+    let session = open_session(&mut KvMachine::default());
     let write = |number, operation| {
-        let request = OperationId { client: 7, session: 1, number };
+        let request = OperationId { client: 7, session, number };
         KvCommand::Write { request, acknowledged: number - 1, operation }.encode()
     };
     let put = Operation::Put { key: key.clone(), value: one.clone() };
     let swap = Operation::CompareAndSwap { key: key.clone(), expected: one, new: two };
     let commands = [
-        KvCommand::OpenSession { client: 7 }.encode(),
+        KvCommand::OpenSession { client: 7, nonce: 0 }.encode(),
         write(1, put),
         write(2, swap),
         write(3, Operation::Delete { key: key.clone() }),

@@ -56,10 +56,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let file = &VALID[NAME];
     let mut machine = KvMachine::default();
     let at = |index| Position { index: LogIndex(index), term: Term(1), digest: Some(Digest([1; 32])), number: 0 };
-    machine.apply(&at(1), &KvCommand::OpenSession { client: 7 }.encode());
+    let session = crate::requests::open_session(&mut machine);
     let (key, value) = (Literal::Int(5.into()), Literal::Str("five".into()));
     let operation = Operation::Put { key: Key::from(&key), value: Value::from(&value) };
-    let request = OperationId { client: 7, session: 1, number: 1 };
+    let request = OperationId { client: 7, session, number: 1 };
     machine.apply(&at(2), &KvCommand::Write { request, acknowledged: 0, operation }.encode());
     [(0, file.clone()), (1, file.clone()), (2, machine.snapshot())]
         .map(|(kind, bytes)| [&[kind][..], &bytes[..]].concat())

@@ -216,6 +216,9 @@ pub enum QueryReply<List = Vec<SingleReply>> {
     Written {
         /// `None` if the key does not exist.
         height: Option<u64>,
+        /// A checksum of the pair, or 0. After a forced recovery or a restore, another block may have the same height. A
+        /// transaction that expects this reply then still fails if the value differs (fault C6).
+        checksum: u64,
     },
     /// The query is invalid.
     Malformed {
@@ -397,7 +400,10 @@ mod tests {
             Operation::Delete { key: key() },
             Operation::CompareAndSwap { key: key(), expected: value.clone(), new: value.clone() },
             Operation::Add { key: key(), amount: -3 },
-            Operation::Read { query: Query::Size.into(), expected: Some(QueryReply::Written { height: None }.into()) },
+            Operation::Read {
+                query: Query::Size.into(),
+                expected: Some(QueryReply::Written { height: None, checksum: 0 }.into()),
+            },
             Operation::PutIf { key: key(), value, exists: true },
         ];
         for operation in operations {

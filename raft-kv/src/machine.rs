@@ -34,7 +34,8 @@ use store::{ApplyContext, Store, StoredValue};
 /// let mut machine = KvMachine::default();
 /// let at = |index| Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
 ///
-/// let reply = machine.apply(&at(1), &KvCommand::OpenSession { client: 7001 }.encode());
+/// let nonce = 0x9e37_79b9_7f4a_7c15; // A real client draws a random number.
+/// let reply = machine.apply(&at(1), &KvCommand::OpenSession { client: 7001, nonce }.encode());
 /// let KvReply::SessionOpened { session } = KvReply::decode(&reply)? else { panic!() };
 ///
 /// let key = Key { canonical: Bytes::from("k"), literal: None };
@@ -136,7 +137,7 @@ impl Default for KvMachine {
 impl StateMachine for KvMachine {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
         match codec::decode::<KvCommand<&[u8]>>(command) {
-            Ok(KvCommand::OpenSession { client }) => self.sessions.open(at, client),
+            Ok(KvCommand::OpenSession { client, nonce }) => self.sessions.open(at, client, nonce),
             Ok(KvCommand::Write { request, acknowledged, operation }) => {
                 self.write(at, &request, acknowledged, operation)
             }

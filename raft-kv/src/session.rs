@@ -16,6 +16,11 @@
 //! All servers must decide alike whether to apply a write. So decisions depend only on the log, never on a clock or on
 //! when a server started (fault C2), and snapshots contain the sessions with their replies (fault C3).
 //!
+//! **The id of a session is never used twice** (fault C6). A counter is not enough: after a forced recovery or a restore it
+//! goes back, and a client that still has the id would get the replies of another one. So the id is a hash of the counter
+//! and of a random number from the client. The counter gives a delayed copy of the request another id, so that it cannot
+//! revive an expired session.
+//!
 //! Memory is limited:
 //!
 //! * **Replies.** Each write acknowledges earlier ones, whose replies are discarded. If the remaining replies of a
@@ -32,6 +37,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_core::Position;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::codec;
 
@@ -85,7 +91,7 @@ pub(crate) type CommandPosition = (u64, u32);
 #[derive(Clone, Debug)]
 pub(crate) struct SessionTable {
     limits: SessionLimits,
-    /// The id of the newest session.
+    /// The number of opened sessions, including expired ones.
     opened: u64,
     /// A session is shared with the snapshot that is being written, until the session changes.
     open: BTreeMap<u64, Arc<Session>>,
@@ -181,7 +187,7 @@ impl SessionTable {
     }
 
     /// Opens a session and returns the encoded [`SessionReply`]. The least recently used session may expire.
-    pub(crate) fn open(&mut self, at: &Position, client: u64) -> Bytes {
+    pub(crate) fn open(&mut self, at: &Position, client: u64, nonce: u64) -> Bytes {
         while self.open.len() >= sessions_max(self.limits) {
             let Some(oldest) = self.open.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id) else {
                 break;
@@ -190,9 +196,13 @@ impl SessionTable {
             self.remove(oldest);
         }
         self.opened = self.opened.saturating_add(1);
-        self.insert(self.opened, Session::new(client, command_position(at), 0));
+        let session = session_id(self.opened, nonce);
+        if self.open.contains_key(&session) {
+            return malformed("the id of the session is in use: draw another nonce");
+        }
+        self.insert(session, Session::new(client, command_position(at), 0));
         self.count_change();
-        encoded(&SessionReply::SessionOpened { session: self.opened })
+        encoded(&SessionReply::SessionOpened { session })
     }
 
     /// Applies a write unless it is a copy, and returns the encoded [`SessionReply`].
@@ -302,14 +312,13 @@ impl SessionTable {
         let mut sessions = Self { opened, ..Self::new(limits) };
         for _ in 0..count {
             let record: SessionRecord = codec::decode_next(rest).map_err(|error| error.to_string())?;
-            let previous = sessions.open.last_key_value().map_or(0, |(id, _)| *id);
-            if record.id <= previous || record.id > opened {
-                return Err(format!("session {} is not in order, or was never opened", record.id));
+            if sessions.open.last_key_value().is_some_and(|(previous, _)| record.id <= *previous) {
+                return Err(format!("session {} is not in order", record.id));
             }
             sessions.insert(record.id, Session::from_record(limits, record)?);
         }
-        if sessions.open.len() > sessions_max(limits) {
-            return Err("more sessions than its limit allows".into());
+        if sessions.open.len() > sessions_max(limits) || count > opened {
+            return Err("more sessions than were opened, or than its limit allows".into());
         }
         sessions.complete_sum();
         Ok(sessions)
@@ -373,6 +382,12 @@ const BYTES_PER_CHANGE: usize = 1 << 10;
 
 /// Keeps the record of a session in a snapshot well below the limit of the codec.
 const REPLY_BYTES_LIMIT_MAX: u32 = 16 << 20;
+
+/// `opened` counts the sessions, from 1.
+pub(crate) fn session_id(opened: u64, nonce: u64) -> u64 {
+    let hash = Sha256::new().chain_update(opened.to_le_bytes()).chain_update(nonce.to_le_bytes()).finalize();
+    hash.first_chunk().copied().map_or(0, u64::from_le_bytes)
+}
 
 pub(crate) fn malformed(what: &'static str) -> Bytes {
     encoded(&SessionReply::Malformed { what: what.into() })

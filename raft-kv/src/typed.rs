@@ -208,7 +208,7 @@ mod tests {
     use serde::Deserialize;
 
     use super::*;
-    use crate::session::{SessionCommand, SessionLimits, SessionReply, Sessions};
+    use crate::session::{SessionCommand, SessionLimits, SessionReply, Sessions, session_id};
     use crate::{OperationId, codec};
 
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -369,9 +369,9 @@ mod tests {
     #[test]
     fn c1_a_repeated_command_of_any_state_machine_is_applied_once() {
         let mut machine = Sessions::new(Typed::new(Jobs::default()), SessionLimits::default());
-        machine.apply(&at(1), &codec::encode(&SessionCommand::<()>::OpenSession { client: 7 }));
+        machine.apply(&at(1), &codec::encode(&SessionCommand::<()>::OpenSession { client: 7, nonce: 0 }));
         let write = |number, command: &[u8]| {
-            let request = OperationId { client: 7, session: 1, number };
+            let request = OperationId { client: 7, session: session_id(1, 0), number };
             let operation = serde_bytes::Bytes::new(command);
             codec::encode(&SessionCommand::Write { request, acknowledged: number - 1, operation })
         };

@@ -145,7 +145,7 @@ impl KvClient {
     /// Returns the height of the block that last wrote a canonical key.
     pub async fn last_write(&mut self, canonical: Bytes) -> Result<KvResponse<Option<LogIndex>>, RequestError> {
         match self.query(&Query::Written { key: canonical }).await? {
-            (response, QueryReply::Written { height }) => Ok(located(&response, height.map(LogIndex))),
+            (response, QueryReply::Written { height, .. }) => Ok(located(&response, height.map(LogIndex))),
             _ => Err(RequestError::UnexpectedReply),
         }
     }

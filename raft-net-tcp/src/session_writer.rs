@@ -46,7 +46,7 @@ impl SessionWriter {
     pub(crate) fn next_command<O: Serialize>(&mut self, operation: &O) -> &[u8] {
         let client = self.client;
         let command = match &mut self.session {
-            None => SessionCommand::OpenSession { client },
+            None => SessionCommand::OpenSession { client, nonce: rand::random() },
             Some(session) => {
                 let acknowledged = session.last_number;
                 session.last_number = acknowledged.saturating_add(1);
@@ -80,7 +80,7 @@ impl SessionWriter {
                 if repeated { Err(unknown()) } else { Ok(None) }
             }
             (SessionReply::Stale, Some(_)) => Err(unknown()),
-            (SessionReply::Malformed { what }, Some(_)) => Err(RequestError::Malformed { what: what.into_owned() }),
+            (SessionReply::Malformed { what }, _) => Err(RequestError::Malformed { what: what.into_owned() }),
             _ => Err(RequestError::UnexpectedReply),
         }
     }
@@ -102,11 +102,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn c6_writers_with_the_same_client_id_ask_for_different_sessions() {
+        assert_ne!(SessionWriter::new(7).next_command(&()), SessionWriter::new(7).next_command(&()));
+    }
+
+    #[test]
     fn operations_are_numbered_in_a_session() {
         let key = Key { canonical: vec![1; 9].into(), literal: Some(vec![2; 9].into()) };
         let operation = Operation::Put { key, value: Value(vec![3; 99].into()) };
         let mut writer = SessionWriter::new(7);
-        assert_eq!(writer.next_command(&operation), KvCommand::OpenSession { client: 7 }.encode());
+        let open = KvCommand::decode(writer.next_command(&operation));
+        assert!(matches!(open, Ok(KvCommand::OpenSession { client: 7, .. })), "{open:?}");
         let opened = KvReply::SessionOpened { session: 5 }.encode();
         assert!(writer.on_reply::<OperationOutcome>(&opened, false).unwrap().is_none());
         for number in 1..3 {

@@ -64,7 +64,7 @@ fn transactions(payload: &[u8]) -> Option<Vec<Json>> {
 
 fn transaction(command: &KvCommand) -> Json {
     match command {
-        KvCommand::OpenSession { client } => json!({ "client": client, "operation": "open" }),
+        KvCommand::OpenSession { client, .. } => json!({ "client": client, "operation": "open" }),
         KvCommand::Write { request, operation, .. } => merged(
             json!({ "client": request.client, "session": request.session, "number": request.number }),
             operation_json(operation),
@@ -118,7 +118,7 @@ mod tests {
             operations: vec![put("'a'"), Operation::Delete { key: Key::from(&literal("1")) }],
         };
         let mut batch = Batch::default();
-        batch.push(&KvCommand::OpenSession { client: 7 }.encode());
+        batch.push(&KvCommand::OpenSession { client: 7, nonce: 0 }.encode());
         batch.push(&KvCommand::Write { request, acknowledged: 1, operation }.encode());
         let payload = batch.into_payload().to_vec();
         let shown = json(&of(1, payload.clone()));

@@ -204,7 +204,7 @@ fn alter_state(cluster: &Cluster, id: u16) {
     }
     let last = log.block(log.last_index()).unwrap();
     let at = Position { index: last.height, term: last.term, number: 0, digest: None };
-    machine.apply(&at, &KvCommand::OpenSession { client: 999 }.encode());
+    machine.apply(&at, &KvCommand::OpenSession { client: 999, nonce: 0 }.encode());
     let meta = SnapshotMeta {
         last_included_index: last.height,
         last_included_term: last.term,

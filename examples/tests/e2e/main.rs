@@ -26,6 +26,7 @@ mod readme;
 mod record;
 mod redis_clients;
 mod redis_tools;
+mod sessions;
 mod support;
 mod tls;
 mod transcripts;

@@ -7,7 +7,7 @@
 //! Checks:
 //!
 //! * The reply to a write is the one that the servers computed when they applied it.
-//! * No write is applied twice (invariant 13).
+//! * No write is applied twice (invariant 13), and no session id is given out twice (fault C6).
 //! * The history of each key is linearizable (invariant 14). A scan or a transaction counts as one operation per key.
 //!   This does not prove that the parts happened together. For that, the simulator compares the states of the replicas.
 
@@ -17,12 +17,12 @@ mod history;
 mod mix;
 mod words;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raft_core::{NodeId, Outcome, Position};
 
-use raft_core_sim::{ClientContext, Rng, Workload, rng};
+use raft_core_sim::{ClientContext, Rng, Workload, chance, rng};
 
 use crate::model::{KvOperation, check_keys};
 use applications::AppliedWrites;
@@ -42,26 +42,35 @@ struct SharedState {
     mix: OperationMix,
     history: KvHistory,
     applications: AppliedWrites,
+    /// The random numbers with which clients open sessions.
+    nonces: Rng,
+    /// The client id and the id of each session that a client has received.
+    sessions: BTreeSet<(u64, u64)>,
     finishing: bool,
     completed: u64,
     error: Option<String>,
 }
 
 impl KvWorkload {
-    /// Creates clients with the numbers from 1. The seed decides which operations they prefer.
+    /// Creates clients with the numbers from 1. The seed decides which operations they prefer, and whether all have
+    /// the same client id.
     #[must_use]
     pub fn new(seed: u64, clients: u32) -> Self {
+        let mut nonces: Rng = rng(seed, "kv sessions");
+        let shares_id = chance(&mut nonces, 500);
         let mut rng: Rng = rng(seed, "kv workload");
         let mix = OperationMix::draw(&mut rng);
         let shared = SharedState {
             history: KvHistory::new(mix.keys().to_vec()),
             mix,
             applications: AppliedWrites::default(),
+            nonces,
+            sessions: BTreeSet::new(),
             finishing: false,
             completed: 0,
             error: None,
         };
-        Self { clients: (1..=clients).map(SimulatedClient::new).collect(), shared }
+        Self { clients: (1..=clients).map(|number| SimulatedClient::new(number, shares_id)).collect(), shared }
     }
 
     /// The operations on each key, including those without a reply.

@@ -13,7 +13,7 @@ use super::*;
 use crate::command::OperationOutcome::*;
 use crate::command::{Key, KvReply, OperationOutcome, SingleOperation, SingleOutcome};
 use crate::literal::Literal;
-use crate::session::SessionSum;
+use crate::session::{SessionSum, session_id};
 
 /// Refers to earlier steps by their distance from the end.
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ fn single() -> impl Strategy<Value = SingleOperation> {
         (key(), prop_oneof![-9..9_i64, any::<i64>()]).prop_map(|(key, amount)| Operation::Add { key, amount }),
         (key(), value(), any::<bool>()).prop_map(|(key, value, exists)| Operation::PutIf { key, value, exists }),
         (key(), proptest::option::weighted(0.2, proptest::option::of(0..30_u64))).prop_map(|(key, height)| {
-            let expected = height.map(|height| QueryReply::Written { height });
+            let expected = height.map(|height| QueryReply::Written { height, checksum: 0 });
             Operation::Read { query: Query::Written { key: key.canonical }.into(), expected: expected.map(Box::new) }
         }),
         key().prop_map(|key| Operation::Read { query: Query::Get { key: key.canonical }.into(), expected: None }),
@@ -100,12 +100,13 @@ fn log(steps: &[LogStep]) -> Vec<Vec<u8>> {
     for step in steps {
         let before = |back: usize| commands.iter().rev().nth(back).cloned();
         let command = match step.clone() {
-            LogStep::Open(client) => Some(KvCommand::OpenSession { client }),
+            LogStep::Open(client) => Some(KvCommand::OpenSession { client, nonce: client }),
             LogStep::Write { session: back, skipped, outstanding, operation } => {
                 let session = sessions.len().saturating_sub(back + 1);
                 sessions.get_mut(session).map(|(client, last)| {
                     *last += 1 + skipped;
-                    let request = OperationId { client: *client, session: count(session) + 1, number: *last };
+                    let session = session_id(count(session) + 1, *client);
+                    let request = OperationId { client: *client, session, number: *last };
                     KvCommand::Write { request, acknowledged: (*last - 1).saturating_sub(outstanding), operation }
                 })
             }
@@ -122,7 +123,7 @@ fn log(steps: &[LogStep]) -> Vec<Vec<u8>> {
             }
         };
         if let Some(command) = command {
-            if let KvCommand::OpenSession { client } = command {
+            if let KvCommand::OpenSession { client, .. } = command {
                 sessions.push((client, 0));
             }
             log.push(command.encode());
@@ -157,8 +158,8 @@ impl NaiveMachine {
     fn apply(&mut self, at: &Position, command: &[u8]) -> KvReply {
         match KvCommand::decode(command) {
             Err(_) => KvReply::Malformed { what: "not a command".into() },
-            Ok(KvCommand::OpenSession { client }) => {
-                let session = count(self.clients.len()) + 1;
+            Ok(KvCommand::OpenSession { client, nonce }) => {
+                let session = session_id(count(self.clients.len()) + 1, nonce);
                 self.clients.insert(session, client);
                 self.open.push(session);
                 if self.open.len() > self.sessions_max {
@@ -236,7 +237,7 @@ impl NaiveMachine {
             Operation::Read { query, expected } => {
                 let reply = match *query {
                     Query::Get { key } => QueryReply::Value { value: self.value(&key) },
-                    Query::Written { key } => QueryReply::Written { height: self.written(&key) },
+                    Query::Written { key } => self.written(&key),
                     other => panic!("{other:?}"),
                 };
                 Read { is_expected: expected.is_none_or(|expected| *expected == reply), reply }
@@ -248,8 +249,13 @@ impl NaiveMachine {
         self.pairs.get(key).map(|(pair, _)| pair.value.clone())
     }
 
-    fn written(&self, key: &[u8]) -> Option<u64> {
-        self.pairs.get(key).map(|(_, height)| *height)
+    fn written<List>(&self, key: &[u8]) -> QueryReply<List> {
+        let Some((pair, height)) = self.pairs.get(key) else {
+            return QueryReply::Written { height: None, checksum: 0 };
+        };
+        let mut stored = StoredValue::new(pair.key.literal.as_deref(), &pair.value.0, LogIndex(*height));
+        PairSum::default().add(key, &mut stored);
+        QueryReply::Written { height: Some(*height), checksum: stored.checksum() }
     }
 
     fn pairs(&self) -> Vec<Pair> {
@@ -302,8 +308,7 @@ proptest! {
         let keys = ["", "a", "b", "aa", "ab", "ba", "bb"].map(Bytes::from);
         for key in keys.iter().chain(model.pairs.keys()) {
             let query = Query::Written { key: key.clone() };
-            let height = model.written(key);
-            prop_assert_eq!(QueryReply::decode(&machine.query(&query.encode())), Ok(QueryReply::Written { height }));
+            prop_assert_eq!(QueryReply::decode(&machine.query(&query.encode())), Ok(model.written(key)));
         }
         let open: BTreeSet<u64> = model.open.iter().copied().collect();
         prop_assert_eq!(machine.sessions().map(|(id, _)| id).collect::<Vec<_>>(), Vec::from_iter(open));
@@ -345,7 +350,7 @@ proptest! {
             if index == half.index(log.len()) {
                 // The earlier state and limits of the machine must not matter.
                 let mut another = machine(7, 7);
-                another.apply(&at(0), &KvCommand::OpenSession { client: 1 }.encode());
+                another.apply(&at(0), &KvCommand::OpenSession { client: 1, nonce: 0 }.encode());
                 another.restore(&other.snapshot()).unwrap();
                 other = another;
             }

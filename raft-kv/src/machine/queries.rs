@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::store::{Store, owned_value};
+use super::store::{Store, StoredValue, owned_value};
 use super::{KvMachine, count};
 use crate::codec;
 use crate::command::{QUERIES_MAX, Query, QueryReply, SCAN_BYTES_MAX, SingleQuery, SingleReply};
@@ -45,7 +45,11 @@ impl Store {
         Ok(match query {
             Query::Get { key } => QueryReply::Value { value: self.get(&key).map(owned_value) },
             Query::Scan { prefix, after, limit } => self.scan(&prefix.unwrap_or_default(), after.as_deref(), limit),
-            Query::Written { key } => QueryReply::Written { height: self.get(&key).map(|stored| stored.written.0) },
+            Query::Written { key } => {
+                let stored = self.get(&key);
+                let checksum = stored.map_or(0, StoredValue::checksum);
+                QueryReply::Written { height: stored.map(|stored| stored.written.0), checksum }
+            }
             Query::Size => QueryReply::Size { keys: count(self.pairs.len()), sessions },
             Query::Several { queries } => return Err(queries),
         })

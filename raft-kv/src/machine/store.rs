@@ -62,6 +62,10 @@ impl StoredValue {
         &self.bytes
     }
 
+    pub(super) fn checksum(&self) -> u64 {
+        u64::try_from(self.hash >> 64).unwrap_or_default()
+    }
+
     pub(super) fn set_value(&mut self, value: &[u8]) {
         let literal_bytes = self.parts().0.len();
         match self.bytes.get_mut(literal_bytes..) {

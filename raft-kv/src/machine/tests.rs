@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use raft_core::{LogIndex, Term};
 use sha2::{Digest as _, Sha256};
 
@@ -8,7 +10,7 @@ use crate::command::{
     SingleQuery, SingleReply, VALUE_BYTES_MAX,
 };
 use crate::literal::Literal;
-use crate::session::OUTSTANDING_MAX;
+use crate::session::{OUTSTANDING_MAX, session_id};
 
 const CLIENT: u64 = 7001;
 
@@ -44,7 +46,11 @@ impl Run {
     }
 
     fn open(&mut self) -> u64 {
-        let reply = self.apply(&KvCommand::OpenSession { client: CLIENT });
+        self.open_with(0)
+    }
+
+    fn open_with(&mut self, nonce: u64) -> u64 {
+        let reply = self.apply(&KvCommand::OpenSession { client: CLIENT, nonce });
         let KvReply::SessionOpened { session } = reply else { panic!("{reply:?}") };
         session
     }
@@ -54,6 +60,10 @@ impl Run {
         let KvReply::Done { outcome, height, hash } = reply else { panic!("{reply:?}") };
         assert_eq!((height, hash), (self.index, at(self.index).digest));
         outcome
+    }
+
+    fn session_ids(&self) -> BTreeSet<u64> {
+        self.machine.sessions().map(|(id, _)| id).collect()
     }
 
     fn get(&self, key: &str) -> Option<Value> {
@@ -257,6 +267,41 @@ fn c1_a_client_cannot_use_the_session_of_another() {
 }
 
 #[test]
+fn c6_a_log_that_went_back_does_not_give_out_the_id_of_a_lost_session() {
+    let (mut lost, mut recovered) = (Run::new(4, 1000), Run::new(4, 1000));
+    let old = lost.open_with(11);
+    lost.outcome(old, 1, put("'before'", "1"));
+    // Another process with the same client id, at the same positions of the log.
+    let new = recovered.open_with(12);
+    recovered.outcome(new, 1, put("'a'", "1"));
+    recovered.outcome(new, 2, put("'b'", "2"));
+    assert_eq!(recovered.apply(&write(old, 2, 1, put("'after'", "100"))), KvReply::SessionExpired);
+}
+
+#[test]
+fn c6_a_delayed_request_for_a_session_does_not_revive_it() {
+    let mut run = Run::new(1, 1000);
+    let session = run.open_with(11);
+    let add = write(session, 1, 0, Operation::Add { key: key_of("'k'"), amount: 1 });
+    run.bytes(&add);
+    run.open_with(12);
+    assert_ne!(run.open_with(11), session);
+    assert_eq!(run.apply(&add), KvReply::SessionExpired);
+}
+
+#[test]
+fn c6_a_condition_on_a_lost_write_fails_although_another_write_has_its_height() {
+    let ((mut lost, session), (mut recovered, _)) = (Run::with_session(), Run::with_session());
+    lost.outcome(session, 1, put("'k'", "1"));
+    recovered.outcome(session, 1, put("'k'", "2"));
+    let read = |expected| Operation::Read { query: Query::Written { key: key_of("'k'").canonical }.into(), expected };
+    let OperationOutcome::Read { reply, .. } = lost.outcome(session, 2, read(None).into()) else { panic!() };
+    let watched = transaction([read(Some(reply.into())), put("'k'", "3")]);
+    assert!(matches!(lost.outcome(session, 3, watched.clone()), Transaction { committed: true, .. }));
+    assert!(matches!(recovered.outcome(session, 3, watched), Transaction { committed: false, .. }));
+}
+
+#[test]
 fn write_numbers_out_of_range_are_refused_and_change_nothing() {
     let (mut run, session) = Run::new(4, 1 << 20).and_session();
     let before = run.machine.digest();
@@ -304,12 +349,12 @@ fn c2_the_session_least_recently_used_in_the_log_expires() {
     let fourth = run.open();
     assert_eq!(run.apply(&write(second, 1, 0, put("1", "2"))), KvReply::SessionExpired);
     assert_eq!(run.get("1"), Some(value_of("1")));
-    assert_eq!(Vec::from_iter(run.machine.sessions().map(|(name, _)| name)), [first, third, fourth]);
+    assert_eq!(run.session_ids(), [first, third, fourth].into());
     // A retry counts as use, but a refused command does not.
     run.bytes(&write(third, 0, 0, put("1", "2")));
     run.bytes(&write(first, 1, 0, put("1", "1")));
     let fifth = run.open();
-    assert_eq!(Vec::from_iter(run.machine.sessions().map(|(name, _)| name)), [first, fourth, fifth]);
+    assert_eq!(run.session_ids(), [first, fourth, fifth].into());
 }
 
 #[test]
@@ -317,9 +362,9 @@ fn c2_commands_of_one_entry_are_ordered_by_their_number() {
     let limits = SessionLimits { sessions_max: 2, reply_bytes_max: 1000 };
     let mut machine = KvMachine::new(limits, Value::same_literal);
     for number in 0..3 {
-        machine.apply(&Position { number, ..at(1) }, &KvCommand::OpenSession { client: CLIENT }.encode());
+        machine.apply(&Position { number, ..at(1) }, &KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode());
     }
-    assert_eq!(machine.sessions().map(|(name, _)| name).collect::<Vec<_>>(), [2, 3]);
+    assert_eq!(Run { machine, index: 1 }.session_ids(), [session_id(2, 0), session_id(3, 0)].into());
 }
 
 #[test]
@@ -348,9 +393,9 @@ fn c3_a_snapshot_contains_the_sessions_with_their_replies() {
     assert_eq!(restored.apply(&write(session, 1, 0, put("'k'", "9"))), KvReply::Stale);
     assert_eq!(restored.get("'k'"), Some(value_of("2")));
     let written = restored.query(&Query::Written { key: key_of("'k'").canonical });
-    assert_eq!(written, QueryReply::Written { height: Some(4) }, "the height of the swap, not of its copy");
+    assert!(matches!(written, QueryReply::Written { height: Some(4), .. }), "the height of the swap, not of its copy");
     // The snapshot also contains the limits and the number of opened sessions.
-    assert_eq!(restored.open(), session + 1);
+    assert_eq!(restored.open(), session_id(3, 0));
     assert_eq!(restored.apply(&write(idle, 1, 0, put("'k'", "9"))), KvReply::SessionExpired);
 }
 
@@ -470,7 +515,7 @@ fn i12_the_digest_does_not_depend_on_the_snapshot_format() {
     // Later versions must compute the same digest.
     let (mut run, session) = Run::with_session();
     run.outcome(session, 1, put("'k'", "1"));
-    assert_eq!(run.machine.digest().to_string(), "d180694e53fc7e2fb5a638390f49332f689307fc6a2ce0a36c6a45a0e14e6849");
+    assert_eq!(run.machine.digest().to_string(), "7ec60270f619c19e0dbbfee095e40c825925560e0861262088e08c91b51259b3");
 }
 
 /// Keys that were inserted after the snapshot began are skipped, which also takes time.
@@ -518,8 +563,7 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
     let good = [session(1, &[6, 261], "r"), session(3, &[6], "large")];
     assert_eq!(restore(3, &good, &[pair("a"), pair("b")]), Ok(()));
     for (opened, sessions, pairs) in [
-        (2, good.to_vec(), vec![]),
-        (3, vec![session(0, &[], "")], vec![]),
+        (1, good.to_vec(), vec![]),
         (3, vec![session(2, &[], ""), session(1, &[], "")], vec![]),
         (3, vec![session(2, &[], ""), session(2, &[], "")], vec![]),
         (3, vec![session(1, &[], ""), session(2, &[], ""), session(3, &[], "")], vec![]),

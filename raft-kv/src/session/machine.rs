@@ -54,7 +54,7 @@ impl<M: StateMachine> Sessions<M> {
 impl<M: StateMachine> StateMachine for Sessions<M> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
         match codec::decode::<SessionCommand<&ByteSlice>>(command) {
-            Ok(SessionCommand::OpenSession { client }) => self.sessions.open(at, client),
+            Ok(SessionCommand::OpenSession { client, nonce }) => self.sessions.open(at, client, nonce),
             Ok(SessionCommand::Write { request, acknowledged, operation }) => {
                 let apply = || serde_bytes::ByteBuf::from(self.machine.apply(at, operation));
                 self.sessions.apply_once(at, &request, acknowledged, apply)

@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
     use crate::session::stored_reply::StoredReply;
-    use crate::session::{OperationId, SessionLimits, SessionTable};
+    use crate::session::{OperationId, SessionLimits, SessionTable, session_id};
 
     fn stored(reply: &'static [u8]) -> Option<StoredReply> {
         Some(StoredReply::from(&Bytes::from_static(reply)))
@@ -193,13 +193,13 @@ mod tests {
         for index in 0..20_000_u64 {
             let at = Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
             match index % 3000 {
-                0 => _ = sessions.open(&at, 1),
+                0 => _ = sessions.open(&at, 1, 0),
                 1000 => shared = sessions.shared().collect(),
                 2000 => shared.clear(),
                 _ => {}
             }
             // Some of these sessions have expired, and some numbers arrive late.
-            let session = sessions.opened().saturating_sub(index % 7);
+            let session = session_id(sessions.opened().saturating_sub(index % 7), 0);
             let request = OperationId { client: 1, session, number: index + 1 - index % 3 };
             let acknowledged = index.saturating_sub(3 + index % 40);
             let reply = || Bytes::from(vec![7; usize::try_from(index % 19).unwrap()]);
@@ -220,8 +220,8 @@ mod tests {
         let reply = Bytes::from(vec![7; 1 << 20]);
         for index in 0..100 {
             let at = Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
-            sessions.open(&at, 1);
-            let request = OperationId { client: 1, session: sessions.opened(), number: 1 };
+            sessions.open(&at, 1, 0);
+            let request = OperationId { client: 1, session: session_id(sessions.opened(), 0), number: 1 };
             assert!(sessions.reply_once(&at, &request, 0, || reply.clone()) == reply, "the write is new");
             let is_deferred =
                 |session: &Session| session.replies.iter().any(|(number, _)| !session.summed.has_reply(*number));

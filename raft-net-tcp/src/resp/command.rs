@@ -145,7 +145,9 @@ impl ReadCommand {
                 }
             }
             ReadReplyForm::Count => {
-                out.integer(count(replies.iter(), |reply| matches!(reply, QueryReply::Written { height: Some(_) })));
+                out.integer(count(replies.iter(), |reply| {
+                    matches!(reply, QueryReply::Written { height: Some(_), .. })
+                }));
             }
             ReadReplyForm::Size => match replies.first() {
                 Some(QueryReply::Size { keys, .. }) => out.integer(i64::try_from(*keys).unwrap_or(i64::MAX)),

@@ -108,7 +108,7 @@ async fn c1_a_retry_after_the_leader_crashed_is_applied_once() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().await;
     let mut client = Client::new(cluster.addresses.clone(), identity(7001), within(PATIENCE));
-    let opened = client.submit(&KvCommand::OpenSession { client: 7001 }.encode()).await.unwrap();
+    let opened = client.submit(&KvCommand::OpenSession { client: 7001, nonce: 0 }.encode()).await.unwrap();
     let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened.reply) else { panic!("{opened:?}") };
     let write = |number, operation| {
         let request = OperationId { client: 7001, session, number };
@@ -166,7 +166,7 @@ async fn many_requests_are_in_flight_on_one_connection() {
     let cluster = Cluster::new(3);
     let leader = cluster.leader().await;
     let mut connection = cluster.connect(leader, 7001).await;
-    let open = KvCommand::OpenSession { client: 7001 }.encode();
+    let open = KvCommand::OpenSession { client: 7001, nonce: 0 }.encode();
     let mut waiting = send(&mut connection, &[RequestBody::Submit(&open); 500]).await;
     while !waiting.is_empty() {
         let response = connection.receive().await.unwrap();

@@ -168,7 +168,7 @@ async fn a_head_covers_only_committed_blocks() {
         cluster.cut(leader, Link::Server(other)).await;
     }
     let mut connection = cluster.connect(leader, 7002).await;
-    let open = KvCommand::OpenSession { client: 7002 }.encode();
+    let open = KvCommand::OpenSession { client: 7002, nonce: 0 }.encode();
     send(&mut connection, &[RequestBody::Submit(&open)]).await;
     let status = wait_for("the block", || cluster.status(leader), |it| it.persisted_index > it.commit_index).await;
     let head = connection.enqueue(RequestBody::Head).unwrap();

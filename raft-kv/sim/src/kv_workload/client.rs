@@ -12,6 +12,8 @@ use super::{SharedState, words};
 #[derive(Debug)]
 pub(super) struct SimulatedClient {
     number: u32,
+    /// The client id in commands. Several clients may have the same.
+    id: u64,
     leader: NodeId,
     session: Option<KvSession>,
     open: Vec<PendingOperation>,
@@ -46,7 +48,7 @@ struct PendingOperation {
 
 #[derive(Debug)]
 enum ClientTask {
-    OpenSession,
+    OpenSession { nonce: u64 },
     Write { request: OperationId, operation: Operation },
     Read(Query),
 }
@@ -64,8 +66,18 @@ const ATTEMPT_MASK: u64 = (1 << ATTEMPT_BITS) - 1;
 const CLIENT_ID_OFFSET: u64 = 7000;
 
 impl SimulatedClient {
-    pub(super) fn new(number: u32) -> Self {
-        Self { number, leader: NodeId(1), session: None, open: Vec::new(), begun: 0, begin_at: Time::ZERO, last: None }
+    pub(super) fn new(number: u32, shares_id: bool) -> Self {
+        let id = CLIENT_ID_OFFSET + if shares_id { 0 } else { u64::from(number) };
+        Self {
+            number,
+            id,
+            leader: NodeId(1),
+            session: None,
+            open: Vec::new(),
+            begun: 0,
+            begin_at: Time::ZERO,
+            last: None,
+        }
     }
 
     pub(super) fn pending(&self) -> usize {
@@ -148,7 +160,8 @@ impl ClientStep<'_, '_> {
             self.client.session = None;
         }
         if self.client.session.is_none() {
-            return self.start(ClientTask::OpenSession);
+            let nonce = self.shared.nonces.random();
+            return self.start(ClientTask::OpenSession { nonce });
         }
         match self.client.last {
             Some(FinalOperation::Write) => {
@@ -179,8 +192,7 @@ impl ClientStep<'_, '_> {
     fn write(&mut self, operation: Operation) {
         let Some(session) = &mut self.client.session else { return };
         session.number += 1;
-        let request =
-            OperationId { client: client_id(self.client.number), session: session.name, number: session.number };
+        let request = OperationId { client: self.client.id, session: session.name, number: session.number };
         self.shared.mix.begun(&operation);
         self.start(ClientTask::Write { request, operation });
     }
@@ -191,7 +203,7 @@ impl ClientStep<'_, '_> {
             ClientTask::Read(_) if chance(self.io.rng, self.shared.mix.habits.read_anywhere) => any_server(self.io),
             _ => self.client.leader,
         };
-        let is_last = self.client.last.is_some() && !matches!(task, ClientTask::OpenSession);
+        let is_last = self.client.last.is_some() && !matches!(task, ClientTask::OpenSession { .. });
         let (name, now) = (self.client.begun, self.io.now);
         self.send(PendingOperation { name, task, begun: now, attempt: 0, due: now, server, is_last }, server);
     }
@@ -202,8 +214,8 @@ impl ClientStep<'_, '_> {
         let habits = &self.shared.mix.habits;
         open.due = self.io.now + between(self.io.rng, habits.patience_min, habits.patience_max);
         let call = match &open.task {
-            ClientTask::OpenSession => {
-                Call::Command(KvCommand::OpenSession { client: client_id(self.client.number) }.encode().into())
+            ClientTask::OpenSession { nonce } => {
+                Call::Command(KvCommand::OpenSession { client: self.client.id, nonce: *nonce }.encode().into())
             }
             ClientTask::Write { request, operation } => {
                 let acknowledged = self.acknowledged(request, habits.unacknowledged);
@@ -232,7 +244,7 @@ impl ClientStep<'_, '_> {
     fn timed_out(&mut self, open: PendingOperation) {
         let gives_up =
             !open.is_last && chance(self.io.rng, self.shared.mix.habits.give_up) && self.shared.mix.give_up();
-        if gives_up && !matches!(open.task, ClientTask::OpenSession) {
+        if gives_up && !matches!(open.task, ClientTask::OpenSession { .. }) {
             self.io.record(|| format!("{}: timed out, not repeated", open.words()));
             return self.end_unknown(&open);
         }
@@ -269,7 +281,10 @@ impl ClientStep<'_, '_> {
             Err(error) => format!("{}: {error}", open.words()),
         });
         match (&open.task, decoded) {
-            (ClientTask::OpenSession, Ok(KvReply::SessionOpened { session })) => {
+            (ClientTask::OpenSession { .. }, Ok(KvReply::SessionOpened { session })) => {
+                if !self.shared.sessions.insert((self.client.id, session)) {
+                    self.shared.fail(format!("client id {} got session {session} twice", self.client.id));
+                }
                 self.client.session = Some(KvSession { name: session, number: 0 });
                 self.client.begin_at = self.io.now;
             }
@@ -333,7 +348,7 @@ impl ClientStep<'_, '_> {
         if let ClientTask::Write { operation, .. } = &open.task {
             self.shared.mix.ended(operation);
         }
-        self.shared.completed += u64::from(!matches!(open.task, ClientTask::OpenSession));
+        self.shared.completed += u64::from(!matches!(open.task, ClientTask::OpenSession { .. }));
         self.schedule_next();
     }
 
@@ -346,15 +361,11 @@ impl ClientStep<'_, '_> {
 impl PendingOperation {
     fn words(&self) -> String {
         match &self.task {
-            ClientTask::OpenSession => "open a session".into(),
+            ClientTask::OpenSession { .. } => "open a session".into(),
             ClientTask::Write { operation, .. } => words::operation(operation),
             ClientTask::Read(query) => words::query(query),
         }
     }
-}
-
-fn client_id(number: u32) -> u64 {
-    CLIENT_ID_OFFSET + u64::from(number)
 }
 
 fn any_server(io: &mut ClientContext<'_>) -> NodeId {

@@ -162,7 +162,7 @@ impl TestCluster {
     }
 
     fn apply_in_new_session(&mut self, at: &Position, operation: Operation) -> Bytes {
-        let opened = self.machine.apply(at, &KvCommand::OpenSession { client: 1 }.encode());
+        let opened = self.machine.apply(at, &KvCommand::OpenSession { client: 1, nonce: 0 }.encode());
         let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened) else { panic!("{opened:?}") };
         let request = OperationId { client: 1, session, number: 1 };
         self.machine.apply(at, &KvCommand::Write { request, acknowledged: 0, operation }.encode())
