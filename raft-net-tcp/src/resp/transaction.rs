@@ -65,7 +65,7 @@ impl RedisTransaction {
             return Err(super::command::UNEXPECTED_REPLY);
         }
         let missing = queries.iter().zip(&replies).filter_map(|watched| match watched {
-            (SingleQuery::Written { key }, SingleReply::Written { height: None }) => Some(key.clone()),
+            (SingleQuery::Written { key }, SingleReply::Written { height: None, .. }) => Some(key.clone()),
             _ => None,
         });
         let missing: Vec<Bytes> = missing.collect();
@@ -88,7 +88,9 @@ impl RedisTransaction {
     pub(super) fn on_read(&mut self, queries: &[SingleQuery], replies: &[SingleReply]) {
         let shows_created_key = |read: (&SingleQuery, &SingleReply)| match read {
             (SingleQuery::Get { key }, SingleReply::Value { value: Some(_) })
-            | (SingleQuery::Written { key }, SingleReply::Written { height: Some(_) }) => self.missing.contains(key),
+            | (SingleQuery::Written { key }, SingleReply::Written { height: Some(_), .. }) => {
+                self.missing.contains(key)
+            }
             (_, SingleReply::Page { pairs, .. }) => pairs.iter().any(|pair| self.missing.contains(&pair.key.canonical)),
             _ => false,
         };

@@ -104,5 +104,5 @@ fn n11_every_port_needs_tls_or_the_permission_to_be_insecure() {
 #[test]
 fn n11_commands_have_an_owner_by_default() {
     let owner = config("127.0.0.1:0").command_owner.unwrap();
-    assert_eq!(owner(&KvCommand::OpenSession { client: 7 }.encode()), Some(7));
+    assert_eq!(owner(&KvCommand::OpenSession { client: 7, nonce: 0 }.encode()), Some(7));
 }
