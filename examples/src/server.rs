@@ -220,7 +220,7 @@ fn explain(args: &ServerArgs, error: &EngineError) -> String {
         EngineError::OtherServerMayRun { id, .. } => format!("{error}: add {id} to --assume-stopped ID,ID"),
         EngineError::NoMember { .. } => no_member(args),
         EngineError::Bind(BindError::ZeroId) if args.shared.peers.is_empty() => no_member(args),
-        EngineError::Bind(BindError::Exposed { .. }) => format!("{error}: use --tls, or add --insecure"),
+        EngineError::Bind(BindError::Exposed { .. }) => format!("{error} (use --tls, or add --insecure)"),
         EngineError::Bind(BindError::OtherCertificate { .. }) => format!("--tls: {error}"),
         _ => error.to_string(),
     }

@@ -1,8 +1,8 @@
 //! Writes a recording on a separate thread, so that a slow disk never delays the server.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -108,7 +108,7 @@ impl WriterThread {
 /// `n` in `node-<id>-<n>.rec` is the next free number. Only the owner may read the file, because it contains clients'
 /// data.
 pub(super) fn create(directory: &Path, id: NodeId) -> std::io::Result<(PathBuf, File)> {
-    std::fs::create_dir_all(directory)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let (start, end) = (format!("node-{id}-"), ".rec");
     let mut last = 0_u64;
     for entry in std::fs::read_dir(directory)? {
