@@ -7,8 +7,14 @@ use crate::input::{FuzzInput, sized};
 use crate::log::{self, Files};
 
 /// Names of files, in addition to the segments 1 to 20.
-const NAMES: [&str; 5] =
-    ["snapshot-0000000000000009", "snapshot-0000000000000012", "receiving-1", "spare", "segment-18446744073709551615"];
+const NAMES: [&str; 6] = [
+    "snapshot-0000000000000009",
+    "snapshot-0000000000000012",
+    "receiving-1",
+    "spare",
+    "seal",
+    "segment-18446744073709551615",
+];
 
 fn name(number: u64) -> String {
     let number = number as usize % (NAMES.len() + 20);
@@ -33,7 +39,7 @@ fn files(input: &[u8]) -> Files {
     }
     if correct_checksums {
         let mut last = Digest([0; 32]);
-        for (name, bytes) in &mut files {
+        for (name, bytes) in files.iter_mut().filter(|(name, _)| *name != "seal") {
             if name.starts_with("snapshot") { checksums::snapshot(bytes) } else { checksums::segment(bytes, &mut last) }
         }
     }
@@ -55,7 +61,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 fn encode(correct_checksums: u8, files: &Files) -> Vec<u8> {
     let mut seed = vec![correct_checksums];
     for (name, bytes) in files {
-        seed.push((0..25).find(|number| self::name(*number) == *name).expect("a known name") as u8);
+        seed.push((0..26).find(|number| self::name(*number) == *name).expect("a known name") as u8);
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| bytes.len().min(at + 16));
         let len = if name.starts_with("snapshot") { bytes.len() } else { used };
         sized(&bytes[..len], &mut seed);

@@ -155,13 +155,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             snapshot.tick_passed = true;
         }
         self.handle(Event::Tick);
-        if self.seal.tick((self.begun, self.node.commit_index())) && self.has_written_all() && !self.is_halted() {
+        if self.seal.tick((self.durable, self.node.commit_index()), !self.has_written_all()) && !self.is_halted() {
             self.seal();
         }
     }
 
     /// Marks the log in the storage as complete. Call it before the server stops; while it runs, [`tick`](Self::tick)
-    /// does it whenever the server is idle.
+    /// does it shortly after each write.
     pub fn seal(&mut self) {
         let commit_index = self.node.commit_index();
         self.node.storage_mut().seal(commit_index);

@@ -160,9 +160,10 @@ pub trait Storage {
         true
     }
 
-    /// Called when the storage has been idle for some ticks, and before the server stops. The storage may mark the end
-    /// of its log as complete, so that damage to the last write is not mistaken for a torn write at the next start
-    /// (fault D10). It may also store `commit_index`. Default: does nothing.
+    /// Called some ticks after a write has become durable, and before the server stops. The storage may record where its
+    /// durable writes end, so that damage to them is not mistaken for a torn write at the next start (fault D10). That
+    /// record must not share a page with them (fault D15). It may also store `commit_index`. Later writes may be in
+    /// progress. Default: does nothing.
     fn seal(&mut self, commit_index: LogIndex) {
         let _ = commit_index;
     }

@@ -7,6 +7,7 @@
 //! segment-0000000000000007     header | checkpoint | frame | frame | frame
 //! segment-0000000000000008     header | checkpoint | frame | frame | zeros, for later frames
 //! snapshot-0000000000041250    state of the state machine after block 41250
+//! seal                         the end of the durable frames, a moment ago
 //! spare                        preallocated file for the next segment
 //! ```
 //!
@@ -21,19 +22,19 @@
 //! # Recovery
 //!
 //! Opening a log verifies all frames, up to the first position without a valid one. To find out why there is none,
-//! recovery uses a field in every frame header: the end of the log that was durable when the frame was written.
+//! recovery uses two records of how much of the log was durable: a field in every frame header, and the *seal*. The seal
+//! is a separate file, because a bad sector or page can destroy several frames with their headers (fault D15).
 //!
-//! * **End of the log, or a torn write**: the position is in the last segment, and no later frame header records that
-//!   the log was durable beyond it. Nothing from this position on was ever reported as persisted, so recovery
-//!   overwrites it with zeros (fault D1).
+//! * **End of the log, or a torn write**: the position is in the last segment, and neither the seal nor a later frame
+//!   header records that the log was durable beyond it. Recovery overwrites the rest with zeros (fault D1).
 //! * **Damage**: everything else, also an invalid frame in an older segment. Votes or acknowledged entries may be lost.
 //!   Opening changes nothing and fails with [`StorageError::Damaged`] (fault D2). [`repair`] then rebuilds the log with
 //!   blocks from other servers, or resets the server.
 //!
 //! Recovery cannot detect:
 //!
-//! * damage in the last one or two batches of writes, which looks like a torn write. Whenever the server is idle, and
-//!   when it stops, [`seal`](Storage::seal) closes this gap (fault D10).
+//! * damage that covers the end of the log, and only frames that were written after the last [`seal`](Storage::seal).
+//!   It looks like a torn write. A server seals its log a few ticks after each write, and when it stops (fault D10).
 //! * a directory that was replaced by an older backup.
 //! * a chain forged by somebody with access to the files.
 //!
@@ -73,6 +74,7 @@ mod recovery;
 pub mod repair;
 mod restore;
 mod scrub;
+mod seal;
 mod segment_reader;
 mod segments;
 mod snapshot;
@@ -88,6 +90,7 @@ use contents::Contents;
 use frame::{BlockHeader, SEGMENT_HEADER_LEN};
 use free_space::FreeSpace;
 use reclaim::PendingReclaim;
+use seal::{LogEnd, SEAL, Seal, StoredSeal};
 use segments::{OLD_FILE, Segment, Segments, is_snapshot, segment_name, segment_number};
 use write::PendingWrite;
 
@@ -126,7 +129,8 @@ pub struct BlockLog<D> {
     persisted: WriteId,
     /// The end of the last durable frame. It never points inside a frame: a frame that is durable only in part may be
     /// torn, and must not be taken for damage.
-    durable_end: u64,
+    durable: LogEnd,
+    sealed: StoredSeal,
     received_snapshots: u64,
     free_space: FreeSpace,
     poisoned: Option<String>,
@@ -170,11 +174,11 @@ impl<D: Disk> BlockLog<D> {
         let first = (bytes.len().saturating_sub(SEGMENT_HEADER_LEN)) as u64;
         let segments = Segments::new(Segment { number: 1, start: 0, checkpoint_end: first });
         let contents = Contents::from_checkpoint(&contents::initial_checkpoint(&genesis, incarnation));
-        Ok(Self::with_parts(disk, options, (genesis, incarnation), contents, segments)?)
+        Self::with_parts(disk, options, (genesis, incarnation), contents, segments)
     }
 
     /// Opens a log: verifies everything that is kept, and clears a torn write at the end. All of the log is
-    /// durable when this returns.
+    /// durable and sealed when this returns.
     ///
     /// # Errors
     /// The directory has no log, a log of another cluster, initial configuration or format version, or one that
@@ -220,20 +224,26 @@ impl<D: Disk> BlockLog<D> {
         }
     }
 
+    /// Seals the log, all of which must be durable.
     fn with_parts(
-        disk: D,
+        mut disk: D,
         options: LogOptions,
         (genesis, incarnation): (Genesis, Incarnation),
         contents: Contents,
         segments: Segments,
-    ) -> Result<Self, StorageError> {
+    ) -> Result<Self, OpenError> {
+        let durable = LogEnd::of(&segments, &contents);
+        let commit_index = Seal::read(&disk)?.map_or(LogIndex(0), |seal| seal.commit_index.min(durable.last.height));
+        let seal = Seal { end: durable, commit_index, incarnation, genesis_hash: genesis.block().hash };
+        let sealed = seal.settle(&mut disk)?;
         let mut log = Self {
             disk,
             options,
             genesis,
             incarnation,
             contents,
-            durable_end: segments.end(),
+            durable,
+            sealed,
             segments,
             archive: ArchiveIndex::default(),
             unsynced: VecDeque::new(),
@@ -276,7 +286,7 @@ impl<D: Disk> BlockLog<D> {
     /// Bytes of frames that are not yet known to be durable.
     #[must_use]
     pub const fn unsynced_bytes(&self) -> u64 {
-        self.segments.end().saturating_sub(self.durable_end)
+        self.segments.end().saturating_sub(self.durable.position)
     }
 
     /// Number of segments.
@@ -347,13 +357,23 @@ impl BlockLog<FileDisk> {
     /// [`DiskError::NoFile`] or [`DiskError::PastEnd`] for such a file. Any other error says nothing about it.
     pub fn check_files(&self) -> Result<(), DiskError> {
         let snapshot = self.contents.snapshots.file().map(|file| (String::from(file), 0));
-        let mut files = self.segments.durable_lengths(self.durable_end).chain(snapshot);
+        let mut files =
+            self.segments.durable_lengths(self.durable.position).chain(snapshot).chain([(String::from(SEAL), 0)]);
         files.try_for_each(|(file, len)| self.disk.check_file(&file, len))
+    }
+
+    /// Waits until all writes are durable, seals the log, and releases the directory.
+    ///
+    /// # Errors
+    /// A write failed, now or earlier.
+    pub fn close(mut self) -> Result<(), StorageError> {
+        self.seal_all()?;
+        Ok(self.disk.shutdown()?)
     }
 }
 
 fn holds_log(disk: &impl Disk) -> bool {
-    disk.files().iter().any(|name| segment_number(name).is_some() || is_snapshot(name))
+    disk.files().iter().any(|name| segment_number(name).is_some() || is_snapshot(name) || name == SEAL)
 }
 
 impl<D: Disk> Storage for BlockLog<D> {
@@ -438,13 +458,13 @@ impl<D: Disk> Storage for BlockLog<D> {
         self.has_space_beside_snapshot(bytes)
     }
 
-    /// Writes a frame whose header records that all earlier frames are durable.
     fn seal(&mut self, commit_index: LogIndex) {
-        self.write_seal(commit_index);
+        // The next write reports an error.
+        let _ = self.write_seal(commit_index);
     }
 
     fn commit_index(&self) -> LogIndex {
-        self.contents.commit_index
+        self.sealed.seal.commit_index
     }
 }
 

@@ -241,7 +241,7 @@ fn restore_into(context: &RecoveryContext, file: &File, verified: EndMark) -> Re
         return Err(damaged("it has changed during the restore"));
     }
     raft_core::force_new_cluster(&mut log, context.id, context.address.as_str()).map_err(storage)?;
-    log.finish_restore().map_err(|error| open(error.into()))
+    log.finish_restore().map_err(open)
 }
 
 /// Without a snapshot, all blocks get other hashes, because the first one depends on the cluster. Then the digests of the state

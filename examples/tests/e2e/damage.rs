@@ -19,8 +19,8 @@ fn segment(cluster: &Cluster, id: u16) -> PathBuf {
     cluster.server_dir(id).join("segment-0000000000000001")
 }
 
-/// Length of a seal. Frames with blocks are longer, others are shorter.
-const SEAL: usize = 70;
+/// Frames with commands are longer, and those with votes are shorter.
+const SHORT_FRAME: usize = 70;
 
 /// See docs/FORMAT.md.
 fn frames(bytes: &[u8]) -> Vec<Frame> {
@@ -43,7 +43,7 @@ fn damage(cluster: &Cluster, id: u16, choose: impl Fn(&[Frame]) -> Frame) {
 }
 
 fn damage_block(cluster: &Cluster, id: u16, nth: usize) {
-    damage(cluster, id, |frames| *frames.iter().filter(|(_, len)| *len > SEAL).nth(nth).unwrap());
+    damage(cluster, id, |frames| *frames.iter().filter(|(_, len)| *len > SHORT_FRAME).nth(nth).unwrap());
 }
 
 /// Waits until the server reports a repair or a reset. The report must contain all these texts.
@@ -93,11 +93,8 @@ fn d8_a_server_whose_vote_is_damaged_is_reset_and_rejoins() {
     let mut cluster = cluster_with_writes();
     cluster.kill(3);
     damage(&cluster, 3, |frames| *frames.iter().rfind(|(_, len)| *len == 14).unwrap());
-    // Seals repeat the vote.
-    let bytes = std::fs::read(segment(&cluster, 3)).unwrap();
-    for seal in frames(&bytes).into_iter().filter(|(_, len)| *len == SEAL) {
-        damage(&cluster, 3, |_| seal);
-    }
+    // The seal repeats the vote.
+    std::fs::remove_file(cluster.server_dir(3).join("seal")).unwrap();
     cluster.start_server(3);
     expect_remark(&cluster, 3, &["aside-1"]);
     wait_until_rejoined(&cluster, 3);
@@ -113,10 +110,38 @@ fn d10_damage_in_the_last_block_is_repaired() {
     // An idle server seals its log.
     std::thread::sleep(std::time::Duration::from_millis(500));
     cluster.kill(id);
-    damage(&cluster, id, |frames| *frames.iter().rfind(|(_, len)| *len > SEAL).unwrap());
+    damage(&cluster, id, |frames| *frames.iter().rfind(|(_, len)| *len > SHORT_FRAME).unwrap());
     cluster.start_server(id);
     expect_remark(&cluster, id, &["repaired: damage in 1 place; 1 blocks from server"]);
     check_writes_and_quorum(&mut cluster, id);
+}
+
+/// Only the leader and one follower have the last write. The other two servers start first.
+#[test]
+fn d15_a_bad_sector_at_the_end_of_the_log_loses_no_write() {
+    let mut cluster = cluster_with_writes();
+    let leader = cluster.leader();
+    let (damaged, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.kill(third);
+    cluster.client(1, &["--timeout=30s", "put", "40", "40"]).ok();
+    let end = |cluster: &Cluster| {
+        let (at, len) = frames(&std::fs::read(segment(cluster, damaged)).unwrap()).pop().unwrap();
+        (at + 24 + len) as u64
+    };
+    wait_until("the seal to cover the write", || {
+        let seal = std::fs::read(cluster.server_dir(damaged).join("seal")).unwrap();
+        seal.chunks(4096).any(|slot| slot[24..32] == (end(&cluster) - 32).to_le_bytes())
+    });
+    cluster.kill(damaged);
+    cluster.kill(leader);
+    let file = std::fs::File::options().write(true).open(segment(&cluster, damaged)).unwrap();
+    file.write_all_at(&[0xa5; 512], (end(&cluster) - 1) / 512 * 512).unwrap();
+    cluster.start_damaged_server(damaged);
+    cluster.start_server(third);
+    wait_until("the repair to begin", || cluster.server_dir(damaged).join("repairing").exists());
+    cluster.start_server(leader);
+    expect_remark(&cluster, damaged, REPAIRED);
+    cluster.assert_stored("--timeout=30s", (0..=40).zip(0..));
 }
 
 #[test]

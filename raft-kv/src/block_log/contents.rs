@@ -13,8 +13,6 @@ use crate::block::Genesis;
 #[derive(Clone, Debug)]
 pub(super) struct Contents {
     pub hard_state: HardState,
-    /// Of the last seal.
-    pub commit_index: LogIndex,
     pub index: BlockIndex,
     pub snapshots: SnapshotFiles,
     pub before_hash: Digest,
@@ -41,7 +39,6 @@ impl Contents {
         snapshot.iter().for_each(|meta| snapshots.set_installed(meta.clone()));
         Self {
             hard_state: *hard_state,
-            commit_index: LogIndex(0),
             index: BlockIndex::after(last.height, last.term),
             snapshots,
             before_hash: last.hash,

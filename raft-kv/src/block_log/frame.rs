@@ -12,7 +12,6 @@
 //!                 2 truncate    first height removed 8 | the block before it: term 8 | hash 32
 //!                 3 append      blocks, to the end of the body
 //!                 4 install     keeps blocks 1 | the first of them 8 | description of the snapshot
-//!                 5 seal        hard state 13 | committed height 8 | last block: height 8 | term 8 | hash 32
 //! description     last block: height 8 | term 8 | hash 32 | has a state digest 1 | digest 32 |
 //!                 configuration length 4 | configuration
 //! block           height 8 | term 8 | kind 1 | payload length 4 | hash 32 | payload crc32c 4 | crc32c 4 (of the 57
@@ -37,10 +36,7 @@ pub(super) const SEGMENT_HEADER_LEN: usize = 32;
 pub(super) const FRAME_HEADER_LEN: usize = 24;
 pub(super) const BLOCK_HEADER_LEN: usize = 61;
 
-/// Version 4 had no seals. It can still be read.
-pub(super) const VERSION: u32 = 5;
-
-const OLDEST_VERSION: u32 = 4;
+pub(super) const VERSION: u32 = 6;
 
 /// Longer writes are refused.
 pub(super) const MAX_BODY_LEN: usize = 1 << 30;
@@ -71,8 +67,11 @@ impl SegmentHeader {
         let mut fields = FieldReader(bytes);
         let (magic, version, number, start) = (fields.array()?, fields.u32()?, fields.u64()?, fields.u64()?);
         let is_intact = magic == SEGMENT_MAGIC && fields.u32()? == crc32c(bytes.get(..28)?);
-        let is_known = (OLDEST_VERSION..=VERSION).contains(&version);
-        is_intact.then_some(if is_known { Self::Known { number, start } } else { Self::OtherVersion(version) })
+        is_intact.then_some(if version == VERSION {
+            Self::Known { number, start }
+        } else {
+            Self::OtherVersion(version)
+        })
     }
 }
 
@@ -177,22 +176,6 @@ pub(super) fn encode_truncate(before: &BlockRef, out: &mut Vec<u8>) {
     put_block_ref(&BlockRef { height: before.height.next(), ..*before }, out);
 }
 
-/// The last frame of an idle log. It repeats what the log contains, so that damage before it can be recognized and
-/// repaired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seal {
-    pub hard_state: HardState,
-    pub commit_index: LogIndex,
-    pub last: BlockRef,
-}
-
-pub(super) fn encode_seal(seal: &Seal, out: &mut Vec<u8>) {
-    out.push(5);
-    put_hard_state(seal.hard_state, out);
-    out.extend(seal.commit_index.0.to_le_bytes());
-    put_block_ref(&seal.last, out);
-}
-
 pub(super) fn encode_append(out: &mut Vec<u8>) {
     out.push(3);
 }
@@ -230,13 +213,13 @@ pub(super) fn parse_snapshot_meta(bytes: &[u8]) -> Option<SnapshotMeta> {
     fields.snapshot_meta().filter(|_| fields.0.is_empty())
 }
 
-fn put_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
+pub(super) fn put_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
     out.extend(hard_state.current_term.0.to_le_bytes());
     out.push(u8::from(hard_state.voted_for.is_some()));
     out.extend(hard_state.voted_for.map_or(0, |id| id.0).to_le_bytes());
 }
 
-fn put_block_ref(block: &BlockRef, out: &mut Vec<u8>) {
+pub(super) fn put_block_ref(block: &BlockRef, out: &mut Vec<u8>) {
     out.extend(block.height.0.to_le_bytes());
     out.extend(block.term.0.to_le_bytes());
     out.extend(block.hash.0);
@@ -259,7 +242,6 @@ pub(super) enum FrameBody<'a> {
     Truncate(BlockRef),
     Append(FrameBlocks<'a>),
     Install { meta: Box<SnapshotMeta>, keep_from: Option<LogIndex> },
-    Seal(Seal),
 }
 
 impl<'a> FrameBody<'a> {
@@ -277,10 +259,6 @@ impl<'a> FrameBody<'a> {
             4 => {
                 let (keeps, first) = (fields.u8()?, LogIndex(fields.u64()?));
                 Self::Install { meta: Box::new(fields.snapshot_meta()?), keep_from: (keeps != 0).then_some(first) }
-            }
-            5 => {
-                let (hard_state, commit_index) = (fields.hard_state()?, LogIndex(fields.u64()?));
-                Self::Seal(Seal { hard_state, commit_index, last: fields.block_ref()? })
             }
             _ => return None,
         };
@@ -344,10 +322,10 @@ impl BlockHeader {
     }
 }
 
-struct FieldReader<'a>(&'a [u8]);
+pub(super) struct FieldReader<'a>(pub &'a [u8]);
 
 impl<'a> FieldReader<'a> {
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(*field)
@@ -361,7 +339,7 @@ impl<'a> FieldReader<'a> {
         self.array().map(u32::from_le_bytes)
     }
 
-    fn u64(&mut self) -> Option<u64> {
+    pub(super) fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
@@ -372,12 +350,12 @@ impl<'a> FieldReader<'a> {
         Some(field)
     }
 
-    fn hard_state(&mut self) -> Option<HardState> {
+    pub(super) fn hard_state(&mut self) -> Option<HardState> {
         let (current_term, voted, id) = (Term(self.u64()?), self.u8()?, NodeId(self.u32()?));
         Some(HardState { current_term, voted_for: (voted != 0).then_some(id) })
     }
 
-    fn block_ref(&mut self) -> Option<BlockRef> {
+    pub(super) fn block_ref(&mut self) -> Option<BlockRef> {
         Some(BlockRef { height: LogIndex(self.u64()?), term: Term(self.u64()?), hash: Digest(self.array()?) })
     }
 

@@ -45,16 +45,6 @@ impl<'a, D: Disk> FrameReplay<'a, D> {
                 Ok(())
             }
             FrameBody::Install { meta, keep_from } => self.install(segments, *meta, keep_from),
-            FrameBody::Seal(seal) => {
-                let is_right = seal.hard_state == self.contents.hard_state
-                    && seal.last == self.contents.last()
-                    && seal.commit_index <= seal.last.height;
-                if !is_right {
-                    return Err(FrameReplayError::Content("a seal contradicts the log before it"));
-                }
-                self.contents.commit_index = seal.commit_index;
-                Ok(())
-            }
         }
     }
 

@@ -11,11 +11,13 @@ use raft_core::{Digest, Entry, HardState, Incarnation, LogIndex, SnapshotMeta, S
 use super::OpenError;
 use super::block_reader::BlockReader;
 use super::frame::BlockRef;
+use super::seal::Seal;
 use super::segments::{ARCHIVE, OLD_FILE, Segment, find_segment, snapshot_name};
 use crate::block::{Block, Genesis, payload};
 use crate::disk::{Disk, ReadOnlyDisk};
 
 mod map;
+mod sealed;
 pub(super) mod snapshots;
 mod walk;
 
@@ -43,6 +45,7 @@ pub(super) struct Salvage {
     pub hard_state: Option<HardState>,
     /// `None` if damage may hide a later one.
     pub last: Option<BlockRef>,
+    pub seal: Option<Seal>,
     pub number: u64,
     /// A position after the end of the stream.
     pub beyond: u64,

@@ -13,6 +13,7 @@ use super::frame::{
 };
 use super::frame_replay::{FrameReplay, FrameReplayError};
 use super::repair::REPAIRING;
+use super::seal::{SEAL, Seal};
 use super::segment_reader::SegmentReader;
 use super::segments::{
     OLD_FILE, RECEIVING, SPARE, Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers,
@@ -58,11 +59,12 @@ pub(super) fn begin_segment(
 /// Whether a crash interrupted the creation of this log, and left a part of the first segment.
 ///
 /// The incarnation of a torn checkpoint is unknown, so any bytes are accepted for it and for the checksums that cover
-/// it. Nothing is lost: the creation is durable before anything else is written.
+/// it. Nothing is lost: the creation is durable before anything else is written, even the seal.
 pub(super) fn is_torn_creation(disk: &impl Disk, genesis: &Genesis) -> Result<bool, OpenError> {
     let first = segment_name(1);
     let files = disk.files();
-    if !files.contains(&first) || files.iter().any(|name| is_snapshot(name) || segment_number(name) > Some(1)) {
+    let is_later = |name: &String| name == SEAL || is_snapshot(name) || segment_number(name) > Some(1);
+    if !files.contains(&first) || files.iter().any(is_later) {
         return Ok(false);
     }
     let whole = first_segment_bytes(genesis, Incarnation::UNKNOWN).unwrap_or_default();
@@ -99,8 +101,10 @@ pub(super) fn recover_from<D: Disk>(
     let mut numbers = segment_numbers(&files);
     numbers.retain(|number| *number >= from);
     let Some((first, later)) = numbers.split_first() else {
-        return match files.iter().find(|name| is_snapshot(name)) {
-            Some(name) => Err(damaged(disk.place_of(name), "there is a snapshot but no segment").into()),
+        return match files.iter().find(|name| is_snapshot(name) || *name == SEAL) {
+            Some(name) => {
+                Err(damaged(disk.place_of(name), "this file belongs to a log, but there is no segment").into())
+            }
             None => Ok(None),
         };
     };
@@ -204,6 +208,7 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
             return Err(self.damaged_end(&format!("{place} has an invalid header or checkpoint")));
         }
         // A crash during its creation leaves an incomplete segment, unless a frame in it shows that it was durable.
+        // The seal can show that too, and is checked at the end.
         raft_core::mark!(SegmentNotBegun);
         let evidence = reader.scan_tail(at, at)?.damage;
         evidence.map_or(Ok(false), |evidence| Err(self.damaged_end(&evidence)))
@@ -213,12 +218,22 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
         damaged(self.segments.location(self.disk, self.segments.end()), evidence)
     }
 
+    fn check_seal(&self) -> Result<(), StorageError> {
+        let Some(seal) = Seal::read(self.disk)? else { return Ok(()) };
+        if seal.incarnation != self.incarnation {
+            return Err(damaged(self.disk.place_of(SEAL), "the seal belongs to another log"));
+        }
+        let evidence = seal.contradicts_end(self.segments.last().number, self.segments.end());
+        evidence.map_or(Ok(()), |evidence| Err(self.damaged_end(&evidence)))
+    }
+
     fn end(mut self, files: &[String]) -> Result<RecoveredLog, OpenError> {
         let (start, at) = (self.segments.last().start, self.segments.end());
         let tail = self.reader.scan_tail(start, at)?;
         if let Some(proof) = tail.damage {
             return Err(self.damaged_end(&proof).into());
         }
+        self.check_seal()?;
         let mut contents = self.replay.contents;
         contents.snapshots.load_layout(self.disk).map_err(|error| match error {
             StorageError::Damaged { place, what } => damaged(place, &what),

@@ -9,7 +9,7 @@
 //!            snapshot ├──────?????────────────┤ last block            ├───────────────────────────┤
 //! ```
 //!
-//! Repair is possible only if a valid frame or checkpoint after the last damage shows the server's last term and vote,
+//! Repair is possible only if the seal, a frame or a checkpoint after the last damage shows the server's last term and vote,
 //! and the last block that it acknowledged.
 //!
 //! **Reset** ([`reset()`]) is for all other cases, and for blocks that no server has. It creates an empty log with a
@@ -101,10 +101,11 @@ impl Diagnosis {
     /// The directory cannot be read or written, or belongs to another cluster or format version.
     pub fn of(mut disk: FileDisk, expected: &Genesis) -> Result<Self, OpenError> {
         let found = match Inspection::locked(disk.dir()) {
-            Err(OpenError::Missing { .. }) => {
+            Ok(found) if found.counts().segments > 0 => found,
+            Ok(_) | Err(OpenError::Missing { .. }) => {
                 return Ok(Self::Unrepairable { what: String::from("the files of the log are gone"), disk });
             }
-            found => found?,
+            Err(error) => return Err(error),
         };
         if let Some(other) = found.genesis().filter(|genesis| *genesis != expected) {
             let (found, expected) = (Box::new(other.clone()), Box::new(expected.clone()));
@@ -126,9 +127,11 @@ impl Diagnosis {
             return Ok(Self::Repairable(Box::new(Repair { disk, plan: RepairPlan::KeepFrom(number), damage })));
         }
         let salvage = found.salvage;
-        let (Some(incarnation), Some(hard_state), Some(last)) = (salvage.incarnation, salvage.hard_state, salvage.last)
-        else {
-            let what = match (salvage.incarnation, salvage.hard_state) {
+        // Without a checkpoint, only the seal shows that these are the files of the expected cluster.
+        let seal = salvage.seal.filter(|seal| seal.genesis_hash == expected.block().hash);
+        let incarnation = salvage.incarnation.or(seal.map(|seal| seal.incarnation));
+        let (Some(incarnation), Some(hard_state), Some(last)) = (incarnation, salvage.hard_state, salvage.last) else {
+            let what = match (incarnation, salvage.hard_state) {
                 (None, _) => "its incarnation",
                 (_, None) => "its last term and vote",
                 _ => "the last block that it acknowledged",
@@ -203,7 +206,7 @@ impl Repair {
         }
     }
 
-    /// Gives the new log its name and moves the damaged files away.
+    /// Gives the new log its name, seals it, and moves the damaged files away.
     ///
     /// # Errors
     /// Blocks are missing, or a file could not be read or written.
@@ -217,6 +220,7 @@ impl Repair {
             }
             RepairPlan::Rewrite(rewrite) if rewrite.is_done() => {
                 disk.settle(&[FileOperation::Rename { from: REPAIRING, to: &segment_name(rewrite.number) }])?;
+                rewrite.seal().settle(disk)?;
                 rewrite.number
             }
             RepairPlan::Rewrite(_) => {

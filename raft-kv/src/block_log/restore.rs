@@ -8,6 +8,7 @@ use std::path::Path;
 
 use raft_core::Incarnation;
 
+use super::seal::SEAL;
 use super::segments::{RECEIVING, SPARE, is_snapshot, segment_number};
 use super::{BlockLog, LogOptions, OpenError};
 use crate::block::Genesis;
@@ -40,14 +41,15 @@ impl BlockLog<FileDisk> {
         Self::create(disk, cluster, configuration, incarnation, LogOptions { archive: false, ..options })
     }
 
-    /// Makes all writes durable, then allows the log to be opened.
+    /// Makes all writes durable and seals them, then allows the log to be opened.
     ///
     /// # Errors
     /// A write has failed. The restore must be repeated.
-    pub fn finish_restore(self) -> Result<(), DiskError> {
+    pub fn finish_restore(mut self) -> Result<(), OpenError> {
+        self.seal_all()?;
         let mut disk = self.into_disk();
         disk.submit(FileOperation::Remove { file: RESTORING })?;
-        disk.shutdown()
+        Ok(disk.shutdown()?)
     }
 }
 
@@ -71,7 +73,8 @@ fn check_empty(dir: &Path) -> Result<(), OpenError> {
 }
 
 fn is_part_of_log(name: &str) -> bool {
-    segment_number(name).is_some() || is_snapshot(name) || name.starts_with(RECEIVING) || name.starts_with(SPARE)
+    let is_temporary = name.starts_with(RECEIVING) || name.starts_with(SPARE);
+    segment_number(name).is_some() || is_snapshot(name) || name == SEAL || is_temporary
 }
 
 #[cfg(test)]

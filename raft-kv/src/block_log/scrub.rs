@@ -9,6 +9,7 @@ use raft_core::{Digest, StorageError};
 
 use super::frame::{FRAME_HEADER_LEN, FrameBody, SegmentHeader};
 use super::inspect::snapshots;
+use super::seal::Seal;
 use super::segment_reader::SegmentReader;
 use super::segments::{is_snapshot, segment_name, segment_number};
 use crate::block::link;
@@ -112,13 +113,19 @@ fn check_segment(
     number: u64,
     report_progress: &mut impl FnMut(u64) -> bool,
 ) -> Result<FileCheck, StorageError> {
+    // The seal is read first: the frames that it covers are then complete.
+    let seal = Seal::read(disk)?.filter(|seal| seal.end.segment == number);
     let mut reader = SegmentReader::open(disk, number)?;
     let next = next_start(disk, number)?;
+    // An invalid beginning is normal in the last segment, which may be in creation.
+    let damaged_unless_new = |what: &str| {
+        if next.is_some() || seal.is_some() { FileCheck::Damaged(what.into()) } else { FileCheck::Intact }
+    };
     let SegmentHeader::Known { number: found, start } = reader.header()? else {
-        return Ok(damaged_unless_new(next, "invalid segment header"));
+        return Ok(damaged_unless_new("invalid segment header"));
     };
     let Some((checkpoint, first)) = reader.checkpoint(start)?.filter(|_| found == number) else {
-        return Ok(damaged_unless_new(next, "invalid checkpoint"));
+        return Ok(damaged_unless_new("invalid checkpoint"));
     };
     let (mut at, mut last) = (first, checkpoint.last.hash);
     while next != Some(at) {
@@ -131,7 +138,7 @@ fn check_segment(
                         reader = SegmentReader::open(disk, number)?;
                         continue;
                     }
-                    proof => proof,
+                    proof => proof.or_else(|| seal?.contradicts_end(number, at)),
                 },
             };
             return Ok(proof.map_or(FileCheck::Intact, FileCheck::Damaged));
@@ -159,7 +166,6 @@ fn check_links(last: Digest, body: &[u8]) -> Option<Digest> {
         }),
         FrameBody::Truncate(before) => Some(before.hash),
         FrameBody::Install { meta, keep_from: None } => meta.digest,
-        FrameBody::Seal(seal) => Some(seal.last.hash),
         FrameBody::Install { .. } | FrameBody::HardState(_) | FrameBody::Checkpoint(_) => Some(last),
     }
 }
@@ -173,11 +179,6 @@ fn next_start(disk: &ReadOnlyDisk, number: u64) -> Result<Option<u64>, StorageEr
         SegmentHeader::Known { number, start } if number == next => Some(start),
         _ => None,
     })
-}
-
-/// An invalid beginning is normal in the last segment, which may be in creation.
-fn damaged_unless_new(next: Option<u64>, what: &str) -> FileCheck {
-    if next.is_some() { FileCheck::Damaged(what.into()) } else { FileCheck::Intact }
 }
 
 #[cfg(test)]

@@ -11,11 +11,10 @@
 
 use raft_core::{SnapshotMeta, StorageError};
 
-use super::frame::{encode_snapshot_meta, parse_snapshot_meta};
+use super::frame::{VERSION, encode_snapshot_meta, parse_snapshot_meta};
 use crate::crc::{crc32c, crc32c_of_both};
 use crate::disk::{Disk, DiskError};
 
-const VERSION: u32 = 4;
 const MAGIC: [u8; 8] = *b"raftsnp\n";
 const HEADER_LEN: usize = 20;
 const TRAILER_LEN: usize = 20;

@@ -134,7 +134,7 @@ fn another_format_version_is_reported() {
         bytes[28..32].copy_from_slice(&crc);
     });
     let error = open(disk, LONG).unwrap_err();
-    assert_eq!(error, OpenError::Version { place: format!("memory/{FIRST}"), found: 9, known: 5 });
+    assert_eq!(error, OpenError::Version { place: format!("memory/{FIRST}"), found: 9, known: 6 });
 }
 
 #[test]
@@ -242,7 +242,6 @@ fn d9_a_read_error_is_never_an_empty_result() {
     ));
 }
 
-/// The final frame itself may be torn or damaged.
 #[test]
 fn d2_after_a_clean_shutdown_damage_is_never_taken_for_a_torn_write() {
     for (is_vote, options) in [(true, LONG), (false, LONG), (true, SHORT), (false, SHORT)] {
@@ -253,7 +252,7 @@ fn d2_after_a_clean_shutdown_damage_is_never_taken_for_a_torn_write() {
             write(&mut log, op).unwrap();
             log.disk_mut().sync();
         }
-        let (held, durable) = (read(&log), end(&log));
+        let held = read(&log);
         log.seal(LogIndex(0));
         for kept in 0..=log.disk().unsynced() {
             let sealed = log.disk().crash(kept, |_, _| true);
@@ -263,10 +262,7 @@ fn d2_after_a_clean_shutdown_damage_is_never_taken_for_a_torn_write() {
         for at in 0..first(&log).len() {
             let mut disk = log.disk().crash(0, |_, _| true);
             disk.corrupt(FIRST, |bytes| bytes[at] ^= 4);
-            match open(disk, LONG) {
-                Ok(log) => assert!(at >= durable && read(&log) == held, "byte {at} of {durable}"),
-                opened => assert!(at < durable && is_damaged(&opened), "byte {at} of {durable}: {opened:?}"),
-            }
+            assert!(is_damaged(&open(disk, LONG)), "byte {at}");
         }
     }
 }
@@ -306,6 +302,12 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
     let sealed = run(10, None);
     assert!(is_damaged(&damage_last_block(sealed.clone())));
     assert_eq!(open(sealed).unwrap().commit_index(), last);
+    // Fault D15: the server writes in every tick, and damage covers the last frames together.
+    let mut busy = (0..5).map(|_| run(0, Some(b"a command"))).last().unwrap();
+    let sealed_end = Seal::read(&busy).unwrap().unwrap().end;
+    assert!(sealed_end.last.height > last);
+    busy.corrupt(FIRST, |bytes| bytes[sealed_end.position as usize..].fill(0));
+    assert!(is_damaged(&open(busy)));
 }
 
 #[test]
@@ -313,14 +315,11 @@ fn d10_damage_in_the_mark_itself_does_not_hide_later_blocks() {
     let mut log = create(LONG);
     append_blocks(&mut log, &[(1, 40)]);
     sync(&mut log);
-    let mark = end(&log);
     log.seal(LogIndex(0));
-    sync(&mut log);
     append_blocks(&mut log, &[(1, 40)]);
     sync(&mut log);
-    let mut disk = log.disk().crash(0, |_, _| true);
-    disk.corrupt(FIRST, |bytes| bytes[mark + 30] ^= 1);
-    assert!(is_damaged(&open(disk, LONG)));
+    log.disk_mut().corrupt(SEAL, |bytes| bytes.fill(0xa5));
+    assert_eq!(read(&reopen(&log, LONG)), read(&log));
 }
 
 /// Contract 4 of [`Disk`]. Changes each byte of each block.

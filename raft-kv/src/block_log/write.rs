@@ -6,6 +6,7 @@ use raft_core::{Digest, Entry, LogIndex, SnapshotChunk, Storage, StorageError, W
 
 use super::frame::{self, BLOCK_HEADER_LEN, BlockRef, FRAME_HEADER_LEN, encode_frame};
 use super::recovery::begin_segment;
+use super::seal::LogEnd;
 use super::segments::{RECEIVING, Segment, segment_name};
 use super::{BlockLog, Unsynced};
 use crate::block::link;
@@ -19,7 +20,7 @@ pub(super) struct PendingWrite {
     id: WriteId,
     pub(super) ticket: u64,
     /// `None` for snapshot chunks, which have no frame.
-    end: Option<u64>,
+    end: Option<LogEnd>,
 }
 
 struct SubmittedFrame {
@@ -33,24 +34,26 @@ impl<D: Disk> BlockLog<D> {
         if write.id != self.last_write.next() {
             return out_of_order(format!("write {}", self.last_write.next().0));
         }
-        let (ticket, end) = match write.op {
+        let has_frame = !matches!(write.op, WriteOp::SnapshotChunk(_) | WriteOp::DiscardSnapshot);
+        let ticket = match write.op {
             WriteOp::HardState(hard_state) => {
                 let frame = self.submit_frame(|out| frame::encode_hard_state(hard_state, out))?;
                 self.contents.hard_state = hard_state;
-                (frame.ticket, Some(frame.end))
+                frame.ticket
             }
             WriteOp::Truncate(from) => self.truncate(from)?,
             WriteOp::Append { entries, digests } => self.append(&entries, digests.as_ref())?,
-            WriteOp::SnapshotChunk(chunk) => (self.receive_chunk(&chunk)?, None),
+            WriteOp::SnapshotChunk(chunk) => self.receive_chunk(&chunk)?,
             WriteOp::InstallSnapshot { index, keep_from } => self.install(index, keep_from)?,
-            WriteOp::DiscardSnapshot => (self.discard_snapshot()?, None),
+            WriteOp::DiscardSnapshot => self.discard_snapshot()?,
         };
         self.last_write = write.id;
+        let end = has_frame.then(|| LogEnd::of(&self.segments, &self.contents));
         self.pending_writes.push_back(PendingWrite { id: write.id, ticket, end });
         Ok(())
     }
 
-    fn truncate(&mut self, from: LogIndex) -> Result<(u64, Option<u64>), StorageError> {
+    fn truncate(&mut self, from: LogIndex) -> Result<u64, StorageError> {
         self.contents.check_truncate(from).or_else(out_of_order)?;
         let height = from.prev();
         let before = BlockRef { height, term: self.term(height)?, hash: self.hash_at(height)? };
@@ -59,20 +62,16 @@ impl<D: Disk> BlockLog<D> {
         while self.unsynced.pop_back_if(|block| block.entry.index >= from).is_some() {
             raft_core::mark!(TruncatedUnsynced);
         }
-        Ok((frame.ticket, Some(frame.end)))
+        Ok(frame.ticket)
     }
 
-    fn append(
-        &mut self,
-        entries: &[Entry],
-        digests: Option<&Arc<[Digest]>>,
-    ) -> Result<(u64, Option<u64>), StorageError> {
+    fn append(&mut self, entries: &[Entry], digests: Option<&Arc<[Digest]>>) -> Result<u64, StorageError> {
         if entries.is_empty() {
             return out_of_order(String::from("at least one entry"));
         }
         self.contents.check_append(entries).or_else(out_of_order)?;
         let hashes = self.check_digests(entries, digests)?;
-        let SubmittedFrame { body, end, ticket } = self.submit_frame(|out| {
+        let SubmittedFrame { body, ticket, .. } = self.submit_frame(|out| {
             frame::encode_append(out);
             entries.iter().zip(hashes.iter()).for_each(|(entry, hash)| frame::encode_block(entry, hash, out));
         })?;
@@ -82,7 +81,7 @@ impl<D: Disk> BlockLog<D> {
             self.unsynced.push_back(Unsynced { entry: entry.clone(), hash: *hash, ticket });
             position = position.saturating_add((BLOCK_HEADER_LEN.saturating_add(entry.payload.bytes().len())) as u64);
         }
-        Ok((ticket, Some(end)))
+        Ok(ticket)
     }
 
     fn receive_chunk(&mut self, chunk: &SnapshotChunk) -> Result<u64, StorageError> {
@@ -119,7 +118,7 @@ impl<D: Disk> BlockLog<D> {
         }
     }
 
-    fn install(&mut self, index: LogIndex, keep_from: Option<LogIndex>) -> Result<(u64, Option<u64>), StorageError> {
+    fn install(&mut self, index: LogIndex, keep_from: Option<LogIndex>) -> Result<u64, StorageError> {
         let meta = self.contents.check_install(index, keep_from).or_else(out_of_order)?.clone();
         if keep_from.is_some() && Some(self.hash_at(index)?) != meta.digest {
             return out_of_order(format!("a snapshot with the hash of block {index}"));
@@ -138,7 +137,7 @@ impl<D: Disk> BlockLog<D> {
         let first = self.first_index();
         while self.unsynced.pop_front_if(|block| keep_from.is_none() || block.entry.index < first).is_some() {}
         self.reclaim_after(frame.ticket, replaced, frame.body);
-        Ok((frame.ticket, Some(frame.end)))
+        Ok(frame.ticket)
     }
 
     /// The given hashes usually come from [`Storage::link`] and are trusted. Debug builds recompute them, because a
@@ -170,7 +169,7 @@ impl<D: Disk> BlockLog<D> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear(); // A refused write may have left bytes.
         let start = self.segments.end();
-        encode_frame(start, self.durable_end, &mut buffer, &body).ok_or_else(|| too_long(&self.disk))?;
+        encode_frame(start, self.durable.position, &mut buffer, &body).ok_or_else(|| too_long(&self.disk))?;
         let last = *self.segments.last();
         let (offset, len) = (last.offset(start), buffer.len() as u64);
         let is_full = self.is_full(offset.saturating_add(len)) && start > last.checkpoint_end;
@@ -189,20 +188,6 @@ impl<D: Disk> BlockLog<D> {
         Ok(submitted)
     }
 
-    pub(super) fn write_seal(&mut self, commit_index: LogIndex) {
-        if self.refresh().is_ok() {
-            let last = self.contents.last();
-            let commit_index = commit_index.min(last.height);
-            let seal = frame::Seal { hard_state: self.contents.hard_state, commit_index, last };
-            // An error is reported by the next write.
-            if let Ok(SubmittedFrame { ticket, end, .. }) = self.submit_frame(|out| frame::encode_seal(&seal, out)) {
-                // The next frame records that the seal was durable, so that damage to it is distinguishable from a torn
-                // write.
-                self.pending_writes.push_back(PendingWrite { id: self.last_write, ticket, end: Some(end) });
-            }
-        }
-    }
-
     fn submit_to_next(
         &mut self,
         buffer: &mut Vec<u8>,
@@ -211,12 +196,12 @@ impl<D: Disk> BlockLog<D> {
         let (number, start) = (self.segments.last().number.saturating_add(1), self.segments.end());
         let file = segment_name(number);
         let checkpoint = self.contents.checkpoint(&self.genesis, self.incarnation);
-        begin_segment(number, start, self.durable_end, &checkpoint, buffer).ok_or_else(|| too_long(&self.disk))?;
+        begin_segment(number, start, self.durable.position, &checkpoint, buffer).ok_or_else(|| too_long(&self.disk))?;
         let next = Segment { number, start, checkpoint_end: start };
         let position =
             |buffer: &Vec<u8>| start.saturating_add((buffer.len() as u64).saturating_sub(next.offset(start)));
         let first = position(buffer);
-        encode_frame(first, self.durable_end, buffer, body).ok_or_else(|| too_long(&self.disk))?;
+        encode_frame(first, self.durable.position, buffer, body).ok_or_else(|| too_long(&self.disk))?;
         let end = position(buffer);
         raft_core::mark!(SegmentBegun);
         self.create_segment_file(&file)?;
@@ -243,18 +228,20 @@ impl<D: Disk> BlockLog<D> {
         StorageError::Poisoned { what: first_failure.clone() }
     }
 
-    pub(super) fn refresh(&mut self) -> Result<(), StorageError> {
+    /// Returns the last durable ticket.
+    pub(super) fn refresh(&mut self) -> Result<u64, StorageError> {
         if let Some(what) = &self.poisoned {
             return Err(StorageError::Poisoned { what: what.clone() });
         }
         let durable = self.disk.durable().map_err(|error| self.poison(&error))?;
         while let Some(write) = self.pending_writes.pop_front_if(|pending| pending.ticket <= durable) {
             self.persisted = write.id;
-            self.durable_end = write.end.unwrap_or(self.durable_end);
+            self.durable = write.end.unwrap_or(self.durable);
         }
         while self.unsynced.pop_front_if(|block| block.ticket <= durable).is_some() {}
         self.reclaim(durable)?;
-        self.prepare_spare()
+        self.prepare_spare()?;
+        Ok(durable)
     }
 }
 

@@ -1,5 +1,6 @@
-//! Opens directories that each version of the format has written.
+//! Opens a directory of the current format version, and refuses those of earlier versions.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -7,19 +8,21 @@ use raft_core::{
     Configuration, Digest, Entry, HardState, Incarnation, LogIndex, NodeId, Payload, SnapshotChunk, SnapshotMeta,
     Storage, StorageError, Term, Write, WriteId, WriteOp,
 };
-use raft_kv::{BlockLog, ClusterId, FileDisk, LogOptions};
+use raft_kv::{BlockLog, ClusterId, FileDisk, LogOptions, OpenError};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
-fn open(dir: &Path) -> BlockLog<FileDisk> {
+const CURRENT: &str = "v6";
+
+fn open(dir: &Path) -> Result<BlockLog<FileDisk>, OpenError> {
     let disk = FileDisk::open(dir, || ()).unwrap();
     let members = Configuration::new([1, 2, 3].map(NodeId));
     let options = LogOptions { segment_bytes: 700, archive: false };
-    BlockLog::open_or_create(disk, ClusterId::from_name("golden"), members, Incarnation(0x60_1d), options).unwrap()
+    BlockLog::open_or_create(disk, ClusterId::from_name("golden"), members, Incarnation(0x60_1d), options)
 }
 
 fn write_golden(dir: &Path) {
-    let mut log = open(dir);
+    let mut log = open(dir).unwrap();
     let mut last = 0;
     let mut write = |log: &mut BlockLog<FileDisk>, op| {
         last += 1;
@@ -62,21 +65,29 @@ fn write_golden(dir: &Path) {
     log.into_disk().shutdown().unwrap();
 }
 
+fn files_in(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let names = names.filter(|name| name != "LOCK" && !name.starts_with("spare"));
+    names.map(|name| (name.clone(), std::fs::read(dir.join(name)).unwrap())).collect()
+}
+
+fn copy(from: &Path, to: &Path) {
+    files_in(from).iter().for_each(|(name, bytes)| std::fs::write(to.join(name), bytes).unwrap());
+}
+
 /// Opening a log writes to its files, so the tests use a copy.
 fn copy_of(version: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    for entry in std::fs::read_dir(PathBuf::from(GOLDEN).join(version)).unwrap() {
-        let entry = entry.unwrap();
-        std::fs::copy(entry.path(), dir.path().join(entry.file_name())).unwrap();
-    }
+    copy(&PathBuf::from(GOLDEN).join(version), dir.path());
     dir
 }
 
 fn check(dir: &Path) {
-    let log = open(dir);
+    let log = open(dir).unwrap();
     let vote = HardState { current_term: Term(3), voted_for: Some(NodeId(2)) };
     assert_eq!((log.hard_state(), log.incarnation()), (Ok(vote), Incarnation(0x60_1d)));
     assert_eq!((log.first_index(), log.last_index()), (LogIndex(5), LogIndex(12)));
+    assert_eq!(log.commit_index(), LogIndex(11));
     let hash = |index| log.digest(LogIndex(index)).unwrap().unwrap().to_string();
     assert_eq!(hash(4), HASHES[0]);
     assert_eq!(hash(12), HASHES[1]);
@@ -92,37 +103,39 @@ fn check(dir: &Path) {
     assert_eq!(log.entries(LogIndex(4), LogIndex(4), 1), Err(removed));
 }
 
-/// Hashes of blocks 4 and 12, which are the same in every version.
+/// Hashes of blocks 4 and 12.
 const HASHES: [&str; 2] = [
     "fabc27862f6c0351b9fcd56aee0d04e932110cd769daaf965e1b2e7cc6430601",
     "86f5da3a6312dbb3b2acea0f574eef27c1fd09cdb9c3533e942b5ac462138979",
 ];
 
 #[test]
-fn what_version_4_has_written_is_read() {
-    check(copy_of("v4").path());
+fn earlier_versions_are_refused_and_not_changed() {
+    for version in [4, 5] {
+        let dir = copy_of(&format!("v{version}"));
+        let before = files_in(dir.path());
+        let error = open(dir.path()).unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("has format version {version}, but this program supports version 6")),
+            "{error}"
+        );
+        assert_eq!(files_in(dir.path()), before);
+    }
 }
 
+/// `BLESS=1` replaces the directory of the current version.
 #[test]
-fn what_version_5_has_written_is_read() {
-    let dir = copy_of("v5");
-    assert_eq!(open(dir.path()).commit_index(), LogIndex(11));
-    check(dir.path());
-}
-
-/// `BLESS=v6` creates the directory of the next version.
-#[test]
-fn what_this_version_writes_is_read() {
+fn the_current_version_is_read() {
     let dir = tempfile::tempdir().unwrap();
     write_golden(dir.path());
-    if let Some(version) = std::env::var_os("BLESS") {
-        let target = PathBuf::from(GOLDEN).join(version);
-        std::fs::create_dir(&target).unwrap();
-        for entry in std::fs::read_dir(dir.path()).unwrap().map(Result::unwrap) {
-            if entry.file_name() != "LOCK" && entry.file_name() != "spare" {
-                std::fs::copy(entry.path(), target.join(entry.file_name())).unwrap();
-            }
+    if std::env::var_os("BLESS").is_some() {
+        let target = PathBuf::from(GOLDEN).join(CURRENT);
+        if target.exists() {
+            std::fs::remove_dir_all(&target).unwrap();
         }
+        std::fs::create_dir(&target).unwrap();
+        copy(dir.path(), &target);
     }
     check(dir.path());
+    check(copy_of(CURRENT).path());
 }

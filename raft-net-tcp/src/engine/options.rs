@@ -118,7 +118,7 @@ impl RaftOptions {
         check_stopped(&context.peers, &self.assume_stopped)?;
         let forced =
             raft_core::force_new_cluster(&mut log, id, context.address.as_str()).map_err(OpenError::Storage)?;
-        log.into_disk().shutdown().map_err(OpenError::Disk)?;
+        log.close().map_err(OpenError::Storage)?;
         Ok(forced)
     }
 

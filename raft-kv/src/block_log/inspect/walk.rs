@@ -5,13 +5,14 @@ use raft_core::{HardState, Incarnation, LogIndex, SnapshotMeta, StorageError};
 use super::super::OpenError;
 use super::super::frame::{
     BlockRef, Checkpoint, FRAME_HEADER_LEN, FrameBlocks, FrameBody, FrameHeader, HARD_STATE_LEN, SEGMENT_HEADER_LEN,
-    Seal, SegmentHeader, VERSION,
+    SegmentHeader, VERSION,
 };
 use super::super::frame_replay::{FrameReplay, FrameReplayError};
+use super::super::seal::{SEAL, Seal};
 use super::super::segment_reader::SegmentReader;
 use super::super::segments::{Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers};
 use super::map::BlockMap;
-use super::{Counts, Finding, Salvage, Severity};
+use super::{Counts, Finding, Severity};
 use crate::block::{Genesis, link};
 use crate::disk::{Disk, ReadOnlyDisk};
 
@@ -28,9 +29,10 @@ pub(super) struct SegmentWalk<'a, P> {
     /// `None` between damage and the next checkpoint.
     replay: Option<(Segments, FrameReplay<'a, ReadOnlyDisk>)>,
     pub incarnation: Option<Incarnation>,
-    hard_state: Option<HardState>,
+    pub hard_state: Option<HardState>,
     /// `None` if damage may hide a later block.
-    last: Option<BlockRef>,
+    pub last: Option<BlockRef>,
+    pub seal: Option<Seal>,
     expected_start: Option<u64>,
 }
 
@@ -60,6 +62,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             incarnation: None,
             hard_state: None,
             last: None,
+            seal: None,
             expected_start: None,
         }
     }
@@ -82,10 +85,11 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
     pub(super) fn segments(&mut self) -> Result<(), OpenError> {
         let files = self.disk.files();
         let numbers = segment_numbers(&files);
-        if numbers.is_empty() && !files.iter().any(|name| is_snapshot(name)) {
+        if numbers.is_empty() && !files.iter().any(|name| is_snapshot(name) || name == SEAL) {
             return Err(OpenError::Missing { place: self.disk.place() });
         }
         let headers = numbers.iter().map(|number| self.header(*number)).collect::<Result<Vec<_>, _>>()?;
+        self.seal = Seal::read(self.disk)?;
         let mut before = None;
         for (at, (number, start)) in numbers.iter().zip(&headers).enumerate() {
             let count = if self.disk.is_below(&segment_name(*number)) {
@@ -105,6 +109,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             }
             before = Some(*number);
         }
+        self.check_seal(numbers.last().copied());
         self.check_end();
         Ok(())
     }
@@ -142,7 +147,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         let expected = self.expected_start.take().or((context.number == 1).then_some(0));
         let mut reader = SegmentReader::open(self.disk, context.number)?;
         let len = reader.len();
-        let Some(start) = header.or(expected) else {
+        let Some(start) = header.or(self.sealed_in(context.number).map(|end| end.segment_start)).or(expected) else {
             self.report(Severity::Damage, &file, Some(0), "invalid segment header: the segment cannot be read".into());
             self.lose_replay();
             self.advance(len);
@@ -174,7 +179,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 let what = "invalid checkpoint";
                 self.report(Severity::Damage, &file, Some(SEGMENT_HEADER_LEN as u64), what.into());
                 self.lose_replay();
-                reader.next_frame(start, start)?
+                self.next_known_position(reader.next_frame(start, start)?, context.number, start)
             }
         };
         self.frames(&mut reader, context, segment, begin)
@@ -188,7 +193,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         start: u64,
     ) -> Result<bool, StorageError> {
         let file = segment_name(context.number);
-        if !context.is_last || self.disk.is_below(&file) {
+        if !context.is_last || self.disk.is_below(&file) || self.sealed_in(context.number).is_some() {
             return Ok(false);
         }
         let is_only = context.number == 1;
@@ -242,6 +247,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         while let Some(at) = next {
             self.advance(segment.offset(at).saturating_sub(done));
             done = segment.offset(at);
+            self.apply_seal(segment.number, at);
             if context.next.is_some_and(|next| next <= at) {
                 self.expected_start = Some(at);
                 break;
@@ -268,7 +274,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
     ) -> Result<Option<u64>, StorageError> {
         let (file, start) = (segment.name(), segment.start);
         let byte = Some(segment.offset(at));
-        if context.is_last {
+        let is_sealed = self.sealed_in(segment.number).is_some_and(|end| at < end.position);
+        if context.is_last && !is_sealed {
             let evidence = reader.scan_tail(start, at)?;
             if evidence.damage.is_none() {
                 if evidence.is_torn {
@@ -278,7 +285,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 return Ok(None);
             }
         }
-        let behind = reader.next_frame(start, at)?;
+        let behind = self.next_known_position(reader.next_frame(start, at)?, segment.number, at);
         if !context.is_last && behind.is_none() && context.next.is_none() {
             self.expected_start = Some(at);
             return Ok(None);
@@ -329,11 +336,6 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             }
             Some(FrameBody::Install { meta, keep_from }) => self.install(*meta, keep_from),
             Some(FrameBody::HardState(hard_state)) => self.hard_state = Some(hard_state),
-            // Also after damage, a seal shows everything that the server has promised.
-            Some(FrameBody::Seal(Seal { hard_state, last, .. })) => {
-                self.hard_state = Some(hard_state);
-                self.last = Some(last);
-            }
             Some(FrameBody::Checkpoint(_)) | None => {}
         }
     }
@@ -365,15 +367,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         self.installed = Some(meta);
     }
 
-    fn lose_replay(&mut self) {
+    pub(super) fn lose_replay(&mut self) {
         (self.replay, self.last, self.expected_start, self.hard_state) = (None, None, None, None);
-    }
-
-    pub(super) fn salvage(&self) -> Salvage {
-        let number = self.disk.files().iter().filter_map(|name| segment_number(name)).max().unwrap_or(0);
-        let start = self.segments.iter().map(|segment| segment.start).max().unwrap_or(0);
-        let beyond = start.saturating_add(self.counts.bytes).saturating_add(1);
-        Salvage { incarnation: self.incarnation, hard_state: self.hard_state, last: self.last, number, beyond }
     }
 
     fn check_end(&mut self) {

@@ -8,6 +8,7 @@ use raft_core::{Digest, Entry, LogIndex};
 use super::super::frame::{BlockRef, Checkpoint, encode_append, encode_block, encode_frame};
 use super::super::inspect::Inspection;
 use super::super::recovery::{ZEROS_LEN, begin_segment};
+use super::super::seal::{LogEnd, Seal};
 use super::super::{OpenError, SEGMENT_HEADER_LEN, write};
 use super::{AddBlocksError, ChainMismatch, REPAIRING};
 use crate::block::link;
@@ -20,6 +21,7 @@ pub(super) struct LogRewrite {
     inspection: Inspection,
     pub(super) number: u64,
     start: u64,
+    checkpoint: Checkpoint,
     last: BlockRef,
     verified: BlockRef,
     verified_len: u64,
@@ -49,6 +51,7 @@ impl LogRewrite {
             inspection: found,
             number,
             start,
+            checkpoint: checkpoint.clone(),
             last,
             verified: sound,
             verified_len: written,
@@ -103,6 +106,19 @@ impl LogRewrite {
         }
         (self.last_added, self.written_len) = (self.verified, self.verified_len);
         Ok(())
+    }
+
+    /// The seal of the complete new log.
+    pub(super) fn seal(&self) -> Seal {
+        let Checkpoint { incarnation, ref genesis, hard_state, .. } = self.checkpoint;
+        let (segment, segment_start) = (self.number, self.start);
+        let end = LogEnd { segment, segment_start, position: self.end(), hard_state, last: self.last };
+        let commit_index = self.inspection.salvage.seal.map_or(LogIndex(0), |seal| seal.commit_index);
+        Seal { end, commit_index, incarnation, genesis_hash: genesis.block().hash }
+    }
+
+    const fn end(&self) -> u64 {
+        self.start.saturating_add(self.written_len.saturating_sub(SEGMENT_HEADER_LEN as u64))
     }
 
     fn mismatch(&mut self, disk: &mut FileDisk, last: LogIndex) -> Result<ChainMismatch, OpenError> {
@@ -160,7 +176,7 @@ impl LogRewrite {
         if self.next_frame.is_empty() {
             return Ok(());
         }
-        let at = self.start.saturating_add(self.written_len.saturating_sub(SEGMENT_HEADER_LEN as u64));
+        let at = self.end();
         let mut bytes = Vec::with_capacity(self.next_frame.len().saturating_add(SEGMENT_HEADER_LEN));
         let encoded = encode_frame(at, at, &mut bytes, |out| {
             encode_append(out);

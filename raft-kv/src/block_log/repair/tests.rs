@@ -7,6 +7,8 @@ use crate::LogOptions;
 use crate::block_log::tests::fixture::*;
 use crate::block_log::tests::model::{self, LogModel, snapshot_writes};
 
+mod sectors;
+
 const OPTIONS: LogOptions = segments_of(900);
 
 /// Writes blocks 1 to 24 in three terms and a snapshot of block 9. Also returns all blocks, as another server has them.

@@ -55,13 +55,13 @@ impl TestDirectory {
         Self { options: log.options, files: log.disk().contents(), whole: writer.model, without_last, last }
     }
 
-    /// Whether this byte is in the spare, or among the old frames or zeros after the last frame of a segment.
+    /// Whether this byte is in the spare or the seal, or among the old frames or zeros after the last frame of a segment.
     fn is_unused(&self, name: &str, at: usize) -> bool {
         let start = |number| u64::from_le_bytes(self.files[&segment_name(number)][20..28].try_into().unwrap()) as usize;
         match segment_number(name) {
             Some(_) if name == self.last.0 => at >= self.last.1.end,
             Some(number) => at >= start(number + 1) - start(number) + SEGMENT_HEADER_LEN,
-            None => name == SPARE,
+            None => name == SPARE || name == SEAL,
         }
     }
 
@@ -139,7 +139,7 @@ impl TestDirectory {
 #[test]
 fn d2_a_flipped_bit_is_detected_or_harmless() {
     let directory = TestDirectory::after(files::small(), &appends(&[1]));
-    assert!(directory.bytes() < 8_000 && directory.segments() > 2);
+    assert!(directory.bytes() < 12_500 && directory.segments() > 2);
     let counts = directory.flip(0, 7);
     let FlipCounts { refused, found_by_reading, no_difference, last_write_lost, .. } = counts;
     assert!(refused + found_by_reading > 1_400 && no_difference > 15 && last_write_lost > 15, "{counts:?}");
@@ -149,7 +149,7 @@ fn d2_a_flipped_bit_is_detected_or_harmless() {
 fn a_flipped_bit_never_gives_a_wrong_result() {
     let directory = directory();
     let segments = directory.segments();
-    assert!(segments >= 5 && (64_000..74_000).contains(&directory.bytes()), "{segments}, {}", directory.bytes());
+    assert!(segments >= 5 && (68_000..78_500).contains(&directory.bytes()), "{segments}, {}", directory.bytes());
     assert_eq!(directory.whole.state.len(), 14_000);
     assert!(directory.whole.last().height > LogIndex(170));
     let counts = directory.flip(3, 577);

@@ -73,7 +73,7 @@ fn log_compaction_deletes_old_files_and_reuses_one() {
     let after = segments(&log);
     assert!(after[0] >= *before.last().unwrap() - 2, "{after:?}");
     let others: Vec<String> = names(&log).into_iter().filter(|name| segment_number(name).is_none()).collect();
-    assert_eq!(others, ["snapshot-0000000000000059", SPARE], "one snapshot, and one spare");
+    assert_eq!(others, [SEAL, "snapshot-0000000000000059", SPARE], "one snapshot, and one spare");
     assert_eq!(read(&reopen(&log, SHORT)), read(&log));
 }
 
@@ -201,17 +201,12 @@ fn a_log_of_an_early_version_is_refused_and_not_changed() {
 
 #[test]
 fn d2_a_missing_segment_or_snapshot_is_damage() {
-    let log = small();
-    let contents = log.disk().contents();
-    for name in contents.keys().filter(|name| *name != SPARE) {
+    let contents = reopen(&small(), SHORT).disk().contents();
+    for name in contents.keys().filter(|name| ![SPARE, SEAL].contains(&name.as_str())) {
         let mut less = contents.clone();
         less.remove(name);
         let opened = open_or_create(MemDisk::from_files(less), DISK, SHORT);
-        match segment_number(name) {
-            // Nothing shows that there was another segment at the end.
-            Some(number) if Some(&number) == segments(&log).last() => assert!(opened.is_ok()),
-            _ => assert!(is_damaged(&opened), "{name}"),
-        }
+        assert!(is_damaged(&opened), "{name}");
     }
 }
 
@@ -261,7 +256,7 @@ fn s3_files_of_uninstalled_snapshots_are_deleted() {
     }
     log.disk_mut().sync();
     assert!(names(&log).iter().any(|name| name.starts_with(segments::RECEIVING)));
-    let count = |log: &Log| names(log).iter().filter(|name| segment_number(name).is_none()).count();
+    let count = |log: &Log| names(log).iter().filter(|name| segment_number(name).is_none() && *name != SEAL).count();
     assert_eq!(count(&reopen(&log, SHORT)), 1, "the snapshot that is installed");
     // The snapshot file has its final name, but the install frame is missing.
     let before = log.disk().submitted();

@@ -19,7 +19,7 @@ impl LogModel {
     }
 
     /// Reads the whole log, and recomputes its hashes.
-    pub(super) fn read(log: &Log<impl Disk>) -> Result<Self, StorageError> {
+    pub(crate) fn read(log: &Log<impl Disk>) -> Result<Self, StorageError> {
         assert_eq!(log.incarnation(), DISK);
         let block_at = |height| -> Result<_, StorageError> {
             Ok(BlockRef { height, term: log.term(height)?, hash: log.digest(height)?.unwrap() })
@@ -40,7 +40,7 @@ impl LogModel {
         Ok(model)
     }
 
-    pub(super) fn last(&self) -> BlockRef {
+    pub(in super::super) fn last(&self) -> BlockRef {
         let last = self.blocks.last();
         last.map_or(self.before, |(entry, hash)| BlockRef { height: entry.index, term: entry.term, hash: *hash })
     }

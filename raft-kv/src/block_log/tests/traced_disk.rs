@@ -82,6 +82,10 @@ impl Disk for TracedDisk {
 
     fn settle(&mut self, changes: &[FileOperation<'_>]) -> Result<(), DiskError> {
         let before = self.recovering_disk.get_or_insert_with(|| self.mem.clone());
+        // Earlier calls are durable first. A rename to the same name is a barrier without an effect.
+        if let Some(file) = before.files().first().filter(|_| before.unsynced() > 0) {
+            before.submit(FileOperation::Rename { from: file, to: file })?;
+        }
         for change in changes {
             before.submit(*change)?;
         }

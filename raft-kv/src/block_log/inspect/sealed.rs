@@ -1,0 +1,48 @@
+//! Inspection of the end of the log: what the seal proves about it, and what a repair can rely on.
+
+use super::super::seal::{LogEnd, SEAL};
+use super::super::segments::{segment_name, segment_number};
+use super::walk::SegmentWalk;
+use super::{Salvage, Severity};
+use crate::disk::Disk as _;
+
+impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
+    /// The sealed end of the log, if it is in this segment.
+    pub(super) fn sealed_in(&self, segment: u64) -> Option<LogEnd> {
+        self.seal.map(|seal| seal.end).filter(|end| end.segment == segment)
+    }
+
+    /// Where reading continues after damage at position `at`: at the next frame, or at the sealed end if that is earlier.
+    pub(super) fn next_known_position(&self, next_frame: Option<u64>, segment: u64, at: u64) -> Option<u64> {
+        let sealed = self.sealed_in(segment).map(|end| end.position).filter(|end| at < *end);
+        next_frame.into_iter().chain(sealed).min()
+    }
+
+    /// Also after damage, the seal shows everything that the server had promised at its position.
+    pub(super) fn apply_seal(&mut self, segment: u64, at: u64) {
+        if let Some(LogEnd { hard_state, last, .. }) = self.sealed_in(segment).filter(|end| end.position == at) {
+            (self.hard_state, self.last) = (Some(hard_state), Some(last));
+            self.map.truncate(last.height.next());
+        }
+    }
+
+    pub(super) fn check_seal(&mut self, last_segment: Option<u64>) {
+        let Some(seal) = self.seal else { return };
+        if self.incarnation.is_some_and(|incarnation| incarnation != seal.incarnation) {
+            self.report(Severity::Damage, SEAL, None, "the seal belongs to another log".into());
+            self.lose_replay();
+        } else if last_segment.is_some_and(|last| last < seal.end.segment) {
+            let what = "the seal records that the log ends in this segment, but it is missing";
+            self.report(Severity::Damage, &segment_name(seal.end.segment), None, what.into());
+            self.lose_replay();
+        }
+    }
+
+    pub(super) fn salvage(&self) -> Salvage {
+        let Self { incarnation, hard_state, last, seal, .. } = *self;
+        let number = self.disk.files().iter().filter_map(|name| segment_number(name)).max().unwrap_or(0);
+        let start = self.segments.iter().map(|segment| segment.start).max().unwrap_or(0);
+        let end = start.saturating_add(self.counts.bytes).max(seal.map_or(0, |seal| seal.end.position));
+        Salvage { incarnation, hard_state, last, seal, number, beyond: end.saturating_add(1) }
+    }
+}

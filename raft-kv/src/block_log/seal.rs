@@ -1,0 +1,186 @@
+//! The seal: a small file that records where the durable part of the log ends (faults D10, D15).
+//!
+//! ```text
+//! seal   0          4096
+//!        ┌──────┬───┬──────┐
+//!        │ slot │   │ slot │
+//!        └──────┴───┴──────┘
+//! slot   magic 8 | segment 8 | its start 8 | end 8 | hard state 13 | last block: height 8 | term 8 | hash 32 |
+//!        committed height 8 | incarnation 8 | hash of block 0 32 | crc32c 4 (of the 141 bytes before)
+//! ```
+//!
+//! A later frame proves that earlier ones were durable, but damage comes in whole sectors and pages, and can destroy the
+//! last frames together with that proof. The seal shares no page with them.
+//!
+//! Seals go to the two slots in turn, so a torn or damaged slot leaves the previous seal. An older seal is never wrong:
+//! it only protects fewer frames. For the same reason, a missing seal is no damage, and opening the log replaces it.
+
+use std::time::Duration;
+
+use raft_core::{Digest, HardState, Incarnation, LogIndex, Storage as _, StorageError};
+
+use super::BlockLog;
+use super::contents::Contents;
+use super::frame::{BlockRef, FieldReader, put_block_ref, put_hard_state};
+use super::segments::Segments;
+use crate::crc::crc32c;
+use crate::disk::{Disk, DiskError, FileDisk, FileOperation};
+
+pub(super) const SEAL: &str = "seal";
+
+const MAGIC: [u8; 8] = *b"raftend\n";
+
+const SLOT_LEN: usize = 145;
+
+/// Each slot has a page of its own.
+const SLOT_OFFSETS: [u64; 2] = [0, 4096];
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The end of a frame, and the server's promises at that position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LogEnd {
+    pub segment: u64,
+    pub segment_start: u64,
+    pub position: u64,
+    pub hard_state: HardState,
+    pub last: BlockRef,
+}
+
+/// Evidence that the log was durable up to `end`. It has everything that a repair cannot get from other servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Seal {
+    pub end: LogEnd,
+    pub commit_index: LogIndex,
+    pub incarnation: Incarnation,
+    pub genesis_hash: Digest,
+}
+
+/// The newest seal in the file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StoredSeal {
+    pub seal: Seal,
+    offset: u64,
+    /// Ticket of its write; 0 if it was durable when the log was opened.
+    ticket: u64,
+}
+
+impl LogEnd {
+    pub(super) fn of(segments: &Segments, contents: &Contents) -> Self {
+        Self {
+            segment: segments.last().number,
+            segment_start: segments.last().start,
+            position: segments.end(),
+            hard_state: contents.hard_state,
+            last: contents.last(),
+        }
+    }
+}
+
+impl Seal {
+    /// Returns the newest intact seal.
+    pub(super) fn read(disk: &impl Disk) -> Result<Option<Self>, StorageError> {
+        Ok(StoredSeal::read(disk)?.map(|stored| stored.seal))
+    }
+
+    /// Returns evidence of damage if the valid frames of this segment end too early.
+    pub(super) fn contradicts_end(&self, segment: u64, position: u64) -> Option<String> {
+        let end = self.end.position;
+        let evidence = || format!("the seal records that the log was durable up to byte {end}, not {position}");
+        (self.end.segment >= segment && position < end).then(evidence)
+    }
+
+    /// Writes this seal, and waits until it is durable. The log must already be durable up to its end.
+    pub(super) fn settle(self, disk: &mut impl Disk) -> Result<StoredSeal, DiskError> {
+        let [first, second] = SLOT_OFFSETS;
+        let has_both_slots = disk.holds(SEAL) && disk.len(SEAL)? >= second.saturating_add(SLOT_LEN as u64);
+        let offset = match StoredSeal::read(disk)? {
+            // An unchanged seal is written again, because it may not have reached the device (fault D3).
+            Some(stored) if has_both_slots && stored.seal == self => stored.offset,
+            Some(stored) if has_both_slots => stored.other_offset(),
+            _ => second,
+        };
+        let bytes = self.to_bytes();
+        let write = |offset| FileOperation::Write { file: SEAL, offset, bytes: &bytes };
+        let create = (!disk.holds(SEAL)).then_some(FileOperation::Create { file: SEAL });
+        // Both slots get their space now, so that a full disk does not prevent later seals (fault D6).
+        let allocate = (!has_both_slots).then(|| write(first));
+        disk.settle(&create.into_iter().chain(allocate).chain([write(offset)]).collect::<Vec<_>>())?;
+        Ok(StoredSeal { seal: self, offset, ticket: 0 })
+    }
+
+    fn to_bytes(self) -> Vec<u8> {
+        let LogEnd { segment, segment_start, position, hard_state, last } = self.end;
+        let mut out = Vec::from(MAGIC);
+        out.extend([segment, segment_start, position].into_iter().flat_map(u64::to_le_bytes));
+        put_hard_state(hard_state, &mut out);
+        put_block_ref(&last, &mut out);
+        out.extend([self.commit_index.0, self.incarnation.0].into_iter().flat_map(u64::to_le_bytes));
+        out.extend(self.genesis_hash.0);
+        out.extend(crc32c(&out).to_le_bytes());
+        out
+    }
+
+    fn parse(slot: &[u8]) -> Option<Self> {
+        let (bytes, crc) = slot.split_last_chunk()?;
+        let mut fields = FieldReader(bytes.strip_prefix(&MAGIC).filter(|_| crc32c(bytes).to_le_bytes() == *crc)?);
+        let (segment, segment_start, position) = (fields.u64()?, fields.u64()?, fields.u64()?);
+        let (hard_state, last) = (fields.hard_state()?, fields.block_ref()?);
+        let (commit_index, incarnation) = (LogIndex(fields.u64()?), Incarnation(fields.u64()?));
+        let end = LogEnd { segment, segment_start, position, hard_state, last };
+        Some(Self { end, commit_index, incarnation, genesis_hash: Digest(fields.array()?) })
+    }
+}
+
+impl StoredSeal {
+    fn read(disk: &impl Disk) -> Result<Option<Self>, DiskError> {
+        let mut intact = Vec::new();
+        for offset in SLOT_OFFSETS {
+            let mut slot = [0; SLOT_LEN];
+            match disk.read_at(SEAL, offset, &mut slot) {
+                Ok(()) => intact.extend(Seal::parse(&slot).map(|seal| Self { seal, offset, ticket: 0 })),
+                Err(DiskError::NoFile { .. } | DiskError::PastEnd { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(intact.into_iter().max_by_key(|stored| (stored.seal.end.position, stored.seal.commit_index)))
+    }
+
+    const fn other_offset(&self) -> u64 {
+        let [first, second] = SLOT_OFFSETS;
+        if self.offset == first { second } else { first }
+    }
+}
+
+impl<D: Disk> BlockLog<D> {
+    /// Seals the frames that are durable now. Later ones were not reported as persisted yet.
+    pub(super) fn write_seal(&mut self, commit_index: LogIndex) -> Result<(), StorageError> {
+        let durable_ticket = self.refresh()?;
+        let (previous, last) = (self.sealed, self.durable.last);
+        // A truncation that is not durable yet may have replaced the last durable blocks with committed ones.
+        let is_current = self.term(last.height) == Ok(last.term);
+        let committed = if is_current { commit_index.min(last.height) } else { LogIndex(0) };
+        let seal = Seal { end: self.durable, commit_index: committed.max(previous.seal.commit_index), ..previous.seal };
+        if seal == previous.seal {
+            return Ok(());
+        }
+        // Only one slot at a time has a write in progress, so that a crash cannot tear both.
+        let offset = if previous.ticket <= durable_ticket { previous.other_offset() } else { previous.offset };
+        let ticket = self.submit(FileOperation::Write { file: SEAL, offset, bytes: &seal.to_bytes() })?;
+        self.sealed = StoredSeal { seal, offset, ticket };
+        Ok(())
+    }
+}
+
+impl BlockLog<FileDisk> {
+    /// Waits until all writes are durable, and seals them.
+    pub(super) fn seal_all(&mut self) -> Result<(), StorageError> {
+        while self.persisted()? < self.last_write {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        self.write_seal(LogIndex(0))
+    }
+}
+
+#[cfg(test)]
+mod tests;
