@@ -30,7 +30,7 @@
 //! | processes | crashes and quick restarts, also before and after a disk write; pauses (SIGSTOP) |
 //! | clocks | drift, jumps |
 //! | memory | flipped bits in a state, if servers compare their states |
-//! | disks | slow, stalled and failing writes, failing reads, a full disk; partial writes after a crash; bit rot; lost files |
+//! | disks | slow, stalled and failing writes, failing reads, a full disk; partial writes after a crash; bit rot and bad sectors; lost files |
 //! | operator | membership changes, leadership transfers, snapshots, replacement of lost and damaged disks |
 //!
 //! In the end all faults except those of a minority stop. A leader must then be elected, every request must get a reply, and

@@ -227,7 +227,8 @@ pub enum InjectedFault {
     LackingResources { target: FaultTarget, lasts: Time },
     /// The disk is full.
     FullDisk { target: FaultTarget, lasts: Time },
-    /// Bits flip in a file, at a position where the log can detect it. The operator replaces the disk.
+    /// Bits, a sector or a page of a file change, except for the last unsealed writes. If the server does not start, the
+    /// operator replaces the disk.
     BitRot { target: FaultTarget, down: Time },
     /// The server loses all files and restarts with an empty disk.
     LostFiles {

@@ -16,11 +16,15 @@ use rand::RngExt;
 
 mod coverage;
 
-use coverage::Coverage;
+use coverage::{Coverage, SEAL};
 
 const FLIPPED_BITS_MAX: usize = 8;
 
 const LOCAL_DAMAGE_BITS: u64 = 64;
+
+const SECTOR: usize = 512;
+
+const PAGE: usize = 4096;
 
 /// A handle to a simulated directory.
 #[derive(Clone, Debug)]
@@ -122,6 +126,35 @@ impl SimDisk {
             }
         });
         bits.first().map(|bit| (file, bit / 8))
+    }
+
+    /// Fills a sector or a page with zeros or garbage (fault D15). It has a part of the sealed log, often its end, or of the
+    /// installed snapshot or the seal. Returns the file, or `None` if no such part would change.
+    ///
+    /// The frames after the sealed end may be destroyed too, but never alone: that would look like a torn write.
+    pub fn damage_sector(&self, rng: &mut Rng) -> Option<String> {
+        let mut device = self.device.borrow_mut();
+        let (mut parts, hits_end) = (device.coverage.sealed(), chance(rng, 600));
+        let (file, len) = if hits_end {
+            parts.pop()?
+        } else {
+            let whole = device.coverage.snapshot().into_iter().chain([String::from(SEAL)]);
+            parts.extend(whole.map(|file| (file.clone(), device.files.bytes(&file).len() as u64)));
+            parts.swap_remove(rng.random_range(0..parts.len()))
+        };
+        let last = usize::try_from(len).ok()?.checked_sub(1)?;
+        let size = if chance(rng, 500) { SECTOR } else { PAGE };
+        let start = if hits_end { last } else { rng.random_range(0..=last) } / size * size;
+        let mut fill = vec![0; size];
+        if chance(rng, 500) {
+            rng.fill(fill.as_mut_slice());
+        }
+        let part = device.files.bytes(&file).get(start..=last)?;
+        if part.iter().zip(&fill).all(|(old, new)| old == new) {
+            return None;
+        }
+        device.files.corrupt(&file, |bytes| bytes.iter_mut().skip(start).zip(fill).for_each(|(old, new)| *old = new));
+        Some(file)
     }
 
     /// The amount of unsynced data: the bytes of all writes, and 1 for each other operation.
@@ -234,9 +267,10 @@ impl SimulatedDisk for SimDisk {
         let mut device = self.device.borrow_mut();
         let created = device.files.contents();
         device.files = MemDisk::at(device.files.place()).reserving();
-        for (file, bytes) in &created {
-            // A file reserves space only after it is durable.
-            let bytes = bytes.get(..usize::try_from(device.unreserved_len).unwrap_or(usize::MAX)).unwrap_or(bytes);
+        // The segment comes before the seal, and reserves space only after it is durable.
+        for (file, bytes) in created.iter().rev() {
+            let len = usize::try_from(device.unreserved_len).ok().filter(|_| file != SEAL);
+            let bytes = len.and_then(|len| bytes.get(..len)).unwrap_or(bytes);
             let again = [FileOperation::Create { file }, FileOperation::Write { file, offset: 0, bytes }];
             again.into_iter().for_each(|change| drop(device.files.submit(change)));
         }
@@ -245,9 +279,12 @@ impl SimulatedDisk for SimDisk {
         self.crash(rng);
     }
 
-    /// Bits flip, or a file becomes empty (fault D12). After a crash, the last segment may be empty without damage, and a
-    /// later one that is not durable may be lost.
+    /// A sector is damaged, bits flip, or a file becomes empty (fault D12). After a crash, the last segment may be empty
+    /// without damage, and a later one that is not durable may be lost.
     fn corrupt(&self, rng: &mut Rng) -> bool {
+        if chance(rng, 500) && self.damage_sector(rng).is_some() {
+            return true;
+        }
         let Some((file, _)) = self.rot(rng) else { return false };
         let mut device = self.device.borrow_mut();
         if !device.coverage.may_be_last(&file) && chance(rng, 150) {

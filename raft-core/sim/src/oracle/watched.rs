@@ -66,6 +66,8 @@ impl<S: Storage> Storage for WatchedStorage<S> {
             fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError>;
             fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError>;
             fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest>;
+            fn seal(&mut self, commit_index: LogIndex);
+            fn commit_index(&self) -> LogIndex;
             fn has_free_space(&self) -> bool;
             fn has_space_for_snapshot(&self, bytes: u64) -> bool;
         }

@@ -44,7 +44,7 @@ impl fmt::Display for InjectedFault {
             Self::FailedReads { target, .. } => write!(f, "reads of {target} fail"),
             Self::LackingResources { target, .. } => write!(f, "{target} lacks resources for reads and writes"),
             Self::FullDisk { target, .. } => write!(f, "the disk of {target} is full"),
-            Self::BitRot { target, .. } => write!(f, "bits flip on the disk of {target}"),
+            Self::BitRot { target, .. } => write!(f, "a file of {target} is damaged"),
             Self::LostFiles { target, torn: false, .. } => write!(f, "{target} loses its files"),
             Self::LostFiles { target, torn: true, .. } => {
                 write!(f, "{target} loses its files, and crashes while it creates new ones")

@@ -6,7 +6,7 @@ use raft_kv::FileOperation;
 
 /// Each frame records how much of the log was durable when it was written. If a frame is damaged, a later frame that
 /// records a position behind it proves that it was durable, so it cannot be a torn write. The start of a later segment
-/// proves the same.
+/// proves the same. A bad sector can destroy such frames too, so only the seal proves that it is damage.
 ///
 /// This works for whole frames of a block log only.
 #[derive(Debug, Default)]
@@ -20,7 +20,15 @@ pub(super) struct Coverage {
     last: CoveringFrame,
     /// The installed snapshot, with the ticket of its rename, or 0 once that is durable.
     snapshot: Option<(String, u64)>,
+    /// The end that the last durable seal records.
+    sealed: LogPosition,
+    /// The ticket and the end of each later seal.
+    pending_seals: VecDeque<(u64, LogPosition)>,
 }
+
+pub(super) const SEAL: &str = "seal";
+
+const SEGMENT_HEADER_LEN: u64 = 32;
 
 /// A segment number and an offset in that segment.
 type LogPosition = (u64, u64);
@@ -34,8 +42,17 @@ struct CoveringFrame {
 }
 
 impl Coverage {
+    /// Each segment with the length in which flipped bits are detected.
     pub(super) fn covered(&self) -> Vec<(String, u64)> {
-        let (last, offset) = self.last.covers;
+        self.before(self.last.covers.max(self.sealed))
+    }
+
+    /// Each segment with the length in which any damage is detected.
+    pub(super) fn sealed(&self) -> Vec<(String, u64)> {
+        self.before(self.sealed)
+    }
+
+    fn before(&self, (last, offset): LogPosition) -> Vec<(String, u64)> {
         let covered = |(number, len): (&u64, &u64)| (name(*number), if *number < last { *len } else { offset });
         self.segments.range(..=last).map(covered).collect()
     }
@@ -62,6 +79,7 @@ impl Coverage {
     pub(super) fn submit(&mut self, change: FileOperation<'_>, ticket: u64) {
         self.change(change);
         match change {
+            FileOperation::Write { file: SEAL, bytes, .. } => self.pending_seals.push_back((ticket, sealed_end(bytes))),
             FileOperation::Write { file, offset, bytes } => {
                 let Some(segment) = number(file) else { return };
                 let end = (segment, offset.saturating_add(bytes.len() as u64));
@@ -80,6 +98,9 @@ impl Coverage {
         while let Some(frame) = self.pending.pop_front_if(|frame| frame.ticket <= ticket) {
             self.last = frame;
         }
+        while let Some((_, end)) = self.pending_seals.pop_front_if(|(other, _)| *other <= ticket) {
+            self.sealed = end;
+        }
         if let Some((_, renamed)) = &mut self.snapshot
             && *renamed <= ticket
         {
@@ -90,10 +111,15 @@ impl Coverage {
     /// A rename that was not durable may have happened or not, so the installed snapshot is unknown.
     pub(super) fn crash(&mut self) {
         self.unacknowledged.clear();
+        self.pending_seals.clear();
         self.snapshot.take_if(|(_, ticket)| *ticket > 0);
     }
 
     pub(super) fn settle(&mut self, changes: &[FileOperation<'_>]) {
+        if let Some(FileOperation::Write { file: SEAL, bytes, .. }) = changes.last() {
+            self.sealed = sealed_end(bytes);
+            return;
+        }
         changes.iter().for_each(|change| self.change(*change));
         let end = changes.iter().rev().find_map(|change| match change {
             FileOperation::Write { file, offset, bytes } if !clears(bytes) => {
@@ -128,6 +154,13 @@ impl Coverage {
             FileOperation::Create { .. } => {}
         }
     }
+}
+
+/// A seal begins with four fields of 8 bytes: a magic number, the segment, its start, and the end of the log.
+fn sealed_end(seal: &[u8]) -> LogPosition {
+    let [_, segment, start, end, ..] = seal.as_chunks().0 else { return LogPosition::default() };
+    let [segment, start, end] = [*segment, *start, *end].map(u64::from_le_bytes);
+    (segment, end.saturating_sub(start).saturating_add(SEGMENT_HEADER_LEN))
 }
 
 fn clears(bytes: &[u8]) -> bool {

@@ -230,6 +230,7 @@ impl LogRun {
                 0..5 => self.random_write(rng),
                 5..7 => drop(self.disk.begin_sync()),
                 7..9 => self.disk.end_sync(),
+                9 if chance(rng, 400) => self.log.seal(LogIndex(0)),
                 _ => drop(self.log.persisted().unwrap()),
             }
             if chance(rng, crash_permille) {
@@ -296,6 +297,27 @@ fn d2_random_damage_is_always_found() {
     }
     assert!(rotten > 2_000 && of_snapshots > 100, "{rotten} damaged disks, {of_snapshots} with a damaged snapshot");
     assert!((700..rotten - 700).contains(&crashed_first), "{crashed_first} of {rotten}");
+}
+
+#[test]
+fn d15_a_bad_sector_in_a_sealed_log_is_always_found() {
+    let mut found = BTreeSet::new();
+    for seed in 0..1_000 {
+        let (mut rng, run) = (rng(seed, "sector"), LogRun::new(if seed % 2 == 0 { SHORT } else { LONG }));
+        let (disk, held, reported) = run.random_steps(rng.random_range(5..60), 30, &mut rng).end();
+        let Some(file) = disk.damage_sector(&mut rng) else { continue };
+        disk.crash(&mut rng);
+        let opened = open(&disk);
+        let kind = file.split('-').next().unwrap();
+        let is_right = match kind {
+            "seal" => held[reported..].contains(&Held::read(&opened.unwrap())),
+            "snapshot" => is_found_in_snapshot(opened),
+            _ => damaged(opened),
+        };
+        assert!(is_right, "seed {seed}: damage in {file}");
+        found.insert(String::from(kind));
+    }
+    assert_eq!(found.len(), 3, "{found:?}");
 }
 
 fn used(bytes: &[u8]) -> usize {

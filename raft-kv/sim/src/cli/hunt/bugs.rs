@@ -457,7 +457,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "later.len() == 0)?",
                 "later.len() == 0).or_else(|error| if matches!(error, StorageError::Damaged { .. }) { Ok(false) } else { Err(error) })?",
             )
-            .replace("if let Some(proof) = tail.damage {", "if let Some(proof) = tail.damage.filter(|_| false) {"),
+            .replace("if let Some(proof) = tail.damage {", "if let Some(proof) = tail.damage.filter(|_| false) {")
+            .replace("self.check_seal()?;", "let _ = self.check_seal();"),
         SeededBug::new("FailedSyncCounts", "D3")
             .effect("A failed sync counts as successful: lost data is reported as durable.")
             .in_file("raft-kv/src/block_log/write.rs")
@@ -498,6 +499,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "self.disk.read_at(&self.file, at, &mut self.bytes)?;",
                 "if self.disk.read_at(&self.file, at, &mut self.bytes).is_err() { return Ok(None); }",
             ),
+        SeededBug::new("WitnessSharesSector", "D15")
+            .effect("Only later frames prove that a frame was durable: one bad sector silently removes acknowledged entries.")
+            .in_file("raft-kv/src/block_log/recovery.rs")
+            .replace("self.check_seal()?;", "let _ = self.check_seal();"),
         SeededBug::new("ProbeNeverRetried", "N4")
             .effect("A lost append is never sent again: the follower receives nothing more.")
             .in_file("raft-core/src/progress.rs")
