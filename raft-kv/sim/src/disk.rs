@@ -265,7 +265,11 @@ impl SimulatedDisk for SimDisk {
 
     fn crash_during_creation(&self, rng: &mut Rng) {
         let mut device = self.device.borrow_mut();
-        let created = device.files.contents();
+        let mut created = device.files.contents();
+        // The seal is much longer than the first segment, which would otherwise hardly ever be torn.
+        if chance(rng, 800) {
+            created.remove(SEAL);
+        }
         device.files = MemDisk::at(device.files.place()).reserving();
         // The segment comes before the seal, and reserves space only after it is durable.
         for (file, bytes) in created.iter().rev() {
