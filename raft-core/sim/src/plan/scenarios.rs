@@ -126,8 +126,19 @@ fn snapshot_is_overtaken(voters: u32, election: Time, rng: &mut Rng) -> Vec<(Tim
 }
 
 /// Like [`snapshot_is_overtaken`], but the entry that the snapshot ends with arrives later and is not known to be
-/// committed.
+/// committed. The timing rarely fits, so there are several attempts.
 fn snapshot_meets_its_entry(voters: u32, election: Time, rng: &mut Rng) -> Vec<(Time, InjectedFault)> {
+    let (mut faults, mut start) = (Vec::new(), Time::ZERO);
+    for _ in 0..4 {
+        let attempt = delay_entry_behind_snapshot(voters, election, rng);
+        let ends = attempt.iter().map(|(after, fault)| *after + fault.duration().unwrap_or(Time::ZERO)).max();
+        faults.extend(attempt.into_iter().map(|(after, fault)| (start + after, fault)));
+        start = start + ends.unwrap_or(Time::ZERO) + election;
+    }
+    faults
+}
+
+fn delay_entry_behind_snapshot(voters: u32, election: Time, rng: &mut Rng) -> Vec<(Time, InjectedFault)> {
     let lasts = between(rng, Time(election.0 / 2), election.times(2));
     let longer = lasts + between(rng, Time(election.0 / 2), election);
     let DelayedFollower { leader, follower, ends, disk_stuck, mut faults } =
