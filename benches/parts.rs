@@ -93,7 +93,7 @@ fn snapshot(criterion: &mut Criterion) {
     group.sample_size(10).throughput(Throughput::Bytes(snapshot.len() as u64));
     group.bench_function("create in chunks of 256 KiB", |bencher| {
         bencher.iter(|| {
-            black_box(machine.begin_snapshot());
+            black_box(machine.begin_snapshot().unwrap());
             while let Some(chunk) = machine.next_snapshot_chunk(CHUNK_BYTES) {
                 black_box(chunk);
             }

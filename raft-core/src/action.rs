@@ -4,6 +4,7 @@
 //! once.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -143,6 +144,8 @@ pub enum Action {
         /// The last entry that the snapshot covers.
         index: LogIndex,
     },
+    /// This server's snapshot could not be read back or restored, for this reason. The log is kept (fault S11).
+    SnapshotDiscarded(String),
 }
 
 /// A write to the storage. Writes become durable in the order of their ids.

@@ -61,6 +61,12 @@ impl<'a> Commands<'a> {
     pub const fn of(payload: &'a [u8]) -> Self {
         Self(payload)
     }
+
+    /// The bytes after the commands that were returned. If any remain after the last command, the payload is invalid.
+    #[must_use]
+    pub const fn remainder(&self) -> &'a [u8] {
+        self.0
+    }
 }
 
 impl<'a> Iterator for Commands<'a> {

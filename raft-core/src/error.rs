@@ -92,6 +92,9 @@ pub enum Refusal {
     /// The chunk does not continue the snapshot.
     #[error("the chunk does not continue the current snapshot: start again with the first chunk")]
     OutOfOrder,
+    /// The state machine cannot decode the command (fault V1).
+    #[error("the server cannot decode the command: check that the client and the servers use the same types")]
+    Undecodable,
 }
 
 fn leader_hint(leader: Option<NodeId>) -> String {
@@ -147,6 +150,22 @@ pub enum StartError {
         /// The state machine's error.
         error: RestoreError,
     },
+    /// The log contains an entry that this program cannot decode.
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableEntry),
+}
+
+/// An intact entry that this program cannot decode (fault V1).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error(
+    "entry {index} cannot be decoded ({what}). This server stops instead of skipping it, and keeps its files: start a \
+     version of the program that can decode the entry"
+)]
+pub struct UnreadableEntry {
+    /// The entry.
+    pub index: LogIndex,
+    /// The reason.
+    pub what: String,
 }
 
 /// Errors of a [`Storage`](crate::Storage). A missing or damaged entry is an error, never a default value (faults L7,
@@ -271,4 +290,13 @@ pub enum Fault {
         /// The last entry that the snapshot covers.
         index: LogIndex,
     },
+    /// This program cannot decode a committed entry.
+    #[error(transparent)]
+    Unreadable(UnreadableEntry),
+    /// The trial restore of a snapshot has changed the state (fault S11).
+    #[error(
+        "the state machine has restored another state from its own snapshot. The log is kept: correct its `snapshot` or \
+         `restore`, and start this server again"
+    )]
+    SnapshotChangedState,
 }

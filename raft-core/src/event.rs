@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
-use crate::error::{Refusal, StorageError};
+use crate::error::{Refusal, StorageError, UnreadableEntry};
 use crate::message::{Message, SnapshotChunk, StateReport};
 use crate::quorum::Configuration;
 use crate::types::{LogIndex, NodeId, ReadId, WriteId};
@@ -65,6 +65,13 @@ pub enum Event {
     /// The disk has no space for the unfinished snapshot (fault D6). The same step returns
     /// [`SnapshotRefused`](crate::Action::SnapshotRefused).
     SnapshotOutOfSpace,
+    /// This server's unfinished snapshot cannot be read back or restored, for this reason (fault S11). The same step
+    /// returns [`SnapshotDiscarded`](crate::Action::SnapshotDiscarded).
+    SnapshotUnreadable(String),
+    /// The trial restore of this server's snapshot has changed the state. The node halts.
+    SnapshotChangedState,
+    /// A committed entry cannot be decoded. The node halts.
+    EntryUnreadable(UnreadableEntry),
 }
 
 /// The members after a change.

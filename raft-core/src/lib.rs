@@ -122,7 +122,7 @@ pub use action::{Action, HardState, ReadKind, RoleName, Write, WriteOp};
 pub use batch::{Batch, Commands};
 pub use bytes::Bytes;
 pub use config::{Config, Lease};
-pub use error::{ConfigError, Fault, PeerFault, Refusal, StartError, StorageError};
+pub use error::{ConfigError, Fault, PeerFault, Refusal, StartError, StorageError, UnreadableEntry};
 pub use event::{Event, MembershipChange};
 pub use message::{
     AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, Message,
@@ -136,7 +136,7 @@ pub use progress::{Progress, ProgressState};
 pub use quorum::{Configuration, Member, VoteResult};
 pub use replica::{MachineTask, Replica};
 pub use request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
-pub use state_machine::{Position, RestoreError, StateMachine};
+pub use state_machine::{DecodeError, Position, RestoreError, StateMachine};
 pub use storage::{MemStorage, Snapshot, Storage};
 pub use transport::Transport;
 pub use types::{Digest, Entries, Entry, Incarnation, LogIndex, NodeId, Payload, ReadId, Term, WriteId};

@@ -244,6 +244,9 @@ impl<S: Storage> Node<S> {
             }
             Event::SnapshotChunk(chunk) => self.on_own_snapshot_chunk(chunk)?,
             Event::SnapshotOutOfSpace => self.on_snapshot_out_of_space(),
+            Event::SnapshotUnreadable(reason) => self.on_snapshot_unreadable(reason),
+            Event::SnapshotChangedState => return Err(Fault::SnapshotChangedState),
+            Event::EntryUnreadable(entry) => return Err(Fault::Unreadable(entry)),
             Event::Restored(index) => self.on_restored(index)?,
             Event::RestoreFailed(index) => self.on_restore_failed(index),
             Event::Unreachable(peer) => self.on_unreachable(peer),

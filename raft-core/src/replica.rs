@@ -20,6 +20,7 @@ use crate::transport::Transport;
 use crate::types::{LogIndex, NodeId, WriteId};
 
 mod applier;
+mod decoding;
 mod digests;
 mod event_loop;
 mod free_space;
@@ -86,6 +87,8 @@ use snapshot::SnapshotWriter;
 /// * Each request gets exactly one reply: executed, refused (not executed, and never will be), or unknown.
 /// * A reply to a command leaves after a quorum has committed the command, and after it is durable and applied on this
 ///   server.
+/// * A command enters the log only if the state machine can decode it, and no committed command is skipped.
+/// * A snapshot replaces the log only after it was verified.
 /// * Commands are written with group commit. They are queued while the disk is busy, and proposed together when it is
 ///   idle. This needs no timer and adds no latency.
 #[derive(Debug)]
@@ -122,10 +125,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// it, and applies the later log entries again.
     ///
     /// # Errors
-    /// The configuration is invalid, the storage cannot be read, or the state machine rejects the snapshot.
+    /// The configuration is invalid, the storage cannot be read, or this program cannot decode the snapshot or an entry
+    /// after it.
     pub fn new(mut config: Config, limits: Limits, storage: S, transport: T, machine: M) -> Result<Self, StartError> {
         config.tail_bytes = config.tail_bytes.min(limits.snapshot_every_bytes.unwrap_or(usize::MAX));
         let applier = Applier::new(machine, &storage, limits.state_digest_every)?;
+        decoding::check_log::<M>(&storage)?;
         Ok(Self {
             node: Node::new(config, storage)?,
             transport,
@@ -217,6 +222,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Refusal::DiskFull
         } else if self.queue.bytes.saturating_add(Batch::cost(command)) > self.limits.max_queued_bytes {
             Refusal::Overloaded
+        } else if M::check_command(command).is_err() {
+            Refusal::Undecodable
         } else {
             self.queue.push(request, command, self.limits.max_batch_bytes);
             return;

@@ -8,6 +8,7 @@
 //! because this server lacks its entries.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 
 use crate::action::{Action, WriteOp};
 use crate::error::{Fault, Refusal, StorageError};
@@ -92,6 +93,13 @@ impl<S: Storage> Node<S> {
         let entry = self.log.entry_meta(&self.storage, index)?;
         let has_configuration = self.configurations.at(index).is_none_or(|known| *known == meta.configuration);
         Ok(has_configuration && entry == meta.last_entry())
+    }
+
+    pub(crate) fn on_snapshot_unreadable(&mut self, reason: String) {
+        if self.own_snapshot.take().is_some() {
+            self.persist(WriteOp::DiscardSnapshot);
+        }
+        self.actions.push(Action::SnapshotDiscarded(reason));
     }
 
     /// A complete snapshot needs no more space (fault D6).

@@ -49,7 +49,8 @@ use crate::types::{Digest, LogIndex, Term};
 ///
 /// 1. `apply` is deterministic. It depends only on the state and its arguments: it uses no clock, no random numbers,
 ///    and no iteration order of a `HashMap`.
-/// 2. `apply` never fails. An invalid command gets a reply that describes the error.
+/// 2. `apply` never fails. A command that it understands but rejects gets a reply that describes the error. A command
+///    that it cannot decode must fail [`check_command`](Self::check_command), and never reaches `apply`.
 /// 3. `query` does not change the state.
 /// 4. `restore` replaces the state by the one that `snapshot` returned. It never merges them.
 /// 5. Equal states have equal digests, on every server and in every version of the program.
@@ -63,6 +64,21 @@ pub trait StateMachine {
     /// Applies a committed command and returns the reply to its client.
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes;
 
+    /// Checks that this program can decode all of a command. The leader refuses a command that fails. If a command in
+    /// the log fails, another program has written it, and the server stops instead of skipping it (fault V1).
+    ///
+    /// A state machine that wraps another one must forward this call. Default: accepts all bytes.
+    ///
+    /// # Errors
+    /// `apply` would not understand the command, or only a part of it.
+    fn check_command(command: &[u8]) -> Result<(), DecodeError>
+    where
+        Self: Sized,
+    {
+        let _ = command;
+        Ok(())
+    }
+
     /// Answers a query from the current state.
     fn query(&self, query: &[u8]) -> Bytes;
 
@@ -71,12 +87,20 @@ pub trait StateMachine {
 
     /// Begins a snapshot of the current state and returns its first bytes.
     /// [`next_snapshot_chunk`](Self::next_snapshot_chunk) returns the rest. Together they equal the result of
-    /// [`snapshot`](Self::snapshot) at this moment, whatever is applied in the meantime. Default: returns the whole
-    /// snapshot.
+    /// [`snapshot`](Self::snapshot) at this moment, whatever is applied in the meantime.
+    ///
+    /// The snapshot replaces the log, so it must be verified (fault S11). Default: returns the whole snapshot, after it
+    /// has restored it as a trial. A state machine that returns chunks implements
+    /// [`snapshot_digest`](Self::snapshot_digest) instead.
     ///
     /// A new snapshot, [`end_snapshot`](Self::end_snapshot) and [`restore`](Self::restore) end an unfinished one.
-    fn begin_snapshot(&mut self) -> Bytes {
-        self.snapshot().into()
+    ///
+    /// # Errors
+    /// The snapshot could not be restored. The server keeps its log, and tries again when the next snapshot is due.
+    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
+        let snapshot = self.snapshot();
+        self.restore(&snapshot)?;
+        Ok(snapshot.into())
     }
 
     /// The next bytes of the snapshot, about `bytes` of them. Returns `None` once the snapshot is complete, and an
@@ -124,6 +148,14 @@ pub struct Position {
     pub number: u32,
     /// Digest of that entry, if the storage computes digests.
     pub digest: Option<Digest>,
+}
+
+/// The bytes are not a command of this state machine.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not a command of this state machine: {what}")]
+pub struct DecodeError {
+    /// The reason.
+    pub what: alloc::string::String,
 }
 
 /// The bytes are not a snapshot of this state machine.

@@ -157,6 +157,13 @@ pub enum CodecError {
     },
 }
 
+impl From<CodecError> for raft_core::DecodeError {
+    #[cold]
+    fn from(error: CodecError) -> Self {
+        Self { what: error.to_string() }
+    }
+}
+
 impl From<TryGetError> for CodecError {
     #[cold]
     fn from(error: TryGetError) -> Self {

@@ -4,7 +4,7 @@
 //! this block (`proof.rs`).
 
 use bytes::Bytes;
-use raft_core::{Digest, Position, RestoreError, StateMachine};
+use raft_core::{DecodeError, Digest, Position, RestoreError, StateMachine};
 
 use crate::codec;
 use crate::command::{KvCommand, Operation, Pair, Query, QueryReply, Value};
@@ -146,6 +146,11 @@ impl StateMachine for KvMachine {
         }
     }
 
+    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
+        codec::decode::<KvCommand<&[u8]>>(command)?;
+        Ok(())
+    }
+
     fn query(&self, query: &[u8]) -> Bytes {
         let reply = match Query::decode(query) {
             Ok(Query::Get { key }) => return codec::encode(&self.answer_get(&key)).into(),
@@ -161,9 +166,9 @@ impl StateMachine for KvMachine {
         snapshot
     }
 
-    fn begin_snapshot(&mut self) -> Bytes {
+    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
         self.store.snapshot = Some(self.chunked_snapshot());
-        self.encoded_snapshot_header().into()
+        Ok(self.encoded_snapshot_header().into())
     }
 
     fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {

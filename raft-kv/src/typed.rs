@@ -41,9 +41,13 @@
 //! Everything is encoded as MessagePack with the names of fields and variants. So a new version of a program reads the
 //! log and the snapshots of the old one:
 //!
-//! * You may add fields that have `#[serde(default)]`, remove fields, and add variants.
-//! * Send a new command only when all servers run the new version. An older server cannot apply it, and its state then
-//!   differs from that of the others.
+//! * You may add variants, and fields that have `#[serde(default)]`. To remove a field, keep it with
+//!   `#[serde(default, skip_serializing)]`.
+//! * Send a new variant or field only when all servers run the new version; `skip_serializing_if` omits an unused field.
+//!
+//! A server never skips a command or a field that it cannot decode. It stops, names the entry, and keeps its files. One
+//! exception: serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have
+//! `deny_unknown_fields`.
 //!
 //! MessagePack does not distinguish `Some(None)` and `Some(())` from `None`: use an enum instead of an option in an option.
 //!
@@ -54,10 +58,12 @@
 //! be compared.
 
 use bytes::Bytes;
-use raft_core::{Digest, Position, RestoreError, StateMachine};
+use raft_core::{DecodeError, Digest, Position, RestoreError, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
+
+mod strict;
 
 /// A replicated type.
 ///
@@ -89,15 +95,16 @@ pub trait Application: Serialize + DeserializeOwned {
 
 /// The state machine of an [`Application`].
 ///
-/// Commands and queries wait while the state is encoded for a snapshot. If that takes longer than some milliseconds,
+/// A snapshot replaces the log only if it decodes to a state with the same encoding and [checksum](Application::checksum).
+/// Commands and queries wait for this trial. If it takes longer than some milliseconds,
 /// implement [`StateMachine`] and its chunked snapshots instead.
 #[derive(Clone, Debug)]
 pub struct Typed<A> {
     application: A,
     /// A hash chain over all commands.
     history: Digest,
-    /// A state without an encoding has no snapshot, so that the log is kept.
-    is_unencodable: bool,
+    /// Whether the first command must be an [initial state](encode_initial_state).
+    needs_initial_state: bool,
 }
 
 /// A value that cannot be encoded or decoded.
@@ -116,6 +123,9 @@ pub enum TypedError {
     /// The command was applied, or the query answered, but the result cannot be sent.
     #[error("the reply is larger than 2 MiB, or its type refuses to be serialized")]
     NoReply,
+    /// The command was not applied, or the query not answered.
+    #[error("the servers have no initial state yet: submit it first")]
+    NoInitialState,
 }
 
 /// Encodes a command, query, reply or answer. It must not be larger than 2 MiB.
@@ -127,39 +137,85 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, TypedError> {
     Ok(encoded)
 }
 
+/// Encodes the command that gives a machine from [`Typed::without_initial_state`] its state. Only the first such command
+/// in the log has an effect. The state must not be larger than 2 MiB.
+pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedError> {
+    let encoded = encode(state)?;
+    check_copy(state, &encoded).map_err(TypedError::Encode)?;
+    Ok([&[INITIAL_STATE], &encoded[..]].concat())
+}
+
 /// Decodes the result of [`encode`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
     match bytes {
         UNKNOWN => Err(TypedError::Unknown),
         NO_REPLY => Err(TypedError::NoReply),
+        NO_INITIAL_STATE => Err(TypedError::NoInitialState),
         _ => rmp_serde::from_slice(bytes).map_err(|error| TypedError::Decode(error.to_string())),
     }
 }
 
 impl<A: Application> Typed<A> {
-    /// Replicates this state. It must be the same on every server.
+    /// Replicates this state. It must be the same on every server and at every start, as in a test.
     pub const fn new(application: A) -> Self {
-        Self { application, history: Digest([0; 32]), is_unencodable: false }
+        Self { application, history: NO_HISTORY, needs_initial_state: false }
+    }
+
+    /// Takes the [initial state](encode_initial_state) from the log, so that it is the same on every server and at every
+    /// start (fault N10). Until then, each reply is [`TypedError::NoInitialState`]. `placeholder` has no effect.
+    pub const fn without_initial_state(placeholder: A) -> Self {
+        Self { application: placeholder, history: NO_HISTORY, needs_initial_state: true }
     }
 
     /// The current state.
     pub const fn application(&self) -> &A {
         &self.application
     }
+
+    fn lacks_initial_state(&self) -> bool {
+        self.needs_initial_state && self.history == NO_HISTORY
+    }
+
+    fn record(&mut self, command: &[u8]) {
+        self.history = Digest(Sha256::new().chain_update(self.history.0).chain_update(command).finalize().into());
+    }
 }
 
 impl<A: Application> StateMachine for Typed<A> {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
+        if let [INITIAL_STATE, state @ ..] = command {
+            if self.lacks_initial_state()
+                && let Ok(application) = decode(state)
+            {
+                self.application = application;
+                self.record(command);
+            }
+            return Bytes::new();
+        }
+        if self.lacks_initial_state() {
+            return Bytes::from_static(NO_INITIAL_STATE);
+        }
         let (applied, reply) = match decode(command) {
             Ok(known) => (command, encode(&self.application.apply(known)).unwrap_or_else(|_| NO_REPLY.into())),
             Err(_) => (UNKNOWN, UNKNOWN.into()),
         };
-        self.history = Digest(Sha256::new().chain_update(self.history.0).chain_update(applied).finalize().into());
+        self.record(applied);
         reply.into()
     }
 
+    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
+        let decoded = match command {
+            [INITIAL_STATE, state @ ..] => strict::decode::<A>(state).map(drop),
+            _ => strict::decode::<A::Command>(command).map(drop),
+        };
+        decoded.map_err(|what| DecodeError { what })
+    }
+
     fn query(&self, query: &[u8]) -> Bytes {
-        let Ok(query) = decode(query) else { return Bytes::from_static(UNKNOWN) };
+        if self.lacks_initial_state() {
+            return Bytes::from_static(NO_INITIAL_STATE);
+        }
+        let Ok(query) = strict::decode(query) else { return Bytes::from_static(UNKNOWN) };
         encode(&self.application.query(query)).map_or(Bytes::from_static(NO_REPLY), Bytes::from)
     }
 
@@ -168,34 +224,61 @@ impl<A: Application> StateMachine for Typed<A> {
         state.map_or_else(|_| Vec::new(), |state| [&self.history.0[..], &state].concat())
     }
 
-    fn begin_snapshot(&mut self) -> Bytes {
-        let snapshot = self.snapshot();
-        self.is_unencodable = snapshot.is_empty();
-        snapshot.into()
-    }
-
-    fn next_snapshot_chunk(&mut self, _bytes: usize) -> Option<Bytes> {
-        self.is_unencodable.then(Bytes::new)
+    /// The trial restores a copy, so that the state survives a failure.
+    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
+        let state =
+            rmp_serde::to_vec_named(&self.application).map_err(|error| RestoreError { what: error.to_string() })?;
+        check_copy(&self.application, &state).map_err(|what| RestoreError { what })?;
+        Ok([&self.history.0[..], &state].concat().into())
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let (history, state) = snapshot.split_first_chunk().ok_or(RestoreError { what: "it is too short".into() })?;
-        self.application = decode(state).map_err(|error| RestoreError { what: error.to_string() })?;
+        self.application = strict::decode(state).map_err(|what| RestoreError { what })?;
         self.history = Digest(*history);
         Ok(())
     }
 
     fn digest(&self) -> Digest {
-        let checksum = self.application.checksum().to_le_bytes();
-        Digest(Sha256::new().chain_update(self.history.0).chain_update(checksum).finalize().into())
+        let checksum = if self.lacks_initial_state() { 0 } else { self.application.checksum() };
+        Digest(Sha256::new().chain_update(self.history.0).chain_update(checksum.to_le_bytes()).finalize().into())
     }
 }
+
+/// Checks that `encoded` decodes to `state` (fault S11). Returns the reason as the error.
+fn check_copy<A: Application>(state: &A, encoded: &[u8]) -> Result<(), String> {
+    let copy: A = strict::decode(encoded).map_err(|what| format!("the state cannot be decoded again: {what}"))?;
+    let encoded_again = rmp_serde::to_vec_named(&copy).map_err(|error| error.to_string())?;
+    if copy.checksum() == state.checksum() && byte_counts(&encoded_again) == byte_counts(encoded) {
+        return Ok(());
+    }
+    Err("the state is decoded to another state: check the serde attributes of its types".into())
+}
+
+/// How often each byte occurs. Unlike the bytes, this does not depend on the order of a `HashMap`.
+fn byte_counts(bytes: &[u8]) -> [usize; 256] {
+    let mut counts = [0_usize; 256];
+    for byte in bytes {
+        if let Some(count) = counts.get_mut(usize::from(*byte)) {
+            *count = count.saturating_add(1);
+        }
+    }
+    counts
+}
+
+const NO_HISTORY: Digest = Digest([0; 32]);
+
+/// The first byte of the command that contains the initial state. MessagePack never uses this byte.
+const INITIAL_STATE: u8 = 0xc1;
 
 /// The reply to an unknown command or query. No value has this encoding: MessagePack never uses this byte.
 const UNKNOWN: &[u8] = &[0xc1];
 
 /// The reply in place of one that cannot be encoded.
 const NO_REPLY: &[u8] = &[0xc1, 0xc1];
+
+/// The reply to commands and queries before the initial state.
+const NO_INITIAL_STATE: &[u8] = &[0xc1, 0xc1, 0xc1];
 
 /// A reply must fit into a network frame.
 const ENCODED_BYTES_MAX: usize = 2 << 20;
@@ -345,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_without_an_encoding_never_completes_a_snapshot() {
+    fn s11_a_state_without_an_encoding_has_no_snapshot() {
         #[derive(Debug, Deserialize)]
         struct Unencodable;
         impl Serialize for Unencodable {
@@ -361,9 +444,69 @@ mod tests {
             fn apply(&mut self, (): ()) {}
             fn query(&self, (): ()) {}
         }
-        let mut machine = Typed::new(Unencodable);
-        machine.begin_snapshot();
-        assert!((0..9).all(|_| machine.next_snapshot_chunk(1 << 20).is_some_and(|chunk| chunk.is_empty())));
+        assert_eq!(Typed::new(Unencodable).begin_snapshot(), Err(RestoreError { what: "no".into() }));
+    }
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Lossy {
+        unordered: HashMap<u64, f64>,
+        /// `Some(None)` is decoded to `None`, which is not encoded.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        nested: Option<Option<u64>>,
+        #[serde(skip)]
+        skipped: u64,
+    }
+
+    impl Application for Lossy {
+        type Command = ();
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+        fn apply(&mut self, (): ()) {}
+        fn query(&self, (): ()) {}
+        fn checksum(&self) -> u64 {
+            self.skipped
+        }
+    }
+
+    #[test]
+    fn s11_a_state_that_is_decoded_to_another_one_has_no_snapshot() {
+        for state in [Lossy { nested: Some(None), ..Lossy::default() }, Lossy { skipped: 1, ..Lossy::default() }] {
+            assert!(encode_initial_state(&state).is_err());
+            let mut machine = Typed::new(state);
+            let before = (machine.snapshot(), machine.digest());
+            assert!(machine.begin_snapshot().unwrap_err().what.contains("another state"));
+            assert_eq!((machine.snapshot(), machine.digest()), before, "the trial does not change the state");
+        }
+        let unordered = (0..1000).map(|key| (key, f64::NAN)).collect();
+        let mut machine = Typed::new(Lossy { unordered, ..Lossy::default() });
+        assert_eq!(machine.begin_snapshot().unwrap(), machine.snapshot());
+    }
+
+    #[test]
+    fn v1_an_old_version_refuses_new_variants_and_fields() {
+        let owned = JobCommandWithOwner::Push { owner: Some("ann".into()), name: "mail".into() };
+        for command in [JobCommandWithOwner::Clear, owned] {
+            let (request, operation) = (OperationId { client: 7, session: 1, number: 1 }, encode(&command).unwrap());
+            let write = codec::encode(&SessionCommand::Write { request, acknowledged: 0, operation });
+            assert_eq!(Sessions::<Typed<JobsWithOwner>>::check_command(&write), Ok(()));
+            assert!(Sessions::<Typed<Jobs>>::check_command(&write).is_err(), "{command:?}");
+        }
+        assert!(Typed::new(Jobs::default()).restore(&Typed::new(JobsWithOwner::default()).snapshot()).is_err());
+    }
+
+    #[test]
+    fn n10_the_first_initial_state_in_the_log_wins() {
+        let jobs = |count| Jobs { queue: (0..count).map(|id| (id, String::new())).collect() };
+        let (pop, query) = (encode(&JobCommand::Pop).unwrap(), encode(&()).unwrap());
+        let mut machine = Typed::without_initial_state(jobs(1));
+        assert_eq!(decode::<()>(&machine.apply(&at(1), &pop)), Err(TypedError::NoInitialState));
+        machine.restore(&Typed::without_initial_state(jobs(2)).snapshot()).unwrap();
+        assert_eq!(decode::<usize>(&machine.query(&query)), Err(TypedError::NoInitialState));
+        for count in [3, 4] {
+            machine.apply(&at(count), &encode_initial_state(&jobs(count)).unwrap());
+            assert_eq!(decode(&machine.query(&query)), Ok(3));
+        }
     }
 
     #[test]
@@ -387,7 +530,7 @@ mod tests {
         assert_eq!(done(&first), Some((1, "mail".into())));
 
         let mut restored = Sessions::new(Typed::new(Jobs::default()), SessionLimits::default());
-        restored.restore(&machine.begin_snapshot()).unwrap();
+        restored.restore(&machine.begin_snapshot().unwrap()).unwrap();
         assert_eq!((restored.digest(), restored.snapshot()), (machine.digest(), machine.snapshot()));
         assert_eq!(restored.apply(&at(4), &write(1, &commands[0])), first);
         assert_eq!(done(&restored.apply(&at(5), &write(2, &commands[2]))), Some((1, "mail".into())));

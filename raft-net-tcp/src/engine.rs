@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use raft_core::{NodeId, StateMachine, Status};
+use raft_core::{NodeId, Refusal, StateMachine, Status};
 use raft_kv::recording::{RecordError, Recorder};
 use raft_kv::{BlockLog, FileDisk, OpenError};
 use tokio::sync::watch;
@@ -245,8 +245,17 @@ impl<M> EngineHandle<M> {
                 };
                 Err(ClientError::Stopped { reason, unknown }.into())
             }
+            Err(RequestError::Client(ClientError::Refused(Refusal::Halted))) => Err(self.halted().await.into()),
             result => result,
         }
+    }
+
+    /// The error of a halted server. Its status has the fault after the next tick.
+    async fn halted(&self) -> ClientError {
+        let mut status = self.status.clone();
+        let published = status.wait_for(|status| status.as_ref().is_none_or(|status| status.fault.is_some())).await;
+        let fault = published.ok().and_then(|status| status.as_ref()?.fault.clone());
+        fault.map_or(ClientError::Refused(Refusal::Halted), |fault| ClientError::stopped(fault.to_string()))
     }
 
     /// The status of the server, updated once per tick: leader, term, role, progress and faults. `None` while it does

@@ -89,7 +89,9 @@ impl<S: Storage, M: StateMachine> LocalClient<S, M> {
             Ok(ResponseBody::Applied { reply, .. } | ResponseBody::Answered { reply, .. }) => {
                 return Ok((reply, false));
             }
-            Ok(ResponseBody::Refused(refusal @ (Refusal::TooLarge { .. } | Refusal::Halted))) => {
+            Ok(ResponseBody::Refused(
+                refusal @ (Refusal::TooLarge { .. } | Refusal::Undecodable | Refusal::Halted),
+            )) => {
                 return Err(ClientError::Refused(refusal));
             }
             Ok(ResponseBody::Refused(refusal)) => {

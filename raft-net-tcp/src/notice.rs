@@ -102,6 +102,9 @@ fn fmt_raft(action: &Action, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Resul
             write!(f, "the snapshot was aborted because the disk is full: free some space")
         }
         Action::SnapshotRefused(reason) => write!(f, "no snapshot was created: {reason}"),
+        Action::SnapshotDiscarded(reason) => {
+            write!(f, "the snapshot was discarded because it cannot be restored, and the log keeps growing: {reason}")
+        }
         Action::SnapshotRejected { peer, index } => write!(
             f,
             "server {peer} cannot restore the snapshot of entry {index}: run the same program version on both. The \

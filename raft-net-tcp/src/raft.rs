@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use raft_core::{LogIndex, NodeId, Status};
-use raft_kv::typed::{Application, Typed, TypedError, decode, encode};
+use bytes::Bytes;
+use raft_core::{LogIndex, NodeId, Refusal, StateMachine, Status};
+use raft_kv::typed::{Application, Typed, TypedError, decode, encode, encode_initial_state};
 use raft_kv::{SessionLimits, Sessions};
 use tokio::sync::watch;
 
@@ -37,6 +38,8 @@ use crate::handshake::Role;
 pub struct Raft<A> {
     engine: EngineHandle<TypedMachine<A>>,
     options: Arc<RaftOptions>,
+    /// The command that contains the initial state.
+    initial: Bytes,
 }
 
 type TypedMachine<A> = Sessions<Typed<A>>;
@@ -45,12 +48,17 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
     /// Starts a server, and waits until it has restored its state. Damaged files are repaired first. This needs the other
     /// servers, and waits for them.
     ///
-    /// `initial` is the state before the first command. It must be the same on every server, and at every start.
+    /// `initial` is the state before the first command. The first request to a new cluster writes it to the log, so it
+    /// must not be larger than 2 MiB. From then on, this argument has no effect on any server.
     ///
     /// # Errors
-    /// The server cannot start, for example because its address is in use.
+    /// The server cannot start, for example because its address is in use, or because this program cannot decode its log.
     pub async fn start(options: RaftOptions, initial: A) -> Result<Self, ClientError> {
-        let new_machine = move || Sessions::new(Typed::new(initial.clone()), SessionLimits::default());
+        let command = encode_initial_state(&initial);
+        let command =
+            command.map_err(|error| ClientError::stopped(format!("the initial state is invalid: {error}")))?;
+        let new_machine =
+            move || Sessions::new(Typed::without_initial_state(initial.clone()), SessionLimits::default());
         let (engine, handle) = Engine::new(options.clone(), new_machine.clone());
         let engine = engine.with_server(move |server| Ok(server.with_machine_thread(new_machine())));
         let thread = thread::Builder::new().name(format!("raft-{}", options.server.raft.id));
@@ -58,7 +66,7 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
         let started = thread.spawn(move || drop(engine.run()));
         started.map_err(|error| ClientError::stopped(format!("the thread cannot start: {error}")))?;
         handle.wait_for(|state| !matches!(state, EngineState::Recovering)).await?;
-        Ok(Self { engine: handle, options: Arc::new(options) })
+        Ok(Self { engine: handle, options: Arc::new(options), initial: command.into() })
     }
 
     /// Creates the files of a server from a backup of [`Client::backup`]. [Start](Self::start) the server afterwards.
@@ -66,7 +74,7 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
     /// # Errors
     /// As for [`RaftOptions::restore`].
     pub fn restore(options: &RaftOptions, backup: &Path, initial: A) -> Result<LogIndex, BackupError> {
-        options.restore(backup, Sessions::new(Typed::new(initial), SessionLimits::default()))
+        options.restore(backup, Sessions::new(Typed::without_initial_state(initial), SessionLimits::default()))
     }
 
     /// Replicates a command, and applies it exactly once. Works on every server: a follower forwards it to the leader.
@@ -75,17 +83,31 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
     /// The command was not applied, unless [`RequestError::is_unknown`] holds. After 5 s without a leader, the write
     /// fails.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, RequestError> {
-        let command = encode(&command).map_err(refused)?;
-        let reply = self.engine.request(async |server| server.write(command).await).await?;
-        // The command may have been applied.
-        decode(&reply).map_err(|_| RequestError::UnexpectedReply)
+        let command = Bytes::from(encode(&command).map_err(refused)?);
+        loop {
+            let reply = self.write_encoded(&command).await?;
+            match decode(&reply) {
+                Ok(reply) => return Ok(reply),
+                Err(TypedError::NoInitialState) => {}
+                // The command may have been applied.
+                Err(_) => return Err(RequestError::UnexpectedReply),
+            }
+            self.write_encoded(&self.initial).await?;
+        }
     }
 
     /// Answers a query. The answer includes every write that was complete when the read began (linearizability).
     pub async fn read(&self, query: A::Query) -> Result<A::Answer, RequestError> {
-        let query = encode(&query).map_err(refused)?;
-        let answer = self.engine.request(async |server| Ok(server.query(query).await?)).await?;
-        decode(&answer).map_err(refused)
+        let query = Bytes::from(encode(&query).map_err(refused)?);
+        loop {
+            let query = query.clone();
+            let answer = self.engine.request(async |server| Ok(server.query(query).await?)).await?;
+            match decode(&answer) {
+                Err(TypedError::NoInitialState) => {}
+                answer => return answer.map_err(refused),
+            }
+            self.write_encoded(&self.initial).await?;
+        }
     }
 
     /// Status of this server, updated once per tick: leader, term, role, progress and faults. `None` while it repairs
@@ -130,6 +152,16 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
         self.engine.wait_for(|state| matches!(state, EngineState::Stopped(_))).await
     }
 
+    async fn write_encoded(&self, command: &Bytes) -> Result<Bytes, RequestError> {
+        let sent = command.clone();
+        let result = self.engine.request(async |server| server.write(sent).await).await;
+        // The refusal has no reason, but this program may have the same one.
+        if result == Err(ClientError::Refused(Refusal::Undecodable).into()) {
+            Typed::<A>::check_command(command).map_err(refused)?;
+        }
+        result
+    }
+
     fn operator(&self) -> Client {
         let config = &self.options.server;
         let identity = Identity { cluster: config.cluster, client: u64::from(config.raft.id.0), role: Role::Admin };
@@ -139,10 +171,10 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
 
 impl<A> Clone for Raft<A> {
     fn clone(&self) -> Self {
-        Self { engine: self.engine.clone(), options: self.options.clone() }
+        Self { engine: self.engine.clone(), options: self.options.clone(), initial: self.initial.clone() }
     }
 }
 
-fn refused(error: TypedError) -> RequestError {
+fn refused(error: impl std::error::Error) -> RequestError {
     RequestError::Malformed { what: error.to_string() }
 }

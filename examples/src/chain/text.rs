@@ -1,6 +1,6 @@
 //! Blocks as text and as JSON.
 
-use raft_core::{Batch, Commands, Configuration, LogIndex, StateDigest};
+use raft_core::{Commands, Configuration, LogIndex, StateDigest};
 use raft_kv::inspect::FoundBlock;
 use raft_kv::{GENESIS_KIND, Genesis, KvCommand, Operation, Pair};
 use serde_json::{Value as Json, json};
@@ -57,9 +57,9 @@ fn content(block: &FoundBlock) -> Option<Json> {
 
 /// Returns `None` unless all bytes are valid requests.
 fn transactions(payload: &[u8]) -> Option<Vec<Json>> {
-    let valid_bytes: usize = Commands::of(payload).map(Batch::cost).sum();
-    let transactions = Commands::of(payload).map(|command| Some(transaction(&KvCommand::decode(command).ok()?)));
-    transactions.collect::<Option<_>>().filter(|_| valid_bytes == payload.len())
+    let mut commands = Commands::of(payload);
+    let transactions = commands.by_ref().map(|command| Some(transaction(&KvCommand::decode(command).ok()?)));
+    transactions.collect::<Option<_>>().filter(|_| commands.remainder().is_empty())
 }
 
 fn transaction(command: &KvCommand) -> Json {
@@ -117,7 +117,7 @@ mod tests {
         let operation = Operation::Transaction {
             operations: vec![put("'a'"), Operation::Delete { key: Key::from(&literal("1")) }],
         };
-        let mut batch = Batch::default();
+        let mut batch = raft_core::Batch::default();
         batch.push(&KvCommand::OpenSession { client: 7, nonce: 0 }.encode());
         batch.push(&KvCommand::Write { request, acknowledged: 1, operation }.encode());
         let payload = batch.into_payload().to_vec();

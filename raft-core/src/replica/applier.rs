@@ -6,6 +6,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
+use bytes::Bytes;
+
+use super::decoding::check_entry;
 use super::digests::DigestHistory;
 use crate::batch::Commands;
 use crate::error::{StartError, StorageError};
@@ -40,7 +43,8 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Applies a committed entry. `requests` is empty if another server proposed its commands. Returns `Break` without
-    /// applying anything if the entry shows that a majority had another state.
+    /// applying anything if the entry cannot be decoded, or shows that a majority had another state. The next event
+    /// then halts the node.
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
@@ -49,8 +53,15 @@ impl<M: StateMachine> Applier<M> {
         replies: &mut VecDeque<Reply>,
         events: &mut VecDeque<Event>,
     ) -> ControlFlow<()> {
+        // This server has checked its own commands when they were submitted.
+        if requests.is_empty()
+            && let Err(unreadable) = check_entry::<M>(entry)
+        {
+            events.push_front(Event::EntryUnreadable(unreadable));
+            return ControlFlow::Break(());
+        }
         if let Some(index) = self.digests.contradicted_by(entry) {
-            events.push_back(Event::StateDiverged(index));
+            events.push_front(Event::StateDiverged(index));
             return ControlFlow::Break(());
         }
         self.applied_bytes = self.applied_bytes.saturating_add(entry.cost());
@@ -68,6 +79,17 @@ impl<M: StateMachine> Applier<M> {
         let report = self.digests.applied(entry, || self.machine.digest());
         events.extend(report.map(Event::StateDigested));
         ControlFlow::Continue(())
+    }
+
+    /// Returns the digest of the state and the first bytes of its snapshot, or the event that reports a failed trial
+    /// restore.
+    pub(super) fn begin_snapshot(&mut self) -> Result<(Digest, Bytes), Event> {
+        let state = self.machine.digest();
+        match self.machine.begin_snapshot() {
+            _ if self.machine.digest() != state => Err(Event::SnapshotChangedState),
+            Ok(bytes) => Ok((state, bytes)),
+            Err(error) => Err(Event::SnapshotUnreadable(error.what)),
+        }
     }
 
     /// Replaces the state by the one in a received snapshot.

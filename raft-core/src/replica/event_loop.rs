@@ -67,7 +67,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             // `propose` handles both.
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
-            Action::SnapshotInstalled { .. } | Action::SnapshotRefused(_) => {
+            Action::SnapshotInstalled { .. } | Action::SnapshotRefused(_) | Action::SnapshotDiscarded(_) => {
                 self.end_snapshot();
                 self.notice(action);
             }
@@ -118,7 +118,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             });
         match applied {
             Ok(ControlFlow::Continue(())) => self.events.push_back(Event::Applied(last)),
-            // The state differs from the majority's. The applier has queued an event that halts the node.
+            // The applier has queued an event that halts the node.
             Ok(ControlFlow::Break(())) => {}
             Err(error) => self.events.push_back(Event::WriteFailed(error)),
         }

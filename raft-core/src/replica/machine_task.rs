@@ -93,8 +93,11 @@ impl<M: StateMachine> MachineTask<M> {
     #[must_use]
     pub fn run(mut self) -> Self {
         if matches!(self.snapshot, SnapshotStep::Begin) {
-            let machine = &mut self.applier.machine;
-            self.snapshot = SnapshotStep::Begun(machine.digest(), machine.begin_snapshot());
+            match self.applier.begin_snapshot() {
+                Ok((state, bytes)) => self.snapshot = SnapshotStep::Begun(state, bytes),
+                Err(event @ Event::SnapshotChangedState) => return self.abort(event),
+                Err(event) => self.events.push_back(event),
+            }
         }
         let mut reply_bytes = 0_usize;
         while reply_bytes < REPLY_BYTES_MAX
@@ -111,6 +114,15 @@ impl<M: StateMachine> MachineTask<M> {
             TaskWork::Apply(entries, last) => self.apply(entries, last),
             TaskWork::Restore(meta, state) => self.events.push_back(self.applier.restore(&meta, &state)),
         }
+        self
+    }
+
+    /// The state is wrong, so it must not produce replies. `event` halts the node.
+    fn abort(mut self, event: Event) -> Self {
+        if let TaskWork::Apply(entries, _) = core::mem::replace(&mut self.work, TaskWork::None) {
+            self.replies.extend(unknown_outcomes(entries));
+        }
+        self.events.push_back(event);
         self
     }
 

@@ -2,13 +2,19 @@
 //!
 //! A snapshot is written in small chunks while the state machine continues to apply commands. The delay for clients
 //! therefore does not depend on the size of the state.
+//!
+//! A snapshot replaces the log, so it is verified first (fault S11): the state machine checks the bytes that it returns,
+//! and the replica reads them back from the storage, which checks their checksums. Only then does an empty last chunk
+//! install the snapshot.
+
+use alloc::string::ToString;
 
 use bytes::Bytes;
 
 use super::Replica;
 use super::free_space::length_of;
 use crate::action::Action;
-use crate::error::Refusal;
+use crate::error::{Refusal, StorageError};
 use crate::event::Event;
 use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::state_machine::StateMachine;
@@ -19,6 +25,9 @@ use crate::types::{Digest, WriteId};
 /// Small, because clients wait while a chunk is produced and written.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 
+/// Read back per tick. Takes about a millisecond.
+const READ_BACK_BYTES: usize = 1 << 20;
+
 #[derive(Debug)]
 pub(super) struct SnapshotWriter {
     meta: SnapshotMeta,
@@ -27,6 +36,8 @@ pub(super) struct SnapshotWriter {
     /// Position of `unwritten` in the serialized state, in bytes.
     offset: u64,
     unwritten: Bytes,
+    /// The number of bytes that were read back. `None` until all are written.
+    read_back: Option<u64>,
     /// The write of the last chunk.
     write: WriteId,
     pub(super) tick_passed: bool,
@@ -46,29 +57,35 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.is_snapshot_requested = true;
             return;
         }
-        let applier = &mut self.applier;
-        applier.applied_bytes = 0;
-        // A task computes the digest together with the snapshot.
-        let is_inline = self.tasks.is_none();
-        let state = if is_inline { applier.machine.digest() } else { Digest([0; 32]) };
-        match self.node.describe_snapshot(state) {
+        self.applier.applied_bytes = 0;
+        // `snapshot_begun` sets the digest.
+        match self.node.describe_snapshot(Digest([0; 32])) {
             Ok(meta) => {
                 self.snapshot = Some(SnapshotWriter {
                     meta,
                     has_begun: false,
                     offset: 0,
                     unwritten: Bytes::new(),
+                    read_back: None,
                     write: WriteId(0),
                     tick_passed: true,
                     is_waiting: false,
                 });
-                if is_inline {
-                    let unwritten = applier.machine.begin_snapshot();
-                    self.snapshot_begun(state, unwritten);
-                    self.write_chunk();
+                if self.tasks.is_none() {
+                    self.begin_snapshot();
                 }
             }
             Err(error) => self.handle(Event::WriteFailed(error)),
+        }
+    }
+
+    fn begin_snapshot(&mut self) {
+        match self.applier.begin_snapshot() {
+            Ok((state, unwritten)) => {
+                self.snapshot_begun(state, unwritten);
+                self.write_chunk();
+            }
+            Err(event) => self.handle(event),
         }
     }
 
@@ -103,6 +120,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn write_chunk(&mut self) {
         let (Some(snapshot), applier) = (&mut self.snapshot, &mut self.applier) else { return };
+        if let Some(offset) = snapshot.read_back {
+            return self.read_back(offset);
+        }
         let bytes = self.node.max_chunk_bytes().min(CHUNK_BYTES_MAX);
         (snapshot.tick_passed, snapshot.is_waiting) = (false, false);
         // Reads more than one chunk, to know whether this chunk is the last.
@@ -130,15 +150,43 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.handle(Event::SnapshotOutOfSpace);
             return;
         }
-        let (meta, offset, done) = (snapshot.meta.clone(), snapshot.offset, snapshot.unwritten.is_empty());
+        let (meta, offset) = (snapshot.meta.clone(), snapshot.offset);
         snapshot.offset = offset.saturating_add(length_of(data.len()));
-        if done {
+        if snapshot.unwritten.is_empty() {
+            (snapshot.read_back, snapshot.tick_passed) = (Some(0), true);
             applier.snapshot_bytes = usize::try_from(snapshot.offset).unwrap_or(usize::MAX);
         }
-        self.handle(Event::SnapshotChunk(SnapshotChunk { meta, offset, data, done }.into()));
+        self.handle(Event::SnapshotChunk(SnapshotChunk { meta, offset, data, done: false }.into()));
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.write = self.begun;
         }
+    }
+
+    /// Reads the next part of the written snapshot, and installs the snapshot after the last part.
+    fn read_back(&mut self, offset: u64) {
+        let Some(snapshot) = &mut self.snapshot else { return };
+        // Reading causes no write to wait for, so the next part always waits for a tick.
+        (snapshot.tick_passed, snapshot.is_waiting) = (false, true);
+        let (index, end) = (snapshot.meta.last_included_index, snapshot.offset);
+        let event = match self.node.storage().snapshot_chunk(index, offset, READ_BACK_BYTES) {
+            Ok(data) => {
+                let next = offset.saturating_add(length_of(data.len()));
+                if next == end {
+                    let meta = snapshot.meta.clone();
+                    Event::SnapshotChunk(SnapshotChunk { meta, offset: end, data: Bytes::new(), done: true }.into())
+                } else if data.len() == READ_BACK_BYTES {
+                    snapshot.read_back = Some(next);
+                    return;
+                } else {
+                    Event::SnapshotUnreadable(alloc::format!("the storage returns {next} of its {end} bytes"))
+                }
+            }
+            Err(error @ (StorageError::Damaged { .. } | StorageError::NoSnapshot { .. })) => {
+                Event::SnapshotUnreadable(error.to_string())
+            }
+            Err(error) => Event::WriteFailed(error),
+        };
+        self.handle(event);
     }
 
     pub(super) fn end_snapshot(&mut self) {

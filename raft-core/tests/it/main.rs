@@ -37,3 +37,4 @@ mod storage_hooks;
 mod suite_catches;
 mod suite_passes;
 mod transfer;
+mod unreadable;

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::{
-    Action, Bytes, Config, Digest, Entry, Event, HardState, Limits, LogIndex, MemStorage, Message, NodeId, Outcome,
-    Position, Replica, RequestId, RestoreError, RoleName, SnapshotMeta, StartError, StateMachine, Storage,
+    Action, Bytes, Config, DecodeError, Digest, Entry, Event, HardState, Limits, LogIndex, MemStorage, Message, NodeId,
+    Outcome, Position, Replica, RequestId, RestoreError, RoleName, SnapshotMeta, StartError, StateMachine, Storage,
     StorageError, Term, Write, WriteId,
 };
 
@@ -19,19 +19,29 @@ pub struct Sum {
     pub queries: Cell<u32>,
     /// Whether it adds one too much to each command.
     pub miscounts: Cell<bool>,
+    /// Bytes that it wrongly appends to a snapshot.
+    pub snapshot_padding: Cell<usize>,
+    /// An amount that it wrongly adds to the sum in a snapshot.
+    pub snapshot_excess: Cell<u64>,
 }
+
+/// The only command that [`Sum`] cannot decode.
+pub const UNDECODABLE: &[u8] = b"of another version";
 
 impl StateMachine for Sum {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
         self.sum += u64::from(command[0]) + u64::from(self.miscounts.get());
         Bytes::from(self.sum.to_string())
     }
+    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
+        if command == UNDECODABLE { Err(DecodeError { what: "unknown".into() }) } else { Ok(()) }
+    }
     fn query(&self, _query: &[u8]) -> Bytes {
         self.queries.set(self.queries.get() + 1);
         Bytes::from(self.sum.to_string())
     }
     fn snapshot(&self) -> Vec<u8> {
-        self.sum.to_le_bytes().to_vec()
+        [&(self.sum + self.snapshot_excess.get()).to_le_bytes()[..], &vec![0; self.snapshot_padding.get()]].concat()
     }
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let bytes = snapshot.try_into().map_err(|_| RestoreError { what: "not eight bytes".into() })?;
@@ -56,6 +66,8 @@ pub struct ControlledStorage {
     pub is_full: bool,
     /// Whether the sync of an earlier write has failed.
     pub poisoned: bool,
+    /// The error of each read of a snapshot.
+    pub snapshot_error: Option<StorageError>,
     /// The events and the actions of all steps of the node. `None` until a step has ended.
     pub steps: Vec<(Event, Option<Vec<Action>>)>,
     reported: WriteId,
@@ -64,7 +76,17 @@ pub struct ControlledStorage {
 impl ControlledStorage {
     pub fn new(inner: MemStorage) -> Self {
         let (free_bytes, steps, reported) = (u64::MAX, Vec::new(), WriteId(0));
-        Self { inner, hangs: false, fail: false, free_bytes, is_full: false, poisoned: false, steps, reported }
+        Self {
+            inner,
+            hangs: false,
+            fail: false,
+            free_bytes,
+            is_full: false,
+            poisoned: false,
+            snapshot_error: None,
+            steps,
+            reported,
+        }
     }
 }
 
@@ -74,7 +96,6 @@ impl Storage for ControlledStorage {
             fn hard_state(&self) -> Result<HardState, StorageError>;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
             fn first_index(&self) -> LogIndex;
-            fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError>;
             fn last_index(&self) -> LogIndex;
             fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
             fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError>;
@@ -82,6 +103,9 @@ impl Storage for ControlledStorage {
         }
     }
 
+    fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
+        self.snapshot_error.clone().map_or_else(|| self.inner.snapshot_chunk(index, offset, max_bytes), Err)
+    }
     fn has_free_space(&self) -> bool {
         !self.is_full
     }

@@ -278,10 +278,10 @@ impl StateMachine for ChunkedMachine {
     fn snapshot(&self) -> Vec<u8> {
         self.state.clone()
     }
-    fn begin_snapshot(&mut self) -> Bytes {
+    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
         self.calls.push("begin".into());
         (self.frozen, self.returned) = (Some(self.state.clone()), Vec::new());
-        Bytes::new()
+        Ok(Bytes::new())
     }
     fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
         self.calls.push(bytes.to_string());
@@ -344,6 +344,7 @@ fn parts_of_a_state_machines_snapshot_are_combined_into_chunks() {
         let mut server = server_with_state(b"abcdefg", chunk);
         let before = server.storage_mut().persisted().unwrap().0;
         server.create_snapshot();
+        server.poll();
         let mut ticks = 0;
         while server.status().snapshot_index == LogIndex(0) {
             assert_eq!(server.storage_mut().persisted().unwrap().0, before + 1 + ticks, "one chunk per tick");

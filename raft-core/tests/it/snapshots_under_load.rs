@@ -29,6 +29,10 @@ impl StateMachine for Machine {
     fn snapshot(&self) -> Vec<u8> {
         vec![self.applied; 256]
     }
+    /// Without the trial restore, which would count in `restores`.
+    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
+        Ok(self.snapshot().into())
+    }
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.restores += 1;
         if self.is_refusing {

@@ -387,7 +387,7 @@ proptest! {
             // This cancels the previous snapshot.
             if index == started || index == log.len() / 2 {
                 digest = Some(machine.digest());
-                created = Some((machine.snapshot(), machine.begin_snapshot().to_vec()));
+                created = Some((machine.snapshot(), machine.begin_snapshot().unwrap().to_vec()));
             }
             if let Some((_, received)) = &mut created
                 && let Some(size) = sizes.next().filter(|size| *size > 0)

@@ -475,7 +475,7 @@ fn s6_equal_states_have_equal_digests_whatever_their_history() {
 }
 
 fn chunks(machine: &mut KvMachine, bytes: usize) -> Vec<u8> {
-    let mut given = machine.begin_snapshot().to_vec();
+    let mut given = machine.begin_snapshot().unwrap().to_vec();
     while let Some(chunk) = machine.next_snapshot_chunk(bytes) {
         given.extend_from_slice(&chunk);
     }
@@ -500,7 +500,7 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
     assert!(run.machine.snapshot_digest().is_some_and(|written| written != intact));
     // The snapshot contains the value from before the write, which was intact.
     set(&mut run, "1");
-    run.machine.begin_snapshot();
+    run.machine.begin_snapshot().unwrap();
     run.bytes(&write(session, 4, 0, put("'b'", "2")));
     while run.machine.next_snapshot_chunk(10).is_some() {}
     assert_eq!(run.machine.snapshot_digest(), Some(intact));
@@ -526,7 +526,7 @@ fn each_chunk_skips_only_a_few_new_keys() {
         run.outcome(session, 1, raw_put(raw_key(first), raw_value("v")));
         run.outcome(session, 2, raw_put(raw_key(last), raw_value("v")));
         let whole = run.machine.snapshot();
-        let mut given = run.machine.begin_snapshot().to_vec();
+        let mut given = run.machine.begin_snapshot().unwrap().to_vec();
         for new in 0..1000 {
             run.outcome(session, new + 3, raw_put(raw_key(format!("k{new}")), raw_value("v")));
         }
@@ -587,12 +587,33 @@ fn n2_random_bytes_get_a_reply_and_change_nothing() {
     let mut run = Run::new(4, 1000);
     let before = run.machine.digest();
     for garbage in [&b""[..], b"\xff\xff\xff\xff", &[0; 64], &[255; 64]] {
+        assert!(KvMachine::check_command(garbage).is_err());
         let reply = KvReply::decode(&run.machine.apply(&at(1), garbage)).unwrap();
         assert_eq!(reply, KvReply::Malformed { what: "not a command".into() });
         let reply = QueryReply::decode(&run.machine.query(garbage)).unwrap();
         assert_eq!(reply, QueryReply::Malformed { what: "not a query".into() });
     }
     assert_eq!(run.machine.digest(), before);
+}
+
+#[test]
+fn v1_only_a_complete_command_passes_the_check() {
+    let command = write(1, 1, 0, put("1", "2")).encode();
+    assert_eq!(KvMachine::check_command(&command), Ok(()));
+    assert!(KvMachine::check_command(&command[..command.len() - 1]).is_err());
+    assert!(KvMachine::check_command(&[&command[..], &[0]].concat()).is_err());
+}
+
+#[test]
+fn s11_sessions_keep_the_checksum_of_a_snapshot_in_chunks() {
+    let mut machine = crate::Sessions::new(KvMachine::default(), SessionLimits::default());
+    let open = KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode();
+    machine.apply(&at(1), &open);
+    let before = machine.digest();
+    machine.begin_snapshot().unwrap();
+    machine.apply(&at(2), &open);
+    while machine.next_snapshot_chunk(10).is_some() {}
+    assert_eq!(machine.snapshot_digest(), Some(before));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Client sessions for any state machine.
 
 use bytes::Bytes;
-use raft_core::{Digest, Position, RestoreError, StateMachine};
+use raft_core::{DecodeError, Digest, Position, RestoreError, StateMachine};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes as ByteSlice;
 use sha2::{Digest as _, Sha256};
@@ -17,6 +17,8 @@ use crate::codec;
 pub struct Sessions<M> {
     sessions: SessionTable,
     machine: M,
+    /// The number of opened sessions when the last snapshot began.
+    opened_at_snapshot: u64,
 }
 
 /// Precedes the sessions in a snapshot. The snapshot of `M` follows them.
@@ -32,7 +34,7 @@ struct Header {
 impl<M: StateMachine> Sessions<M> {
     /// Wraps a state machine. The limits must be the same on every server.
     pub fn new(machine: M, limits: SessionLimits) -> Self {
-        Self { sessions: SessionTable::new(limits), machine }
+        Self { sessions: SessionTable::new(limits), machine, opened_at_snapshot: 0 }
     }
 
     /// The wrapped state machine.
@@ -49,6 +51,11 @@ impl<M: StateMachine> Sessions<M> {
         }
         snapshot
     }
+
+    fn digest_with(&self, opened: u64, machine: Digest) -> Digest {
+        let sessions = codec::encode(&(self.sessions.limits(), opened));
+        Digest(Sha256::new().chain_update(sessions).chain_update(machine.0).finalize().into())
+    }
 }
 
 impl<M: StateMachine> StateMachine for Sessions<M> {
@@ -64,6 +71,13 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         }
     }
 
+    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
+        match codec::decode::<SessionCommand<&ByteSlice>>(command)? {
+            SessionCommand::OpenSession { .. } => Ok(()),
+            SessionCommand::Write { operation, .. } => M::check_command(operation),
+        }
+    }
+
     fn query(&self, query: &[u8]) -> Bytes {
         self.machine.query(query)
     }
@@ -72,12 +86,19 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         [self.encoded_sessions(), self.machine.snapshot()].concat()
     }
 
-    fn begin_snapshot(&mut self) -> Bytes {
-        [self.encoded_sessions().as_slice(), &self.machine.begin_snapshot()].concat().into()
+    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
+        self.opened_at_snapshot = self.sessions.opened();
+        let sessions = self.encoded_sessions();
+        decode_sessions(&mut sessions.as_slice())?;
+        Ok([sessions.as_slice(), &self.machine.begin_snapshot()?].concat().into())
     }
 
     fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
         self.machine.next_snapshot_chunk(bytes)
+    }
+
+    fn snapshot_digest(&self) -> Option<Digest> {
+        Some(self.digest_with(self.opened_at_snapshot, self.machine.snapshot_digest()?))
     }
 
     fn end_snapshot(&mut self) {
@@ -86,13 +107,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let mut rest = snapshot;
-        let failed = |what| RestoreError { what };
-        let next_error = |error: codec::CodecError| failed(error.to_string());
-        let Header { format, limits, opened, sessions } = codec::decode_next(&mut rest).map_err(next_error)?;
-        if format != FORMAT {
-            return Err(failed("it is not a snapshot of a state machine with sessions, in this version".into()));
-        }
-        let sessions = SessionTable::decode(limits, opened, sessions, &mut rest).map_err(failed)?;
+        let sessions = decode_sessions(&mut rest)?;
         self.machine.restore(rest)?;
         self.sessions = sessions;
         Ok(())
@@ -100,9 +115,19 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
 
     /// Does not cover the stored replies: their encoding may differ between versions of the program.
     fn digest(&self) -> Digest {
-        let sessions = codec::encode(&(self.sessions.limits(), self.sessions.opened()));
-        Digest(Sha256::new().chain_update(sessions).chain_update(self.machine.digest().0).finalize().into())
+        self.digest_with(self.sessions.opened(), self.machine.digest())
     }
+}
+
+/// Decodes the sessions at the front of a snapshot.
+fn decode_sessions(rest: &mut &[u8]) -> Result<SessionTable, RestoreError> {
+    let failed = |what| RestoreError { what };
+    let next_error = |error: codec::CodecError| failed(error.to_string());
+    let Header { format, limits, opened, sessions } = codec::decode_next(rest).map_err(next_error)?;
+    if format != FORMAT {
+        return Err(failed("it is not a snapshot of a state machine with sessions, in this version".into()));
+    }
+    SessionTable::decode(limits, opened, sessions, rest).map_err(failed)
 }
 
 /// "session" and, in the highest byte, the version of the format.

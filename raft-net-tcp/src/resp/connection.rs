@@ -357,7 +357,9 @@ fn error_reply(error: &RequestError) -> String {
     match error {
         error if error.is_unknown() => format!("UNKNOWN {error}"),
         RequestError::Malformed { what } => format!("ERR {what}"),
-        RequestError::Client(ClientError::Refused(Refusal::TooLarge { .. } | Refusal::Halted)) => {
+        RequestError::Client(ClientError::Refused(
+            Refusal::TooLarge { .. } | Refusal::Undecodable | Refusal::Halted,
+        )) => {
             format!("ERR {error}")
         }
         error => format!("TRYAGAIN {error}"),

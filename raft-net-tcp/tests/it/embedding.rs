@@ -52,7 +52,7 @@ impl Application for Counter {
 }
 
 /// Each test has loopback addresses of its own, so that no other process uses its ports.
-fn options(test: u8, ids: &[u32], dir: &tempfile::TempDir) -> Vec<RaftOptions> {
+pub(crate) fn options(test: u8, ids: &[u32], dir: &tempfile::TempDir) -> Vec<RaftOptions> {
     let process = (std::process::id() % 250) as u8;
     let address = |id: u32| (id, SocketAddr::from(([127, 1 + test, 1 + process, id as u8], 7000)).into());
     let options = |id: &u32| RaftOptions::new(*id, ids.iter().copied().map(address), dir.path().join(id.to_string()));
@@ -63,7 +63,10 @@ async fn start(options: &RaftOptions) -> Raft<Counter> {
     Raft::start(options.clone(), Counter::default()).await.unwrap()
 }
 
-async fn wait_for_status(raft: &Raft<Counter>, condition: impl Fn(&Status) -> bool) -> Status {
+pub(crate) async fn wait_for_status<A: Application + Clone + Send + 'static>(
+    raft: &Raft<A>,
+    condition: impl Fn(&Status) -> bool,
+) -> Status {
     let mut status = raft.status();
     let met = status.wait_for(|status| status.as_ref().is_some_and(&condition));
     timeout(PATIENCE, met).await.unwrap().unwrap().clone().unwrap()
@@ -124,6 +127,21 @@ async fn members_leadership_and_snapshots_can_be_changed() {
     wait_for_status(&two, |status| status.role == RoleName::Leader).await;
     two.remove_member(1).await.unwrap();
     assert_eq!(two.write(CounterCommand::Add(1)).await, Ok(6));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn n10_another_initial_state_has_no_effect() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(20, &[1, 2], &dir);
+    let start = async |at: usize, count| Raft::start(options[at].clone(), Counter { count }).await.unwrap();
+    let (one, two) = tokio::join!(start(0, 100), start(1, 200));
+    assert_eq!(two.read(()).await, Ok(200));
+    assert_eq!(one.write(CounterCommand::Add(1)).await, Ok(201));
+    for raft in [one, two] {
+        raft.shutdown().await.unwrap();
+    }
+    let (one, two) = tokio::join!(start(0, 300), start(1, 300));
+    assert_eq!((one.read(()).await, two.read(()).await), (Ok(201), Ok(201)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

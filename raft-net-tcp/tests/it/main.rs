@@ -17,3 +17,4 @@ mod panics;
 mod repair;
 mod safe_defaults;
 mod transport;
+mod unreadable;

@@ -52,6 +52,9 @@ fn event(event: &Event) -> String {
         Event::SnapshotChunk(created) => format!("created {}", chunk(created)),
         Event::Restored(index) => format!("the snapshot of entry {index} is restored"),
         Event::SnapshotOutOfSpace => "the disk is full: the snapshot cannot be completed".into(),
+        Event::SnapshotUnreadable(reason) => format!("the snapshot cannot be read back: {reason}"),
+        Event::SnapshotChangedState => "the trial restore of the snapshot changed the state".into(),
+        Event::EntryUnreadable(entry) => format!("entry {} cannot be decoded: {}", entry.index, entry.what),
         Event::RestoreFailed(index) => format!("the snapshot of entry {index} cannot be restored"),
         Event::Unreachable(peer) => format!("server {peer} is unreachable"),
         Event::StateDigested(report) => state_report(report),
@@ -92,6 +95,7 @@ fn action(action: &Action) -> String {
             format!("snapshot of entry {index} installed, the log begins at {first_index}")
         }
         Action::SnapshotRefused(reason) => format!("snapshot refused: {reason}"),
+        Action::SnapshotDiscarded(reason) => format!("snapshot discarded: {reason}"),
         Action::SnapshotRejected { peer, index } => {
             format!("server {peer} cannot restore the snapshot of entry {index}")
         }

@@ -3,7 +3,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use raft_core::{
-    Action, Configuration, Digest, Entry, Event, HardState, Incarnation, LogIndex, Position, RestoreError,
+    Action, Configuration, DecodeError, Digest, Entry, Event, HardState, Incarnation, LogIndex, Position, RestoreError,
     SnapshotMeta, StateMachine, Storage, StorageError, Term, Write, WriteId,
 };
 
@@ -100,7 +100,7 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
         to self.inner {
             fn query(&self, query: &[u8]) -> Bytes;
             fn snapshot(&self) -> Vec<u8>;
-            fn begin_snapshot(&mut self) -> Bytes;
+            fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError>;
             fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes>;
             fn end_snapshot(&mut self);
         }
@@ -116,6 +116,10 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
         let command = Bytes::copy_from_slice(command);
         self.tap.borrow_mut().record_applied(AppliedCommand { position: *at, command, reply: reply.clone() });
         reply
+    }
+
+    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
+        M::check_command(command)
     }
 
     /// With an altered state, the digest must not be computed from the snapshot, which is correct.

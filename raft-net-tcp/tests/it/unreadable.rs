@@ -1,0 +1,146 @@
+//! Applications whose commands or states cannot be decoded (faults V1, S11).
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::marker::PhantomData;
+use std::net::IpAddr;
+use std::path::Path;
+
+use raft_core::{Fault, LogIndex};
+use raft_kv::typed::Application;
+use raft_net_tcp::{ClientError, Raft, RaftOptions, RequestError};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::embedding::{options, wait_for_status};
+
+/// Counts its commands, which have the type `C`.
+#[derive(Clone, Serialize, Deserialize)]
+struct Tally<C>(u64, PhantomData<C>);
+
+impl<C: Serialize + DeserializeOwned> Application for Tally<C> {
+    type Command = C;
+    type Reply = u64;
+    type Query = ();
+    type Answer = u64;
+
+    fn apply(&mut self, _: C) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+
+    fn query(&self, (): ()) -> u64 {
+        self.0
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Deposit {
+    amount: u64,
+}
+
+/// The next version of [`Deposit`], whose author has forgotten `#[serde(default)]`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct NotedDeposit {
+    amount: u64,
+    note: String,
+}
+
+/// Serde decodes the content of a tagged enum as a human-readable format, so it expects the address as a string.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum Endpoint {
+    Host { ip: IpAddr },
+    Local,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Registry(Vec<Endpoint>);
+
+impl Application for Registry {
+    type Command = IpAddr;
+    type Reply = ();
+    type Query = ();
+    type Answer = usize;
+
+    fn apply(&mut self, ip: IpAddr) {
+        self.0.push(Endpoint::Host { ip });
+    }
+
+    fn query(&self, (): ()) -> usize {
+        self.0.len()
+    }
+}
+
+async fn start<C>(options: &RaftOptions) -> Result<Raft<Tally<C>>, ClientError>
+where
+    C: Serialize + DeserializeOwned + Clone + Send + 'static,
+{
+    Raft::start(options.clone(), Tally(0, PhantomData)).await
+}
+
+/// The files with data.
+fn files(dir: &Path) -> BTreeMap<OsString, Vec<u8>> {
+    let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap).filter(|entry| entry.file_name() != "LOCK");
+    entries.map(|entry| (entry.file_name(), std::fs::read(entry.path()).unwrap())).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn v1_a_program_that_cannot_decode_its_log_does_not_start_and_changes_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = &options(21, &[1], &dir)[0];
+    let old = start(options).await.unwrap();
+    assert_eq!(old.write(Deposit::default()).await, Ok(1));
+    old.shutdown().await.unwrap();
+
+    let before = files(&options.data_dir);
+    let error = start::<NotedDeposit>(options).await.err().unwrap().to_string();
+    assert!(error.contains("entry ") && error.contains("missing field `note`"), "{error}");
+    assert!(files(&options.data_dir) == before, "the files have changed");
+    assert_eq!(start::<Deposit>(options).await.unwrap().read(()).await, Ok(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn v1_a_running_server_stops_at_a_command_of_another_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(22, &[1, 2, 3], &dir);
+    let (one, two) = tokio::join!(start::<NotedDeposit>(&options[0]), start::<NotedDeposit>(&options[1]));
+    let (one, _two) = (one.unwrap(), two.unwrap());
+    assert_eq!(one.write(NotedDeposit::default()).await, Ok(1));
+
+    let old = start::<Deposit>(&options[2]).await.unwrap();
+    let fault = wait_for_status(&old, |status| status.fault.is_some()).await.fault.unwrap();
+    assert!(matches!(fault, Fault::Unreadable(_)), "{fault}");
+    let error = old.read(()).await.unwrap_err().to_string();
+    assert!(error.starts_with(&fault.to_string()), "{error}");
+    old.shutdown().await.unwrap();
+    assert_eq!(start::<NotedDeposit>(&options[2]).await.unwrap().read(()).await, Ok(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn v1_leader_and_follower_refuse_a_command_that_can_be_encoded_but_not_decoded() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(23, &[1, 2], &dir);
+    let (one, two) = tokio::join!(start(&options[0]), start(&options[1]));
+    for (count, raft) in (1..).zip([&one.unwrap(), &two.unwrap()]) {
+        let error = raft.write(Endpoint::Host { ip: [10, 0, 0, 1].into() }).await.unwrap_err();
+        assert!(matches!(error, RequestError::Malformed { .. }), "{error}");
+        assert_eq!(raft.write(Endpoint::Local).await, Ok(count));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s11_a_state_that_cannot_be_decoded_keeps_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options(24, &[1], &dir).remove(0);
+    options.server.raft.tail_entries = 0;
+    let raft = Raft::start(options.clone(), Registry::default()).await.unwrap();
+    for number in 0..5 {
+        raft.write([10, 0, 0, number].into()).await.unwrap();
+        raft.create_snapshot().await.unwrap();
+    }
+    let status = wait_for_status(&raft, |status| status.last_applied > LogIndex(5)).await;
+    assert_eq!((status.snapshot_index, status.fault), (LogIndex(0), None));
+    raft.shutdown().await.unwrap();
+    assert_eq!(Raft::start(options, Registry::default()).await.unwrap().read(()).await, Ok(5));
+}
