@@ -56,9 +56,15 @@ fn s1_a_late_or_duplicated_snapshot_does_not_revert_the_state() {
 /// The leader of a minority appends entries that are never committed. It then receives a snapshot that ends among them.
 #[test]
 fn s2_entries_that_conflict_with_a_snapshot_are_discarded() {
+    assert!((0..10).any(installs_snapshot_over_conflict), "each snapshot ended after the entries of the old leader");
+}
+
+/// Returns `false` if the snapshot of this seed ends after the conflicting entries.
+fn installs_snapshot_over_conflict(seed: u64) -> bool {
     let cut = Time::secs(2);
     let world = |lasts| {
         let mut plan = compacting(world(3));
+        plan.seed = seed;
         (plan.shape.clients, plan.shape.think, plan.shape.duration) = (10, Time::millis(15), Time::secs(4));
         // Snapshots have a single chunk, so that the new leader has one soon.
         let limits = &mut plan.shape.limits;
@@ -87,12 +93,12 @@ fn s2_entries_that_conflict_with_a_snapshot_are_discarded() {
     let chunks = chunks_with(&observed, old, "last chunk");
     let (at, words) = chunks.into_iter().find(|(at, _)| *at >= comes_back).expect("the old leader needs no snapshot");
     let index = words.trim_start_matches("InstallSnapshot ").split('/').next().unwrap();
-    assert!(index.parse::<u64>().unwrap() <= last, "the old leader had no entry at {index}, only up to {last}");
     let installed = observed.notices(old, "SnapshotInstalled").into_iter().find(|(installed, _)| *installed >= at);
     assert!(
         installed.is_some_and(|(_, words)| words.contains(&format!("LogIndex({index})"))),
         "another one was installed"
     );
+    index.parse::<u64>().unwrap() <= last
 }
 
 #[test]
