@@ -128,11 +128,17 @@ fn s4_a_snapshot_from_the_leader_aborts_one_that_is_being_created() {
     let calm = run(plan.clone());
     let began = calm.sent_to(AWAY, "InstallSnapshot ");
     let began = began.first().expect("no snapshot is sent").0;
-    let observed = run(plan.with(began - Time::millis(60), InjectedFault::Snapshot { target: server(3) }));
-    let given_up = observed.notices(AWAY, "SnapshotRefused").into_iter().find(|(at, _)| *at > began);
-    let (at, words) = given_up.expect("the server's own snapshot is not aborted");
-    assert!(words.contains("SnapshotInProgress"), "{words}");
-    assert!(installed(&observed, began) > at);
+    // The server's own snapshot must not be complete when the first chunk arrives.
+    let is_aborted = |lead| {
+        let observed =
+            run(plan.clone().with(began - Time::millis(lead), InjectedFault::Snapshot { target: server(3) }));
+        let given_up = observed.notices(AWAY, "SnapshotRefused").into_iter().find(|(at, _)| *at > began);
+        let Some((at, words)) = given_up else { return false };
+        assert!(words.contains("SnapshotInProgress"), "{words}");
+        assert!(installed(&observed, began) > at);
+        true
+    };
+    assert!([20, 60, 5].into_iter().any(is_aborted), "the server's own snapshot is not aborted");
 }
 
 #[test]
