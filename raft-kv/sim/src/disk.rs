@@ -267,7 +267,7 @@ impl SimulatedDisk for SimDisk {
         let mut device = self.device.borrow_mut();
         let mut created = device.files.contents();
         // The seal is much longer than the first segment, which would otherwise hardly ever be torn.
-        if chance(rng, 800) {
+        if chance(rng, 900) {
             created.remove(SEAL);
         }
         device.files = MemDisk::at(device.files.place()).reserving();

@@ -25,9 +25,18 @@ const SCENARIOS: [FaultScenario; 8] = [
     FaultScenario { faults: target_is_removed, needs: None },
     FaultScenario { faults: snapshot_is_interrupted, needs: Some(SnapshotTransfer::ManyChunks) },
     FaultScenario { faults: snapshot_is_interrupted, needs: Some(SnapshotTransfer::ManyChunks) },
-    FaultScenario { faults: snapshot_is_overtaken, needs: Some(SnapshotTransfer::OneChunk) },
-    FaultScenario { faults: snapshot_is_overtaken, needs: Some(SnapshotTransfer::OneChunk) },
-    FaultScenario { faults: snapshot_meets_its_entry, needs: Some(SnapshotTransfer::OneChunk) },
+    FaultScenario {
+        faults: |voters, election, rng| repeat(2, election, || snapshot_is_overtaken(voters, election, rng)),
+        needs: Some(SnapshotTransfer::OneChunk),
+    },
+    FaultScenario {
+        faults: |voters, election, rng| repeat(2, election, || snapshot_is_overtaken(voters, election, rng)),
+        needs: Some(SnapshotTransfer::OneChunk),
+    },
+    FaultScenario {
+        faults: |voters, election, rng| repeat(4, election, || snapshot_meets_its_entry(voters, election, rng)),
+        needs: Some(SnapshotTransfer::OneChunk),
+    },
 ];
 
 impl FaultScenario {
@@ -126,19 +135,8 @@ fn snapshot_is_overtaken(voters: u32, election: Time, rng: &mut Rng) -> Vec<(Tim
 }
 
 /// Like [`snapshot_is_overtaken`], but the entry that the snapshot ends with arrives later and is not known to be
-/// committed. The timing rarely fits, so there are several attempts.
+/// committed.
 fn snapshot_meets_its_entry(voters: u32, election: Time, rng: &mut Rng) -> Vec<(Time, InjectedFault)> {
-    let (mut faults, mut start) = (Vec::new(), Time::ZERO);
-    for _ in 0..4 {
-        let attempt = delay_entry_behind_snapshot(voters, election, rng);
-        let ends = attempt.iter().map(|(after, fault)| *after + fault.duration().unwrap_or(Time::ZERO)).max();
-        faults.extend(attempt.into_iter().map(|(after, fault)| (start + after, fault)));
-        start = start + ends.unwrap_or(Time::ZERO) + election;
-    }
-    faults
-}
-
-fn delay_entry_behind_snapshot(voters: u32, election: Time, rng: &mut Rng) -> Vec<(Time, InjectedFault)> {
     let lasts = between(rng, Time(election.0 / 2), election.times(2));
     let longer = lasts + between(rng, Time(election.0 / 2), election);
     let DelayedFollower { leader, follower, ends, disk_stuck, mut faults } =
@@ -188,7 +186,7 @@ fn snapshot_is_interrupted(voters: u32, election: Time, rng: &mut Rng) -> Vec<(T
         (Time::ZERO, InjectedFault::Isolate { target, lasts }),
         (Time(lasts.0 / 8), InjectedFault::Snapshot { target: FaultTarget::Leader }),
     ];
-    if chance(rng, 500) {
+    if chance(rng, 800) {
         faults.push((lasts - Time::millis(5), InjectedFault::Snapshot { target }));
     }
     let down = between(rng, Time::millis(10), Time::millis(30));
@@ -200,6 +198,22 @@ fn snapshot_is_interrupted(voters: u32, election: Time, rng: &mut Rng) -> Vec<(T
     } else {
         (lasts + between(rng, Time(election.0 / 8), Time(election.0 / 2)), InjectedFault::Crash { target, down })
     });
+    faults
+}
+
+/// Repeats a scenario whose timing rarely fits. Each attempt begins after the faults of the previous one have ended.
+fn repeat(
+    attempts: u32,
+    pause: Time,
+    mut attempt: impl FnMut() -> Vec<(Time, InjectedFault)>,
+) -> Vec<(Time, InjectedFault)> {
+    let (mut faults, mut start) = (Vec::new(), Time::ZERO);
+    for _ in 0..attempts {
+        let next = attempt();
+        let ends = next.iter().map(|(after, fault)| *after + fault.duration().unwrap_or(Time::ZERO)).max();
+        faults.extend(next.into_iter().map(|(after, fault)| (start + after, fault)));
+        start = start + ends.unwrap_or(Time::ZERO) + pause;
+    }
     faults
 }
 
