@@ -173,14 +173,15 @@ fn s4_chunks_of_two_snapshots_are_not_mixed() {
 /// snapshot.
 #[test]
 fn s5_a_snapshot_is_not_sent_before_the_disk_has_it() {
-    let (hangs, lasts) = (Time::millis(4_900), Time::millis(180));
+    let (begins, lasts) = (Time::millis(4_900), Time::millis(180));
     let mut plan = away();
     let limits = &mut plan.shape.limits;
     (limits.snapshot_every_bytes, limits.max_chunk_bytes) = (None, 256 << 10);
-    let plan = plan
-        .with(hangs, InjectedFault::StuckDisk { target: FaultTarget::Leader, lasts })
-        .with(hangs + Time::millis(1), InjectedFault::Snapshot { target: FaultTarget::Leader });
-    let observed = run(plan);
+    let plan = plan.with(begins, InjectedFault::Snapshot { target: FaultTarget::Leader });
+    // The write that installs the snapshot has just begun.
+    let calm = run(plan.clone());
+    let hangs = calm.notices(calm.leader_at(begins), "SnapshotInstalled")[0].0 + Time(1);
+    let observed = run(plan.with(hangs, InjectedFault::StuckDisk { target: FaultTarget::Leader, lasts }));
     let leader = observed.leader_at(hangs);
     assert_eq!(observed.leader_at(hangs + lasts), leader, "the leader was replaced");
     let answer = |what: &TraceEvent| matches!(what, TraceEvent::Sent { from: AWAY, to, .. } if *to == leader);
@@ -196,7 +197,7 @@ fn s5_a_snapshot_is_not_sent_before_the_disk_has_it() {
 fn s5_a_snapshot_contains_exactly_the_applied_entries() {
     let mut plan = away();
     // With this seed, a snapshot is created while many entries wait.
-    plan.seed = 17;
+    plan.seed = 18;
     (plan.shape.limits.max_apply_bytes, plan.shape.think) = (1, Time::millis(5));
     for number in 0..60 {
         let target = if number % 2 == 0 { FaultTarget::Leader } else { server(3) };
@@ -209,9 +210,13 @@ fn s5_a_snapshot_contains_exactly_the_applied_entries() {
 
 #[test]
 fn s6_deleted_keys_do_not_return_with_a_snapshot() {
+    assert!((5..20).any(installs_snapshot_without_key), "no key was deleted during the isolation");
+}
+
+/// Returns `false` if the clients of this seed delete no key while server 3 is isolated.
+fn installs_snapshot_without_key(seed: u64) -> bool {
     let mut plan = away();
-    // With this seed, clients use several keys.
-    plan.seed = 4;
+    plan.seed = seed;
     plan.shape.limits.max_chunk_bytes = 256 << 10;
     let observed = run(plan);
     let last = |key: &str, from, until| {
@@ -228,8 +233,8 @@ fn s6_deleted_keys_do_not_return_with_a_snapshot() {
         before.is_some_and(|words| words.starts_with("put "))
             && after.is_some_and(|words| words.starts_with("del ") && words.contains("deleted"))
     };
-    assert!((0..8).any(|key| is_deleted(&format!("k{key}"))), "no key was deleted during the isolation");
     installed(&observed, Time::secs(5));
+    (0..8).any(|key| is_deleted(&format!("k{key}")))
 }
 
 /// The leader cannot know whether its proposals were committed, so it must respond that the outcome is unknown.
