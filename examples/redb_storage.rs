@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use raft_core::suite::{StorageHarness, storage};
 use raft_core::{
-    Bytes, Configuration, Digest, Entry, HardState, LogIndex, SnapshotMeta, Storage, StorageError, Term, Write,
-    WriteId, WriteOp,
+    Bytes, Configuration, Digest, Entry, HardState, Incarnation, LogIndex, SnapshotMeta, Storage, StorageError, Term,
+    Write, WriteId, WriteOp,
 };
 use raft_kv::codec;
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction};
@@ -37,6 +37,8 @@ struct RedbStorage {
 
 #[derive(Clone, Serialize, Deserialize)]
 struct State {
+    /// Random, so that the cluster notices if this disk is replaced, and gets a history of its own.
+    incarnation: Incarnation,
     hard_state: HardState,
     snapshot: StoredSnapshot,
     unfinished: Option<StoredSnapshot>,
@@ -61,9 +63,15 @@ impl RedbStorage {
         let stored = transaction.open_table(STATE)?.get(0)?.map(|row| codec::decode(row.value())).transpose()?;
         let genesis = StoredSnapshot { meta: SnapshotMeta::genesis(configuration), bytes: 0, is_complete: true };
         let start = (LogIndex(0), Term(0));
-        let (hard_state, unfinished) = (HardState::default(), None);
-        let mut state =
-            stored.unwrap_or(State { hard_state, snapshot: genesis, unfinished, before: start, last: start });
+        let (incarnation, hard_state, unfinished) = (raft_net_tcp::draw_incarnation(), HardState::default(), None);
+        let mut state = stored.unwrap_or(State {
+            incarnation,
+            hard_state,
+            snapshot: genesis,
+            unfinished,
+            before: start,
+            last: start,
+        });
         transaction.open_table(STATE)?.insert(0, &codec::encode(&state)[..])?;
         transaction.open_table(LOG)?;
         // A snapshot that was not finished before a crash begins again.
@@ -169,6 +177,10 @@ impl RedbStorage {
 }
 
 impl Storage for RedbStorage {
+    fn incarnation(&self) -> Incarnation {
+        self.state.incarnation
+    }
+
     fn hard_state(&self) -> Result<HardState, StorageError> {
         Ok(self.state.hard_state)
     }

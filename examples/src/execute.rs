@@ -1,5 +1,6 @@
 //! Executes a command of `client` and formats its result as text and as JSON.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use raft_core::{Digest, LogIndex, NodeId, Refusal, RoleName};
@@ -201,9 +202,10 @@ async fn status(client: &mut KvClient) -> CommandOutput {
     let (text, result): (Vec<String>, Vec<Json>) = servers.iter().map(describe).unzip();
     let leaders = || servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
     let has_leader = leaders().next().is_some();
-    // A former leader steps down soon, and is usually still a member.
-    let is_split = leaders()
-        .any(|one| leaders().any(|other| one.id != other.id && one.members.iter().all(|member| member.id != other.id)));
+    // An empty server takes over another history without a loss.
+    let with_data = servers.iter().flat_map(|(_, status)| status).filter(|status| status.last_index.0 > 0);
+    let histories: BTreeSet<_> = with_data.map(|status| status.history).filter(|history| history.is_known()).collect();
+    let is_split = histories.len() > 1;
     let fields = json!({"result": result, "ok": has_leader && !is_split});
     let mut output = CommandOutput::ok("status", text.join("\n"), fields);
     if !has_leader {
@@ -215,8 +217,8 @@ async fn status(client: &mut KvClient) -> CommandOutput {
         output.exit = Exit::Unreachable;
     } else if is_split {
         output.note = Some(
-            "status: there are several leaders with different members. If this persists, the servers form separate \
-                 clusters: stop the servers of all but one"
+            "status: the servers have different histories, so they form separate clusters: stop the servers of all \
+             but one"
                 .into(),
         );
         output.exit = Exit::Failed;
@@ -318,6 +320,9 @@ pub fn status_text(status: &ServerStatus) -> String {
     for remark in &status.remarks {
         text.push_str(&format!("\n  {remark}"));
     }
+    for (id, mismatch) in &status.refused {
+        text.push_str(&format!("\n  server {id} is refused: {mismatch}"));
+    }
     for id in lost_disks(status) {
         text.push_str(&format!("\n  server {id} has lost its disk: remove it, then add it again"));
     }
@@ -337,6 +342,8 @@ pub(crate) fn lost_disks(status: &ServerStatus) -> impl Iterator<Item = NodeId> 
 
 pub(crate) fn status_json(status: &ServerStatus) -> Json {
     let follower = |(id, match_index): &(NodeId, Option<LogIndex>)| json!({"server": id.0, "responded": match_index.is_some(), "match": match_index.map(|index| index.0)});
+    let refused =
+        |(id, mismatch): &(NodeId, raft_core::Mismatch)| json!({"server": id.0, "reason": mismatch.to_string()});
     json!({
         "server": status.id.0,
         "role": status.role.to_string(),
@@ -349,6 +356,8 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
         "head": hash(status.head),
         "followers": status.followers.iter().map(follower).collect::<Vec<Json>>(),
         "remarks": status.remarks,
+        "history": status.history.is_known().then(|| status.history.to_string()),
+        "refused": status.refused.iter().map(refused).collect::<Vec<Json>>(),
         "disk_full": !status.has_free_space,
         "disks_lost": lost_disks(status).map(|id| id.0).collect::<Vec<u32>>(),
         "fault": status.fault.as_ref().map(ToString::to_string),

@@ -56,7 +56,7 @@ pub struct ServerArgs {
     #[arg(long)]
     pub(crate) join: bool,
     /// Make this server the only member, after a majority of the servers is lost for good, and exit. Writes that it has not
-    /// received are lost. First delete the files of all other servers: they must never run with them again
+    /// received are lost. The other servers can only join it with empty directories
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
     /// Create the files of this server from FILE, which `client backup` has written, and exit. The server is then the only

@@ -9,10 +9,10 @@ use alloc::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Fault, PeerFault, Refusal};
+use crate::error::{Fault, Mismatch, PeerFault, Refusal};
 use crate::message::{Message, SnapshotChunk, SnapshotMeta};
 use crate::quorum::Configuration;
-use crate::types::{Digest, Entries, LogIndex, NodeId, ReadId, Term, WriteId};
+use crate::types::{Digest, Entries, HistoryId, LogIndex, NodeId, ReadId, Term, WriteId};
 
 /// An output of a [`Node`](crate::Node). Large fields are boxed to keep this type small.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,6 +146,20 @@ pub enum Action {
     },
     /// This server's snapshot could not be read back or restored, for this reason. The log is kept (fault S11).
     SnapshotDiscarded(String),
+    /// This server drops all messages of a peer, until the peer no longer differs.
+    PeerRefused {
+        /// The peer.
+        peer: NodeId,
+        /// The difference.
+        mismatch: Box<Mismatch>,
+    },
+    /// This server is empty, and a peer has data. So this server creates no cluster, and waits for a leader (fault M12).
+    ClusterFound {
+        /// The peer.
+        peer: NodeId,
+        /// Whether the peer's configuration contains this server. Otherwise it must be added.
+        is_member: bool,
+    },
 }
 
 /// A write to the storage. Writes become durable in the order of their ids.
@@ -185,13 +199,15 @@ pub enum WriteOp {
     DiscardSnapshot,
 }
 
-/// The persistent state of Figure 2, except the log.
+/// The persistent state of Figure 2 except the log, and the history to which it belongs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
     /// The current term.
     pub current_term: Term,
     /// The candidate that received the vote in that term.
     pub voted_for: Option<NodeId>,
+    /// The history of the log (faults M12, M13).
+    pub history: HistoryId,
 }
 
 /// How the leadership was confirmed for a read.

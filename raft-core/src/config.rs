@@ -5,6 +5,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::error::ConfigError;
+use crate::request::Limits;
+use crate::settings::SharedSettings;
+use crate::state_machine::StateMachine;
+use crate::storage::Storage;
 use crate::types::NodeId;
 
 /// Configuration of one server. [`Config::new`] has defaults for a tick of 20 ms.
@@ -56,15 +60,19 @@ pub struct Config {
     /// server that joins a running cluster, also if it had the same id before it lost its disk. Such a server does not
     /// vote before a configuration names its disk (fault M10).
     pub is_initial_member: bool,
+    /// A server with an empty log takes part in elections only when all initial members have responded, or after this
+    /// number of ticks. If one of them has data, it creates no cluster (fault M12).
+    pub discovery_ticks: u32,
+    /// Settings of the application that must be equal on all servers. The library adds its own (fault N10).
+    pub shared_settings: SharedSettings,
     /// Leases, with which a leader serves reads without contacting the other servers. Off by default.
     pub lease: Option<Lease>,
 }
 
 /// Configuration of lease reads. Their safety depends on clocks: see [`drift_ticks`](Self::drift_ticks).
 ///
-/// All servers need leases and the same election timeout before the first leader uses a lease, because a voter without
-/// leases may elect another leader too early. A running cluster therefore needs two rolling restarts: the first with
-/// `drift_ticks` equal to `election_timeout_ticks`, which never serves a lease read, the second with the real bound.
+/// All servers need the same lease and the same election timeout, because another voter could elect a leader too early.
+/// Servers that differ in one of them refuse each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     /// Bound on the clock drift between two servers within an election timeout T. **The assumption: while one server
@@ -99,6 +107,8 @@ impl Config {
             seed: u64::from(id.0),
             boot_id: None,
             is_initial_member: true,
+            discovery_ticks: 100,
+            shared_settings: SharedSettings::default(),
             lease: None,
         }
     }
@@ -132,6 +142,30 @@ impl Config {
             }
         }
         Ok(())
+    }
+
+    /// The configuration with which a [`Replica`](crate::Replica) runs its node. `machine` is in its initial state.
+    #[must_use]
+    pub fn for_replica(mut self, limits: &Limits, machine: &impl StateMachine) -> Self {
+        self.tail_bytes = self.tail_bytes.min(limits.snapshot_every_bytes.unwrap_or(usize::MAX));
+        self.shared_settings.set("initial state", machine.digest());
+        if let Some(every) = limits.state_digest_every.filter(|every| *every > 0) {
+            self.shared_settings.set("state digest interval", every);
+        }
+        self
+    }
+
+    /// The settings that a node with this storage compares with its peers.
+    pub(crate) fn all_shared_settings(&self, storage: &impl Storage) -> SharedSettings {
+        let (mut settings, timeout) = (self.shared_settings.clone(), self.election_timeout_ticks);
+        if let Some(Lease { drift_ticks }) = self.lease {
+            let lease = format_args!("a drift of {drift_ticks} in an election timeout of {timeout} ticks");
+            settings.set(SharedSettings::LEASES, lease);
+        }
+        if storage.incarnation().is_known() {
+            settings.set("incarnations", "on");
+        }
+        settings
     }
 
     /// For how many ticks a heartbeat's send time may still extend a lease; `None` if leases are off.

@@ -61,6 +61,7 @@ impl<S: Storage> Node<S> {
         let vote_granted = request.next_term > self.current_term
             && !self.has_active_leader()
             && !self.has_lease_promise()
+            && !self.is_discovering()
             && self.identity.may_vote(request.voter, self.configurations.current())
             && self.is_up_to_date(request.last_log_term, request.last_log_index);
         let response = PreVoteResponse { next_term: request.next_term, vote_granted };
@@ -87,6 +88,7 @@ impl<S: Storage> Node<S> {
         let is_protected = self.leader().is_some() || (self.has_lease_promise() && !request.leadership_transfer);
         let has_vote_left = self.voted_for == Some(from) || (self.voted_for.is_none() && !is_protected);
         let vote_granted = has_vote_left
+            && !self.is_discovering()
             && self.identity.may_vote(request.voter, self.configurations.current())
             && self.is_up_to_date(request.last_log_term, request.last_log_index);
         if vote_granted {
@@ -177,7 +179,13 @@ impl<S: Storage> Node<S> {
     fn may_campaign(&self) -> bool {
         let (id, identity) = (self.config.id, self.identity);
         let is_voter = |held: &Configuration| held.is_voter(id) && identity.is_recorded_in(held);
+        // The cluster exists, but this log does not record its disks yet (fault M12).
+        let lacks_beginning = self.history.is_known()
+            && identity.incarnation.is_known()
+            && self.configurations.current().history().is_none();
         !matches!(self.role, Role::Leader(_))
+            && !self.is_discovering()
+            && !lacks_beginning
             && self.configurations.may_campaign(is_voter, self.log.commit_index())
             && !identity.is_replaced_in(self.configurations.current())
             && self.current_term.next() > self.current_term

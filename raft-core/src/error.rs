@@ -1,12 +1,12 @@
 //! Errors, separated by who can correct them: the caller ([`Refusal`], [`ConfigError`]), the storage
-//! ([`StorageError`]), a peer ([`PeerFault`]), or an operator ([`Fault`]).
+//! ([`StorageError`]), a peer ([`PeerFault`]), or an operator ([`Mismatch`], [`Fault`]).
 
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
 use crate::state_machine::RestoreError;
-use crate::types::{LogIndex, NodeId};
+use crate::types::{HistoryId, LogIndex, NodeId};
 
 /// Why a request was refused. It had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -250,6 +250,33 @@ pub enum PeerFault {
     /// Two servers claim to lead the same term (§5.2).
     #[error("two servers claim to lead the same term")]
     SecondLeader,
+}
+
+/// Why a server refuses to work with a peer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Mismatch {
+    /// Their logs have different origins (faults M12, M13).
+    #[error(
+        "it belongs to another history ({other}; this server: {own}), because the cluster was recovered, restored or \
+         created a second time. Both keep their files. Stop the servers of the history that you give up, and let them \
+         join the other with empty directories"
+    )]
+    History {
+        /// The history of this server.
+        own: HistoryId,
+        /// That of the peer.
+        other: HistoryId,
+    },
+    /// A setting differs that must be equal on all servers (fault N10).
+    #[error("it differs in the setting \"{name}\" ({other}; this server: {own}). Use the same value on all servers")]
+    Setting {
+        /// The name in [`SharedSettings`](crate::SharedSettings).
+        name: String,
+        /// The value of this server.
+        own: String,
+        /// That of the peer.
+        other: String,
+    },
 }
 
 /// Why a node has stopped.

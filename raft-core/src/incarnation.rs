@@ -16,11 +16,10 @@
 //!
 //! # Limits
 //!
-//! * Until the incarnations of the initial members are committed, shortly after a cluster is created, a lost disk is
-//!   not detected.
 //! * An initial member that loses its disk and restarts without
-//!   [`is_initial_member`](crate::Config::is_initial_member)` = false` may vote until it receives a configuration that
-//!   records its old disk. If a majority does this, it may even create a second, empty cluster.
+//!   [`is_initial_member`](crate::Config::is_initial_member)` = false` looks like one that starts for the first time,
+//!   unless it reaches a server that has recorded its old disk. It may then vote for a candidate that has not. A
+//!   majority of such servers creates a second cluster, with another history (`history.rs`).
 //! * An old copy of a disk has the same incarnation, so it is not detected here.
 //! * If a majority of the voters lose their disks, no quorum is left.
 

@@ -64,6 +64,7 @@
 //! | §8, read-only operations; dissertation §6.4 | `read_index.rs`, `follower_read.rs`, `lease.rs` |
 //! | dissertation §3.10, leadership transfer | `transfer.rs` |
 //! | not in the paper: servers that have lost their disk | `incarnation.rs` |
+//! | not in the paper: servers of another history, or with other settings | `history.rs`, `greeting.rs`, `settings.rs` |
 //! | not in the paper: comparison of the replicas' states | `state_digest.rs` |
 //! | Figure 3, safety properties | `invariants.rs` |
 //!
@@ -85,7 +86,9 @@ mod election;
 mod error;
 mod event;
 mod follower_read;
+mod greeting;
 mod heartbeat;
+mod history;
 mod incarnation;
 mod install_snapshot;
 #[cfg(debug_assertions)]
@@ -106,6 +109,7 @@ mod replica;
 mod replication;
 mod request;
 mod role;
+mod settings;
 mod snapshot;
 mod state;
 mod state_digest;
@@ -122,12 +126,12 @@ pub use action::{Action, HardState, ReadKind, RoleName, Write, WriteOp};
 pub use batch::{Batch, Commands};
 pub use bytes::Bytes;
 pub use config::{Config, Lease};
-pub use error::{ConfigError, Fault, PeerFault, Refusal, StartError, StorageError, UnreadableEntry};
+pub use error::{ConfigError, Fault, Mismatch, PeerFault, Refusal, StartError, StorageError, UnreadableEntry};
 pub use event::{Event, MembershipChange};
 pub use message::{
-    AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, Message,
-    PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, SnapshotChunk,
-    SnapshotMeta, StateDigest, StateReport,
+    AppendEntries, AppendEntriesResponse, Body, Greeting, Heartbeat, HeartbeatResponse, InstallSnapshotResponse,
+    Message, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse,
+    SnapshotChunk, SnapshotMeta, StateDigest, StateReport,
 };
 pub use new_cluster::force_new_cluster;
 pub use node::Node;
@@ -136,7 +140,8 @@ pub use progress::{Progress, ProgressState};
 pub use quorum::{Configuration, Member, VoteResult};
 pub use replica::{MachineTask, Replica};
 pub use request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
+pub use settings::SharedSettings;
 pub use state_machine::{DecodeError, Position, RestoreError, StateMachine};
 pub use storage::{MemStorage, Snapshot, Storage};
 pub use transport::Transport;
-pub use types::{Digest, Entries, Entry, Incarnation, LogIndex, NodeId, Payload, ReadId, Term, WriteId};
+pub use types::{Digest, Entries, Entry, HistoryId, Incarnation, LogIndex, NodeId, Payload, ReadId, Term, WriteId};

@@ -124,6 +124,9 @@ marks! {
     DiskReplaced "A member responds with another incarnation than the recorded one, and its progress is reset (M10)."
     IncarnationsRecorded "A leader records the incarnations of members in the configuration (M10)."
 
+    HistoryAdopted "A server takes over the history of a peer, without having its first configuration (M12)."
+    OtherHistoryRefused "A server refuses a peer of another history (M13)."
+
     StateDecided "A majority has reported the same state digest, and the leader appends it to the log (I12)."
     UnknownOutcome "A client receives an unknown outcome, because leadership was lost before its command was applied."
 

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Buf;
 
 use crate::quorum::{Configuration, Member};
-use crate::types::{Incarnation, NodeId};
+use crate::types::{HistoryId, Incarnation, NodeId, mix};
 
 impl Configuration {
     /// Details of this member, if there are any.
@@ -41,6 +41,13 @@ impl Configuration {
     pub fn with_incarnation(mut self, id: NodeId, incarnation: Incarnation) -> Self {
         self.edit(id, |member| member.incarnation = incarnation);
         self
+    }
+
+    /// The id of a history that begins with this configuration; `None` if it records no disk (`history.rs`).
+    pub(crate) fn history(&self) -> Option<HistoryId> {
+        let mut disks = self.details.iter().map(|(_, member)| member.incarnation).filter(|disk| disk.is_known());
+        let first = mix(0, disks.next()?.0);
+        Some(HistoryId::from_random(disks.fold(first, |hash, disk| mix(hash, disk.0))))
     }
 
     /// Adds the details that only `previous` has.

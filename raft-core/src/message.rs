@@ -1,7 +1,8 @@
 //! Messages between servers: the remote procedure calls of Figure 2 and the dissertation, and their responses.
 //!
-//! Messages may be lost, repeated, delayed or reordered. Every receiver first applies the term rule of §5.1
-//! (`term.rs`). A node releases a message only when everything that it promises is durable (`state/write_gate.rs`).
+//! Messages may be lost, repeated, delayed or reordered. Every receiver first compares histories and settings
+//! (`greeting.rs`), and applies the term rule of §5.1 (`term.rs`). A node releases a message only when everything that
+//! it promises is durable (`state/write_gate.rs`).
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -10,7 +11,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::quorum::Configuration;
-use crate::types::{Digest, Entries, EntryMeta, Incarnation, LogIndex, NodeId, Term};
+use crate::settings::SharedSettings;
+use crate::types::{Digest, Entries, EntryMeta, HistoryId, Incarnation, LogIndex, NodeId, Term};
 
 mod display;
 
@@ -23,8 +25,20 @@ pub struct Message {
     pub to: NodeId,
     /// The sender's `current_term`.
     pub term: Term,
+    /// The sender's history.
+    pub history: HistoryId,
+    /// Digest of the sender's [`SharedSettings`].
+    pub settings: u64,
     /// The content.
     pub body: Body,
+}
+
+impl Message {
+    /// A message from a server without a history and without shared settings.
+    #[must_use]
+    pub const fn new(from: NodeId, to: NodeId, term: Term, body: Body) -> Self {
+        Self { from, to, term, history: HistoryId::UNKNOWN, settings: 0, body }
+    }
 }
 
 /// The requests and responses. A response carries its sender's [`Incarnation`] if it can count towards a quorum.
@@ -59,6 +73,8 @@ pub enum Body {
     ReadIndexResponse(ReadIndexResponse),
     /// A follower reports the digest of its state (`state_digest.rs`).
     StateDigest(Box<StateReport>),
+    /// Compares the histories and settings of two servers (`greeting.rs`).
+    Greeting(Box<Greeting>),
 }
 
 impl Body {
@@ -79,9 +95,28 @@ impl Body {
             | Self::TimeoutNow
             | Self::ReadIndex(_)
             | Self::ReadIndexResponse(_)
-            | Self::StateDigest(_) => None,
+            | Self::StateDigest(_)
+            | Self::Greeting(_) => None,
         }
     }
+
+    /// Whether only a leader sends this message.
+    pub(crate) const fn is_from_leader(&self) -> bool {
+        matches!(self, Self::AppendEntries(_) | Self::Heartbeat(_) | Self::InstallSnapshot(_) | Self::TimeoutNow)
+    }
+}
+
+/// Describes the sender to a server that it has not reached yet, or whose message it has dropped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Greeting {
+    /// Whether this answers a greeting. Otherwise the receiver responds with its own.
+    pub is_response: bool,
+    /// Whether the sender's log is empty. It then has its history from another server.
+    pub is_empty: bool,
+    /// The receiver's recorded incarnation; `None` if it is not a member.
+    pub receiver: Option<Incarnation>,
+    /// The sender's settings.
+    pub settings: SharedSettings,
 }
 
 /// Asks for a vote in a term that has not started yet.

@@ -4,8 +4,8 @@
 //! have. Only an operator can decide to continue without those entries. [`force_new_cluster`] appends a configuration to the
 //! log of one survivor in which it is the only voter. At its next start it elects itself, and commits its whole log.
 //!
-//! This gives up a guarantee: committed entries that only the lost servers had are lost. No other server may use its old
-//! files afterwards. A majority of the old servers could elect a second leader, and the logs would diverge.
+//! This gives up a guarantee: committed entries that only the lost servers had are lost. The survivor therefore
+//! begins a new history (`history.rs`). If old servers return with their files, both sides refuse each other (fault M13).
 
 use alloc::vec::Vec;
 
@@ -13,10 +13,11 @@ use crate::action::{HardState, Write, WriteOp};
 use crate::error::StorageError;
 use crate::quorum::Configuration;
 use crate::storage::Storage;
-use crate::types::{Entry, LogIndex, NodeId, Payload};
+use crate::types::{Entry, HistoryId, LogIndex, NodeId, Payload};
 
 /// Makes `survivor`, whose log this is, the only member of its cluster. Returns the last entry of the old cluster, or `None`
 /// if the server, with this disk, is already the only member. `address` replaces its stored address, if there is one.
+/// `random` becomes the id of the new history, so draw a new number for each call.
 ///
 /// The writes have begun when this function returns. Wait until all writes are durable ([`Storage::persisted`]), then start
 /// the server.
@@ -27,9 +28,17 @@ pub fn force_new_cluster(
     storage: &mut impl Storage,
     survivor: NodeId,
     address: &str,
+    random: u64,
 ) -> Result<Option<LogIndex>, StorageError> {
     let newest = storage.configurations()?.pop().map(|(_, configuration)| configuration);
     let current = newest.map_or_else(|| storage.snapshot_meta().map(|meta| meta.configuration), Ok)?;
+    let last = storage.last_index();
+    // Only a leader may append entries of its term, and another server may lead in the current one.
+    let term = storage.hard_state()?.current_term.max(storage.term(last)?).next();
+    // The history changes first: after a crash, a server that has the new entry must not follow the old servers.
+    let hard_state = HardState { current_term: term, voted_for: None, history: HistoryId::from_random(random) };
+    let id = storage.persisted()?.next();
+    storage.write(Write { id, op: WriteOp::HardState(hard_state) })?;
     if current.members() == [survivor] && current.incarnation(survivor) == storage.incarnation() {
         return Ok(None);
     }
@@ -37,13 +46,8 @@ pub fn force_new_cluster(
     if current.address(survivor).is_some() {
         alone = alone.with_address(survivor, address);
     }
-    let last = storage.last_index();
-    // Only a leader may append entries of its term, and another server may lead in the current one.
-    let term = storage.hard_state()?.current_term.max(storage.term(last)?).next();
     let entry = Entry { index: last.next(), term, payload: Payload::Configuration(alone.to_bytes().into()) };
     let digests = storage.digest(last)?.and_then(|previous| storage.link(&previous, &entry));
-    let id = storage.persisted()?.next();
-    storage.write(Write { id, op: WriteOp::HardState(HardState { current_term: term, voted_for: None }) })?;
     let append = WriteOp::Append { entries: Vec::from([entry]).into(), digests: digests.map(|digest| [digest].into()) };
     storage.write(Write { id: id.next(), op: append })?;
     Ok(Some(last))

@@ -26,15 +26,17 @@ use crate::event::Event;
 use crate::log::{Log, TailSizes};
 use crate::message::{Body, Message};
 use crate::role::Role;
+use crate::settings::OwnSettings;
 use crate::state::configurations::Configurations;
 use crate::state::disk_identity::DiskIdentity;
 use crate::state::disk_latency::DiskLatency;
 use crate::state::forwarded_reads::ForwardedReads;
+use crate::state::known_peers::KnownPeers;
 use crate::state::read_rounds::ConfirmedRead;
 use crate::state::snapshot_transfer::{IncomingSnapshot, OwnSnapshot};
 use crate::state::write_gate::WriteGate;
 use crate::storage::Storage;
-use crate::types::{Digest, Entry, LogIndex, NodeId, Term, WriteId};
+use crate::types::{Digest, Entry, HistoryId, LogIndex, NodeId, Term, WriteId};
 
 mod log_changes;
 mod output;
@@ -48,11 +50,15 @@ pub struct Node<S> {
     pub(crate) config: Config,
     pub(crate) storage: S,
     pub(crate) identity: DiskIdentity,
+    pub(crate) settings: OwnSettings,
+    pub(crate) peers: KnownPeers,
 
     // Persistent state (Figure 2).
     pub(crate) current_term: Term,
     pub(crate) voted_for: Option<NodeId>,
     pub(crate) log: Log,
+    /// Also persistent (`history.rs`).
+    pub(crate) history: HistoryId,
     /// Whether `current_term` or `voted_for` has changed and is not written yet.
     pub(crate) hard_state_changed: bool,
 
@@ -104,19 +110,10 @@ impl<S: Storage> Node<S> {
     /// The configuration is invalid, or the storage cannot be read.
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
         config.validate()?;
-        let HardState { current_term, voted_for } = storage.hard_state()?;
+        let HardState { current_term, voted_for, history } = storage.hard_state()?;
         let configurations = Configurations::open(&storage)?;
         let log = Log::open(&storage, TailSizes::new(config.tail_bytes))?;
-        let (start, snapshot, commit) = (log.compacted_index(), log.snapshot_index(), log.commit_index());
-        let is_contiguous = start <= snapshot && commit <= log.last().index;
-        if log.last().term > current_term || !is_contiguous {
-            let what = format!(
-                "current term {current_term}, snapshot at {snapshot}, committed up to {commit}, log after {start} up to \
-                 {:?}: the last entry's term is too new, or the snapshot or a committed entry lies outside the log",
-                log.last()
-            );
-            return Err(StorageError::Damaged { place: String::from("hard state"), what }.into());
-        }
+        check_log(&log, current_term)?;
         let identity = DiskIdentity {
             id: config.id,
             incarnation: storage.incarnation(),
@@ -124,12 +121,15 @@ impl<S: Storage> Node<S> {
         };
         let mut node = Self {
             rng: ChaCha8Rng::seed_from_u64(config.seed),
+            settings: OwnSettings::new(config.all_shared_settings(&storage)),
+            peers: KnownPeers::new(identity.other_initial_members(configurations.current()), config.discovery_ticks),
             config,
             storage,
             identity,
             current_term,
             voted_for,
             log,
+            history,
             hard_state_changed: false,
             role: Role::Follower { leader: None },
             configurations,
@@ -261,6 +261,7 @@ impl<S: Storage> Node<S> {
         self.now = self.now.saturating_add(1);
         self.disk.tick(self.gate.is_idle());
         self.tick_forwarded_reads();
+        self.tick_discovery();
         if !matches!(self.role, Role::Leader(_)) {
             return self.tick_election();
         }
@@ -274,11 +275,16 @@ impl<S: Storage> Node<S> {
     }
 
     fn on_message(&mut self, message: Message) -> Result<(), Fault> {
-        let Message { from, to, term, body } = message;
-        if to != self.config.id || from == self.config.id {
-            self.drop_message(from, PeerFault::Misrouted);
+        if message.to != self.config.id || message.from == self.config.id {
+            self.drop_message(message.from, PeerFault::Misrouted);
             return Ok(());
         }
+        // Terms and logs can only be compared within one history.
+        self.adopt_history(&message)?;
+        if !self.admit(&message) {
+            return Ok(());
+        }
+        let Message { from, term, body, .. } = message;
         // A vote counts only if it comes from the disk that the configuration records: a new disk has lost its votes.
         if !self.adopt_term(from, term, &body) || !self.is_vote_recognized(from, &body) {
             return Ok(());
@@ -286,8 +292,7 @@ impl<S: Storage> Node<S> {
         self.record_response(from, &body);
         match body {
             // Two leaders in one term are impossible, so such a message is dropped.
-            Body::AppendEntries(_) | Body::Heartbeat(_) | Body::InstallSnapshot(_) | Body::TimeoutNow
-                if !self.follow(from) => {}
+            _ if body.is_from_leader() && !self.follow(from) => {}
             Body::PreVote(request) => self.on_pre_vote(from, request),
             Body::PreVoteResponse(_, response) => self.on_pre_vote_response(from, response)?,
             Body::RequestVote(request) => self.on_request_vote(from, request),
@@ -302,6 +307,7 @@ impl<S: Storage> Node<S> {
             Body::ReadIndex(request) => self.on_read_index(from, request, self.lease_remaining().is_some()),
             Body::ReadIndexResponse(response) => self.on_read_index_response(from, response),
             Body::StateDigest(report) => self.on_state_report(from, &report)?,
+            Body::Greeting(_) => {} // `admit` has handled it.
         }
         self.record_incarnations()
     }
@@ -314,4 +320,18 @@ impl<S: Storage> Node<S> {
             self.read_as_follower(read);
         }
     }
+}
+
+fn check_log(log: &Log, current_term: Term) -> Result<(), StorageError> {
+    let (start, snapshot, commit) = (log.compacted_index(), log.snapshot_index(), log.commit_index());
+    let is_contiguous = start <= snapshot && commit <= log.last().index;
+    if log.last().term > current_term || !is_contiguous {
+        let what = format!(
+            "current term {current_term}, snapshot at {snapshot}, committed up to {commit}, log after {start} up to \
+                 {:?}: the last entry's term is too new, or the snapshot or a committed entry lies outside the log",
+            log.last()
+        );
+        return Err(StorageError::Damaged { place: String::from("hard state"), what });
+    }
+    Ok(())
 }

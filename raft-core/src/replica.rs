@@ -127,8 +127,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// # Errors
     /// The configuration is invalid, the storage cannot be read, or this program cannot decode the snapshot or an entry
     /// after it.
-    pub fn new(mut config: Config, limits: Limits, storage: S, transport: T, machine: M) -> Result<Self, StartError> {
-        config.tail_bytes = config.tail_bytes.min(limits.snapshot_every_bytes.unwrap_or(usize::MAX));
+    pub fn new(config: Config, limits: Limits, storage: S, transport: T, machine: M) -> Result<Self, StartError> {
+        let config = config.for_replica(&limits, &machine);
         let applier = Applier::new(machine, &storage, limits.state_digest_every)?;
         decoding::check_log::<M>(&storage)?;
         Ok(Self {
@@ -243,7 +243,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// snapshot if it is due. Call it after other inputs, and whenever the storage has completed a write.
     pub fn poll(&mut self) {
         while self.check_writes() {
-            if self.durable == self.begun && !self.queue.batches.is_empty() {
+            // The commands of a new cluster wait for its history.
+            if self.durable == self.begun && !self.queue.batches.is_empty() && !self.node.awaits_history() {
                 self.propose();
             } else if self.is_chunk_due() {
                 self.write_chunk();

@@ -84,6 +84,9 @@ impl<S: Storage> Node<S> {
             mark!(ProposalDuringTransfer);
             return Some(Refusal::TransferInProgress { target: transfer.target });
         }
+        if self.awaits_history() {
+            return Some(Refusal::NoCommitInTerm);
+        }
         if is_empty {
             return Some(Refusal::Empty);
         }

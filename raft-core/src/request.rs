@@ -24,8 +24,8 @@ pub struct Limits {
     pub max_query_bytes: usize,
     /// Size of the applied entries after which a snapshot is created. `None`: only on request.
     pub snapshot_every_bytes: Option<usize>,
-    /// Compare the state digests of all replicas every `state_digest_every` entries. `None` or 0: never. Use the same
-    /// value on every server.
+    /// Compare the state digests of all replicas every `state_digest_every` entries. `None` or 0: never. Servers with
+    /// different values refuse each other.
     pub state_digest_every: Option<u64>,
 }
 

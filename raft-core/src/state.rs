@@ -5,6 +5,7 @@ pub(crate) mod disk_identity;
 pub(crate) mod disk_latency;
 pub(crate) mod fastest_quorum;
 pub(crate) mod forwarded_reads;
+pub(crate) mod known_peers;
 pub(crate) mod read_rounds;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod state_digests;

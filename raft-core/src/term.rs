@@ -64,8 +64,9 @@ impl<S: Storage> Node<S> {
             // R2).
             Body::Heartbeat(_) => Body::HeartbeatResponse(own, HeartbeatResponse { round: 0 }),
             Body::ReadIndex(request) => Body::ReadIndexResponse(request.refused()),
-            // These need no response. A pre-vote never gets here, because its term is not compared.
+            // These need no response. A pre-vote and a greeting never get here, because their terms are not compared.
             Body::PreVote(_)
+            | Body::Greeting(_)
             | Body::PreVoteResponse(_, _)
             | Body::RequestVoteResponse(_, _)
             | Body::AppendEntriesResponse(_, _)

@@ -19,6 +19,12 @@ pub struct NodeId(pub u32);
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
+/// Identifies the origin of a log. A new cluster, a forced recovery and a restore each begin a history with a random id
+/// (`history.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct HistoryId(pub u64);
+
 /// Raft's logical clock (§5.1). 0 is the time before the first election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -152,6 +158,21 @@ impl Incarnation {
     }
 }
 
+impl HistoryId {
+    /// No history yet.
+    pub const UNKNOWN: Self = Self(0);
+
+    /// Whether this is not [`UNKNOWN`](Self::UNKNOWN).
+    #[must_use]
+    pub const fn is_known(self) -> bool {
+        self.0 != Self::UNKNOWN.0
+    }
+
+    pub(crate) fn from_random(bits: u64) -> Self {
+        Self(bits.max(1))
+    }
+}
+
 impl WriteId {
     /// The next write.
     #[must_use]
@@ -175,6 +196,12 @@ impl fmt::Display for NodeId {
 impl fmt::Display for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
+    }
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_known() { write!(f, "{:016x}", self.0) } else { f.write_str("none") }
     }
 }
 
@@ -209,6 +236,14 @@ impl fmt::Debug for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self:.8}")
     }
+}
+
+/// Adds a word to a hash, with the finalizer of SplitMix64. The result is the same on every platform.
+pub(crate) const fn mix(hash: u64, word: u64) -> u64 {
+    let bits = (hash ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
 }
 
 #[cfg(test)]

@@ -199,7 +199,7 @@ impl<D: Disk> BlockLog<D> {
     }
 
     /// Opens the log, or [`create`](Self::create)s it with the incarnation `new` if there is none or a crash
-    /// interrupted its creation.
+    /// interrupted its creation. A log for other initial members is also replaced, if it has no vote and no block.
     ///
     /// # Errors
     /// As for [`create`](Self::create) and [`open`](Self::open).
@@ -215,6 +215,12 @@ impl<D: Disk> BlockLog<D> {
         if recovery::is_torn_creation(&disk, &genesis)? {
             raft_core::mark!(TornFoundingCut);
             disk.settle(&[FileOperation::Remove { file: &segment_name(1) }])?;
+        }
+        if recovery::is_unused_with_other_members(&disk, &genesis) {
+            let (first, seal) = (segment_name(1), disk.holds(seal::SEAL).then_some(seal::SEAL));
+            // A seal without a segment would be damage.
+            let files = seal.into_iter().chain([first.as_str()]);
+            disk.settle(&files.map(|file| FileOperation::Remove { file }).collect::<Vec<_>>())?;
         }
         let Genesis { cluster, configuration } = genesis;
         if holds_log(&disk) {

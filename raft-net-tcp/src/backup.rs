@@ -240,7 +240,7 @@ fn restore_into(context: &RecoveryContext, file: &File, verified: EndMark) -> Re
     if end != verified {
         return Err(damaged("it has changed during the restore"));
     }
-    raft_core::force_new_cluster(&mut log, context.id, context.address.as_str()).map_err(storage)?;
+    raft_core::force_new_cluster(&mut log, context.id, context.address.as_str(), rand::random()).map_err(storage)?;
     log.finish_restore().map_err(open)
 }
 

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{Digest, LogIndex, NodeId, Term};
+use raft_core::{Digest, HistoryId, LogIndex, NodeId, Term};
 use raft_kv::proof::ChainHead;
 
 use crate::address::ServerAddress;
@@ -49,6 +49,8 @@ pub struct Client {
     connections: BTreeMap<NodeId, CachedConnection>,
     tls: Option<Tls>,
     pool: Option<ConnectionPool>,
+    /// A client within a server sends nothing to servers of another history (fault M13).
+    pub(crate) history: HistoryId,
     /// The server for the next request.
     target: Option<NodeId>,
     /// The newest block that this client has verified. With [`ClientOptions::check_history`], each server must prove that
@@ -94,8 +96,18 @@ impl Client {
         options: ClientOptions,
     ) -> Self {
         let servers = servers.into_iter().map(|(id, address)| (id, address.into())).collect();
-        let connections = BTreeMap::new();
-        Self { identity, servers, options, connections, tls: None, pool: None, target: None, trusted_head: None }
+        let (connections, history) = (BTreeMap::new(), HistoryId::UNKNOWN);
+        Self {
+            identity,
+            servers,
+            options,
+            connections,
+            tls: None,
+            pool: None,
+            history,
+            target: None,
+            trusted_head: None,
+        }
     }
 
     /// Encrypts and authenticates the connections, except those of a [pool](Self::with_pool), which has its own certificate.
@@ -236,10 +248,10 @@ impl Client {
     ) -> Result<ResponseBody, AttemptError> {
         let until = |now: Instant| now.checked_add(timeout).map_or(deadline, |until| until.min(deadline));
         let now = Instant::now();
+        let history = self.history;
         let (connection, now) = self.connection(server, now, until(now)).await?;
-        if connection.version() < body.since_version() {
-            let refusal = HandshakeRefusal::WrongVersion { ours: body.since_version(), yours: connection.version() };
-            return Err(AttemptError::NotSent(HandshakeError::Refusing(refusal)));
+        if history.is_known() && connection.history().is_known() && connection.history() != history {
+            return Err(AttemptError::NotSent(HandshakeError::Refusing(HandshakeRefusal::OtherHistory)));
         }
         let response = connection.request(body, now, until(now)).await;
         if response.is_none() {

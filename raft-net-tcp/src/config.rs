@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Config, Incarnation, Limits, NodeId, StartError};
+use raft_core::{Config, Incarnation, Limits, NodeId, StartError, StateMachine};
 
 use crate::address::ServerAddress;
 use crate::server::BindError;
@@ -182,6 +182,15 @@ impl ServerConfig {
         check_exposure(address, self.tls.as_ref(), self.insecure)
     }
 
+    /// The final configuration of the node. `machine` is in its initial state.
+    pub(crate) fn node_config(&self, machine: &impl StateMachine) -> Config {
+        let mut config = self.raft.clone().for_replica(&self.requests, machine);
+        if config.lease.is_some() {
+            config.shared_settings.set(LEASE_TIMEOUT, format_args!("{:?}", self.election_timeout()));
+        }
+        config
+    }
+
     /// The address under which other machines reach this server.
     pub(crate) fn own_address(&self) -> ServerAddress {
         self.advertise.clone().unwrap_or_else(|| self.listen.into())
@@ -232,6 +241,9 @@ impl Default for ConnectionLimits {
         }
     }
 }
+
+/// Name of a shared setting. The node compares timeouts only in ticks, whose length it does not know.
+pub(crate) const LEASE_TIMEOUT: &str = "timeout of leases";
 
 /// Files of the log, and connections of servers and operators.
 const OTHER_FILES_MAX: usize = 256;

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_core::{NodeId, StateMachine, Storage};
+use raft_core::{HistoryId, LogIndex, NodeId, StateMachine, Storage};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadHalf, split};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, LocalSet, spawn_local, yield_now};
@@ -84,11 +84,11 @@ async fn accept_handshake<S: Storage, M: StateMachine>(
     let tls = hub.borrow().config.tls.clone();
     let (mut socket, owner) = tls::accept(tls.as_ref(), socket).await?;
     let hello = handshake::receive_hello(&mut socket, frames).await?;
-    let this = hub.borrow().id();
+    let response = hello.response(hub.borrow().id(), hub.borrow().replica.node().history());
     let admitted = hub.borrow_mut().admit(&hello, owner);
     match admitted {
         Ok(peer) => {
-            handshake::send(&mut socket, FrameKind::Hello, &hello.response(this)).await?;
+            handshake::send(&mut socket, FrameKind::Hello, &response).await?;
             Ok((peer, socket))
         }
         Err(refusal) => handshake::refuse(&mut socket, refusal).await,
@@ -148,12 +148,16 @@ async fn connect<S: Storage, M: StateMachine>(
     peer: NodeId,
     address: &str,
 ) -> Result<(Socket, FrameReader), HandshakeError> {
+    // An empty server has not been a member, so it needs a greeting even if it has found the history elsewhere.
+    let status = hub.borrow().replica.status();
+    let history = if status.last_index == LogIndex(0) { HistoryId::UNKNOWN } else { status.history };
     let hello = Hello {
         version: PROTOCOL_VERSION,
         cluster: hub.borrow().config.cluster,
         sender: u64::from(hub.borrow().id().0),
         receiver: Some(u64::from(peer.0)),
         role: Role::Server,
+        history,
     };
     let tls = hub.borrow().config.tls.clone();
     let connection = handshake::connect(address, Some(peer), tls.as_ref(), hello).await?;

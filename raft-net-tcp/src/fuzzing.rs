@@ -69,7 +69,7 @@ pub fn admit(sent: &[u8], cluster: [u8; 16], this: NodeId) -> Result<Hello, Hand
 /// Runs the dialer's side of a handshake on these bytes.
 pub fn dial(sent: &[u8], hello: &Hello) -> Result<u64, HandshakeError> {
     let (mut socket, mut frames) = (join(sent, sink()), FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX));
-    run_ready(handshake::dial(&mut socket, &mut frames, hello))
+    run_ready(handshake::dial(&mut socket, &mut frames, hello)).map(|response| response.sender)
 }
 
 fn run_ready<T>(future: impl Future<Output = Result<T, HandshakeError>>) -> Result<T, HandshakeError> {

@@ -7,15 +7,11 @@
 //!     |   checks it, and may send a refusal
 //! ```
 //!
-//! The whole handshake has a deadline.
-//!
-//! **Versions.** Servers of two successive releases work together, so that a cluster can be upgraded one server after the other.
-//! The dialer proposes its own version. If the acceptor does not support it, the dialer connects again with that of the
-//! acceptor. Both sides send only what exists in the version of the connection.
+//! The whole handshake has a deadline. Servers compare their histories and settings afterwards, with Raft messages.
 
 use std::io;
 
-use raft_core::NodeId;
+use raft_core::{HistoryId, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -24,19 +20,12 @@ use crate::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameRea
 use crate::tls::{self, CertificateOwner, Socket, Stream, Tls};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-///
-/// | version | new |
-/// |---|---|
-/// | 11 | requests to transfer the leadership, to create a snapshot, and to add a learner |
-pub const PROTOCOL_VERSION: u32 = 11;
-
-/// The oldest version that this release understands: that of the previous release.
-pub const PROTOCOL_VERSION_MIN: u32 = 10;
+pub const PROTOCOL_VERSION: u32 = 12;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The proposed version of the connection, or the accepted one.
+    /// The sender's [`PROTOCOL_VERSION`].
     pub version: u32,
     /// The cluster of the sender.
     pub cluster: [u8; 16],
@@ -46,6 +35,8 @@ pub struct Hello {
     pub receiver: Option<u64>,
     /// The role of the sender.
     pub role: Role,
+    /// The history of the sender, if it is a server with data.
+    pub history: HistoryId,
 }
 
 /// Determines which frames a connection may send, and which budget it uses.
@@ -101,6 +92,9 @@ pub enum HandshakeRefusal {
         "the certificate does not permit this: its name must match the id, and administration needs that of an operator"
     )]
     NotCertified,
+    /// A server does not pass requests to a server of another history (fault M13).
+    #[error("the server belongs to another history of this cluster: see its log")]
+    OtherHistory,
 }
 
 /// Reasons why a handshake failed.
@@ -191,8 +185,8 @@ impl HandshakePolicy {
 }
 
 impl Hello {
-    pub(crate) fn response(&self, this: NodeId) -> Self {
-        Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, ..*self }
+    pub(crate) fn response(&self, this: NodeId, history: HistoryId) -> Self {
+        Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, history, ..*self }
     }
 
     fn check(&self, response: &Self) -> Result<(), HandshakeRefusal> {
@@ -217,40 +211,31 @@ pub(crate) struct ServerConnection {
     pub(crate) socket: Socket,
     /// May contain bytes that follow the server's hello.
     pub(crate) frames: FrameReader,
-    pub(crate) server: u64,
-    pub(crate) version: u32,
+    pub(crate) response: Hello,
 }
 
-/// Connects to a server, with the newest version that both sides support. With TLS, `server` is required.
+/// Connects to a server. With TLS, `server` is required.
 pub(crate) async fn connect(
     address: &str,
     server: Option<NodeId>,
     tls: Option<&Tls>,
-    mut hello: Hello,
+    hello: Hello,
 ) -> Result<ServerConnection, HandshakeError> {
-    loop {
-        let mut socket = tls::connect(tls, address, server).await?;
-        let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
-        match dial(&mut socket, &mut frames, &hello).await {
-            Err(HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours, .. }))
-                if (PROTOCOL_VERSION_MIN..hello.version).contains(&ours) =>
-            {
-                hello.version = ours;
-            }
-            result => return result.map(|server| ServerConnection { socket, frames, server, version: hello.version }),
-        }
-    }
+    let mut socket = tls::connect(tls, address, server).await?;
+    let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
+    let response = dial(&mut socket, &mut frames, &hello).await?;
+    Ok(ServerConnection { socket, frames, response })
 }
 
 pub(crate) async fn dial(
     socket: &mut impl Stream,
     frames: &mut FrameReader,
     hello: &Hello,
-) -> Result<u64, HandshakeError> {
+) -> Result<Hello, HandshakeError> {
     send(socket, FrameKind::Hello, hello).await?;
     let response = receive_hello(socket, frames).await?;
     match hello.check(&response) {
-        Ok(()) => Ok(response.sender),
+        Ok(()) => Ok(response),
         Err(refusal) => refuse(socket, refusal).await,
     }
 }
@@ -301,7 +286,7 @@ const TLS_HANDSHAKE: &[u8] = &[22, 3];
 /// Decodes the version first, because other versions may have other fields after it.
 fn parse(body: &[u8]) -> Result<Hello, HandshakeRefusal> {
     match codec::decode_next::<u32>(&mut &*body) {
-        Ok(PROTOCOL_VERSION_MIN..=PROTOCOL_VERSION) => codec::decode(body).map_err(|_| HandshakeRefusal::NoHello),
+        Ok(PROTOCOL_VERSION) => codec::decode(body).map_err(|_| HandshakeRefusal::NoHello),
         Ok(yours) => Err(HandshakeRefusal::WrongVersion { ours: PROTOCOL_VERSION, yours }),
         Err(_) => Err(HandshakeRefusal::NoHello),
     }
@@ -312,7 +297,14 @@ mod tests {
     use super::*;
 
     fn hello(role: Role) -> Hello {
-        Hello { version: PROTOCOL_VERSION, cluster: [7; 16], sender: 2, receiver: Some(1), role }
+        Hello {
+            version: PROTOCOL_VERSION,
+            cluster: [7; 16],
+            sender: 2,
+            receiver: Some(1),
+            role,
+            history: HistoryId::UNKNOWN,
+        }
     }
 
     fn admit(hello: &Hello) -> Result<PeerIdentity, HandshakeRefusal> {
@@ -356,7 +348,7 @@ mod tests {
     async fn the_dialer_refuses_another_server_at_the_address() {
         let (mut near, mut far) = tokio::io::duplex(4096);
         let sent = hello(Role::Client);
-        send(&mut far, FrameKind::Hello, &sent.response(NodeId(3))).await.unwrap();
+        send(&mut far, FrameKind::Hello, &sent.response(NodeId(3), HistoryId(5))).await.unwrap();
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let error = dial(&mut near, &mut frames, &sent).await.unwrap_err();
         let expected = HandshakeRefusal::UnknownServer { id: 3 };

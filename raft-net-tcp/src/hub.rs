@@ -134,6 +134,8 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
             cut: self.replica.transport_mut().links().iter().collect(),
             has_free_space: status.has_free_space,
             remarks: self.config.remarks.clone(),
+            history: status.history,
+            refused: status.refused,
             fault: status.fault,
             activity,
         }
@@ -173,9 +175,9 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         if message.term.0.saturating_sub(self.replica.node().current_term().0) > TERM_JUMP_MAX {
             return Err(malformed(format!("term {} is impossibly high", message.term)));
         }
-        if !self.replica.transport_mut().links().is_cut(Link::Server(server)) {
-            // The sender is the server that the handshake has identified, whatever the message contains.
-            message.from = server;
+        // The sender is the server that the handshake has identified, whatever the message contains.
+        message.from = server;
+        if !self.replica.transport_mut().links().is_cut(Link::Server(server)) && self.may_receive(&message) {
             self.replica.receive(message);
         }
         Ok(())

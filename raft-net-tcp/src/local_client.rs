@@ -123,6 +123,7 @@ impl<S: Storage, M: StateMachine> LocalClient<S, M> {
         self.pool.set_cut(self.hub.borrow_mut().replica.transport_mut().links());
         let idle = self.idle_clients.borrow_mut().pop();
         let mut client = idle.unwrap_or_else(|| self.new_client());
+        client.history = self.hub.borrow().replica.node().history();
         let body = match request {
             LocalRequest::Submit(command) => RequestBody::Submit(command),
             LocalRequest::Query(query) => RequestBody::Query(query),

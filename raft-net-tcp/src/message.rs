@@ -4,7 +4,7 @@
 //! field by field because that is faster than serde.
 //!
 //! ```text
-//!   every message    from u32 | to u32 | term u64 | type u32 | ...
+//!   every message    from u32 | to u32 | term u64 | history u64 | settings u64 | type u32 | ...
 //!   AppendEntries    prev_log_index u64 | prev_log_term u64 | 0 u8, or 1 u8 and prev_log_hash [32]
 //!                    | leader_commit u64 | count u64 | entries
 //!   an entry         index u64 | term u64 | kind u32 | unless it is a no-op: length u64 | bytes
@@ -21,8 +21,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use raft_core::{
-    AppendEntries, AppendEntriesResponse, Body, Digest, Entries, Entry, Incarnation, LogIndex, Message, NodeId,
-    Payload, Term,
+    AppendEntries, AppendEntriesResponse, Body, Digest, Entries, Entry, HistoryId, Incarnation, LogIndex, Message,
+    NodeId, Payload, Term,
 };
 
 use crate::codec::{self, CodecError};
@@ -49,7 +49,8 @@ pub(crate) fn write(message: &Message, buffer: &mut Vec<u8>) -> bool {
 pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
     let mut rest = frame.body;
     let (from, to) = (NodeId(rest.try_get_u32_le()?), NodeId(rest.try_get_u32_le()?));
-    let (term, message_type) = (Term(rest.try_get_u64_le()?), rest.try_get_u32_le()?);
+    let (term, history) = (Term(rest.try_get_u64_le()?), HistoryId(rest.try_get_u64_le()?));
+    let (settings, message_type) = (rest.try_get_u64_le()?, rest.try_get_u32_le()?);
     let body = match message_type {
         APPEND_ENTRIES => Body::AppendEntries(read_append(&mut rest, &mut frame.memory)?),
         APPEND_ENTRIES_RESPONSE => {
@@ -63,7 +64,7 @@ pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
         _ => return codec::decode(frame.body),
     };
     match rest.len() {
-        0 => Ok(Message { from, to, term, body }),
+        0 => Ok(Message { from, to, term, history, settings, body }),
         bytes => Err(CodecError::Trailing { bytes }),
     }
 }
@@ -72,6 +73,8 @@ fn write_head(message: &Message, message_type: u32, buffer: &mut Vec<u8>) {
     buffer.extend_from_slice(&message.from.0.to_le_bytes());
     buffer.extend_from_slice(&message.to.0.to_le_bytes());
     buffer.extend_from_slice(&message.term.0.to_le_bytes());
+    buffer.extend_from_slice(&message.history.0.to_le_bytes());
+    buffer.extend_from_slice(&message.settings.to_le_bytes());
     buffer.extend_from_slice(&message_type.to_le_bytes());
 }
 
@@ -220,7 +223,8 @@ mod tests {
                 leader_commit: LogIndex(leader_commit),
                 entries: entries.into(),
             };
-            Message { from: NodeId(from), to: NodeId(to), term: Term(term), body: Body::AppendEntries(request) }
+            let (history, settings, body) = (HistoryId(!term), term / 3, Body::AppendEntries(request));
+            Message { from: NodeId(from), to: NodeId(to), term: Term(term), history, settings, body }
         })
     }
 
@@ -233,7 +237,7 @@ mod tests {
                 _ => AppendEntriesResponse::Diverged { prev_log_index },
             };
             let body = Body::AppendEntriesResponse(Incarnation(own), response);
-            Message { from: NodeId(from), to: NodeId(to), term: Term(term), body }
+            Message { from: NodeId(from), to: NodeId(to), term: Term(term), history: HistoryId(b), settings: c, body }
         })
     }
 
@@ -296,7 +300,7 @@ mod tests {
             leader_commit: LogIndex(0),
             entries: [entry(1, b'a'), entry(2, b'b')].into(),
         };
-        let sent = Message { from: NodeId(1), to: NodeId(2), term: Term(1), body: Body::AppendEntries(request) };
+        let sent = Message::new(NodeId(1), NodeId(2), Term(1), Body::AppendEntries(request));
         let Ok(Message { body: Body::AppendEntries(read), .. }) = read_body(&encode(&sent)) else {
             panic!("no append")
         };

@@ -5,8 +5,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use raft_core::{Action, NodeId, Refusal, RoleName};
+use raft_core::{Action, Mismatch, NodeId, Refusal, RoleName, SharedSettings};
 
+use crate::config::LEASE_TIMEOUT;
 use crate::protocol::CloseReason;
 
 /// An event of interest to the operator. Its text is one line.
@@ -124,6 +125,23 @@ fn fmt_raft(action: &Action, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Resul
             f,
             "the transfer of leadership to server {target} was aborted: that server is too slow or no longer a voter"
         ),
+        Action::PeerRefused { peer, mismatch } => {
+            write!(f, "server {peer} is refused: {mismatch}")?;
+            let Mismatch::Setting { name, .. } = &**mismatch else { return Ok(()) };
+            match name.as_str() {
+                SharedSettings::INITIAL_MEMBERS => f.write_str(" (for the program server: --servers or --peers)"),
+                SharedSettings::LEASES | LEASE_TIMEOUT => {
+                    f.write_str(" (for the program server: --lease-drift-ms, --election-timeout-ms and --delay-ms)")
+                }
+                _ => Ok(()),
+            }
+        }
+        Action::ClusterFound { peer, is_member: true } => {
+            write!(f, "server {peer} has the data of this cluster: waiting for a leader instead of creating a cluster")
+        }
+        Action::ClusterFound { peer, is_member: false } => {
+            write!(f, "server {peer} runs in a cluster without this server, which therefore creates no cluster")
+        }
         Action::Halt(fault) => write!(f, "halted: {fault}"),
         action => write!(f, "{action:?}"),
     }

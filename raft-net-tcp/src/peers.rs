@@ -212,7 +212,7 @@ mod tests {
         let (prev_log_index, prev_log_term, leader_commit) = (LogIndex(0), Term(0), LogIndex(0));
         let append =
             raft_core::AppendEntries { prev_log_index, prev_log_term, prev_log_hash: None, leader_commit, entries };
-        Message { from: NodeId(1), to: PEER, term: Term(1), body: Body::AppendEntries(append) }
+        Message::new(NodeId(1), PEER, Term(1), Body::AppendEntries(append))
     }
 
     fn peers() -> Peers {

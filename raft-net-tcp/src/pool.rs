@@ -10,7 +10,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
+use raft_core::{HistoryId, NodeId};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::timeout;
@@ -43,6 +43,7 @@ pub(crate) struct SharedConnection(Arc<ConnectionTask>);
 struct ConnectionTask {
     requests: Arc<SharedRequests>,
     task: AbortHandle,
+    history: HistoryId,
 }
 
 #[derive(Debug)]
@@ -123,8 +124,13 @@ impl SharedConnection {
             silent_since: None,
         };
         let requests = Arc::new(SharedRequests { state: Mutex::new(state), has_requests: Notify::new() });
+        let history = connection.history;
         let task = tokio::spawn(run(connection, CloseOnDrop(requests.clone()))).abort_handle();
-        Self(Arc::new(ConnectionTask { requests, task }))
+        Self(Arc::new(ConnectionTask { requests, task, history }))
+    }
+
+    pub(crate) fn history(&self) -> HistoryId {
+        self.0.history
     }
 
     /// Returns `false` after [`SILENCE_MAX`] without a response, even if every client gives up sooner (fault N4).

@@ -8,8 +8,6 @@ use raft_core::{Digest, Entry, LogIndex, NodeId, Refusal, SnapshotChunk, Term};
 use raft_kv::proof::{BlockProof, ChainHead, NoProof, PrefixProof};
 use serde::{Deserialize, Serialize};
 
-use crate::handshake::PROTOCOL_VERSION_MIN;
-
 mod status;
 
 pub use status::{MemberRole, MemberStatus, SentMessages, ServerActivity, ServerStatus};
@@ -100,14 +98,6 @@ impl RequestBody<'_> {
     pub(crate) const fn is_for_clients(&self) -> bool {
         let is_proof = matches!(self, Self::Head | Self::ProveBlock { .. } | Self::ProvePrefix { .. });
         is_proof || matches!(self, Self::Submit(_) | Self::Query(_) | Self::Status)
-    }
-
-    /// The first [version](crate::handshake::PROTOCOL_VERSION) with this request.
-    pub(crate) const fn since_version(&self) -> u32 {
-        match self {
-            Self::TransferLeadership { .. } | Self::CreateSnapshot | Self::AddLearner { .. } => 11,
-            _ => PROTOCOL_VERSION_MIN,
-        }
     }
 }
 

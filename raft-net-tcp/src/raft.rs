@@ -165,7 +165,9 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
     fn operator(&self) -> Client {
         let config = &self.options.server;
         let identity = Identity { cluster: config.cluster, client: u64::from(config.raft.id.0), role: Role::Admin };
-        Client::new(config.peers.clone(), identity, ClientOptions::default()).with_tls(config.tls.clone())
+        let mut client = Client::new(config.peers.clone(), identity, ClientOptions::default());
+        client.history = self.status().borrow().as_ref().map(|status| status.history).unwrap_or_default();
+        client.with_tls(config.tls.clone())
     }
 }
 

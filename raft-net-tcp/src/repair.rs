@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use raft_core::{Configuration, NodeId};
+use raft_core::{Configuration, HistoryId, NodeId};
 use raft_kv::repair::{Diagnosis, is_reset_pending, reset};
 use raft_kv::{DiskError, FileDisk, Genesis, LogOptions, OpenError};
 use tokio::time::sleep;
@@ -57,7 +57,9 @@ pub struct RecoveryContext {
     pub tls: Option<Tls>,
     /// As in [`ServerConfig::insecure`](crate::ServerConfig::insecure).
     pub insecure: bool,
-    /// The longest [election timeout](crate::ServerConfig::election_timeout) of all servers.
+    /// The history of this server, if it is known. Servers of other histories are not asked.
+    pub history: HistoryId,
+    /// The [election timeout](crate::ServerConfig::election_timeout) of this server.
     pub election_timeout: Duration,
 }
 
@@ -182,10 +184,14 @@ impl RecoveryContext {
         let (mut leader, mut since) = (None, Instant::now());
         loop {
             let asked = Instant::now();
-            let found = client.leader_status().await.map(|status| (status.id, status.term));
+            let status = client.leader_status().await;
+            let found = status.as_ref().map(|status| (status.id, status.term));
+            // The leader may have a longer timeout than this server (fault N10).
+            let timeout =
+                status.map(|status| status.activity.election_timeout).unwrap_or_default().max(self.election_timeout);
             if found.is_none() || found != leader {
                 (leader, since) = (found, Instant::now());
-            } else if asked.saturating_duration_since(since) > self.election_timeout.saturating_mul(2) {
+            } else if asked.saturating_duration_since(since) > timeout.saturating_mul(2) {
                 return;
             }
             sleep(RETRY_PAUSE).await;
@@ -212,7 +218,9 @@ impl RecoveryContext {
 
     pub(crate) fn client(&self) -> Client {
         let identity = Identity { cluster: self.genesis.cluster.0, client: u64::from(self.id.0), role: Role::Admin };
-        Client::new(self.peers.clone(), identity, ClientOptions::default()).with_tls(self.tls.clone())
+        let mut client = Client::new(self.peers.clone(), identity, ClientOptions::default());
+        client.history = self.history;
+        client.with_tls(self.tls.clone())
     }
 
     /// After a reset: removes this server from the cluster, adds it again, and waits until it is a voter. The server

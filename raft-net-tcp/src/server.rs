@@ -177,7 +177,7 @@ impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
         config.connections = config.connections.within_open_files(files_max.unwrap_or(usize::MAX));
         config.peers.remove(&config.raft.id);
         let peers = Peers::new(config.connections);
-        let replica = Replica::new(config.raft.clone(), config.requests, storage, peers, machine)?;
+        let replica = Replica::new(config.node_config(&machine), config.requests, storage, peers, machine)?;
         let (handle, jobs) = ServerHandle::new();
         let hub = Hub::new(config, replica, waker, Box::new(notices));
         Ok(Self { hub, listener, services: Vec::new(), run_machine: None, address, handle, jobs })

@@ -17,6 +17,7 @@ mod damage;
 mod demo;
 mod embedding;
 mod failures;
+mod histories;
 mod history;
 mod hosts;
 mod kills;

@@ -1,32 +1,34 @@
-//! A rolling upgrade from the last release with another protocol version.
+//! The last release with another protocol version: its files and servers are refused, and stay untouched.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
-use crate::support::{Cluster, built_programs};
+use crate::support::{Cluster, built_programs, run_program};
 
 #[test]
 #[ignore = "needs the programs of that release: run .ci/upgrade"]
-fn servers_are_upgraded_one_after_the_other() {
+fn files_and_servers_of_the_previous_release_are_refused() {
     let previous = PathBuf::from(std::env::var_os("PREVIOUS_PROGRAMS").expect("set by .ci/upgrade"));
     let mut cluster = Cluster::new(3);
     cluster.programs = previous.clone();
-    (1..=3).for_each(|id| cluster.start_server(id));
-    cluster.client(1, &["put", "'a'", "0"]).ok();
-    for upgraded in 1..=3 {
-        cluster.kill(upgraded);
-        cluster.programs = built_programs();
-        cluster.start_server(upgraded);
-        cluster.converged();
-        // Clients of both versions work with servers of both versions.
-        let number = upgraded.to_string();
-        cluster.client(1, &["--timeout=30s", "put", "'a'", &number]).ok();
-        cluster.programs = previous.clone();
-        assert_eq!(cluster.client(2, &["--timeout=30s", "get", "'a'"]).ok()["result"], number);
-        cluster.programs = built_programs();
-        if upgraded == 1 {
-            cluster.client(9, &["transfer", "1"]).prints("upgrade the older side");
-        }
-    }
-    cluster.client(9, &["--timeout=30s", "transfer", "2"]).ok();
-    assert_eq!(cluster.leader(), 2);
+    cluster.start_all();
+    cluster.client(1, &["put", "'a'", "1"]).ok();
+    cluster.kill(1);
+
+    cluster.programs = built_programs();
+    let before = contents(&cluster.server_dir(1));
+    run_program(&mut cluster.server_command(1), "").code(1).logs("use the release that wrote it");
+    assert!(contents(&cluster.server_dir(1)) == before, "the files have changed");
+    cluster.client(1, &["--timeout=5s", "get", "'a'"]).prints("upgrade the older side");
+    cluster.delete_files(1);
+    cluster.start_server(1);
+    cluster.server(1).wait_for_log("upgrade the older side");
+
+    cluster.programs = previous;
+    assert_eq!(cluster.client(1, &["--timeout=30s", "get", "'a'"]).ok()["result"], "1");
+}
+
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(|path| !path.ends_with("LOCK"));
+    paths.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
 }

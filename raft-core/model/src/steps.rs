@@ -82,12 +82,8 @@ impl ClusterModel {
 
 fn pre_vote_granted(request: &Message) -> Message {
     let granted = PreVoteResponse { next_term: request.term.next(), vote_granted: true };
-    Message {
-        from: request.to,
-        to: request.from,
-        term: request.term,
-        body: Body::PreVoteResponse(Incarnation::UNKNOWN, granted),
-    }
+    let body = Body::PreVoteResponse(Incarnation::UNKNOWN, granted);
+    Message { from: request.to, to: request.from, body, ..*request }
 }
 
 fn without_joint(entry: &Entry) -> Entry {

@@ -32,16 +32,17 @@
 //! | memory | flipped bits in a state, if servers compare their states |
 //! | disks | slow, stalled and failing writes, failing reads, a full disk; partial writes after a crash; bit rot and bad sectors; lost files |
 //! | operator | membership changes, leadership transfers, snapshots, replacement of lost and damaged disks |
+//! | disasters | wiped majorities, forced recoveries and restores, with old servers that return and clients that keep running |
 //!
 //! In the end all faults except those of a minority stop. A leader must then be elected, every request must get a reply, and
 //! all logs must become equal.
 //!
-//! Not simulated: sockets and handshakes (`raft-net-tcp` has its own tests), threads, malicious servers, data loss on a
-//! quorum, exhausted memory, and leases together with wrong clocks or pauses.
+//! Not simulated: sockets and handshakes (`raft-net-tcp` has its own tests), threads, malicious servers,
+//! exhausted memory, and leases together with wrong clocks or pauses.
 //!
 //! # Checks
 //!
-//! The [`Oracle`] checks seventeen invariants after every input of every server. While a leader has a lease, no other server
+//! The [`Oracle`] checks nineteen invariants after every input of every server. While a leader has a lease, no other server
 //! may lead or be electable. The replies to clients must be [linearizable](linearizability).
 //!
 //! # Storages

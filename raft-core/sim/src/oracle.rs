@@ -22,6 +22,8 @@
 //! | 15 | budgets | Queues and uncommitted entries stay within their limits. A server without free space appends no commands. |
 //! | 16 | nothing is sent too early | Terms, votes, acknowledgements and responses leave a server only when they are durable. |
 //! | 17 | recovery | When all faults have ended, the servers become equal and idle ([`settled`](Oracle::settled)). |
+//! | 18 | one history | A message from another history changes no server with data. An empty server that has reached one with data creates no cluster. |
+//! | 19 | acknowledged writes stay | An acknowledged write remains on every disk that had it, until the operator erases the disk. |
 //!
 //! Three cases are not violations. A server whose disk was replaced ([`wiped`](Oracle::wiped)) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader
@@ -30,6 +32,7 @@
 
 mod audit;
 mod history;
+mod recovery;
 mod shadow;
 mod states;
 mod steps;
@@ -51,6 +54,7 @@ use raft_core::{
 use crate::plan::ServerLimits;
 use crate::report::Failure;
 use history::{ClusterHistory, check};
+use recovery::DiskOrigin;
 use shadow::{EntryMark, ShadowLog};
 use tap::{StepChanges, Tap};
 pub use watched::{WatchedMachine, WatchedStorage};
@@ -62,6 +66,10 @@ pub struct Oracle {
     servers: BTreeMap<NodeId, ObservedServer>,
     lost_disks: Vec<LostDisk>,
     history: ClusterHistory,
+    /// The entries with which the operator has begun new histories.
+    recoveries: Vec<LogIndex>,
+    /// The newest entry of the current history that was acknowledged to a client.
+    acknowledged: Option<(LogIndex, EntryMark)>,
     /// An empty value whose allocations are reused.
     changes: StepChanges,
 }
@@ -87,6 +95,7 @@ struct ObservedServer {
     view: Option<NodeView>,
     configuration: LogIndex,
     inputs: u64,
+    origin: DiskOrigin,
 }
 
 #[derive(Debug)]
@@ -130,6 +139,8 @@ impl Oracle {
             servers: BTreeMap::new(),
             lost_disks: Vec::new(),
             history: ClusterHistory::default(),
+            recoveries: Vec::new(),
+            acknowledged: None,
             changes: StepChanges::default(),
         }
     }
@@ -162,6 +173,7 @@ impl Oracle {
         let is_same = !server.is_known || incarnation == server.incarnation;
         check(is_same, "durable state", || format!("server {id} starts with a different disk"))?;
         server.tap.borrow_mut().start(node.storage().inner(), server.is_known)?;
+        server.tap.borrow_mut().recoveries.clone_from(&self.recoveries);
         (server.is_known, server.incarnation) = (true, incarnation);
         server.view = Some(NodeView::of(node));
         server.configuration = LogIndex(0);
@@ -172,6 +184,8 @@ impl Oracle {
     pub fn crashed(&mut self, server: NodeId) {
         if let Some(server) = self.servers.get_mut(&server) {
             server.view = None;
+            server.forget_messages();
+            server.tap.borrow_mut().state.is_altered = false;
         }
     }
 
@@ -212,6 +226,7 @@ impl ObservedServer {
             view: None,
             configuration: LogIndex(0),
             inputs: 0,
+            origin: DiskOrigin::default(),
         }
     }
 }
@@ -222,7 +237,7 @@ impl Oracle {
     /// # Errors
     /// The message is wrong, or promises something that is not durable.
     pub fn sent(&mut self, message: &Message) -> Result<(), Failure> {
-        let Message { from, to, term, body } = message;
+        let Message { from, to, term, body, .. } = message;
         let Some(server) = self.servers.get(from) else { return Ok(()) };
         let disk = server.disk;
         let mut tap = server.tap.borrow_mut();
@@ -230,6 +245,7 @@ impl Oracle {
         tap.failure.take().map_or(Ok(()), Err)?;
         drop(tap);
         match body {
+            _ if server.origin.is_outsider => Ok(()),
             Body::RequestVoteResponse(_, response) if response.vote_granted => {
                 self.history.record_vote(*from, disk, *term, *to)
             }
@@ -270,11 +286,14 @@ impl Oracle {
         let Some(ObservedServer { view: Some(seen), tap, .. }) = self.servers.get(&id) else { return Ok(()) };
         match outcome {
             Outcome::Applied { position, .. } => {
-                self.check_committed(id, position.index, EntryMark { term: position.term, digest: position.digest })?;
+                let mark = EntryMark { term: position.term, digest: position.digest };
+                self.check_committed(id, position.index, mark)?;
                 let rule = "durable responses";
                 tap.borrow().check_durable(position.index).map_err(|what| {
                     Failure::new(rule, format!("server {id} responds from entry {}: {what}", position.index))
-                })
+                })?;
+                self.record_acknowledged(position.index, mark);
+                Ok(())
             }
             // After a snapshot from the leader, the entry need not be durable here: other servers have it.
             Outcome::Answered { index, .. } => {

@@ -238,6 +238,13 @@ pub enum InjectedFault {
         #[serde(default)]
         torn: bool,
     },
+    /// All servers but `target` restart with empty disks, as initial members. In the end the operator forces a new
+    /// cluster on `target`.
+    WipedMajority { target: FaultTarget, lasts: Time },
+    /// All servers crash, and the operator forces a new cluster on `target`. The others return with their files.
+    ForcedRecovery { target: FaultTarget, down: Time },
+    /// Like `ForcedRecovery`, but `target` gets a new disk with an earlier backup of its data.
+    Restore { target: FaultTarget, down: Time },
     /// The operator changes the members.
     Membership {
         voters: Vec<u32>,
@@ -262,6 +269,7 @@ pub(crate) enum FaultCategory {
     Network,
     Disk,
     Operator,
+    Disaster,
 }
 
 impl ScheduledFault {
@@ -295,6 +303,9 @@ impl InjectedFault {
             Self::FullDisk { .. } => "full disk",
             Self::BitRot { .. } => "bit rot",
             Self::LostFiles { .. } => "lost files",
+            Self::WipedMajority { .. } => "wiped majority",
+            Self::ForcedRecovery { .. } => "forced recovery",
+            Self::Restore { .. } => "restore",
             Self::Membership { .. } => "membership change",
             Self::Transfer { .. } => "leadership transfer",
             Self::HandOver => "handover",
@@ -318,6 +329,9 @@ impl InjectedFault {
             | Self::FailedWrite { down: lasts, .. }
             | Self::BitRot { down: lasts, .. }
             | Self::LostFiles { down: lasts, .. }
+            | Self::ForcedRecovery { down: lasts, .. }
+            | Self::Restore { down: lasts, .. }
+            | Self::WipedMajority { lasts, .. }
             | Self::Pause { lasts, .. }
             | Self::Drift { lasts, .. }
             | Self::Partition { lasts, .. }
@@ -368,6 +382,7 @@ impl InjectedFault {
             | Self::HandOver
             | Self::Snapshot { .. }
             | Self::NextSnapshot { .. } => FaultCategory::Operator,
+            Self::WipedMajority { .. } | Self::ForcedRecovery { .. } | Self::Restore { .. } => FaultCategory::Disaster,
         }
     }
 
@@ -389,6 +404,9 @@ impl InjectedFault {
             | Self::FullDisk { target, .. }
             | Self::BitRot { target, .. }
             | Self::LostFiles { target, .. }
+            | Self::WipedMajority { target, .. }
+            | Self::ForcedRecovery { target, .. }
+            | Self::Restore { target, .. }
             | Self::Snapshot { target }
             | Self::NextSnapshot { target } => Some(*target),
             Self::Partition { .. } | Self::Chain { .. } | Self::Clog { .. } | Self::Detour { .. } => None,

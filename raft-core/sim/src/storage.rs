@@ -295,8 +295,8 @@ impl Storage for SimStorage {
 
 fn empty(configuration: Configuration) -> Result<MemStorage, String> {
     let meta = SnapshotMeta { digest: Some(Digest([0; 32])), ..SnapshotMeta::genesis(configuration) };
-    let hard_state = HardState { current_term: Term(0), voted_for: None };
-    MemStorage::with_snapshot(hard_state, Snapshot { meta, state: Bytes::new() }).map_err(|error| error.to_string())
+    MemStorage::with_snapshot(HardState::default(), Snapshot { meta, state: Bytes::new() })
+        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

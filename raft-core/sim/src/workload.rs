@@ -3,7 +3,7 @@
 mod modelled;
 
 use bytes::Bytes;
-use raft_core::{NodeId, Outcome, Position};
+use raft_core::{LogIndex, NodeId, Outcome, Position, StateMachine};
 
 use crate::time::{Rng, Time};
 pub use modelled::{ClientRequestId, ModelledWorkload, Protocol};
@@ -12,6 +12,10 @@ pub use modelled::{ClientRequestId, ModelledWorkload, Protocol};
 ///
 /// A response may never arrive, because the network delays, duplicates and loses messages.
 pub trait Workload {
+    /// Whether the checks allow for writes that an operator discards. Otherwise the simulation skips wiped majorities,
+    /// forced recoveries and restores.
+    const SURVIVES_RECOVERY: bool = false;
+
     /// Wakes a client: at the beginning of the run, and at each time in [`ClientContext::wake_at`].
     fn wake(&mut self, client: u32, io: &mut ClientContext<'_>);
 
@@ -33,6 +37,12 @@ pub trait Workload {
     fn applied(&mut self, server: NodeId, at: &Position, command: &[u8], reply: &[u8]) -> Result<(), String> {
         let _ = (server, at, command, reply);
         Ok(())
+    }
+
+    /// The operator has begun a new history with this state, which may lack acknowledged writes. All calls and responses
+    /// on the network are lost. The commands after entry `snapshot` will be reported as [`applied`](Self::applied) again.
+    fn recovered(&mut self, now: Time, snapshot: LogIndex, state: &impl StateMachine) {
+        let _ = (now, snapshot, state);
     }
 
     /// All faults have ended. Clients complete their current operations and begin no new ones. When no operation is

@@ -34,6 +34,7 @@ mod leases;
 mod operator;
 mod process;
 mod queue;
+mod recovery;
 mod server;
 
 use clients::ClientSchedule;
@@ -41,6 +42,7 @@ use faults::FaultEnd;
 use healing::RunPhase;
 use operator::Operator;
 use queue::EventQueue;
+use recovery::Disaster;
 use server::{Caller, ServerInput, ServerProcess, Servers, SimServer};
 
 pub(crate) struct World<'a, M, S, W> {
@@ -57,6 +59,7 @@ pub(crate) struct World<'a, M, S, W> {
     oracle: Oracle,
     workload: W,
     operator: Operator,
+    disaster: Option<Disaster>,
     phase: RunPhase,
     messages: u64,
     trace: Option<Vec<TraceEntry>>,
@@ -76,6 +79,8 @@ enum WorldEvent {
     Fault(usize),
     FaultEnd(FaultEnd),
     Operator,
+    Recover,
+    EraseOutsiders,
     Heal,
 }
 
@@ -110,6 +115,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             oracle: Oracle::new(&shape.limits),
             workload: (simulation.workload)(&plan),
             operator: Operator::default(),
+            disaster: None,
             phase: RunPhase::Faults,
             messages: 0,
             trace: with_trace.then(Vec::new),
@@ -179,13 +185,18 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
                 self.give(message.to, ServerInput::Message(message))?;
             }
             WorldEvent::WakeClient(client) => self.wake(client),
-            WorldEvent::Call(id, caller, call) => self.give(id, ServerInput::Call(caller, call))?,
+            WorldEvent::Call(id, caller, call) => {
+                let id = self.disaster.as_ref().map_or(id, |disaster| disaster.survivor);
+                self.give(id, ServerInput::Call(caller, call))?;
+            }
             WorldEvent::Reply(server, Caller { client, call }, outcome) => {
                 self.with_client(client, |workload, io| workload.receive_response(client, server, call, *outcome, io));
             }
             WorldEvent::Fault(number) => self.begin_fault(number)?,
             WorldEvent::FaultEnd(end) => self.end_fault(end),
             WorldEvent::Operator => self.operate()?,
+            WorldEvent::Recover => self.recover(false, Time::millis(200))?,
+            WorldEvent::EraseOutsiders => self.erase_outsiders(),
             WorldEvent::Heal => self.heal()?,
         }
         Ok(())
@@ -212,7 +223,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             let node = server.replica()?.node();
             (node.role() == RoleName::Leader && !node.is_halted()).then(|| (node.current_term(), server.id))
         };
-        self.servers.iter().filter_map(leads).max().map(|(_, id)| id)
+        self.servers.iter().filter(|server| !self.is_outsider(server.id)).filter_map(leads).max().map(|(_, id)| id)
     }
 
     fn leader_node(&self) -> Option<&Node<WatchedStorage<S>>> {
@@ -236,7 +247,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             process.replica.create_snapshot();
         }
         self.oracle.stepped(id, &process.replica)?;
-        for applied in self.oracle.take_applied(id) {
+        let is_outsider = self.disaster.as_ref().is_some_and(|disaster| disaster.survivor != id);
+        for applied in self.oracle.take_applied(id).into_iter().filter(|_| !is_outsider) {
             self.workload
                 .applied(id, &applied.position, &applied.command, &applied.reply)
                 .map_err(|what| Failure::new("exactly once", what))?;

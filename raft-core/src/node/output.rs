@@ -22,7 +22,8 @@ impl<S: Storage> Node<S> {
         if self.hard_state_changed {
             self.persist_hard_state();
         }
-        let message = Message { from: self.config.id, to, term: self.current_term, body };
+        let (history, settings) = (self.history, self.settings.digest());
+        let message = Message { from: self.config.id, to, term: self.current_term, history, settings, body };
         self.gate.send(message, write, &mut self.actions);
     }
 
@@ -51,9 +52,12 @@ impl<S: Storage> Node<S> {
     pub(super) fn persist_hard_state(&mut self) -> WriteId {
         self.hard_state_changed = false;
         let id = self.gate.start_hard_state_write();
-        let hard_state = HardState { current_term: self.current_term, voted_for: self.voted_for };
-        self.actions.push(Action::Persist(Write { id, op: WriteOp::HardState(hard_state) }));
+        self.actions.push(Action::Persist(Write { id, op: WriteOp::HardState(self.hard_state()) }));
         id
+    }
+
+    pub(crate) const fn hard_state(&self) -> HardState {
+        HardState { current_term: self.current_term, voted_for: self.voted_for, history: self.history }
     }
 
     /// Sends a heartbeat to all followers.

@@ -67,6 +67,9 @@ impl<S: Storage> Node<S> {
     fn advance_commit_index(&mut self) -> bool {
         let is_first_of_term = !self.has_committed_in_term();
         let committed = self.update_commit_index();
+        if committed {
+            self.commit_history();
+        }
         if committed && is_first_of_term {
             self.start_read_round();
         }

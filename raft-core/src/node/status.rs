@@ -4,13 +4,13 @@ use alloc::vec::Vec;
 
 use super::Node;
 use crate::action::RoleName;
-use crate::error::Fault;
+use crate::error::{Fault, Mismatch};
 use crate::event::MembershipChange;
 use crate::progress::Progress;
 use crate::quorum::Configuration;
 use crate::role::Role;
 use crate::storage::Storage;
-use crate::types::{Digest, Incarnation, LogIndex, NodeId, Term};
+use crate::types::{Digest, HistoryId, Incarnation, LogIndex, NodeId, Term};
 
 /// Status of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +21,10 @@ pub struct Status {
     pub incarnation: Incarnation,
     /// Whether the configuration records another disk for this server (fault M10). It then does not vote or lead.
     pub is_replaced: bool,
+    /// The history of its log.
+    pub history: HistoryId,
+    /// The peers whose messages it drops, with the reason.
+    pub refused: Vec<(NodeId, Mismatch)>,
     /// Its role.
     pub role: RoleName,
     /// Its term.
@@ -75,6 +79,8 @@ impl<S: Storage> Node<S> {
             id: self.config.id,
             incarnation: self.identity.incarnation,
             is_replaced: self.is_replaced(),
+            history: self.history,
+            refused: self.peers.refused(),
             role: self.role.name(),
             term: self.current_term,
             leader: self.leader(),
@@ -134,6 +140,33 @@ impl<S: Storage> Node<S> {
 
     pub(crate) fn has_committed_in_term(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if self.log.commit_index() >= leader.first_index)
+    }
+
+    /// Whether this server needs a history before it appends commands (`history.rs`).
+    pub(crate) const fn awaits_history(&self) -> bool {
+        !self.history.is_known() && self.identity.incarnation.is_known()
+    }
+
+    /// Whether this server has neither an entry nor a snapshot.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.log.last().index == LogIndex(0)
+    }
+
+    /// Whether this server is empty, and still asks the other initial members for their histories (`greeting.rs`).
+    pub(crate) fn is_discovering(&self) -> bool {
+        self.is_empty() && self.peers.is_discovering(self.now)
+    }
+
+    /// The history of the log.
+    #[must_use]
+    pub const fn history(&self) -> HistoryId {
+        self.history
+    }
+
+    /// The value of [`Message::settings`](crate::Message::settings) that this server sends and accepts.
+    #[must_use]
+    pub const fn settings_digest(&self) -> u64 {
+        self.settings.digest()
     }
 
     pub(crate) fn is_replaced(&self) -> bool {

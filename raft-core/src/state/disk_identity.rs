@@ -1,5 +1,7 @@
 //! Recognizes a server that has lost its disk (fault M10). `incarnation.rs` explains the mechanism.
 
+use alloc::vec::Vec;
+
 use crate::quorum::Configuration;
 use crate::types::{Incarnation, NodeId};
 
@@ -30,6 +32,12 @@ impl DiskIdentity {
     pub(crate) fn is_replaced_in(&self, configuration: &Configuration) -> bool {
         let is_expected = configuration.is_voter(self.id) || configuration.incarnation(self.id).is_known();
         is_expected && !self.is_recorded_in(configuration)
+    }
+
+    /// The servers with which this one could create a cluster. Empty if it joins one, or if it has no histories.
+    pub(crate) fn other_initial_members(&self, configuration: &Configuration) -> Vec<NodeId> {
+        let may_create = self.is_initial_member && self.incarnation.is_known() && configuration.is_voter(self.id);
+        configuration.members().into_iter().filter(|member| may_create && *member != self.id).collect()
     }
 
     /// Whether a candidate may have this server's vote. `requested` is the incarnation that the candidate's

@@ -138,7 +138,7 @@ mod tests {
     use crate::types::{Incarnation, NodeId, Term};
 
     fn to(peer: u32, body: Body) -> Message {
-        Message { from: NodeId(1), to: NodeId(peer), term: Term(1), body }
+        Message::new(NodeId(1), NodeId(peer), Term(1), body)
     }
 
     fn accepted(peer: u32, index: u64) -> Message {

@@ -13,7 +13,7 @@ use crate::action::{HardState, Write, WriteOp};
 use crate::error::StorageError;
 use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::quorum::Configuration;
-use crate::types::{Digest, Entries, Entry, EntryMeta, Incarnation, LogIndex, Term, WriteId};
+use crate::types::{Digest, Entries, Entry, EntryMeta, HistoryId, Incarnation, LogIndex, Term, WriteId};
 
 /// A storage in memory. Writes are durable immediately: [`reopen`](Self::reopen) keeps them.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ impl MemStorage {
     pub const fn new(configuration: Configuration) -> Self {
         let snapshot = Snapshot { meta: SnapshotMeta::genesis(configuration), state: Bytes::new() };
         Self {
-            hard_state: HardState { current_term: Term(0), voted_for: None },
+            hard_state: HardState { current_term: Term(0), voted_for: None, history: HistoryId::UNKNOWN },
             snapshot,
             before: EntryMeta { index: LogIndex(0), term: Term(0), digest: None },
             batches: VecDeque::new(),

@@ -23,7 +23,7 @@ use crate::node::Node;
 use crate::node::status::Status;
 use crate::quorum::Configuration;
 use crate::storage::{MemStorage, Snapshot, Storage};
-use crate::types::{Digest, Entry, Incarnation, LogIndex, NodeId, Payload, Term, WriteId};
+use crate::types::{Digest, Entry, HistoryId, Incarnation, LogIndex, NodeId, Payload, Term, WriteId};
 
 /// Nodes with the ids 1, 2, 3, …, the network between them, and their state machines.
 ///
@@ -161,7 +161,8 @@ impl<S: ClusterStorage + From<MemStorage>, O: StepObserver<S> + Default> Cluster
         let mut cluster = Self::empty();
         for id in 1..=nodes {
             let seed = seed.wrapping_mul(101).wrapping_add(u64::from(id));
-            let mut config = Config { seed, max_inflight: 4, boot_id: Some(1), ..Config::new(NodeId(id)) };
+            let mut config =
+                Config { seed, max_inflight: 4, boot_id: Some(1), discovery_ticks: 0, ..Config::new(NodeId(id)) };
             modify(&mut config);
             cluster.add(config, MemStorage::new(initial.clone()).with_incarnation(incarnation(id)));
         }
@@ -240,14 +241,21 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
         self.nodes[at] = Node::new(config.clone(), storage).unwrap();
     }
 
-    /// Passes an event to a node, performs its actions, and returns them.
+    /// Passes an event to a node, performs its actions, and returns them. A message from [`Message::new`] gets the
+    /// history and the settings of the node.
     pub fn step(&mut self, id: u32, event: impl Into<Event>) -> Vec<Action> {
         self.step_count = self.step_count.saturating_add(1);
         assert!(self.step_count <= self.steps_max, "the cluster does not become idle: {:?}", self.statuses());
         if self.down.contains(&id) {
             return Vec::new();
         }
-        let actions = self.observer.step(&mut self.nodes, position(id), event.into());
+        let mut event = event.into();
+        if let Event::Message(message) = &mut event
+            && (message.history, message.settings) == (HistoryId::UNKNOWN, 0)
+        {
+            (message.history, message.settings) = (self.node(id).history(), self.node(id).settings_digest());
+        }
+        let actions = self.observer.step(&mut self.nodes, position(id), event);
         if let Some(steps) = &mut self.steps {
             steps.push(ClusterStep { id, actions: actions.clone(), after: self.nodes[position(id)].status() });
         }

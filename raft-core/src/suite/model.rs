@@ -14,7 +14,7 @@ use crate::action::{HardState, WriteOp};
 use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::quorum::Configuration;
 use crate::storage::{Snapshot, Storage};
-use crate::types::{Digest, Entry, EntryMeta, LogIndex, NodeId, Payload, Term};
+use crate::types::{Digest, Entry, EntryMeta, HistoryId, LogIndex, NodeId, Payload, Term};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ExpectedState {
@@ -207,11 +207,10 @@ impl ExpectedState {
 
     pub(super) fn summary(&self) -> String {
         let entries: Vec<String> = self.entries.iter().map(|(entry, _)| summary(entry)).collect();
-        let HardState { current_term, voted_for } = self.hard_state;
-        let vote = voted_for.map_or_else(|| String::from("no vote"), |id| format!("vote for {id}"));
+        let hard_state = hard_state_summary(self.hard_state);
         let (snapshot, bytes, first) = (self.snapshot_index(), self.snapshot.state.len(), self.first_index());
         let snapshot = format!("snapshot up to {snapshot} with {bytes} bytes");
-        format!("term {current_term}, {vote}, {snapshot}, entries from {first} on: [{}]", entries.join(" "))
+        format!("{hard_state}, {snapshot}, entries from {first} on: [{}]", entries.join(" "))
     }
 }
 
@@ -222,12 +221,14 @@ pub(super) fn summary(entry: &Entry) -> String {
     format!("{}@{}:{}B:{}", entry.index, entry.term, bytes.len(), head.concat())
 }
 
+fn hard_state_summary(HardState { current_term, voted_for, history }: HardState) -> String {
+    let vote = voted_for.map_or_else(|| String::from("no vote"), |id| format!("vote for {id}"));
+    format!("term {current_term}, {vote}, history {history}")
+}
+
 pub(super) fn write_summary(write: &WriteOp) -> String {
     match write {
-        WriteOp::HardState(HardState { current_term, voted_for: Some(id) }) => {
-            format!("term {current_term}, vote for {id}")
-        }
-        WriteOp::HardState(HardState { current_term, voted_for: None }) => format!("term {current_term}, no vote"),
+        WriteOp::HardState(hard_state) => hard_state_summary(*hard_state),
         WriteOp::Truncate(from) => format!("truncate from {from} on"),
         WriteOp::Append { entries, .. } => {
             format!("append {}", entries.iter().map(summary).collect::<Vec<_>>().join(" "))
@@ -258,7 +259,7 @@ impl WriteGenerator {
     pub(super) fn hard_state(&mut self, state: &ExpectedState, terms: u64) -> WriteOp {
         let current_term = Term(state.hard_state.current_term.0.saturating_add(terms));
         let voted_for = self.rng.random_bool(0.7).then(|| NodeId(self.rng.random_range(1..4)));
-        WriteOp::HardState(HardState { current_term, voted_for })
+        WriteOp::HardState(HardState { current_term, voted_for, history: HistoryId(!current_term.0) })
     }
 
     /// In term 0, which has no entries, begins term 1 instead.

@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use super::{Clause, Violation, ensure};
 use crate::message::{AppendEntries, AppendEntriesResponse, Body, HeartbeatResponse, Message, PreVoteResponse};
-use crate::types::{Entry, Incarnation, LogIndex, NodeId, Payload, Term};
+use crate::types::{Entry, HistoryId, Incarnation, LogIndex, NodeId, Payload, Term};
 
 /// Gives the suite access to the transports of several servers.
 pub trait TransportHarness {
@@ -107,7 +107,7 @@ pub fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
             })
         }
     };
-    Message { from, to, term, body }
+    Message { from, to, term, history: HistoryId(!number), settings: number, body }
 }
 
 struct Traffic<H> {

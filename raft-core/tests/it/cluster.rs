@@ -46,7 +46,8 @@ pub fn with_logs(logs: &[&[u64]], term: u64) -> Cluster {
 
 /// A storage with entries of these terms. Its current term is that of its last entry, and at least `term`.
 pub fn storage(voters: u32, terms: &[u64], term: u64) -> MemStorage {
-    let hard_state = HardState { current_term: Term(terms.last().copied().unwrap_or(0).max(term)), voted_for: None };
+    let hard_state =
+        HardState { current_term: Term(terms.last().copied().unwrap_or(0).max(term)), ..HardState::default() };
     MemStorage::with_log(Configuration::new((1..=voters).map(NodeId)), hard_state, entries(terms)).unwrap()
 }
 

@@ -7,6 +7,7 @@ use raft_core::{
 };
 
 use crate::cluster::digest;
+use crate::messages::receive;
 use crate::replica_cluster::{ReplicaCluster, Sum, add, compacting_cluster, notices, replica};
 use crate::snapshots::meta;
 
@@ -44,11 +45,11 @@ fn the_survivor_of_a_lost_majority_can_continue_alone() {
     cluster.ticks(&[1, 2, 3], 5);
     let mut storage = cluster.servers[1].storage_mut().inner.clone().reopen();
     let last = storage.last_index();
-    assert_eq!(force_new_cluster(&mut storage, NodeId(2), "db2:1"), Ok(Some(last)));
+    assert_eq!(force_new_cluster(&mut storage, NodeId(2), "db2:1", 7), Ok(Some(last)));
     storage.persisted().unwrap();
     let mut storage = storage.reopen();
-    assert_eq!(force_new_cluster(&mut storage, NodeId(2), "db2:1"), Ok(None), "it is already alone");
-    let mut alone = replica(Config::new(NodeId(2)), Limits::default(), storage).unwrap();
+    assert_eq!(force_new_cluster(&mut storage, NodeId(2), "db2:1", 8), Ok(None), "it is already alone");
+    let mut alone = replica(Config::new(NodeId(2)), Limits::default(), storage.reopen()).unwrap();
     alone.campaign();
     alone.poll();
     alone.submit(RequestId(1), &[1]);
@@ -137,14 +138,18 @@ fn a_snapshot_can_be_requested() {
 /// A storage with a snapshot of entry 50.
 fn with_snapshot(state: &[u8], digest: Digest) -> MemStorage {
     let snapshot = Snapshot { meta: SnapshotMeta { state: Some(digest), ..meta(50, 9) }, state: state.to_vec().into() };
-    MemStorage::with_snapshot(raft_core::HardState { current_term: Term(9), voted_for: None }, snapshot).unwrap()
+    MemStorage::with_snapshot(
+        raft_core::HardState { current_term: Term(9), ..raft_core::HardState::default() },
+        snapshot,
+    )
+    .unwrap()
 }
 
 /// A whole snapshot in one chunk, from the leader of term 9.
 fn forged(state: &'static [u8], digest: Digest) -> Message {
     let meta = SnapshotMeta { state: Some(digest), ..meta(50, 9) };
     let chunk = SnapshotChunk { meta, offset: 0, data: state.into(), done: true };
-    Message { from: NodeId(1), to: NodeId(3), term: Term(9), body: Body::InstallSnapshot(chunk.into()) }
+    Message::new(NodeId(1), NodeId(3), Term(9), Body::InstallSnapshot(chunk.into()))
 }
 
 #[test]
@@ -152,13 +157,13 @@ fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_serve
     let mut cluster = compacting_cluster();
     add(&mut cluster, 1, 5);
     cluster.ticks(&[1, 2, 3], 5);
-    cluster.servers[2].receive(forged(b"short", Sum::default().digest()));
+    receive(&mut cluster.servers[2], forged(b"short", Sum::default().digest()));
     cluster.servers[2].poll();
     let dropped = Action::MessageDropped { from: NodeId(1), reason: PeerFault::InvalidSnapshot };
     assert_eq!(notices(&mut cluster.servers[2]).pop(), Some(dropped));
     assert_eq!((cluster.servers[2].machine().sum, cluster.servers[2].status().snapshot_index), (5, LogIndex(0)));
     // The state 7 with the digest of the state 0.
-    cluster.servers[2].receive(forged(&[7, 0, 0, 0, 0, 0, 0, 0], Sum::default().digest()));
+    receive(&mut cluster.servers[2], forged(&[7, 0, 0, 0, 0, 0, 0, 0], Sum::default().digest()));
     cluster.servers[2].poll();
     let place = "the snapshot of entry 50".into();
     let what = "the restored state does not have the digest that the snapshot specifies".into();

@@ -407,7 +407,7 @@ impl StorageHarness for FaultyHarness {
 
     fn create(&mut self, genesis: Configuration) -> FaultyStorage {
         let voted_for = (self.fault == NewWithVote).then_some(NodeId(1));
-        let hard_state = HardState { current_term: Term(0), voted_for };
+        let hard_state = HardState { current_term: Term(0), voted_for, ..HardState::default() };
         let meta = SnapshotMeta { digest: self.links.then_some(Digest([9; 32])), ..SnapshotMeta::genesis(genesis) };
         let before = (LogIndex(0), Term(0), meta.digest);
         let snapshot = Snapshot { meta, state: Bytes::new() };

@@ -148,7 +148,7 @@ fn body() -> impl Strategy<Value = Body> {
 
 fn message() -> impl Strategy<Value = Event> {
     (0_u32..5, prop_oneof![9 => Just(1_u32), 1 => 0_u32..5], term(), body())
-        .prop_map(|(from, to, term, body)| Event::Message(Message { from: NodeId(from), to: NodeId(to), term, body }))
+        .prop_map(|(from, to, term, body)| Event::Message(Message::new(NodeId(from), NodeId(to), term, body)))
 }
 
 fn event() -> impl Strategy<Value = Event> {

@@ -110,7 +110,7 @@ fn lose_the_disk_of_a_quorum_member(incarnations: bool) -> Cluster {
 fn m10_d8_a_server_that_lost_its_disk_elects_nobody() {
     let mut cluster = lose_the_disk_of_a_quorum_member(true);
     assert_ne!(cluster.node(2).role(), RoleName::Leader);
-    assert!(cluster.notices.contains(&(2, OTHER_DISK)), "the response is reported");
+    assert_eq!(count_replaced(&cluster, 3, 3), 1, "the greeting of server 2 names the lost disk");
     assert_eq!(cluster.term(2), 1, "its pre-vote does not count either");
     cluster.reconnect();
     cluster.run(60);
@@ -398,7 +398,13 @@ fn m10_a_server_obeys_an_uncommitted_record_of_its_old_disk() {
 fn cluster_with_a_late_record() -> Cluster {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
-        let config = Config { seed: id.into(), max_append_bytes: 1, boot_id: Some(1), ..Config::new(NodeId(id)) };
+        let config = Config {
+            seed: id.into(),
+            max_append_bytes: 1,
+            boot_id: Some(1),
+            discovery_ticks: 0,
+            ..Config::new(NodeId(id))
+        };
         cluster.add(config, storage(3, &[], 0).with_incarnation(Incarnation(u64::from(id) * 10)));
     }
     cluster.isolate(3);

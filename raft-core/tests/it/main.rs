@@ -13,6 +13,7 @@ mod cluster;
 mod compaction;
 mod determinism;
 mod faulty_storage;
+mod histories;
 mod hostile;
 mod limits;
 mod lost_disks;

@@ -2,13 +2,19 @@
 
 use raft_core::{
     Action, AppendEntries, AppendEntriesResponse, Body, Entry, Heartbeat, HeartbeatResponse, Incarnation, LogIndex,
-    Message, NodeId, PreVoteResponse, RequestVote, RequestVoteResponse, Term,
+    Message, NodeId, PreVoteResponse, Replica, RequestVote, RequestVoteResponse, StateMachine, Storage, Term,
+    Transport,
 };
 
 use crate::cluster::entries;
 
 pub fn message(from: u32, to: u32, term: u64, body: Body) -> Message {
-    Message { from: NodeId(from), to: NodeId(to), term: Term(term), body }
+    Message::new(NodeId(from), NodeId(to), Term(term), body)
+}
+
+/// Passes a message to a server, with the settings of that server.
+pub fn receive(server: &mut Replica<impl Storage, impl Transport, impl StateMachine>, message: Message) {
+    server.receive(Message { settings: server.node().settings_digest(), ..message });
 }
 
 /// The messages among these actions that go to `to`.

@@ -298,7 +298,7 @@ fn figure_2_followers_2_a_request_of_the_leader_or_a_granted_vote_resets_the_tim
 fn figure_2_candidates_1_a_candidate_increments_its_term_votes_for_itself_and_requests_votes() {
     let cluster = candidate(&[1, 3]);
     assert_eq!(cluster.term(1), 4);
-    let own_vote = HardState { current_term: Term(4), voted_for: Some(NodeId(1)) };
+    let own_vote = HardState { current_term: Term(4), voted_for: Some(NodeId(1)), ..HardState::default() };
     assert_eq!(cluster.node(1).storage().durable().hard_state(), Ok(own_vote));
     let asked = [2, 3].map(|to| message(1, to, 4, request_vote((3, 2))));
     assert_eq!(cluster.network[cluster.network.len() - 2..], asked);

@@ -3,8 +3,8 @@
 
 use raft_core::ReadKind::{ForwardedLease, ForwardedQuorum};
 use raft_core::{
-    Action, Body, Config, Event, Incarnation, Lease, LogIndex, NodeId, PreVote, ReadId, ReadIndex, ReadIndexResponse,
-    ReadKind, ReadToken, Refusal, RequestVote, RoleName, StorageError, Term,
+    Action, Body, Config, Event, Incarnation, Lease, LogIndex, Message, NodeId, PreVote, ReadId, ReadIndex,
+    ReadIndexResponse, ReadKind, ReadToken, Refusal, RequestVote, RoleName, StorageError, Term,
 };
 
 use crate::cluster::{
@@ -617,8 +617,9 @@ fn a_leader_with_a_lease_responds_to_followers_immediately() {
     let response = ReadIndexResponse { token: token(1, 1), index: Some(LogIndex(1)), lease: true };
     let body = Body::ReadIndexResponse(response);
     cluster.network.clear();
-    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), [send(1, 2, 1, body.clone())]);
-    assert_eq!(cluster.step(2, message(1, 2, 1, body)), [ready(1, 1, ForwardedLease)]);
+    let response = Message { settings: cluster.node(1).settings_digest(), ..message(1, 2, 1, body) };
+    assert_eq!(cluster.step(1, message(2, 1, 1, read_index(1, 1))), [Action::Send(response.clone())]);
+    assert_eq!(cluster.step(2, response), [ready(1, 1, ForwardedLease)]);
 }
 
 #[test]

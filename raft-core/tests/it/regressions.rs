@@ -58,7 +58,7 @@ fn the_messages_that_wait_for_a_hanging_disk_are_limited() {
 #[test]
 fn a_log_with_a_higher_term_than_the_hard_state_is_reported_as_damaged() {
     let mut storage = storage(1, &[1, 3], 3);
-    let older = raft_core::WriteOp::HardState(HardState { current_term: Term(2), voted_for: None });
+    let older = raft_core::WriteOp::HardState(HardState { current_term: Term(2), ..HardState::default() });
     raft_core::Storage::write(&mut storage, raft_core::Write { id: raft_core::WriteId(1), op: older }).unwrap();
     let started = Node::new(Config::new(NodeId(1)), storage.reopen());
     assert!(matches!(started, Err(StartError::Storage(StorageError::Damaged { .. }))));
@@ -242,7 +242,7 @@ fn a_failed_leader_is_replaced_within_two_election_timeouts() {
 
 #[test]
 fn an_invalid_configuration_entry_is_reported_as_damaged() {
-    let hard_state = HardState { current_term: Term(1), voted_for: None };
+    let hard_state = HardState { current_term: Term(1), ..HardState::default() };
     let payload = Payload::Configuration(vec![0xff; 12].into());
     let log = vec![Entry { index: LogIndex(1), term: Term(1), payload }];
     let storage = MemStorage::with_log(Configuration::new([NodeId(1)]), hard_state, log).unwrap();

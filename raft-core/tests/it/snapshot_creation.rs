@@ -9,7 +9,7 @@ use raft_core::{
 };
 
 use crate::cluster::{digest, snapshot_chunks};
-use crate::messages::{append_entries, message};
+use crate::messages::{append_entries, message, receive};
 use crate::replica_cluster::{ReplicaCluster, add, notices};
 use crate::snapshots::{SingleNode, chunk, install, meta, noops, write};
 
@@ -208,7 +208,7 @@ fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
     let meta = SnapshotMeta { state: Some(digest([7])), ..meta(9, 2) };
     let send = |cluster: &mut ReplicaCluster, offset, data: &'static str, done, free_bytes| {
         cluster.servers[0].storage_mut().free_bytes = free_bytes;
-        cluster.servers[0].receive(install(&meta, offset, data, done));
+        receive(&mut cluster.servers[0], install(&meta, offset, data, done));
         cluster.servers[0].poll();
         let sent = cluster.servers[0].transport_mut().drain(..).next_back();
         let Some(Body::InstallSnapshotResponse(_, answer)) = sent.map(|message| message.body) else { return None };
@@ -234,7 +234,7 @@ fn d6_a_full_disk_accepts_only_commands_that_it_already_has() {
         let payload = Payload::Command(Bytes::from_static(b"one"));
         let entry = Entry { index: LogIndex(last + 1), term: Term(term), payload };
         let body = append_entries((1, last), vec![entry], last);
-        cluster.servers[1].receive(message(if term == 1 { 1 } else { 3 }, 2, term, body));
+        receive(&mut cluster.servers[1], message(if term == 1 { 1 } else { 3 }, 2, term, body));
         cluster.servers[1].poll();
         let status = cluster.servers[1].status();
         let answers = cluster.servers[1].transport_mut().drain(..).count();
@@ -396,7 +396,7 @@ fn a_state_machine_can_release_a_snapshot_that_is_not_needed() {
     let mut server = server_with_state(b"abcdefg", 3);
     server.create_snapshot();
     // The leader of a later term sends a newer snapshot.
-    server.receive(install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
+    receive(&mut server, install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
     server.poll();
     assert_eq!((server.machine().state.as_slice(), server.status().snapshot_index), (&b"xyz"[..], LogIndex(9)));
     let calls = &server.machine().calls;

@@ -93,7 +93,7 @@ fn v1_a_server_does_not_start_with_a_log_that_it_cannot_decode() {
         (Payload::StateDigest("x".into()), "not a state digest"),
     ];
     for (payload, what) in unreadable_batches().into_iter().chain(others) {
-        let hard_state = HardState { current_term: Term(1), voted_for: None };
+        let hard_state = HardState { current_term: Term(1), ..HardState::default() };
         let log = vec![entry(1, Payload::Noop), entry(2, payload)];
         let storage = MemStorage::with_log(Configuration::new([NodeId(1)]), hard_state, log).unwrap();
         let error = replica(Config::new(NodeId(1)), Limits::default(), storage).err();

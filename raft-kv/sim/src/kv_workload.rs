@@ -10,6 +10,7 @@
 //! * No write is applied twice (invariant 13), and no session id is given out twice (fault C6).
 //! * The history of each key is linearizable (invariant 14). A scan or a transaction counts as one operation per key.
 //!   This does not prove that the parts happened together. For that, the simulator compares the states of the replicas.
+//!   After a forced recovery or a restore, the histories begin again with the state that was recovered.
 
 mod applications;
 mod client;
@@ -20,9 +21,9 @@ mod words;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_core::{NodeId, Outcome, Position};
+use raft_core::{LogIndex, NodeId, Outcome, Position, StateMachine};
 
-use raft_core_sim::{ClientContext, Rng, Workload, chance, rng};
+use raft_core_sim::{ClientContext, Rng, Time, Workload, chance, rng};
 
 use crate::model::{KvOperation, check_keys};
 use applications::AppliedWrites;
@@ -94,6 +95,8 @@ impl KvWorkload {
 }
 
 impl Workload for KvWorkload {
+    const SURVIVES_RECOVERY: bool = true;
+
     fn wake(&mut self, client: u32, io: &mut ClientContext<'_>) {
         if let Some((client, shared)) = self.client(client) {
             ClientStep { client, shared, io }.wake();
@@ -115,6 +118,13 @@ impl Workload for KvWorkload {
 
     fn applied(&mut self, server: NodeId, at: &Position, command: &[u8], reply: &[u8]) -> Result<(), String> {
         self.shared.applications.applied(server, at, command, reply)
+    }
+
+    fn recovered(&mut self, now: Time, snapshot: LogIndex, state: &impl StateMachine) {
+        self.shared.applications.forget_after(snapshot);
+        if let Err(error) = self.check().and_then(|()| self.shared.history.begin_again(now, state)) {
+            self.shared.fail(error);
+        }
     }
 
     fn finish(&mut self) {

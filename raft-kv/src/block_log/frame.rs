@@ -27,7 +27,9 @@
 //! A block does not store its `prev_hash`: that is the hash of the block before it.
 
 use bytes::Bytes;
-use raft_core::{Configuration, Digest, Entry, HardState, Incarnation, LogIndex, NodeId, SnapshotMeta, Term};
+use raft_core::{
+    Configuration, Digest, Entry, HardState, HistoryId, Incarnation, LogIndex, NodeId, SnapshotMeta, Term,
+};
 
 use crate::block::{Genesis, payload};
 use crate::crc::{crc32c, crc32c_of_both};
@@ -146,7 +148,7 @@ pub(super) struct Checkpoint {
 }
 
 /// No other body is as short as that of a hard state.
-pub(super) const HARD_STATE_LEN: usize = 14;
+pub(super) const HARD_STATE_LEN: usize = 22;
 
 pub(super) const INCARNATION_AT: usize = 1;
 
@@ -217,6 +219,7 @@ pub(super) fn put_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
     out.extend(hard_state.current_term.0.to_le_bytes());
     out.push(u8::from(hard_state.voted_for.is_some()));
     out.extend(hard_state.voted_for.map_or(0, |id| id.0).to_le_bytes());
+    out.extend(hard_state.history.0.to_le_bytes());
 }
 
 pub(super) fn put_block_ref(block: &BlockRef, out: &mut Vec<u8>) {
@@ -352,7 +355,7 @@ impl<'a> FieldReader<'a> {
 
     pub(super) fn hard_state(&mut self) -> Option<HardState> {
         let (current_term, voted, id) = (Term(self.u64()?), self.u8()?, NodeId(self.u32()?));
-        Some(HardState { current_term, voted_for: (voted != 0).then_some(id) })
+        Some(HardState { current_term, voted_for: (voted != 0).then_some(id), history: HistoryId(self.u64()?) })
     }
 
     pub(super) fn block_ref(&mut self) -> Option<BlockRef> {
@@ -460,7 +463,7 @@ mod tests {
             let checkpoint = Checkpoint {
                 incarnation: Incarnation(height),
                 genesis: Genesis { cluster: crate::ClusterId([5; 16]), configuration },
-                hard_state: HardState { current_term: Term(height), voted_for: vote.map(NodeId) },
+                hard_state: HardState { current_term: Term(height), voted_for: vote.map(NodeId), history: HistoryId(!height) },
                 last: BlockRef { height: LogIndex(height), term: Term(8), hash: Digest([9; 32]) },
                 snapshot: (count > 0).then_some(meta),
                 configurations: vec![(LogIndex(height), Bytes::from_static(b"any")); count],

@@ -84,6 +84,18 @@ pub(super) fn is_torn_creation(disk: &impl Disk, genesis: &Genesis) -> Result<bo
     Ok(torn && !(len == whole.len() && SegmentReader::open(disk, 1)?.checkpoint(0)?.is_some()))
 }
 
+/// Whether the server was started with a wrong list of members before, and has stored nothing since (fault N10). If the
+/// files cannot be read, [`recover`] reports that.
+pub(super) fn is_unused_with_other_members(disk: &impl Disk, expected: &Genesis) -> bool {
+    if segment_numbers(&disk.files()) != [1] {
+        return false;
+    }
+    let Err(OpenError::OtherGenesis { found, .. }) = LogRecovery::begin(disk, 1, expected) else { return false };
+    let is_unused =
+        |log: RecoveredLog| log.contents.hard_state.current_term.0 == 0 && log.contents.last().height.0 == 0;
+    found.cluster == expected.cluster && recover(disk, &found).is_ok_and(|log| log.is_some_and(is_unused))
+}
+
 pub(super) fn recover<D: Disk>(disk: &D, expected: &Genesis) -> Result<Option<RecoveredLog>, OpenError> {
     recover_from(disk, expected, 0)
 }

@@ -5,8 +5,8 @@
 //!        ┌──────┬───┬──────┐
 //!        │ slot │   │ slot │
 //!        └──────┴───┴──────┘
-//! slot   magic 8 | segment 8 | its start 8 | end 8 | hard state 13 | last block: height 8 | term 8 | hash 32 |
-//!        committed height 8 | incarnation 8 | hash of block 0 32 | crc32c 4 (of the 141 bytes before)
+//! slot   magic 8 | segment 8 | its start 8 | end 8 | hard state 21 | last block: height 8 | term 8 | hash 32 |
+//!        committed height 8 | incarnation 8 | hash of block 0 32 | crc32c 4 (of the 149 bytes before)
 //! ```
 //!
 //! A later frame proves that earlier ones were durable, but damage comes in whole sectors and pages, and can destroy the
@@ -30,7 +30,7 @@ pub(super) const SEAL: &str = "seal";
 
 const MAGIC: [u8; 8] = *b"raftend\n";
 
-const SLOT_LEN: usize = 145;
+const SLOT_LEN: usize = 153;
 
 /// Each slot has a page of its own.
 const SLOT_OFFSETS: [u64; 2] = [0, 4096];

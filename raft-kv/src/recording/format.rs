@@ -12,7 +12,7 @@ pub(super) const FRAME_HEADER_LEN: usize = 12;
 
 /// Increase the version whenever the encoding of `RecordingStart`, `Event`, `Action` or `StorageAnswer` changes, or
 /// a node returns other actions for the same events.
-pub(super) const VERSION: u32 = 11;
+pub(super) const VERSION: u32 = 12;
 
 /// The longest step, after a frame's worth of shorter ones.
 const MAX_BODY_LEN: usize = 2 * codec::ENCODED_BYTES_MAX;

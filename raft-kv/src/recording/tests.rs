@@ -601,7 +601,7 @@ fn a_storage_with_other_hashes_is_refused() {
 fn the_format_of_a_recording_is_fixed() {
     assert_eq!(file_header(10), b"raftrec\n\x0a\0\0\0\x27\xed\x3f\x92");
     assert_eq!(frame(16, b"xy"), b"\x02\0\0\0\x2c\xef\x06\xda\x06\xc0\x34\xacxy");
-    let message = |body| Message { from: NodeId(2), to: NodeId(1), term: Term(300), body };
+    let message = |body| Message::new(NodeId(2), NodeId(1), Term(300), body);
     let ask = Event::Message(message(Body::Heartbeat(Heartbeat { leader_commit: LogIndex(9), round: 4 })));
     let messages = Action::Send(message(Body::HeartbeatResponse(Incarnation::UNKNOWN, HeartbeatResponse { round: 4 })));
     let addresses = vec![(NodeId(4), "d".into())];

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raft_core::{
-    Configuration, Digest, Entry, HardState, Incarnation, LogIndex, NodeId, Payload, SnapshotChunk, SnapshotMeta,
-    Storage, StorageError, Term, Write, WriteId, WriteOp,
+    Configuration, Digest, Entry, HardState, HistoryId, Incarnation, LogIndex, NodeId, Payload, SnapshotChunk,
+    SnapshotMeta, Storage, StorageError, Term, Write, WriteId, WriteOp,
 };
 use raft_kv::{BlockLog, ClusterId, FileDisk, LogOptions, OpenError};
 
@@ -31,7 +31,13 @@ fn write_golden(dir: &Path) {
             std::thread::yield_now();
         }
     };
-    let vote = |term, id| WriteOp::HardState(HardState { current_term: Term(term), voted_for: Some(NodeId(id)) });
+    let vote = |term, id| {
+        WriteOp::HardState(HardState {
+            current_term: Term(term),
+            voted_for: Some(NodeId(id)),
+            history: HistoryId(0x1d),
+        })
+    };
     let append = |index, term, payload| {
         let entry = Entry { index: LogIndex(index), term: Term(term), payload };
         WriteOp::Append { entries: [entry].into(), digests: None }
@@ -84,7 +90,7 @@ fn copy_of(version: &str) -> tempfile::TempDir {
 
 fn check(dir: &Path) {
     let log = open(dir).unwrap();
-    let vote = HardState { current_term: Term(3), voted_for: Some(NodeId(2)) };
+    let vote = HardState { current_term: Term(3), voted_for: Some(NodeId(2)), history: HistoryId(0x1d) };
     assert_eq!((log.hard_state(), log.incarnation()), (Ok(vote), Incarnation(0x60_1d)));
     assert_eq!((log.first_index(), log.last_index()), (LogIndex(5), LogIndex(12)));
     assert_eq!(log.commit_index(), LogIndex(11));

@@ -5,10 +5,10 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use raft_core::HistoryId;
 use tokio::time::{Sleep, sleep};
 
 use crate::client_connection::{ClientConnection, ConnectionError, too_large_response};
-use crate::handshake::PROTOCOL_VERSION_MIN;
 use crate::pool::SharedConnection;
 use crate::protocol::{RequestBody, ResponseBody};
 
@@ -34,11 +34,10 @@ impl CachedConnection {
         Self { kind, timer: ReusableTimer(Box::pin(sleep(Duration::ZERO))), last_response: Instant::now() }
     }
 
-    pub(super) fn version(&self) -> u32 {
+    pub(super) fn history(&self) -> HistoryId {
         match &self.kind {
-            ConnectionKind::Exclusive(connection) => connection.version(),
-            // Only requests of operators need a newer version, and operators do not share connections.
-            ConnectionKind::Shared(_) => PROTOCOL_VERSION_MIN,
+            ConnectionKind::Exclusive(connection) => connection.history,
+            ConnectionKind::Shared(connection) => connection.history(),
         }
     }
 

@@ -37,7 +37,9 @@ impl NoticeLog {
         }
         if self.allows(notice) {
             match notice {
-                Notice::Raft(Action::Halt(_) | Action::SnapshotDiscarded(_)) => error!("{notice}"),
+                Notice::Raft(Action::Halt(_) | Action::SnapshotDiscarded(_) | Action::PeerRefused { .. }) => {
+                    error!("{notice}")
+                }
                 Notice::Raft(
                     Action::PeerDiverged { .. } | Action::EntriesLost { .. } | Action::StateDiffers { .. },
                 )

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use raft_core::{Configuration, LogIndex, NodeId, Storage as _};
+use raft_core::{Configuration, HistoryId, LogIndex, NodeId, Storage as _};
 use raft_kv::{BlockLog, ClusterId, FileDisk, Genesis, LogOptions, OpenError};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -116,8 +116,8 @@ impl RaftOptions {
         let newest = newest.unwrap_or(log.snapshot_meta().map_err(OpenError::Storage)?.configuration);
         context = context.with_addresses(&newest, &self.server.moved);
         check_stopped(&context.peers, &self.assume_stopped)?;
-        let forced =
-            raft_core::force_new_cluster(&mut log, id, context.address.as_str()).map_err(OpenError::Storage)?;
+        let forced = raft_core::force_new_cluster(&mut log, id, context.address.as_str(), rand::random())
+            .map_err(OpenError::Storage)?;
         log.close().map_err(OpenError::Storage)?;
         Ok(forced)
     }
@@ -134,6 +134,7 @@ impl RaftOptions {
             peers: self.server.peers.clone().into_iter().filter(|(peer, _)| *peer != id).collect(),
             tls: self.server.tls.clone(),
             insecure: self.server.insecure,
+            history: HistoryId::UNKNOWN,
             election_timeout: self.server.election_timeout(),
         }
     }

@@ -12,16 +12,14 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::PROBE_TIMEOUT;
 use crate::address::ServerAddress;
 use crate::repair::RecoveryContext;
 
-/// Completes once this server has been removed from the cluster for [`REMOVED_MAX`]. With `joins` and an empty log, it waits
-/// to be added.
+/// Completes once this server has been removed from the cluster for [`REMOVED_MAX`]. A server that has not
+/// received a configuration yet waits to be added.
 pub(super) async fn removed(
     context: &RecoveryContext,
     moved: &BTreeMap<NodeId, ServerAddress>,
-    joins: bool,
     is_rejoining: &AtomicBool,
     status: watch::Receiver<Option<Status>>,
 ) {
@@ -31,13 +29,13 @@ pub(super) async fn removed(
         let may_be_removed = || {
             let own =
                 status.borrow().clone().filter(|own| !has_leader(own) && !is_rejoining.load(Ordering::Relaxed))?;
-            (!joins || own.configuration_index > LogIndex(0)).then_some(own)
+            (own.configuration_index > LogIndex(0)).then_some(own)
         };
         let is_removed = match may_be_removed() {
             // The server may have been added again while the others responded.
             Some(own) => {
-                is_removed(&context.clone().with_addresses(&own.configuration, moved), &own).await
-                    && may_be_removed().is_some()
+                let context = RecoveryContext { history: own.history, ..context.clone() };
+                is_removed(&context.with_addresses(&own.configuration, moved), &own).await && may_be_removed().is_some()
             }
             None => false,
         };
@@ -50,15 +48,6 @@ pub(super) async fn removed(
             return;
         }
     }
-}
-
-/// Whether another server runs in a cluster of which this server is not a member, for example after a restore. Servers with
-/// empty logs must then join: a majority of them would create a second cluster.
-pub(super) async fn cluster_runs_without(context: &RecoveryContext) -> bool {
-    let mut client = context.client();
-    client.options.deadline = PROBE_TIMEOUT;
-    let mut statuses = client.statuses().await.into_iter().flat_map(|(_, status)| status);
-    statuses.any(|other| other.member_role(context.id).is_none())
 }
 
 fn has_leader(own: &Status) -> bool {

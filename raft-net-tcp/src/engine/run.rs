@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use raft_core::{Action, Fault, LogIndex, StartError, StateMachine, Storage, StorageError};
+use raft_core::{Action, Config, Fault, LogIndex, SharedSettings, StartError, StateMachine, Storage, StorageError};
 use raft_kv::recording::Recorder;
 use raft_kv::{BlockLog, DiskError, FileDisk, Genesis, OpenError, repair};
 use tokio::runtime::{Builder, Runtime};
@@ -11,7 +11,7 @@ use tracing::{Span, error, info, warn};
 
 use super::notice_log::NoticeLog;
 use super::recovery::RunEnd;
-use super::removal::{cluster_runs_without, removed};
+use super::removal::removed;
 use super::scrub::Scrubber;
 use super::{Engine, EngineError, EngineLog, EngineState, run_unless_stopped, stopped};
 use crate::config::{ServerConfig, draw_incarnation};
@@ -32,48 +32,45 @@ impl<M: StateMachine + 'static> Engine<M> {
             Err(error) => return end_of_start(error.into()),
         };
         let (last, contents, is_rejoining) = (log.last_index(), contents(&log), repair::is_rejoining(log.disk()));
-        let is_new = last == LogIndex(0) && !is_rejoining;
-        let joins = self.options.join || is_new && runtime()?.block_on(cluster_runs_without(context));
-        let config = self.server_config(remarks, !joins && !is_rejoining);
-        let log = self.record(log, &config)?;
+        let config = self.server_config(remarks, !self.options.join && !is_rejoining);
+        let machine = (self.new_machine)();
+        let log = self.record(log, &config.node_config(&machine))?;
         let recording = log.path().map(|path| format!(", recording to {}", path.display())).unwrap_or_default();
         let (end, ended) = watch::channel(None);
         // After this index, the servers have compared their states at least once since the start.
         let first_comparison = last.0.saturating_add(config.requests.state_digest_every.unwrap_or(0));
-        let notices = log_notices(end.clone(), LogIndex(first_comparison));
-        let server = match Server::bind(config, log, (self.new_machine)(), waker, notices) {
+        let RecoveryContext { id, address, .. } = context;
+        let waiting = format!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
+        let notices = log_notices(end.clone(), LogIndex(first_comparison), waiting.clone());
+        let server = match Server::bind(config, log, machine, waker, notices) {
             Ok(server) => (self.set_up)(server.with_status(self.status.clone()))?,
             Err(error) => return end_of_start(error.into()),
         };
         let address = server.address();
         info!("listens on {address}, files in {} ({contents}){recording}", context.dir.display());
-        if last == LogIndex(0) && joins {
-            info!(
-                "waiting to be added to a cluster; run this command in a client: add {} {}",
-                context.id, context.address
-            );
+        if last == LogIndex(0) && self.options.join {
+            info!("{waiting}");
         }
         self.state.send_replace(EngineState::Running(server.handle()));
         if is_rejoining {
             self.rejoin(context.clone());
         }
         let _scrubber = self.start_scrubber(server.handle(), end);
-        self.serve(server, context, joins, ended)
+        self.serve(server, context, ended)
     }
 
     fn server_config(&self, remarks: Vec<String>, is_initial_member: bool) -> ServerConfig {
         let mut config = ServerConfig { remarks, ..self.options.server.clone() };
         config.raft.is_initial_member = is_initial_member;
-        // A replica reduces this limit by itself, but a recording needs the final configuration.
-        config.raft.tail_bytes = config.raft.tail_bytes.min(config.requests.snapshot_every_bytes.unwrap_or(usize::MAX));
+        config.raft.shared_settings.set(SharedSettings::INITIAL_MEMBERS, &self.options.initial_members);
         config
     }
 
-    fn record(&self, log: BlockLog<FileDisk>, config: &ServerConfig) -> Result<EngineLog, EngineError> {
+    fn record(&self, log: BlockLog<FileDisk>, config: &Config) -> Result<EngineLog, EngineError> {
         let Some(recording) = &self.options.recording else { return Ok(Recorder::off(log)) };
         let span = Span::current();
         let on_end = move |reason| span.in_scope(|| warn!("{reason}"));
-        Ok(Recorder::start(log, &config.raft, &recording.dir, recording.bytes_max, on_end)?)
+        Ok(Recorder::start(log, config, &recording.dir, recording.bytes_max, on_end)?)
     }
 
     fn start_scrubber(&self, server: ServerHandle<EngineLog, M>, end: EndSender) -> Scrubber {
@@ -98,7 +95,6 @@ impl<M: StateMachine + 'static> Engine<M> {
         &self,
         server: Server<EngineLog, M>,
         context: &RecoveryContext,
-        joins: bool,
         mut ended: watch::Receiver<Option<RunEnd>>,
     ) -> Result<RunEnd, EngineError> {
         let (mut end, stop) = (Ok(RunEnd::Stopped), self.stop.clone());
@@ -106,7 +102,7 @@ impl<M: StateMachine + 'static> Engine<M> {
         server.run_blocking(async {
             tokio::select! {
                 () = stopped(stop) => {}
-                () = removed(context, moved, joins, &self.is_rejoining, self.status.subscribe()) => {
+                () = removed(context, moved, &self.is_rejoining, self.status.subscribe()) => {
                     end = Err(EngineError::Removed);
                 }
                 Ok(reason) = ended.wait_for(Option::is_some) => end = Ok(reason.clone().unwrap_or(RunEnd::Stopped)),
@@ -171,7 +167,7 @@ fn end_of_start(error: EngineError) -> Result<RunEnd, EngineError> {
 }
 
 /// Also ends the run if the server halts because of damaged files, a wrong state, or a lack of resources.
-fn log_notices(end: EndSender, first_comparison: LogIndex) -> impl FnMut(Notice) + Send {
+fn log_notices(end: EndSender, first_comparison: LogIndex, waiting: String) -> impl FnMut(Notice) + Send {
     let mut log = NoticeLog::default();
     move |notice| {
         log.push(&notice);
@@ -183,6 +179,7 @@ fn log_notices(end: EndSender, first_comparison: LogIndex) -> impl FnMut(Notice)
             Notice::Raft(Action::Halt(Fault::StateDiverged { index } | Fault::StateCorrupted { index })) => {
                 RunEnd::StateDiverged { index, was_never_equal: index <= first_comparison }
             }
+            Notice::Raft(Action::ClusterFound { is_member: false, .. }) => return info!("{waiting}"),
             _ => return,
         };
         end.send_replace(Some(reason));

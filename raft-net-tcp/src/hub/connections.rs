@@ -32,8 +32,6 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
             PeerIdentity::Server(server) => {
                 self.replica.transport_mut().connect(server, connection);
                 self.notice(Notice::PeerConnected(server));
-                // The server may have been removed from the cluster during the handshake.
-                self.close_non_members();
             }
             PeerIdentity::Client { id, .. } => self.clients.connect(id, Role::Client, connection, self.buffers.share()),
             PeerIdentity::Admin(client) => self.clients.connect(client, Role::Admin, connection, self.buffers.share()),

@@ -1,7 +1,8 @@
 //! Connections and membership changes, according to the newest configuration in this server's log.
 //!
-//! **Connections.** A server dials every other member. While it knows a leader, it accepts connections from members
-//! only. Without a leader it accepts every server of its cluster, because its configuration may be outdated.
+//! **Connections.** A server dials every other member. While it knows a leader, only members take part in the protocol.
+//! Without a leader every server of its cluster may, because its configuration may be outdated. A server without its
+//! history may always connect, to exchange greetings (faults M12, M13).
 //!
 //! **Membership changes.** A new server must catch up before it becomes a voter, and other changes must not cancel
 //! this. If a second server is added meanwhile, the leader waits for both. If a server is removed meanwhile, the leader
@@ -13,8 +14,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use raft_core::{
-    Action, Configuration, LogIndex, MembershipChange, NodeId, Refusal, Replica, RoleName, StateMachine, Status,
-    Storage, Term,
+    Action, Body, Configuration, LogIndex, MembershipChange, Message, NodeId, Refusal, Replica, RoleName, StateMachine,
+    Status, Storage, Term,
 };
 use tokio::sync::Notify;
 
@@ -55,7 +56,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         self.close_non_members();
     }
 
-    pub(super) fn close_non_members(&mut self) {
+    fn close_non_members(&mut self) {
         let MemberDirectory { wanted, has_leader, .. } = &self.members;
         for closed in self.replica.transport_mut().keep(wanted, !has_leader) {
             self.notice(Notice::PeerLost(closed, CloseReason::NotMember));
@@ -69,7 +70,8 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     ) -> Result<PeerIdentity, HandshakeRefusal> {
         let (this, members) = (self.id(), &self.members);
         let policy = HandshakePolicy { cluster: self.config.cluster, this };
-        let is_expected = |id| id != this && (members.wanted.contains(&id) || !members.has_leader);
+        let needs_greeting = hello.history != self.replica.node().history();
+        let is_expected = |id| id != this && (members.wanted.contains(&id) || !members.has_leader || needs_greeting);
         let peer = policy.admit(hello, owner, is_expected)?;
         match peer {
             PeerIdentity::Server(id) if members.wanted.contains(&id) => Ok(peer),
@@ -80,6 +82,15 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
             PeerIdentity::Client { id, .. } => self.clients.make_room(id, Role::Client, Instant::now()).map(|()| peer),
             PeerIdentity::Admin(id) => self.clients.make_room(id, Role::Admin, Instant::now()).map(|()| peer),
         }
+    }
+
+    /// While there is a leader, a non-member can only make the node send a greeting (fault N6).
+    pub(super) fn may_receive(&self, message: &Message) -> bool {
+        let node = self.replica.node();
+        self.members.wanted.contains(&message.from)
+            || !self.members.has_leader
+            || matches!(message.body, Body::Greeting(_))
+            || (node.history().is_known() && message.history != node.history())
     }
 
     pub(crate) fn addresses(&self) -> (BTreeMap<NodeId, String>, Arc<Notify>) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{Body, Digest, Fault, LogIndex, NodeId, RoleName, Term};
+use raft_core::{Body, Digest, Fault, HistoryId, LogIndex, Mismatch, NodeId, RoleName, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::links::Link;
@@ -84,6 +84,10 @@ pub struct ServerStatus {
     pub has_free_space: bool,
     /// Remarks of the program that runs the server.
     pub remarks: Vec<String>,
+    /// The history of its log.
+    pub history: HistoryId,
+    /// The servers whose messages it drops, with the reason.
+    pub refused: Vec<(NodeId, Mismatch)>,
     /// Why the server has halted.
     pub fault: Option<Fault>,
     /// Current activity.

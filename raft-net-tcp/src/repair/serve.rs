@@ -62,7 +62,7 @@ async fn serve(context: RecoveryContext, socket: TcpStream, blocks: IntactBlocks
     if !matches!(policy.admit(&hello, owner, |_| false), Ok(PeerIdentity::Admin(_))) {
         return Ok(());
     }
-    handshake::send(&mut socket, FrameKind::Hello, &hello.response(policy.this)).await?;
+    handshake::send(&mut socket, FrameKind::Hello, &hello.response(policy.this, context.history)).await?;
     frames.set_cap(CLIENT_FRAME_BYTES_MAX);
     loop {
         while let Some(frame) = frames.next_frame()? {

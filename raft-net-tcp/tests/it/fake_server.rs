@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use raft_core::HistoryId;
 use raft_kv::codec;
 use raft_net_tcp::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use raft_net_tcp::handshake::{Hello, PROTOCOL_VERSION, Role};
@@ -76,7 +77,14 @@ impl FakeServer {
 
 /// The first frame of a connection.
 pub(crate) fn hello(sender: u64, receiver: u64, role: Role) -> Vec<u8> {
-    let hello = Hello { version: PROTOCOL_VERSION, cluster: CLUSTER, sender, receiver: Some(receiver), role };
+    let hello = Hello {
+        version: PROTOCOL_VERSION,
+        cluster: CLUSTER,
+        sender,
+        receiver: Some(receiver),
+        role,
+        history: HistoryId::UNKNOWN,
+    };
     framed(FrameKind::Hello, &hello)
 }
 

@@ -185,7 +185,7 @@ async fn n9_an_impossibly_high_term_is_refused() {
     cluster.leader().await;
     // The last term would leave none for later elections.
     let body = Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: 1 });
-    let message = Message { from: NodeId(2), to: NodeId(1), term: Term(u64::MAX), body };
+    let message = Message::new(NodeId(2), NodeId(1), Term(u64::MAX), body);
     let mut forged = hello(2, 1, Role::Server);
     assert!(frame::encode_message_into(&message, frame::PEER_FRAME_BYTES_MAX, &mut forged));
     let socket = send_raw(&cluster, &[&forged]).await;

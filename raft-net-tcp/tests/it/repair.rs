@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use raft_core::{
-    Configuration, Entry, HardState, Incarnation, LogIndex, NodeId, Payload, RoleName, Storage as _, Term, Write,
-    WriteId, WriteOp,
+    Configuration, Entry, HardState, HistoryId, Incarnation, LogIndex, NodeId, Payload, RoleName, Storage as _, Term,
+    Write, WriteId, WriteOp,
 };
 use raft_kv::{BlockLog, ClusterId, DiskError, FileDisk, Genesis, LogOptions};
 use raft_net_tcp::handshake::Role;
@@ -50,6 +50,8 @@ fn status(id: u32, role: RoleName, term: u64) -> ResponseBody {
         cut: Vec::new(),
         has_free_space: true,
         remarks: Vec::new(),
+        history: HistoryId::UNKNOWN,
+        refused: Vec::new(),
         fault: None,
         activity: ServerActivity::default(),
     }))
@@ -105,7 +107,8 @@ fn create_log(dir: &Path) -> Vec<Entry> {
     };
     let entries: Vec<Entry> = (1..=BLOCKS).map(entry).collect();
     let appends = entries.iter().map(|entry| WriteOp::Append { entries: [entry.clone()].into(), digests: None });
-    let first = WriteOp::HardState(HardState { current_term: Term(1), voted_for: Some(NodeId(2)) });
+    let first =
+        WriteOp::HardState(HardState { current_term: Term(1), voted_for: Some(NodeId(2)), ..HardState::default() });
     for (id, op) in (1..).map(WriteId).zip([first].into_iter().chain(appends)) {
         log.write(Write { id, op }).unwrap();
         while log.persisted().unwrap() < id {
@@ -131,6 +134,7 @@ fn context(dir: &Path, peers: impl IntoIterator<Item = (NodeId, SocketAddr)>) ->
         peers: peers.into_iter().map(|(id, address)| (id, address.into())).collect(),
         tls: None,
         insecure: false,
+        history: HistoryId::UNKNOWN,
         election_timeout: Duration::from_millis(300),
     }
 }

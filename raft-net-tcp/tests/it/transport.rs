@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use raft_core::suite::{self, TransportHarness};
 use raft_core::{
-    AppendEntries, AppendEntriesResponse, Body, Configuration, Entries, Heartbeat, HeartbeatResponse, Incarnation,
-    LogIndex, MemStorage, Message, NodeId, Term,
+    AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Entries, Heartbeat, HeartbeatResponse,
+    Incarnation, Limits, LogIndex, MemStorage, Message, Node, NodeId, Term,
 };
 use raft_kv::KvMachine;
 use raft_net_tcp::frame::{self, FrameKind, FrameReader};
@@ -80,7 +80,7 @@ impl FakePeer {
 
     /// Sends a request that claims to come from `from`, and returns it.
     fn send(&mut self, from: NodeId, body: Body) -> Message {
-        let message = Message { from, to: SERVER, term: if self.id == LEADER { TERM } else { OLD_TERM }, body };
+        let message = message(from, SERVER, if self.id == LEADER { TERM } else { OLD_TERM }, body);
         self.socket.write_all(&framed(FrameKind::Message, &message)).unwrap();
         message
     }
@@ -127,6 +127,13 @@ impl TcpHarness {
     }
 }
 
+/// A message with the settings of the server.
+fn message(from: NodeId, to: NodeId, term: Term, body: Body) -> Message {
+    let config = Config::new(SERVER).for_replica(&Limits::default(), &KvMachine::default());
+    let node = Node::new(config, MemStorage::new(Configuration::new([SERVER]))).unwrap();
+    Message { settings: node.settings_digest(), ..Message::new(from, to, term, body) }
+}
+
 fn response_to(body: &Body) -> Option<Body> {
     match body {
         Body::Heartbeat(request) => {
@@ -170,10 +177,10 @@ impl TransportHarness for TcpHarness {
             rejection(LogIndex(number))
         };
         if from == SERVER {
-            return Message { from, to, term: TERM, body: response };
+            return message(from, to, TERM, response);
         }
         let term = if from == LEADER { TERM } else { OLD_TERM };
-        Message { from, to, term, body: request_for(&response) }
+        message(from, to, term, request_for(&response))
     }
 
     fn send(&mut self, by: NodeId, message: Message) {

@@ -100,6 +100,8 @@ fn action(action: &Action) -> String {
             format!("server {peer} cannot restore the snapshot of entry {index}")
         }
         Action::MessageDropped { from, reason } => format!("message from server {from} dropped: {reason}"),
+        Action::PeerRefused { peer, mismatch } => format!("server {peer} refused: {mismatch}"),
+        Action::ClusterFound { peer, .. } => format!("server {peer} has the data of the cluster"),
         Action::Halt(fault) => format!("halt: {fault}"),
     }
 }
@@ -238,7 +240,7 @@ mod tests {
     }
 
     fn body(body: Body) -> String {
-        let text = content(&Message { from: NodeId(1), to: NodeId(2), term: Term(4), body });
+        let text = content(&Message::new(NodeId(1), NodeId(2), Term(4), body));
         text.strip_prefix("[term 4] ").expect("the term of the message").to_owned()
     }
 

@@ -250,7 +250,7 @@ fn equal_seeds_give_equal_arrivals() {
 #[test]
 fn an_outbox_sets_the_sender() {
     let mut outbox = Outbox::new(NodeId(4));
-    let message = Message { from: NodeId(1), to: NodeId(2), term: raft_core::Term(3), body: Body::TimeoutNow };
+    let message = Message::new(NodeId(1), NodeId(2), raft_core::Term(3), Body::TimeoutNow);
     assert!(outbox.is_empty());
     outbox.send(message.clone());
     assert!(!outbox.is_empty());

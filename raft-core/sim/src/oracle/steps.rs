@@ -28,6 +28,8 @@ impl Oracle {
         server.inputs = server.inputs.wrapping_add(1);
         let is_due = server.inputs.is_multiple_of(AUDIT_EVERY);
         let before = server.view.replace(now).unwrap_or(now);
+        server.check_origin(&before, &now)?;
+        server.note_acknowledged(self.acknowledged);
         let mut tap = server.tap.borrow_mut();
         if before != now || tap.changes.any || tap.failure.is_some() {
             tap.finish_entry();
@@ -44,7 +46,7 @@ impl Oracle {
         }
         if is_due
             && !replica.is_halted()
-            && let Some(server) = self.servers.get(&id)
+            && let Some(server) = self.servers.get(&id).filter(|server| !server.origin.is_outsider)
         {
             let (tap, status) = (server.tap.borrow(), replica.status());
             audit::check_status(&self.limits, &tap, replica, &status)?;
@@ -63,6 +65,10 @@ impl Oracle {
         check_monotonic(id, before, now)?;
         let Some(server) = self.servers.get(&id) else { return Ok(()) };
         let (tap, disk) = (Rc::clone(&server.tap), server.disk);
+        if server.origin.is_outsider {
+            tap.borrow_mut().commit = now.commit;
+            return Ok(());
+        }
         let term_led = (before.leads() && now.leads() && before.term == now.term).then_some(now.term);
         self.check_appends(&tap.borrow(), changes, term_led)?;
         for (term, candidate) in &changes.votes {
@@ -181,7 +187,7 @@ impl Oracle {
         }
         let Some((index, mark)) = first_seen else { return Ok(()) };
         self.check_commit_evidence(tap, now, index, mark)?;
-        for server in self.servers.values() {
+        for server in self.servers.values().filter(|server| !server.origin.is_outsider) {
             if let Some(seen) = server.view.filter(|seen| seen.leads() && seen.term > now.term) {
                 self.check_leader_completeness(&server.tap.borrow(), seen.term, index)?;
             }

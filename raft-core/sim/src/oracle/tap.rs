@@ -27,6 +27,8 @@ pub(super) struct Tap {
     pub(super) durable: ShadowState,
     pending: VecDeque<(WriteId, ShadowWrite)>,
     pub(super) configurations: VecDeque<(LogIndex, Rc<Configuration>)>,
+    /// Configurations at these indexes were forced by the operator, and need not overlap with the previous one.
+    pub(super) recoveries: Vec<LogIndex>,
     /// The snapshot whose chunks are being written.
     receiving: Option<Box<SnapshotMeta>>,
     pub(super) commit: LogIndex,
@@ -82,6 +84,7 @@ impl Tap {
             durable: ShadowState::default(),
             pending: VecDeque::new(),
             configurations: VecDeque::new(),
+            recoveries: Vec::new(),
             receiving: None,
             commit: LogIndex(0),
             largest_append: 0,
@@ -253,6 +256,7 @@ impl Tap {
             return;
         };
         if let Some((at, before)) = self.configurations.back()
+            && !self.recoveries.contains(&index)
             && let Err(rule) = check_transition(before, &next, at.0 == 0)
         {
             self.fail("configurations", format!("has {before} at {at}, and appends {next} at {index}: {rule}"));
@@ -295,7 +299,7 @@ impl Tap {
 
     pub(super) fn check_message(&mut self, message: &Message) {
         let Message { to, term, body, .. } = message;
-        let HardState { current_term, voted_for } = self.durable.hard_state;
+        let HardState { current_term, voted_for, .. } = self.durable.hard_state;
         if current_term < *term {
             let what = format!("sends to {to} in term {term}; only term {current_term} is durable");
             self.fail("nothing is sent too early", what);

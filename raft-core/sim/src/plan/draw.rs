@@ -31,8 +31,34 @@ impl RunPlan {
         plan.slow_down_disks(&mut stream("disks"));
         plan.refuse_resources(&mut stream("resources"));
         plan.slow_down_machines(&mut stream("machines"));
+        plan.add_disasters(&mut stream("disasters"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
+    }
+
+    /// In some plans the operator continues with one server (faults M12, M13). Its state must not be altered, because it
+    /// becomes the only voter.
+    fn add_disasters(&mut self, rng: &mut Rng) {
+        let is_altered = |timed: &ScheduledFault| matches!(timed.fault, InjectedFault::AlteredState { .. });
+        if self.faults.is_empty() || self.faults.iter().any(is_altered) || chance(rng, 750) {
+            return;
+        }
+        for _ in 0..rng.random_range(1..=3) {
+            let at = between(rng, Time::ZERO, self.shape.duration);
+            let target = FaultTarget::Server(rng.random_range(1..=self.shape.voters));
+            let (down, lasts) = (down(rng), between(rng, Time::millis(500), Time::secs(8)));
+            // A survivor that was isolated lacks writes. Wiped servers that cannot reach it create a cluster.
+            let (fault, isolated_from) = match rng.random_range(0..4) {
+                0 => (InjectedFault::ForcedRecovery { target, down }, at - lasts),
+                1 => (InjectedFault::Restore { target, down }, at - lasts),
+                _ => (InjectedFault::WipedMajority { target, lasts }, at + Time::micros(1)),
+            };
+            self.faults.push(ScheduledFault { at, fault });
+            if chance(rng, 500) {
+                let fault = InjectedFault::Isolate { target, lasts: between(rng, Time(lasts.0 / 2), lasts) };
+                self.faults.push(ScheduledFault { at: isolated_from, fault });
+            }
+        }
     }
 
     /// In a few plans, every sync takes up to three election timeouts (fault E15).

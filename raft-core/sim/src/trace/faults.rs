@@ -49,6 +49,9 @@ impl fmt::Display for InjectedFault {
             Self::LostFiles { target, torn: true, .. } => {
                 write!(f, "{target} loses its files, and crashes while it creates new ones")
             }
+            Self::WipedMajority { target, .. } => write!(f, "all servers but {target} restart with empty disks"),
+            Self::ForcedRecovery { target, .. } => write!(f, "all servers crash, and {target} continues alone"),
+            Self::Restore { target, .. } => write!(f, "all servers crash, and {target} is restored from a backup"),
             Self::Membership { voters, learners, catch_up } => {
                 let learners =
                     if learners.is_empty() { String::new() } else { format!(", learners {}", ids(learners)) };

@@ -43,6 +43,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             (FaultCategory::Process, Some(id)) => self.inject_process_fault(id, fault),
             (FaultCategory::Disk, Some(id)) => Ok(self.inject_disk_fault(id, fault)),
             (FaultCategory::Operator, Some(id)) => self.request_as_operator(id, fault),
+            (FaultCategory::Disaster, Some(id)) => self.begin_disaster(id, fault),
             (_, None) => Ok(false),
         }
     }
@@ -171,7 +172,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
     }
 
-    fn change(&mut self, id: NodeId, change: impl FnOnce(&mut SimServer<S, M>)) {
+    pub(super) fn change(&mut self, id: NodeId, change: impl FnOnce(&mut SimServer<S, M>)) {
         if let Some(server) = self.servers.get_mut(id) {
             change(server);
         }

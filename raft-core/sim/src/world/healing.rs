@@ -137,6 +137,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.network.set_shape(network);
         self.network.heal();
         self.release_clogged();
+        self.recover(false, Time::ZERO)?;
         self.record(|| TraceEvent::Healed);
         for id in self.plan.shape.servers() {
             let Some(server) = self.servers.get_mut(id) else { continue };

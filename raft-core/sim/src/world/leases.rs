@@ -12,7 +12,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         if self.plan.shape.limits.lease_drift.is_none() {
             return Ok(());
         }
-        let replicas = self.servers.iter().filter_map(SimServer::replica);
+        let replicas = self.servers.iter().filter(|server| !self.is_outsider(server.id)).filter_map(SimServer::replica);
         let leaders = replicas.filter(|replica| replica.node().role() == RoleName::Leader && !replica.is_halted());
         let newest = leaders.clone().map(|replica| replica.node().current_term()).max().unwrap_or(Term(0));
         for replica in leaders {

@@ -17,13 +17,15 @@ pub(super) struct Operator {
     pub(super) damaged: Option<NodeId>,
     /// The server that has an empty disk, and whether it was removed from the cluster since.
     replacing: Option<(NodeId, bool)>,
+    /// After a disaster: the servers that are added next.
+    waiting: Vec<NodeId>,
 }
 
 const CHECK_INTERVAL: Time = Time::millis(300);
 
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn may_lose_disk(&self, id: NodeId) -> bool {
-        if self.operator.damaged.is_some() || self.operator.replacing.is_some() {
+        if self.operator.damaged.is_some() || self.operator.replacing.is_some() || self.disaster.is_some() {
             return false;
         }
         let Some(node) = self.leader_node() else { return false };
@@ -46,6 +48,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.operator.replacing = Some((id, false));
         self.queue.push(self.now + CHECK_INTERVAL, WorldEvent::Operator);
         self.record(|| TraceEvent::Fault { words: format!("server {id} has an empty disk") });
+    }
+
+    /// Adds empty servers, one after the other.
+    pub(super) fn add_again(&mut self, mut servers: Vec<NodeId>) {
+        self.operator.replacing = servers.pop().map(|id| (id, true));
+        self.operator.waiting = servers;
+        self.queue.push(self.now + CHECK_INTERVAL, WorldEvent::Operator);
     }
 
     pub(super) fn operate(&mut self) -> Result<(), Failure> {
@@ -73,7 +82,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             (without(current, id), "removes")
         } else if recorded == disk && (current.is_voter(id) || is_hasty) {
             // A hasty operator leaves it to another change to make the server a voter, maybe before it has caught up.
-            self.operator.replacing = None;
+            self.operator.replacing = self.operator.waiting.pop().map(|next| (next, true));
             if let Some(server) = self.servers.get_mut(id) {
                 server.is_lost = false;
             }

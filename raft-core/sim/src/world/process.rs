@@ -1,10 +1,9 @@
-use raft_core::{Config, Configuration, NodeId, Replica, RequestId, StateMachine, Storage};
+use raft_core::{Config, NodeId, Replica, RequestId, StateMachine, Storage};
 
 use super::server::{ServerInput, ServerProcess, SimServer, config};
 use super::{ProcessEvent, World, WorldEvent};
 use crate::network::Outbox;
 use crate::report::Failure;
-use crate::simulation::StorageConfig;
 use crate::time::{Time, exponential};
 use crate::trace::TraceEvent;
 use crate::workload::{Call, Workload};
@@ -19,12 +18,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         server.boot_id = server.boot_id.saturating_add(1);
         let boot_id = server.boot_id;
         let config = Config { is_initial_member: server.is_initial_member, ..config(shape, id, seed, boot_id) };
-        let storage = (server.device.open)(&StorageConfig {
-            server: id,
-            configuration: Configuration::new((1..=shape.voters).map(NodeId)),
-            incarnation: server.incarnation,
-            segment_bytes: shape.limits.segment_bytes,
-        });
+        let storage = server.open_storage(shape);
         if std::mem::take(&mut server.crashes_at_creation) {
             drop(storage);
             server.device.disk.crash_during_creation(&mut self.disk_rng);
@@ -57,6 +51,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }
             Err(error) => self.handle_failed_start(id, error),
         }
+    }
+
+    pub(super) fn open_storage(&self, id: NodeId) -> Result<S, String> {
+        self.servers.get(id).ok_or("there is no such server")?.open_storage(&self.plan.shape)
     }
 
     fn handle_failed_start(&mut self, id: NodeId, error: String) -> Result<(), Failure> {
@@ -133,7 +131,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         match input {
             ServerInput::Tick => process.replica.tick(),
-            ServerInput::Message(message) => process.replica.receive(*message),
+            ServerInput::Message(message) => {
+                self.oracle.delivered(message.from, id);
+                process.replica.receive(*message);
+            }
             ServerInput::MachineTaskDone => {
                 if let Some(task) = process.machine_task.take() {
                     process.replica.finish_task(task.run());

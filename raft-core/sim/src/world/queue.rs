@@ -30,6 +30,11 @@ impl<T> EventQueue<T> {
         matching.map(|Reverse((at, ..))| *at).max()
     }
 
+    pub(super) fn retain(&mut self, keeps: impl Fn(&T) -> bool) {
+        self.events.retain(|_, event| keeps(event));
+        self.heap.retain(|Reverse((.., key))| self.events.contains(*key));
+    }
+
     pub(super) fn pop(&mut self) -> Option<(Time, T)> {
         let Reverse((at, _, key)) = self.heap.pop()?;
         Some((at, self.events.try_remove(key)?))

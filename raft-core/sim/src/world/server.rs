@@ -1,11 +1,13 @@
 use std::collections::BTreeMap;
 
-use raft_core::{Config, Incarnation, LogIndex, MachineTask, Message, NodeId, Replica, RequestId, RoleName, Term};
+use raft_core::{
+    Config, Configuration, Incarnation, LogIndex, MachineTask, Message, NodeId, Replica, RequestId, RoleName, Term,
+};
 
 use crate::network::Outbox;
 use crate::oracle::{WatchedMachine, WatchedStorage};
 use crate::plan::ClusterShape;
-use crate::simulation::{DiskWithStorage, Simulation};
+use crate::simulation::{DiskWithStorage, Simulation, StorageConfig};
 use crate::time::Time;
 use crate::workload::Call;
 
@@ -113,6 +115,15 @@ impl<S, M> SimServer<S, M> {
         }
     }
 
+    pub(super) fn open_storage(&self, shape: &ClusterShape) -> Result<S, String> {
+        (self.device.open)(&StorageConfig {
+            server: self.id,
+            configuration: Configuration::new((1..=shape.voters).map(NodeId)),
+            incarnation: self.incarnation,
+            segment_bytes: shape.limits.segment_bytes,
+        })
+    }
+
     pub(super) fn replace_disk(&mut self) {
         self.device.disk.wipe();
         self.incarnation = Incarnation(self.incarnation.0.saturating_add(1_000));
@@ -160,6 +171,7 @@ pub(super) fn config(shape: &ClusterShape, id: NodeId, seed: u64, boot_id: u64) 
     Config {
         election_timeout_ticks: shape.election_ticks,
         heartbeat_ticks: shape.heartbeat_ticks,
+        discovery_ticks: shape.election_ticks.saturating_mul(5),
         seed: seed ^ (u64::from(id.0) << 48) ^ (boot_id << 32),
         boot_id: Some(boot_id),
         // Both settings occur in one cluster.

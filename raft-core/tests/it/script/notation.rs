@@ -26,7 +26,7 @@ pub fn parse_message(text: &str) -> Result<Message, String> {
     let (term, rest) = rest.split_once(' ').ok_or_else(usage)?;
     let (from, to) = parse_link(link)?;
     let term = Term(number(term.strip_prefix('t').ok_or_else(usage)?)?);
-    Ok(Message { from: NodeId(from), to: NodeId(to), term, body: parse_body(rest)? })
+    Ok(Message::new(NodeId(from), NodeId(to), term, parse_body(rest)?))
 }
 
 /// `1->2`.
@@ -93,6 +93,7 @@ fn content(body: &Body) -> String {
             let of = if report.is_independent { "" } else { " restored" };
             format!("StateDigest {}{of}", digest(&report.digest))
         }
+        Body::Greeting(greeting) => format!("Greeting{}", if greeting.is_response { " response" } else { "" }),
         Body::InstallSnapshot(chunk) => format!("InstallSnapshot {}", self::chunk(chunk)),
         Body::InstallSnapshotResponse(_, InstallSnapshotResponse { last_included_index, offset, next_offset }) => {
             format!("InstallSnapshotResponse {last_included_index} offset={offset} next={next_offset}")

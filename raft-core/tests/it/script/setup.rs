@@ -57,7 +57,7 @@ impl Setup {
             let seed = self.seed.wrapping_mul(101).wrapping_add(u64::from(id));
             let (terms, term) = self.logs.get(&id).cloned().unwrap_or_default();
             let incarnation = Incarnation(if self.incarnations { u64::from(id) * 10 } else { 0 });
-            let config = Config { id: NodeId(id), seed, ..self.config.clone() };
+            let config = Config { id: NodeId(id), seed, discovery_ticks: 0, ..self.config.clone() };
             cluster.add(config, storage(self.voters, &terms, term).with_incarnation(incarnation));
         }
         if self.voters > self.nodes {

@@ -3,13 +3,13 @@
 
 use std::collections::HashMap;
 
-use raft_core::{NodeId, Position};
+use raft_core::{LogIndex, NodeId, Position};
 use raft_kv::{KvReply, OperationId, codec};
 use serde::Deserialize;
 
 #[derive(Debug, Default)]
 pub(super) struct AppliedWrites {
-    /// Never iterated, so the random order of a hash map does no harm.
+    /// The random order of a hash map has no effect.
     first: HashMap<OperationId, RecordedWrite>,
 }
 
@@ -67,6 +67,11 @@ impl AppliedWrites {
         }
         self.first.insert(request, RecordedWrite { server, position, reply: reply.into() });
         Ok(())
+    }
+
+    /// The servers will apply the later entries again, or others in their place.
+    pub(super) fn forget_after(&mut self, index: LogIndex) {
+        self.first.retain(|_, write| write.position.0 <= index.0);
     }
 
     /// Checks a successful reply that a client received.

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use raft_core::StateMachine;
 use raft_kv::{Operation, OperationOutcome, Pair, Query, QueryReply, SingleOperation, SingleOutcome, Value};
 
 use raft_core_sim::Time;
@@ -13,6 +14,8 @@ use crate::model::{KvInput, KvOperation, KvOutput};
 pub(super) struct KvHistory {
     scanned: Vec<Bytes>,
     keys: BTreeMap<Bytes, Vec<KvOperation>>,
+    /// The time of the last forced recovery or restore.
+    recovered: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +26,21 @@ pub(super) struct Invocation {
 
 impl KvHistory {
     pub(super) fn new(scanned: Vec<Bytes>) -> Self {
-        Self { scanned, keys: BTreeMap::new() }
+        Self { scanned, keys: BTreeMap::new(), recovered: None }
+    }
+
+    /// Replaces all operations by writes of the values in `state`.
+    pub(super) fn begin_again(&mut self, now: Time, state: &impl StateMachine) -> Result<(), String> {
+        let scan = Query::Scan { prefix: None, after: None, limit: u32::MAX };
+        let Ok(QueryReply::Page { pairs, more: false }) = QueryReply::decode(&state.query(&scan.encode())) else {
+            return Err(String::from("the recovered state cannot be read in one page"));
+        };
+        (self.keys, self.recovered) = (BTreeMap::new(), Some(now));
+        for Pair { key, value, .. } in pairs {
+            let (invocation, returned) = (Invocation { client: 0, at: Time::ZERO }, (Time::ZERO, KvOutput::Success));
+            self.add(invocation, key.canonical, KvInput::Put(name(&value)), Some(returned));
+        }
+        Ok(())
     }
 
     pub(super) fn into_keys(self) -> BTreeMap<Bytes, Vec<KvOperation>> {
@@ -46,6 +63,11 @@ impl KvHistory {
         now: Time,
         outcome: &OperationOutcome,
     ) -> Result<(), String> {
+        if self.recovered.is_some_and(|recovered| invocation.at <= recovered) {
+            // The reply may be a stored one, of a write that the recovered state already contains.
+            self.add_unknown_write(invocation, operation);
+            return Ok(());
+        }
         let done = match (operation, outcome) {
             (Operation::Transaction { operations }, OperationOutcome::Transaction { committed: true, outcomes }) => {
                 operations.len() == outcomes.len()

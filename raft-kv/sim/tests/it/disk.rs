@@ -176,7 +176,7 @@ impl LogRun {
 
     fn vote(&mut self, above: u64) -> Result<WriteId, StorageError> {
         let current_term = Term(self.log.hard_state().unwrap().current_term.0 + above);
-        self.write(WriteOp::HardState(HardState { current_term, voted_for: Some(NodeId(2)) }))
+        self.write(WriteOp::HardState(HardState { current_term, voted_for: Some(NodeId(2)), ..HardState::default() }))
     }
 
     fn term(&self) -> Term {
@@ -353,7 +353,7 @@ fn d1_a_torn_tail_is_cut_and_nothing_acknowledged_is_lost() {
         let state = held[reported..].iter().position(|held| *held == Held::read(&log));
         found.insert(state.expect("a durable write is lost"));
         assert_eq!(disk.unsynced(), 0, "an open log contains data that is not durable");
-        let vote = HardState { current_term: Term(9), voted_for: None };
+        let vote = HardState { current_term: Term(9), ..HardState::default() };
         log.write(Write { id: WriteId(1), op: WriteOp::HardState(vote) }).unwrap();
         sync(&disk);
         assert_eq!(log.persisted(), Ok(WriteId(1)));

@@ -90,7 +90,11 @@ pub(crate) fn close(log: Log<FileDisk>) {
 
 /// Id 0 stands for no vote.
 pub(crate) fn vote(term: u64, id: u32) -> WriteOp {
-    WriteOp::HardState(HardState { current_term: Term(term), voted_for: (id != 0).then_some(NodeId(id)) })
+    WriteOp::HardState(HardState {
+        current_term: Term(term),
+        voted_for: (id != 0).then_some(NodeId(id)),
+        ..HardState::default()
+    })
 }
 
 pub(crate) fn command(index: u64, term: u64, bytes: impl Into<Bytes>) -> Entry {

@@ -44,7 +44,7 @@ fn entry(group: &TestGroup, id: u32, payload: Payload) -> Entry {
 }
 
 fn rule_broken_by(group: &mut TestGroup, from: u32, to: u32, term: Term, body: Body) -> &'static str {
-    let message = Message { from: NodeId(from), to: NodeId(to), term, body };
+    let message = Message::new(NodeId(from), NodeId(to), term, body);
     group.oracle.sent(&message).expect_err("no violation was reported").rule
 }
 
@@ -92,7 +92,7 @@ fn i3_a_durable_term_vote_or_entry_is_lost() {
     assert_eq!(group.try_start(follower).unwrap_err().rule, "durable term and vote");
 
     let (mut group, _, follower) = settled();
-    let lower = HardState { current_term: Term(0), voted_for: None };
+    let lower = HardState { current_term: Term(0), ..HardState::default() };
     assert_eq!(forge(&mut group, follower, WriteOp::HardState(lower)), "term and vote");
 }
 
@@ -166,7 +166,7 @@ fn i8_a_commit_without_a_quorum() {
     let (term, match_index) = (term(&group, leader), group.servers[&leader].node().storage().last_index());
     let body =
         Body::AppendEntriesResponse(group.incarnations[&follower], AppendEntriesResponse::Accepted { match_index });
-    let forged = Message { from: NodeId(follower), to: NodeId(leader), term, body };
+    let forged = Message::new(NodeId(follower), NodeId(leader), term, body);
     group.sync(leader);
     let rule = broken_rule(|| group.input(leader, |server| server.receive(forged)));
     assert_eq!(rule, "commit evidence");

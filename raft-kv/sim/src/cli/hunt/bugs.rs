@@ -323,6 +323,20 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "if expected.matches(incarnation) { None } else { Some(incarnation) }",
                 "Some(incarnation).filter(|_| false)",
             ),
+        SeededBug::new("WipedMajorityCampaigns", "M12")
+            .effect("An empty server campaigns although it has reached a server with data: a second, empty cluster.")
+            .in_file("raft-core/src/election.rs")
+            .replace("&& !lacks_beginning", "&& (!lacks_beginning || self.history.is_known())")
+            .in_file("raft-core/src/greeting.rs")
+            .replace("self.identity.is_initial_member = false;", ""),
+        SeededBug::new("ForcedHistoryKept", "M13")
+            .effect("A forced recovery keeps the id of the history: the survivor follows the old servers.")
+            .in_file("raft-core/src/new_cluster.rs")
+            .replace("HistoryId::from_random(random)", "HistoryId::from_random(storage.hard_state()?.history.0 | (random & 0))"),
+        SeededBug::new("HistoryWithDataAdopted", "M13")
+            .effect("A server with data adopts the history of a leader, and discards acknowledged writes.")
+            .in_file("raft-core/src/history.rs")
+            .replace("if !is_empty || (", "if (!is_empty && !self.history.is_known()) || ("),
         SeededBug::new("OlderSnapshotInstalled", "S1")
             .effect("A snapshot is installed even if the log is ahead of it: the state goes back, or the server halts.")
             .in_file("raft-core/src/install_snapshot.rs")
@@ -432,6 +446,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("let replies = session.replies.iter();", "let replies = session.replies.iter().take(0);")
             .in_file("raft-kv/src/session/sum.rs")
             .replace("self.0.hash(|out| write_reply(id, number, reply, out))", "0"),
+        SeededBug::new("SessionIdFromCounter", "C6")
+            .effect("The id of a session is a counter: after a recovery, another client gets it, and its writes are taken for duplicates.")
+            .in_file("raft-kv/src/session.rs")
+            .replace("let session = session_id(self.opened, nonce);", "let session = session_id(self.opened, nonce & 0);"),
         SeededBug::new("TornTailRefused", "D1")
             .effect("Recovery takes a torn write for damage: a server that crashed during a write never starts again.")
             .in_file("raft-kv/src/block_log/recovery.rs")

@@ -1,0 +1,93 @@
+//! Servers of different histories (faults M12, M13), and with different settings (fault N10).
+
+use crate::support::{Cluster, run_program, wait_for};
+
+#[test]
+fn m12_two_wiped_servers_create_no_cluster_beside_the_one_with_data() {
+    let mut cluster = Cluster::storing(3, "'balance'", "100");
+    cluster.converged();
+    cluster.kill_all();
+    cluster.start_server(1);
+    for id in [2, 3] {
+        cluster.delete_files(id);
+        cluster.start_server(id);
+    }
+    for id in [2, 3] {
+        cluster.server(id).wait_for_log("server 1 has the data of this cluster");
+    }
+    cluster.client(1, &["--timeout=4s", "get", "'balance'"]).prints("there is no leader");
+
+    // The empty servers need not be erased again.
+    cluster.kill_all();
+    run_program(cluster.server_command(1).arg("--force-new-cluster"), "").code(0);
+    (1..=2).for_each(|id| cluster.start_server(id));
+    cluster.client(9, &["--timeout=30s", "add", "2", &format!("127.0.0.1:{}", cluster.base_port + 2)]).ok();
+    assert_eq!(cluster.client(1, &["get", "'balance'"]).ok()["result"], "100");
+}
+
+#[test]
+fn m13_a_survivor_and_the_old_servers_refuse_each_other_and_keep_their_writes() {
+    let mut cluster = Cluster::storing(3, "'a'", "1");
+    cluster.converged();
+    cluster.kill(1);
+    for target in ["2", "3", "2", "3"] {
+        cluster.client(9, &["transfer", target]); // The old servers reach a higher term.
+    }
+    cluster.client(1, &["--timeout=30s", "put", "'old'", "2"]).ok();
+    cluster.kill_all();
+    run_program(cluster.server_command(1).arg("--force-new-cluster"), "").code(0);
+    cluster.start_server(1);
+    cluster.client(1, &["put", "'precious'", "100"]).ok();
+    cluster.kill(1);
+
+    (2..=3).for_each(|id| cluster.start_server(id));
+    assert_eq!(cluster.client(1, &["--timeout=30s", "get", "'old'"]).ok()["result"], "2");
+    cluster.start_server(1);
+    cluster.server(1).wait_for_log("is refused: it belongs to another history");
+    let status = || cluster.client(1, &["-o", "repr", "status"]);
+    let status =
+        wait_for("a refusal", || Some(status()).filter(|status| status.stdout.contains("server 1 is refused")));
+    status.code(1).logs("different histories");
+    (2..=3).for_each(|id| cluster.kill(id));
+    assert_eq!(cluster.client(1, &["get", "'precious'"]).ok()["result"], "100");
+}
+
+#[test]
+fn n10_a_forgotten_number_of_servers_is_named_with_both_values() {
+    let mut cluster = Cluster::new(5);
+    (3..=5).for_each(|id| cluster.start_server(id));
+    cluster.client(1, &["--timeout=30s", "put", "'a'", "1"]).ok();
+    cluster.options = vec!["--servers=3"];
+    (1..=2).for_each(|id| cluster.start_server(id));
+    cluster.server(1).wait_for_log("\"initial members\" (1,2,3,4,5; this server: 1,2,3)");
+    cluster.server(1).wait_for_log("--servers");
+    cluster.server(3).wait_for_log("\"initial members\" (1,2,3; this server: 1,2,3,4,5)");
+    for id in 1..=5 {
+        assert_eq!(
+            cluster.server(id).log_line_count("damaged") + cluster.server(id).log_line_count("lost its disk"),
+            0
+        );
+    }
+
+    // Their directories have no data, and need not be deleted.
+    cluster.options.clear();
+    for id in 1..=2 {
+        cluster.kill(id);
+        cluster.start_server(id);
+    }
+    cluster.converged();
+}
+
+#[test]
+fn n10_servers_with_leases_need_the_same_election_timeout() {
+    let mut cluster = Cluster::new(2);
+    for (id, timeout, drift) in [
+        (1, "--election-timeout-ms=300", "--lease-drift-ms=20"),
+        (2, "--election-timeout-ms=600", "--lease-drift-ms=40"),
+    ] {
+        cluster.options = vec![timeout, drift];
+        cluster.start_server(id);
+    }
+    cluster.server(1).wait_for_log("(600ms; this server: 300ms)");
+    cluster.server(1).wait_for_log("--election-timeout-ms");
+}

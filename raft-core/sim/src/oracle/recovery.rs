@@ -1,0 +1,113 @@
+//! Invariants 18 and 19, which also hold when the operator begins a new history (faults M12, M13).
+//!
+//! The oracle numbers the histories itself, and does not rely on the ids that the servers send. It checks invariants 1
+//! to 17 for the current history. For the *outsiders*, which belong to an earlier history or were wiped, it makes only
+//! the checks that concern a single server.
+
+use raft_core::{LogIndex, NodeId, Storage, StorageError};
+
+use super::history::{ClusterHistory, check};
+use super::shadow::{EntryMark, ShadowState};
+use super::{NodeView, ObservedServer, Oracle};
+use crate::report::Failure;
+
+/// The origin of a server's data.
+#[derive(Debug, Default)]
+pub(super) struct DiskOrigin {
+    pub(super) is_outsider: bool,
+    /// `None` for an outsider that began with an empty disk.
+    history: Option<u32>,
+    /// The newest acknowledged write that this disk has had.
+    acknowledged: Option<(LogIndex, EntryMark)>,
+    /// Whether the process has received a message from a server with acknowledged writes.
+    has_reached_data: bool,
+    /// The sender of the current input, if it belongs to another history, and the last entry before that input.
+    foreign_input: Option<(NodeId, LogIndex)>,
+}
+
+impl Oracle {
+    /// Call this when a server no longer belongs to the current history. It does again once it is
+    /// [`wiped`](Self::wiped).
+    pub fn excluded(&mut self, id: NodeId) {
+        if let Some(server) = self.servers.get_mut(&id) {
+            server.origin.is_outsider = true;
+            server.origin.history = server.is_known.then_some(self.recoveries.len() as u32);
+        }
+    }
+
+    /// Call this when the operator has made a stopped server the only member. Its whole log will be committed.
+    ///
+    /// # Errors
+    /// The storage cannot be read.
+    pub fn recovered(&mut self, id: NodeId, storage: &impl Storage) -> Result<(), StorageError> {
+        let log = ShadowState::read(storage)?.log;
+        (self.history, self.acknowledged) = (ClusterHistory::default(), None);
+        for index in (log.base().0..log.last().0).map(LogIndex) {
+            // The history is empty, so nothing can contradict the entry.
+            let _ = log.get(index).map(|mark| self.history.record_commit(id, mark.term, index, mark));
+        }
+        self.lost_disks.clear();
+        self.recoveries.push(log.last());
+        if let Some(server) = self.servers.get_mut(&id) {
+            server.is_known = false;
+        }
+        Ok(())
+    }
+
+    /// Call this before a server handles a message.
+    pub fn delivered(&mut self, from: NodeId, to: NodeId) {
+        let Some(sender) = self.servers.get(&from) else { return };
+        let (has_data, history) = (sender.origin.acknowledged.is_some(), self.history_of(sender));
+        let own = self.servers.get(&to).and_then(|receiver| self.history_of(receiver));
+        let Some(receiver) = self.servers.get_mut(&to) else { return };
+        receiver.origin.has_reached_data |= has_data;
+        if receiver.origin.acknowledged.is_some() && history.zip(own).is_some_and(|(history, own)| history != own) {
+            receiver.origin.foreign_input = Some((from, receiver.tap.borrow().live.log.last()));
+        }
+    }
+
+    fn history_of(&self, server: &ObservedServer) -> Option<u32> {
+        if server.origin.is_outsider { server.origin.history } else { Some(self.recoveries.len() as u32) }
+    }
+
+    pub(super) fn record_acknowledged(&mut self, index: LogIndex, mark: EntryMark) {
+        self.acknowledged = self.acknowledged.filter(|(newest, _)| *newest > index).or(Some((index, mark)));
+        self.servers.values_mut().for_each(|server| server.note_acknowledged(Some((index, mark))));
+    }
+}
+
+impl ObservedServer {
+    pub(super) fn note_acknowledged(&mut self, write: Option<(LogIndex, EntryMark)>) {
+        let Some((index, mark)) = write.filter(|_| !self.origin.is_outsider) else { return };
+        let is_newer = self.origin.acknowledged.is_none_or(|(known, _)| known < index);
+        if is_newer && self.tap.borrow().durable.log.get(index).is_some_and(|held| held.agrees(mark)) {
+            self.origin.acknowledged = Some((index, mark));
+        }
+    }
+
+    /// A crash may undo what the server has learned from messages.
+    pub(super) const fn forget_messages(&mut self) {
+        self.origin.has_reached_data = false;
+    }
+
+    /// Checks the last input, which has changed the server from `before` to `now`.
+    pub(super) fn check_origin(&mut self, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
+        let (tap, origin) = (self.tap.borrow(), &mut self.origin);
+        let (id, log) = (tap.server, &tap.live.log);
+        if let Some((from, last)) = origin.foreign_input.take() {
+            check(before == now && log.last() == last, "histories are not mixed", || {
+                format!(
+                    "a message from server {from} of another history changes server {id} from {before:?} to {now:?}"
+                )
+            })?;
+        }
+        let creates_cluster = now.leads() && !before.leads() && log.last() == LogIndex(1);
+        check(!(creates_cluster && origin.has_reached_data), "no second cluster", || {
+            format!("server {id} has reached a server with data, but creates a cluster")
+        })?;
+        let Some((index, mark)) = origin.acknowledged.filter(|_| tap.changes.any) else { return Ok(()) };
+        check(log.holds(index, mark), "acknowledged writes stay", || {
+            format!("server {id} has lost {mark} at {index}, which a client has seen acknowledged")
+        })
+    }
+}

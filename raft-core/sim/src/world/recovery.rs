@@ -1,0 +1,196 @@
+//! Disasters, after which the operator continues with one server (faults M12, M13).
+//!
+//! ```text
+//!   all but one restart with empty disks ──┐
+//!                                          v
+//!   all servers crash ──> the survivor is forced, or restored from a backup: a new history begins
+//!                    ──> the other servers return with their files ──> the operator erases them, and adds them again
+//! ```
+//!
+//! From the disaster until they are erased, the other servers are *outsiders*. They may elect leaders of their own.
+//! The clients keep running, and all their calls go to the survivor.
+
+use bytes::Bytes;
+use raft_core::{
+    Commands, Entry, HardState, LogIndex, NodeId, Payload, Position, SnapshotChunk, SnapshotMeta, StateMachine,
+    Storage, StorageError, Write, WriteId, WriteOp, force_new_cluster,
+};
+use rand::RngExt;
+
+use super::{World, WorldEvent};
+use crate::plan::InjectedFault;
+use crate::report::Failure;
+use crate::time::{Time, between};
+use crate::trace::TraceEvent;
+use crate::workload::Workload;
+
+#[derive(Debug)]
+pub(super) struct Disaster {
+    pub(super) survivor: NodeId,
+    /// The servers that the operator adds again.
+    voters: Vec<NodeId>,
+    is_recovered: bool,
+}
+
+/// A snapshot and the entries after it.
+struct Backup {
+    meta: SnapshotMeta,
+    state: Bytes,
+    entries: Vec<Entry>,
+}
+
+impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
+    /// Returns `false` if the fault is skipped.
+    pub(super) fn begin_disaster(&mut self, survivor: NodeId, fault: &InjectedFault) -> Result<bool, Failure> {
+        let is_quiet =
+            W::SURVIVES_RECOVERY && self.disaster.is_none() && self.servers.iter().all(|other| !other.is_lost);
+        let Some(replica) = self.servers.get(survivor).and_then(|server| server.replica()).filter(|_| is_quiet) else {
+            return Ok(false);
+        };
+        let is_wipe = matches!(fault, InjectedFault::WipedMajority { .. });
+        // An empty disk that the survivor has not recorded looks like a server that starts late (docs/LIMITS.md).
+        if is_wipe && !self.may_lose_disk(survivor) {
+            return Ok(false);
+        }
+        let voters = replica.node().configuration().voters().to_vec();
+        self.disaster = Some(Disaster { survivor, voters, is_recovered: false });
+        for id in self.plan.shape.servers().filter(|id| *id != survivor) {
+            self.crash(id);
+            let Some(server) = self.servers.get_mut(id) else { continue };
+            server.is_lost = true;
+            if is_wipe {
+                server.replace_disk();
+                server.is_initial_member = true;
+                self.oracle.wiped(id);
+                let down = between(&mut self.fault_rng, Time::millis(10), Time::millis(500));
+                self.queue.push(self.now + down, WorldEvent::Start(id));
+            }
+            self.oracle.excluded(id);
+        }
+        let lasts = fault.duration().unwrap_or(Time::ZERO);
+        if is_wipe {
+            self.queue.push(self.now + lasts, WorldEvent::Recover);
+        } else {
+            self.recover(matches!(fault, InjectedFault::Restore { .. }), lasts)?;
+        }
+        Ok(true)
+    }
+
+    /// Begins a new history on the survivor. The outsiders return after `down`.
+    pub(super) fn recover(&mut self, is_restore: bool, down: Time) -> Result<(), Failure> {
+        let Some(disaster) = self.disaster.as_mut().filter(|disaster| !disaster.is_recovered) else { return Ok(()) };
+        disaster.is_recovered = true;
+        let survivor = disaster.survivor;
+        for id in self.plan.shape.servers() {
+            self.crash(id);
+            self.queue.push(self.now + down, WorldEvent::Start(id));
+        }
+        self.close_connections(|event| matches!(event, WorldEvent::Call(..) | WorldEvent::Reply(..)));
+        self.begin_history(survivor, is_restore)
+            .map_err(|error| Failure::new("recovery", format!("server {survivor} cannot be recovered: {error}")))?;
+        self.record(|| TraceEvent::Fault { words: format!("server {survivor} is the only member of a new history") });
+        let until_erased = down + between(&mut self.fault_rng, Time::millis(100), Time::secs(6));
+        self.queue.push(self.now + until_erased, WorldEvent::EraseOutsiders);
+        self.start(survivor)
+    }
+
+    fn begin_history(&mut self, id: NodeId, is_restore: bool) -> Result<(), String> {
+        self.change(id, |server| server.repair());
+        let mut storage = self.open_storage(id)?;
+        let mut backup = Backup::read(&storage).map_err(|error| error.to_string())?;
+        if is_restore {
+            backup.entries.truncate(self.fault_rng.random_range(0..=backup.entries.len()));
+            drop(storage);
+            self.change(id, |server| {
+                server.replace_disk();
+                server.is_lost = false;
+            });
+            self.oracle.wiped(id);
+            storage = self.open_storage(id)?;
+            for (op, number) in backup.writes().zip(1..) {
+                storage.write(Write { id: WriteId(number), op }).map_err(|error| error.to_string())?;
+            }
+            self.sync(id);
+        }
+        force_new_cluster(&mut storage, id, "", self.fault_rng.random()).map_err(|error| error.to_string())?;
+        self.sync(id);
+        self.oracle.recovered(id, &storage).map_err(|error| error.to_string())?;
+        let machine = backup.replay((self.simulation.machine)(), &storage)?;
+        self.workload.recovered(self.now, backup.meta.last_included_index, &machine);
+        drop(storage);
+        if let Some(server) = self.servers.get(id) {
+            server.device.disk.crash(&mut self.disk_rng);
+        }
+        Ok(())
+    }
+
+    fn sync(&self, id: NodeId) {
+        let Some(server) = self.servers.get(id) else { return };
+        while server.device.disk.begin_sync().is_some() {
+            server.device.disk.end_sync();
+        }
+    }
+
+    pub(super) fn erase_outsiders(&mut self) {
+        let Some(Disaster { survivor, voters, .. }) = self.disaster.take_if(|_| self.phase.has_faults()) else {
+            return;
+        };
+        for id in self.plan.shape.servers().filter(|id| *id != survivor) {
+            self.restart(id, Time::millis(20));
+            self.change(id, |server| {
+                server.replace_disk();
+                server.is_lost = voters.contains(&id);
+            });
+            self.oracle.wiped(id);
+        }
+        self.close_connections(|_| false);
+        self.record(|| TraceEvent::Fault { words: format!("the operator erases all servers but {survivor}") });
+        self.add_again(voters.into_iter().filter(|id| *id != survivor).collect());
+    }
+
+    /// Drops the messages between servers, and these other events.
+    fn close_connections(&mut self, is_dropped: impl Fn(&WorldEvent) -> bool) {
+        self.clogged.clear();
+        self.queue.retain(|event| !matches!(event, WorldEvent::Message(..)) && !is_dropped(event));
+    }
+
+    pub(super) fn is_outsider(&self, id: NodeId) -> bool {
+        self.disaster.as_ref().is_some_and(|disaster| disaster.survivor != id)
+    }
+}
+
+impl Backup {
+    fn read(storage: &impl Storage) -> Result<Self, StorageError> {
+        let meta = storage.snapshot_meta()?;
+        let index = meta.last_included_index;
+        let state = if index == LogIndex(0) { Bytes::new() } else { storage.snapshot_chunk(index, 0, 1 << 30)? };
+        Ok(Self { meta, state, entries: storage.entries(index.next(), storage.last_index(), usize::MAX)? })
+    }
+
+    fn writes(&self) -> impl Iterator<Item = WriteOp> {
+        let (meta, index) = (self.meta.clone(), self.meta.last_included_index);
+        let current_term = self.entries.last().map_or(meta.last_included_term, |entry| entry.term);
+        let chunk = SnapshotChunk { meta, offset: 0, data: self.state.clone(), done: true };
+        let snapshot = [WriteOp::SnapshotChunk(chunk.into()), WriteOp::InstallSnapshot { index, keep_from: None }];
+        let append = WriteOp::Append { entries: self.entries.clone().into(), digests: None };
+        [WriteOp::HardState(HardState { current_term, ..HardState::default() })]
+            .into_iter()
+            .chain(snapshot.into_iter().filter(move |_| index > LogIndex(0)))
+            .chain((!self.entries.is_empty()).then_some(append))
+    }
+
+    /// The state with which the new history begins.
+    fn replay<M: StateMachine>(&self, mut machine: M, storage: &impl Storage) -> Result<M, String> {
+        if self.meta.last_included_index > LogIndex(0) {
+            machine.restore(&self.state).map_err(|error| error.to_string())?;
+        }
+        for Entry { index, term, payload } in &self.entries {
+            let Payload::Command(commands) = payload else { continue };
+            let digest = storage.digest(*index).map_err(|error| error.to_string())?;
+            for (command, number) in Commands::of(commands).zip(0..) {
+                machine.apply(&Position { index: *index, term: *term, number, digest }, command);
+            }
+        }
+        Ok(machine)
+    }
+}

@@ -1,0 +1,91 @@
+//! Servers compare their histories and settings before they work together (faults M12, M13, N10).
+//!
+//! Every message carries the sender's history and a digest of its [settings](crate::Config::shared_settings). If one of
+//! them differs, the receiver drops the message and sends a [`Greeting`] with the details. Both servers can then report
+//! the difference. This needs no connections, so it works with every transport and across restarts.
+//!
+//! A server with an empty log also greets the other initial members. It takes no part in elections until all have
+//! responded, or until [`discovery_ticks`](crate::Config::discovery_ticks) have passed. If one of them has data, the
+//! empty server adopts its history, and therefore never creates a second cluster (`history.rs`).
+
+use alloc::boxed::Box;
+
+use crate::action::Action;
+use crate::error::Mismatch;
+use crate::message::{Body, Greeting, Message};
+use crate::node::Node;
+use crate::storage::Storage;
+use crate::types::{HistoryId, NodeId};
+
+impl<S: Storage> Node<S> {
+    /// Whether the protocol may handle this message.
+    pub(crate) fn admit(&mut self, message: &Message) -> bool {
+        let agrees = message.history == self.history && message.settings == self.settings.digest();
+        if agrees {
+            self.peers.accept(message.from);
+        }
+        match &message.body {
+            Body::Greeting(greeting) => self.on_greeting(message.from, message.history, greeting),
+            _ if agrees => return true,
+            _ => self.greet(message.from, false),
+        }
+        false
+    }
+
+    /// A server with an empty log greets the initial members that have not responded yet.
+    pub(crate) fn tick_discovery(&mut self) {
+        let is_due = self.now.saturating_sub(1).is_multiple_of(u64::from(self.config.heartbeat_ticks));
+        if is_due && self.is_empty() {
+            for peer in self.peers.undiscovered().to_vec() {
+                self.greet(peer, false);
+            }
+        }
+    }
+
+    fn on_greeting(&mut self, from: NodeId, history: HistoryId, greeting: &Greeting) {
+        if !greeting.is_response {
+            self.greet(from, true);
+        }
+        if self.settings.has_other_members(&greeting.settings) {
+            // Each side could have a majority of its own list, and create a cluster.
+            self.peers.prolong_discovery(self.now, self.config.discovery_ticks);
+        }
+        if let Some(mismatch) = self.settings.mismatch(&greeting.settings) {
+            return self.refuse(from, mismatch);
+        }
+        self.peers.discovered(from);
+        // A sender without a history adopts this server's.
+        if history.is_known() && history != self.history {
+            mark!(OtherHistoryRefused);
+            self.refuse(from, Mismatch::History { own: self.history, other: history });
+        } else if history.is_known() && self.is_empty() && !greeting.is_empty {
+            self.on_cluster_found(from, greeting);
+        }
+    }
+
+    /// This server is empty, and the sender belongs to a cluster that exists.
+    fn on_cluster_found(&mut self, from: NodeId, greeting: &Greeting) {
+        if greeting.receiver.is_some_and(|recorded| !recorded.matches(self.identity.incarnation)) {
+            // A candidate with an older log may not have recorded the lost disk (fault M10).
+            self.identity.is_initial_member = false;
+            self.must_check_replacement = true;
+        }
+        if self.peers.is_first_cluster_found() {
+            self.actions.push(Action::ClusterFound { peer: from, is_member: greeting.receiver.is_some() });
+        }
+    }
+
+    fn refuse(&mut self, peer: NodeId, mismatch: Mismatch) {
+        if self.peers.refuse(peer, &mismatch) {
+            self.actions.push(Action::PeerRefused { peer, mismatch: Box::new(mismatch) });
+        }
+    }
+
+    fn greet(&mut self, to: NodeId, is_response: bool) {
+        let configuration = self.configurations.current();
+        let receiver = configuration.is_member(to).then(|| configuration.incarnation(to));
+        let greeting =
+            Greeting { is_response, is_empty: self.is_empty(), receiver, settings: self.settings.values().clone() };
+        self.send(to, Body::Greeting(Box::new(greeting)));
+    }
+}

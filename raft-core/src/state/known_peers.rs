@@ -1,0 +1,66 @@
+//! The results of greetings (`greeting.rs`).
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::error::Mismatch;
+use crate::types::NodeId;
+
+#[derive(Clone, Debug)]
+pub(crate) struct KnownPeers {
+    /// The initial members that have not responded with equal settings.
+    undiscovered: Vec<NodeId>,
+    /// The tick at which an empty server stops waiting for them.
+    discovery_end: u64,
+    has_found_cluster: bool,
+    refused: BTreeMap<NodeId, Mismatch>,
+}
+
+impl KnownPeers {
+    /// Peers with ever new ids must not fill the memory.
+    const REFUSED_MAX: usize = 64;
+
+    pub(crate) fn new(undiscovered: Vec<NodeId>, discovery_ticks: u32) -> Self {
+        Self { undiscovered, discovery_end: discovery_ticks.into(), has_found_cluster: false, refused: BTreeMap::new() }
+    }
+
+    pub(crate) fn undiscovered(&self) -> &[NodeId] {
+        &self.undiscovered
+    }
+
+    pub(crate) fn discovered(&mut self, peer: NodeId) {
+        self.undiscovered.retain(|other| *other != peer);
+    }
+
+    pub(crate) fn prolong_discovery(&mut self, now: u64, ticks: u32) {
+        self.discovery_end = now.saturating_add(ticks.into());
+    }
+
+    pub(crate) const fn is_discovering(&self, now: u64) -> bool {
+        !self.undiscovered.is_empty() && now < self.discovery_end
+    }
+
+    /// Returns `true` only at the first call.
+    pub(crate) const fn is_first_cluster_found(&mut self) -> bool {
+        !core::mem::replace(&mut self.has_found_cluster, true)
+    }
+
+    pub(crate) fn refused(&self) -> Vec<(NodeId, Mismatch)> {
+        self.refused.clone().into_iter().collect()
+    }
+
+    /// Returns `false` if the peer is already refused for this reason.
+    pub(crate) fn refuse(&mut self, peer: NodeId, mismatch: &Mismatch) -> bool {
+        if self.refused.len() >= Self::REFUSED_MAX {
+            self.refused.clear();
+        }
+        self.refused.insert(peer, mismatch.clone()).as_ref() != Some(mismatch)
+    }
+
+    #[inline]
+    pub(crate) fn accept(&mut self, peer: NodeId) {
+        if !self.refused.is_empty() {
+            self.refused.remove(&peer);
+        }
+    }
+}

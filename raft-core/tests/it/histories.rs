@@ -1,0 +1,233 @@
+//! Histories (faults M12, M13), and settings that must be equal (fault N10).
+
+use raft_core::suite::Cluster;
+use raft_core::{
+    Action, Config, Configuration, Event, HistoryId, Incarnation, Lease, LogIndex, MemStorage, MembershipChange,
+    Mismatch, NodeId, Refusal, SharedSettings, Storage, force_new_cluster,
+};
+
+const DISCOVERY_TICKS: u32 = 100;
+
+fn config(id: u32) -> Config {
+    Config { discovery_ticks: DISCOVERY_TICKS, ..Config::new(NodeId(id)) }
+}
+
+fn disk(voters: u32, incarnation: u64) -> MemStorage {
+    MemStorage::new(Configuration::new((1..=voters).map(NodeId))).with_incarnation(Incarnation(incarnation))
+}
+
+/// Three new servers.
+fn new_cluster(modify: impl Fn(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::empty();
+    for id in 1..=3 {
+        let mut config = config(id);
+        modify(&mut config);
+        cluster.add(config, disk(3, id.into()));
+    }
+    cluster
+}
+
+/// Server 1 leads, and all servers have applied `x`.
+fn with_data() -> Cluster {
+    let mut cluster = new_cluster(|_| ());
+    cluster.run(1);
+    cluster.elect(1);
+    cluster.propose(1, "x");
+    cluster.run(3);
+    assert_eq!(cluster.applied, [["x"]; 3]);
+    cluster
+}
+
+fn wipe(cluster: &mut Cluster, id: u32, incarnation: u64) {
+    cluster.restart(id, disk(3, incarnation).into());
+}
+
+fn force(cluster: &mut Cluster, id: u32) {
+    let mut storage = cluster.node(id).storage().clone().crash(0);
+    force_new_cluster(&mut storage, NodeId(id), "", 77).unwrap();
+    cluster.restart(id, storage.crash(usize::MAX));
+}
+
+fn refused(cluster: &Cluster, id: u32) -> Vec<u32> {
+    cluster.node(id).status().refused.iter().map(|(peer, _)| peer.0).collect()
+}
+
+#[test]
+fn m12_the_history_is_durable_before_the_first_command() {
+    let mut cluster = new_cluster(|_| ());
+    cluster.run(1);
+    cluster.step(1, Event::Campaign);
+    while cluster.leaders().is_empty() {
+        cluster.deliver(0);
+    }
+    cluster.propose(1, "early");
+    assert_eq!(cluster.refusals, [Refusal::NoCommitInTerm]);
+    cluster.settle();
+    cluster.propose(1, "x");
+    cluster.settle();
+    let history = cluster.node(1).history();
+    assert!(history.is_known());
+    for id in 1..=3 {
+        cluster.crash(id, 0);
+        assert_eq!(cluster.node(id).history(), history);
+    }
+}
+
+#[test]
+fn m12_a_wiped_majority_that_reaches_the_data_creates_no_cluster() {
+    let mut cluster = with_data();
+    cluster.crash(1, 0);
+    wipe(&mut cluster, 2, 20);
+    wipe(&mut cluster, 3, 30);
+    cluster.run(3 * DISCOVERY_TICKS);
+    assert_eq!(cluster.leaders(), []);
+    assert!(cluster.notices.contains(&(2, Action::ClusterFound { peer: NodeId(1), is_member: true })));
+    assert!(cluster.node(2).status().is_replaced);
+
+    // They remember the cluster when they can no longer reach it.
+    cluster.isolate(1);
+    (2..=3).for_each(|id| cluster.crash(id, 0));
+    cluster.run(3 * DISCOVERY_TICKS);
+    assert_eq!(cluster.leaders(), []);
+}
+
+#[test]
+fn m12_an_empty_server_does_not_vote_before_it_has_tried_to_reach_the_others() {
+    let mut cluster = with_data();
+    cluster.crash(1, 0);
+    cluster.cut.extend([(1, 2), (2, 1)]);
+    cluster.down.insert(3);
+    wipe(&mut cluster, 2, 20);
+    cluster.run(2 * DISCOVERY_TICKS);
+    cluster.down.clear();
+    wipe(&mut cluster, 3, 30);
+    cluster.step(2, Event::Campaign);
+    cluster.settle();
+    cluster.run(2 * DISCOVERY_TICKS);
+    assert_eq!(cluster.leaders(), []);
+    assert_eq!(cluster.node(2).history(), cluster.node(1).history(), "server 3 has passed it on");
+}
+
+#[test]
+fn m12_a_majority_of_new_servers_starts_without_the_others_after_a_while() {
+    let mut cluster = new_cluster(|_| ());
+    cluster.isolate(3);
+    cluster.run(DISCOVERY_TICKS - 1);
+    assert_eq!(cluster.leaders(), []);
+    cluster.run(60);
+    let [leader] = cluster.leaders()[..] else { panic!("no leader") };
+    cluster.propose(leader, "x");
+    cluster.cut.clear();
+    cluster.run(10);
+    assert_eq!(cluster.applied, [["x"]; 3]);
+}
+
+#[test]
+fn m12_a_server_with_data_does_not_follow_a_cluster_that_was_created_without_it() {
+    let mut cluster = with_data();
+    cluster.isolate(1);
+    cluster.crash(1, 0); // It no longer knows what is committed.
+    wipe(&mut cluster, 2, 20);
+    wipe(&mut cluster, 3, 30);
+    cluster.run(2 * DISCOVERY_TICKS);
+    cluster.propose(cluster.leaders()[0], "y");
+    let head = cluster.node(1).storage().entries(LogIndex(1), cluster.node(1).status().last_index, usize::MAX);
+    cluster.cut.clear();
+    cluster.run(DISCOVERY_TICKS);
+    assert_eq!(cluster.node(1).storage().entries(LogIndex(1), cluster.node(1).status().last_index, usize::MAX), head);
+    assert_eq!([1, 2, 3].map(|id| refused(&cluster, id)), [vec![2, 3], vec![1], vec![1]]);
+    assert_eq!(cluster.node(1).leader(), None);
+}
+
+#[test]
+fn m12_a_provisional_history_is_replaced_by_the_committed_one() {
+    let mut cluster = new_cluster(|_| ());
+    cluster.run(1);
+    cluster.step(1, Event::Campaign);
+    while cluster.node(1).status().last_index < LogIndex(2) {
+        cluster.deliver(0);
+    }
+    // The other cluster has another entry with the same index and term.
+    cluster.network.clear();
+    cluster.isolate(1);
+    cluster.crash(1, 0);
+    wipe(&mut cluster, 2, 20);
+    wipe(&mut cluster, 3, 30);
+    cluster.tick(3, DISCOVERY_TICKS);
+    cluster.network.clear();
+    cluster.tick(2, DISCOVERY_TICKS);
+    cluster.settle();
+    assert_eq!((cluster.leaders(), cluster.term(2), cluster.term(1)), (vec![2], 1, 1));
+    cluster.propose(2, "y");
+    cluster.cut.clear();
+    cluster.run(DISCOVERY_TICKS);
+    assert_eq!(cluster.applied, [["y"]; 3]);
+    let second = |id| cluster.node(id).storage().entries(LogIndex(2), LogIndex(2), 1);
+    assert_eq!(second(1), second(2));
+}
+
+#[test]
+fn m13_a_survivor_refuses_the_old_servers_and_all_keep_their_writes() {
+    let mut cluster = with_data();
+    cluster.isolate(1);
+    for id in [2, 3, 2] {
+        (2..=3).for_each(|id| cluster.crash(id, 0));
+        cluster.elect(id);
+    }
+    cluster.propose(2, "old");
+    force(&mut cluster, 1);
+    cluster.elect(1);
+    cluster.propose(1, "precious");
+    cluster.cut.clear();
+    cluster.crash(1, 0);
+    cluster.run(DISCOVERY_TICKS);
+    assert_eq!(cluster.applied, [["x", "precious"], ["x", "old"], ["x", "old"]]);
+    let mismatch = Mismatch::History { own: HistoryId(77), other: cluster.node(2).history() };
+    let notice = (1, Action::PeerRefused { peer: NodeId(2), mismatch: mismatch.into() });
+    assert_eq!(cluster.notices.iter().filter(|other| **other == notice).count(), 1);
+    assert_eq!(refused(&cluster, 2), [1]);
+}
+
+#[test]
+fn m13_an_empty_server_joins_the_new_history_although_it_has_met_the_old_one() {
+    let mut cluster = with_data();
+    cluster.crash(1, 0);
+    wipe(&mut cluster, 2, 20);
+    wipe(&mut cluster, 3, 30);
+    cluster.run(10);
+    force(&mut cluster, 1);
+    cluster.elect(1);
+    let voters = [1, 2, 3].map(NodeId).into();
+    let change = MembershipChange { voters, learners: Vec::new(), catch_up: true, addresses: Vec::new() };
+    cluster.step(1, Event::ChangeMembership(change));
+    cluster.run(20);
+    assert_eq!(cluster.applied, [["x"]; 3]);
+    assert_eq!(cluster.node(2).configuration().voters().len(), 3);
+    assert_eq!(cluster.node(2).history(), HistoryId(77));
+}
+
+#[test]
+fn n10_a_server_with_another_setting_is_refused_and_both_values_are_named() {
+    let mut cluster = new_cluster(|config| config.lease = (config.id.0 < 3).then_some(Lease { drift_ticks: 1 }));
+    cluster.run(2 * DISCOVERY_TICKS);
+    cluster.propose(cluster.leaders()[0], "x");
+    cluster.run(10);
+    assert_eq!(cluster.applied, [vec!["x"], vec!["x"], vec![]]);
+    let (_, mismatch) = cluster.node(3).status().refused.remove(0);
+    assert_eq!(
+        mismatch.to_string(),
+        "it differs in the setting \"leases\" (a drift of 1 in an election timeout of 15 ticks; this server: off). Use \
+         the same value on all servers"
+    );
+}
+
+#[test]
+fn n10_no_cluster_is_created_while_a_member_has_another_list_of_members() {
+    let list = |config: &Config| if config.id.0 < 3 { "1,2,3" } else { "1,2,3,4,5" };
+    let mut cluster = new_cluster(|config| config.shared_settings.set(SharedSettings::INITIAL_MEMBERS, list(config)));
+    cluster.run(3 * DISCOVERY_TICKS);
+    assert_eq!((cluster.leaders(), refused(&cluster, 1)), (vec![], vec![3]));
+    cluster.isolate(3);
+    cluster.run(2 * DISCOVERY_TICKS);
+    assert_eq!(cluster.leaders().len(), 1);
+}
