@@ -23,8 +23,14 @@ const SCENARIOS: [FaultScenario; 8] = [
     FaultScenario { faults: leader_returns, needs: None },
     FaultScenario { faults: leader_writes_on, needs: None },
     FaultScenario { faults: target_is_removed, needs: None },
-    FaultScenario { faults: snapshot_is_interrupted, needs: Some(SnapshotTransfer::ManyChunks) },
-    FaultScenario { faults: snapshot_is_interrupted, needs: Some(SnapshotTransfer::ManyChunks) },
+    FaultScenario {
+        faults: |voters, election, rng| repeat(3, election, || snapshot_is_interrupted(voters, election, rng)),
+        needs: Some(SnapshotTransfer::ManyChunks),
+    },
+    FaultScenario {
+        faults: |voters, election, rng| repeat(3, election, || snapshot_is_interrupted(voters, election, rng)),
+        needs: Some(SnapshotTransfer::ManyChunks),
+    },
     FaultScenario {
         faults: |voters, election, rng| repeat(2, election, || snapshot_is_overtaken(voters, election, rng)),
         needs: Some(SnapshotTransfer::OneChunk),
