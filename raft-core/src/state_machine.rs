@@ -90,8 +90,9 @@ pub trait StateMachine {
     /// [`snapshot`](Self::snapshot) at this moment, whatever is applied in the meantime.
     ///
     /// The snapshot replaces the log, so it must be verified (fault S11). Default: returns the whole snapshot, after it
-    /// has restored it as a trial. A state machine that returns chunks implements
-    /// [`snapshot_digest`](Self::snapshot_digest) instead.
+    /// has restored it as a trial. A field that the snapshot omits keeps its value in that trial, so it takes a
+    /// [second instance](crate::Replica::with_trial_machine) to reveal it. A state machine that returns chunks
+    /// implements [`snapshot_digest`](Self::snapshot_digest) instead.
     ///
     /// A new snapshot, [`end_snapshot`](Self::end_snapshot) and [`restore`](Self::restore) end an unfinished one.
     ///

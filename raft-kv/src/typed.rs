@@ -105,6 +105,8 @@ pub struct Typed<A> {
     history: Digest,
     /// Whether the first command must be an [initial state](encode_initial_state).
     needs_initial_state: bool,
+    /// Digest of the copy that the last snapshot was decoded to.
+    snapshot_digest: Option<Digest>,
 }
 
 /// A value that cannot be encoded or decoded.
@@ -156,15 +158,16 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
 }
 
 impl<A: Application> Typed<A> {
-    /// Replicates this state. It must be the same on every server and at every start, as in a test.
+    /// Replicates this state. It must be the same on every server and at every start, as in a test. If the log begins
+    /// with an [initial state](encode_initial_state), that one replaces it.
     pub const fn new(application: A) -> Self {
-        Self { application, history: NO_HISTORY, needs_initial_state: false }
+        Self { application, history: NO_HISTORY, needs_initial_state: false, snapshot_digest: None }
     }
 
     /// Takes the [initial state](encode_initial_state) from the log, so that it is the same on every server and at every
     /// start (fault N10). Until then, each reply is [`TypedError::NoInitialState`]. `placeholder` has no effect.
     pub const fn without_initial_state(placeholder: A) -> Self {
-        Self { application: placeholder, history: NO_HISTORY, needs_initial_state: true }
+        Self { application: placeholder, history: NO_HISTORY, needs_initial_state: true, snapshot_digest: None }
     }
 
     /// The current state.
@@ -184,7 +187,7 @@ impl<A: Application> Typed<A> {
 impl<A: Application> StateMachine for Typed<A> {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
         if let [INITIAL_STATE, state @ ..] = command {
-            if self.lacks_initial_state()
+            if self.history == NO_HISTORY
                 && let Ok(application) = decode(state)
             {
                 self.application = application;
@@ -229,7 +232,12 @@ impl<A: Application> StateMachine for Typed<A> {
         let state =
             rmp_serde::to_vec_named(&self.application).map_err(|error| RestoreError { what: error.to_string() })?;
         check_copy(&self.application, &state).map_err(|what| RestoreError { what })?;
+        self.snapshot_digest = Some(self.digest());
         Ok([&self.history.0[..], &state].concat().into())
+    }
+
+    fn snapshot_digest(&self) -> Option<Digest> {
+        self.snapshot_digest
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
@@ -510,6 +518,17 @@ mod tests {
     }
 
     #[test]
+    fn v1_an_initial_state_at_the_beginning_of_the_log_is_not_skipped() {
+        let jobs = |count| Jobs { queue: (0..count).map(|id| (id, String::new())).collect() };
+        let (mut given, mut from_log) = (Typed::new(jobs(1)), Typed::without_initial_state(jobs(1)));
+        for count in [3, 4] {
+            let command = encode_initial_state(&jobs(count)).unwrap();
+            assert_eq!(given.apply(&at(count), &command), from_log.apply(&at(count), &command));
+            assert_eq!((given.application(), given.digest()), (&jobs(3), from_log.digest()));
+        }
+    }
+
+    #[test]
     fn c1_a_repeated_command_of_any_state_machine_is_applied_once() {
         let mut machine = Sessions::new(Typed::new(Jobs::default()), SessionLimits::default());
         machine.apply(&at(1), &codec::encode(&SessionCommand::<()>::OpenSession { client: 7, nonce: 0 }));
@@ -532,6 +551,7 @@ mod tests {
         let mut restored = Sessions::new(Typed::new(Jobs::default()), SessionLimits::default());
         restored.restore(&machine.begin_snapshot().unwrap()).unwrap();
         assert_eq!((restored.digest(), restored.snapshot()), (machine.digest(), machine.snapshot()));
+        assert_eq!(machine.snapshot_digest(), Some(restored.digest()));
         assert_eq!(restored.apply(&at(4), &write(1, &commands[0])), first);
         assert_eq!(done(&restored.apply(&at(5), &write(2, &commands[2]))), Some((1, "mail".into())));
         assert_ne!(restored.digest(), machine.digest());

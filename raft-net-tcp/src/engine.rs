@@ -123,7 +123,8 @@ pub enum EngineError {
 }
 
 impl<M: StateMachine + 'static> Engine<M> {
-    /// `new_machine` returns a state machine in its initial state, for each run.
+    /// `new_machine` returns a state machine in its initial state. Each run has two: the second one
+    /// [verifies snapshots](Server::with_trial_machine).
     pub fn new(options: RaftOptions, new_machine: impl Fn() -> M + Send + 'static) -> (Self, EngineHandle<M>) {
         let (state, status) = (watch::Sender::new(EngineState::Recovering), watch::Sender::new(None));
         let (stop, stopped) = watch::channel(false);

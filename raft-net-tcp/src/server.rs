@@ -204,6 +204,13 @@ impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
         self
     }
 
+    /// Verifies each snapshot with a state machine in its initial state, see [`Replica::with_trial_machine`].
+    #[must_use]
+    pub fn with_trial_machine(mut self, fresh: M) -> Self {
+        self.hub.replica = self.hub.replica.with_trial_machine(fresh);
+        self
+    }
+
     /// Publishes the status once per tick.
     pub(crate) fn with_status(mut self, status: watch::Sender<Option<Status>>) -> Self {
         self.hub.published_status = status;

@@ -22,6 +22,8 @@ use crate::types::{Digest, Entry, LogIndex, Payload};
 #[derive(Debug)]
 pub(super) struct Applier<M> {
     pub(super) machine: M,
+    /// A second instance that applies no commands, see [`Replica::with_trial_machine`](super::Replica::with_trial_machine).
+    pub(super) trial_machine: Option<M>,
     digests: DigestHistory,
     /// Size of the entries applied since the last snapshot has begun.
     pub(super) applied_bytes: usize,
@@ -35,11 +37,12 @@ impl<M: StateMachine> Applier<M> {
     /// Begins with the snapshot in the storage, if there is one.
     pub(super) fn new(mut machine: M, storage: &impl Storage, digest_every: Option<u64>) -> Result<Self, StartError> {
         let snapshot_bytes = restore_installed(storage, &mut machine)?;
-        Ok(Self { machine, digests: DigestHistory::new(digest_every), applied_bytes: 0, snapshot_bytes, commands: 0 })
+        Ok(Self { digests: DigestHistory::new(digest_every), snapshot_bytes, ..Self::placeholder(machine) })
     }
 
     pub(super) const fn placeholder(machine: M) -> Self {
-        Self { machine, digests: DigestHistory::new(None), applied_bytes: 0, snapshot_bytes: 0, commands: 0 }
+        let digests = DigestHistory::new(None);
+        Self { machine, trial_machine: None, digests, applied_bytes: 0, snapshot_bytes: 0, commands: 0 }
     }
 
     /// Applies a committed entry. `requests` is empty if another server proposed its commands. Returns `Break` without
@@ -85,11 +88,29 @@ impl<M: StateMachine> Applier<M> {
     /// restore.
     pub(super) fn begin_snapshot(&mut self) -> Result<(Digest, Bytes), Event> {
         let state = self.machine.digest();
-        match self.machine.begin_snapshot() {
+        match self.machine.begin_snapshot().and_then(|bytes| self.try_restore(bytes, state)) {
             _ if self.machine.digest() != state => Err(Event::SnapshotChangedState),
             Ok(bytes) => Ok((state, bytes)),
             Err(error) => Err(Event::SnapshotUnreadable(error.what)),
         }
+    }
+
+    /// Restores a whole snapshot into the trial machine, unless the state machine verifies it by a digest. Returns the
+    /// first bytes of the snapshot.
+    fn try_restore(&mut self, bytes: Bytes, state: Digest) -> Result<Bytes, RestoreError> {
+        let Some(trial) = self.trial_machine.as_mut().filter(|_| self.machine.snapshot_digest().is_none()) else {
+            return Ok(bytes);
+        };
+        if let Some(more) = self.machine.next_snapshot_chunk(1) {
+            return Ok([bytes, more].concat().into());
+        }
+        trial.restore(&bytes)?;
+        if trial.digest() == state {
+            return Ok(bytes);
+        }
+        Err(RestoreError {
+            what: "it lacks a part of the state: `snapshot` and `restore` must cover all that `digest` covers".into(),
+        })
     }
 
     /// Replaces the state by the one in a received snapshot.

@@ -45,6 +45,15 @@ pub(super) struct SnapshotWriter {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Restores each snapshot into `fresh`, a state machine in its initial state, and compares the digests (fault S11).
+    /// Only this reveals a field that [`StateMachine::snapshot`] and [`StateMachine::restore`] both omit. `fresh` keeps
+    /// a copy of the state. It is not used for snapshots that have chunks or a [digest](StateMachine::snapshot_digest).
+    #[must_use]
+    pub fn with_trial_machine(mut self, fresh: M) -> Self {
+        self.applier.trial_machine = Some(fresh);
+        self
+    }
+
     /// Begins a snapshot of the current state, which then compacts the log except for
     /// [`Config::tail_entries`](crate::Config::tail_entries). [`poll`](Self::poll) writes its chunks, one per
     /// tick, and a [notice](Self::next_notice) reports the result.

@@ -23,6 +23,8 @@ pub struct Sum {
     pub snapshot_padding: Cell<usize>,
     /// An amount that it wrongly adds to the sum in a snapshot.
     pub snapshot_excess: Cell<u64>,
+    /// A part of the state that its digest covers, and that its snapshot wrongly omits.
+    pub omitted: Cell<u64>,
 }
 
 /// The only command that [`Sum`] cannot decode.
@@ -49,7 +51,7 @@ impl StateMachine for Sum {
         Ok(())
     }
     fn digest(&self) -> Digest {
-        digest(self.sum.to_le_bytes())
+        digest((self.sum + self.omitted.get()).to_le_bytes())
     }
 }
 

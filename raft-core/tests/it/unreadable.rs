@@ -123,6 +123,25 @@ fn s11_a_snapshot_that_the_state_machine_rejects_does_not_replace_the_log() {
 }
 
 #[test]
+fn s11_a_snapshot_that_omits_a_field_does_not_replace_the_log() {
+    for has_tasks in [false, true] {
+        let mut cluster = cluster(1, has_tasks);
+        cluster.servers = cluster.servers.into_iter().map(|server| server.with_trial_machine(Sum::default())).collect();
+        cluster.servers[0].machine().omitted.set(1);
+        cluster.servers[0].create_snapshot();
+        run(&mut cluster, 1);
+        let server = &mut cluster.servers[0];
+        assert!(matches!(&notices(server)[..], [Action::SnapshotDiscarded(why)] if why.contains("lacks a part")));
+        assert_eq!((server.status().fault, server.status().first_index), (None, LogIndex(1)));
+
+        server.machine().omitted.set(0);
+        server.create_snapshot();
+        run(&mut cluster, 1);
+        assert_eq!(cluster.servers[0].status().snapshot_index, LogIndex(4));
+    }
+}
+
+#[test]
 fn s11_a_snapshot_of_another_state_stops_the_server_and_keeps_the_log() {
     for has_tasks in [false, true] {
         let mut cluster = cluster(1, has_tasks);

@@ -33,7 +33,7 @@ impl<M: StateMachine + 'static> Engine<M> {
         };
         let (last, contents, is_rejoining) = (log.last_index(), contents(&log), repair::is_rejoining(log.disk()));
         let config = self.server_config(remarks, !self.options.join && !is_rejoining);
-        let machine = (self.new_machine)();
+        let (trial_machine, machine) = ((self.new_machine)(), (self.new_machine)());
         let log = self.record(log, &config.node_config(&machine))?;
         let recording = log.path().map(|path| format!(", recording to {}", path.display())).unwrap_or_default();
         let (end, ended) = watch::channel(None);
@@ -43,7 +43,7 @@ impl<M: StateMachine + 'static> Engine<M> {
         let waiting = format!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
         let notices = log_notices(end.clone(), LogIndex(first_comparison), waiting.clone());
         let server = match Server::bind(config, log, machine, waker, notices) {
-            Ok(server) => (self.set_up)(server.with_status(self.status.clone()))?,
+            Ok(server) => (self.set_up)(server.with_status(self.status.clone()).with_trial_machine(trial_machine))?,
             Err(error) => return end_of_start(error.into()),
         };
         let address = server.address();
