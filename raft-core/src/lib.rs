@@ -138,7 +138,7 @@ pub use node::Node;
 pub use node::status::Status;
 pub use progress::{Progress, ProgressState};
 pub use quorum::{Configuration, Member, VoteResult};
-pub use replica::{MachineTask, Replica};
+pub use replica::{MachineTask, Replica, check_entry};
 pub use request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
 pub use settings::SharedSettings;
 pub use state_machine::{DecodeError, Position, RestoreError, StateMachine};

@@ -31,6 +31,7 @@ mod seal_timer;
 mod snapshot;
 
 use applier::Applier;
+pub use decoding::check_entry;
 pub use machine_task::MachineTask;
 use machine_task::TaskQueue;
 use pending::PendingEntry;

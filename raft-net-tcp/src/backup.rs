@@ -11,8 +11,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use raft_core::{
-    Digest, LogIndex, NodeId, Payload, RestoreError, SnapshotMeta, StateMachine, Storage as _, StorageError, Write,
-    WriteId, WriteOp,
+    Configuration, Digest, LogIndex, NodeId, Payload, RestoreError, SnapshotMeta, StateMachine, Storage as _,
+    StorageError, UnreadableEntry, Write, WriteId, WriteOp, check_entry,
 };
 use raft_kv::BlockLog;
 
@@ -69,6 +69,12 @@ pub enum BackupError {
     /// The state machine cannot restore the snapshot in the backup.
     #[error("{0}. Restore the backup with the application and the release that wrote it")]
     OtherMachine(#[from] RestoreError),
+    /// The state machine cannot decode an entry in the backup.
+    #[error(
+        "entry {} cannot be decoded ({}). Restore the backup with the application and the release that wrote it",
+        .0.index, .0.what
+    )]
+    OtherCommands(UnreadableEntry),
     /// Each restored server is a cluster of its own, so only the initial member with the lowest id may be restored.
     #[error("restore the backup on server {first} only. The other servers then join it with empty directories")]
     NotFirst {
@@ -182,8 +188,9 @@ impl RaftOptions {
     /// block of the backup. `machine` is a state machine in its initial state, for a trial restore of the snapshot.
     ///
     /// # Errors
-    /// The directory is not empty, the backup is incomplete or of another state machine, or another initial member runs or
-    /// has a lower id. Nothing was changed then. If a write fails, no server starts in the directory until a restore succeeds.
+    /// The directory is not empty, the backup is incomplete or of another state machine, another initial member has a
+    /// lower id, or an initial member or a member in the backup runs. Nothing was changed then. If a write fails, no server
+    /// starts in the directory until a restore succeeds.
     pub fn restore(&self, backup: &Path, machine: impl StateMachine) -> Result<LogIndex, BackupError> {
         self.check()?;
         let first = self.initial_members.members().into_iter().min();
@@ -191,22 +198,40 @@ impl RaftOptions {
             return Err(BackupError::NotFirst { first });
         }
         let mut file = File::open(backup)?;
-        let end = verify(&file, machine)?;
+        let (end, newest) = verify(&file, machine)?;
         file.rewind()?;
         let context = self.recovery_context();
         check_stopped(&context.peers, &self.assume_stopped)?;
+        if let Some(newest) = newest {
+            let mut members = context.clone().with_addresses(&newest, &self.server.moved).peers;
+            members.retain(|id, address| context.peers.get(id) != Some(address));
+            check_stopped(&members, &self.assume_stopped)?;
+        }
         restore_into(&context, &file, end)?;
         Ok(end.last)
     }
 }
 
-/// Checks the file, and restores its snapshot as a server does when it starts.
-fn verify(file: &File, mut machine: impl StateMachine) -> Result<EndMark, BackupError> {
-    let (mut meta, mut state) = (None, Vec::new());
+/// Checks the file, decodes its entries and restores its snapshot, as a server does when it starts. Also returns the newest
+/// configuration in the file.
+fn verify<M: StateMachine>(file: &File, mut machine: M) -> Result<(EndMark, Option<Configuration>), BackupError> {
+    let (mut meta, mut state, mut newest) = (None, Vec::new(), None);
     let end = read(file, |record| {
-        if let BackupRecord::Snapshot(chunk) = record {
-            state.extend_from_slice(&chunk.data);
-            meta = Some(chunk.meta);
+        match record {
+            BackupRecord::Snapshot(chunk) => {
+                state.extend_from_slice(&chunk.data);
+                newest = Some(chunk.meta.configuration.clone());
+                meta = Some(chunk.meta);
+            }
+            BackupRecord::Entries { entries, .. } => {
+                for entry in &entries {
+                    check_entry::<M>(entry).map_err(BackupError::OtherCommands)?;
+                    if let Payload::Configuration(bytes) = &entry.payload {
+                        newest = Configuration::from_bytes(bytes);
+                    }
+                }
+            }
+            BackupRecord::Begin { .. } | BackupRecord::End(_) => {}
         }
         Ok(())
     })?;
@@ -216,7 +241,7 @@ fn verify(file: &File, mut machine: impl StateMachine) -> Result<EndMark, Backup
             return Err(RestoreError { what: "the restored state has another digest".into() }.into());
         }
     }
-    Ok(end)
+    Ok((end, newest))
 }
 
 fn restore_into(context: &RecoveryContext, file: &File, verified: EndMark) -> Result<(), BackupError> {

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use raft_core::{Bytes, Digest, Position, RestoreError, StateMachine};
+use raft_core::{Bytes, DecodeError, Digest, Position, RestoreError, StateMachine};
 use raft_net_tcp::{BackupError, RaftOptions};
 
 use crate::support::{Cluster, ProgramOutput, run_program, wait_until};
@@ -81,6 +81,10 @@ impl StateMachine for OtherMachine {
         Bytes::new()
     }
 
+    fn check_command(_: &[u8]) -> Result<(), DecodeError> {
+        Err(DecodeError { what: "another format".into() })
+    }
+
     fn query(&self, _: &[u8]) -> Bytes {
         Bytes::new()
     }
@@ -113,4 +117,14 @@ fn d16_a_snapshot_that_the_state_machine_cannot_restore_creates_no_files() {
     restore(&cluster, &backup).code(0);
     cluster.start_server(1);
     assert_eq!(cluster.client(1, &["get", "1"]).ok()["result"], "42");
+}
+
+#[test]
+fn d16_a_command_that_the_state_machine_cannot_decode_creates_no_files() {
+    let mut cluster = Cluster::storing(1, "1", "42");
+    let backup = back_up(&mut cluster);
+    let options = RaftOptions::new(1, [(1, "127.0.0.1:1".parse().unwrap())], cluster.server_dir(1));
+    let result = options.restore(&backup, OtherMachine { accepts_snapshots: true });
+    assert!(matches!(result, Err(BackupError::OtherCommands(_))), "{result:?}");
+    assert!(!cluster.server_dir(1).exists());
 }

@@ -26,7 +26,11 @@ pub(super) fn check_log<M: StateMachine>(storage: &impl Storage) -> Result<(), S
     Ok(())
 }
 
-pub(super) fn check_entry<M: StateMachine>(entry: &Entry) -> Result<(), UnreadableEntry> {
+/// Checks that a server with the state machine `M` can decode an entry.
+///
+/// # Errors
+/// A server with this entry in its log would not start.
+pub fn check_entry<M: StateMachine>(entry: &Entry) -> Result<(), UnreadableEntry> {
     let checked = match &entry.payload {
         Payload::Command(payload) => check_batch::<M>(payload),
         Payload::Configuration(bytes) if Configuration::from_bytes(bytes).is_none() => {
