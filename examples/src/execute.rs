@@ -206,7 +206,8 @@ async fn status(client: &mut KvClient) -> CommandOutput {
     let with_data = servers.iter().flat_map(|(_, status)| status).filter(|status| status.last_index.0 > 0);
     let histories: BTreeSet<_> = with_data.map(|status| status.history).filter(|history| history.is_known()).collect();
     let is_split = histories.len() > 1;
-    let fields = json!({"result": result, "ok": has_leader && !is_split});
+    let has_refusal = servers.iter().flat_map(|(_, status)| status).any(|status| !status.refused.is_empty());
+    let fields = json!({"result": result, "ok": has_leader && !is_split && !has_refusal});
     let mut output = CommandOutput::ok("status", text.join("\n"), fields);
     if !has_leader {
         let leader = servers.iter().flat_map(|(_, status)| status).find_map(|status| status.leader);
@@ -221,6 +222,9 @@ async fn status(client: &mut KvClient) -> CommandOutput {
              but one"
                 .into(),
         );
+        output.exit = Exit::Failed;
+    } else if has_refusal {
+        output.note = Some("status: a server refuses another one: its status gives the reason".into());
         output.exit = Exit::Failed;
     }
     output

@@ -78,6 +78,72 @@ fn c7_exec_notices_a_watched_key_that_was_changed_back() {
 }
 
 #[test]
+fn c7_exec_notices_a_missing_key_that_this_connection_has_written() {
+    let mut cluster = Cluster::new(1);
+    cluster.redis = true;
+    cluster.start_all();
+    let [one, other] = &mut [1, 1].map(|id| connect(cluster.redis_port(id)).unwrap());
+    for (is_created, write, commits) in [
+        (false, "SET n 7", false),
+        (false, "SET n 7 NX", false),
+        (false, "MSET m 1 n 7", false),
+        (false, "INCR n", false),
+        (true, "SET n 7 GET", false),
+        (true, "SET n 7 NX", false),
+        (true, "DEL n", false),
+        (false, "DEL n", true),
+        (false, "SET n 7 XX", true),
+        (false, "SET m 7", true),
+    ] {
+        cmd("WATCH").arg("n").exec(one).unwrap();
+        if is_created {
+            cmd("SET").arg("n").arg(5).exec(other).unwrap();
+        }
+        redis::Cmd::new().arg(Vec::from_iter(write.split(' '))).exec(one).unwrap();
+        cmd("DEL").arg("n").exec(other).unwrap();
+        assert_eq!(set_in_transaction(one, 6).unwrap().is_some(), commits, "{write}");
+    }
+}
+
+#[test]
+fn c7_a_restore_also_checks_members_that_only_the_backup_lists() {
+    for has_snapshot in [false, true] {
+        let mut cluster = Cluster::with_spare_ports(1, 2);
+        cluster.start_all();
+        cluster.start_server(2);
+        cluster.client(1, &["--timeout=30s", "add", "2", &format!("127.0.0.1:{}", cluster.base_port + 2)]).ok();
+        if has_snapshot {
+            cluster.client(1, &["snapshot"]).ok();
+            let has_file = |id| {
+                let mut files = std::fs::read_dir(cluster.server_dir(id)).unwrap().flatten();
+                files.any(|file| file.file_name().to_string_lossy().starts_with("snapshot-"))
+            };
+            wait_for("snapshots", || (has_file(1) && has_file(2)).then_some(()));
+        }
+        let backup = cluster.dir.path().join("backup").display().to_string();
+        cluster.client(1, &["backup", &backup]).ok();
+        cluster.kill(1);
+        cluster.delete_files(1);
+        run_program(cluster.server_command(1).args(["--restore", &backup]), "").code(1).logs("server 2");
+        assert!(!cluster.server_dir(1).exists());
+        cluster.kill(2);
+        run_program(cluster.server_command(1).args(["--restore", &backup]), "").code(0);
+    }
+}
+
+#[test]
+fn c7_status_fails_if_a_server_refuses_another_one() {
+    let mut cluster = Cluster::new(3);
+    (1..=2).for_each(|id| cluster.start_server(id));
+    cluster.client(1, &["--timeout=30s", "put", "1", "1"]).ok();
+    cluster.options = vec!["--lease-drift-ms=20"];
+    cluster.start_server(3);
+    let status = || cluster.client(1, &["-o", "repr", "status"]);
+    let shows_both = |text: &str| text.contains("is refused") && text.contains("follower 3:");
+    wait_for("a refusal", || Some(status()).filter(|status| shows_both(&status.stdout))).code(1).logs("refuses");
+}
+
+#[test]
 fn c7_a_server_that_cannot_be_reached_is_not_taken_for_stopped() {
     let mut cluster = Cluster::storing(2, "1", "2");
     let backup = cluster.dir.path().join("backup").display().to_string();

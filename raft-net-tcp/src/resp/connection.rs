@@ -337,11 +337,19 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         let writes = self.group_writes(first);
         let outcomes = match self.server.write(writes.iter().flat_map(|write| &write.operations).collect()).await {
             Ok(outcomes) => outcomes,
-            Err(error) => return writes.iter().for_each(|_| self.replies.error(&error_reply(&error))),
+            Err(error) => {
+                for write in &writes {
+                    self.transaction.on_write(&write.operations, &[]);
+                    self.replies.error(&error_reply(&error));
+                }
+                return;
+            }
         };
         let mut rest = &outcomes[..];
         for write in &writes {
-            write.reply(rest.split_off(..write.operations.len()).unwrap_or_default(), &mut self.replies);
+            let own = rest.split_off(..write.operations.len()).unwrap_or_default();
+            self.transaction.on_write(&write.operations, own);
+            write.reply(own, &mut self.replies);
         }
     }
 }

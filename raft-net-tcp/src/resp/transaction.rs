@@ -42,7 +42,7 @@ pub(super) struct RedisTransaction {
     has_failed_watch: bool,
     /// Watched keys that did not exist. The state machine cannot tell whether such a key was created and deleted again.
     missing: BTreeSet<Bytes>,
-    /// The client has read one of the `missing` keys while it existed, so the transaction may depend on its value.
+    /// The client has written one of the `missing` keys, or has read it while it existed.
     has_seen_created_key: bool,
 }
 
@@ -95,6 +95,31 @@ impl RedisTransaction {
             _ => false,
         };
         self.has_seen_created_key |= !self.missing.is_empty() && queries.iter().zip(replies).any(shows_created_key);
+    }
+
+    /// Call this for each write outside of `MULTI`. An operation without an outcome may have been applied.
+    pub(super) fn on_write(&mut self, operations: &[SingleOperation], outcomes: &[SingleOutcome]) {
+        if self.missing.is_empty() {
+            return;
+        }
+        for (number, operation) in operations.iter().enumerate() {
+            let key = match (operation, outcomes.get(number)) {
+                // The key is still missing.
+                (_, Some(OperationOutcome::Deleted { existed: false } | OperationOutcome::NotSwapped { actual: None }))
+                | (Operation::PutIf { exists: true, .. }, Some(OperationOutcome::PutIf { stored: false }))
+                // A read is followed by a write of its key.
+                | (Operation::Read { .. } | Operation::Transaction { .. }, _) => continue,
+                (
+                    Operation::Put { key, .. }
+                    | Operation::PutIf { key, .. }
+                    | Operation::Delete { key }
+                    | Operation::CompareAndSwap { key, .. }
+                    | Operation::Add { key, .. },
+                    _,
+                ) => key,
+            };
+            self.has_seen_created_key |= self.missing.contains(&key.canonical);
+        }
     }
 
     /// Returns the number of added operations.
