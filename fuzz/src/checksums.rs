@@ -47,7 +47,7 @@ fn frame(bytes: &mut [u8], at: usize, position: u64, last: &mut Digest) -> Optio
     let end = at.checked_add(FRAME_HEADER)?.checked_add(u32_at(bytes, at + 4)?)?;
     let (header, body) = bytes.get_mut(at..end)?.split_at_mut(FRAME_HEADER);
     match *body.first()? {
-        0 => *last = digest_at(body, 38).unwrap_or(*last),
+        0 => *last = digest_at(body, 46).unwrap_or(*last),
         2 => *last = digest_at(body, 17).unwrap_or(*last),
         3 => blocks(&mut body[1..], last),
         4 if body.get(1) == Some(&0) => *last = digest_at(body, 26).unwrap_or(*last),

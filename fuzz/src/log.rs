@@ -88,7 +88,9 @@ pub fn valid() -> Vec<Files> {
         };
         append(Entry { index: LogIndex(index), term: Term(term), payload })
     };
-    let vote = |term| WriteOp::HardState(HardState { current_term: Term(term), voted_for: Some(NodeId(2)), ..HardState::default() });
+    let vote = |term| {
+        WriteOp::HardState(HardState { current_term: Term(term), voted_for: Some(NodeId(2)), ..HardState::default() })
+    };
     write(&mut log, vote(1));
     (1..=9).for_each(|index| write(&mut log, block(index, 1)));
     write(&mut log, WriteOp::Truncate(LogIndex(8)));
