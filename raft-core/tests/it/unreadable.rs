@@ -5,7 +5,7 @@ use raft_core::{
     Outcome, Payload, Refusal, RoleName, StartError, Storage, StorageError, Term, UnreadableEntry,
 };
 
-use crate::messages::{append_entries, message};
+use crate::messages::{append_entries, message, receive};
 use crate::replica_cluster::{ReplicaCluster, Sum, UNDECODABLE, add, notices, replica};
 
 /// Each server has counted to 3, in the entries 2 to 4. A snapshot is due after 300 bytes, and removes the whole log.
@@ -71,7 +71,7 @@ fn v1_a_server_stops_at_a_committed_entry_that_it_cannot_decode() {
             let later = (6..30).map(|index| entry(index, Payload::Command(batch(&[&[1]]))));
             let entries = [entry(5, payload)].into_iter().chain(later).collect();
             cluster.cut = Some(2);
-            cluster.deliver(message(1, 2, 1, append_entries((1, 4), entries, 29)));
+            receive(&mut cluster.servers[1], message(1, 2, 1, append_entries((1, 4), entries, 29)));
             run(&mut cluster, 2);
             cluster.servers[1].create_snapshot();
             cluster.servers[1].campaign();
