@@ -164,7 +164,8 @@ pub trait Storage {
     /// Called some ticks after a write has become durable, and before the server stops. The storage may record where its
     /// durable writes end, so that damage to them is not mistaken for a torn write at the next start (fault D10). That
     /// record must not share a page with them (fault D15). It may also store `commit_index`. Later writes may be in
-    /// progress. Default: does nothing.
+    /// progress. An idle server repeats the call, so that the storage can copy or check its record; it should not write
+    /// each time. Default: does nothing.
     fn seal(&mut self, commit_index: LogIndex) {
         let _ = commit_index;
     }

@@ -131,6 +131,7 @@ pub struct BlockLog<D> {
     /// torn, and must not be taken for damage.
     durable: LogEnd,
     sealed: StoredSeal,
+    removed_tail_bytes: u64,
     received_snapshots: u64,
     free_space: FreeSpace,
     poisoned: Option<String>,
@@ -194,6 +195,7 @@ impl<D: Disk> BlockLog<D> {
         let found = recovery::recover(&disk, &genesis)?.ok_or_else(|| OpenError::Missing { place: disk.place() })?;
         found.repair_tail(&mut disk)?;
         let mut log = Self::with_parts(disk, options, (genesis, found.incarnation), found.contents, found.segments)?;
+        log.removed_tail_bytes = found.removed_tail_bytes;
         log.prune(log.first_needed(log.segments.end()))?;
         Ok(log)
     }
@@ -250,6 +252,7 @@ impl<D: Disk> BlockLog<D> {
             contents,
             durable,
             sealed,
+            removed_tail_bytes: 0,
             segments,
             archive: ArchiveIndex::default(),
             unsynced: VecDeque::new(),
@@ -293,6 +296,13 @@ impl<D: Disk> BlockLog<D> {
     #[must_use]
     pub const fn unsynced_bytes(&self) -> u64 {
         self.segments.end().saturating_sub(self.durable.position)
+    }
+
+    /// Bytes that [`open`](Self::open) removed after the last valid frame: a torn write, or damage to writes that were
+    /// not sealed yet (fault D15). In a reused file, the number includes the old frames that follow.
+    #[must_use]
+    pub const fn removed_tail_bytes(&self) -> u64 {
+        self.removed_tail_bytes
     }
 
     /// Number of segments.

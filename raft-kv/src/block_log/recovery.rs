@@ -14,7 +14,7 @@ use super::frame::{
 use super::frame_replay::{FrameReplay, FrameReplayError};
 use super::repair::REPAIRING;
 use super::seal::{SEAL, Seal};
-use super::segment_reader::SegmentReader;
+use super::segment_reader::{SegmentReader, TailScan};
 use super::segments::{
     OLD_FILE, RECEIVING, SPARE, Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers,
 };
@@ -31,6 +31,8 @@ pub(super) struct RecoveredLog {
     pub incarnation: Incarnation,
     pub contents: Contents,
     pub segments: Segments,
+    /// See [`BlockLog::removed_tail_bytes`](super::BlockLog::removed_tail_bytes).
+    pub removed_tail_bytes: u64,
     /// All frames before this position were durable in an earlier run.
     known_durable: u64,
     /// From this offset on, the last segment's file contains only zeros.
@@ -144,6 +146,9 @@ struct LogRecovery<'a, D> {
     replay: FrameReplay<'a, D>,
     incarnation: Incarnation,
     known_durable: u64,
+    /// Whether log compaction may have reused a file.
+    is_compacted: bool,
+    removed_tail_bytes: u64,
 }
 
 impl<'a, D: Disk> LogRecovery<'a, D> {
@@ -168,7 +173,16 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
         let incarnation = checkpoint.incarnation;
         let segments = Segments::new(Segment { number, start, checkpoint_end: first });
         let replay = FrameReplay::new(disk, checkpoint);
-        Ok(Self { disk, reader, segments, replay, incarnation, known_durable: first })
+        Ok(Self {
+            disk,
+            reader,
+            segments,
+            replay,
+            incarnation,
+            known_durable: first,
+            is_compacted: number > 1,
+            removed_tail_bytes: 0,
+        })
     }
 
     fn frames(&mut self) -> Result<(), StorageError> {
@@ -222,8 +236,16 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
         // A crash during its creation leaves an incomplete segment, unless a frame in it shows that it was durable.
         // The seal can show that too, and is checked at the end.
         raft_core::mark!(SegmentNotBegun);
-        let evidence = reader.scan_tail(at, at)?.damage;
-        evidence.map_or(Ok(false), |evidence| Err(self.damaged_end(&evidence)))
+        let tail = reader.scan_tail(at, at)?;
+        self.count_removed(&tail, SEGMENT_HEADER_LEN as u64);
+        tail.damage.map_or(Ok(false), |evidence| Err(self.damaged_end(&evidence)))
+    }
+
+    /// A reused file always ends with old frames, so only a valid frame header shows that a write is among them.
+    fn count_removed(&mut self, tail: &TailScan, offset: u64) {
+        if tail.is_torn || !self.is_compacted {
+            self.removed_tail_bytes = self.removed_tail_bytes.saturating_add(tail.used_len.saturating_sub(offset));
+        }
     }
 
     fn damaged_end(&self, evidence: &str) -> StorageError {
@@ -242,6 +264,7 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
     fn end(mut self, files: &[String]) -> Result<RecoveredLog, OpenError> {
         let (start, at) = (self.segments.last().start, self.segments.end());
         let tail = self.reader.scan_tail(start, at)?;
+        self.count_removed(&tail, self.segments.last().offset(at));
         if let Some(proof) = tail.damage {
             return Err(self.damaged_end(&proof).into());
         }
@@ -263,8 +286,17 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
             None => ![SPARE, REPAIRING].contains(&name) && !name.starts_with(RECEIVING),
         };
         let unneeded_files = files.iter().filter(|name| !is_needed(name)).cloned().collect();
-        let Self { incarnation, segments, known_durable, .. } = self;
-        Ok(RecoveredLog { incarnation, contents, segments, known_durable, used_len: tail.used_len, unneeded_files })
+        let Self { incarnation, segments, known_durable, removed_tail_bytes, .. } = self;
+        let used_len = tail.used_len;
+        Ok(RecoveredLog {
+            incarnation,
+            contents,
+            segments,
+            removed_tail_bytes,
+            known_durable,
+            used_len,
+            unneeded_files,
+        })
     }
 }
 

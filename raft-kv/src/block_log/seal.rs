@@ -14,6 +14,9 @@
 //!
 //! Seals go to the two slots in turn, so a torn or damaged slot leaves the previous seal. An older seal is never wrong:
 //! it only protects fewer frames. For the same reason, a missing seal is no damage, and opening the log replaces it.
+//!
+//! When the seal no longer changes, the other slot gets a copy, so that one bad sector cannot remove it. The same step
+//! replaces a slot that is damaged later.
 
 use std::time::Duration;
 
@@ -90,23 +93,35 @@ impl Seal {
         (self.end.segment >= segment && position < end).then(evidence)
     }
 
-    /// Writes this seal, and waits until it is durable. The log must already be durable up to its end.
+    /// Returns the offsets of the slots that are not intact.
+    pub(super) fn invalid_slots(disk: &impl Disk) -> impl Iterator<Item = u64> {
+        SLOT_OFFSETS.into_iter().filter(|offset| matches!(Self::read_slot(disk, *offset), Ok(None)))
+    }
+
+    /// Writes this seal to both slots, and waits until it is durable. The log must already be durable up to its end.
+    ///
+    /// An unchanged seal is written again, because it may not have reached the device (fault D3). Both slots get their
+    /// space now, so that a full disk does not prevent later seals (fault D6).
     pub(super) fn settle(self, disk: &mut impl Disk) -> Result<StoredSeal, DiskError> {
-        let [first, second] = SLOT_OFFSETS;
-        let has_both_slots = disk.holds(SEAL) && disk.len(SEAL)? >= second.saturating_add(SLOT_LEN as u64);
-        let offset = match StoredSeal::read(disk)? {
-            // An unchanged seal is written again, because it may not have reached the device (fault D3).
-            Some(stored) if has_both_slots && stored.seal == self => stored.offset,
-            Some(stored) if has_both_slots => stored.other_offset(),
-            _ => second,
-        };
+        // The newest seal stays until the other slot is durable.
+        let offsets = StoredSeal::read(disk)?.map_or(SLOT_OFFSETS, |stored| [stored.other_offset(), stored.offset]);
         let bytes = self.to_bytes();
-        let write = |offset| FileOperation::Write { file: SEAL, offset, bytes: &bytes };
-        let create = (!disk.holds(SEAL)).then_some(FileOperation::Create { file: SEAL });
-        // Both slots get their space now, so that a full disk does not prevent later seals (fault D6).
-        let allocate = (!has_both_slots).then(|| write(first));
-        disk.settle(&create.into_iter().chain(allocate).chain([write(offset)]).collect::<Vec<_>>())?;
+        for offset in offsets {
+            let create = (!disk.holds(SEAL)).then_some(FileOperation::Create { file: SEAL });
+            let write = FileOperation::Write { file: SEAL, offset, bytes: &bytes };
+            disk.settle(&create.into_iter().chain([write]).collect::<Vec<_>>())?;
+        }
+        let [_, offset] = offsets;
         Ok(StoredSeal { seal: self, offset, ticket: 0 })
+    }
+
+    fn read_slot(disk: &impl Disk, offset: u64) -> Result<Option<Self>, DiskError> {
+        let mut slot = [0; SLOT_LEN];
+        match disk.read_at(SEAL, offset, &mut slot) {
+            Ok(()) => Ok(Self::parse(&slot)),
+            Err(DiskError::NoFile { .. } | DiskError::PastEnd { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     fn to_bytes(self) -> Vec<u8> {
@@ -136,12 +151,7 @@ impl StoredSeal {
     fn read(disk: &impl Disk) -> Result<Option<Self>, DiskError> {
         let mut intact = Vec::new();
         for offset in SLOT_OFFSETS {
-            let mut slot = [0; SLOT_LEN];
-            match disk.read_at(SEAL, offset, &mut slot) {
-                Ok(()) => intact.extend(Seal::parse(&slot).map(|seal| Self { seal, offset, ticket: 0 })),
-                Err(DiskError::NoFile { .. } | DiskError::PastEnd { .. }) => {}
-                Err(error) => return Err(error),
-            }
+            intact.extend(Seal::read_slot(disk, offset)?.map(|seal| Self { seal, offset, ticket: 0 }));
         }
         Ok(intact.into_iter().max_by_key(|stored| (stored.seal.end.position, stored.seal.commit_index)))
     }
@@ -154,6 +164,8 @@ impl StoredSeal {
 
 impl<D: Disk> BlockLog<D> {
     /// Seals the frames that are durable now. Later ones were not reported as persisted yet.
+    ///
+    /// An unchanged seal is written only to a slot that lacks it.
     pub(super) fn write_seal(&mut self, commit_index: LogIndex) -> Result<(), StorageError> {
         let durable_ticket = self.refresh()?;
         let (previous, last) = (self.sealed, self.durable.last);
@@ -161,21 +173,37 @@ impl<D: Disk> BlockLog<D> {
         let is_current = self.term(last.height) == Ok(last.term);
         let committed = if is_current { commit_index.min(last.height) } else { LogIndex(0) };
         let seal = Seal { end: self.durable, commit_index: committed.max(previous.seal.commit_index), ..previous.seal };
-        if seal == previous.seal {
-            return Ok(());
-        }
         // Only one slot at a time has a write in progress, so that a crash cannot tear both.
-        let offset = if previous.ticket <= durable_ticket { previous.other_offset() } else { previous.offset };
+        let is_writing = previous.ticket > durable_ticket;
+        let offset = match (seal == previous.seal, is_writing) {
+            (false, false) => Some(previous.other_offset()),
+            (false, true) => Some(previous.offset),
+            (true, false) => self.slot_without(seal),
+            (true, true) => None,
+        };
+        let Some(offset) = offset else { return Ok(()) };
         let ticket = self.submit(FileOperation::Write { file: SEAL, offset, bytes: &seal.to_bytes() })?;
         self.sealed = StoredSeal { seal, offset, ticket };
         Ok(())
     }
+
+    fn slot_without(&self, seal: Seal) -> Option<u64> {
+        SLOT_OFFSETS.into_iter().find(|offset| match Seal::read_slot(&self.disk, *offset) {
+            Ok(found) => found != Some(seal),
+            // A lack of resources says nothing about the slot. Other errors may be a bad sector, which a write replaces.
+            Err(error) => !matches!(error, DiskError::Exhausted { .. }),
+        })
+    }
 }
 
 impl BlockLog<FileDisk> {
-    /// Waits until all writes are durable, and seals them.
+    /// Waits until all writes are durable, and seals them in both slots.
     pub(super) fn seal_all(&mut self) -> Result<(), StorageError> {
         while self.persisted()? < self.last_write {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        self.write_seal(LogIndex(0))?;
+        while self.refresh()? < self.sealed.ticket {
             std::thread::sleep(POLL_INTERVAL);
         }
         self.write_seal(LogIndex(0))

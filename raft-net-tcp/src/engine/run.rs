@@ -32,6 +32,10 @@ impl<M: StateMachine + 'static> Engine<M> {
             Err(error) => return end_of_start(error.into()),
         };
         let (last, contents, is_rejoining) = (log.last_index(), contents(&log), repair::is_rejoining(log.disk()));
+        if let bytes @ 1.. = log.removed_tail_bytes() {
+            let advice = "this is normal after a crash during a write; otherwise check the disk";
+            warn!("removed {bytes} invalid bytes after block {last} from the end of the log: {advice}");
+        }
         let config = self.server_config(remarks, !self.options.join && !is_rejoining);
         let (trial_machine, machine) = ((self.new_machine)(), (self.new_machine)());
         let log = self.record(log, &config.node_config(&machine))?;

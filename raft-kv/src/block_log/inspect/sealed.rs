@@ -1,6 +1,6 @@
 //! Inspection of the end of the log: what the seal proves about it, and what a repair can rely on.
 
-use super::super::seal::{LogEnd, SEAL};
+use super::super::seal::{LogEnd, SEAL, Seal};
 use super::super::segments::{segment_name, segment_number};
 use super::walk::SegmentWalk;
 use super::{Salvage, Severity};
@@ -27,6 +27,11 @@ impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
     }
 
     pub(super) fn check_seal(&mut self, last_segment: Option<u64>) {
+        let disk = self.disk;
+        for offset in Seal::invalid_slots(disk).filter(|_| disk.holds(SEAL)) {
+            let what = "this slot of the seal is invalid; the server writes it again";
+            self.report(Severity::Harmless, SEAL, Some(offset), what.into());
+        }
         let Some(seal) = self.seal else { return };
         if self.incarnation.is_some_and(|incarnation| incarnation != seal.incarnation) {
             self.report(Severity::Damage, SEAL, None, "the seal belongs to another log".into());

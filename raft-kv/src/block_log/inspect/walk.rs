@@ -279,7 +279,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             let evidence = reader.scan_tail(start, at)?;
             if evidence.damage.is_none() {
                 if evidence.is_torn {
-                    let what = "a torn write, which was never acknowledged; the next start removes it";
+                    let what = "a torn write, or damage to a write that was not sealed yet; the next start removes it";
                     self.report(Severity::Harmless, &file, byte, what.into());
                 }
                 return Ok(None);

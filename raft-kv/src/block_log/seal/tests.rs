@@ -1,7 +1,9 @@
 use raft_core::WriteOp;
 
 use super::*;
+use crate::block_log::inspect::{Inspection, Severity};
 use crate::block_log::tests::fixture::*;
+use crate::disk::ReadOnlyDisk;
 
 fn append(log: &mut Log, height: u64, term: u64) {
     write(log, append_entry(command(height, term, "a command"))).unwrap();
@@ -9,6 +11,70 @@ fn append(log: &mut Log, height: u64, term: u64) {
 
 fn sealed_height(disk: &impl Disk) -> u64 {
     Seal::read(disk).unwrap().unwrap().end.last.height.0
+}
+
+/// The height in each slot, or `None` if the slot is invalid.
+fn slots(disk: &impl Disk) -> [Option<u64>; 2] {
+    SLOT_OFFSETS.map(|offset| Seal::read_slot(disk, offset).unwrap().map(|seal| seal.end.last.height.0))
+}
+
+#[test]
+fn d15_an_unchanged_seal_is_copied_once_it_is_durable() {
+    let mut log = create(LONG);
+    append(&mut log, 1, 1);
+    sync(&mut log);
+    log.seal(LogIndex(1));
+    log.seal(LogIndex(1));
+    assert_eq!(log.disk().unsynced(), SLOT_LEN as u64);
+    sync(&mut log);
+    assert!(slots(log.disk()).contains(&Some(0)));
+    log.seal(LogIndex(1));
+    sync(&mut log);
+    assert_eq!(slots(log.disk()), [Some(1); 2]);
+}
+
+#[test]
+fn d15_a_damaged_slot_is_written_again() {
+    let mut log = create(LONG);
+    append(&mut log, 1, 1);
+    sync(&mut log);
+    let mut log = reopen(&log, LONG);
+    for offset in SLOT_OFFSETS {
+        assert_eq!(slots(log.disk()), [Some(1); 2]);
+        log.disk_mut().corrupt(SEAL, |bytes| bytes[offset as usize..][..SLOT_LEN].fill(0xa5));
+        log.seal(LogIndex(0));
+        sync(&mut log);
+    }
+    assert_eq!(slots(log.disk()), [Some(1); 2]);
+}
+
+#[test]
+fn d15_closing_fills_both_slots_and_inspection_reports_an_invalid_one() {
+    let dir = TestDir::new(LONG);
+    let mut log = dir.open().unwrap();
+    write(&mut log, append_entry(command(1, 1, "a command"))).unwrap();
+    log.close().unwrap();
+    assert_eq!(slots(&ReadOnlyDisk::unlocked(dir.path()).unwrap()), [Some(1); 2]);
+    dir.write(SEAL, &dir.read(SEAL)[..SLOT_LEN]);
+    let inspection = Inspection::of(dir.path(), |_, _| ()).unwrap();
+    let findings: Vec<_> = inspection.findings().iter().map(|found| (found.severity, found.byte)).collect();
+    assert_eq!(findings, [(Severity::Harmless, Some(4096))]);
+}
+
+#[test]
+fn d15_the_removal_of_an_unsealed_frame_is_reported() {
+    let mut log = create(LONG);
+    let start = log.disk().bytes(FIRST).len();
+    append(&mut log, 1, 1);
+    sync(&mut log);
+    assert_eq!(reopen(&log, LONG).removed_tail_bytes(), 0);
+    let end = log.disk().bytes(FIRST).len();
+    for at in [end - 1, start] {
+        log.disk_mut().corrupt(FIRST, |bytes| bytes[at] ^= 0x80);
+        let opened = reopen(&log, LONG);
+        assert_eq!((opened.last_index(), opened.removed_tail_bytes()), (LogIndex(0), (end - start) as u64));
+        assert_eq!(reopen(&opened, LONG).removed_tail_bytes(), 0);
+    }
 }
 
 #[test]
@@ -59,10 +125,10 @@ fn d15_a_crash_never_tears_the_last_durable_seal() {
 fn d15_a_missing_seal_is_replaced_and_an_unchanged_one_is_kept() {
     let mut log = create(LONG);
     append(&mut log, 1, 1);
-    sync(&mut log);
-    log.seal(LogIndex(1));
-    sync(&mut log);
-    log.seal(LogIndex(1));
+    for _ in 0..3 {
+        sync(&mut log);
+        log.seal(LogIndex(1));
+    }
     assert_eq!(log.disk().unsynced(), 0);
     assert_eq!(reopen(&log, LONG).disk().contents(), log.disk().contents());
     log.disk_mut().settle(&[FileOperation::Remove { file: SEAL }]).unwrap();
