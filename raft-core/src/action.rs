@@ -121,7 +121,7 @@ pub enum Action {
         /// The reason.
         reason: PeerFault,
     },
-    /// The node has stopped and ignores all further events.
+    /// The node has stopped. It only refuses requests and answers greetings.
     Halt(Fault),
     /// A peer had another state after the same entry.
     StateDiffers {

@@ -9,27 +9,42 @@
 //! empty server adopts its history, and therefore never creates a second cluster (`history.rs`).
 
 use alloc::boxed::Box;
+use alloc::string::ToString;
 
 use crate::action::Action;
 use crate::error::Mismatch;
 use crate::message::{Body, Greeting, Message};
 use crate::node::Node;
+use crate::settings::SharedSettings;
 use crate::storage::Storage;
-use crate::types::{HistoryId, NodeId};
+use crate::types::{HistoryId, NodeId, Term};
 
 impl<S: Storage> Node<S> {
     /// Whether the protocol may handle this message.
     pub(crate) fn admit(&mut self, message: &Message) -> bool {
+        if let Body::Greeting(greeting) = &message.body {
+            self.answer_greeting(message);
+            self.on_greeting(message.from, message.history, greeting);
+            return false;
+        }
         let agrees = message.history == self.history && message.settings == self.settings.digest();
         if agrees {
             self.peers.accept(message.from);
+        } else {
+            self.greet(message.from, false);
         }
-        match &message.body {
-            Body::Greeting(greeting) => self.on_greeting(message.from, message.history, greeting),
-            _ if agrees => return true,
-            _ => self.greet(message.from, false),
+        agrees
+    }
+
+    /// A halted server does this too, because it may have the only copy of the data.
+    pub(crate) fn answer_greeting(&mut self, message: &Message) {
+        if matches!(&message.body, Body::Greeting(greeting) if !greeting.is_response) {
+            self.greet(message.from, true);
         }
-        false
+    }
+
+    pub(crate) fn prolong_discovery(&mut self) {
+        self.peers.prolong_discovery(self.now, self.config.discovery_ticks);
     }
 
     /// A server with an empty log greets the initial members that have not responded yet.
@@ -43,22 +58,26 @@ impl<S: Storage> Node<S> {
     }
 
     fn on_greeting(&mut self, from: NodeId, history: HistoryId, greeting: &Greeting) {
-        if !greeting.is_response {
-            self.greet(from, true);
-        }
-        if self.settings.has_other_members(&greeting.settings) {
+        let own = self.configurations.current();
+        if let Some(other) = greeting.initial.as_ref().filter(|other| self.is_empty() && other.voters() != own.voters())
+        {
+            let (name, own, other) = (SharedSettings::INITIAL_MEMBERS.into(), own.to_string(), other.to_string());
             // Each side could have a majority of its own list, and create a cluster.
-            self.peers.prolong_discovery(self.now, self.config.discovery_ticks);
+            self.prolong_discovery();
+            return self.refuse(from, Mismatch::Setting { name, own, other });
         }
         if let Some(mismatch) = self.settings.mismatch(&greeting.settings) {
             return self.refuse(from, mismatch);
         }
         self.peers.discovered(from);
-        // A sender without a history adopts this server's.
-        if history.is_known() && history != self.history {
+        // A sender without data adopts this server's history when it is added.
+        let has_data = history.is_known() && greeting.initial.is_none();
+        if has_data && history != self.history && !self.is_empty() {
             mark!(OtherHistoryRefused);
-            self.refuse(from, Mismatch::History { own: self.history, other: history });
-        } else if history.is_known() && self.is_empty() && !greeting.is_empty {
+            return self.refuse(from, Mismatch::History { own: self.history, other: history });
+        }
+        self.peers.accept(from);
+        if has_data && self.is_empty() {
             self.on_cluster_found(from, greeting);
         }
     }
@@ -81,11 +100,16 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// A greeting has no term and promises nothing, so it waits for no write.
     fn greet(&mut self, to: NodeId, is_response: bool) {
         let configuration = self.configurations.current();
-        let receiver = configuration.is_member(to).then(|| configuration.incarnation(to));
-        let greeting =
-            Greeting { is_response, is_empty: self.is_empty(), receiver, settings: self.settings.values().clone() };
-        self.send(to, Body::Greeting(Box::new(greeting)));
+        let greeting = Greeting {
+            is_response,
+            initial: self.is_empty().then(|| configuration.clone()),
+            receiver: configuration.is_member(to).then(|| configuration.incarnation(to)),
+            settings: self.settings.values().clone(),
+        };
+        let (history, settings, body) = (self.history, self.settings.digest(), Body::Greeting(Box::new(greeting)));
+        self.actions.push(Action::Send(Message { from: self.config.id, to, term: Term(0), history, settings, body }));
     }
 }

@@ -27,7 +27,7 @@
 
 use crate::action::WriteOp;
 use crate::error::StorageError;
-use crate::message::Message;
+use crate::message::{Body, Message};
 use crate::node::Node;
 use crate::storage::Storage;
 use crate::types::HistoryId;
@@ -46,6 +46,10 @@ impl<S: Storage> Node<S> {
     /// Takes over the id of the sender, unless this server could lose data that way.
     pub(crate) fn adopt_history(&mut self, message: &Message) -> Result<(), StorageError> {
         if message.history == self.history || !message.history.is_known() {
+            return Ok(());
+        }
+        // The data may be gone by now. Empty servers that passed the id on would never create a cluster.
+        if matches!(&message.body, Body::Greeting(greeting) if greeting.initial.is_some()) {
             return Ok(());
         }
         let provisional = self.configurations.current().history();

@@ -8,8 +8,9 @@
 //!
 //! 1. for a quorum of the configuration in effect, including itself, less than T − D ticks have passed since it sent a
 //!    heartbeat of this term to which the voter has responded,
-//! 2. it has committed an entry of its term (fault R1), and
-//! 3. it has not started to transfer its leadership, and has sent no `TimeoutNow` in this term (fault R5).
+//! 2. it has committed an entry of its term (fault R1),
+//! 3. it has not started to transfer its leadership, and has sent no `TimeoutNow` in this term (fault R5), and
+//! 4. it refuses no voter, which may have restarted with other settings and forgotten its promise (fault N10).
 //!
 //! **A voter** that receives a leader's message does not vote for T ticks, not even for itself or in a higher term.
 //! After a restart it does not know what it has promised, so it waits for T ticks as well. An election by leadership
@@ -41,6 +42,9 @@ impl<S: Storage> Node<S> {
         let lease = self.config.lease?;
         let Role::Leader(leader) = &self.role else { return None };
         if leader.transfer.is_some() || leader.timeout_now_sent || !self.has_committed_in_term() {
+            return None;
+        }
+        if self.peers.refuses_any(|peer| self.configurations.current().is_voter(peer)) {
             return None;
         }
         let lease_start = |voter| {

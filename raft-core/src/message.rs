@@ -111,8 +111,8 @@ impl Body {
 pub struct Greeting {
     /// Whether this answers a greeting. Otherwise the receiver responds with its own.
     pub is_response: bool,
-    /// Whether the sender's log is empty. It then has its history from another server.
-    pub is_empty: bool,
+    /// The sender's initial configuration if its log is empty; `None` if it has data.
+    pub initial: Option<Configuration>,
     /// The receiver's recorded incarnation; `None` if it is not a member.
     pub receiver: Option<Incarnation>,
     /// The sender's settings.

@@ -209,6 +209,9 @@ impl<S: Storage> Node<S> {
     fn handle(&mut self, event: Event) {
         if self.fault.is_some() {
             self.actions.extend(event.refused_by_halted());
+            if let Event::Message(message) = &event {
+                self.answer_greeting(message);
+            }
             return;
         }
         #[cfg(debug_assertions)]
@@ -250,6 +253,7 @@ impl<S: Storage> Node<S> {
             Event::Restored(index) => self.on_restored(index)?,
             Event::RestoreFailed(index) => self.on_restore_failed(index),
             Event::Unreachable(peer) => self.on_unreachable(peer),
+            Event::PeerCannotGreet => self.prolong_discovery(),
             Event::StateDigested(report) => self.on_own_state_report(report)?,
             Event::StateDiverged(index) => return Err(Fault::StateDiverged { index }),
             Event::StateCorrupted(index) => return Err(Fault::StateCorrupted { index }),

@@ -188,6 +188,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.handle(Event::Unreachable(peer));
     }
 
+    /// Reports a member that may have data but cannot respond: see [`Event::PeerCannotGreet`].
+    pub fn peer_cannot_greet(&mut self) {
+        self.handle(Event::PeerCannotGreet);
+    }
+
     /// Starts an election now, unless this server is the leader.
     pub fn campaign(&mut self) {
         self.handle(Event::Campaign);

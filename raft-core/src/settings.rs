@@ -31,8 +31,8 @@ pub(crate) struct OwnSettings {
 }
 
 impl SharedSettings {
-    /// Name of the setting that lists the initial members. A server creates no cluster while it reaches a member with
-    /// another list.
+    /// Name of the setting that lists the initial members. Empty servers always compare them. Set it if servers
+    /// with data must agree too, for example because the hash chain begins with them.
     pub const INITIAL_MEMBERS: &str = "initial members";
 
     /// Name of the setting that describes [`Config::lease`](crate::Config::lease).
@@ -66,10 +66,6 @@ impl OwnSettings {
 
     pub(crate) const fn digest(&self) -> u64 {
         self.digest
-    }
-
-    pub(crate) fn has_other_members(&self, other: &SharedSettings) -> bool {
-        self.values.get(SharedSettings::INITIAL_MEMBERS) != other.get(SharedSettings::INITIAL_MEMBERS)
     }
 
     /// The first setting that differs.

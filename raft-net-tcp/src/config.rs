@@ -30,7 +30,7 @@ pub struct ServerConfig {
     /// Addresses of members that have moved while the cluster was down. They take precedence over the replicated
     /// configuration (fault M11).
     pub moved: BTreeMap<NodeId, ServerAddress>,
-    /// Configuration of the Raft node.
+    /// Configuration of the Raft node. Its discovery lasts at least two seconds, because connecting takes time.
     pub raft: Config,
     /// Budgets for commands and queries.
     pub requests: Limits,
@@ -138,6 +138,7 @@ impl ServerConfig {
             moved: BTreeMap::new(),
             raft: Config {
                 announce_commits: false,
+                discovery_ticks: 0,
                 seed: rand::random(),
                 boot_id: Some(rand::random()),
                 ..Config::new(id)
@@ -185,6 +186,9 @@ impl ServerConfig {
     /// The final configuration of the node. `machine` is in its initial state.
     pub(crate) fn node_config(&self, machine: &impl StateMachine) -> Config {
         let mut config = self.raft.clone().for_replica(&self.requests, machine);
+        let discovery = DISCOVERY_MIN.saturating_add(self.delay.saturating_mul(4));
+        let ticks = discovery.as_nanos().div_ceil(self.tick.as_nanos().max(1));
+        config.discovery_ticks = config.discovery_ticks.max(u32::try_from(ticks).unwrap_or(u32::MAX));
         if config.lease.is_some() {
             config.shared_settings.set(LEASE_TIMEOUT, format_args!("{:?}", self.election_timeout()));
         }
@@ -241,6 +245,8 @@ impl Default for ConnectionLimits {
         }
     }
 }
+
+const DISCOVERY_MIN: Duration = Duration::from_secs(2);
 
 /// Name of a shared setting. The node compares timeouts only in ticks, whose length it does not know.
 pub(crate) const LEASE_TIMEOUT: &str = "timeout of leases";

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_core::{HistoryId, LogIndex, NodeId, StateMachine, Storage};
+use raft_core::{NodeId, StateMachine, Storage};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadHalf, split};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, LocalSet, spawn_local, yield_now};
@@ -84,7 +84,7 @@ async fn accept_handshake<S: Storage, M: StateMachine>(
     let tls = hub.borrow().config.tls.clone();
     let (mut socket, owner) = tls::accept(tls.as_ref(), socket).await?;
     let hello = handshake::receive_hello(&mut socket, frames).await?;
-    let response = hello.response(hub.borrow().id(), hub.borrow().replica.node().history());
+    let response = hello.response(hub.borrow().id(), hub.borrow().final_history());
     let admitted = hub.borrow_mut().admit(&hello, owner);
     match admitted {
         Ok(peer) => {
@@ -134,8 +134,12 @@ async fn dial<S: Storage + 'static, M: StateMachine + 'static>(hub: SharedHub<S,
                     hub.borrow_mut().notice(Notice::PeerUnreachable { peer, reason: reason.clone() });
                     reported = Some(reason);
                 }
-                if matches!(error, HandshakeError::Refused(HandshakeRefusal::UnknownServer { .. })) {
-                    sleep(NON_MEMBER_PAUSE).await;
+                match error {
+                    HandshakeError::Refused(HandshakeRefusal::UnknownServer { .. }) => sleep(NON_MEMBER_PAUSE).await,
+                    HandshakeError::Refused(HandshakeRefusal::Repairing | HandshakeRefusal::WrongVersion { .. }) => {
+                        hub.borrow_mut().replica.peer_cannot_greet();
+                    }
+                    _ => {}
                 }
             }
         }
@@ -148,16 +152,13 @@ async fn connect<S: Storage, M: StateMachine>(
     peer: NodeId,
     address: &str,
 ) -> Result<(Socket, FrameReader), HandshakeError> {
-    // An empty server has not been a member, so it needs a greeting even if it has found the history elsewhere.
-    let status = hub.borrow().replica.status();
-    let history = if status.last_index == LogIndex(0) { HistoryId::UNKNOWN } else { status.history };
     let hello = Hello {
         version: PROTOCOL_VERSION,
         cluster: hub.borrow().config.cluster,
         sender: u64::from(hub.borrow().id().0),
         receiver: Some(u64::from(peer.0)),
         role: Role::Server,
-        history,
+        history: hub.borrow().final_history(),
     };
     let tls = hub.borrow().config.tls.clone();
     let connection = handshake::connect(address, Some(peer), tls.as_ref(), hello).await?;

@@ -165,13 +165,18 @@ impl<M: StateMachine + 'static> Engine<M> {
 
     fn run_until_stopped(&self) -> Result<(), EngineError> {
         self.options.check()?;
-        let context = self.options.recovery_context();
+        let mut context = self.options.recovery_context();
         let mut history = RecoveryHistory::default();
         loop {
             let end = self.run_once(&context, history.remarks())?;
             let Some(step) = history.next_step(&end) else { return Ok(()) };
-            self.status.send_replace(None);
+            let last_status = self.status.send_replace(None);
             self.state.send_replace(EngineState::Recovering);
+            if matches!(step, RecoveryStep::Repair | RecoveryStep::Reset(_)) {
+                // A reset must not lead this server into another history.
+                context.history =
+                    last_status.map_or_else(|| raft_kv::repair::history(&context.dir), |status| status.history);
+            }
             let log = |line: String| info!("{line}");
             let outcome = match step {
                 RecoveryStep::RebuildState(message) => {

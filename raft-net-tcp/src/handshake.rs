@@ -95,6 +95,9 @@ pub enum HandshakeRefusal {
     /// A server does not pass requests to a server of another history (fault M13).
     #[error("the server belongs to another history of this cluster: see its log")]
     OtherHistory,
+    /// The server takes no part in the protocol while it repairs its files.
+    #[error("the server is repairing its files: see its log")]
+    Repairing,
 }
 
 /// Reasons why a handshake failed.

@@ -180,7 +180,8 @@ impl RecoveryContext {
     /// term. Twice the timeout allows for late ticks.
     async fn wait_for_leader(&self, reason: &str, report: &mut impl FnMut(String)) {
         let mut client = self.client();
-        report(format!("the log must be reset ({reason}): waiting until the other servers have a leader"));
+        let history = if self.history.is_known() { format!(" in history {}", self.history) } else { String::new() };
+        report(format!("the log must be reset ({reason}): waiting until the other servers have a leader{history}"));
         let (mut leader, mut since) = (None, Instant::now());
         loop {
             let asked = Instant::now();

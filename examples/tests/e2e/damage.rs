@@ -10,7 +10,7 @@ use raft_core::{
 use raft_kv::{BlockLog, ClusterId, FileDisk, KvCommand, KvMachine, LogOptions};
 use serde_json::Value;
 
-use crate::support::{Cluster, wait_for, wait_until};
+use crate::support::{Cluster, run_program, wait_for, wait_until};
 
 /// A frame of a segment: its offset, and the length of its body.
 type Frame = (usize, usize);
@@ -265,4 +265,31 @@ fn i12_a_server_with_a_wrong_state_rebuilds_it_and_is_then_reset() {
     assert!(remarks.contains("the state rebuilt from its files was also wrong"), "{remarks}");
     wait_until_rejoined(&cluster, 3);
     check_writes_and_quorum(&mut cluster, 3);
+}
+
+#[test]
+fn m12_wiped_servers_create_no_cluster_while_the_one_with_data_waits_for_a_repair() {
+    let mut cluster = cluster_with_writes();
+    cluster.kill_all();
+    damage_block(&cluster, 1, 5);
+    cluster.start_damaged_server(1);
+    cluster.server(1).wait_for_log("waiting for a server that has them");
+    for id in [2, 3] {
+        cluster.delete_files(id);
+        cluster.start_server(id);
+    }
+    cluster.server(2).wait_for_log("the server is repairing its files");
+    assert_eq!(cluster.client(1, &["--timeout=5s", "get", "1"]).status.code(), Some(3), "there is no leader");
+}
+
+#[test]
+fn m13_a_damaged_survivor_is_not_repaired_from_the_old_servers() {
+    let mut cluster = cluster_with_writes();
+    cluster.kill_all();
+    run_program(cluster.server_command(1).arg("--force-new-cluster"), "").code(0);
+    damage_block(&cluster, 1, 5);
+    (2..=3).for_each(|id| cluster.start_server(id));
+    cluster.start_damaged_server(1);
+    cluster.server(1).wait_for_log("belongs to another history");
+    assert!(!cluster.server_dir(1).join("aside-1").exists());
 }

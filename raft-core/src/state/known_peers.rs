@@ -49,6 +49,10 @@ impl KnownPeers {
         self.refused.clone().into_iter().collect()
     }
 
+    pub(crate) fn refuses_any(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
+        self.refused.keys().copied().any(is_meant)
+    }
+
     /// Returns `false` if the peer is already refused for this reason.
     pub(crate) fn refuse(&mut self, peer: NodeId, mismatch: &Mismatch) -> bool {
         if self.refused.len() >= Self::REFUSED_MAX {

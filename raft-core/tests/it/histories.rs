@@ -3,7 +3,7 @@
 use raft_core::suite::Cluster;
 use raft_core::{
     Action, Config, Configuration, Event, HistoryId, Incarnation, Lease, LogIndex, MemStorage, MembershipChange,
-    Mismatch, NodeId, Refusal, SharedSettings, Storage, force_new_cluster,
+    Mismatch, Node, NodeId, Refusal, Storage, StorageError, force_new_cluster,
 };
 
 const DISCOVERY_TICKS: u32 = 100;
@@ -105,7 +105,33 @@ fn m12_an_empty_server_does_not_vote_before_it_has_tried_to_reach_the_others() {
     cluster.settle();
     cluster.run(2 * DISCOVERY_TICKS);
     assert_eq!(cluster.leaders(), []);
-    assert_eq!(cluster.node(2).history(), cluster.node(1).history(), "server 3 has passed it on");
+}
+
+#[test]
+fn m12_a_halted_server_still_shows_that_it_has_data() {
+    let mut cluster = with_data();
+    cluster.step(1, Event::WriteFailed(StorageError::Io { what: "no space".into() }));
+    wipe(&mut cluster, 2, 20);
+    wipe(&mut cluster, 3, 30);
+    cluster.run(3 * DISCOVERY_TICKS);
+    assert_eq!(cluster.leaders(), []);
+}
+
+#[test]
+fn m12_empty_servers_do_not_pass_on_a_history_whose_data_is_gone() {
+    let mut cluster = with_data();
+    cluster.crash(1, 0);
+    cluster.isolate(2);
+    wipe(&mut cluster, 3, 30);
+    cluster.run(5);
+    assert!(cluster.node(3).history().is_known());
+    cluster.reconnect();
+    wipe(&mut cluster, 1, 10);
+    wipe(&mut cluster, 2, 20);
+    cluster.run(DISCOVERY_TICKS);
+    cluster.propose(cluster.leaders()[0], "y");
+    cluster.run(5);
+    assert_eq!(cluster.applied, [["y"]; 3]);
 }
 
 #[test]
@@ -223,11 +249,25 @@ fn n10_a_server_with_another_setting_is_refused_and_both_values_are_named() {
 
 #[test]
 fn n10_no_cluster_is_created_while_a_member_has_another_list_of_members() {
-    let list = |config: &Config| if config.id.0 < 3 { "1,2,3" } else { "1,2,3,4,5" };
-    let mut cluster = new_cluster(|config| config.shared_settings.set(SharedSettings::INITIAL_MEMBERS, list(config)));
+    let mut cluster: Cluster = Cluster::empty();
+    for (id, voters) in [(1, 3), (2, 3), (3, 5)] {
+        cluster.add(config(id), disk(voters, id.into()));
+    }
     cluster.run(3 * DISCOVERY_TICKS);
     assert_eq!((cluster.leaders(), refused(&cluster, 1)), (vec![], vec![3]));
     cluster.isolate(3);
     cluster.run(2 * DISCOVERY_TICKS);
     assert_eq!(cluster.leaders().len(), 1);
+}
+
+#[test]
+fn n10_a_leader_gives_up_its_lease_when_a_voter_restarts_without_leases() {
+    let mut cluster = new_cluster(|config| config.lease = Some(Lease { drift_ticks: 1 }));
+    cluster.run(1);
+    cluster.elect(1);
+    cluster.run(6);
+    assert!(cluster.node(1).status().lease.is_some());
+    cluster.nodes[2] = Node::new(config(3), cluster.node(3).storage().clone().crash(0)).unwrap();
+    cluster.run(3);
+    assert_eq!((cluster.leaders(), cluster.node(1).status().lease), (vec![1], None));
 }

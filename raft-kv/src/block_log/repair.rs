@@ -22,7 +22,7 @@
 
 use std::path::Path;
 
-use raft_core::{Entry, LogIndex, SnapshotMeta};
+use raft_core::{Entry, HistoryId, LogIndex, SnapshotMeta};
 
 use super::OpenError;
 use super::contents::initial_checkpoint;
@@ -157,6 +157,13 @@ impl Diagnosis {
 /// The directory has no log, or one of another format version.
 pub fn intact_blocks(dir: &Path) -> Result<Inspection, OpenError> {
     Inspection::locked(dir)
+}
+
+/// The history of a stopped server, as far as its files still show it (fault M13).
+#[must_use]
+pub fn history(dir: &Path) -> HistoryId {
+    let Ok(Inspection { salvage, .. }) = Inspection::locked(dir) else { return HistoryId::UNKNOWN };
+    salvage.hard_state.or(salvage.seal.map(|seal| seal.end.hard_state)).unwrap_or_default().history
 }
 
 impl Repair {

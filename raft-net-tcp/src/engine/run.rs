@@ -32,6 +32,12 @@ impl<M: StateMachine + 'static> Engine<M> {
             Err(error) => return end_of_start(error.into()),
         };
         let (last, contents, is_rejoining) = (log.last_index(), contents(&log), repair::is_rejoining(log.disk()));
+        if last == LogIndex(0) && !self.options.join && log.hard_state().is_ok_and(|state| state.history.is_known()) {
+            info!(
+                "has reached a cluster with data before, and creates no other. If that cluster is gone for good, delete {}",
+                context.dir.display()
+            );
+        }
         if let bytes @ 1.. = log.removed_tail_bytes() {
             let advice = "this is normal after a crash during a write; otherwise check the disk";
             warn!("removed {bytes} invalid bytes after block {last} from the end of the log: {advice}");

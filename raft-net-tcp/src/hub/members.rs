@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use raft_core::{
-    Action, Body, Configuration, LogIndex, MembershipChange, Message, NodeId, Refusal, Replica, RoleName, StateMachine,
-    Status, Storage, Term,
+    Action, Body, Configuration, HistoryId, LogIndex, MembershipChange, Message, NodeId, Refusal, Replica, RoleName,
+    StateMachine, Status, Storage, Term,
 };
 use tokio::sync::Notify;
 
@@ -91,6 +91,12 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
             || !self.members.has_leader
             || matches!(message.body, Body::Greeting(_))
             || (node.history().is_known() && message.history != node.history())
+    }
+
+    /// The history for handshakes. That of an empty server may still change.
+    pub(crate) fn final_history(&self) -> HistoryId {
+        let node = self.replica.node();
+        if node.storage().last_index() == LogIndex(0) { HistoryId::UNKNOWN } else { node.history() }
     }
 
     pub(crate) fn addresses(&self) -> (BTreeMap<NodeId, String>, Arc<Notify>) {

@@ -19,7 +19,7 @@ use super::{RETRY_PAUSE, RecoveryContext};
 use crate::codec;
 use crate::connecting::ACCEPT_PAUSE;
 use crate::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
-use crate::handshake::{self, HandshakeError, HandshakePolicy, PeerIdentity};
+use crate::handshake::{self, HandshakeError, HandshakePolicy, HandshakeRefusal, PeerIdentity};
 use crate::hub::BLOCKS_RESPONSE_BYTES;
 use crate::protocol::{ClientRequest, FetchedBlocks, RequestBody, Response, ResponseBody};
 use crate::tls;
@@ -59,8 +59,10 @@ async fn serve(context: RecoveryContext, socket: TcpStream, blocks: IntactBlocks
     });
     let (mut socket, owner, hello) = identified.await.unwrap_or(Err(HandshakeError::Deadline))?;
     // Clients and the Raft protocol need a server that runs.
-    if !matches!(policy.admit(&hello, owner, |_| false), Ok(PeerIdentity::Admin(_))) {
-        return Ok(());
+    match policy.admit(&hello, owner, |_| true) {
+        Ok(PeerIdentity::Admin(_)) => {}
+        Ok(PeerIdentity::Server(_)) => return handshake::refuse(&mut socket, HandshakeRefusal::Repairing).await,
+        Ok(PeerIdentity::Client { .. }) | Err(_) => return Ok(()),
     }
     handshake::send(&mut socket, FrameKind::Hello, &hello.response(policy.this, context.history)).await?;
     frames.set_cap(CLIENT_FRAME_BYTES_MAX);

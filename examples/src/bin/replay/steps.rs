@@ -59,6 +59,7 @@ fn event(event: &Event) -> String {
         Event::Unreachable(peer) => format!("server {peer} is unreachable"),
         Event::StateDigested(report) => state_report(report),
         Event::StateDiverged(index) => format!("the state after entry {index} differs from that of a majority"),
+        Event::PeerCannotGreet => "a server that may have data cannot respond".into(),
         Event::StateCorrupted(index) => format!("the state after entry {index} changed without a command"),
     }
 }

@@ -15,7 +15,7 @@ use crate::report::Failure;
 #[derive(Debug, Default)]
 pub(super) struct DiskOrigin {
     pub(super) is_outsider: bool,
-    /// `None` for an outsider that began with an empty disk.
+    /// `None` for an outsider that began with an empty disk, until it leads.
     history: Option<u32>,
     /// The newest acknowledged write that this disk has had.
     acknowledged: Option<(LogIndex, EntryMark)>,
@@ -100,6 +100,10 @@ impl ObservedServer {
                     "a message from server {from} of another history changes server {id} from {before:?} to {now:?}"
                 )
             })?;
+        }
+        if origin.is_outsider && now.leads() {
+            // Wiped servers can only elect a leader of a history of their own.
+            origin.history.get_or_insert(u32::MAX);
         }
         let creates_cluster = now.leads() && !before.leads() && log.last() == LogIndex(1);
         check(!(creates_cluster && origin.has_reached_data), "no second cluster", || {
