@@ -21,6 +21,8 @@ fn segment(cluster: &Cluster, id: u16) -> PathBuf {
 
 /// Frames with commands are longer, and those with votes are shorter.
 const SHORT_FRAME: usize = 70;
+/// The length of a frame with a term, a vote and a history id.
+const HARD_STATE_FRAME: usize = 22;
 
 /// See docs/FORMAT.md.
 fn frames(bytes: &[u8]) -> Vec<Frame> {
@@ -92,7 +94,7 @@ fn d2_a_block_that_is_damaged_while_its_server_is_down_is_fetched_from_the_other
 fn d8_a_server_whose_vote_is_damaged_is_reset_and_rejoins() {
     let mut cluster = cluster_with_writes();
     cluster.kill(3);
-    damage(&cluster, 3, |frames| *frames.iter().rfind(|(_, len)| *len == 14).unwrap());
+    damage(&cluster, 3, |frames| *frames.iter().rfind(|(_, len)| *len == HARD_STATE_FRAME).unwrap());
     // The seal repeats the vote.
     std::fs::remove_file(cluster.server_dir(3).join("seal")).unwrap();
     cluster.start_server(3);

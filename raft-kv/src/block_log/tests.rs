@@ -290,20 +290,21 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
         server.storage_mut().disk().crash(0, |_, _| true)
     };
     let open = |disk| Log::open(disk, genesis().cluster, members.clone(), LONG);
+    let command = crate::KvCommand::OpenSession { client: 999, nonce: 0x1122_3344 }.encode();
     let damage_last_block = |mut disk: MemDisk| {
-        let position = disk.bytes(FIRST).windows(9).rposition(|bytes| bytes == b"a command").unwrap();
+        let position = disk.bytes(FIRST).windows(command.len()).rposition(|bytes| bytes == command).unwrap();
         disk.corrupt(FIRST, |bytes| bytes[position] ^= 1);
         open(disk)
     };
     run(40, None);
-    let disk = run(0, Some(b"a command"));
+    let disk = run(0, Some(&command));
     let last = open(disk.clone()).unwrap().last_index();
     assert_eq!(damage_last_block(disk).unwrap().last_index(), last.prev(), "taken for a torn write");
     let sealed = run(10, None);
     assert!(is_damaged(&damage_last_block(sealed.clone())));
     assert_eq!(open(sealed).unwrap().commit_index(), last);
     // Fault D15: the server writes in every tick, and damage covers the last frames together.
-    let mut busy = (0..5).map(|_| run(0, Some(b"a command"))).last().unwrap();
+    let mut busy = (0..5).map(|_| run(0, Some(&command))).last().unwrap();
     let sealed_end = Seal::read(&busy).unwrap().unwrap().end;
     assert!(sealed_end.last.height > last);
     busy.corrupt(FIRST, |bytes| bytes[sealed_end.position as usize..].fill(0));

@@ -607,17 +607,17 @@ fn the_format_of_a_recording_is_fixed() {
     let addresses = vec![(NodeId(4), "d".into())];
     let change = MembershipChange { addresses, ..change(0b1001, 0b0100, true) };
     let configuration = change.configuration();
-    assert_eq!(encoded((Event::Tick, ask)), [0, 1, 2, 1, 251, 44, 1, 6, 9, 4]);
+    assert_eq!(encoded((Event::Tick, ask)), [0, 1, 2, 1, 251, 44, 1, 0, 0, 6, 9, 4]);
     let transfer = Event::TransferLeadership(NodeId(2));
     let events = [Event::ChangeMembership(change), transfer, Event::ResignLeadership, Event::Persisted(WriteId(8))];
     let bytes = encoded((events, Event::Message(message(Body::TimeoutNow))));
-    assert_eq!(bytes, [5, 2, 1, 4, 1, 3, 1, 1, 4, 1, 100, 6, 2, 7, 8, 8, 1, 2, 1, 251, 44, 1, 10]);
+    assert_eq!(bytes, [5, 2, 1, 4, 1, 3, 1, 1, 4, 1, 100, 6, 2, 7, 8, 8, 1, 2, 1, 251, 44, 1, 0, 0, 10]);
     let held = StorageAnswer::Configurations(vec![(LogIndex(5), configuration.clone())]);
     let bytes = encoded((StorageQuery::Configurations, held));
     assert_eq!(bytes, [8, 8, 1, 5, 2, 1, 4, 0, 1, 3, 1, 4, 0, 1, 100]);
     let changed = Action::MembershipChanged(Box::new(configuration));
     assert_eq!(format::fingerprint(&[changed], &mut Vec::new()), Fingerprint { count: 1, crc: 3_315_413_762 });
-    assert_eq!(format::fingerprint(&[messages], &mut Vec::new()), Fingerprint { count: 1, crc: 2_166_037_947 });
+    assert_eq!(format::fingerprint(&[messages], &mut Vec::new()), Fingerprint { count: 1, crc: 3_383_469_830 });
     let meta = SnapshotMeta {
         last_included_index: LogIndex(9),
         last_included_term: Term(3),

@@ -28,7 +28,8 @@ impl Oracle {
         server.inputs = server.inputs.wrapping_add(1);
         let is_due = server.inputs.is_multiple_of(AUDIT_EVERY);
         let before = server.view.replace(now).unwrap_or(now);
-        server.check_origin(&before, &now)?;
+        // Reported last: the other rules name the cause more exactly.
+        let origin = server.check_origin(&before, &now);
         server.note_acknowledged(self.acknowledged);
         let mut tap = server.tap.borrow_mut();
         if before != now || tap.changes.any || tap.failure.is_some() {
@@ -44,6 +45,7 @@ impl Oracle {
         } else {
             drop(tap);
         }
+        origin?;
         if is_due
             && !replica.is_halted()
             && let Some(server) = self.servers.get(&id).filter(|server| !server.origin.is_outsider)

@@ -5,7 +5,8 @@ pub(crate) fn kind(words: &str) -> &str {
 }
 
 pub(crate) fn is_routine(kind: &str) -> bool {
-    ["AppendEntries", "Heartbeat", "InstallSnapshot", "ReadIndex"].iter().any(|routine| kind.starts_with(routine))
+    let routine = ["AppendEntries", "Greeting", "Heartbeat", "InstallSnapshot", "ReadIndex"];
+    routine.iter().any(|routine| kind.starts_with(routine))
 }
 
 #[cfg(test)]

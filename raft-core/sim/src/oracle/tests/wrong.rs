@@ -166,7 +166,9 @@ fn i8_a_commit_without_a_quorum() {
     let (term, match_index) = (term(&group, leader), group.servers[&leader].node().storage().last_index());
     let body =
         Body::AppendEntriesResponse(group.incarnations[&follower], AppendEntriesResponse::Accepted { match_index });
-    let forged = Message::new(NodeId(follower), NodeId(leader), term, body);
+    let node = group.servers[&leader].node();
+    let (history, settings) = (node.history(), node.settings_digest());
+    let forged = Message { history, settings, ..Message::new(NodeId(follower), NodeId(leader), term, body) };
     group.sync(leader);
     let rule = broken_rule(|| group.input(leader, |server| server.receive(forged)));
     assert_eq!(rule, "commit evidence");
@@ -313,4 +315,24 @@ fn a_snapshot_of_another_history_is_sent() {
         rule_broken_by(&mut group, leader, follower, term, Body::InstallSnapshot(chunk.into())),
         "state machine safety"
     );
+}
+
+#[test]
+fn i19_an_acknowledged_write_is_removed_after_its_history_has_ended() {
+    let (mut group, _, follower) = settled();
+    // After a restart, the server does not know that the write is committed.
+    group.crash(follower, 0);
+    group.start(follower);
+    group.oracle.excluded(NodeId(follower));
+    let op = WriteOp::Truncate(group.oracle.committed());
+    assert_eq!(forge(&mut group, follower, op), "acknowledged writes stay");
+}
+
+#[test]
+fn i18_a_message_of_another_history_changes_a_server() {
+    let (mut group, leader, follower) = settled();
+    group.oracle.excluded(NodeId(follower));
+    group.oracle.recovered(NodeId(leader), group.servers[&leader].node().storage()).unwrap();
+    group.oracle.delivered(NodeId(leader), NodeId(follower));
+    assert_eq!(broken_rule(|| group.input(follower, TestReplica::campaign)), "histories are not mixed");
 }
