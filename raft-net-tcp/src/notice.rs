@@ -126,27 +126,30 @@ fn fmt_raft(action: &Action, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Resul
             "the transfer of leadership to server {target} was aborted: that server is too slow or no longer a voter"
         ),
         Action::PeerRefused { peer, mismatch } => {
-            write!(f, "server {peer} is refused: {mismatch}")?;
-            let Mismatch::Setting { name, .. } = &**mismatch else { return Ok(()) };
-            match name.as_str() {
-                SharedSettings::INITIAL_MEMBERS => f.write_str(" (for the program server: --servers or --peers)"),
-                SharedSettings::LEASES | LEASE_TIMEOUT => {
-                    f.write_str(" (for the program server: --lease-drift-ms, --election-timeout-ms and --delay-ms)")
-                }
-                _ => Ok(()),
-            }
+            write!(f, "server {peer} is refused: {mismatch}{}", options_of(mismatch))
         }
-        Action::ClusterFound { peer, is_member: true } => {
-            write!(
-                f,
-                "server {peer} has the data of this cluster: waiting for a leader instead of creating a cluster. To give the data up, stop all servers and delete all their files"
-            )
-        }
+        Action::ClusterFound { peer, is_member: true } => write!(
+            f,
+            "server {peer} has the data of this cluster: waiting for a leader instead of creating a cluster. To give \
+             the data up, stop all servers and delete all their files"
+        ),
         Action::ClusterFound { peer, is_member: false } => {
             write!(f, "server {peer} runs in a cluster without this server, which therefore creates no cluster")
         }
         Action::Halt(fault) => write!(f, "halted: {fault}"),
         action => write!(f, "{action:?}"),
+    }
+}
+
+/// Names the command-line options that determine a setting.
+fn options_of(mismatch: &Mismatch) -> &'static str {
+    let Mismatch::Setting { name, .. } = mismatch else { return "" };
+    match name.as_str() {
+        SharedSettings::INITIAL_MEMBERS => " (for the program server: --servers or --peers)",
+        SharedSettings::LEASES | LEASE_TIMEOUT => {
+            " (for the program server: --lease-drift-ms, --election-timeout-ms and --delay-ms)"
+        }
+        _ => "",
     }
 }
 
