@@ -82,8 +82,8 @@ pub enum EngineError {
     },
     /// [`RaftOptions::force_new_cluster`] is only for the survivor of a lost majority.
     #[error(
-        "server {id} responds, so the cluster is not lost. Let this server join it. If you want to give up that \
-         cluster, stop all of its servers first"
+        "server {id} responds, so the cluster is not lost. If that server has lost its files, or you want to \
+         give up its cluster, stop it first"
     )]
     OtherServerRuns {
         /// The other server.

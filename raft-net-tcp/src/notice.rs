@@ -130,8 +130,8 @@ fn fmt_raft(action: &Action, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Resul
         }
         Action::ClusterFound { peer, is_member: true } => write!(
             f,
-            "server {peer} has the data of this cluster: waiting for a leader instead of creating a cluster. To give \
-             the data up, stop all servers and delete all their files"
+            "server {peer} has the data of this cluster: waiting for a leader instead of creating a cluster. If a \
+             majority has lost its files, stop all servers and use --force-new-cluster on one that has the data"
         ),
         Action::ClusterFound { peer, is_member: false } => {
             write!(f, "server {peer} runs in a cluster without this server, which therefore creates no cluster")

@@ -17,7 +17,7 @@ pub enum SessionCommand<O> {
     OpenSession {
         /// The client.
         client: u64,
-        /// A random number, drawn anew for each session. The id of the session depends on it, so that no other cluster,
+        /// A new random number for each session. The id of the session depends on it, so that no other cluster,
         /// and no cluster that has lost entries, gives the same id to another session (fault C6).
         nonce: u64,
     },
