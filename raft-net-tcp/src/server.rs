@@ -82,6 +82,8 @@ pub struct Server<S, M> {
     listener: StdListener,
     pub(crate) services: Vec<Service<S, M>>,
     run_machine: Option<fn(&SharedHub<S, M>)>,
+    /// Polled at the end of a shutdown, until it returns true.
+    pub(crate) finish_storage: fn(&mut S) -> bool,
     address: SocketAddr,
     handle: ServerHandle<S, M>,
     jobs: JobQueue<S, M>,
@@ -180,7 +182,16 @@ impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
         let replica = Replica::new(config.node_config(&machine), config.requests, storage, peers, machine)?;
         let (handle, jobs) = ServerHandle::new();
         let hub = Hub::new(config, replica, waker, Box::new(notices));
-        Ok(Self { hub, listener, services: Vec::new(), run_machine: None, address, handle, jobs })
+        Ok(Self {
+            hub,
+            listener,
+            services: Vec::new(),
+            run_machine: None,
+            finish_storage: |_| true,
+            address,
+            handle,
+            jobs,
+        })
     }
 
     /// Serves proofs about the block chain. This needs every block since the first, so log compaction must keep them in
@@ -243,7 +254,7 @@ impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
     /// # Errors
     /// The sockets cannot be used, or the state machine or the storage has panicked (fault P5). Create a new server then.
     pub async fn run(self, shutdown: impl Future<Output = ()>) -> io::Result<()> {
-        let Self { hub, listener, services, run_machine, handle, jobs, .. } = self;
+        let Self { hub, listener, services, run_machine, finish_storage, handle, jobs, .. } = self;
         let listener = TcpListener::from_std(listener)?;
         let alarm = hub.alarm.clone();
         let hub = Rc::new(RefCell::new(hub));
@@ -268,6 +279,7 @@ impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
             accepting.abort();
             services.iter().for_each(JoinHandle::abort);
             shut_down(&hub).await;
+            wait_until(SHUTDOWN_STEP_MAX, || finish_storage(hub.borrow_mut().replica.storage_mut())).await;
             Ok(())
         });
         protocol_tasks.run_until(serving).await

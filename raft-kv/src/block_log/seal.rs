@@ -187,6 +187,16 @@ impl<D: Disk> BlockLog<D> {
         Ok(())
     }
 
+    /// Continues to seal the durable part of the log. Returns whether both copies of the seal are durable.
+    ///
+    /// # Errors
+    /// A write failed, now or earlier.
+    pub fn poll_sealed(&mut self) -> Result<bool, StorageError> {
+        let durable_ticket = self.refresh()?;
+        self.write_seal(LogIndex(0))?;
+        Ok(self.sealed.ticket <= durable_ticket)
+    }
+
     fn slot_without(&self, seal: Seal) -> Option<u64> {
         SLOT_OFFSETS.into_iter().find(|offset| match Seal::read_slot(&self.disk, *offset) {
             Ok(found) => found != Some(seal),

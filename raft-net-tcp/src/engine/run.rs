@@ -52,10 +52,12 @@ impl<M: StateMachine + 'static> Engine<M> {
         let RecoveryContext { id, address, .. } = context;
         let waiting = format!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
         let notices = log_notices(end.clone(), LogIndex(first_comparison), waiting.clone());
-        let server = match Server::bind(config, log, machine, waker, notices) {
+        let mut server = match Server::bind(config, log, machine, waker, notices) {
             Ok(server) => (self.set_up)(server.with_status(self.status.clone()).with_trial_machine(trial_machine))?,
             Err(error) => return end_of_start(error.into()),
         };
+        // After an error, the disk accepts no more writes.
+        server.finish_storage = |log| log.inner_mut().poll_sealed().unwrap_or(true);
         let address = server.address();
         info!("listens on {address}, files in {} ({contents}){recording}", context.dir.display());
         if last == LogIndex(0) && self.options.join {
