@@ -64,6 +64,8 @@ impl<S: Storage> Node<S> {
                 return Ok(());
             }
             // Another entry was committed in place of this one, perhaps with the same index and term.
+            // The term stays, so a waiting acknowledgement of the removed entry would still be sent.
+            self.gate.discard_messages();
             self.truncate_log(self.configurations.index())?;
         }
         if provisional != Some(message.history) {

@@ -95,7 +95,9 @@ impl ObservedServer {
         let (tap, origin) = (self.tap.borrow(), &mut self.origin);
         let (id, log) = (tap.server, &tap.live.log);
         if let Some((from, last)) = origin.foreign_input.take() {
-            check(before == now && log.last() == last, "histories are not mixed", || {
+            // After any input, a server may apply entries that it already knew to be committed.
+            let is_unchanged = NodeView { applied: now.applied, ..*before } == *now && log.last() == last;
+            check(is_unchanged, "histories are not mixed", || {
                 format!(
                     "a message from server {from} of another history changes server {id} from {before:?} to {now:?}"
                 )
