@@ -23,6 +23,7 @@ fn files_and_servers_of_the_previous_release_are_refused() {
     cluster.delete_files(1);
     cluster.start_server(1);
     cluster.server(1).wait_for_log("upgrade the older side");
+    cluster.kill(1);
 
     cluster.programs = previous;
     assert_eq!(cluster.client(1, &["--timeout=30s", "get", "'a'"]).ok()["result"], "1");
