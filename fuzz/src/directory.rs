@@ -62,7 +62,7 @@ fn encode(correct_checksums: u8, files: &Files) -> Vec<u8> {
     let mut seed = vec![correct_checksums];
     for (name, bytes) in files {
         seed.push((0..26).find(|number| self::name(*number) == *name).expect("a known name") as u8);
-        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| bytes.len().min(at + 16));
+        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| bytes.len().min(at + 32));
         let len = if name.starts_with("snapshot") { bytes.len() } else { used };
         sized(&bytes[..len], &mut seed);
     }
