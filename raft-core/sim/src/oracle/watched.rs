@@ -74,7 +74,10 @@ impl<S: Storage> Storage for WatchedStorage<S> {
     }
 
     fn step_begins(&mut self, event: &Event) {
-        self.tap.borrow_mut().state.observe(event);
+        let mut tap = self.tap.borrow_mut();
+        tap.events = tap.events.saturating_add(1);
+        tap.state.observe(event);
+        drop(tap);
         self.inner.step_begins(event);
     }
 
