@@ -92,11 +92,9 @@ impl ObservedServer {
 
     /// Checks the last input, which has changed the server from `before` to `now`.
     pub(super) fn check_origin(&mut self, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
-        let events = std::mem::take(&mut self.tap.borrow_mut().events);
         let (tap, origin) = (self.tap.borrow(), &mut self.origin);
         let (id, log) = (tap.server, &tap.live.log);
-        // Several events are checked together, for example after a pause. Any of them may be the cause of a change.
-        if let Some((from, last)) = origin.foreign_input.take().filter(|_| events <= 1) {
+        if let Some((from, last)) = origin.foreign_input.take() {
             // After any input, a server may apply entries that it already knew to be committed.
             let is_unchanged = NodeView { applied: now.applied, ..*before } == *now && log.last() == last;
             check(is_unchanged, "histories are not mixed", || {

@@ -43,8 +43,6 @@ pub(super) struct Tap {
     pub(super) state: OwnState,
     /// Whether the disk was full at the end of the previous step.
     pub(super) was_full: bool,
-    /// The number of events that the node has handled since the last check.
-    pub(super) events: u32,
 }
 
 /// The effects of the last input to the server, such as a message or a tick, for the checks that compare servers.
@@ -96,7 +94,6 @@ impl Tap {
             failure: None,
             state: OwnState::default(),
             was_full: false,
-            events: 0,
         }
     }
 

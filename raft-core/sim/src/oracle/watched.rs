@@ -74,10 +74,7 @@ impl<S: Storage> Storage for WatchedStorage<S> {
     }
 
     fn step_begins(&mut self, event: &Event) {
-        let mut tap = self.tap.borrow_mut();
-        tap.events = tap.events.saturating_add(1);
-        tap.state.observe(event);
-        drop(tap);
+        self.tap.borrow_mut().state.observe(event);
         self.inner.step_begins(event);
     }
 

@@ -124,6 +124,18 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     /// A paused server processes the input when it resumes.
     pub(super) fn give(&mut self, id: NodeId, input: ServerInput) -> Result<(), Failure> {
+        let is_paused = self.servers.get(id).is_some_and(SimServer::is_paused);
+        // The oracle knows the sender as it is now. A late message may be from before it was wiped or recovered.
+        if let ServerInput::Message(message) = &input
+            && !is_paused
+            && self.servers.process_mut(id).is_some()
+            && self
+                .servers
+                .process_mut(message.from)
+                .is_some_and(|sender| sender.replica.node().history() == message.history)
+        {
+            self.oracle.delivered(message.from, id);
+        }
         let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         if let Some(held) = &mut process.held {
             held.push(input);
@@ -131,10 +143,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         match input {
             ServerInput::Tick => process.replica.tick(),
-            ServerInput::Message(message) => {
-                self.oracle.delivered(message.from, id);
-                process.replica.receive(*message);
-            }
+            ServerInput::Message(message) => process.replica.receive(*message),
             ServerInput::MachineTaskDone => {
                 if let Some(task) = process.machine_task.take() {
                     process.replica.finish_task(task.run());
