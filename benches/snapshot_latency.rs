@@ -13,7 +13,7 @@ use clap::Parser;
 use raft_benches::figures::{bar, quantile};
 use raft_benches::material::{self, PseudoRandom};
 use raft_benches::served::{DiskServer, TICK};
-use raft_core::{Action, Bytes, Config, Limits, NodeId, Outcome, RequestId};
+use raft_core::{Bytes, Config, Limits, NodeId, Notice, Outcome, RequestId};
 use raft_kv::{KvCommand, Operation, Value};
 
 /// Measure the latency of writes while a snapshot is created.
@@ -144,8 +144,8 @@ impl SnapshotBench {
             bar.set_position(u64::try_from(began.elapsed().as_millis() / TICK.as_millis()).unwrap());
             while let Some(notice) = served.replica.next_notice() {
                 match notice {
-                    Action::SnapshotInstalled { .. } => lasted = Some(began.elapsed()),
-                    Action::SnapshotRefused(_) | Action::Halt(_) => panic!("{notice:?}"),
+                    Notice::SnapshotInstalled { .. } => lasted = Some(began.elapsed()),
+                    Notice::SnapshotRefused(_) | Notice::Halted(_) => panic!("{notice:?}"),
                     _ => {}
                 }
             }

@@ -54,6 +54,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             if servers[at].status().role == RoleName::Leader && servers[at].machine().0 == 0 {
                 servers[at].submit(RequestId(1), b"hello"); // your clients
             }
+            while let Some(notice) = servers[at].next_notice() {
+                println!("server {}: {notice}", at + 1); // your log
+            }
             if let Some(reply) = servers[at].next_reply() {
                 let Outcome::Applied { position, reply } = reply.outcome else { continue };
                 println!("entry {} is committed; the counter is {reply:?}", position.index);

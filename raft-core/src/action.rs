@@ -4,17 +4,17 @@
 //! once.
 
 use alloc::boxed::Box;
-use alloc::string::String;
 use alloc::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Fault, Mismatch, PeerFault, Refusal};
+use crate::error::{Fault, Refusal};
 use crate::message::{Message, SnapshotChunk, SnapshotMeta};
-use crate::quorum::Configuration;
+use crate::notice::Notice;
 use crate::types::{Digest, Entries, HistoryId, LogIndex, NodeId, ReadId, Term, WriteId};
 
-/// An output of a [`Node`](crate::Node). Large fields are boxed to keep this type small.
+/// An output of a [`Node`](crate::Node): work for the caller, or the result of a proposal or a read, for which a client
+/// waits. Only a [`Notice`] may be ignored. Large fields are boxed to keep this type small.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// Send this message.
@@ -28,6 +28,12 @@ pub enum Action {
         /// The last entry.
         last: LogIndex,
     },
+    /// Restore this received snapshot, after all earlier [`Apply`](Self::Apply) actions.
+    /// [`Storage::snapshot_chunk`](crate::Storage::snapshot_chunk) reads it. Then report
+    /// [`Restored`](crate::Event::Restored) or [`RestoreFailed`](crate::Event::RestoreFailed).
+    Restore(Box<SnapshotMeta>),
+    /// The node has stopped. It only refuses requests and answers greetings.
+    Halt(Fault),
     /// The proposal is in the log. It is lost if [`Apply`](Self::Apply) returns an entry with another term at its
     /// index.
     ProposalAppended {
@@ -56,110 +62,8 @@ pub enum Action {
         /// The reason.
         reason: Refusal,
     },
-    /// The role, the term or the known leader has changed.
-    RoleChanged {
-        /// The role.
-        role: RoleName,
-        /// The term.
-        term: Term,
-        /// The leader, if known.
-        leader: Option<NodeId>,
-    },
-    /// A peer has another entry with the same index and term: one log is damaged.
-    PeerDiverged {
-        /// The peer.
-        peer: NodeId,
-        /// The first entry that differs.
-        index: LogIndex,
-    },
-    /// The membership change is in the log, and in effect.
-    MembershipAppended {
-        /// The index of its entry.
-        index: LogIndex,
-        /// The term of its entry.
-        term: Term,
-    },
-    /// The membership change was refused.
-    MembershipRefused(Refusal),
-    /// Connect to new members of this configuration, and disconnect removed ones.
-    MembershipChanged(Box<Configuration>),
-    /// A member responds with another disk than the recorded one (fault M10). It does not count towards a quorum until
-    /// it is removed and added again.
-    DiskReplaced {
-        /// The member.
-        id: NodeId,
-    },
-    /// Leadership cannot be transferred to this server.
-    TransferRefused {
-        /// The requested leader.
-        target: NodeId,
-        /// The reason.
-        reason: Refusal,
-    },
-    /// The transfer has failed. This leader continues, or steps down if it has been removed.
-    TransferAborted {
-        /// The requested leader.
-        target: NodeId,
-    },
-    /// Restore this received snapshot, after all earlier [`Apply`](Self::Apply) actions.
-    /// [`Storage::snapshot_chunk`](crate::Storage::snapshot_chunk) reads it. Then report
-    /// [`Restored`](crate::Event::Restored) or [`RestoreFailed`](crate::Event::RestoreFailed).
-    Restore(Box<SnapshotMeta>),
-    /// This snapshot is installed, and the log is compacted.
-    SnapshotInstalled {
-        /// The last entry that it covers.
-        index: LogIndex,
-        /// The first index in the log.
-        first_index: LogIndex,
-    },
-    /// A snapshot was discarded.
-    SnapshotRefused(Refusal),
-    /// A correct peer does not send this message, so it was dropped.
-    MessageDropped {
-        /// The sender.
-        from: NodeId,
-        /// The reason.
-        reason: PeerFault,
-    },
-    /// The node has stopped. It only refuses requests and answers greetings.
-    Halt(Fault),
-    /// A peer had another state after the same entry.
-    StateDiffers {
-        /// The peer.
-        peer: NodeId,
-        /// The entry.
-        index: LogIndex,
-    },
-    /// A peer has lost entries that it had acknowledged (fault D11). The leader sends them again.
-    EntriesLost {
-        /// The peer.
-        peer: NodeId,
-        /// The last entry that it still has.
-        last: LogIndex,
-    },
-    /// A peer cannot restore this leader's snapshot (fault S8). The leader sends it again later.
-    SnapshotRejected {
-        /// The peer.
-        peer: NodeId,
-        /// The last entry that the snapshot covers.
-        index: LogIndex,
-    },
-    /// This server's snapshot could not be read back or restored, for this reason. The log is kept (fault S11).
-    SnapshotDiscarded(String),
-    /// This server drops all messages of a peer, until the peer no longer differs.
-    PeerRefused {
-        /// The peer.
-        peer: NodeId,
-        /// The difference.
-        mismatch: Box<Mismatch>,
-    },
-    /// This server is empty, and a peer has data. So this server creates no cluster, and waits for a leader (fault M12).
-    ClusterFound {
-        /// The peer.
-        peer: NodeId,
-        /// Whether the peer's configuration contains this server. Otherwise it must be added.
-        is_member: bool,
-    },
+    /// Log this notice, or ignore it.
+    Notice(Notice),
 }
 
 /// A write to the storage. Writes become durable in the order of their ids.

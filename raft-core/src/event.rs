@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::Action;
 use crate::error::{Refusal, StorageError, UnreadableEntry};
 use crate::message::{Message, SnapshotChunk, StateReport};
+use crate::notice::Notice;
 use crate::quorum::Configuration;
 use crate::types::{LogIndex, NodeId, ReadId, WriteId};
 
@@ -29,11 +30,11 @@ pub enum Event {
     Read(ReadId),
     /// Start an election now. A leader ignores it (fault E12).
     Campaign,
-    /// Change the members. The same step returns [`MembershipAppended`](crate::Action::MembershipAppended) or
-    /// [`MembershipRefused`](crate::Action::MembershipRefused).
+    /// Change the members. The same step returns [`MembershipAppended`](crate::Notice::MembershipAppended) or
+    /// [`MembershipRefused`](crate::Notice::MembershipRefused).
     ChangeMembership(MembershipChange),
-    /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::Action::TransferRefused) at
-    /// once, or [`TransferAborted`](crate::Action::TransferAborted) after an election timeout.
+    /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::Notice::TransferRefused) at
+    /// once, or [`TransferAborted`](crate::Notice::TransferAborted) after an election timeout.
     TransferLeadership(NodeId),
     /// Transfer leadership to the most up-to-date voter.
     ResignLeadership,
@@ -47,7 +48,7 @@ pub enum Event {
     /// at most [`max_chunk_bytes`](crate::Config::max_chunk_bytes), and the previous chunk must be durable.
     ///
     /// A chunk at offset 0 replaces an unfinished snapshot. The last one compacts the log and returns
-    /// [`SnapshotInstalled`](crate::Action::SnapshotInstalled). [`SnapshotRefused`](crate::Action::SnapshotRefused), in
+    /// [`SnapshotInstalled`](crate::Notice::SnapshotInstalled). [`SnapshotRefused`](crate::Notice::SnapshotRefused), in
     /// this step or later, ends the snapshot.
     SnapshotChunk(Box<SnapshotChunk>),
     /// The state machine has [restored](crate::Action::Restore) this snapshot.
@@ -63,10 +64,10 @@ pub enum Event {
     /// The state after this entry changed in memory while a snapshot was written. The node halts.
     StateCorrupted(LogIndex),
     /// The disk has no space for the unfinished snapshot (fault D6). The same step returns
-    /// [`SnapshotRefused`](crate::Action::SnapshotRefused).
+    /// [`SnapshotRefused`](crate::Notice::SnapshotRefused).
     SnapshotOutOfSpace,
     /// This server's unfinished snapshot cannot be read back or restored, for this reason (fault S11). The same step
-    /// returns [`SnapshotDiscarded`](crate::Action::SnapshotDiscarded).
+    /// returns [`SnapshotDiscarded`](crate::Notice::SnapshotDiscarded).
     SnapshotUnreadable(String),
     /// The trial restore of this server's snapshot has changed the state. The node halts.
     SnapshotChangedState,
@@ -110,10 +111,12 @@ impl Event {
         match self {
             Self::Propose(_) => Some(Action::ProposalRefused(Refusal::Halted)),
             Self::Read(read) => Some(Action::ReadFailed { read: *read, reason: Refusal::Halted }),
-            Self::SnapshotChunk(_) | Self::SnapshotOutOfSpace => Some(Action::SnapshotRefused(Refusal::Halted)),
-            Self::ChangeMembership(_) => Some(Action::MembershipRefused(Refusal::Halted)),
+            Self::SnapshotChunk(_) | Self::SnapshotOutOfSpace => {
+                Some(Action::Notice(Notice::SnapshotRefused(Refusal::Halted)))
+            }
+            Self::ChangeMembership(_) => Some(Action::Notice(Notice::MembershipRefused(Refusal::Halted))),
             Self::TransferLeadership(target) => {
-                Some(Action::TransferRefused { target: *target, reason: Refusal::Halted })
+                Some(Action::Notice(Notice::TransferRefused { target: *target, reason: Refusal::Halted }))
             }
             _ => None,
         }

@@ -15,6 +15,7 @@ use crate::action::Action;
 use crate::error::Mismatch;
 use crate::message::{Body, Greeting, Message};
 use crate::node::Node;
+use crate::notice::Notice;
 use crate::settings::SharedSettings;
 use crate::storage::Storage;
 use crate::types::{HistoryId, NodeId, Term};
@@ -90,13 +91,13 @@ impl<S: Storage> Node<S> {
             self.must_check_replacement = true;
         }
         if self.peers.is_first_cluster_found() {
-            self.actions.push(Action::ClusterFound { peer: from, is_member: greeting.receiver.is_some() });
+            self.notify(Notice::ClusterFound { peer: from, is_member: greeting.receiver.is_some() });
         }
     }
 
     fn refuse(&mut self, peer: NodeId, mismatch: Mismatch) {
         if self.peers.refuse(peer, &mismatch) {
-            self.actions.push(Action::PeerRefused { peer, mismatch: Box::new(mismatch) });
+            self.notify(Notice::PeerRefused { peer, mismatch: Box::new(mismatch) });
         }
     }
 

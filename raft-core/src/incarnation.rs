@@ -27,6 +27,7 @@ use crate::action::Action;
 use crate::error::{Fault, PeerFault};
 use crate::message::Body;
 use crate::node::Node;
+use crate::notice::Notice;
 use crate::quorum::Configuration;
 use crate::role::Role;
 use crate::storage::Storage;
@@ -62,7 +63,7 @@ impl<S: Storage> Node<S> {
         progress.record_response(*incarnation, recorded, self.log.last().index.next(), self.now);
         let is_new = previous != progress.first_incarnation() && incarnation.is_known();
         if was_recognized && !progress.is_recognized() {
-            self.actions.push(Action::DiskReplaced { id: from });
+            self.actions.push(Action::Notice(Notice::DiskReplaced { id: from }));
         }
         leader.has_unrecorded_incarnation |= is_new;
     }
@@ -99,7 +100,7 @@ impl<S: Storage> Node<S> {
     pub(crate) fn report_replacement(&mut self) {
         if core::mem::take(&mut self.must_check_replacement) && self.is_replaced() && !self.replacement_reported {
             self.replacement_reported = true;
-            self.actions.push(Action::DiskReplaced { id: self.config.id });
+            self.notify(Notice::DiskReplaced { id: self.config.id });
         }
     }
 }

@@ -23,6 +23,7 @@ use crate::action::{Action, WriteOp};
 use crate::error::{Fault, PeerFault, Refusal, StorageError};
 use crate::message::{AppendEntriesResponse, Body, InstallSnapshotResponse, SnapshotChunk, SnapshotMeta};
 use crate::node::Node;
+use crate::notice::Notice;
 use crate::role::Role;
 use crate::state::configurations::Configurations;
 use crate::state::snapshot_transfer::{IncomingSnapshot, ReceivePhase};
@@ -168,7 +169,7 @@ impl<S: Storage> Node<S> {
         }
         if self.own_snapshot.take().is_some() {
             mark!(OwnSnapshotAborted);
-            self.actions.push(Action::SnapshotRefused(Refusal::SnapshotInProgress));
+            self.notify(Notice::SnapshotRefused(Refusal::SnapshotInProgress));
         }
         let (meta, is_last, next_offset) = (chunk.meta.clone(), chunk.done, chunk.end());
         let write = self.persist(WriteOp::SnapshotChunk(chunk));
@@ -237,7 +238,7 @@ impl<S: Storage> Node<S> {
         self.last_install = self.persist(WriteOp::InstallSnapshot { index, keep_from: None });
         self.log.replace_by_snapshot(snapshot_end, self.last_install);
         self.configurations = Configurations::new(index, meta.configuration);
-        self.actions.push(Action::SnapshotInstalled { index, first_index: index.next() });
+        self.notify(Notice::SnapshotInstalled { index, first_index: index.next() });
         self.on_configuration_changed();
     }
 

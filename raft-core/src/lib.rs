@@ -34,7 +34,11 @@
 //!                 applied.extend(node.entries(first, last)?.iter().map(|entry| entry.payload.clone()));
 //!                 events.push(Event::Applied(last));
 //!             }
-//!             _ => {} // results of proposals and reads, and notifications
+//!             Action::Restore(_) => unreachable!("only a follower receives a snapshot"),
+//!             Action::Halt(fault) => return Err(fault.into()),
+//!             Action::ProposalAppended { .. } | Action::ReadReady { .. } => { /* continue the client's request */ }
+//!             Action::ProposalRefused(reason) | Action::ReadFailed { reason, .. } => return Err(reason.into()),
+//!             Action::Notice(notice) => println!("{notice}"),
 //!         }
 //!     }
 //! }
@@ -102,6 +106,7 @@ mod membership;
 mod message;
 mod new_cluster;
 mod node;
+mod notice;
 mod progress;
 mod quorum;
 mod read_index;
@@ -136,6 +141,7 @@ pub use message::{
 pub use new_cluster::force_new_cluster;
 pub use node::Node;
 pub use node::status::Status;
+pub use notice::{Notice, Severity};
 pub use progress::{Progress, ProgressState};
 pub use quorum::{Configuration, Member, VoteResult};
 pub use replica::{MachineTask, Replica, check_entry};

@@ -20,10 +20,10 @@
 //! * No change is started whose new voters could not commit it, because it would stop the cluster.
 //! * A leader that is no longer a voter transfers its leadership once its removal is committed (fault M7).
 
-use crate::action::Action;
 use crate::error::{Fault, Refusal};
 use crate::event::MembershipChange;
 use crate::node::Node;
+use crate::notice::Notice;
 use crate::progress::Progress;
 use crate::quorum::Configuration;
 use crate::role::{Leader, Promotion, Role};
@@ -41,7 +41,7 @@ impl<S: Storage> Node<S> {
         let (configuration, must_wait) = match self.plan_change(&change) {
             Ok(plan) => plan,
             Err(refusal) => {
-                self.actions.push(Action::MembershipRefused(refusal));
+                self.notify(Notice::MembershipRefused(refusal));
                 return Ok(());
             }
         };
@@ -52,7 +52,7 @@ impl<S: Storage> Node<S> {
         }
         // The entry is in the log even if sending it fails and this node halts.
         let result = self.append_configuration(configuration);
-        self.actions.push(Action::MembershipAppended { index, term: self.current_term });
+        self.notify(Notice::MembershipAppended { index, term: self.current_term });
         result
     }
 

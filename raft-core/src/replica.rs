@@ -13,6 +13,7 @@ use crate::event::{Event, MembershipChange};
 use crate::message::Message;
 use crate::node::Node;
 use crate::node::status::Status;
+use crate::notice::Notice;
 use crate::request::{CommandQueue, Limits, Outcome, Reply, RequestId};
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
@@ -110,7 +111,7 @@ pub struct Replica<S, T, M> {
     actions: Vec<Action>,
     events: VecDeque<Event>,
     replies: VecDeque<Reply>,
-    notices: VecDeque<Action>,
+    notices: VecDeque<Notice>,
     transferred_when_full: bool,
     /// The last snapshot that was cancelled because the disk was full: its index, and the free space that it needs.
     cancelled_snapshot: (LogIndex, u64),
@@ -317,7 +318,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// The next event for operators, such as a role change or a halt. Only the last 100 are kept.
-    pub fn next_notice(&mut self) -> Option<Action> {
+    pub fn next_notice(&mut self) -> Option<Notice> {
         self.notices.pop_front()
     }
 

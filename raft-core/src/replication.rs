@@ -21,6 +21,7 @@ use crate::action::Action;
 use crate::error::{Fault, PeerFault, Refusal, StorageError};
 use crate::message::{AppendEntries, AppendEntriesResponse, Body, StateDigest};
 use crate::node::Node;
+use crate::notice::Notice;
 use crate::progress::ProgressState;
 use crate::quorum::Configuration;
 use crate::role::Role;
@@ -163,19 +164,19 @@ impl<S: Storage> Node<S> {
             }
             AppendEntriesResponse::EntriesLost { last_log_index } => {
                 if last_log_index < last && progress.entries_lost(last_log_index, self.now) {
-                    self.actions.push(Action::EntriesLost { peer: from, last: last_log_index });
+                    self.notify(Notice::EntriesLost { peer: from, last: last_log_index });
                     return self.replicate(from, true, &mut None);
                 }
             }
             AppendEntriesResponse::SnapshotRejected { last_included_index: index } => {
                 if progress.snapshot_rejected(index, self.now, self.config.election_timeout_ticks) {
-                    self.actions.push(Action::SnapshotRejected { peer: from, index });
+                    self.notify(Notice::SnapshotRejected { peer: from, index });
                 }
             }
             AppendEntriesResponse::Diverged { prev_log_index } => {
                 progress.pause();
                 if !core::mem::replace(&mut progress.diverged, true) {
-                    self.actions.push(Action::PeerDiverged { peer: from, index: prev_log_index });
+                    self.actions.push(Action::Notice(Notice::PeerDiverged { peer: from, index: prev_log_index }));
                 }
                 // If a quorum reports this, the leader's own log is the damaged one.
                 let is_diverged = |id| leader.recognized(id).is_some_and(|follower| follower.diverged);

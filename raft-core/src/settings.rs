@@ -18,7 +18,7 @@ use crate::error::Mismatch;
 use crate::types::mix;
 
 /// Names and values of the settings that must be equal on all servers. Servers that differ in one of them refuse each
-/// other ([`Action::PeerRefused`](crate::Action::PeerRefused)).
+/// other ([`Notice::PeerRefused`](crate::Notice::PeerRefused)).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SharedSettings(BTreeMap<String, String>);

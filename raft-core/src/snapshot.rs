@@ -10,10 +10,11 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 
-use crate::action::{Action, WriteOp};
+use crate::action::WriteOp;
 use crate::error::{Fault, Refusal, StorageError};
 use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::node::Node;
+use crate::notice::Notice;
 use crate::state::snapshot_transfer::{IncomingSnapshot, OwnSnapshot, ReceivePhase};
 use crate::storage::Storage;
 use crate::types::{Digest, EntryMeta};
@@ -44,14 +45,14 @@ impl<S: Storage> Node<S> {
         if chunk.offset == 0 {
             self.own_snapshot = None;
             if let Some(refusal) = self.snapshot_refusal(&chunk.meta)? {
-                self.actions.push(Action::SnapshotRefused(refusal));
+                self.notify(Notice::SnapshotRefused(refusal));
                 return Ok(());
             }
             self.own_snapshot = Some(OwnSnapshot { meta: chunk.meta.clone(), next_offset: 0 }.into());
         }
         let is_next = |own: &mut Box<OwnSnapshot>| own.meta == chunk.meta && own.next_offset == chunk.offset;
         let Some(mut own) = self.own_snapshot.take_if(is_next) else {
-            self.actions.push(Action::SnapshotRefused(Refusal::OutOfOrder));
+            self.notify(Notice::SnapshotRefused(Refusal::OutOfOrder));
             return Ok(());
         };
         let (index, is_last) = (chunk.meta.last_included_index, chunk.done);
@@ -80,7 +81,7 @@ impl<S: Storage> Node<S> {
         }
         let is_applied = self.is_applied(meta);
         if is_applied.is_err() {
-            self.actions.push(Action::SnapshotRefused(Refusal::Halted));
+            self.notify(Notice::SnapshotRefused(Refusal::Halted));
         }
         Ok((!is_applied?).then_some(Refusal::NotApplied))
     }
@@ -99,7 +100,7 @@ impl<S: Storage> Node<S> {
         if self.own_snapshot.take().is_some() {
             self.persist(WriteOp::DiscardSnapshot);
         }
-        self.actions.push(Action::SnapshotDiscarded(reason));
+        self.notify(Notice::SnapshotDiscarded(reason));
     }
 
     /// A complete snapshot needs no more space (fault D6).
@@ -110,6 +111,6 @@ impl<S: Storage> Node<S> {
         if had_own || had_incoming {
             self.persist(WriteOp::DiscardSnapshot);
         }
-        self.actions.push(Action::SnapshotRefused(Refusal::DiskFull));
+        self.notify(Notice::SnapshotRefused(Refusal::DiskFull));
     }
 }

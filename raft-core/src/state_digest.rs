@@ -21,6 +21,7 @@ use crate::action::Action;
 use crate::error::Fault;
 use crate::message::{Body, StateDigest, StateReport};
 use crate::node::Node;
+use crate::notice::Notice;
 use crate::role::Role;
 use crate::storage::Storage;
 use crate::types::{Digest, Entry, LogIndex, NodeId, Payload};
@@ -33,7 +34,8 @@ impl<S: Storage> Node<S> {
                 leader.state_digests.add(id, &report);
                 let reports = leader.state_digests.at(index).iter();
                 let different = reports.filter(|(_, other)| other.digest.state != state);
-                self.actions.extend(different.map(|(peer, _)| Action::StateDiffers { peer: *peer, index }));
+                self.actions
+                    .extend(different.map(|(peer, _)| Action::Notice(Notice::StateDiffers { peer: *peer, index })));
                 self.compare_states(index)
             }
             Role::Follower { leader: Some(leader) } => {
@@ -56,7 +58,7 @@ impl<S: Storage> Node<S> {
             return Ok(());
         }
         if leader.state_digests.state_of(index, id).is_some_and(|own| own != state) {
-            self.actions.push(Action::StateDiffers { peer: from, index });
+            self.notify(Notice::StateDiffers { peer: from, index });
         }
         self.compare_states(index)
     }

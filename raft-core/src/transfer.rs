@@ -6,10 +6,10 @@
 //!
 //! A `TimeoutNow` that arrives late causes an ordinary election, which is always safe (fault E13).
 
-use crate::action::Action;
 use crate::error::Refusal;
 use crate::message::Body;
 use crate::node::Node;
+use crate::notice::Notice;
 use crate::progress::Progress;
 use crate::role::{Role, Transfer};
 use crate::storage::Storage;
@@ -18,7 +18,7 @@ use crate::types::NodeId;
 impl<S: Storage> Node<S> {
     pub(crate) fn on_transfer_leadership(&mut self, target: NodeId) {
         match self.transfer_refusal(target) {
-            Some(reason) => self.actions.push(Action::TransferRefused { target, reason }),
+            Some(reason) => self.notify(Notice::TransferRefused { target, reason }),
             None => self.start_transfer(target),
         }
     }
@@ -80,7 +80,7 @@ impl<S: Storage> Node<S> {
         mark!(TransferAborted);
         let target = transfer.target;
         leader.transfer = None;
-        self.actions.push(Action::TransferAborted { target });
+        self.notify(Notice::TransferAborted { target });
         if !self.configurations.current().is_voter(self.config.id) {
             // A removed leader cannot continue to lead.
             self.become_follower(self.current_term, None);
@@ -93,7 +93,7 @@ impl<S: Storage> Node<S> {
         let is_non_voter = |transfer: &mut Transfer| !self.configurations.current().is_voter(transfer.target);
         if let Some(Transfer { target, .. }) = leader.transfer.take_if(is_non_voter) {
             mark!(TransferTargetRemoved);
-            self.actions.push(Action::TransferAborted { target });
+            self.notify(Notice::TransferAborted { target });
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use raft_core::{
-    Action, Batch, Commands, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId,
+    Notice, Action, Batch, Commands, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId,
     Payload, RoleName, SnapshotChunk, Storage, WriteId,
 };
 use raft_net_tcp::frame::{self, FrameReader};
@@ -75,9 +75,9 @@ impl RaftCoreReplica {
                     applied = Some(last);
                 }
                 Action::ProposalRefused(_)
-                | Action::SnapshotRefused(_)
+                | Action::Notice(Notice::SnapshotRefused(_))
                 | Action::Halt(_)
-                | Action::MessageDropped { .. } => panic!("{action:?}"),
+                | Action::Notice(Notice::MessageDropped { .. }) => panic!("{action:?}"),
                 _ => {}
             }
         }

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{Action, Fault as NodeFault, Message, Node, NodeId, Outcome, RoleName, StateMachine, Storage};
+use raft_core::{Fault as NodeFault, Message, Node, NodeId, Notice, Outcome, RoleName, StateMachine, Storage};
 
 use crate::network::{Network, wire_bytes};
 use crate::oracle::{Oracle, WatchedStorage};
@@ -297,7 +297,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let Some(process) = &mut server.process else { return Ok(()) };
             let Some(notice) = process.replica.next_notice() else { break };
             match &notice {
-                Action::Halt(fault) => {
+                Notice::Halted(fault) => {
                     process.halted = true;
                     let is_expected = match fault {
                         NodeFault::Storage(_) => may_halt,
@@ -312,16 +312,16 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     self.record(|| TraceEvent::Halted { server: id, why: fault.to_string() });
                     self.queue.push(self.now + Time::millis(300), WorldEvent::FaultEnd(FaultEnd::Restart(id)));
                 }
-                Action::PeerDiverged { peer, index } => {
+                Notice::PeerDiverged { peer, index } => {
                     let what = format!("server {id} reports that the log of server {peer} differs at {index}");
                     return Err(Failure::new("log matching", what));
                 }
                 // After an altered state, such a notice may also come from a server that has restarted since.
-                Action::StateDiffers { peer, index } if !self.faults.contains_key("altered state") => {
+                Notice::StateDiffers { peer, index } if !self.faults.contains_key("altered state") => {
                     let what = format!("server {id} reports that the state of server {peer} differs after {index}");
                     return Err(Failure::new("equal states", what));
                 }
-                Action::RoleChanged { .. } => {}
+                Notice::RoleChanged { .. } => {}
                 notice => self.record(|| TraceEvent::Server { server: id, words: format!("{notice:?}") }),
             }
         }

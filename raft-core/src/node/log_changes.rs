@@ -6,6 +6,7 @@
 use super::Node;
 use crate::action::{Action, Write, WriteOp};
 use crate::error::{Fault, StorageError};
+use crate::notice::Notice;
 use crate::quorum::Configuration;
 use crate::replication::{AppendOutcome, PreparedAppend};
 use crate::role::Role;
@@ -61,7 +62,7 @@ impl<S: Storage> Node<S> {
         let op = WriteOp::InstallSnapshot { index: snapshot_index, keep_from: Some(first_kept) };
         self.last_install = self.persist(op);
         self.log.compact(snapshot_index, first_kept);
-        self.actions.push(Action::SnapshotInstalled { index: snapshot_index, first_index: first_kept });
+        self.notify(Notice::SnapshotInstalled { index: snapshot_index, first_index: first_kept });
     }
 
     /// Brings everything that depends on the members in line with the current configuration.
@@ -79,7 +80,7 @@ impl<S: Storage> Node<S> {
                 }
             }
         }
-        self.actions.push(Action::MembershipChanged(configuration.clone().into()));
+        self.notify(Notice::MembershipChanged(configuration.clone().into()));
         self.must_check_replacement = true;
         self.abort_transfer_to_non_voter();
         self.confirm_reads();

@@ -7,6 +7,7 @@ use super::Node;
 use crate::action::{Action, HardState, Write, WriteOp};
 use crate::error::PeerFault;
 use crate::message::{AppendEntriesResponse, Body, Heartbeat, Message};
+use crate::notice::Notice;
 use crate::role::Role;
 use crate::storage::Storage;
 use crate::types::{LogIndex, NodeId, WriteId};
@@ -48,6 +49,11 @@ impl<S: Storage> Node<S> {
         self.actions.extend(core::iter::once_with(action));
     }
 
+    /// Reports an event that needs no action.
+    pub(crate) fn notify(&mut self, notice: Notice) {
+        self.actions.push(Action::Notice(notice));
+    }
+
     /// Writes `current_term` and `voted_for`.
     pub(super) fn persist_hard_state(&mut self) -> WriteId {
         self.hard_state_changed = false;
@@ -82,7 +88,7 @@ impl<S: Storage> Node<S> {
     /// logs is damaged, so nothing is acknowledged.
     pub(crate) fn report_divergence(&mut self, leader: NodeId, index: LogIndex) {
         if self.diverged_leader.replace(leader) != Some(leader) {
-            self.actions.push(Action::PeerDiverged { peer: leader, index });
+            self.notify(Notice::PeerDiverged { peer: leader, index });
         }
         let response = AppendEntriesResponse::Diverged { prev_log_index: index };
         self.send(leader, Body::AppendEntriesResponse(self.identity.incarnation, response));
@@ -90,7 +96,7 @@ impl<S: Storage> Node<S> {
 
     /// Reports a message that a correct peer does not send.
     pub(crate) fn drop_message(&mut self, from: NodeId, reason: PeerFault) {
-        self.actions.push(Action::MessageDropped { from, reason });
+        self.notify(Notice::MessageDropped { from, reason });
     }
 
     /// The follower at this position of the leader's list; `None` after the last. It allows to iterate over the

@@ -7,6 +7,7 @@ use super::Node;
 use crate::action::Action;
 use crate::error::{Fault, Refusal};
 use crate::membership::MembershipStep;
+use crate::notice::Notice;
 use crate::role::Role;
 use crate::state::read_rounds::ConfirmedRead;
 use crate::storage::Storage;
@@ -112,7 +113,7 @@ impl<S: Storage> Node<S> {
         let (role, term, leader) = (self.role.name(), self.current_term, self.leader());
         if (role, term, leader) != self.reported_role {
             self.reported_role = (role, term, leader);
-            self.actions.push(Action::RoleChanged { role, term, leader });
+            self.notify(Notice::RoleChanged { role, term, leader });
         }
     }
 
@@ -126,7 +127,7 @@ impl<S: Storage> Node<S> {
         }
         self.actions.extend(self.confirmed_reads.drain(..).map(|confirmed| failed(confirmed.read)));
         self.actions.extend(self.forwarded_reads.take_all().map(failed));
-        self.actions.extend(self.own_snapshot.take().map(|_| Action::SnapshotRefused(reason)));
+        self.actions.extend(self.own_snapshot.take().map(|_| Action::Notice(Notice::SnapshotRefused(reason))));
         self.fault = Some(fault.clone());
         self.actions.push(Action::Halt(fault));
     }

@@ -15,6 +15,7 @@ use crate::action::{Action, RoleName};
 use crate::error::Refusal;
 use crate::event::Event;
 use crate::message::SnapshotMeta;
+use crate::notice::Notice;
 use crate::request::{Outcome, Reply, RequestId};
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
@@ -55,10 +56,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 Some(tasks) => tasks.waiting.push_back(WaitingWork::Apply { first, last }),
                 None => self.apply(first, last),
             },
-            Action::Restore(meta) => match &mut self.tasks {
-                Some(tasks) => tasks.waiting.push_back(WaitingWork::Restore(meta)),
-                None => self.restore(&meta),
-            },
+            Action::Restore(meta) => {
+                self.notice(Notice::SnapshotReceived { index: meta.last_included_index });
+                match &mut self.tasks {
+                    Some(tasks) => tasks.waiting.push_back(WaitingWork::Restore(meta)),
+                    None => self.restore(&meta),
+                }
+            }
+            Action::Halt(fault) => self.notice(Notice::Halted(fault)),
             Action::ReadReady { read, kind, .. } => self.queries.confirm(read, kind),
             Action::ReadFailed { read, reason } => {
                 if let Some(request) = self.queries.fail(read) {
@@ -67,11 +72,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             // `propose` handles both.
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
-            Action::SnapshotInstalled { .. } | Action::SnapshotRefused(_) | Action::SnapshotDiscarded(_) => {
-                self.end_snapshot();
-                self.notice(action);
+            Action::Notice(notice) => {
+                if let Notice::SnapshotInstalled { .. } | Notice::SnapshotRefused(_) | Notice::SnapshotDiscarded(_) =
+                    notice
+                {
+                    self.end_snapshot();
+                }
+                self.notice(notice);
             }
-            notice => self.notice(notice),
         }
     }
 
@@ -133,15 +141,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.events.push_back(event);
     }
 
-    /// Queues a notice: an action that only informs the operator. If it reports the end of the leadership or a halt, all
-    /// waiting commands get their reply.
-    pub(super) fn notice(&mut self, notice: Action) {
+    /// Queues a notice. If it reports the end of the leadership or a halt, all waiting commands get their reply.
+    pub(super) fn notice(&mut self, notice: Notice) {
         const NOTICES_MAX: usize = 100;
         match &notice {
-            Action::RoleChanged { role, leader, .. } if *role != RoleName::Leader => {
+            Notice::RoleChanged { role, leader, .. } if *role != RoleName::Leader => {
                 self.abort_requests(Refusal::NotLeader { leader: *leader });
             }
-            Action::Halt(_) => self.abort_requests(Refusal::Halted),
+            Notice::Halted(_) => self.abort_requests(Refusal::Halted),
             _ => {}
         }
         if self.notices.len() >= NOTICES_MAX {

@@ -13,10 +13,10 @@ use bytes::Bytes;
 
 use super::Replica;
 use super::free_space::length_of;
-use crate::action::Action;
 use crate::error::{Refusal, StorageError};
 use crate::event::Event;
 use crate::message::{SnapshotChunk, SnapshotMeta};
+use crate::notice::Notice;
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
 use crate::transport::Transport;
@@ -59,7 +59,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// tick, and a [notice](Self::next_notice) reports the result.
     pub fn create_snapshot(&mut self) {
         if self.snapshot.is_some() {
-            self.notice(Action::SnapshotRefused(Refusal::SnapshotInProgress));
+            self.notice(Notice::SnapshotRefused(Refusal::SnapshotInProgress));
             return;
         }
         if self.is_machine_away() {

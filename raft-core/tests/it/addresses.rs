@@ -1,6 +1,6 @@
 //! The addresses of members, which are part of the configuration.
 
-use raft_core::{Action, Event, MembershipChange, NodeId, Refusal};
+use raft_core::{Action, Event, MembershipChange, NodeId, Notice, Refusal};
 
 use crate::cluster::{Cluster, elected, elected_with_spares};
 
@@ -39,7 +39,7 @@ fn changing_only_an_address_needs_one_entry() {
     cluster.step(1, change_addresses(&[1, 2, 3], &[(2, "b:1")]));
     cluster.run(6);
     assert_eq!((cluster.log(1).len(), addresses(&cluster, 3)), (2, vec![(2, "b:1".into())]));
-    let unchanged = [Action::MembershipRefused(Refusal::Unchanged)];
+    let unchanged = [Action::Notice(Notice::MembershipRefused(Refusal::Unchanged))];
     assert_eq!(cluster.step(1, change_addresses(&[1, 2, 3], &[(2, "b:1")])), unchanged);
     assert_eq!(cluster.step(1, change_addresses(&[1, 2, 3], &[])), unchanged);
     cluster.step(1, change_addresses(&[1, 2, 3], &[(2, "b:2")]));
@@ -50,7 +50,7 @@ fn changing_only_an_address_needs_one_entry() {
 #[test]
 fn an_address_of_more_than_512_bytes_is_refused() {
     let mut cluster = elected(1);
-    let refused = [Action::MembershipRefused(Refusal::TooLarge { limit: 512 })];
+    let refused = [Action::Notice(Notice::MembershipRefused(Refusal::TooLarge { limit: 512 }))];
     assert_eq!(cluster.step(1, change_addresses(&[1], &[(1, &"x".repeat(513))])), refused);
     cluster.step(1, change_addresses(&[1], &[(1, &"x".repeat(512))]));
     assert_eq!(addresses(&cluster, 1), [(1, "x".repeat(512))]);

@@ -1,7 +1,7 @@
 //! Log compaction by replicas: automatically, on request, and with a snapshot of the leader.
 
 use raft_core::{
-    Action, Body, Bytes, Config, Digest, Fault, Limits, LogIndex, MemStorage, Message, NodeId, Outcome, PeerFault,
+    Body, Bytes, Config, Digest, Fault, Limits, LogIndex, MemStorage, Message, NodeId, Notice, Outcome, PeerFault,
     Position, Replica, RequestId, RestoreError, RoleName, Snapshot, SnapshotChunk, SnapshotMeta, StartError,
     StateMachine, Storage as _, StorageError, Term, force_new_cluster,
 };
@@ -127,10 +127,10 @@ fn a_snapshot_can_be_requested() {
     cluster.servers[0].create_snapshot();
     cluster.settle();
     assert_eq!(cluster.servers[0].status().snapshot_index, LogIndex(4));
-    let installed = Action::SnapshotInstalled { index: LogIndex(4), first_index: LogIndex(5) };
+    let installed = Notice::SnapshotInstalled { index: LogIndex(4), first_index: LogIndex(5) };
     assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed));
     cluster.servers[0].create_snapshot();
-    let refused = Action::SnapshotRefused(raft_core::Refusal::Unchanged);
+    let refused = Notice::SnapshotRefused(raft_core::Refusal::Unchanged);
     assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(refused));
     assert_eq!(add(&mut cluster, 1, 1), 4);
 }
@@ -159,7 +159,7 @@ fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_serve
     cluster.ticks(&[1, 2, 3], 5);
     receive(&mut cluster.servers[2], forged(b"short", Sum::default().digest()));
     cluster.servers[2].poll();
-    let dropped = Action::MessageDropped { from: NodeId(1), reason: PeerFault::InvalidSnapshot };
+    let dropped = Notice::MessageDropped { from: NodeId(1), reason: PeerFault::InvalidSnapshot };
     assert_eq!(notices(&mut cluster.servers[2]).pop(), Some(dropped));
     assert_eq!((cluster.servers[2].machine().sum, cluster.servers[2].status().snapshot_index), (5, LogIndex(0)));
     // The state 7 with the digest of the state 0.
@@ -168,7 +168,7 @@ fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_serve
     let place = "the snapshot of entry 50".into();
     let what = "the restored state does not have the digest that the snapshot specifies".into();
     let fault = Fault::Storage(StorageError::Damaged { place, what });
-    assert_eq!(notices(&mut cluster.servers[2]).pop(), Some(Action::Halt(fault)));
+    assert_eq!(notices(&mut cluster.servers[2]).pop(), Some(Notice::Halted(fault)));
     // The snapshot was not installed, so a restart restores the previous state.
     let again = cluster.restart(3, Limits::default());
     assert_eq!((again.status().snapshot_index, again.status().last_index), (LogIndex(0), LogIndex(6)));

@@ -3,7 +3,7 @@
 use raft_core::suite::Cluster;
 use raft_core::{
     Action, Config, Configuration, Event, HistoryId, Incarnation, Lease, LogIndex, MemStorage, MembershipChange,
-    Mismatch, Node, NodeId, Refusal, Storage, StorageError, force_new_cluster,
+    Mismatch, Node, NodeId, Notice, Refusal, Storage, StorageError, force_new_cluster,
 };
 
 const DISCOVERY_TICKS: u32 = 100;
@@ -81,7 +81,7 @@ fn m12_a_wiped_majority_that_reaches_the_data_creates_no_cluster() {
     wipe(&mut cluster, 3, 30);
     cluster.run(3 * DISCOVERY_TICKS);
     assert_eq!(cluster.leaders(), []);
-    assert!(cluster.notices.contains(&(2, Action::ClusterFound { peer: NodeId(1), is_member: true })));
+    assert!(cluster.notices.contains(&(2, Action::Notice(Notice::ClusterFound { peer: NodeId(1), is_member: true }))));
     assert!(cluster.node(2).status().is_replaced);
 
     // They remember the cluster when they can no longer reach it.
@@ -209,7 +209,7 @@ fn m13_a_survivor_refuses_the_old_servers_and_all_keep_their_writes() {
     cluster.run(DISCOVERY_TICKS);
     assert_eq!(cluster.applied, [["x", "precious"], ["x", "old"], ["x", "old"]]);
     let mismatch = Mismatch::History { own: HistoryId(77), other: cluster.node(2).history() };
-    let notice = (1, Action::PeerRefused { peer: NodeId(2), mismatch: mismatch.into() });
+    let notice = (1, Action::Notice(Notice::PeerRefused { peer: NodeId(2), mismatch: mismatch.into() }));
     assert_eq!(cluster.notices.iter().filter(|other| **other == notice).count(), 1);
     assert_eq!(refused(&cluster, 2), [1]);
 }

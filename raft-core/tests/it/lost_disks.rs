@@ -2,8 +2,8 @@
 //! again.
 
 use raft_core::{
-    Action, Body, Config, Configuration, Event, Incarnation, LogIndex, NodeId, PeerFault, PreVote, ReadId, Refusal,
-    RequestVote, RoleName, Term,
+    Action, Body, Config, Configuration, Event, Incarnation, LogIndex, NodeId, Notice, PeerFault, PreVote, ReadId,
+    Refusal, RequestVote, RoleName, Term,
 };
 
 use crate::cluster::{Cluster, all_entries, change, configurations, elected, started, storage};
@@ -12,7 +12,8 @@ use crate::messages::{
 };
 
 /// A response of server 3 is ignored, because it does not come from the recorded disk.
-const OTHER_DISK: Action = Action::MessageDropped { from: NodeId(3), reason: PeerFault::OtherIncarnation };
+const OTHER_DISK: Action =
+    Action::Notice(Notice::MessageDropped { from: NodeId(3), reason: PeerFault::OtherIncarnation });
 
 /// Incarnations of the members in the configuration of a node. 0 if none is recorded.
 fn recorded(cluster: &Cluster, id: u32) -> Vec<u64> {
@@ -27,7 +28,7 @@ fn kinds(cluster: &Cluster, id: u32) -> Vec<u8> {
 
 /// How often `by` has reported that the disk of `id` was replaced.
 fn count_replaced(cluster: &Cluster, by: u32, id: u32) -> usize {
-    let text = (by, Action::DiskReplaced { id: NodeId(id) });
+    let text = (by, Action::Notice(Notice::DiskReplaced { id: NodeId(id) }));
     cluster.notices.iter().filter(|notice| **notice == text).count()
 }
 
@@ -234,7 +235,10 @@ fn m10_leadership_is_not_transferred_to_a_replaced_disk() {
     cluster.wipe(3, 31);
     cluster.run(9);
     let (target, reason) = (NodeId(3), Refusal::NotVoter { id: NodeId(3) });
-    assert_eq!(cluster.step(1, Event::TransferLeadership(target)), [Action::TransferRefused { target, reason }]);
+    assert_eq!(
+        cluster.step(1, Event::TransferLeadership(target)),
+        [Action::Notice(Notice::TransferRefused { target, reason })]
+    );
     cluster.isolate(2);
     cluster.step(1, Event::ResignLeadership);
     cluster.reconnect();
@@ -249,7 +253,10 @@ fn m10_d8_a_replaced_disk_counts_after_its_server_was_removed_and_added_again() 
     let mut cluster = cluster_of_three();
     cluster.wipe(3, 31);
     cluster.run(9);
-    assert_eq!(cluster.step(1, change(&[1, 2, 3], &[], true)), [Action::MembershipRefused(Refusal::Unchanged)]);
+    assert_eq!(
+        cluster.step(1, change(&[1, 2, 3], &[], true)),
+        [Action::Notice(Notice::MembershipRefused(Refusal::Unchanged))]
+    );
     cluster.step(1, change(&[1, 2], &[], true));
     cluster.run(9);
     assert_eq!(recorded(&cluster, 1), [10, 20]);
@@ -357,7 +364,7 @@ fn m10_before_an_incarnation_is_recorded_the_first_disk_that_responds_counts() {
     cluster.network.clear();
     cluster.isolate(1);
     cluster.step(1, message(4, 1, 1, from_disk(40, heartbeat_response(0))));
-    let replaced = Action::DiskReplaced { id: NodeId(4) };
+    let replaced = Action::Notice(Notice::DiskReplaced { id: NodeId(4) });
     let progress = |cluster: &Cluster| cluster.node(1).status().followers[2].1.clone();
     assert!(cluster.step(1, message(4, 1, 1, from_disk(41, accepted(1)))).contains(&replaced));
     assert_eq!((progress(&cluster).is_recognized(), progress(&cluster).match_index()), (false, LogIndex(1)));

@@ -1,6 +1,6 @@
 //! Adding voters whose disks may have been lost or may be unreachable (fault M10). See also `lost_disks.rs`.
 
-use raft_core::{Action, Body, Event, Incarnation, NodeId, Refusal, RoleName};
+use raft_core::{Action, Body, Event, Incarnation, NodeId, Notice, Refusal, RoleName};
 
 use crate::cluster::{Cluster, all_entries, change, configuration, configurations, started};
 use crate::messages::{accepted, from_disk, heartbeat_response, message, sent_to};
@@ -30,7 +30,10 @@ fn m10_a_learner_with_a_replaced_disk_is_not_promoted_immediately() {
     assert_eq!(configuration(&cluster, 1).incarnation(NodeId(2)), Incarnation(20));
     cluster.wipe(2, 21);
     cluster.run(6);
-    assert!(cluster.notices.contains(&(1, Action::DiskReplaced { id: NodeId(2) })), "the leader has detected it");
+    assert!(
+        cluster.notices.contains(&(1, Action::Notice(Notice::DiskReplaced { id: NodeId(2) }))),
+        "the leader has detected it"
+    );
     cluster.step(1, change(&[1, 2], &[], false));
     cluster.run(60);
     assert_eq!(cluster.leaders(), [1], "{:?}", configuration(&cluster, 1));
@@ -50,7 +53,7 @@ fn m10_a_change_that_needs_a_lost_disk_is_refused() {
     let mut cluster = started(3, 4);
     cluster.wipe(2, 21);
     cluster.run(6);
-    let lost = [Action::MembershipRefused(Refusal::DiskLost { id: NodeId(2) })];
+    let lost = [Action::Notice(Notice::MembershipRefused(Refusal::DiskLost { id: NodeId(2) }))];
     for voters in [&[1, 2][..], &[2], &[2, 3]] {
         assert_eq!(cluster.step(1, change(voters, &[], true)), lost, "{voters:?}");
     }
@@ -108,7 +111,10 @@ fn another_change_can_exclude_an_unreachable_new_voter() {
     cluster.run(10);
     let now = configuration(&cluster, 1);
     assert_eq!((now.voters().len(), now.learners().len(), now.is_joint()), (4, 0, false));
-    assert_eq!(cluster.step(1, change(&[1, 2, 3, 4], &[], false)), [Action::MembershipRefused(Refusal::Unchanged)]);
+    assert_eq!(
+        cluster.step(1, change(&[1, 2, 3, 4], &[], false)),
+        [Action::Notice(Notice::MembershipRefused(Refusal::Unchanged))]
+    );
 }
 
 /// With and without `catch_up`.
@@ -331,7 +337,10 @@ fn m10_a_waiting_change_is_not_started_if_a_remaining_voter_loses_its_disk() {
         cluster.run(6);
         cluster.wipe_to_join(2, 21);
         cluster.run(6);
-        assert!(cluster.notices.contains(&(1, Action::DiskReplaced { id: NodeId(2) })), "the leader has detected it");
+        assert!(
+            cluster.notices.contains(&(1, Action::Notice(Notice::DiskReplaced { id: NodeId(2) }))),
+            "the leader has detected it"
+        );
         cluster.reconnect();
         cluster.run(200);
         assert_eq!(
@@ -370,7 +379,7 @@ fn m10_promoting_a_learner_that_lost_its_disk_is_refused() {
     cluster.run(6);
     cluster.step(1, change(&[1, 2], &[3], false));
     cluster.run(20);
-    let lost = [Action::MembershipRefused(Refusal::DiskLost { id: NodeId(3) })];
+    let lost = [Action::Notice(Notice::MembershipRefused(Refusal::DiskLost { id: NodeId(3) }))];
     assert_eq!(cluster.step(1, change(&[1, 2, 3], &[], false)), lost);
 }
 
@@ -388,7 +397,7 @@ fn m10_a_change_that_needs_an_unreachable_voter_is_refused() {
     let mut cluster = started(3, 3);
     cluster.isolate(2);
     cluster.run(20);
-    let silent = [Action::MembershipRefused(Refusal::VoterUnreachable { id: NodeId(2) })];
+    let silent = [Action::Notice(Notice::MembershipRefused(Refusal::VoterUnreachable { id: NodeId(2) }))];
     for voters in [&[1, 2][..], &[2, 3], &[2]] {
         assert_eq!(cluster.step(1, change(voters, &[], true)), silent, "{voters:?}");
     }
@@ -489,9 +498,9 @@ fn m10_a_refusal_names_the_server_that_prevents_the_change() {
     cluster.isolate(3);
     cluster.run(16);
     let refused = |cluster: &mut Cluster, voters: &[u32]| cluster.step(1, change(voters, &[], true));
-    let lost = [Action::MembershipRefused(Refusal::DiskLost { id: NodeId(2) })];
+    let lost = [Action::Notice(Notice::MembershipRefused(Refusal::DiskLost { id: NodeId(2) }))];
     assert_eq!(refused(&mut cluster, &[1, 2, 3, 4]), lost, "it responds, but with another disk");
-    let silent = [Action::MembershipRefused(Refusal::VoterUnreachable { id: NodeId(3) })];
+    let silent = [Action::Notice(Notice::MembershipRefused(Refusal::VoterUnreachable { id: NodeId(3) }))];
     assert_eq!(refused(&mut cluster, &[1, 3]), silent);
 }
 
@@ -503,7 +512,7 @@ fn a_voter_is_unreachable_after_an_election_timeout() {
         cluster.isolate(2);
         cluster.run(ticks);
         let actions = cluster.step(1, change(&[1, 2], &[], true));
-        let silent = [Action::MembershipRefused(Refusal::VoterUnreachable { id: NodeId(2) })];
+        let silent = [Action::Notice(Notice::MembershipRefused(Refusal::VoterUnreachable { id: NodeId(2) }))];
         assert_eq!(actions == silent, is_silent, "{ticks}: {actions:?}");
     }
 }

@@ -6,7 +6,7 @@
 
 use raft_core::{
     Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Event, HardState, LogIndex, MemStorage,
-    NodeId, PeerFault, ReadId, Refusal, RoleName, Storage, StorageError, Term, WriteOp,
+    NodeId, Notice, PeerFault, ReadId, Refusal, RoleName, Storage, StorageError, Term, WriteOp,
 };
 
 use crate::cluster::{
@@ -414,7 +414,7 @@ fn figure_3_election_safety_at_most_one_of_two_candidates_wins() {
 fn figure_3_leader_append_only_no_other_server_changes_the_log_of_a_leader() {
     let mut cluster = leader(&[1, 1]);
     let actions = cluster.step(1, message(2, 1, 2, append((1, 1), &[2], 0)));
-    assert_eq!(actions, [Action::MessageDropped { from: NodeId(2), reason: PeerFault::SecondLeader }]);
+    assert_eq!(actions, [Action::Notice(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::SecondLeader })]);
     assert_eq!(cluster.log(1), [1, 1, 2]);
 }
 

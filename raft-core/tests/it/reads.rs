@@ -3,7 +3,7 @@
 
 use raft_core::ReadKind::{ForwardedLease, ForwardedQuorum};
 use raft_core::{
-    Action, Body, Config, Event, Incarnation, Lease, LogIndex, Message, NodeId, PreVote, ReadId, ReadIndex,
+    Action, Body, Config, Event, Incarnation, Lease, LogIndex, Message, NodeId, Notice, PreVote, ReadId, ReadIndex,
     ReadIndexResponse, ReadKind, ReadToken, Refusal, RequestVote, RoleName, StorageError, Term,
 };
 
@@ -656,7 +656,7 @@ fn r5_the_lease_resumes_after_a_transfer_that_sent_no_timeout_now() {
         assert_eq!(lease(&cluster, 1), None);
     }
     cluster.run(1);
-    assert!(cluster.notices.contains(&(1, Action::TransferAborted { target: NodeId(3) })));
+    assert!(cluster.notices.contains(&(1, Action::Notice(Notice::TransferAborted { target: NodeId(3) }))));
     assert!(lease(&cluster, 1).is_some());
 }
 

@@ -2,8 +2,8 @@
 
 use raft_core::suite::short_hash;
 use raft_core::{
-    Action, Body, Config, Configuration, Entry, Event, HardState, LogIndex, MemStorage, Node, NodeId, Payload, ReadId,
-    Refusal, RoleName, StartError, StorageError, Term,
+    Action, Body, Config, Configuration, Entry, Event, HardState, LogIndex, MemStorage, Node, NodeId, Notice, Payload,
+    ReadId, Refusal, RoleName, StartError, StorageError, Term,
 };
 
 use crate::cluster::{Cluster, change, commit_on, elected, elected_with_spares, entries, storage, with_logs};
@@ -191,7 +191,7 @@ fn a_leadership_transfer_is_aborted_when_its_target_is_removed() {
     cluster.step(1, Event::TransferLeadership(NodeId(3)));
     cluster.settle();
     assert_eq!(voters(&cluster, 1), [1, 2]);
-    assert!(cluster.notices.contains(&(1, Action::TransferAborted { target: NodeId(3) })));
+    assert!(cluster.notices.contains(&(1, Action::Notice(Notice::TransferAborted { target: NodeId(3) }))));
     assert!(
         matches!(cluster.propose(1, "x")[0], Action::ProposalAppended { .. }),
         "the transfer no longer blocks proposals"
@@ -202,7 +202,7 @@ fn a_leadership_transfer_is_aborted_when_its_target_is_removed() {
 fn a_leader_is_not_deposed_if_only_half_of_the_servers_have_another_log() {
     let mut cluster = elected(2);
     let actions = cluster.step(1, message(2, 1, 1, diverged(1)));
-    assert!(matches!(actions[..], [Action::PeerDiverged { peer: NodeId(2), .. }]), "{actions:?}");
+    assert!(matches!(actions[..], [Action::Notice(Notice::PeerDiverged { peer: NodeId(2), .. })]), "{actions:?}");
     assert_eq!(cluster.leaders(), [1]);
 }
 
@@ -270,6 +270,6 @@ fn a_membership_change_is_answered_even_if_the_storage_then_fails() {
     solo.step(Event::Unreachable(NodeId(3)));
     *solo.node.storage_mut() = MemStorage::new(Configuration::new((1..=3).map(NodeId)));
     let actions = solo.node.step(change(&[1, 2, 3], &[4], false));
-    let answer = Action::MembershipAppended { index: LogIndex(4), term: Term(3) };
+    let answer = Action::Notice(Notice::MembershipAppended { index: LogIndex(4), term: Term(3) });
     assert!(matches!(&actions[..], [.., last, Action::Halt(_)] if *last == answer), "{actions:?}");
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 use raft_core::{
-    Action, Limits, LogIndex, MembershipChange, NodeId, Outcome, ProgressState, QUERY_COST, ReadKind, Refusal, Reply,
+    Limits, LogIndex, MembershipChange, NodeId, Notice, Outcome, ProgressState, QUERY_COST, ReadKind, Refusal, Reply,
     RequestId, RoleName, StateMachine,
 };
 
@@ -173,7 +173,7 @@ fn the_last_hundred_notices_are_kept() {
     }
     let notices = notices(&mut cluster.servers[0]);
     assert_eq!(notices.len(), 100);
-    assert!(matches!(notices.first(), Some(Action::TransferRefused { target: NodeId(100), .. })), "{notices:?}");
+    assert!(matches!(notices.first(), Some(Notice::TransferRefused { target: NodeId(100), .. })), "{notices:?}");
 }
 
 #[test]

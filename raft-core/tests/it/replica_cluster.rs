@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::{
     Action, Bytes, Config, DecodeError, Digest, Entry, Event, HardState, Limits, LogIndex, MemStorage, Message, NodeId,
-    Outcome, Position, Replica, RequestId, RestoreError, RoleName, SnapshotMeta, StartError, StateMachine, Storage,
-    StorageError, Term, Write, WriteId,
+    Notice, Outcome, Position, Replica, RequestId, RestoreError, RoleName, SnapshotMeta, StartError, StateMachine,
+    Storage, StorageError, Term, Write, WriteId,
 };
 
 use crate::cluster::{digest, storage};
@@ -145,7 +145,7 @@ pub fn replica(config: Config, limits: Limits, storage: MemStorage) -> Result<Te
 }
 
 /// Takes all notices of a replica.
-pub fn notices(server: &mut TestReplica) -> Vec<Action> {
+pub fn notices(server: &mut TestReplica) -> Vec<Notice> {
     std::iter::from_fn(|| server.next_notice()).collect()
 }
 

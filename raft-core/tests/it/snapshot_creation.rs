@@ -4,8 +4,8 @@ use std::cell::Cell;
 
 use raft_core::{
     Action, Body, Bytes, Config, Configuration, Digest, Entry, Event, Fault, Limits, LogIndex, MemStorage, Message,
-    NodeId, Outcome, Payload, Position, Refusal, Replica, Reply, RequestId, RestoreError, SnapshotMeta, StateMachine,
-    Storage, StorageError, Term, WriteOp,
+    NodeId, Notice, Outcome, Payload, Position, Refusal, Replica, Reply, RequestId, RestoreError, SnapshotMeta,
+    StateMachine, Storage, StorageError, Term, WriteOp,
 };
 
 use crate::cluster::{digest, snapshot_chunks};
@@ -37,7 +37,7 @@ fn entries_are_appended_between_the_chunks_of_a_snapshot() {
     let installed = [
         chunk_write(5, 8, "9", true),
         write(6, WriteOp::InstallSnapshot { index: LogIndex(4), keep_from: Some(LogIndex(5)) }),
-        Action::SnapshotInstalled { index: LogIndex(4), first_index: LogIndex(5) },
+        Action::Notice(Notice::SnapshotInstalled { index: LogIndex(4), first_index: LogIndex(5) }),
     ];
     assert_eq!(solo.step(last), installed);
     assert_eq!(solo.node.storage().snapshot_meta(), Ok(meta));
@@ -48,20 +48,25 @@ fn a_snapshot_of_the_leader_replaces_the_one_that_is_being_created() {
     let (mut solo, [first, second, _]) = three_chunks();
     solo.step(first);
     let unneeded = solo.step(install(&meta(2, 1), 0, "old", true));
-    assert!(!unneeded.iter().any(|action| matches!(action, Action::SnapshotRefused(_))), "{unneeded:?}");
+    assert!(
+        !unneeded.iter().any(|action| matches!(action, Action::Notice(Notice::SnapshotRefused(_)))),
+        "{unneeded:?}"
+    );
     assert_eq!(solo.step(second.clone()).len(), 1, "the local snapshot continues");
     let actions = solo.step(install(&meta(9, 2), 0, "1234", false));
-    assert_eq!(actions[0], Action::SnapshotRefused(Refusal::SnapshotInProgress));
-    assert_eq!(solo.step(second), [Action::SnapshotRefused(Refusal::OutOfOrder)]);
-    assert_eq!(solo.create_snapshot("mine"), [Action::SnapshotRefused(Refusal::SnapshotInProgress)]);
+    assert_eq!(actions[0], Action::Notice(Notice::SnapshotRefused(Refusal::SnapshotInProgress)));
+    assert_eq!(solo.step(second), [Action::Notice(Notice::SnapshotRefused(Refusal::OutOfOrder))]);
+    assert_eq!(solo.create_snapshot("mine"), [Action::Notice(Notice::SnapshotRefused(Refusal::SnapshotInProgress))]);
     let actions = solo.step(install(&meta(9, 2), 4, "5", true));
-    assert!(actions.contains(&Action::SnapshotInstalled { index: LogIndex(9), first_index: LogIndex(10) }));
+    assert!(
+        actions.contains(&Action::Notice(Notice::SnapshotInstalled { index: LogIndex(9), first_index: LogIndex(10) }))
+    );
     assert_eq!(solo.node.storage().snapshot_chunk(LogIndex(9), 0, 100).unwrap(), "12345");
 }
 
 #[test]
 fn a_chunk_that_is_out_of_order_is_refused_without_an_effect() {
-    let refused = [Action::SnapshotRefused(Refusal::OutOfOrder)];
+    let refused = [Action::Notice(Notice::SnapshotRefused(Refusal::OutOfOrder))];
     let (mut solo, [first, second, last]) = three_chunks();
     assert_eq!(solo.step(second.clone()), refused, "no snapshot has begun");
     solo.step(first.clone());
@@ -92,9 +97,10 @@ fn a_node_that_halts_refuses_its_unfinished_snapshot() {
     let (mut solo, [first, second, _]) = three_chunks();
     solo.step(first);
     let gone = StorageError::Io { what: "gone".into() };
-    let expected = [Action::SnapshotRefused(Refusal::Halted), Action::Halt(Fault::Storage(gone.clone()))];
+    let expected =
+        [Action::Notice(Notice::SnapshotRefused(Refusal::Halted)), Action::Halt(Fault::Storage(gone.clone()))];
     assert_eq!(solo.step(Event::WriteFailed(gone)), expected);
-    assert_eq!(solo.step(second), [Action::SnapshotRefused(Refusal::Halted)]);
+    assert_eq!(solo.step(second), [Action::Notice(Notice::SnapshotRefused(Refusal::Halted))]);
 }
 
 // On a replica.
@@ -110,8 +116,8 @@ fn single_server(every: Option<usize>) -> ReplicaCluster {
     cluster
 }
 
-fn installed(index: u64) -> Action {
-    Action::SnapshotInstalled { index: LogIndex(index), first_index: LogIndex(index + 1) }
+fn installed(index: u64) -> Notice {
+    Notice::SnapshotInstalled { index: LogIndex(index), first_index: LogIndex(index + 1) }
 }
 
 #[test]
@@ -136,7 +142,7 @@ fn only_one_snapshot_is_created_at_a_time() {
     cluster.ticks(&[1], 2);
     add(&mut cluster, 1, 1);
     cluster.servers[0].create_snapshot();
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Action::SnapshotRefused(Refusal::SnapshotInProgress)));
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Notice::SnapshotRefused(Refusal::SnapshotInProgress)));
     cluster.ticks(&[1], 5);
     assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)), "the first snapshot continued");
     cluster.servers[0].create_snapshot();
@@ -180,7 +186,7 @@ fn a_write_error_ends_the_snapshot_with_a_notice() {
     cluster.servers[0].storage_mut().fail = true;
     cluster.ticks(&[1], 1);
     let notices = notices(&mut cluster.servers[0]);
-    assert!(matches!(notices[..], [Action::SnapshotRefused(Refusal::Halted), Action::Halt(_), ..]), "{notices:?}");
+    assert!(matches!(notices[..], [Notice::SnapshotRefused(Refusal::Halted), Notice::Halted(_), ..]), "{notices:?}");
 }
 
 /// An unfinished snapshot would occupy space that other writes need.
@@ -192,7 +198,7 @@ fn d6_a_snapshot_is_discarded_when_the_disk_is_full() {
     assert_eq!(snapshot_content(&mut cluster, 4).unwrap().len(), 4);
     cluster.servers[0].storage_mut().free_bytes = 0;
     cluster.ticks(&[1], 1);
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Action::SnapshotRefused(Refusal::DiskFull)));
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Notice::SnapshotRefused(Refusal::DiskFull)));
     assert_eq!(snapshot_content(&mut cluster, 4), Err(StorageError::NoSnapshot { index: LogIndex(4), offset: 0 }));
     cluster.servers[0].storage_mut().free_bytes = 1;
     cluster.servers[0].create_snapshot();
@@ -216,7 +222,7 @@ fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
     };
     assert_eq!(send(&mut cluster, 0, "\u{7}\0\0\0", false, 8), Some(4));
     assert_eq!(send(&mut cluster, 4, "\0\0\0\0", true, 3), None);
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Action::SnapshotRefused(Refusal::DiskFull)));
+    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Notice::SnapshotRefused(Refusal::DiskFull)));
     assert_eq!(snapshot_content(&mut cluster, 9), Err(StorageError::NoSnapshot { index: LogIndex(9), offset: 0 }));
     assert_eq!(send(&mut cluster, 4, "\0\0\0\0", true, 4), Some(0), "the transfer must restart");
     assert_eq!(send(&mut cluster, 0, "\u{7}\0\0\0", false, 7), None, "not enough space for the whole snapshot");

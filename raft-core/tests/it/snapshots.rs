@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft_core::suite::{BufferedStorage, short_hash};
 use raft_core::{
     Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Event, Fault,
-    Incarnation, InstallSnapshotResponse, LogIndex, MemStorage, Message, Node, NodeId, Payload, PeerFault,
+    Incarnation, InstallSnapshotResponse, LogIndex, MemStorage, Message, Node, NodeId, Notice, Payload, PeerFault,
     ProgressState, Refusal, Snapshot, SnapshotChunk, SnapshotMeta, Storage, StorageError, Term, Write, WriteId,
     WriteOp,
 };
@@ -182,7 +182,7 @@ fn a_snapshot_is_written_in_chunks_and_installed_over_the_log() {
         write_chunk(2, 4, "5678", false),
         write_chunk(3, 8, "9", true),
         write(4, WriteOp::InstallSnapshot { index: LogIndex(4), keep_from: Some(LogIndex(5)) }),
-        Action::SnapshotInstalled { index: LogIndex(4), first_index: LogIndex(5) },
+        Action::Notice(Notice::SnapshotInstalled { index: LogIndex(4), first_index: LogIndex(5) }),
     ];
     assert_eq!(actions, installed);
     assert_eq!(solo.node.storage().snapshot_meta(), Ok(meta));
@@ -233,7 +233,7 @@ fn compaction_keeps_tail_entries_for_followers_that_lag_slightly() {
 fn s5_a_snapshot_that_does_not_match_an_applied_entry_is_refused() {
     let refused = |solo: &mut SingleNode, snapshot: Snapshot, refusal| {
         let before = solo.node.status();
-        assert_eq!(solo.write_snapshot(snapshot), [Action::SnapshotRefused(refusal)]);
+        assert_eq!(solo.write_snapshot(snapshot), [Action::Notice(Notice::SnapshotRefused(refusal))]);
         assert_eq!(solo.node.status(), before);
     };
     let mut solo = SingleNode::follower(&[1, 1, 2, 2], 3);
@@ -258,7 +258,10 @@ fn s5_a_snapshot_that_does_not_match_an_applied_entry_is_refused() {
     let mut unreadable = SingleNode::follower(&[1, 1, 2, 2], 3);
     *unreadable.node.storage_mut() = MemStorage::new(three());
     let actions = unreadable.write_snapshot(right.clone());
-    assert!(matches!(actions[..], [Action::SnapshotRefused(Refusal::Halted), Action::Halt(_)]), "{actions:?}");
+    assert!(
+        matches!(actions[..], [Action::Notice(Notice::SnapshotRefused(Refusal::Halted)), Action::Halt(_)]),
+        "{actions:?}"
+    );
     solo.step(Event::WriteFailed(StorageError::Io { what: "gone".into() }));
     refused(&mut solo, right, Refusal::Halted);
 }
@@ -420,8 +423,8 @@ fn a_received_snapshot_is_restored_installed_and_then_acknowledged() {
     assert_eq!(solo.node.storage().snapshot_chunk(LogIndex(9), 0, 100).unwrap(), "12345");
     let installed = [
         write(3, WriteOp::InstallSnapshot { index: LogIndex(9), keep_from: None }),
-        Action::SnapshotInstalled { index: LogIndex(9), first_index: LogIndex(10) },
-        Action::MembershipChanged(three().into()),
+        Action::Notice(Notice::SnapshotInstalled { index: LogIndex(9), first_index: LogIndex(10) }),
+        Action::Notice(Notice::MembershipChanged(three().into())),
     ];
     assert_eq!(solo.step(Event::Restored(LogIndex(9))), installed);
     let status = solo.node.status();
@@ -458,7 +461,7 @@ fn s5_a_snapshot_that_the_state_machine_rejects_changes_nothing() {
     solo.step(Event::Persisted(WriteId(1)));
     assert_eq!(solo.step(Event::Restored(LogIndex(8))), [], "no such snapshot is being restored");
     assert_eq!(solo.step(Event::RestoreFailed(LogIndex(8))), [], "no such snapshot is being restored");
-    let dropped = Action::MessageDropped { from: NodeId(2), reason: PeerFault::InvalidSnapshot };
+    let dropped = Action::Notice(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::InvalidSnapshot });
     let rejected = AppendEntriesResponse::SnapshotRejected { last_included_index: LogIndex(9) };
     let rejected = send(1, 2, 2, Body::AppendEntriesResponse(Incarnation::UNKNOWN, rejected));
     assert_eq!(solo.step(Event::RestoreFailed(LogIndex(9))), [dropped, rejected]);
@@ -546,11 +549,11 @@ fn an_invalid_chunk_is_dropped() {
     ];
     for meta in &wrong {
         let mut solo = SingleNode::follower(&[1], 1);
-        let dropped = Action::MessageDropped { from: NodeId(2), reason: PeerFault::Malformed };
+        let dropped = Action::Notice(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::Malformed });
         assert_eq!(solo.step(install(meta, 0, "s", true)), [dropped], "{meta:?}");
     }
     let mut solo = SingleNode::follower(&[1], 1);
-    let dropped = Action::MessageDropped { from: NodeId(2), reason: PeerFault::Malformed };
+    let dropped = Action::Notice(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::Malformed });
     assert_eq!(solo.step(install(&meta(9, 2), u64::MAX, "s", true)), [dropped]);
 }
 
@@ -581,13 +584,14 @@ fn a_snapshot_with_another_digest_is_rejected_as_diverged() {
     let digest = entries(&[1, 1]).iter().fold(Digest([0; 32]), |prev, entry| short_hash(&prev, entry));
     let wrong = SnapshotMeta { digest: Some(Digest([7; 32])), ..meta(2, 1) };
     let actions = node.step(install(&wrong, 0, "s", true));
-    let expected = [Action::PeerDiverged { peer: NodeId(2), index: LogIndex(2) }, send(1, 2, 2, diverged(2))];
+    let expected =
+        [Action::Notice(Notice::PeerDiverged { peer: NodeId(2), index: LogIndex(2) }), send(1, 2, 2, diverged(2))];
     assert_eq!(actions[..2], expected);
     assert_eq!(node.commit_index(), LogIndex(0));
     let right = SnapshotMeta { digest: Some(digest), ..meta(2, 1) };
     assert!(node.step(install(&right, 0, "s", true)).contains(&send(1, 2, 2, accepted(2))));
     // A log with digests needs a snapshot with a digest.
-    let unlinked = Action::MessageDropped { from: NodeId(2), reason: PeerFault::Malformed };
+    let unlinked = Action::Notice(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::Malformed });
     assert_eq!(node.step(install(&meta(9, 2), 0, "s", true)), [unlinked]);
 }
 

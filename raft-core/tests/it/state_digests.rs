@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use raft_core::suite::Cluster;
 use raft_core::{
-    Action, Body, Config, Digest, Event, Fault, Limits, LogIndex, MemStorage, Node, NodeId, Outcome, Payload, Refusal,
-    RoleName, StateDigest, StateReport, Storage, Term,
+    Action, Body, Config, Digest, Event, Fault, Limits, LogIndex, MemStorage, Node, NodeId, Notice, Outcome, Payload,
+    Refusal, RoleName, StateDigest, StateReport, Storage, Term,
 };
 
 use crate::cluster::{all_entries, digest, storage};
@@ -78,9 +78,9 @@ fn i12_a_follower_with_another_state_halts_and_recovers_after_a_restart() {
     submit_all(&mut cluster, 1, 4);
     let expected = Fault::StateDiverged { index: LogIndex(4) };
     assert_eq!(fault(&cluster.servers[2]), Some(expected.clone()));
-    assert!(notices(&mut cluster.servers[2]).contains(&Action::Halt(expected)));
+    assert!(notices(&mut cluster.servers[2]).contains(&Notice::Halted(expected)));
     assert_eq!([0, 1].map(|at: usize| fault(&cluster.servers[at])), [None, None]);
-    let differs = Action::StateDiffers { peer: NodeId(3), index: LogIndex(4) };
+    let differs = Notice::StateDiffers { peer: NodeId(3), index: LogIndex(4) };
     assert_eq!(notices(&mut cluster.servers[0]).iter().filter(|notice| **notice == differs).count(), 1);
     // It neither writes, nor answers requests, nor acknowledges entries.
     let (applied, written) =
@@ -154,7 +154,7 @@ fn i12_without_a_majority_the_leader_only_reports_the_difference() {
         submit_all(&mut cluster, 1, 6);
         assert!(cluster.servers.iter().all(|server| fault(server).is_none()));
         assert_eq!(decided_digests(&cluster.servers[0]), []);
-        let differs = Action::StateDiffers { peer: NodeId(2), index: LogIndex(4) };
+        let differs = Notice::StateDiffers { peer: NodeId(2), index: LogIndex(4) };
         assert!(notices(&mut cluster.servers[0]).contains(&differs), "server {} is wrong", wrong + 1);
     }
 }
@@ -191,7 +191,7 @@ fn i12_a_state_from_a_snapshot_of_the_leader_does_not_confirm_the_state_of_the_l
     assert!(cluster.servers.iter().all(|server| fault(server).is_none()), "there is no majority");
     assert_eq!(decided_digests(&cluster.servers[2]), []);
     let notices = notices(&mut cluster.servers[0]);
-    let differs = |index| notices.contains(&Action::StateDiffers { peer: NodeId(3), index: LogIndex(index) });
+    let differs = |index| notices.contains(&Notice::StateDiffers { peer: NodeId(3), index: LogIndex(index) });
     assert!(differs(8) && differs(12), "the leader reports both differences: {notices:?}");
 }
 
@@ -291,12 +291,15 @@ fn i12_a_leader_decides_once_and_only_after_it_has_its_own_digest() {
     assert!(appends(&node.step(report(1, 2, 7))));
     assert_eq!(node.step(report(3, 2, 7)), [], "the digest is already decided");
     let mut node = leader_after([report(1, 2, 7)]);
-    assert_eq!(node.step(report(2, 2, 8)), [Action::StateDiffers { peer: NodeId(2), index: LogIndex(2) }]);
+    assert_eq!(
+        node.step(report(2, 2, 8)),
+        [Action::Notice(Notice::StateDiffers { peer: NodeId(2), index: LogIndex(2) })]
+    );
     assert_eq!(node.step(report(2, 2, 7)), [], "the first report of a server counts");
     let actions = node.step(report(3, 2, 8));
     assert!(actions.contains(&Action::Halt(Fault::StateDiverged { index: LogIndex(2) })), "{actions:?}");
     let mut node = leader_after([report(2, 2, 8)]);
-    let differs = Action::StateDiffers { peer: NodeId(2), index: LogIndex(2) };
+    let differs = Action::Notice(Notice::StateDiffers { peer: NodeId(2), index: LogIndex(2) });
     assert_eq!(node.step(report(1, 2, 7)), [differs], "the other report arrived first");
 }
 
@@ -311,7 +314,7 @@ fn i12_restored_states_do_not_count_for_a_majority_but_for_agreement_of_all_vote
     assert!(appends(&node.step(report(3, 2, 7))), "the state of the leader may be restored");
     // Restored states cannot prove that another state is wrong.
     let mut node = leader_after([report(1, 2, 7)]);
-    let differs = |peer| [Action::StateDiffers { peer: NodeId(peer), index: LogIndex(2) }];
+    let differs = |peer| [Action::Notice(Notice::StateDiffers { peer: NodeId(peer), index: LogIndex(2) })];
     assert_eq!(node.step(restored_report(2, 2, 8)), differs(2));
     assert_eq!(node.step(report(3, 2, 8)), differs(3));
 }
@@ -340,7 +343,7 @@ fn n2_an_entry_with_an_invalid_state_digest_is_rejected() {
     let entry = |payload| raft_core::Entry { index: LogIndex(1), term: Term(1), payload };
     let append = |payload| message(2, 1, 1, append_entries((0, 0), vec![entry(payload)], 0));
     let actions = node.step(append(Payload::StateDigest(Bytes::from_static(b"short"))));
-    let dropped = |action: &Action| matches!(action, Action::MessageDropped { .. });
+    let dropped = |action: &Action| matches!(action, Action::Notice(Notice::MessageDropped { .. }));
     assert!(actions.iter().any(dropped), "{actions:?}");
     let whole = StateDigest { index: LogIndex(0), state: Digest([7; 32]) };
     assert!(appends(&node.step(append(Payload::StateDigest(whole.to_bytes())))));

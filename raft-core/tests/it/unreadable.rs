@@ -1,7 +1,7 @@
 //! Entries and snapshots that a server cannot read (faults V1, S11). Each case runs with and without machine tasks.
 
 use raft_core::{
-    Action, Batch, Bytes, Config, Configuration, Entry, Fault, HardState, Limits, LogIndex, MemStorage, NodeId,
+    Batch, Bytes, Config, Configuration, Entry, Fault, HardState, Limits, LogIndex, MemStorage, NodeId, Notice,
     Outcome, Payload, Refusal, RoleName, StartError, Storage, StorageError, Term, UnreadableEntry,
 };
 
@@ -112,7 +112,7 @@ fn s11_a_snapshot_that_the_state_machine_rejects_does_not_replace_the_log() {
             run(&mut cluster, 1);
         }
         let server = &mut cluster.servers[0];
-        assert_eq!(notices(server), [Action::SnapshotDiscarded("not eight bytes".into())]);
+        assert_eq!(notices(server), [Notice::SnapshotDiscarded("not eight bytes".into())]);
         assert_eq!((server.machine().sum, server.status().first_index), (15, LogIndex(1)));
 
         server.machine().snapshot_padding.set(0);
@@ -131,7 +131,7 @@ fn s11_a_snapshot_that_omits_a_field_does_not_replace_the_log() {
         cluster.servers[0].create_snapshot();
         run(&mut cluster, 1);
         let server = &mut cluster.servers[0];
-        assert!(matches!(&notices(server)[..], [Action::SnapshotDiscarded(why)] if why.contains("lacks a part")));
+        assert!(matches!(&notices(server)[..], [Notice::SnapshotDiscarded(why)] if why.contains("lacks a part")));
         assert_eq!((server.status().fault, server.status().first_index), (None, LogIndex(1)));
 
         server.machine().omitted.set(0);
@@ -166,7 +166,7 @@ fn s11_a_snapshot_that_is_damaged_on_the_disk_does_not_replace_the_log() {
         cluster.servers[0].create_snapshot();
         run(&mut cluster, 1);
         let server = &mut cluster.servers[0];
-        assert_eq!(notices(server), [Action::SnapshotDiscarded(damage.to_string())]);
+        assert_eq!(notices(server), [Notice::SnapshotDiscarded(damage.to_string())]);
         assert_eq!((server.status().fault, server.status().first_index), (None, LogIndex(1)));
         assert!(server.storage_mut().inner.snapshot_chunk(LogIndex(4), 0, 8).is_err(), "its space is free again");
     }

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use raft_core::suite::{Cluster, ClusterStorage, snapshot_chunks, state_digest};
 use raft_core::{
     Action, Body, Bytes, Config, Configuration, Heartbeat, HeartbeatResponse, Incarnation, MemStorage,
-    MembershipChange, Message, Node, NodeId, ReadId, RoleName, Snapshot, SnapshotChunk, StateDigest, StateReport,
-    Storage, Write, WriteId, WriteOp,
+    MembershipChange, Message, Node, NodeId, Notice, ReadId, RoleName, Snapshot, SnapshotChunk, StateDigest,
+    StateReport, Storage, Write, WriteId, WriteOp,
 };
 
 use super::format::{FILE_HEADER_LEN, FRAME_HEADER_LEN, STEPS, VERSION, file_header, frame};
@@ -615,7 +615,7 @@ fn the_format_of_a_recording_is_fixed() {
     let held = StorageAnswer::Configurations(vec![(LogIndex(5), configuration.clone())]);
     let bytes = encoded((StorageQuery::Configurations, held));
     assert_eq!(bytes, [8, 8, 1, 5, 2, 1, 4, 0, 1, 3, 1, 4, 0, 1, 100]);
-    let changed = Action::MembershipChanged(Box::new(configuration));
+    let changed = Action::Notice(Notice::MembershipChanged(Box::new(configuration)));
     assert_eq!(format::fingerprint(&[changed], &mut Vec::new()), Fingerprint { count: 1, crc: 3_315_413_762 });
     assert_eq!(format::fingerprint(&[messages], &mut Vec::new()), Fingerprint { count: 1, crc: 3_383_469_830 });
     let meta = SnapshotMeta {

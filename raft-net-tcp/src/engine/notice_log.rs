@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use raft_core::{Action, NodeId};
+use raft_core::{NodeId, Notice as RaftNotice, Severity};
 use tracing::{error, info, warn};
 
 use crate::notice::Notice;
@@ -37,15 +37,9 @@ impl NoticeLog {
         }
         if self.allows(notice) {
             match notice {
-                Notice::Raft(Action::Halt(_) | Action::SnapshotDiscarded(_) | Action::PeerRefused { .. }) => {
-                    error!("{notice}")
-                }
-                Notice::Raft(
-                    Action::PeerDiverged { .. } | Action::EntriesLost { .. } | Action::StateDiffers { .. },
-                )
-                | Notice::Refused { .. }
-                | Notice::AcceptFailed(_)
-                | Notice::LoopBusy(_) => warn!("{notice}"),
+                Notice::Raft(raft) if raft.severity() == Severity::Error => error!("{notice}"),
+                Notice::Raft(raft) if raft.severity() == Severity::Warning => warn!("{notice}"),
+                Notice::Refused { .. } | Notice::AcceptFailed(_) | Notice::LoopBusy(_) => warn!("{notice}"),
                 _ => info!("{notice}"),
             }
         }
@@ -59,17 +53,17 @@ impl NoticeLog {
 impl RepeatFilter {
     fn allows(&mut self, notice: &Notice) -> bool {
         let subject = match notice {
-            Notice::Raft(Action::MessageDropped { from, .. }) => Some(*from),
-            Notice::Raft(Action::MembershipRefused(_)) => None,
+            Notice::Raft(RaftNotice::MessageDropped { from, .. }) => Some(*from),
+            Notice::Raft(RaftNotice::MembershipRefused(_)) => None,
             Notice::PeerConnected(peer) | Notice::PeerLost(peer, _) | Notice::PeerUnreachable { peer, .. } => {
                 self.logged.remove(&Some(*peer));
                 return true;
             }
-            Notice::Raft(Action::MembershipAppended { .. }) => {
+            Notice::Raft(RaftNotice::MembershipAppended { .. }) => {
                 self.logged.clear();
                 return true;
             }
-            Notice::Raft(Action::MembershipChanged(_)) => {
+            Notice::Raft(RaftNotice::MembershipChanged(_)) => {
                 self.logged.clear();
                 let text = notice.to_string();
                 return std::mem::replace(&mut self.members, text.clone()) != text;
@@ -130,16 +124,16 @@ mod tests {
     fn a_repeated_notice_is_logged_again_after_a_change() {
         let mut log = NoticeLog::default();
         let mut is_logged = |notice: Notice| log.allows(&notice);
-        let dropped = |from, reason| Notice::Raft(Action::MessageDropped { from: NodeId(from), reason });
+        let dropped = |from, reason| Notice::Raft(RaftNotice::MessageDropped { from: NodeId(from), reason });
         let replaced = |from| dropped(from, PeerFault::OtherIncarnation);
-        let refused = || Notice::Raft(Action::MembershipRefused(Refusal::ChangeInProgress));
+        let refused = || Notice::Raft(RaftNotice::MembershipRefused(Refusal::ChangeInProgress));
         assert!(is_logged(replaced(2)) && is_logged(replaced(3)) && is_logged(refused()));
         assert!(!is_logged(replaced(2)) && !is_logged(replaced(3)) && !is_logged(refused()));
         assert!(is_logged(dropped(2, PeerFault::Malformed)), "another reason");
         assert!(!is_logged(replaced(2)) && !is_logged(dropped(2, PeerFault::Malformed)), "alternating");
         assert!(is_logged(Notice::PeerLost(NodeId(2), CloseReason::Idle)));
         assert!(is_logged(replaced(2)) && !is_logged(replaced(3)) && !is_logged(refused()), "only for that server");
-        assert!(is_logged(Notice::Raft(Action::MembershipChanged(Configuration::new([NodeId(1)]).into()))));
+        assert!(is_logged(Notice::Raft(RaftNotice::MembershipChanged(Configuration::new([NodeId(1)]).into()))));
         assert!(is_logged(replaced(2)) && is_logged(replaced(3)) && is_logged(refused()));
         (100..1000).for_each(|id| assert!(is_logged(replaced(id))));
         assert!(log.repeats.logged.len() <= SERVERS_MAX);

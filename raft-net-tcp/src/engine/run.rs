@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use raft_core::{Action, Config, Fault, LogIndex, SharedSettings, StartError, StateMachine, Storage, StorageError};
+use raft_core::{
+    Config, Fault, LogIndex, Notice as RaftNotice, SharedSettings, StartError, StateMachine, Storage, StorageError,
+};
 use raft_kv::recording::Recorder;
 use raft_kv::{BlockLog, DiskError, FileDisk, Genesis, OpenError, repair};
 use tokio::runtime::{Builder, Runtime};
@@ -184,14 +186,16 @@ fn log_notices(end: EndSender, first_comparison: LogIndex, waiting: String) -> i
     move |notice| {
         log.push(&notice);
         let reason = match notice {
-            Notice::Raft(Action::Halt(Fault::Storage(StorageError::Damaged { place, .. }))) => {
+            Notice::Raft(RaftNotice::Halted(Fault::Storage(StorageError::Damaged { place, .. }))) => {
                 RunEnd::FilesDamaged(place)
             }
-            Notice::Raft(Action::Halt(Fault::Storage(StorageError::Exhausted { what }))) => RunEnd::Exhausted(what),
-            Notice::Raft(Action::Halt(Fault::StateDiverged { index } | Fault::StateCorrupted { index })) => {
+            Notice::Raft(RaftNotice::Halted(Fault::Storage(StorageError::Exhausted { what }))) => {
+                RunEnd::Exhausted(what)
+            }
+            Notice::Raft(RaftNotice::Halted(Fault::StateDiverged { index } | Fault::StateCorrupted { index })) => {
                 RunEnd::StateDiverged { index, was_never_equal: index <= first_comparison }
             }
-            Notice::Raft(Action::ClusterFound { is_member: false, .. }) => return info!("{waiting}"),
+            Notice::Raft(RaftNotice::ClusterFound { is_member: false, .. }) => return info!("{waiting}"),
             _ => return,
         };
         end.send_replace(Some(reason));

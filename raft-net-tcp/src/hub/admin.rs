@@ -1,6 +1,6 @@
 //! Requests of operators, except membership changes.
 
-use raft_core::{Action, LogIndex, NodeId, Replica, SnapshotChunk, StateMachine, Storage, StorageError};
+use raft_core::{LogIndex, NodeId, Notice as RaftNotice, Replica, SnapshotChunk, StateMachine, Storage, StorageError};
 
 use super::{BLOCKS_RESPONSE_BYTES, Hub};
 use crate::protocol::{FetchedBlocks, ResponseBody};
@@ -8,15 +8,15 @@ use crate::protocol::{FetchedBlocks, ResponseBody};
 impl<S: Storage, M: StateMachine> Hub<S, M> {
     pub(super) fn on_create_snapshot(&mut self) -> ResponseBody {
         let refusal = self.control_replica(Replica::create_snapshot, |notice| match notice {
-            Action::SnapshotRefused(refusal) => Some(*refusal),
+            RaftNotice::SnapshotRefused(refusal) => Some(*refusal),
             _ => None,
         });
         refusal.map_or_else(|| ResponseBody::Status(self.status().into()), ResponseBody::Refused)
     }
 
     pub(super) fn on_transfer_leadership(&mut self, target: NodeId) -> ResponseBody {
-        let find_refusal = |notice: &Action| match notice {
-            Action::TransferRefused { reason, .. } => Some(*reason),
+        let find_refusal = |notice: &RaftNotice| match notice {
+            RaftNotice::TransferRefused { reason, .. } => Some(*reason),
             _ => None,
         };
         let refusal = self.control_replica(|replica| replica.transfer_leadership(target), find_refusal);

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use raft_core::{
-    Action, Body, Configuration, HistoryId, LogIndex, MembershipChange, Message, NodeId, Refusal, Replica, RoleName,
-    StateMachine, Status, Storage, Term,
+    Body, Configuration, HistoryId, LogIndex, MembershipChange, Message, NodeId, Notice as RaftNotice, Refusal,
+    Replica, RoleName, StateMachine, Status, Storage, Term,
 };
 use tokio::sync::Notify;
 
@@ -116,8 +116,8 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         let result = self.control_replica(
             |replica| replica.change_membership(change),
             |notice| match notice {
-                Action::MembershipAppended { index, term } => Some(Ok((*index, *term))),
-                Action::MembershipRefused(refusal) => Some(Err(*refusal)),
+                RaftNotice::MembershipAppended { index, term } => Some(Ok((*index, *term))),
+                RaftNotice::MembershipRefused(refusal) => Some(Err(*refusal)),
                 _ => None,
             },
         );
@@ -128,7 +128,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     pub(super) fn control_replica<R>(
         &mut self,
         command: impl FnOnce(&mut Replica<S, Peers, M>),
-        find: impl Fn(&Action) -> Option<R>,
+        find: impl Fn(&RaftNotice) -> Option<R>,
     ) -> Option<R> {
         self.handle_raft_notices();
         command(&mut self.replica);
@@ -240,11 +240,11 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         }
     }
 
-    fn handle_raft_notice(&mut self, notice: Action) {
-        if matches!(notice, Action::MembershipChanged(_) | Action::RoleChanged { .. }) {
+    fn handle_raft_notice(&mut self, notice: RaftNotice) {
+        if matches!(notice, RaftNotice::MembershipChanged(_) | RaftNotice::RoleChanged { .. }) {
             self.update_members();
         }
-        if notice != (Action::DiskReplaced { id: self.id() }) {
+        if notice != (RaftNotice::DiskReplaced { id: self.id() }) {
             self.notice(Notice::Raft(notice));
         }
     }
@@ -254,7 +254,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     pub(super) fn report_replaced_disk(&mut self, is_replaced: bool) {
         self.replaced_ticks = if is_replaced { self.replaced_ticks.saturating_add(1) } else { 0 };
         if self.replaced_ticks == REPLACED_TICKS {
-            self.notice(Notice::Raft(Action::DiskReplaced { id: self.id() }));
+            self.notice(Notice::Raft(RaftNotice::DiskReplaced { id: self.id() }));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::{Action, LogIndex, MembershipChange, NodeId, Refusal};
+use raft_core::{LogIndex, MembershipChange, NodeId, Notice as RaftNotice, Refusal};
 use raft_net_tcp::handshake::Role;
 use raft_net_tcp::protocol::{ChangeRefusal, CloseReason, MemberRole, RequestBody, ResponseBody, ServerStatus};
 use raft_net_tcp::{ClientConnection, ClientError, ClientOptions, ConnectionError, Identity, Notice, UnfinishedChange};
@@ -213,7 +213,7 @@ async fn a_follower_redirects_an_operator_without_a_notice() {
     send(&mut connection, &[RequestBody::RemoveMember { id: NodeId(3) }]).await;
     let refused = ResponseBody::Refused(Refusal::NotLeader { leader: Some(leader) });
     assert_eq!(connection.receive().await.unwrap().body, refused);
-    let is_refusal = |notice: &Notice| matches!(notice, Notice::Raft(Action::MembershipRefused(_)));
+    let is_refusal = |notice: &Notice| matches!(notice, Notice::Raft(RaftNotice::MembershipRefused(_)));
     assert!(!cluster.notices.lock().unwrap().iter().any(|(_, notice)| is_refusal(notice)));
 }
 

@@ -2,7 +2,7 @@
 
 use raft_core::{
     Action, Body, Bytes, Commands, Configuration, Entry, Event, LogIndex, MembershipChange, Message, Node, NodeId,
-    Payload, ReadKind, SnapshotChunk, SnapshotMeta, StateDigest, StateReport, Status, Storage, WriteOp,
+    Notice, Payload, ReadKind, SnapshotChunk, SnapshotMeta, StateDigest, StateReport, Status, Storage, WriteOp,
 };
 use raft_kv::recording::ReplayedStep;
 
@@ -75,34 +75,45 @@ fn action(action: &Action) -> String {
             format!("read {} may be served at {index}, {}", read.0, read_kind(*kind))
         }
         Action::ReadFailed { read, reason } => format!("read {} failed: {reason}", read.0),
-        Action::RoleChanged { role, term, leader } => format!("now {role} in term {term}, leader {}", id(*leader)),
-        Action::PeerDiverged { peer, index } => format!("the log of server {peer} differs at entry {index}"),
-        Action::EntriesLost { peer, last } => format!("server {peer} has lost the entries after {last}"),
-        Action::StateDiffers { peer, index } => format!("the state of server {peer} differs after entry {index}"),
-        Action::MembershipAppended { index, term } => {
+        Action::Notice(Notice::RoleChanged { role, term, leader }) => {
+            format!("now {role} in term {term}, leader {}", id(*leader))
+        }
+        Action::Notice(Notice::PeerDiverged { peer, index }) => {
+            format!("the log of server {peer} differs at entry {index}")
+        }
+        Action::Notice(Notice::EntriesLost { peer, last }) => {
+            format!("server {peer} has lost the entries after {last}")
+        }
+        Action::Notice(Notice::StateDiffers { peer, index }) => {
+            format!("the state of server {peer} differs after entry {index}")
+        }
+        Action::Notice(Notice::MembershipAppended { index, term }) => {
             format!("membership change appended as entry {index} of term {term}")
         }
-        Action::MembershipRefused(reason) => format!("membership change refused: {reason}"),
-        Action::MembershipChanged(configuration) => format!("members are now {configuration}"),
-        Action::DiskReplaced { id } => {
+        Action::Notice(Notice::MembershipRefused(reason)) => format!("membership change refused: {reason}"),
+        Action::Notice(Notice::MembershipChanged(configuration)) => format!("members are now {configuration}"),
+        Action::Notice(Notice::DiskReplaced { id }) => {
             format!("server {id} has another disk: it does not count until it is removed and added again")
         }
-        Action::TransferRefused { target, reason } => {
+        Action::Notice(Notice::TransferRefused { target, reason }) => {
             format!("leadership transfer to server {target} refused: {reason}")
         }
-        Action::TransferAborted { target } => format!("leadership transfer to server {target} aborted"),
+        Action::Notice(Notice::TransferAborted { target }) => format!("leadership transfer to server {target} aborted"),
         Action::Restore(meta) => format!("restore {}", snapshot(meta)),
-        Action::SnapshotInstalled { index, first_index } => {
+        Action::Notice(Notice::SnapshotInstalled { index, first_index }) => {
             format!("snapshot of entry {index} installed, the log begins at {first_index}")
         }
-        Action::SnapshotRefused(reason) => format!("snapshot refused: {reason}"),
-        Action::SnapshotDiscarded(reason) => format!("snapshot discarded: {reason}"),
-        Action::SnapshotRejected { peer, index } => {
+        Action::Notice(Notice::SnapshotRefused(reason)) => format!("snapshot refused: {reason}"),
+        Action::Notice(Notice::SnapshotDiscarded(reason)) => format!("snapshot discarded: {reason}"),
+        Action::Notice(Notice::SnapshotRejected { peer, index }) => {
             format!("server {peer} cannot restore the snapshot of entry {index}")
         }
-        Action::MessageDropped { from, reason } => format!("message from server {from} dropped: {reason}"),
-        Action::PeerRefused { peer, mismatch } => format!("server {peer} refused: {mismatch}"),
-        Action::ClusterFound { peer, .. } => format!("server {peer} has the data of the cluster"),
+        Action::Notice(Notice::MessageDropped { from, reason }) => {
+            format!("message from server {from} dropped: {reason}")
+        }
+        Action::Notice(Notice::PeerRefused { peer, mismatch }) => format!("server {peer} refused: {mismatch}"),
+        Action::Notice(Notice::ClusterFound { peer, .. }) => format!("server {peer} has the data of the cluster"),
+        Action::Notice(notice @ (Notice::SnapshotReceived { .. } | Notice::Halted(_))) => notice.to_string(),
         Action::Halt(fault) => format!("halt: {fault}"),
     }
 }
@@ -254,15 +265,18 @@ mod tests {
         );
         assert_eq!(event(&Event::TransferLeadership(target)), "transfer leadership to server 3");
         let reason = Refusal::NotVoter { id: target };
-        let appended = Action::MembershipAppended { index: LogIndex(7), term: Term(2) };
+        let appended = Action::Notice(Notice::MembershipAppended { index: LogIndex(7), term: Term(2) });
         assert_eq!(action(&appended), "membership change appended as entry 7 of term 2");
-        let refused = Action::MembershipRefused(Refusal::ChangeInProgress);
+        let refused = Action::Notice(Notice::MembershipRefused(Refusal::ChangeInProgress));
         assert_eq!(action(&refused), format!("membership change refused: {}", Refusal::ChangeInProgress));
-        let changed = Action::MembershipChanged(Box::new(change().configuration()));
+        let changed = Action::Notice(Notice::MembershipChanged(Box::new(change().configuration())));
         assert_eq!(action(&changed), "members are now 1,4, learners 5");
-        let refused = Action::TransferRefused { target, reason };
+        let refused = Action::Notice(Notice::TransferRefused { target, reason });
         assert_eq!(action(&refused), format!("leadership transfer to server 3 refused: {reason}"));
-        assert_eq!(action(&Action::TransferAborted { target }), "leadership transfer to server 3 aborted");
+        assert_eq!(
+            action(&Action::Notice(Notice::TransferAborted { target })),
+            "leadership transfer to server 3 aborted"
+        );
         assert_eq!(body(Body::TimeoutNow), "TimeoutNow");
     }
 
@@ -292,9 +306,9 @@ mod tests {
         };
         let snapshot = "the snapshot of entry 9 of term 3, members 1,4, learners 5";
         assert_eq!(action(&Action::Restore(Box::new(meta.clone()))), format!("restore {snapshot}"));
-        let installed = Action::SnapshotInstalled { index: LogIndex(9), first_index: LogIndex(7) };
+        let installed = Action::Notice(Notice::SnapshotInstalled { index: LogIndex(9), first_index: LogIndex(7) });
         assert_eq!(action(&installed), "snapshot of entry 9 installed, the log begins at 7");
-        let dropped = Action::MessageDropped { from: NodeId(2), reason: PeerFault::InvalidSnapshot };
+        let dropped = Action::Notice(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::InvalidSnapshot });
         assert_eq!(action(&dropped), format!("message from server 2 dropped: {}", PeerFault::InvalidSnapshot));
         let chunk = |done| SnapshotChunk { meta: meta.clone(), offset: 4, data: Bytes::from_static(b"e"), done };
         let last = format!("1 bytes at offset 4 (last chunk) of {snapshot}");

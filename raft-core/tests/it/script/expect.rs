@@ -1,6 +1,6 @@
 //! The facts that `expect` checks. A fact is a name, usually a node, and the expected value.
 
-use raft_core::{Action, Message, RoleName};
+use raft_core::{Action, Message, Notice, RoleName};
 
 use super::interpreter::Interpreter;
 use super::notation::{self, number, parse_link};
@@ -166,7 +166,12 @@ fn check_recovery(cluster: &mut Cluster) -> Result<(), String> {
         if !newest.is_some_and(has_recovered) {
             continue;
         }
-        let is_error = |notice: &Action| matches!(notice, Action::PeerDiverged { .. } | Action::MessageDropped { .. });
+        let is_error = |notice: &Action| {
+            matches!(
+                notice,
+                Action::Notice(Notice::PeerDiverged { .. }) | Action::Notice(Notice::MessageDropped { .. })
+            )
+        };
         return match cluster.notices.iter().find(|(_, notice)| is_error(notice)) {
             Some((id, notice)) => Err(format!("node {id} rejects a correct node: {}", notation::action(notice))),
             None => Ok(()),

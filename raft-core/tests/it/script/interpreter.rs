@@ -1,7 +1,7 @@
 //! Executes the commands of a script on a cluster in memory and records the trace. `tests/scripts/README.md` explains
 //! each command.
 
-use raft_core::{Action, Event, LogIndex, Message, NodeId, ReadId, Status, Storage, StorageError, WriteId};
+use raft_core::{Action, Event, LogIndex, Message, NodeId, Notice, ReadId, Status, Storage, StorageError, WriteId};
 
 use super::notation::{number, numbers, parse_link, parse_message, parse_payload};
 use super::setup::Setup;
@@ -294,9 +294,12 @@ fn report_restored(cluster: &mut Cluster, node: u32, index: LogIndex) {
 fn step(cluster: &mut Cluster, node: u32, event: Event) {
     let is_reply: fn(&Action) -> bool = match &event {
         Event::Propose(_) => |action| matches!(action, Action::ProposalAppended { .. } | Action::ProposalRefused(_)),
-        Event::ChangeMembership(_) => {
-            |action| matches!(action, Action::MembershipAppended { .. } | Action::MembershipRefused(_))
-        }
+        Event::ChangeMembership(_) => |action| {
+            matches!(
+                action,
+                Action::Notice(Notice::MembershipAppended { .. }) | Action::Notice(Notice::MembershipRefused(_))
+            )
+        },
         _ => return drop(cluster.step(node, event)),
     };
     let is_down = cluster.down.contains(&node);

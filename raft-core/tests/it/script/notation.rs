@@ -8,9 +8,9 @@ use bytes::Bytes;
 use raft_core::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
 use raft_core::{
     Action, AppendEntries, Body, Config, Configuration, Digest, Entry, Heartbeat, HeartbeatResponse, Incarnation,
-    InstallSnapshotResponse, LogIndex, Message, NodeId, Payload, PreVote, PreVoteResponse, Progress, ProgressState,
-    ReadIndex, ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, SnapshotChunk, SnapshotMeta,
-    StateDigest, StateReport, Term,
+    InstallSnapshotResponse, LogIndex, Message, NodeId, Notice, Payload, PreVote, PreVoteResponse, Progress,
+    ProgressState, ReadIndex, ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, SnapshotChunk,
+    SnapshotMeta, StateDigest, StateReport, Term,
 };
 
 use crate::cluster::state_digest;
@@ -370,13 +370,14 @@ pub fn progress(progress: &Progress, config: &Config) -> String {
 /// An action that is neither a message nor a write.
 pub fn action(action: &Action) -> String {
     match action {
-        Action::MembershipChanged(configuration) => format!("members {{{configuration}}}"),
-        Action::RoleChanged { role, term, leader } => match leader {
+        Action::Notice(Notice::MembershipChanged(configuration)) => format!("members {{{configuration}}}"),
+        Action::Notice(Notice::RoleChanged { role, term, leader }) => match leader {
             Some(leader) if role.to_string() == "follower" => format!("{role} t{term} leader={leader}"),
             _ => format!("{role} t{term}"),
         },
         Action::Apply { first, last } => format!("apply {first}..{last}"),
         Action::Restore(meta) => format!("restore {}@{}", meta.last_included_index, meta.last_included_term),
+        Action::Notice(notice) => terse(notice),
         other => terse(other),
     }
 }
@@ -444,6 +445,9 @@ fn a_formatted_message_parses_to_the_same_message() {
 fn actions_are_formatted_without_newtypes() {
     let reason = raft_core::Refusal::NotLeader { leader: Some(NodeId(1)) };
     assert_eq!(action(&Action::ProposalRefused(reason)), "ProposalRefused(NotLeader leader=1)");
-    let refused = Action::TransferRefused { target: NodeId(9), reason: raft_core::Refusal::NotVoter { id: NodeId(9) } };
+    let refused = Action::Notice(Notice::TransferRefused {
+        target: NodeId(9),
+        reason: raft_core::Refusal::NotVoter { id: NodeId(9) },
+    });
     assert_eq!(action(&refused), "TransferRefused target=9 reason=NotVoter id=9");
 }
