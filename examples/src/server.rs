@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use raft_core::{Configuration, Lease, NodeId};
 use raft_kv::KvMachine;
-use raft_net_tcp::{
-    BackupError, BindError, Engine, EngineError, Password, RaftOptions, RecordingOptions, ServerAddress,
-};
+use raft_net_tcp::{BackupError, BindError, Engine, EngineError, Password, RaftOptions, ServerAddress};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Event, Subscriber, error, info, info_span, warn};
@@ -107,12 +105,6 @@ pub struct ServerArgs {
     /// Check the files for damage in the background, reading this many MiB per second, and repair them. 0 disables this
     #[arg(long, value_name = "MIB", default_value_t = 4)]
     pub(crate) scrub_mib_s: u32,
-    /// Record all events in a new file in DIR, for `replay`. The file contains the data of clients
-    #[arg(long, value_name = "DIR")]
-    pub(crate) record: Option<PathBuf>,
-    /// Stop recording at this file size
-    #[arg(long, value_name = "MIB", default_value_t = 1024)]
-    pub(crate) record_max_mib: u64,
     /// The demo sends the commands on standard input, and reads their output.
     #[arg(skip)]
     pub(crate) is_in_demo: bool,
@@ -186,7 +178,7 @@ fn run(args: &ServerArgs) -> Result<(), String> {
     let (engine, handle) = Engine::new(options, KvMachine::default);
     let resp_port = args.resp_port;
     let engine = engine.with_server(move |server| {
-        let server = server.with_proofs(|log| log.inner_mut());
+        let server = server.with_proofs(|log| log);
         let Some(port) = resp_port else { return Ok(server) };
         let address = SocketAddr::new(server.address().ip(), port);
         info!("listens on {address} for Redis clients");
@@ -235,8 +227,6 @@ fn options(args: &ServerArgs) -> Result<RaftOptions, String> {
     options.assume_stopped = args.assume_stopped.iter().copied().map(NodeId).collect();
     options.log.archive = args.archive;
     options.scrub_mib_per_second = args.scrub_mib_s;
-    let bytes_max = args.record_max_mib.saturating_mul(1 << 20);
-    options.recording = args.record.clone().map(|dir| RecordingOptions { dir, bytes_max });
 
     let server = &mut options.server;
     server.tls = args.tls.load()?;

@@ -14,7 +14,6 @@ mod input;
 pub mod literals;
 pub mod log;
 pub mod mutated;
-pub mod recordings;
 pub mod requests;
 pub mod resp;
 pub mod snapshot;

@@ -15,7 +15,7 @@ use crate::types::{Digest, Entries, HistoryId, LogIndex, NodeId, ReadId, Term, W
 
 /// An output of a [`Node`](crate::Node): work for the caller, or the result of a proposal or a read, for which a client
 /// waits. Only a [`Notice`] may be ignored. Large fields are boxed to keep this type small.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Send this message.
     Send(Message),
@@ -67,7 +67,7 @@ pub enum Action {
 }
 
 /// A write to the storage. Writes become durable in the order of their ids.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// The id to report.
     pub id: WriteId,
@@ -76,7 +76,7 @@ pub struct Write {
 }
 
 /// The operation of a [`Write`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteOp {
     /// Replace the hard state.
     HardState(HardState),

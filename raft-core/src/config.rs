@@ -2,8 +2,6 @@
 //!
 //! The node has no clock. Its caller decides how long a tick is, and all timeouts are numbers of ticks (§5.6).
 
-use serde::{Deserialize, Serialize};
-
 use crate::error::ConfigError;
 use crate::request::Limits;
 use crate::settings::SharedSettings;
@@ -12,7 +10,7 @@ use crate::storage::Storage;
 use crate::types::NodeId;
 
 /// Configuration of one server. [`Config::new`] has defaults for a tick of 20 ms.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// This server.
     pub id: NodeId,
@@ -73,7 +71,7 @@ pub struct Config {
 ///
 /// All servers need the same lease and the same election timeout, because another voter could elect a leader too early.
 /// Servers that differ in one of them refuse each other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     /// Bound on the clock drift between two servers within an election timeout T. **The assumption: while one server
     /// counts T ticks, every other server counts at least `T - drift_ticks`.** 1 is enough for clocks of the same rate.

@@ -233,7 +233,7 @@ pub enum StorageError {
 }
 
 /// Why a message from a peer was dropped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerFault {
     /// The message has a wrong sender or receiver.
     #[error("the message is not for this server")]

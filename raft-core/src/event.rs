@@ -1,5 +1,5 @@
-//! Inputs of a [`Node`](crate::Node). The same events always give the same actions, so a run can be recorded and
-//! replayed.
+//! Inputs of a [`Node`](crate::Node). The same events always give the same actions, so the simulator can repeat a
+//! run.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -16,7 +16,7 @@ use crate::quorum::Configuration;
 use crate::types::{LogIndex, NodeId, ReadId, WriteId};
 
 /// An input of a [`Node`](crate::Node).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// One tick has passed.
     Tick,

@@ -4,8 +4,6 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use core::fmt;
 
-use serde::{Deserialize, Serialize};
-
 use crate::action::RoleName;
 use crate::error::{Fault, Mismatch, PeerFault, Refusal};
 use crate::quorum::Configuration;
@@ -13,7 +11,7 @@ use crate::types::{LogIndex, NodeId, Term};
 
 /// An event of interest to an operator, or the result of an operator's request. Its text is one line. A server works
 /// correctly even if all notices are ignored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// The role, the term or the known leader has changed.
     RoleChanged {

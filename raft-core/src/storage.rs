@@ -5,7 +5,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, HardState, Write};
 use crate::error::StorageError;
@@ -176,9 +175,9 @@ pub trait Storage {
         LogIndex(0)
     }
 
-    /// Called before the node handles `event`. Together with [`step_ends`](Self::step_ends), this lets a wrapper record
-    /// a run for replay: a step depends only on its event, on earlier steps, and on its reads in between. Default: does
-    /// nothing.
+    /// Called before the node handles `event`. Together with [`step_ends`](Self::step_ends), this lets a wrapper observe
+    /// each step of a node inside a [`Replica`](crate::Replica). The simulator checks its invariants this way. A real
+    /// storage keeps the default, which does nothing.
     fn step_begins(&mut self, event: &Event) {
         let _ = event;
     }
@@ -204,7 +203,7 @@ pub trait Storage {
 }
 
 /// A complete snapshot in memory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     /// Its description.
     pub meta: SnapshotMeta,

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use bincode::config::{Config, Configuration, Fixint, Limit, LittleEndian, Varint};
+use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
 use bytes::{Bytes, TryGetError};
@@ -40,13 +40,8 @@ fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 
 /// Appends the encoding of `value` to `buffer`. Returns `false`, and appends nothing, if `value` has none.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> bool {
-    append(value, buffer, configuration::<ENCODED_BYTES_MAX>())
-}
-
-#[inline]
-fn append<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>, config: impl Config) -> bool {
     let start = buffer.len();
-    let encoded = bincode::serde::encode_into_writer(value, Appender(buffer), config);
+    let encoded = bincode::serde::encode_into_writer(value, Appender(buffer), configuration::<ENCODED_BYTES_MAX>());
     debug_assert!(encoded.is_ok(), "a type without an encoding: {encoded:?}");
     if encoded.is_err() {
         buffer.truncate(start);
@@ -79,20 +74,6 @@ pub fn decode_next<'de, T: Deserialize<'de>>(bytes: &mut &'de [u8]) -> Result<T,
         bincode::serde::borrow_decode_from_slice(input, configuration::<ENCODED_BYTES_MAX>())
     }
     .map_err(|error| CodecError::Malformed { what: error.to_string() })?;
-    *bytes = input.get(used..).unwrap_or_default();
-    Ok(value)
-}
-
-/// Appends a compact encoding, for recordings: small integers, lengths and variant numbers take one byte.
-pub fn encode_compact_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) {
-    append(value, buffer, compact());
-}
-
-/// Like [`decode_next`], for the compact encoding.
-pub fn decode_compact_next<'de, T: Deserialize<'de>>(bytes: &mut &'de [u8]) -> Result<T, CodecError> {
-    let input = *bytes;
-    let (value, used) = bincode::serde::borrow_decode_from_slice(input, compact())
-        .map_err(|error| CodecError::Malformed { what: error.to_string() })?;
     *bytes = input.get(used..).unwrap_or_default();
     Ok(value)
 }
@@ -178,10 +159,6 @@ const fn configuration<const BYTES_MAX: usize>() -> Configuration<LittleEndian, 
     bincode::config::legacy().with_limit::<BYTES_MAX>()
 }
 
-const fn compact() -> Configuration<LittleEndian, Varint, Limit<ENCODED_BYTES_MAX>> {
-    bincode::config::standard().with_limit::<ENCODED_BYTES_MAX>()
-}
-
 struct Appender<'a>(&'a mut Vec<u8>);
 
 impl Writer for Appender<'_> {
@@ -249,18 +226,6 @@ mod tests {
         assert_eq!(decode_next(&mut rest), Ok(9_u32));
         assert!(rest.is_empty());
         assert!(decode_next::<u8>(&mut rest).is_err());
-    }
-
-    #[test]
-    fn the_compact_format_is_fixed() {
-        let mut buffer = Vec::new();
-        encode_compact_into(&Sample::Pair(7, true), &mut buffer);
-        encode_compact_into(&(3_u64, 300_u64), &mut buffer);
-        assert_eq!(buffer, [1, 7, 1, 3, 251, 44, 1]);
-        let mut rest = buffer.as_slice();
-        assert_eq!(decode_compact_next(&mut rest), Ok(Sample::Pair(7, true)));
-        assert_eq!(decode_compact_next(&mut rest), Ok((3_u64, 300_u64)));
-        assert!(decode_compact_next::<u8>(&mut rest).is_err());
     }
 
     #[test]

@@ -8,7 +8,6 @@
 //! * [`typed`] replicates a Rust type with typed commands.
 //! * [`literal`] implements Python literals, the usual form of keys and values.
 //! * [`proof`] shows that a block is in the chain, and that a chain extends an older one.
-//! * [`recording`] records the run of a server, and replays it.
 //!
 //! # Features
 //!
@@ -27,7 +26,6 @@ pub mod literal;
 #[cfg(feature = "kv")]
 mod machine;
 pub mod proof;
-pub mod recording;
 mod session;
 mod sum;
 pub mod typed;

@@ -17,7 +17,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Refusal, StateMachine, Status};
-use raft_kv::recording::{RecordError, Recorder};
 use raft_kv::{BlockLog, FileDisk, OpenError};
 use tokio::sync::watch;
 use tracing::{info, info_span, warn};
@@ -35,12 +34,12 @@ mod removal;
 mod run;
 mod scrub;
 
+pub use options::RaftOptions;
 pub(crate) use options::check_stopped;
-pub use options::{RaftOptions, RecordingOptions};
 use recovery::{RecoveryHistory, RecoveryStep};
 
 /// The storage of a server that an [`Engine`] runs.
-pub type EngineLog = Recorder<BlockLog<FileDisk>>;
+pub type EngineLog = BlockLog<FileDisk>;
 
 /// Runs a server, and repairs it after faults.
 pub struct Engine<M> {
@@ -114,9 +113,6 @@ pub enum EngineError {
     /// Another server or a client has removed this server from the cluster.
     #[error("removed from the cluster. To use this server again, delete its files, and let it join the cluster")]
     Removed,
-    /// The events cannot be recorded.
-    #[error(transparent)]
-    Record(#[from] RecordError),
     /// The sockets cannot be used, or the state machine has panicked.
     #[error("the server cannot run: {0}")]
     Run(#[from] std::io::Error),

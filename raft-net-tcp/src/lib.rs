@@ -73,7 +73,7 @@ pub use client::{
 pub use client_connection::{ClientConnection, ConnectionError, Identity};
 pub use config::{CommandOwner, ConnectionLimits, Password, ServerConfig, draw_incarnation};
 pub use control::{Control, ServerHandle, ServerStopped};
-pub use engine::{Engine, EngineError, EngineHandle, EngineLog, RaftOptions, RecordingOptions};
+pub use engine::{Engine, EngineError, EngineHandle, EngineLog, RaftOptions};
 #[cfg(feature = "kv")]
 pub use kv_client::{KvClient, KvResponse, ScanPage};
 pub use links::{Link, LinkError, LinkFaults};

@@ -130,7 +130,7 @@ fn lines_or(lines: impl IntoIterator<Item = impl ToString>, if_empty: &str) -> S
 fn print_blocks(handle: &KvServerHandle) -> Result<String, ServerStopped> {
     const BLOCKS_PER_PART: u64 = 200;
     print_line(&handle.with_blocking(|control| {
-        let genesis = control.storage().inner().genesis();
+        let genesis = control.storage().genesis();
         format!("block 0 term 0 committed\n  {genesis}\n  hash {}", genesis.block().hash)
     })?);
     let mut next = LogIndex(1);

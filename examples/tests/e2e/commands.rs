@@ -216,7 +216,6 @@ fn c5_output_that_cannot_be_written_is_an_error() {
     into_full_disk(cluster.client_command(1).arg("scan"));
     into_full_disk(cluster.client_command(1).arg("status"));
     into_full_disk(cluster.server_command(1).arg("--print-config"));
-    into_full_disk(program("replay").arg("/dev/null"));
     let dir = cluster.server_dir(1);
     cluster.kill(1);
     for command in ["export", "show", "verify"] {

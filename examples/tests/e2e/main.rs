@@ -24,7 +24,6 @@ mod kills;
 mod leases;
 mod members;
 mod readme;
-mod record;
 mod redis_clients;
 mod redis_tools;
 mod sessions;

@@ -1,4 +1,4 @@
-//! The methods of `Storage` that let a storage record each step of its node.
+//! The methods of `Storage` that let the simulator observe each step of a node.
 
 use raft_core::{Config, Event, Node, NodeId, ReadId, StorageError, WriteId};
 

@@ -7,5 +7,3 @@ mod golden;
 mod literal_oracle;
 #[cfg(test)]
 mod literal_texts;
-#[cfg(test)]
-mod suite;

@@ -35,17 +35,6 @@ pub struct RaftOptions {
     pub log: LogOptions,
     /// Rate at which the files are checked for damage in the background; 0 disables this.
     pub scrub_mib_per_second: u32,
-    /// Record all events in a new file, for [`raft_kv::recording`].
-    pub recording: Option<RecordingOptions>,
-}
-
-/// Where to record the events of a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordingOptions {
-    /// Directory of the recordings.
-    pub dir: PathBuf,
-    /// The recording ends at about this size.
-    pub bytes_max: u64,
 }
 
 impl RaftOptions {
@@ -76,7 +65,6 @@ impl RaftOptions {
             data_dir: data_dir.into(),
             log: LogOptions::default(),
             scrub_mib_per_second: 4,
-            recording: None,
         }
     }
 

@@ -3,9 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use raft_core::{
-    Config, Fault, LogIndex, Notice as RaftNotice, SharedSettings, StartError, StateMachine, Storage, StorageError,
+    Fault, LogIndex, Notice as RaftNotice, SharedSettings, StartError, StateMachine, Storage, StorageError,
 };
-use raft_kv::recording::Recorder;
 use raft_kv::{BlockLog, DiskError, FileDisk, Genesis, OpenError, repair};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
@@ -46,8 +45,6 @@ impl<M: StateMachine + 'static> Engine<M> {
         }
         let config = self.server_config(remarks, !self.options.join && !is_rejoining);
         let (trial_machine, machine) = ((self.new_machine)(), (self.new_machine)());
-        let log = self.record(log, &config.node_config(&machine))?;
-        let recording = log.path().map(|path| format!(", recording to {}", path.display())).unwrap_or_default();
         let (end, ended) = watch::channel(None);
         // After this index, the servers have compared their states at least once since the start.
         let first_comparison = last.0.saturating_add(config.requests.state_digest_every.unwrap_or(0));
@@ -59,9 +56,9 @@ impl<M: StateMachine + 'static> Engine<M> {
             Err(error) => return end_of_start(error.into()),
         };
         // After an error, the disk accepts no more writes.
-        server.finish_storage = |log| log.inner_mut().poll_sealed().unwrap_or(true);
+        server.finish_storage = |log| log.poll_sealed().unwrap_or(true);
         let address = server.address();
-        info!("listens on {address}, files in {} ({contents}){recording}", context.dir.display());
+        info!("listens on {address}, files in {} ({contents})", context.dir.display());
         if last == LogIndex(0) && self.options.join {
             info!("{waiting}");
         }
@@ -80,17 +77,10 @@ impl<M: StateMachine + 'static> Engine<M> {
         config
     }
 
-    fn record(&self, log: BlockLog<FileDisk>, config: &Config) -> Result<EngineLog, EngineError> {
-        let Some(recording) = &self.options.recording else { return Ok(Recorder::off(log)) };
-        let span = Span::current();
-        let on_end = move |reason| span.in_scope(|| warn!("{reason}"));
-        Ok(Recorder::start(log, config, &recording.dir, recording.bytes_max, on_end)?)
-    }
-
     fn start_scrubber(&self, server: ServerHandle<EngineLog, M>, end: EndSender) -> Scrubber {
         let (checked, span) = (server.clone(), Span::current());
         let check_files = move || {
-            let checked = checked.with_blocking(|control| control.storage().inner().check_files());
+            let checked = checked.with_blocking(|control| control.storage().check_files());
             // The server has stopped: there is nothing to check.
             checked.unwrap_or(Ok(()))
         };

@@ -1,6 +1,0 @@
-#![no_main]
-
-use libfuzzer_sys::fuzz_target;
-use raft_fuzz::{recordings as target, write_seeds};
-
-fuzz_target!(init: write_seeds("recordings", target::seeds()), |input: &[u8]| target::run(input));
