@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use raft_core::{
-    Notice, Action, Batch, Commands, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId,
+    Action, Batch, Commands, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Notice,
     Payload, RoleName, SnapshotChunk, Storage, WriteId,
 };
 use raft_net_tcp::frame::{self, FrameReader};

@@ -12,6 +12,7 @@
 //!   one with the lowest id.
 //! * `TimeoutNow` counts as an election timeout. If none is left, the message is lost.
 //! * A response with a term that its receiver has durably left is removed.
+#![cfg(test)]
 #![allow(
     clippy::expect_used,
     clippy::indexing_slicing,
@@ -21,6 +22,7 @@
 )]
 
 mod disk;
+mod explore;
 mod membership;
 mod past;
 mod properties;

@@ -7,7 +7,7 @@ use std::{fmt, io};
 use raft_core::NodeId;
 use rustls::RootCertStore;
 use rustls::client::ClientConnection;
-use rustls::crypto::aws_lc_rs;
+use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
@@ -64,7 +64,8 @@ impl Tls {
         for authority in certificates(&certificate.with_file_name("ca.pem"))? {
             roots.add(authority)?;
         }
-        let (roots, provider) = (Arc::new(roots), Arc::new(aws_lc_rs::default_provider()));
+        #[allow(deprecated, reason = "`ring` has no post-quantum key exchange: see docs/SECURITY.md")]
+        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
         let server = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?

@@ -14,14 +14,11 @@
 //!
 //! `{1,2,3}` to `{1}` in two terms with a crash has too many states. The search stops after a minute; it then has
 //! covered the 1,364,125 states that can be reached within about 15 steps.
-#![allow(clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};
 
-use raft_model::{
-    Bounds, COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ClusterModel, Defect, ELECTION_SAFETY, LEADER_COMPLETENESS,
-};
+use crate::{Bounds, COMMIT_EVIDENCE, CONSECUTIVE_QUORUMS, ClusterModel, Defect, ELECTION_SAFETY, LEADER_COMPLETENESS};
 use stateright::{Checker, HasDiscoveries, Model};
 
 const ONE_TERM: Bounds = Bounds {
