@@ -64,7 +64,7 @@ impl SnapshotBench {
     fn write(&mut self, client: u64, operation: Operation) {
         let at = &mut self.clients[usize::try_from(client).unwrap()];
         at.number += 1;
-        let request = raft_kv::OperationId { client, session: at.session, number: at.number };
+        let request = raft_core::session::OperationId { client, session: at.session, number: at.number };
         let command = KvCommand::Write { request, acknowledged: at.number - 1, operation };
         at.submitted = Instant::now();
         self.served.replica.submit(RequestId(client), &command.encode());

@@ -6,7 +6,7 @@
 
 use std::error::Error;
 
-use raft_kv::typed::Application;
+use raft_core::typed::Application;
 use raft_net_tcp::{Raft, RaftOptions};
 use serde::{Deserialize, Serialize};
 
@@ -18,15 +18,9 @@ struct Counter {
 impl Application for Counter {
     type Command = i64;
     type Reply = i64;
-    type Query = ();
-    type Answer = i64;
 
     fn apply(&mut self, amount: i64) -> i64 {
         self.count = self.count.saturating_add(amount);
-        self.count
-    }
-
-    fn query(&self, (): ()) -> i64 {
         self.count
     }
 }

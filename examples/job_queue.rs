@@ -19,7 +19,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use raft_kv::typed::Application;
+use raft_core::typed::{Application, Queries, Query};
 use raft_net_tcp::{Raft, RaftOptions, RequestError};
 use serde::{Deserialize, Serialize};
 
@@ -45,8 +45,8 @@ impl Application for Jobs {
     type Command = JobCommand;
     /// The new job, or the job that was taken.
     type Reply = Option<Job>;
-    type Query = ();
-    type Answer = VecDeque<Job>;
+
+    const QUERIES: Queries<Self> = Queries::of::<()>();
 
     fn apply(&mut self, command: JobCommand) -> Option<Job> {
         match command {
@@ -58,9 +58,13 @@ impl Application for Jobs {
             JobCommand::Take => self.waiting.pop_front(),
         }
     }
+}
 
-    fn query(&self, (): ()) -> VecDeque<Job> {
-        self.waiting.clone()
+impl Query<Jobs> for () {
+    type Answer = VecDeque<Job>;
+
+    fn answer(self, state: &Jobs) -> VecDeque<Job> {
+        state.waiting.clone()
     }
 }
 

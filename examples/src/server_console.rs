@@ -30,7 +30,7 @@ pub(crate) fn content(kind: u8, payload: &[u8]) -> String {
     }
 }
 
-/// A client request: `(client, number) operation`.
+/// A client request: `(client, number) operation`. A request without a session is `(server) operation`.
 #[must_use]
 pub fn request(command: &[u8]) -> String {
     match KvCommand::decode(command) {
@@ -38,6 +38,7 @@ pub fn request(command: &[u8]) -> String {
         Ok(KvCommand::Write { request, operation, .. }) => {
             format!("({}, {}) {}", request.client, request.number, operation_text(&operation))
         }
+        Ok(KvCommand::Direct { operation }) => format!("(server) {}", operation_text(&operation)),
         Err(error) => format!("(unreadable request: {error})"),
     }
 }
@@ -94,8 +95,9 @@ pub fn literal(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::session::OperationId;
     use raft_core::{Batch, Payload, Term};
-    use raft_kv::{OperationId, Value};
+    use raft_kv::Value;
 
     use super::*;
 
@@ -107,6 +109,8 @@ mod tests {
         let mut batch = Batch::default();
         batch.push(&KvCommand::Write { request, acknowledged: 1, operation }.encode());
         batch.push(b"garbage");
+        let direct = KvCommand::Direct { operation: Operation::Delete { key: Key::from(&literal("1")) } };
+        assert_eq!(super::request(&direct.encode()), "(server) del 1");
         let entry = Entry { index: LogIndex(3), term: Term(2), payload: Payload::Command(batch.into_payload()) };
         let text = block(&entry, Some(Digest([1; 32])), Some(Digest([2; 32])), LogIndex(2));
         let lines: Vec<&str> = text.lines().collect();

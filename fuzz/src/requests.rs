@@ -1,9 +1,10 @@
 //! Target: commands and queries of clients. The state machine must reply to each, deterministically, and restoring its
 //! snapshot must give the same state.
 
+use raft_core::session::{OperationId, SessionLimits};
 use raft_core::{Digest, LogIndex, Position, StateMachine as _, Term};
 use raft_kv::literal::Literal;
-use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, OperationId, Query, QueryReply, SessionLimits, Value};
+use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, Query, QueryReply, Value};
 
 use crate::input::{FuzzInput, sized};
 

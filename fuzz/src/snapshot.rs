@@ -2,9 +2,10 @@
 
 use std::sync::LazyLock;
 
+use raft_core::session::OperationId;
 use raft_core::{Digest, LogIndex, Position, StateMachine as _, Storage as _, StorageError, Term};
 use raft_kv::literal::Literal;
-use raft_kv::{Key, KvCommand, KvMachine, Operation, OperationId, Value};
+use raft_kv::{Key, KvCommand, KvMachine, Operation, Value};
 
 use crate::checksums;
 use crate::log::{self, Files};

@@ -64,7 +64,7 @@
 //! | §5.6, timing and availability | `config.rs` |
 //! | §6, cluster membership changes | `quorum.rs`, `membership.rs`, `state/configurations.rs` |
 //! | §7, log compaction; Figure 13, `InstallSnapshot` | `snapshot.rs`, `install_snapshot.rs` |
-//! | §8, client interaction | `replica.rs` |
+//! | §8, client interaction | `replica.rs`, `session.rs` |
 //! | §8, read-only operations; dissertation §6.4 | `read_index.rs`, `follower_read.rs`, `lease.rs` |
 //! | dissertation §3.10, leadership transfer | `transfer.rs` |
 //! | not in the paper: servers that have lost their disk | `incarnation.rs` |
@@ -74,17 +74,23 @@
 //!
 //! # Features
 //!
+//! * `typed`: the modules `typed` (replicates a Rust type), `session` (applies each write of a client exactly once) and
+//!   `codec`. Needs the standard library.
 //! * `suite`: conformance suites for implementations of [`Storage`] and [`Transport`].
 //! * `marks`: counts how often subtle branches are taken, for tests of the simulator.
 #![no_std]
 
 extern crate alloc;
+#[cfg(feature = "typed")]
+extern crate std;
 
 #[macro_use]
 mod mark;
 
 mod action;
 mod batch;
+#[cfg(feature = "typed")]
+pub mod codec;
 mod config;
 mod election;
 mod error;
@@ -114,6 +120,8 @@ mod replica;
 mod replication;
 mod request;
 mod role;
+#[cfg(feature = "typed")]
+pub mod session;
 mod settings;
 mod snapshot;
 mod state;
@@ -125,6 +133,8 @@ pub mod suite;
 mod term;
 mod transfer;
 mod transport;
+#[cfg(feature = "typed")]
+pub mod typed;
 mod types;
 
 pub use action::{Action, HardState, ReadKind, RoleName, Write, WriteOp};

@@ -10,12 +10,12 @@ mod number;
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use raft_core::session::{SessionCommand, SessionReply};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::codec::{self, ByteField, CodecError};
 use crate::literal::Literal;
-use crate::session::{SessionCommand, SessionReply};
 
 /// A key of the store. Equal Python literals, such as `1` and `True`, are the same key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub struct Pair {
 }
 
 /// A command of the key-value machine.
-pub type KvCommand<B = Bytes> = SessionCommand<Operation<B>>;
+pub type KvCommand = SessionCommand<Operation>;
 
 /// The reply to a [`KvCommand`].
 pub type KvReply = SessionReply<OperationOutcome>;
@@ -292,7 +292,7 @@ macro_rules! impl_codec {
     )+};
 }
 
-impl_codec!(KvCommand, KvReply, Query, QueryReply);
+impl_codec!(Query, QueryReply);
 
 impl Key {
     /// The literal, or the canonical bytes if there is none.

@@ -4,8 +4,6 @@
 //! * [`BlockLog`] is the log on disk, a [`Storage`](raft_core::Storage).
 //! * [`KvMachine`] is the key-value store, a [`StateMachine`](raft_core::StateMachine). It applies [`KvCommand`]s and
 //!   answers [`Query`]s.
-//! * [`Sessions`] applies the commands of any state machine exactly once.
-//! * [`typed`] replicates a Rust type with typed commands.
 //! * [`literal`] implements Python literals, the usual form of keys and values.
 //! * [`proof`] shows that a block is in the chain, and that a chain extends an older one.
 //!
@@ -16,7 +14,6 @@
 
 mod block;
 mod block_log;
-pub mod codec;
 #[cfg(feature = "kv")]
 mod command;
 mod crc;
@@ -26,9 +23,6 @@ pub mod literal;
 #[cfg(feature = "kv")]
 mod machine;
 pub mod proof;
-mod session;
-mod sum;
-pub mod typed;
 
 pub use block::{Block, ClusterId, GENESIS_KIND, Genesis, link};
 pub use block_log::{BlockLog, LogOptions, OpenError, ScrubOutcome, inspect, repair, scrub};
@@ -42,4 +36,4 @@ pub use command::{
 pub use disk::{Disk, DiskError, FileDisk, FileOperation, MemDisk};
 #[cfg(feature = "kv")]
 pub use machine::{KvMachine, ValueEquality};
-pub use session::{OUTSTANDING_MAX, OperationId, Session, SessionCommand, SessionLimits, SessionReply, Sessions};
+pub use raft_core::codec;

@@ -1,14 +1,14 @@
-//! The replicated state machine: a key-value store (`store.rs`) with client sessions (`session.rs`).
+//! The replicated state machine: a key-value store (`store.rs`) with client sessions ([`raft_core::session`]).
 //!
 //! With each value, the store records the height of the block that wrote it, so that a client can ask for a proof of
 //! this block (`proof.rs`).
 
 use bytes::Bytes;
+use raft_core::session::{OperationId, Session, SessionCommand, SessionLimits, SessionTable, malformed};
 use raft_core::{DecodeError, Digest, Position, RestoreError, StateMachine};
 
 use crate::codec;
-use crate::command::{KvCommand, Operation, Pair, Query, QueryReply, Value};
-use crate::session::{OperationId, Session, SessionLimits, SessionTable, malformed};
+use crate::command::{KvReply, Operation, Pair, Query, QueryReply, Value};
 
 mod canonical_key;
 mod chunked_snapshot;
@@ -26,10 +26,9 @@ use store::{ApplyContext, Store, StoredValue};
 ///
 /// ```
 /// use bytes::Bytes;
+/// use raft_core::session::OperationId;
 /// use raft_core::{LogIndex, Position, StateMachine, Term};
-/// use raft_kv::{
-///     Key, KvCommand, KvMachine, KvReply, Operation, OperationId, OperationOutcome, Query, QueryReply, Value,
-/// };
+/// use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, OperationOutcome, Query, QueryReply, Value};
 ///
 /// let mut machine = KvMachine::default();
 /// let at = |index| Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
@@ -103,16 +102,27 @@ impl KvMachine {
         if let Some(what) = operation.size_error() {
             return malformed(what);
         }
-        let sessions = count(self.sessions.len());
-        let context = ApplyContext { at: at.index, sessions, values_equal: self.values_equal };
+        let context = self.context(at);
         self.sessions.apply_once(at, request, acknowledged, || self.store.apply(operation, &context))
+    }
+
+    fn write_directly(&mut self, at: &Position, operation: Operation<&[u8]>) -> Bytes {
+        if let Some(what) = operation.size_error() {
+            return malformed(what);
+        }
+        let outcome = self.store.apply(operation, &self.context(at));
+        KvReply::Done { outcome, height: at.index.0, hash: at.digest }.encode().into()
+    }
+
+    fn context(&self, at: &Position) -> ApplyContext {
+        ApplyContext { at: at.index, sessions: count(self.sessions.count()), values_equal: self.values_equal }
     }
 
     fn state_header(&self) -> StateHeader {
         StateHeader {
             limits: self.sessions.limits(),
             opened: self.sessions.opened(),
-            sessions: count(self.sessions.len()),
+            sessions: count(self.sessions.count()),
             pairs: count(self.len()),
         }
     }
@@ -136,18 +146,19 @@ impl Default for KvMachine {
 
 impl StateMachine for KvMachine {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
-        match codec::decode::<KvCommand<&[u8]>>(command) {
-            Ok(KvCommand::OpenSession { client, nonce }) => self.sessions.open(at, client, nonce),
-            Ok(KvCommand::Write { request, acknowledged, operation }) => {
+        match codec::decode::<SessionCommand<Operation<&[u8]>>>(command) {
+            Ok(SessionCommand::OpenSession { client, nonce }) => self.sessions.open(at, client, nonce),
+            Ok(SessionCommand::Write { request, acknowledged, operation }) => {
                 self.write(at, &request, acknowledged, operation)
             }
+            Ok(SessionCommand::Direct { operation }) => self.write_directly(at, operation),
             // The decoder's message may differ between versions of this program.
             Err(_) => malformed("not a command"),
         }
     }
 
     fn check_command(command: &[u8]) -> Result<(), DecodeError> {
-        codec::decode::<KvCommand<&[u8]>>(command)?;
+        codec::decode::<SessionCommand<Operation<&[u8]>>>(command)?;
         Ok(())
     }
 

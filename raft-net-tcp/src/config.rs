@@ -7,11 +7,11 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::session::session_client;
 use raft_core::{Config, Incarnation, Limits, NodeId, StartError, StateMachine};
 
 use crate::address::ServerAddress;
 use crate::server::BindError;
-use crate::session_writer::session_client;
 use crate::tls::{CertificateOwner, Tls};
 
 /// Configuration of a [`Server`](crate::Server).

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use raft_core::session::Sessions;
 use raft_core::{LogIndex, MembershipChange, Refusal, Replica, StateMachine, Storage};
-use raft_kv::Sessions;
 use serde_bytes::ByteBuf;
 use tokio::sync::{Notify, mpsc, oneshot};
 

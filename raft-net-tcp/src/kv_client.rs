@@ -1,6 +1,7 @@
 //! Client of the key-value machine. Each write is applied once (`session_writer.rs`).
 
 use bytes::Bytes;
+use raft_core::session::{AppliedWrite, SessionWriter};
 use raft_core::{Digest, LogIndex, NodeId};
 use raft_kv::proof::{BlockProof, ChainHead};
 use raft_kv::{Key, Operation, OperationOutcome, Pair, Query, QueryReply, Value};
@@ -10,7 +11,6 @@ use crate::client::{Client, ClientError, ClientOptions, ClientResponse, MemberLi
 use crate::client_connection::Identity;
 use crate::pool::ConnectionPool;
 use crate::protocol::ServerStatus;
-use crate::session_writer::{AppliedWrite, SessionWriter};
 use crate::tls::Tls;
 
 /// A client of the key-value machine.
@@ -50,7 +50,10 @@ impl KvClient {
         identity: Identity,
         options: ClientOptions,
     ) -> Self {
-        Self { client: Client::new(servers, identity, options), writer: SessionWriter::new(identity.client) }
+        Self {
+            client: Client::new(servers, identity, options),
+            writer: SessionWriter::new(identity.client, rand::random()),
+        }
     }
 
     /// Encrypts and authenticates the connections.

@@ -60,7 +60,6 @@ pub mod repair;
 #[cfg(feature = "kv")]
 mod resp;
 mod server;
-mod session_writer;
 mod tls;
 mod waker;
 
@@ -84,7 +83,6 @@ pub use raft::Raft;
 pub use raft_kv::CodecError;
 use raft_kv::codec;
 pub use server::{BindError, Server};
-pub use session_writer::session_client;
 #[cfg(feature = "tls")]
 pub use tls::TlsError;
 pub use tls::{CertificateOwner, Tls};

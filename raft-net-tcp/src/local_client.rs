@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use raft_core::session::SessionWriter;
 use raft_core::{Refusal, StateMachine, Storage};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,7 +22,6 @@ use crate::handshake::Role;
 use crate::hub::LocalRequest;
 use crate::pool::ConnectionPool;
 use crate::protocol::{RequestBody, ResponseBody};
-use crate::session_writer::SessionWriter;
 
 pub(crate) struct LocalClient<S, M> {
     pub(crate) hub: SharedHub<S, M>,
@@ -58,7 +58,7 @@ impl<S: Storage, M: StateMachine> LocalClient<S, M> {
             return Err(ClientError::Timeout { unknown: false }.into());
         }
         let idle = self.idle_sessions.borrow_mut().pop();
-        let mut session = idle.unwrap_or(SessionWriter::new(self.identity.client));
+        let mut session = idle.unwrap_or_else(|| SessionWriter::new(self.identity.client, rand::random()));
         // The first command may only open the session. The next one then sends the operation.
         let result = loop {
             let is_opening = session.is_opening();
@@ -67,7 +67,7 @@ impl<S: Storage, M: StateMachine> LocalClient<S, M> {
                 // The session may have been opened, but the operation was never sent.
                 Err(ClientError::Timeout { .. }) if is_opening => Err(ClientError::Timeout { unknown: false }.into()),
                 Err(error) => Err(error.into()),
-                Ok((reply, repeated)) => session.on_reply(&reply, repeated),
+                Ok((reply, repeated)) => session.on_reply(&reply, repeated).map_err(RequestError::from),
             };
             if let Some(result) = applied.transpose() {
                 break result;

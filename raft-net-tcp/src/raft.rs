@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::thread;
 
 use bytes::Bytes;
+use raft_core::session::{SessionLimits, Sessions};
+use raft_core::typed::{Application, Query, Typed, TypedError, decode, encode, encode_initial_state};
 use raft_core::{LogIndex, NodeId, Refusal, StateMachine, Status};
-use raft_kv::typed::{Application, Typed, TypedError, decode, encode, encode_initial_state};
-use raft_kv::{SessionLimits, Sessions};
 use tokio::sync::watch;
 
 use crate::backup::BackupError;
@@ -19,14 +19,13 @@ use crate::handshake::Role;
 /// A server in this process that replicates an [`Application`].
 ///
 /// ```no_run
-/// # use raft_kv::typed::Application;
+/// # use raft_core::typed::Application;
 /// # use raft_net_tcp::{Raft, RaftOptions};
-/// # async fn example<Jobs: Application<Command = String, Query = ()> + Clone + Default + Send + 'static>(
+/// # async fn example<Jobs: Application<Command = String> + Clone + Default + Send + 'static>(
 /// # ) -> Result<(), Box<dyn std::error::Error>> {
 /// let members = [(1, "127.0.0.1:8001".parse()?), (2, "127.0.0.1:8002".parse()?), (3, "127.0.0.1:8003".parse()?)];
 /// let raft = Raft::start(RaftOptions::new(1, members, "data"), Jobs::default()).await?;
 /// let reply = raft.write("mail".into()).await?;
-/// let answer = raft.read(()).await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -97,7 +96,7 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
     }
 
     /// Answers a query. The answer includes every write that was complete when the read began (linearizability).
-    pub async fn read(&self, query: A::Query) -> Result<A::Answer, RequestError> {
+    pub async fn read<Q: Query<A>>(&self, query: Q) -> Result<Q::Answer, RequestError> {
         let query = Bytes::from(encode(&query).map_err(refused)?);
         loop {
             let query = query.clone();

@@ -69,6 +69,7 @@ fn transaction(command: &KvCommand) -> Json {
             json!({ "client": request.client, "session": request.session, "number": request.number }),
             operation_json(operation),
         ),
+        KvCommand::Direct { operation } => operation_json(operation),
     }
 }
 
@@ -98,9 +99,10 @@ fn operation_json(operation: &Operation) -> Json {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::session::OperationId;
     use raft_core::{Bytes, Digest, Term};
     use raft_kv::literal::Literal;
-    use raft_kv::{Key, OperationId, Value};
+    use raft_kv::{Key, Value};
 
     use super::*;
 

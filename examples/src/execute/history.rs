@@ -55,7 +55,9 @@ pub(super) async fn prove(client: &mut KvClient, key: &Literal) -> CommandResult
 
 fn writes(block: &Block, canonical: &[u8]) -> bool {
     Commands::of(&block.payload).any(|command| match KvCommand::decode(command) {
-        Ok(KvCommand::Write { operation, .. }) => operation.keys().any(|key| key.canonical == canonical),
+        Ok(KvCommand::Write { operation, .. } | KvCommand::Direct { operation }) => {
+            operation.keys().any(|key| key.canonical == canonical)
+        }
         _ => false,
     })
 }

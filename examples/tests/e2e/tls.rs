@@ -3,8 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
+use raft_core::session::OperationId;
 use raft_core::{LogIndex, NodeId};
-use raft_kv::{ClusterId, Key, KvCommand, Operation, OperationId};
+use raft_kv::{ClusterId, Key, KvCommand, Operation};
 use raft_net_tcp::handshake::Role;
 use raft_net_tcp::{Client, ClientError, ClientOptions, Identity, Tls};
 

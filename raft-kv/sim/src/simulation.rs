@@ -1,5 +1,6 @@
+use raft_core::session::SessionLimits;
 use raft_core_sim::{Simulation, StorageConfig};
-use raft_kv::{BlockLog, ClusterId, KvMachine, LogOptions, SessionLimits, Value};
+use raft_kv::{BlockLog, ClusterId, KvMachine, LogOptions, Value};
 
 use crate::{KvWorkload, SimDisk};
 

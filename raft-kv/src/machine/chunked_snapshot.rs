@@ -19,13 +19,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use raft_core::Digest;
+use raft_core::session::{Session, SessionSum};
 
 use super::canonical_key::CanonicalKey;
 use super::pair_sum::PairSum;
 use super::snapshot::{StateHeader, encode_pair};
 use super::store::StoredValue;
-use crate::codec;
-use crate::session::{Session, SessionRecord, SessionSum};
 
 #[derive(Clone, Debug)]
 pub(super) struct ChunkedSnapshot {
@@ -85,7 +84,7 @@ impl ChunkedSnapshot {
             && let Some((id, session)) = self.sessions.pop_front()
         {
             self.session_sum.add(id, &session);
-            codec::encode_into(&SessionRecord::of(id, &session), out);
+            session.encode_into(id, out);
         }
         let start = self.last_key.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut current = pairs.range::<CanonicalKey, _>((start, Bound::Unbounded)).peekable();

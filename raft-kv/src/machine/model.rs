@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use raft_core::session::{SessionSum, session_id};
 use raft_core::{LogIndex, Term};
 
 use super::pair_sum::PairSum;
 use super::*;
 use crate::command::OperationOutcome::*;
-use crate::command::{Key, KvReply, OperationOutcome, SingleOperation, SingleOutcome};
+use crate::command::{Key, KvCommand, KvReply, OperationOutcome, SingleOperation, SingleOutcome};
 use crate::literal::Literal;
-use crate::session::{SessionSum, session_id};
 
 /// Refers to earlier steps by their distance from the end.
 #[derive(Clone, Debug)]
@@ -115,7 +115,7 @@ fn log(steps: &[LogStep]) -> Vec<Vec<u8>> {
                 KvCommand::Write { request, operation, .. } => {
                     KvCommand::Write { request, acknowledged: request.number - 1, operation }
                 }
-                other @ KvCommand::OpenSession { .. } => other,
+                other => other,
             }),
             LogStep::Garbage(bytes) => {
                 log.push(bytes);
@@ -166,6 +166,9 @@ impl NaiveMachine {
                     self.open.remove(0);
                 }
                 KvReply::SessionOpened { session }
+            }
+            Ok(KvCommand::Direct { operation }) => {
+                KvReply::Done { outcome: self.perform(operation, at.index.0), height: at.index.0, hash: at.digest }
             }
             Ok(KvCommand::Write { request, acknowledged, operation }) => {
                 if request.number <= acknowledged || request.number - acknowledged > 256 {

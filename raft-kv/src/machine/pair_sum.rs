@@ -1,9 +1,9 @@
 //! The incremental hash of all pairs in the store, for the digest of the state.
 
 use raft_core::LogIndex;
+use raft_core::session::HashSum;
 
 use super::store::StoredValue;
-use crate::sum::HashSum;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PairSum(HashSum);

@@ -10,7 +10,7 @@ use crate::command::{QUERIES_MAX, Query, QueryReply, SCAN_BYTES_MAX, SingleQuery
 impl KvMachine {
     /// Returns an encoded [`QueryReply`].
     pub(super) fn answer(&self, query: Query) -> Vec<u8> {
-        let reply = self.store.answer(query, count(self.sessions.len()));
+        let reply = self.store.answer(query, count(self.sessions.count()));
         reply.map_or_else(|queries| self.answer_several(queries), |reply: QueryReply| reply.encode())
     }
 
@@ -27,7 +27,7 @@ impl KvMachine {
         for query in queries {
             let Ok(reply) = match query {
                 Query::Get { key } => Ok(self.answer_get(&key)),
-                query => self.store.answer(query, count(self.sessions.len())).map(BorrowedReply::Other),
+                query => self.store.answer(query, count(self.sessions.count())).map(BorrowedReply::Other),
             };
             bytes = bytes.saturating_add(reply.bytes());
             if !replies.is_empty() && bytes > SCAN_BYTES_MAX {

@@ -1,6 +1,7 @@
 //! The format of snapshots: a [`SnapshotHeader`], the sessions in the order of their ids, and the pairs in the order of
 //! their canonical keys. Each record is encoded by `codec.rs`.
 
+use raft_core::session::{SessionLimits, SessionSum, SessionTable};
 use raft_core::{Digest, LogIndex};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
@@ -10,7 +11,6 @@ use super::canonical_key::CanonicalKey;
 use super::pair_sum::PairSum;
 use super::store::{Store, StoredValue};
 use crate::codec;
-use crate::session::{SessionLimits, SessionSum, SessionTable};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SnapshotHeader {

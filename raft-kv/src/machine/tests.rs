@@ -1,16 +1,16 @@
 use std::collections::BTreeSet;
 
+use raft_core::session::{OUTSTANDING_MAX, session_id};
 use raft_core::{LogIndex, Term};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
 use crate::command::OperationOutcome::{Added, Deleted, NotAdded, NotSwapped, Success, Swapped, Transaction};
 use crate::command::{
-    KEY_BYTES_MAX, Key, KvReply, OperationOutcome, QUERIES_MAX, SCAN_BYTES_MAX, SingleOperation, SingleOutcome,
-    SingleQuery, SingleReply, VALUE_BYTES_MAX,
+    KEY_BYTES_MAX, Key, KvCommand, KvReply, OperationOutcome, QUERIES_MAX, SCAN_BYTES_MAX, SingleOperation,
+    SingleOutcome, SingleQuery, SingleReply, VALUE_BYTES_MAX,
 };
 use crate::literal::Literal;
-use crate::session::{OUTSTANDING_MAX, session_id};
 
 const CLIENT: u64 = 7001;
 
@@ -606,7 +606,7 @@ fn v1_only_a_complete_command_passes_the_check() {
 
 #[test]
 fn s11_sessions_keep_the_checksum_of_a_snapshot_in_chunks() {
-    let mut machine = crate::Sessions::new(KvMachine::default(), SessionLimits::default());
+    let mut machine = raft_core::session::Sessions::new(KvMachine::default(), SessionLimits::default());
     let open = KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode();
     machine.apply(&at(1), &open);
     let before = machine.digest();
@@ -818,4 +818,17 @@ fn n8_the_replies_of_all_sessions_share_one_budget() {
     let mut restored = KvMachine::default();
     restored.restore(&run.machine.snapshot()).unwrap();
     assert_eq!(restored.digest(), run.machine.digest());
+}
+
+#[test]
+fn a_direct_command_needs_no_session_and_each_copy_is_applied() {
+    let mut machine = KvMachine::default();
+    let mut apply = |operation| KvReply::decode(&machine.apply(&at(1), &KvCommand::Direct { operation }.encode()));
+    for sum in [5, 10] {
+        let done = KvReply::Done { outcome: Added { sum }, height: 1, hash: at(1).digest };
+        assert_eq!(apply(Operation::Add { key: key_of("'k'"), amount: 5 }), Ok(done));
+    }
+    let too_large = raw_put(raw_key("k"), raw_value(vec![7; VALUE_BYTES_MAX + 1]));
+    assert!(matches!(apply(too_large), Ok(KvReply::Malformed { .. })));
+    assert_eq!((machine.len(), machine.sessions().count()), (1, 0));
 }

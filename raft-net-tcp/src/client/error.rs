@@ -1,5 +1,6 @@
 //! Errors of a client.
 
+use raft_core::session::SessionError;
 use raft_core::{LogIndex, NodeId, Refusal};
 use raft_kv::proof::{ChainHead, NoProof, ProofError};
 
@@ -111,6 +112,16 @@ pub enum RequestError {
          the same version"
     )]
     UnexpectedReply,
+}
+
+impl From<SessionError> for RequestError {
+    fn from(error: SessionError) -> Self {
+        match error {
+            SessionError::UnknownOutcome => ClientError::Timeout { unknown: true }.into(),
+            SessionError::Malformed { what } => Self::Malformed { what },
+            SessionError::UnexpectedReply => Self::UnexpectedReply,
+        }
+    }
 }
 
 impl RequestError {

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use raft_core::typed::{Application, Queries, Query};
 use raft_core::{NodeId, RoleName, Status};
-use raft_kv::typed::Application;
 use raft_net_tcp::{ClientError, Raft, RaftOptions, RequestError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -28,8 +28,8 @@ enum CounterCommand {
 impl Application for Counter {
     type Command = CounterCommand;
     type Reply = u64;
-    type Query = ();
-    type Answer = u64;
+
+    const QUERIES: Queries<Self> = Queries::of::<()>();
 
     fn apply(&mut self, command: CounterCommand) -> u64 {
         match command {
@@ -45,9 +45,13 @@ impl Application for Counter {
         }
         self.count
     }
+}
 
-    fn query(&self, (): ()) -> u64 {
-        self.count
+impl Query<Counter> for () {
+    type Answer = u64;
+
+    fn answer(self, state: &Counter) -> u64 {
+        state.count
     }
 }
 

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_kv::{KvCommand, KvReply, Operation, OperationId, OperationOutcome};
+use raft_core::session::OperationId;
+use raft_kv::{KvCommand, KvReply, Operation, OperationOutcome};
 use raft_net_tcp::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Link, LinkError, RequestError};
 

@@ -3,8 +3,8 @@
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 
+use raft_core::typed::Application;
 use raft_core::{Configuration, Lease, MemStorage, NodeId};
-use raft_kv::typed::Application;
 use raft_kv::{KvCommand, KvMachine};
 use raft_net_tcp::{BindError, Engine, Password, Raft, RaftOptions, Server, ServerConfig, Waker};
 use serde::{Deserialize, Serialize};
@@ -15,11 +15,8 @@ struct Nothing;
 impl Application for Nothing {
     type Command = ();
     type Reply = ();
-    type Query = ();
-    type Answer = ();
 
     fn apply(&mut self, (): ()) {}
-    fn query(&self, (): ()) {}
 }
 
 const EVERYWHERE: &str = "0.0.0.0:0";

@@ -6,8 +6,8 @@ use std::marker::PhantomData;
 use std::net::IpAddr;
 use std::path::Path;
 
+use raft_core::typed::{Application, Queries, Query};
 use raft_core::{Fault, LogIndex};
-use raft_kv::typed::Application;
 use raft_net_tcp::{ClientError, Raft, RaftOptions, RequestError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,16 +21,20 @@ struct Tally<C>(u64, PhantomData<C>);
 impl<C: Serialize + DeserializeOwned> Application for Tally<C> {
     type Command = C;
     type Reply = u64;
-    type Query = ();
-    type Answer = u64;
+
+    const QUERIES: Queries<Self> = Queries::of::<()>();
 
     fn apply(&mut self, _: C) -> u64 {
         self.0 += 1;
         self.0
     }
+}
 
-    fn query(&self, (): ()) -> u64 {
-        self.0
+impl<C: Serialize + DeserializeOwned> Query<Tally<C>> for () {
+    type Answer = u64;
+
+    fn answer(self, state: &Tally<C>) -> u64 {
+        state.0
     }
 }
 
@@ -60,15 +64,19 @@ struct Registry(Vec<Endpoint>);
 impl Application for Registry {
     type Command = IpAddr;
     type Reply = ();
-    type Query = ();
-    type Answer = usize;
+
+    const QUERIES: Queries<Self> = Queries::of::<()>();
 
     fn apply(&mut self, ip: IpAddr) {
         self.0.push(Endpoint::Host { ip });
     }
+}
 
-    fn query(&self, (): ()) -> usize {
-        self.0.len()
+impl Query<Registry> for () {
+    type Answer = usize;
+
+    fn answer(self, state: &Registry) -> usize {
+        state.0.len()
     }
 }
 

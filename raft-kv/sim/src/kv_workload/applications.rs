@@ -3,8 +3,9 @@
 
 use std::collections::HashMap;
 
+use raft_core::session::OperationId;
 use raft_core::{LogIndex, NodeId, Position};
-use raft_kv::{KvReply, OperationId, codec};
+use raft_kv::{KvReply, codec};
 use serde::Deserialize;
 
 #[derive(Debug, Default)]

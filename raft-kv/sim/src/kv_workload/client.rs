@@ -1,6 +1,7 @@
 use bytes::Bytes;
+use raft_core::session::OperationId;
 use raft_core::{NodeId, Outcome, Position, Refusal};
-use raft_kv::{Key, KvCommand, KvReply, Operation, OperationId, Query, QueryReply};
+use raft_kv::{Key, KvCommand, KvReply, Operation, Query, QueryReply};
 use rand::RngExt;
 
 use raft_core_sim::{Call, ClientContext, Time, between, chance, exponential};

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use raft_core::session::{OperationId, SessionLimits};
 use raft_core::{LogIndex, ReadKind, Refusal, StateMachine, Term};
-use raft_kv::{
-    Key, KvCommand, KvMachine, KvReply, Operation, OperationId, Pair, Query, QueryReply, SessionLimits, Value,
-};
+use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, Pair, Query, QueryReply, Value};
 use rand::RngExt;
 
 use raft_core_sim::{Call, Time, chance, exponential};

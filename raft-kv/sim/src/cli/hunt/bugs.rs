@@ -415,15 +415,15 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("leader.transfer.is_some() || leader.timeout_now_sent || ", ""),
         SeededBug::new("RetryAppliedAgain", "C1")
             .effect("A retried write is applied again, although the session has its reply.")
-            .in_file("raft-kv/src/session.rs")
+            .in_file("raft-core/src/session.rs")
             .replace("Err(reply_index) => reply_index", "Ok(reply_index) | Err(reply_index) => reply_index"),
         SeededBug::new("AcknowledgedAppliedAgain", "C1")
             .effect("A late copy of an acknowledged write is applied again.")
-            .in_file("raft-kv/src/session.rs")
+            .in_file("raft-core/src/session.rs")
             .replace("request.number <= session.acknowledged", "false"),
         SeededBug::new("SessionsExpireLocally", "C2")
             .effect("Sessions expire by a counter that starts at 0 when a server starts: the states of servers differ at the same index.")
-            .in_file("raft-kv/src/session.rs")
+            .in_file("raft-core/src/session.rs")
             .replace(
                 "let session = self.open.get_mut(&request.session)",
                 "if self.changes % 50 == 49
@@ -436,19 +436,19 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("SessionsNotInSnapshot", "C3")
             .effect("Snapshots contain no sessions: a server that starts from one refuses writes that the others apply, and the states differ.")
             .in_file("raft-kv/src/machine.rs")
-            .replace("sessions: count(self.sessions.len())", "sessions: 0")
+            .replace("sessions: count(self.sessions.count()),\n", "sessions: 0,\n")
             .replace("self.sessions.shared()", "self.sessions.shared().take(0)")
             .in_file("raft-kv/src/machine/snapshot.rs")
             .replace("chain_update(sessions.to_bytes())", "chain_update(SessionSum::default().to_bytes())"),
         SeededBug::new("RepliesNotInSnapshot", "C3")
             .effect("Snapshots contain the sessions without their replies: a server that starts from one applies a retried write again.")
-            .in_file("raft-kv/src/session/record.rs")
+            .in_file("raft-core/src/session/record.rs")
             .replace("let replies = session.replies.iter();", "let replies = session.replies.iter().take(0);")
-            .in_file("raft-kv/src/session/sum.rs")
+            .in_file("raft-core/src/session/sum.rs")
             .replace("self.0.hash(|out| write_reply(id, number, reply, out))", "0"),
         SeededBug::new("SessionIdFromCounter", "C6")
             .effect("The id of a session is a counter: after a recovery, another client gets it, and its writes are taken for duplicates.")
-            .in_file("raft-kv/src/session.rs")
+            .in_file("raft-core/src/session.rs")
             .replace("let session = session_id(self.opened, nonce);", "let session = session_id(self.opened, nonce & 0);"),
         SeededBug::new("TornTailRefused", "D1")
             .effect("Recovery takes a torn write for damage: a server that crashed during a write never starts again.")

@@ -1,7 +1,8 @@
 //! Retried writes, and the sessions that recognise them.
 
 use raft_core::NodeId;
-use raft_kv::{KvMachine, SessionLimits};
+use raft_core::session::SessionLimits;
+use raft_kv::KvMachine;
 use raft_sim::plan::{InjectedFault, RunPlan};
 use raft_sim::{Time, kv_simulation};
 

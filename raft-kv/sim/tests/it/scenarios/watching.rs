@@ -1,8 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use raft_core::session::{OperationId, SessionLimits};
 use raft_core::{NodeId, Outcome, Position};
-use raft_kv::{KvCommand, KvMachine, OperationId, SessionLimits};
+use raft_kv::{KvCommand, KvMachine};
 use raft_sim::plan::RunPlan;
 use raft_sim::{ClientContext, KvWorkload, Time, Workload, kv_simulation};
 

@@ -3,11 +3,13 @@
 //! Headers and replies are hashed separately, so that a write hashes only its own reply. Hashing is deferred, because
 //! most replies are soon discarded, and most headers soon change.
 
-use super::Session;
-use crate::sum::HashSum;
+use alloc::vec::Vec;
 
+use super::{HashSum, Session};
+
+/// The hash of a set of sessions with their replies.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SessionSum(HashSum);
+pub struct SessionSum(HashSum);
 
 /// The parts of a session that a sum includes.
 ///
@@ -31,9 +33,8 @@ impl SummedParts {
 }
 
 impl SessionSum {
-    /// Adds a whole session, regardless of its [`SummedParts`]: these describe another sum.
-    #[cfg(feature = "kv")]
-    pub(crate) fn add(&mut self, id: u64, session: &Session) {
+    /// Adds a whole session, regardless of the parts that the sum of its table includes.
+    pub fn add(&mut self, id: u64, session: &Session) {
         self.add_header(id, session);
         session.replies.iter().for_each(|(number, reply)| self.add_reply(id, *number, reply.as_deref()));
     }
@@ -82,8 +83,9 @@ impl SessionSum {
         self.0.hash(|out| write_reply(id, number, reply, out))
     }
 
-    #[cfg(any(feature = "kv", test))]
-    pub(crate) fn to_bytes(&self) -> [u8; 16] {
+    /// The hash, in little-endian order.
+    #[must_use]
+    pub fn to_bytes(&self) -> [u8; 16] {
         self.0.to_bytes()
     }
 }
@@ -111,8 +113,10 @@ fn write_reply(id: u64, number: u64, reply: Option<&[u8]>, out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec;
+
+    use crate::{LogIndex, Position, Term};
     use bytes::Bytes;
-    use raft_core::{LogIndex, Position, Term};
 
     use super::*;
     use crate::session::stored_reply::StoredReply;

@@ -30,29 +30,39 @@
 //!   shows any more whether they were applied.
 //!
 //! Writes are applied in the order of the log, not of their numbers, and numbers may be missing.
+//!
+//! Servers wrap their state machine in [`Sessions`], and clients encode their writes with a [`SessionWriter`].
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
-use raft_core::Position;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::codec;
 
 mod command;
+mod hash_sum;
 mod machine;
 mod record;
 mod stored_reply;
 mod sum;
+mod writer;
 
-pub use command::{OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply};
+pub use command::{DIRECT_PREFIX, OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, session_client};
+pub use hash_sum::HashSum;
 pub use machine::Sessions;
-pub(crate) use record::SessionRecord;
+use record::SessionRecord;
 use stored_reply::StoredReply;
-pub(crate) use sum::SessionSum;
+pub use sum::SessionSum;
 use sum::SummedParts;
+pub use writer::{AppliedWrite, SessionError, SessionWriter};
+
+use crate::Position;
 
 /// Limits on the memory of sessions. They are part of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,17 +89,19 @@ pub struct Session {
     /// The parts that [`SessionTable::sum`] includes. Not part of the replicated state.
     summed: SummedParts,
     /// The applied writes above `acknowledged`; `None` if the reply was discarded. Invariant: ascending, and at most
-    /// [`OUTSTANDING_MAX`](crate::OUTSTANDING_MAX) above `acknowledged`.
+    /// [`OUTSTANDING_MAX`] above `acknowledged`.
     replies: VecDeque<(u64, Option<StoredReply>)>,
     /// Invariant: the size of all stored replies. It exceeds the limit only if there is just one.
     reply_bytes: usize,
 }
 
 /// The index of the log entry, and the number of the command in this entry.
-pub(crate) type CommandPosition = (u64, u32);
+type CommandPosition = (u64, u32);
 
+/// The open sessions. A state machine contains this table if it decodes its [`SessionCommand`]s itself; all others use
+/// [`Sessions`].
 #[derive(Clone, Debug)]
-pub(crate) struct SessionTable {
+pub struct SessionTable {
     limits: SessionLimits,
     /// The number of opened sessions, including expired ones.
     opened: u64,
@@ -123,10 +135,15 @@ impl Session {
         self.acknowledged
     }
 
-    /// The numbers of the unacknowledged writes, each with its encoded [`KvReply`](crate::KvReply); `None` if the reply
+    /// The numbers of the unacknowledged writes, each with its encoded [`SessionReply`]; `None` if the reply
     /// was discarded.
     pub fn replies(&self) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
         self.replies.iter().map(|(number, reply)| (*number, reply.as_deref()))
+    }
+
+    /// Appends the record of this session to a snapshot. [`SessionTable::decode`] reads it.
+    pub fn encode_into(&self, id: u64, snapshot: &mut Vec<u8>) {
+        codec::encode_into(&SessionRecord::of(id, self), snapshot);
     }
 
     #[inline]
@@ -181,18 +198,20 @@ impl Session {
 }
 
 impl SessionTable {
-    pub(crate) fn new(limits: SessionLimits) -> Self {
+    /// Creates a table without sessions.
+    #[must_use]
+    pub fn new(limits: SessionLimits) -> Self {
         let (open, sum, unsummed) = (BTreeMap::new(), SessionSum::default(), Vec::new());
         Self { limits, opened: 0, open, reply_bytes: 0, sum, unsummed, changes: 0 }
     }
 
     /// Opens a session and returns the encoded [`SessionReply`]. The least recently used session may expire.
-    pub(crate) fn open(&mut self, at: &Position, client: u64, nonce: u64) -> Bytes {
+    pub fn open(&mut self, at: &Position, client: u64, nonce: u64) -> Bytes {
         while self.open.len() >= sessions_max(self.limits) {
             let Some(oldest) = self.open.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id) else {
                 break;
             };
-            raft_core::mark!(SessionEvicted);
+            mark!(SessionEvicted);
             self.remove(oldest);
         }
         self.opened = self.opened.saturating_add(1);
@@ -206,7 +225,7 @@ impl SessionTable {
     }
 
     /// Applies a write unless it is a copy, and returns the encoded [`SessionReply`].
-    pub(crate) fn apply_once<R: Serialize>(
+    pub fn apply_once<R: Serialize>(
         &mut self,
         at: &Position,
         request: &OperationId,
@@ -241,7 +260,7 @@ impl SessionTable {
         }
         let session = self.open.get_mut(&request.session).filter(|session| session.client == request.client);
         let Some(session) = session else {
-            raft_core::mark!(SessionExpired);
+            mark!(SessionExpired);
             return encoded(&SessionReply::SessionExpired);
         };
         let session = Arc::make_mut(session);
@@ -258,7 +277,7 @@ impl SessionTable {
             Err(reply_index) => reply_index,
             Ok(index) => {
                 let Some((_, Some(reply))) = session.replies.get(index) else { return stale() };
-                raft_core::mark!(DuplicateAnswered);
+                mark!(DuplicateAnswered);
                 return reply.to_bytes();
             }
         };
@@ -275,29 +294,37 @@ impl SessionTable {
         reply
     }
 
-    pub(crate) fn limits(&self) -> SessionLimits {
+    /// The limits, which a snapshot replaces.
+    #[must_use]
+    pub fn limits(&self) -> SessionLimits {
         self.limits
     }
 
-    pub(crate) fn opened(&self) -> u64 {
+    /// The number of opened sessions, including expired ones.
+    #[must_use]
+    pub fn opened(&self) -> u64 {
         self.opened
     }
 
-    pub(crate) fn len(&self) -> usize {
+    /// The number of open sessions.
+    #[must_use]
+    pub fn count(&self) -> usize {
         self.open.len()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Session)> {
+    /// The open sessions by id.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &Session)> {
         self.open.iter().map(|(id, session)| (*id, &**session))
     }
 
-    #[cfg(feature = "kv")]
-    pub(crate) fn shared(&self) -> impl Iterator<Item = (u64, Arc<Session>)> {
+    /// The open sessions by id, for a snapshot that is written while they change.
+    pub fn shared(&self) -> impl Iterator<Item = (u64, Arc<Session>)> {
         self.open.iter().map(|(id, session)| (*id, Arc::clone(session)))
     }
 
-    #[cfg_attr(not(feature = "kv"), allow(dead_code, reason = "only the key-value machine compares sessions"))]
-    pub(crate) fn sum(&self) -> SessionSum {
+    /// The hash of all sessions with their replies.
+    #[must_use]
+    pub fn sum(&self) -> SessionSum {
         let mut sum = self.sum.clone();
         for id in &self.unsummed {
             if let Some(session) = self.open.get(id) {
@@ -308,7 +335,7 @@ impl SessionTable {
     }
 
     /// Decodes `count` sessions from the front of a snapshot, and checks their invariants.
-    pub(crate) fn decode(limits: SessionLimits, opened: u64, count: u64, rest: &mut &[u8]) -> Result<Self, String> {
+    pub fn decode(limits: SessionLimits, opened: u64, count: u64, rest: &mut &[u8]) -> Result<Self, String> {
         let mut sessions = Self { opened, ..Self::new(limits) };
         for _ in 0..count {
             let record: SessionRecord = codec::decode_next(rest).map_err(|error| error.to_string())?;
@@ -347,6 +374,7 @@ impl SessionTable {
     }
 
     /// Completes the sum after every [`CHANGES_MAX`] changes, so that [`sum`](Self::sum) never has much left to hash.
+    #[inline]
     fn count_change(&mut self) {
         self.changes = self.changes.saturating_add(1);
         if self.changes >= CHANGES_MAX {
@@ -383,19 +411,22 @@ const BYTES_PER_CHANGE: usize = 1 << 10;
 /// Keeps the record of a session in a snapshot well below the limit of the codec.
 const REPLY_BYTES_LIMIT_MAX: u32 = 16 << 20;
 
-/// `opened` counts the sessions, from 1.
-pub(crate) fn session_id(opened: u64, nonce: u64) -> u64 {
+/// The id of a new session. `opened` counts the sessions, from 1.
+#[must_use]
+pub fn session_id(opened: u64, nonce: u64) -> u64 {
     let hash = Sha256::new().chain_update(opened.to_le_bytes()).chain_update(nonce.to_le_bytes()).finalize();
     hash.first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
-pub(crate) fn malformed(what: &'static str) -> Bytes {
+/// The encoded [`SessionReply::Malformed`].
+#[must_use]
+pub fn malformed(what: &'static str) -> Bytes {
     encoded(&SessionReply::Malformed { what: what.into() })
 }
 
 /// The write is acknowledged, or its reply was discarded.
 fn stale() -> Bytes {
-    raft_core::mark!(StaleWrite);
+    mark!(StaleWrite);
     encoded(&SessionReply::Stale)
 }
 

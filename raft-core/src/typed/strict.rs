@@ -5,7 +5,9 @@
 //!
 //! It also limits the nesting and catches panics, because the bytes come from clients.
 
-use std::fmt;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
 use std::panic::catch_unwind;
 
 use rmp_serde::decode::Error as MessagePackError;
@@ -183,6 +185,9 @@ const DEPTH_MAX: u8 = u8::MAX;
 
 #[cfg(test)]
 mod tests {
+    use alloc::boxed::Box;
+    use alloc::vec;
+
     use std::collections::BTreeMap;
     use std::net::IpAddr;
 

@@ -2,42 +2,50 @@
 //!
 //! Replicas compare digests of their state. Hashing the whole state each time would be too slow, but a change of the
 //! sum costs only one or two hashes.
-//!
-//! The sum detects accidents, such as a replica that applied another command, but not attackers.
+
+use alloc::vec::Vec;
 
 use twox_hash::XxHash3_128;
 
+/// An incremental hash of a set: the sum of the hashes of its elements. It detects accidents, but not attackers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HashSum {
+pub struct HashSum {
     total: u128,
     /// Reused to avoid allocations.
     buffer: Vec<u8>,
 }
 
 impl HashSum {
-    /// No two elements may have the same bytes.
-    pub(crate) fn add(&mut self, hash: u128) {
+    /// Adds the [hash](Self::hash) of an element. No two elements may have the same bytes.
+    #[inline]
+    pub fn add(&mut self, hash: u128) {
         self.total = self.total.wrapping_add(hash);
     }
 
-    pub(crate) fn remove(&mut self, hash: u128) {
+    /// Removes the hash of an element that was added before.
+    #[inline]
+    pub fn remove(&mut self, hash: u128) {
         self.total = self.total.wrapping_sub(hash);
     }
 
-    pub(crate) fn hash(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> u128 {
+    /// Hashes the bytes that `write` appends to an empty buffer.
+    pub fn hash(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> u128 {
         self.buffer.clear();
         write(&mut self.buffer);
         XxHash3_128::oneshot(&self.buffer)
     }
 
-    #[cfg(any(feature = "kv", test))]
-    pub(crate) fn to_bytes(&self) -> [u8; 16] {
+    /// The sum, in little-endian order.
+    #[must_use]
+    pub fn to_bytes(&self) -> [u8; 16] {
         self.total.to_le_bytes()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use alloc::format;
+
     use super::*;
 
     /// The sum is part of the digest that replicas of different versions compare.

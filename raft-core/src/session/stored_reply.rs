@@ -1,10 +1,10 @@
 //! The compact form in which a session stores a reply.
 
-use std::ops::Deref;
+use core::ops::Deref;
 
 use bytes::Bytes;
 
-/// An encoded [`KvReply`](crate::KvReply). Most replies are short and stored inline, without an allocation.
+/// An encoded [`SessionReply`](super::SessionReply). Most replies are short and stored inline, without an allocation.
 ///
 /// Invariant: `Long` has more than [`SHORT_BYTES_MAX`]. In `Short`, the bytes after the first `len` are zero. So equal
 /// replies have equal representations.
@@ -14,7 +14,7 @@ pub(super) enum StoredReply {
     Long(Bytes),
 }
 
-/// Enough for an [`OperationOutcome`](crate::OperationOutcome) without a value, with the hash of its block.
+/// Enough for an outcome of 17 bytes, with the hash of its block.
 const SHORT_BYTES_MAX: usize = 62;
 
 impl StoredReply {
@@ -52,10 +52,12 @@ impl Deref for StoredReply {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::Digest;
+    use alloc::vec;
+
+    use crate::Digest;
 
     use super::*;
-    use crate::{KvReply, OperationOutcome, Value};
+    use crate::session::SessionReply;
 
     #[test]
     fn a_stored_reply_has_the_same_bytes() {
@@ -68,16 +70,8 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_without_a_value_is_stored_inline() {
-        let stored = |outcome| {
-            StoredReply::from(&KvReply::Done { outcome, height: 1, hash: Some(Digest([7; 32])) }.encode().into())
-        };
-        for outcome in
-            [OperationOutcome::Success, OperationOutcome::Deleted { existed: true }, OperationOutcome::Added { sum: 1 }]
-        {
-            assert!(matches!(stored(outcome), StoredReply::Short { .. }));
-        }
-        let actual = Some(Value(vec![7; 99].into()));
-        assert!(matches!(stored(OperationOutcome::NotSwapped { actual }), StoredReply::Long(_)));
+    fn a_short_outcome_is_stored_inline() {
+        let reply = SessionReply::Done { outcome: [7_u8; 17], height: 1, hash: Some(Digest([7; 32])) };
+        assert!(matches!(StoredReply::from(&reply.encode().into()), StoredReply::Short { .. }));
     }
 }

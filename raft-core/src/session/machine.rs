@@ -1,13 +1,15 @@
 //! Client sessions for any state machine.
 
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
 use bytes::Bytes;
-use raft_core::{DecodeError, Digest, Position, RestoreError, StateMachine};
 use serde::{Deserialize, Serialize};
-use serde_bytes::Bytes as ByteSlice;
 use sha2::{Digest as _, Sha256};
 
-use super::{SessionCommand, SessionLimits, SessionRecord, SessionTable, malformed};
+use super::{DIRECT_PREFIX, SessionCommand, SessionLimits, SessionTable, malformed};
 use crate::codec;
+use crate::{DecodeError, Digest, Position, RestoreError, StateMachine};
 
 /// Applies each command of a state machine exactly once.
 ///
@@ -43,11 +45,11 @@ impl<M: StateMachine> Sessions<M> {
     }
 
     fn encoded_sessions(&self) -> Vec<u8> {
-        let sessions = u64::try_from(self.sessions.len()).unwrap_or(u64::MAX);
+        let sessions = u64::try_from(self.sessions.count()).unwrap_or(u64::MAX);
         let (limits, opened) = (self.sessions.limits(), self.sessions.opened());
         let mut snapshot = codec::encode(&Header { format: FORMAT, limits, opened, sessions });
         for (id, session) in self.sessions.iter() {
-            codec::encode_into(&SessionRecord::of(id, session), &mut snapshot);
+            session.encode_into(id, &mut snapshot);
         }
         snapshot
     }
@@ -60,21 +62,24 @@ impl<M: StateMachine> Sessions<M> {
 
 impl<M: StateMachine> StateMachine for Sessions<M> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
-        match codec::decode::<SessionCommand<&ByteSlice>>(command) {
+        match decode_command(command) {
             Ok(SessionCommand::OpenSession { client, nonce }) => self.sessions.open(at, client, nonce),
             Ok(SessionCommand::Write { request, acknowledged, operation }) => {
                 let apply = || serde_bytes::ByteBuf::from(self.machine.apply(at, operation));
                 self.sessions.apply_once(at, &request, acknowledged, apply)
             }
+            Ok(SessionCommand::Direct { operation }) => self.machine.apply(at, operation),
             // The decoder's message may differ between versions of this program.
             Err(_) => malformed("not a command"),
         }
     }
 
     fn check_command(command: &[u8]) -> Result<(), DecodeError> {
-        match codec::decode::<SessionCommand<&ByteSlice>>(command)? {
+        match decode_command(command)? {
             SessionCommand::OpenSession { .. } => Ok(()),
-            SessionCommand::Write { operation, .. } => M::check_command(operation),
+            SessionCommand::Write { operation, .. } | SessionCommand::Direct { operation } => {
+                M::check_command(operation)
+            }
         }
     }
 
@@ -116,6 +121,14 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     /// Does not cover the stored replies: their encoding may differ between versions of the program.
     fn digest(&self) -> Digest {
         self.digest_with(self.sessions.opened(), self.machine.digest())
+    }
+}
+
+#[inline]
+fn decode_command(command: &[u8]) -> Result<SessionCommand<&[u8]>, codec::CodecError> {
+    match command.strip_prefix(DIRECT_PREFIX) {
+        Some(operation) => Ok(SessionCommand::Direct { operation }),
+        None => codec::decode(command),
     }
 }
 

@@ -1,8 +1,8 @@
-//! Replicates a Rust type. Its commands and queries are Rust types too.
+//! Replicates a Rust type. Its commands and replies are Rust types too.
 //!
 //! ```
 //! use raft_core::{LogIndex, Position, StateMachine, Term};
-//! use raft_kv::typed::{Application, Typed, decode, encode};
+//! use raft_core::typed::{Application, Typed, decode, encode};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Default, Serialize, Deserialize)]
@@ -16,15 +16,9 @@
 //! impl Application for Counter {
 //!     type Command = Add;
 //!     type Reply = u64;
-//!     type Query = ();
-//!     type Answer = u64;
 //!
 //!     fn apply(&mut self, Add(amount): Add) -> u64 {
 //!         self.count = self.count.saturating_add(amount);
-//!         self.count
-//!     }
-//!
-//!     fn query(&self, (): ()) -> u64 {
 //!         self.count
 //!     }
 //! }
@@ -32,8 +26,8 @@
 //! let mut machine = Typed::new(Counter::default());
 //! let at = Position { index: LogIndex(1), term: Term(1), number: 0, digest: None };
 //! assert_eq!(decode::<u64>(&machine.apply(&at, &encode(&Add(3))?))?, 3);
-//! assert_eq!(decode::<u64>(&machine.query(&encode(&())?))?, 3);
-//! # Ok::<(), raft_kv::typed::TypedError>(())
+//! assert_eq!(machine.application().count, 3);
+//! # Ok::<(), raft_core::typed::TypedError>(())
 //! ```
 //!
 //! # Changing the types
@@ -57,13 +51,21 @@
 //! [`Application::checksum`]. It does not cover the encoded state, so that servers with different versions of a type can
 //! be compared.
 
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
 use bytes::Bytes;
-use raft_core::{DecodeError, Digest, Position, RestoreError, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
+use crate::{DecodeError, Digest, Position, RestoreError, StateMachine};
+
+mod query;
 mod strict;
+
+pub use query::{Queries, Query};
 
 /// A replicated type.
 ///
@@ -74,16 +76,13 @@ pub trait Application: Serialize + DeserializeOwned {
     type Command: Serialize + DeserializeOwned;
     /// The result of a change. If a change can fail, this is a `Result`.
     type Reply: Serialize + DeserializeOwned;
-    /// A question about the state.
-    type Query: Serialize + DeserializeOwned;
-    /// The answer to a question.
-    type Answer: Serialize + DeserializeOwned;
+
+    /// The queries that remote clients can send. Default: none. Callers in the server's process need no queries, because
+    /// they read the state with a closure.
+    const QUERIES: Queries<Self> = Queries::NONE;
 
     /// Applies a committed command.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
-
-    /// Answers a query from the current state.
-    fn query(&self, query: Self::Query) -> Self::Answer;
 
     /// A number that depends on the state, and that all versions of the program compute alike. The servers compare it now
     /// and then, and a server that disagrees with a majority restores its state. Default: 0, so that only the applied
@@ -128,15 +127,28 @@ pub enum TypedError {
     /// The command was not applied, or the query not answered.
     #[error("the servers have no initial state yet: submit it first")]
     NoInitialState,
+    /// The query was not answered.
+    #[error("the application accepts no queries: set `Application::QUERIES`")]
+    NoQueries,
 }
 
 /// Encodes a command, query, reply or answer. It must not be larger than 2 MiB.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, TypedError> {
-    let encoded = rmp_serde::to_vec_named(value).map_err(|error| TypedError::Encode(error.to_string()))?;
-    if encoded.len() > ENCODED_BYTES_MAX {
-        return Err(TypedError::Encode("it is larger than 2 MiB".into()));
-    }
+    let mut encoded = Vec::with_capacity(128);
+    encode_into(value, &mut encoded)?;
     Ok(encoded)
+}
+
+/// Like [`encode`], but appends to `buffer`. After an error, `buffer` is unchanged.
+pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Result<(), TypedError> {
+    let start = buffer.len();
+    let reason = match rmp_serde::encode::write_named(buffer, value) {
+        Ok(()) if buffer.len().saturating_sub(start) <= ENCODED_BYTES_MAX => return Ok(()),
+        Ok(()) => "it is larger than 2 MiB".into(),
+        Err(error) => error.to_string(),
+    };
+    buffer.truncate(start);
+    Err(TypedError::Encode(reason))
 }
 
 /// Encodes the command that gives a machine from [`Typed::without_initial_state`] its state. Only the first such command
@@ -152,6 +164,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
     match bytes {
         UNKNOWN => Err(TypedError::Unknown),
         NO_REPLY => Err(TypedError::NoReply),
+        NO_QUERIES => Err(TypedError::NoQueries),
         NO_INITIAL_STATE => Err(TypedError::NoInitialState),
         _ => rmp_serde::from_slice(bytes).map_err(|error| TypedError::Decode(error.to_string())),
     }
@@ -175,7 +188,9 @@ impl<A: Application> Typed<A> {
         &self.application
     }
 
-    fn lacks_initial_state(&self) -> bool {
+    /// Whether the [initial state](Self::without_initial_state) is still missing. [`application`](Self::application)
+    /// then returns the placeholder.
+    pub fn lacks_initial_state(&self) -> bool {
         self.needs_initial_state && self.history == NO_HISTORY
     }
 
@@ -218,8 +233,7 @@ impl<A: Application> StateMachine for Typed<A> {
         if self.lacks_initial_state() {
             return Bytes::from_static(NO_INITIAL_STATE);
         }
-        let Ok(query) = strict::decode(query) else { return Bytes::from_static(UNKNOWN) };
-        encode(&self.application.query(query)).map_or(Bytes::from_static(NO_REPLY), Bytes::from)
+        A::QUERIES.answer(&self.application, query)
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -288,19 +302,26 @@ const NO_REPLY: &[u8] = &[0xc1, 0xc1];
 /// The reply to commands and queries before the initial state.
 const NO_INITIAL_STATE: &[u8] = &[0xc1, 0xc1, 0xc1];
 
+/// The reply to a query if the application has none.
+const NO_QUERIES: &[u8] = &[0xc1, 0xc1, 0xc1, 0xc1];
+
 /// A reply must fit into a network frame.
 const ENCODED_BYTES_MAX: usize = 2 << 20;
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec;
+
     use std::collections::{BTreeMap, HashMap};
 
-    use raft_core::{LogIndex, Term};
+    use crate::{LogIndex, Term};
     use serde::Deserialize;
 
     use super::*;
-    use crate::session::{SessionCommand, SessionLimits, SessionReply, Sessions, session_id};
-    use crate::{OperationId, codec};
+    use crate::codec;
+    use crate::session::{
+        DIRECT_PREFIX, OperationId, SessionCommand, SessionLimits, SessionReply, Sessions, session_id,
+    };
 
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
     struct Jobs {
@@ -316,8 +337,8 @@ mod tests {
     impl Application for Jobs {
         type Command = JobCommand;
         type Reply = Option<(u64, String)>;
-        type Query = ();
-        type Answer = usize;
+
+        const QUERIES: Queries<Self> = Queries::of::<()>();
 
         fn apply(&mut self, command: JobCommand) -> Self::Reply {
             match command {
@@ -329,9 +350,13 @@ mod tests {
                 JobCommand::Pop => self.queue.pop_first(),
             }
         }
+    }
 
-        fn query(&self, (): ()) -> usize {
-            self.queue.len()
+    impl Query<Jobs> for () {
+        type Answer = usize;
+
+        fn answer(self, jobs: &Jobs) -> usize {
+            jobs.queue.len()
         }
     }
 
@@ -357,8 +382,6 @@ mod tests {
     impl Application for JobsWithOwner {
         type Command = JobCommandWithOwner;
         type Reply = Option<(u64, String)>;
-        type Query = ();
-        type Answer = usize;
 
         fn apply(&mut self, command: JobCommandWithOwner) -> Self::Reply {
             let mut jobs = Jobs { queue: std::mem::take(&mut self.queue) };
@@ -372,10 +395,6 @@ mod tests {
             };
             self.queue = jobs.queue;
             reply
-        }
-
-        fn query(&self, (): ()) -> usize {
-            self.queue.len()
         }
     }
 
@@ -418,12 +437,9 @@ mod tests {
         impl Application for Random {
             type Command = ();
             type Reply = Vec<u8>;
-            type Query = ();
-            type Answer = ();
             fn apply(&mut self, (): ()) -> Vec<u8> {
                 vec![0; ENCODED_BYTES_MAX]
             }
-            fn query(&self, (): ()) {}
             fn checksum(&self) -> u64 {
                 self.0
             }
@@ -447,10 +463,7 @@ mod tests {
         impl Application for Unencodable {
             type Command = ();
             type Reply = ();
-            type Query = ();
-            type Answer = ();
             fn apply(&mut self, (): ()) {}
-            fn query(&self, (): ()) {}
         }
         assert_eq!(Typed::new(Unencodable).begin_snapshot(), Err(RestoreError { what: "no".into() }));
     }
@@ -468,10 +481,7 @@ mod tests {
     impl Application for Lossy {
         type Command = ();
         type Reply = ();
-        type Query = ();
-        type Answer = ();
         fn apply(&mut self, (): ()) {}
-        fn query(&self, (): ()) {}
         fn checksum(&self) -> u64 {
             self.skipped
         }
@@ -525,6 +535,26 @@ mod tests {
             let command = encode_initial_state(&jobs(count)).unwrap();
             assert_eq!(given.apply(&at(count), &command), from_log.apply(&at(count), &command));
             assert_eq!((given.application(), given.digest()), (&jobs(3), from_log.digest()));
+        }
+    }
+
+    #[test]
+    fn an_unknown_query_and_an_application_without_queries_have_their_own_errors() {
+        let query = encode("next").unwrap();
+        assert_eq!(decode::<usize>(&Typed::new(Jobs::default()).query(&query)), Err(TypedError::Unknown));
+        assert_eq!(decode::<usize>(&Typed::new(Lossy::default()).query(&query)), Err(TypedError::NoQueries));
+    }
+
+    #[test]
+    fn a_direct_command_and_its_reply_pass_through_the_sessions() {
+        let mut machine = Sessions::new(Typed::new(Jobs::default()), SessionLimits::default());
+        let mut command = DIRECT_PREFIX.to_vec();
+        assert!(encode_into(&"x".repeat(ENCODED_BYTES_MAX), &mut command).is_err());
+        assert!(Sessions::<Typed<Jobs>>::check_command(&command).is_err());
+        encode_into(&JobCommand::Push { name: "mail".into() }, &mut command).unwrap();
+        assert_eq!(Sessions::<Typed<Jobs>>::check_command(&command), Ok(()));
+        for id in 1..3 {
+            assert_eq!(decode(&machine.apply(&at(id), &command)), Ok(Some((id, String::from("mail")))));
         }
     }
 

@@ -4,7 +4,9 @@
 //! variants numbered from 0 as `u32`, and one byte that says whether an `Option` has a value. `wincode`, a maintained
 //! crate, reads and writes the same bytes.
 
-use std::borrow::Cow;
+use alloc::borrow::Cow;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::enc::write::Writer;
@@ -138,7 +140,7 @@ pub enum CodecError {
     },
 }
 
-impl From<CodecError> for raft_core::DecodeError {
+impl From<CodecError> for crate::DecodeError {
     #[cold]
     fn from(error: CodecError) -> Self {
         Self { what: error.to_string() }
@@ -182,6 +184,8 @@ impl Writer for &mut ByteCounter {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec;
+
     use proptest::prelude::*;
 
     use super::*;

@@ -1,5 +1,9 @@
 //! The record of a session in a snapshot.
 
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +11,7 @@ use super::stored_reply::StoredReply;
 use super::{CommandPosition, OUTSTANDING_MAX, Session, SessionLimits, reply_bytes_max};
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct SessionRecord {
+pub(super) struct SessionRecord {
     pub(super) id: u64,
     client: u64,
     last_used: CommandPosition,
@@ -16,7 +20,7 @@ pub(crate) struct SessionRecord {
 }
 
 impl SessionRecord {
-    pub(crate) fn of(id: u64, session: &Session) -> Self {
+    pub(super) fn of(id: u64, session: &Session) -> Self {
         let replies = session.replies.iter();
         Self {
             id,

@@ -1,8 +1,9 @@
 //! Encodes an optional [`Digest`] as two `u128`, for `#[serde(with = "...")]`. The output is identical to that of derived code,
 //! which is slower because it encodes each of the 32 bytes separately.
 
-use raft_core::Digest;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::Digest;
 
 /// Serializes an optional digest.
 pub fn serialize<S: Serializer>(digest: &Option<Digest>, serializer: S) -> Result<S::Ok, S::Error> {
