@@ -1,6 +1,10 @@
 //! Sending messages to other servers.
 
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
 use crate::message::Message;
+use crate::types::NodeId;
 
 /// Sends messages to other servers. Delivery is best effort, because Raft retries.
 ///
@@ -16,6 +20,20 @@ use crate::message::Message;
 pub trait Transport {
     /// Sends `message` to the server `message.to`, or drops it.
     fn send(&mut self, message: Message);
+
+    /// No more messages follow for now. A transport that collects messages sends them here. Default: does nothing.
+    fn flush(&mut self) {}
+
+    /// Reports the other servers and their addresses: at the start, and after each change. Default: does nothing.
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
+        let _ = peers;
+    }
+
+    /// The address under which the others reach this server, if it differs from the configured one, for example because
+    /// the operating system has chosen the port. Default: `None`.
+    fn address(&self) -> Option<String> {
+        None
+    }
 }
 
 /// Collects messages, for tests and for loops that deliver them by hand.

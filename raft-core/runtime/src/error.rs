@@ -1,0 +1,110 @@
+//! Errors, grouped by what the caller does next.
+
+use std::sync::Arc;
+
+use raft_core::{Fault, NodeId, Refusal, StartError};
+
+/// An error of a storage or a transport. `downcast_ref` returns the original type.
+pub type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why a request has failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum Error {
+    /// The request had no effect, and never will. It is safe to send it again.
+    #[error(transparent)]
+    NotApplied(#[from] Rejection),
+    /// The request may have taken effect, or may still. A write never takes effect after a later write through the same
+    /// server.
+    #[error("no response in time, the outcome is unknown: check whether the command was applied before you repeat it")]
+    OutcomeUnknown,
+    /// The write was applied. This server has received it as a part of a snapshot, or its reply cannot be encoded.
+    #[error("the command was applied, but its reply is lost: read the state instead of repeating the command")]
+    ReplyLost,
+    /// This server does not run, so the request had no effect. Use another server.
+    #[error("{0}; nothing was done")]
+    Stopped(#[from] ServerError),
+}
+
+/// Why a request was not applied.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Rejection {
+    /// No leader could be reached in time.
+    #[error("no leader in time, nothing was done: a majority of the servers must run and be connected")]
+    Timeout,
+    /// The server opens or repairs its storage.
+    #[error("the server is restoring its files: try again")]
+    Recovering,
+    /// The cluster refuses the request.
+    #[error(transparent)]
+    Refused(Refusal),
+    /// The command, or the state for a snapshot, cannot be encoded and decoded again.
+    #[error("refused: {what}")]
+    Invalid {
+        /// The reason.
+        what: String,
+    },
+    /// The query has panicked. The server continues.
+    #[error("the query has panicked: {message}")]
+    Panicked {
+        /// The message of the panic.
+        message: String,
+    },
+}
+
+/// Why a server does not start, or has stopped.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ServerError {
+    /// A server has the id 0.
+    #[error("invalid id 0: the ids of servers begin at 1")]
+    ZeroId,
+    /// Two servers have the same id.
+    #[error("the list of servers has server {id} twice")]
+    DuplicateId {
+        /// The id.
+        id: NodeId,
+    },
+    /// The timeouts contradict each other.
+    #[error("the election timeout must be at least 15 ms, and not shorter than the drift of leases")]
+    Timeouts,
+    /// The initial state cannot be encoded and decoded again.
+    #[error("the initial state is invalid: {0}")]
+    InitialState(Arc<dyn std::error::Error + Send + Sync>),
+    /// The storage cannot be opened or repaired.
+    #[error("{0}")]
+    Storage(Arc<dyn std::error::Error + Send + Sync>),
+    /// The transport cannot start.
+    #[error("{0}")]
+    Transport(Arc<dyn std::error::Error + Send + Sync>),
+    /// The content of the storage does not fit this program.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// The operating system has refused a thread or a timer.
+    #[error("the server cannot run: {0}")]
+    System(Arc<std::io::Error>),
+    /// The server has halted. It still reports its status.
+    #[error(transparent)]
+    Halted(Fault),
+    /// The state machine or the storage has panicked (fault P5).
+    #[error("the server cannot run: the state machine or the storage has panicked")]
+    Panicked,
+    /// The server is no longer a member.
+    #[error("removed from the cluster. To use this server again, delete its files, and let it join the cluster")]
+    Removed,
+    /// The application has stopped the server.
+    #[error("the server has stopped")]
+    ShutDown,
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::NotApplied(Rejection::Refused(refusal))
+    }
+}
+
+impl From<std::io::Error> for ServerError {
+    fn from(error: std::io::Error) -> Self {
+        Self::System(error.into())
+    }
+}

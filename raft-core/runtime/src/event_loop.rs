@@ -1,0 +1,367 @@
+//! One run of a server: passes the inbox and the ticks to the replica, and its replies to the callers.
+//!
+//! # The path of a write
+//!
+//! 1. The caller puts its command into the inbox, and wakes the event loop.
+//! 2. The event loop submits all waiting commands. The replica makes them one batch, which it appends to the log or sends
+//!    to the leader (**group commit**, `open_batch.rs`).
+//! 3. The storage and the transport wake the event loop until the batch is committed.
+//! 4. The thread of the state machine applies the batch. The next iteration passes the replies to the callers.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::{swap, take};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use raft_core::{
+    Bytes, Config, Fault, LogIndex, Message, NodeId, Notice, Outcome, Refusal, Replica, Reply, Storage, Transport as _,
+};
+use tokio::task::yield_now;
+use tokio::time::{MissedTickBehavior, interval};
+use tracing::info;
+
+use crate::error::{Error, Rejection, ServerError};
+use crate::inbox::{ConfirmedState, Job, ServerState, Shared, Write};
+use crate::machine::{MachineLock, MachineThread, SharedMachine};
+use crate::replicated::Replicated;
+use crate::supervisor::SharedTransport;
+
+mod callers;
+mod clock;
+mod commit_timer;
+mod notice_log;
+mod open_batch;
+
+use callers::{Caller, Callers};
+use clock::{BusyWarning, LeaseClock};
+use commit_timer::CommitTimer;
+use notice_log::NoticeLog;
+use open_batch::OpenBatch;
+
+pub(crate) struct EventLoop<A: Replicated, S> {
+    shared: Arc<Shared>,
+    replica: Replica<S, SharedTransport, SharedMachine<A::Machine>>,
+    machine: Arc<MachineLock<A::Machine>>,
+    machine_thread: Option<MachineThread<SharedMachine<A::Machine>>>,
+    callers: Callers,
+    /// `Some` until the state machine has its initial state. Requests wait for that.
+    initial_command: Option<Vec<u8>>,
+    /// The server is ready once it has applied this entry, which was committed before it started.
+    ready_at: Option<LogIndex>,
+    peers: BTreeMap<NodeId, String>,
+    fault: Option<Fault>,
+    /// Empty between iterations. They are swapped with the queues of the inbox, to reuse their memory.
+    buffers: (Vec<Message>, VecDeque<Write>),
+    batch: OpenBatch,
+    lease_clock: Option<LeaseClock>,
+    commit_timer: CommitTimer,
+    notices: NoticeLog,
+}
+
+impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        config: Config,
+        storage: S,
+        transport: SharedTransport,
+        initial: &A,
+        initial_command: Option<Vec<u8>>,
+    ) -> Result<Self, ServerError> {
+        let (options, new_machine) = (&shared.options, || SharedMachine::new(initial.machine()));
+        let machine = new_machine();
+        let lock = machine.lock.clone();
+        let mut replica =
+            Replica::new(config, options.limits, storage, transport, machine)?.with_trial_machine(new_machine());
+        let mut machine_thread = None;
+        if !options.apply_on_event_loop {
+            replica = replica.with_tasks(new_machine());
+            let name = format!("raft-{}-machine", options.id);
+            machine_thread = Some(MachineThread::start(name, shared.waker(), lock.clone())?);
+        }
+        Ok(Self {
+            ready_at: Some(replica.node().commit_index()),
+            lease_clock: LeaseClock::new(options),
+            shared,
+            replica,
+            machine: lock,
+            machine_thread,
+            callers: Callers::new(),
+            initial_command,
+            peers: BTreeMap::new(),
+            fault: None,
+            buffers: Default::default(),
+            batch: OpenBatch::default(),
+            commit_timer: CommitTimer::default(),
+            notices: NoticeLog::default(),
+        })
+    }
+
+    pub(crate) const fn storage(&mut self) -> &mut S {
+        self.replica.storage_mut()
+    }
+
+    /// Runs until the server is stopped or removed, or has a fault for which `ends_run` returns `true`. Then it transfers
+    /// its leadership, and finishes its writes.
+    pub(crate) async fn run(&mut self, ends_run: impl Fn(&Fault) -> bool) -> ServerError {
+        self.publish_status();
+        if self.shared.options.join && self.replica.node().storage().last_index() == LogIndex(0) {
+            self.log_waiting();
+        }
+        let reason = |this: &Self| match &this.fault {
+            _ if this.shared.queues().is_stopping => Some(ServerError::ShutDown),
+            fault => fault.clone().filter(&ends_run).map(ServerError::Halted),
+        };
+        let end = match self.run_until(reason).await {
+            Ok(end) => end,
+            Err(error) => return error,
+        };
+        let error = if matches!(end, ServerError::Halted(_)) { Rejection::Recovering.into() } else { end.clone().into() };
+        self.shared.close(&error);
+        let finished = self.finish().await;
+        self.send_replies(Some(&error));
+        self.callers.fail_all(&error);
+        finished.err().unwrap_or(end)
+    }
+
+    async fn finish(&mut self) -> Result<(), ServerError> {
+        let start = Instant::now();
+        self.replica.resign_leadership();
+        self.run_until(|this| (this.replica.status().transfer.is_none() || start.elapsed() > TRANSFER_MAX).then_some(()))
+            .await?;
+        self.run_until(|this| (this.replica.is_idle() || start.elapsed() > SHUTDOWN_MAX).then_some(())).await?;
+        self.replica.seal();
+        Ok(())
+    }
+
+    /// Ticks that are missed while the process is stopped are skipped (fault P1).
+    async fn run_until<R>(&mut self, result: impl Fn(&Self) -> Option<R>) -> Result<R, ServerError> {
+        let (shared, mut busy) = (self.shared.clone(), BusyWarning::new());
+        let mut ticks = interval(shared.options.tick());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    busy.tick(&shared.options);
+                    self.tick();
+                }
+                () = shared.woken.notified() => {}
+            }
+            self.iterate()?;
+            if let Some(result) = result(self) {
+                return Ok(result);
+            }
+            // Lets the ready tasks read their sockets, so that their requests share one disk write.
+            yield_now().await;
+        }
+    }
+
+    fn tick(&mut self) {
+        if self.lease_clock.is_some() { self.count_lease_ticks() } else { self.replica.tick() }
+        self.callers.tick(Instant::now(), self.replica.node().leader().is_some());
+        self.callers.expire_queued(&mut self.shared.queues());
+        self.publish_status();
+    }
+
+    /// Call this before all other events, so that a lease ends in time.
+    fn count_lease_ticks(&mut self) {
+        let ticks = self.lease_clock.as_mut().map_or(0, LeaseClock::elapsed_ticks);
+        (0..ticks).for_each(|_| self.replica.tick());
+    }
+
+    fn iterate(&mut self) -> Result<(), ServerError> {
+        if let Some(task) = self.machine_thread.as_ref().map(MachineThread::finished).transpose()?.flatten() {
+            self.count_lease_ticks();
+            self.replica.finish_task(task);
+        }
+        self.take_inbox();
+        if self.batch.stays_open(self.replica.poll_writes(), Instant::now()) {
+            self.shared.woken.notify_one();
+        } else {
+            self.replica.poll();
+        }
+        self.commit_timer.update(self.replica.node());
+        self.handle_notices();
+        // Messages leave first: the other servers work while this one applies entries and sends replies.
+        self.replica.transport_mut().flush();
+        if let Some(thread) = &self.machine_thread
+            && let Some(task) = self.replica.take_task(|_| true)
+        {
+            thread.run(task);
+        }
+        self.send_replies(None);
+        self.machine.unlocked.notify_waiters();
+        if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
+            self.publish_status();
+            self.shared.state.send_replace(ServerState::Running(self.machine.clone()));
+        }
+        Ok(())
+    }
+
+    fn take_inbox(&mut self) {
+        let (mut messages, mut writes) = take(&mut self.buffers);
+        let jobs = {
+            let mut queues = self.shared.queues();
+            swap(&mut queues.messages, &mut messages);
+            swap(&mut queues.writes, &mut writes);
+            self.callers.unconfirmed.append(&mut queues.reads);
+            take(&mut queues.jobs)
+        };
+        // After the reads have begun: they must not use a lease that ended before.
+        self.count_lease_ticks();
+        messages.drain(..).for_each(|message| self.replica.receive(message));
+        jobs.into_iter().for_each(|job| self.run_job(job));
+        if self.has_initial_state(!writes.is_empty()) {
+            self.submit(&mut writes);
+            if let Some(request) = self.callers.begin_reads() {
+                self.replica.query(request, Bytes::new());
+            }
+        }
+        if !writes.is_empty() {
+            let mut queues = self.shared.queues();
+            writes.append(&mut queues.writes);
+            swap(&mut queues.writes, &mut writes);
+        }
+        self.buffers = (messages, writes);
+    }
+
+    /// Leaves the writes for which the replica has no room.
+    fn submit(&mut self, writes: &mut VecDeque<Write>) {
+        while let Some(Write { command, caller, .. }) = writes.pop_front() {
+            if !caller.sender.is_closed() {
+                self.replica.submit(self.callers.insert(Caller::Write(caller)), &command);
+            }
+        }
+    }
+
+    /// Submits the initial state if it is missing and a request needs it.
+    fn has_initial_state(&mut self, has_writes: bool) -> bool {
+        let Some(command) = &self.initial_command else { return true };
+        let lacks_state = self.machine.try_read(A::lacks_initial_state).ok().and_then(Result::ok);
+        if lacks_state == Some(false) || self.replica.is_halted() {
+            self.initial_command = None;
+            return true;
+        }
+        if lacks_state == Some(true)
+            && (has_writes || !self.callers.unconfirmed.is_empty())
+            && let Some(request) = self.callers.begin_initial_state()
+        {
+            self.replica.submit(request, command);
+        }
+        false
+    }
+
+    fn run_job(&mut self, job: Job) {
+        match job {
+            Job::Unreachable(peer) => self.replica.unreachable(peer),
+            Job::PeerCannotGreet => self.replica.peer_cannot_greet(),
+            Job::Inspect(look) => look(&mut self.replica),
+            Job::Snapshot(caller) => {
+                self.callers.snapshots.push((self.replica.node().last_applied(), caller));
+                self.continue_snapshots();
+            }
+        }
+    }
+
+    /// A snapshot that was in progress may lack entries that a caller waits for. Then another one follows.
+    fn continue_snapshots(&mut self) {
+        if self.callers.snapshots.is_empty() {
+            return;
+        }
+        let installed = self.replica.status().snapshot_index;
+        self.publish_status();
+        for (_, caller) in self.callers.snapshots.extract_if(.., |(index, _)| *index <= installed) {
+            caller.finish(Ok(()));
+        }
+        if !self.callers.snapshots.is_empty() {
+            self.replica.create_snapshot();
+        }
+    }
+
+    fn handle_notices(&mut self) {
+        let mut has_changed = false;
+        while let Some(notice) = self.replica.next_notice() {
+            has_changed = true;
+            self.notices.push(&notice);
+            match notice {
+                Notice::Halted(fault) => self.halt(fault),
+                Notice::ClusterFound { is_member: false, .. } => self.log_waiting(),
+                Notice::SnapshotInstalled { .. } => self.continue_snapshots(),
+                Notice::SnapshotRefused(Refusal::SnapshotInProgress) => {}
+                Notice::SnapshotRefused(refusal) => self.callers.fail_snapshots(&refusal.into()),
+                Notice::SnapshotDiscarded(what) => self.callers.fail_snapshots(&Rejection::Invalid { what }.into()),
+                _ => {}
+            }
+        }
+        if has_changed {
+            self.publish_status();
+        }
+    }
+
+    fn halt(&mut self, fault: Fault) {
+        let error = ServerError::Halted(fault.clone());
+        self.callers.fail_snapshots(&error.clone().into());
+        (self.fault, self.ready_at) = (Some(fault), None);
+        self.publish_status();
+        self.shared.state.send_replace(ServerState::Halted(error));
+    }
+
+    fn log_waiting(&self) {
+        let (id, address) = (self.shared.options.id, self.shared.address.get().map_or("ADDRESS", String::as_str));
+        info!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
+    }
+
+    fn publish_status(&mut self) {
+        let peers = self.shared.options.members.iter().filter(|(id, _)| *id != self.shared.options.id).cloned().collect();
+        if peers != self.peers {
+            self.replica.transport_mut().set_peers(&peers);
+            self.peers = peers;
+        }
+        let status = Some(self.replica.status());
+        if *self.shared.status.borrow() != status {
+            self.shared.status.send_replace(status);
+        }
+    }
+
+    /// `end` is the error for requests that were cancelled because the run ends.
+    fn send_replies(&mut self, end: Option<&Error>) {
+        let mut has_progressed = false;
+        while let Some(Reply { request, outcome }) = self.replica.next_reply() {
+            let Some(caller) = self.callers.remove(request) else { continue };
+            has_progressed |= matches!(outcome, Outcome::Applied { .. } | Outcome::Answered { .. });
+            match (caller, outcome) {
+                (Caller::Write(caller), Outcome::Applied { position, reply }) => caller.finish(Ok((position, reply))),
+                (Caller::Reads(callers), Outcome::Answered { index, .. }) => {
+                    let digest = self.replica.node().digest(index).ok().flatten();
+                    let state = ConfirmedState { machine: self.machine.clone(), index, digest };
+                    callers.into_iter().for_each(|caller| caller.finish(Ok(state.clone())));
+                }
+                (Caller::InitialState, Outcome::Applied { .. }) => {}
+                (caller, outcome) => {
+                    let error = self.error(&outcome, end);
+                    self.callers.fail(caller, error);
+                }
+            }
+        }
+        if has_progressed {
+            self.callers.last_progress = Instant::now();
+            // The replica may have room again.
+            if !self.shared.queues().writes.is_empty() || !self.callers.unconfirmed.is_empty() {
+                self.shared.woken.notify_one();
+            }
+        }
+    }
+
+    fn error(&self, outcome: &Outcome, end: Option<&Error>) -> Error {
+        match (outcome, &self.fault, end) {
+            (Outcome::Refused(Refusal::Halted), Some(fault), _) => ServerError::Halted(fault.clone()).into(),
+            (Outcome::Refused(refusal), ..) => (*refusal).into(),
+            _ => Error::OutcomeUnknown,
+        }
+    }
+}
+
+/// An election takes a few milliseconds if another server is available.
+const TRANSFER_MAX: Duration = Duration::from_millis(300);
+
+const SHUTDOWN_MAX: Duration = Duration::from_millis(800);

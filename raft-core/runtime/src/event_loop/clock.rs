@@ -1,0 +1,96 @@
+//! Ticks for servers with leases ([`raft_core::Lease`]), and a warning about late ticks.
+//!
+//! Without leases, a server skips the ticks that it has missed while its process was stopped, so that it reads the waiting
+//! messages before it starts an election (fault P1). With leases, the pause must count, or a lease would be used after its end
+//! (fault R4). The ticks then follow a clock that also runs while the machine is suspended, and missed ticks come before
+//! every other event.
+
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
+use tracing::warn;
+
+use crate::options::{ELECTION_TICKS, RaftOptions};
+
+#[derive(Debug)]
+pub(crate) struct LeaseClock {
+    tick: Duration,
+    /// Limit per call. Every lease has expired after fewer ticks.
+    ticks_max: u64,
+    start: Duration,
+    ticks: u64,
+}
+
+/// Reports a thread that computes for so long that heartbeats are late (fault P4).
+#[derive(Debug)]
+pub(crate) struct BusyWarning {
+    thread_time: Duration,
+    reported: Option<Instant>,
+}
+
+impl LeaseClock {
+    /// Returns `None` if leases are off.
+    pub(crate) fn new(options: &RaftOptions) -> Option<Self> {
+        options.lease_drift?;
+        Some(Self { tick: options.tick(), ticks_max: 2 * u64::from(ELECTION_TICKS), start: now(), ticks: 0 })
+    }
+
+    /// The number of ticks since the last call.
+    pub(crate) fn elapsed_ticks(&mut self) -> u64 {
+        self.ticks_until(now())
+    }
+
+    fn ticks_until(&mut self, now: Duration) -> u64 {
+        let elapsed = now.saturating_sub(self.start).as_nanos().checked_div(self.tick.as_nanos()).unwrap_or(0);
+        let ticks = u64::try_from(elapsed).unwrap_or(u64::MAX);
+        let missed = ticks.saturating_sub(self.ticks);
+        self.ticks = self.ticks.max(ticks);
+        missed.min(self.ticks_max)
+    }
+}
+
+impl BusyWarning {
+    pub(crate) fn new() -> Self {
+        Self { thread_time: thread_time(), reported: None }
+    }
+
+    pub(crate) fn tick(&mut self, options: &RaftOptions) {
+        let before = std::mem::replace(&mut self.thread_time, thread_time());
+        let excess = self.thread_time.saturating_sub(before).saturating_sub(options.tick());
+        if excess > options.election_timeout / 10 && self.reported.is_none_or(|at| at.elapsed() > REPORT_INTERVAL) {
+            self.reported = Some(Instant::now());
+            let advice = "If this repeats, send smaller requests";
+            warn!("the event loop was busy for {} ms, so heartbeats were late. {advice}", excess.as_millis());
+        }
+    }
+}
+
+/// The time for which this thread has run. It does not count the time in which other processes run.
+fn thread_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+fn now() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    let clock = ClockId::Monotonic;
+    // The clock never shows a negative time.
+    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r4_ticks_missed_in_a_pause_are_counted() {
+        let second = Duration::from_secs(1);
+        let mut clock = LeaseClock { tick: second, ticks_max: 30, start: second, ticks: 0 };
+        let mut ticks_at = |millis| clock.ticks_until(Duration::from_millis(millis));
+        assert_eq!([1_999, 2_000, 2_001, 5_999, 6_000].map(&mut ticks_at), [0, 1, 0, 3, 1]);
+        assert_eq!([1_000_000, 1_000_999, 1_001_000].map(ticks_at), [30, 0, 1], "a long pause");
+    }
+}

@@ -1,0 +1,73 @@
+//! Logs the notices of a server, without repetitions that could fill a disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::{NodeId, Notice, Severity};
+use tracing::{error, info, warn};
+
+/// Suppresses a repeated notice about a server until the members or the leader change.
+#[derive(Debug, Default)]
+pub(super) struct NoticeLog {
+    logged: BTreeMap<Option<NodeId>, BTreeSet<String>>,
+    /// The last notice about the members. When a leader records the ids of their disks, the text stays the same.
+    members: String,
+}
+
+impl NoticeLog {
+    pub(super) fn push(&mut self, notice: &Notice) {
+        match notice.severity() {
+            _ if !self.allows(notice) => {}
+            Severity::Error => error!("{notice}"),
+            Severity::Warning => warn!("{notice}"),
+            Severity::Info => info!("{notice}"),
+        }
+    }
+
+    fn allows(&mut self, notice: &Notice) -> bool {
+        let subject = match notice {
+            Notice::MessageDropped { from, .. } => Some(*from),
+            Notice::MembershipRefused(_) => None,
+            Notice::MembershipAppended { .. } | Notice::RoleChanged { leader: Some(_), .. } => {
+                self.logged.clear();
+                return true;
+            }
+            Notice::MembershipChanged(_) => {
+                self.logged.clear();
+                let text = notice.to_string();
+                return std::mem::replace(&mut self.members, text.clone()) != text;
+            }
+            _ => return true,
+        };
+        // A peer that connects under a new id each time must not fill the memory.
+        if self.logged.len() >= SERVERS_MAX {
+            self.logged.clear();
+        }
+        self.logged.entry(subject).or_default().insert(notice.to_string())
+    }
+}
+
+const SERVERS_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Configuration, PeerFault, Refusal};
+
+    use super::*;
+
+    #[test]
+    fn a_repeated_notice_is_logged_again_after_a_change() {
+        let mut log = NoticeLog::default();
+        let mut is_logged = |notice: Notice| log.allows(&notice);
+        let dropped = |from, reason| Notice::MessageDropped { from: NodeId(from), reason };
+        let replaced = |from| dropped(from, PeerFault::OtherIncarnation);
+        let refused = || Notice::MembershipRefused(Refusal::ChangeInProgress);
+        assert!(is_logged(replaced(2)) && is_logged(replaced(3)) && is_logged(refused()));
+        assert!(!is_logged(replaced(2)) && !is_logged(replaced(3)) && !is_logged(refused()));
+        assert!(is_logged(dropped(2, PeerFault::Malformed)), "another reason");
+        assert!(!is_logged(replaced(2)) && !is_logged(dropped(2, PeerFault::Malformed)), "alternating");
+        assert!(is_logged(Notice::MembershipChanged(Configuration::new([NodeId(1)]).into())));
+        assert!(is_logged(replaced(2)) && is_logged(replaced(3)) && is_logged(refused()));
+        (100..1000).for_each(|id| assert!(is_logged(replaced(id))));
+        assert!(log.logged.len() <= SERVERS_MAX);
+    }
+}

@@ -1,0 +1,46 @@
+//! Decides when the leader closes a batch of commands (group commit).
+//!
+//! Each batch costs every server a disk sync, so larger batches are cheaper. When the disk becomes idle, the event loop
+//! first sends its replies and reads the sockets again. It repeats this while more commands arrive, but it never sleeps
+//! with an open batch: a single client waits for one more iteration, not for a timer.
+
+use std::time::{Duration, Instant};
+
+#[derive(Debug, Default)]
+pub(super) struct OpenBatch {
+    /// Size of the batch in the previous iteration.
+    bytes: usize,
+    since: Option<Instant>,
+}
+
+impl OpenBatch {
+    /// Whether a batch that now has `bytes` stays open for another iteration.
+    pub(super) fn stays_open(&mut self, bytes: usize, now: Instant) -> bool {
+        let since = self.since.unwrap_or(now);
+        let stays_open = bytes > self.bytes && now.saturating_duration_since(since) < OPEN_MAX;
+        *self = if stays_open { Self { bytes, since: Some(since) } } else { Self::default() };
+        stays_open
+    }
+}
+
+/// Limits the delay if commands arrive without a pause. With thousands of clients, a lower limit causes small batches.
+const OPEN_MAX: Duration = Duration::from_millis(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_closes_when_it_stops_growing() {
+        let (mut batch, now) = (OpenBatch::default(), Instant::now());
+        let stays_open = [0, 10, 20, 20, 5, 5].map(|bytes| batch.stays_open(bytes, now));
+        assert_eq!(stays_open, [false, true, true, false, true, false]);
+    }
+
+    #[test]
+    fn a_growing_batch_closes_in_time() {
+        let (mut batch, now) = (OpenBatch::default(), Instant::now());
+        assert!(batch.stays_open(10, now) && batch.stays_open(20, now + OPEN_MAX / 2));
+        assert!(!batch.stays_open(30, now + OPEN_MAX));
+    }
+}

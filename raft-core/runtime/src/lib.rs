@@ -1,0 +1,74 @@
+//! An async handle for a Raft server, with any storage and any transport.
+//!
+//! [`Raft`] replicates an [`Application`]. `raft-net-tcp` starts it with a durable log and TCP; [`Raft::builder`] takes
+//! your own parts:
+//!
+//! ```
+//! use raft_core::MemStorage;
+//! use raft_runtime::{Application, Raft, RaftOptions, StorageContext};
+//!
+//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter(u64);
+//!
+//! impl Application for Counter {
+//!     type Command = u64;
+//!     type Reply = u64;
+//!
+//!     fn apply(&mut self, amount: u64) -> u64 {
+//!         self.0 += amount;
+//!         self.0
+//!     }
+//! }
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let raft = Raft::builder(RaftOptions::new(1, [(1, "here")]))
+//!     .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+//!     .transport(|_inbox| Ok(Vec::new())) // A single server sends nothing.
+//!     .start(Counter::default())
+//!     .await?;
+//! assert_eq!(raft.write(5).await?, 5);
+//! assert_eq!(raft.read(|counter| counter.0).await?, 5);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Threads
+//!
+//! This crate gives a [`Replica`](raft_core::Replica) threads and a clock. The replica makes all decisions.
+//!
+//! ```text
+//!   callers (any thread) ──> inbox ──> event loop ──> Replica ──> transport, storage
+//!   transport ─────────────────┘           │ committed entries
+//!                                          v
+//!   callers read ──> state machine <── its thread
+//! ```
+//!
+//! To follow a write, read `raft.rs`, `inbox.rs` and `event_loop.rs`. `supervisor.rs` owns the server's thread, and
+//! starts the event loop again after a repair.
+//!
+//! The server logs with `tracing`, and records the histogram `raft_server_commit_duration_seconds` with `metrics`.
+//! `docs/FAULTS.md` in the repository explains ids such as "fault P4".
+
+mod builder;
+mod error;
+mod event_loop;
+mod inbox;
+mod machine;
+mod options;
+mod raft;
+mod recovery;
+mod replicated;
+mod server_view;
+mod storage;
+mod supervisor;
+
+pub use builder::Builder;
+pub use error::{Cause, Error, Rejection, ServerError};
+pub use inbox::Inbox;
+pub use options::RaftOptions;
+pub use raft::Raft;
+pub use raft_core::typed::Application;
+pub use replicated::{Raw, Replicated};
+pub use server_view::ServerView;
+pub use storage::{OpenStorage, StorageContext};

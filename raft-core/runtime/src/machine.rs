@@ -1,0 +1,171 @@
+//! The state machine, which the server changes and callers read.
+//!
+//! A read runs on its caller's thread, under a read lock. So it needs no message to the event loop, and a panic in it
+//! harms nobody else. A caller never blocks on the lock: it waits asynchronously until a batch is applied.
+
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::task::Waker;
+use std::{io, thread};
+
+use raft_core::{Bytes, DecodeError, Digest, MachineTask, Position, RestoreError, StateMachine};
+use tokio::sync::Notify;
+
+use crate::error::{Error, Rejection, ServerError};
+
+pub(crate) trait AnyMachine: StateMachine + Any + Send + Sync {}
+
+impl<M: StateMachine + Any + Send + Sync> AnyMachine for M {}
+
+/// Each run of a server has a new one. A reader therefore never sees a state that is being rebuilt.
+pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
+    pub(crate) unlocked: Notify,
+    machine: RwLock<M>,
+}
+
+/// The state machine of the replica. Each call takes the lock.
+pub(crate) struct SharedMachine<M> {
+    pub(crate) lock: Arc<MachineLock<M>>,
+    /// Whether a snapshot has further chunks. Otherwise the event loop need not wait for readers to ask for them.
+    has_chunks: bool,
+    snapshot_digest: Option<Digest>,
+}
+
+/// Runs the tasks of a replica, so that slow commands do not delay heartbeats (fault P4). Ends when it is dropped.
+pub(crate) struct MachineThread<M> {
+    tasks: Sender<MachineTask<M>>,
+    finished: Receiver<MachineTask<M>>,
+}
+
+impl<M: ?Sized> MachineLock<M> {
+    pub(crate) async fn read<R>(&self, mut read: impl FnOnce(&M) -> R) -> Result<R, Error> {
+        loop {
+            let unlocked = self.unlocked.notified();
+            match self.try_read(read) {
+                Ok(result) => return result,
+                Err(unused) => read = unused,
+            }
+            unlocked.await;
+        }
+    }
+
+    /// Returns the closure if the state machine is being changed.
+    pub(crate) fn try_read<R, F: FnOnce(&M) -> R>(&self, read: F) -> Result<Result<R, Error>, F> {
+        match self.machine.try_read() {
+            Ok(machine) => Ok(catch_unwind(AssertUnwindSafe(|| read(&machine))).map_err(|panic| panicked(&*panic))),
+            Err(TryLockError::Poisoned(_)) => Ok(Err(ServerError::Panicked.into())),
+            Err(TryLockError::WouldBlock) => Err(read),
+        }
+    }
+}
+
+impl<M> SharedMachine<M> {
+    pub(crate) fn new(machine: M) -> Self {
+        let lock = Arc::new(MachineLock { unlocked: Notify::new(), machine: RwLock::new(machine) });
+        Self { lock, has_chunks: false, snapshot_digest: None }
+    }
+
+    // A panic under the lock ends the server, so these never find it poisoned.
+    fn read(&self) -> RwLockReadGuard<'_, M> {
+        self.lock.machine.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, M> {
+        self.lock.machine.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<M: StateMachine> StateMachine for SharedMachine<M> {
+    fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
+        self.write().apply(at, command)
+    }
+
+    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
+        M::check_command(command)
+    }
+
+    /// The replica only confirms reads. Their callers run them.
+    fn query(&self, _query: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        self.read().snapshot()
+    }
+
+    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
+        let lock = self.lock.clone();
+        let mut machine = lock.machine.write().unwrap_or_else(PoisonError::into_inner);
+        let first = machine.begin_snapshot()?;
+        let more = machine.next_snapshot_chunk(1);
+        self.has_chunks = more.is_some();
+        let Some(more) = more else {
+            self.snapshot_digest = machine.snapshot_digest();
+            machine.end_snapshot();
+            return Ok(first);
+        };
+        Ok([first, more].concat().into())
+    }
+
+    fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
+        if self.has_chunks { self.write().next_snapshot_chunk(bytes) } else { None }
+    }
+
+    fn snapshot_digest(&self) -> Option<Digest> {
+        if self.has_chunks { self.read().snapshot_digest() } else { self.snapshot_digest }
+    }
+
+    fn end_snapshot(&mut self) {
+        if std::mem::take(&mut self.has_chunks) {
+            self.write().end_snapshot();
+        }
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.write().restore(snapshot)
+    }
+
+    fn digest(&self) -> Digest {
+        self.read().digest()
+    }
+}
+
+impl<M: StateMachine + Send + 'static> MachineThread<M> {
+    /// Wakes `waker` and the readers of `machine` after each task, also if it panics.
+    pub(crate) fn start(name: String, waker: Waker, machine: Arc<MachineLock>) -> io::Result<Self> {
+        let (tasks, waiting) = mpsc::channel::<MachineTask<M>>();
+        let (results, finished) = mpsc::channel();
+        thread::Builder::new().name(name).spawn(move || {
+            for task in waiting {
+                let finished = catch_unwind(AssertUnwindSafe(|| task.run()));
+                machine.unlocked.notify_waiters();
+                let continues = finished.is_ok_and(|task| results.send(task).is_ok());
+                waker.wake_by_ref();
+                if !continues {
+                    return;
+                }
+            }
+        })?;
+        Ok(Self { tasks, finished })
+    }
+
+    pub(crate) fn run(&self, task: MachineTask<M>) {
+        // `finished` reports a thread that has ended.
+        drop(self.tasks.send(task));
+    }
+
+    pub(crate) fn finished(&self) -> Result<Option<MachineTask<M>>, ServerError> {
+        match self.finished.try_recv() {
+            Ok(task) => Ok(Some(task)),
+            Err(TryRecvError::Empty) => Ok(None),
+            Err(TryRecvError::Disconnected) => Err(ServerError::Panicked),
+        }
+    }
+}
+
+fn panicked(panic: &(dyn Any + Send)) -> Error {
+    let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+    Rejection::Panicked { message: text.unwrap_or_default().into() }.into()
+}

@@ -1,0 +1,121 @@
+//! Options of a server that do not depend on its storage or its transport.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use raft_core::{Config, Configuration, Lease, Limits, NodeId, SharedSettings};
+
+use crate::error::ServerError;
+
+/// Options of a server.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RaftOptions {
+    /// This server, from 1.
+    pub id: NodeId,
+    /// The members of the cluster when it is created, with their addresses in the format of the transport. The ids must
+    /// be the same on every server, also on those that join, and at every start.
+    pub members: Vec<(NodeId, String)>,
+    /// The address under which the others reach this server. Default: the one in [`members`](Self::members).
+    pub address: Option<String>,
+    /// Join a running cluster instead of creating one: the server waits until it is [added](crate::Raft::add_member).
+    /// Needed at the first start of a new server, and of one that has lost its storage.
+    pub join: bool,
+    /// Addresses of members that have moved while the cluster was down. They take precedence over the replicated
+    /// configuration (fault M11).
+    pub moved: BTreeMap<NodeId, String>,
+    /// The name of the cluster. Servers with different names refuse each other (fault N3).
+    pub cluster: String,
+    /// A follower starts an election if the leader has sent nothing for this time. Default: 300 ms.
+    pub election_timeout: Duration,
+    /// Lets the leader answer reads without a round of messages. The clocks of two servers must not drift apart by more
+    /// than this time within an election timeout ([`Lease`]). Default: `None`.
+    pub lease_drift: Option<Duration>,
+    /// Sizes of commands and queues, and the intervals of snapshots and of comparisons of the states.
+    pub limits: Limits,
+    /// Apply commands on the thread of the event loop, which saves about 50 µs per batch. Only for a state machine whose
+    /// commands, snapshots and reads never take more than a few milliseconds: they delay heartbeats (fault P4).
+    pub apply_on_event_loop: bool,
+}
+
+impl RaftOptions {
+    /// Server `id` of a cluster with these initial members.
+    pub fn new(id: impl Into<NodeId>, members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>) -> Self {
+        Self {
+            id: id.into(),
+            members: members.into_iter().map(|(id, address)| (id.into(), address.to_string())).collect(),
+            address: None,
+            join: false,
+            moved: BTreeMap::new(),
+            cluster: "raft".into(),
+            election_timeout: Duration::from_millis(300),
+            lease_drift: None,
+            limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
+            apply_on_event_loop: false,
+        }
+    }
+
+    /// The address under which the others reach this server, if the options name one.
+    #[must_use]
+    pub fn own_address(&self) -> Option<&str> {
+        let listed = self.members.iter().find(|(id, _)| *id == self.id).map(|(_, address)| address);
+        self.address.as_ref().or(listed).map(String::as_str)
+    }
+
+    /// A server does this before it touches a file or a port (fault N11).
+    pub(crate) fn check(&self) -> Result<(), ServerError> {
+        let mut ids = BTreeSet::new();
+        if let Some((id, _)) = self.members.iter().find(|(id, _)| !ids.insert(*id)) {
+            return Err(ServerError::DuplicateId { id: *id });
+        }
+        if self.id == NodeId(0) || ids.contains(&NodeId(0)) {
+            return Err(ServerError::ZeroId);
+        }
+        if self.tick() < Duration::from_millis(1) || self.lease_drift > Some(self.election_timeout) {
+            return Err(ServerError::Timeouts);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn initial_configuration(&self) -> Configuration {
+        Configuration::new(self.members.iter().map(|(id, _)| *id))
+    }
+
+    pub(crate) fn tick(&self) -> Duration {
+        self.election_timeout / ELECTION_TICKS
+    }
+
+    /// The configuration for one run. `address` is that of this server.
+    pub(crate) fn node_config(&self, _address: Option<&str>) -> Config {
+        // One more, because the ticks of two servers do not begin at the same time.
+        let lease = |drift| Lease { drift_ticks: self.ticks(drift).saturating_add(1).min(ELECTION_TICKS) };
+        let mut config = Config {
+            election_timeout_ticks: ELECTION_TICKS,
+            announce_commits: false,
+            seed: rand::random(),
+            boot_id: Some(rand::random()),
+            is_initial_member: !self.join,
+            discovery_ticks: self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS),
+            lease: self.lease_drift.map(lease),
+            ..Config::new(self.id)
+        };
+        let settings = &mut config.shared_settings;
+        settings.set("cluster", &self.cluster);
+        settings.set(SharedSettings::INITIAL_MEMBERS, self.initial_configuration());
+        if self.lease_drift.is_some() {
+            // The node compares timeouts only in ticks, whose length it does not know.
+            settings.set("timeout of leases", format_args!("{:?}", self.election_timeout));
+        }
+        config
+    }
+
+    /// Rounds up.
+    pub(crate) fn ticks(&self, time: Duration) -> u32 {
+        u32::try_from(time.as_nanos().div_ceil(self.tick().as_nanos().max(1))).unwrap_or(u32::MAX)
+    }
+}
+
+pub(crate) const ELECTION_TICKS: u32 = 15;
+
+/// An empty server waits this long for the other initial members, because connecting takes time (fault M12).
+const CONNECTING_MAX: Duration = Duration::from_millis(1700);

@@ -1,0 +1,106 @@
+//! The two kinds of state that a [`Raft`](crate::Raft) replicates: an [`Application`], or a [`Raw`] state machine.
+
+use raft_core::session::{DIRECT_PREFIX, SessionLimits, Sessions};
+use raft_core::typed::{self, Application, Typed, TypedError};
+use raft_core::{Bytes, StateMachine};
+
+/// Connects the types of a [`Raft`](crate::Raft) with a [`StateMachine`], which works with bytes. You do not implement
+/// this trait: implement [`Application`], or wrap your state machine in [`Raw`].
+pub trait Replicated: Send + 'static {
+    /// The argument of a write.
+    type Command;
+    /// The result of a write.
+    type Reply;
+    /// The argument of the closure of a read.
+    type State;
+    /// Applies the encoded commands.
+    type Machine: StateMachine + Send + Sync + 'static;
+
+    /// Returns the state machine before the first command.
+    fn machine(&self) -> Self::Machine;
+
+    /// Returns the state within the state machine.
+    fn state(machine: &Self::Machine) -> &Self::State;
+
+    /// Encodes a command.
+    fn encode(command: Self::Command) -> Result<Vec<u8>, TypedError>;
+
+    /// Decodes a reply.
+    fn decode(reply: Bytes) -> Result<Self::Reply, TypedError>;
+
+    /// Encodes the command that writes this state to the log as the initial one, if the state machine needs that.
+    fn initial_command(&self) -> Result<Option<Vec<u8>>, TypedError> {
+        Ok(None)
+    }
+
+    /// Whether the state machine still needs the [`initial_command`](Self::initial_command).
+    fn lacks_initial_state(_machine: &Self::Machine) -> bool {
+        false
+    }
+}
+
+/// A [`StateMachine`] in its initial state. Its commands and replies are bytes, and it writes its own snapshots. Use it for
+/// a state that is larger than some megabytes.
+#[derive(Clone, Debug, Default)]
+pub struct Raw<M>(pub M);
+
+impl<A: Application + Clone + Send + Sync + 'static> Replicated for A {
+    type Command = A::Command;
+    type Reply = A::Reply;
+    type State = A;
+    /// Only remote clients use the sessions.
+    type Machine = Sessions<Typed<A>>;
+
+    fn machine(&self) -> Self::Machine {
+        Sessions::new(Typed::without_initial_state(self.clone()), SessionLimits::default())
+    }
+
+    fn state(machine: &Self::Machine) -> &A {
+        machine.machine().application()
+    }
+
+    fn encode(command: A::Command) -> Result<Vec<u8>, TypedError> {
+        let mut encoded = Vec::with_capacity(COMMAND_BYTES_TYPICAL);
+        encoded.extend_from_slice(DIRECT_PREFIX);
+        typed::encode_into(&command, &mut encoded)?;
+        Ok(encoded)
+    }
+
+    fn decode(reply: Bytes) -> Result<A::Reply, TypedError> {
+        typed::decode(&reply)
+    }
+
+    fn initial_command(&self) -> Result<Option<Vec<u8>>, TypedError> {
+        Ok(Some([DIRECT_PREFIX, &typed::encode_initial_state(self)?].concat()))
+    }
+
+    fn lacks_initial_state(machine: &Self::Machine) -> bool {
+        machine.machine().lacks_initial_state()
+    }
+}
+
+impl<M: StateMachine + Clone + Send + Sync + 'static> Replicated for Raw<M> {
+    type Command = Vec<u8>;
+    type Reply = Bytes;
+    type State = M;
+    type Machine = M;
+
+    fn machine(&self) -> M {
+        self.0.clone()
+    }
+
+    fn state(machine: &M) -> &M {
+        machine
+    }
+
+    fn encode(command: Vec<u8>) -> Result<Vec<u8>, TypedError> {
+        Ok(command)
+    }
+
+    fn decode(reply: Bytes) -> Result<Bytes, TypedError> {
+        Ok(reply)
+    }
+}
+
+/// Most commands then need one allocation.
+const COMMAND_BYTES_TYPICAL: usize = 512;

@@ -1,0 +1,80 @@
+//! Access to the log and the replica of a running server, for tools.
+
+use std::any::Any;
+use std::borrow::Cow;
+use std::time::Duration;
+
+use raft_core::{
+    Digest, Entry, LogIndex, Refusal, Replica, StateMachine, Status, Storage, StorageError, Term,
+    Transport,
+};
+
+/// A running server, within [`Inbox::inspect`](crate::Inbox::inspect).
+pub trait ServerView {
+    /// The current status.
+    fn status(&self) -> Status;
+
+    /// Entries of the log, committed or not, starting with `first`. Returns at least one, but not always all up to `last`.
+    fn entries(&self, first: LogIndex, last: LogIndex) -> Result<Cow<'_, [Entry]>, StorageError>;
+
+    /// The digest of an entry, if the storage computes digests and has the entry.
+    fn digest(&self, index: LogIndex) -> Option<Digest>;
+
+    /// The storage.
+    fn storage(&self) -> &dyn Storage;
+
+    /// The storage, for a downcast to its type. Only the server may write to it.
+    fn storage_mut(&mut self) -> &mut dyn Any;
+
+    /// The commands that are not in the log yet, oldest first.
+    fn queued_commands(&self) -> Vec<&[u8]>;
+
+    /// The number of commands applied since the start.
+    fn applied_commands(&self) -> u64;
+
+    /// The state of elections: the parts of the election timeout `timeout` that have passed and after which this server
+    /// asks for votes, and the votes that it has.
+    fn election(&self, timeout: Duration) -> (Duration, Duration, usize);
+
+    /// Begins a snapshot without waiting for its end.
+    fn start_snapshot(&mut self);
+}
+
+impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica<S, T, M> {
+    fn status(&self) -> Status {
+        self.status()
+    }
+
+    fn entries(&self, first: LogIndex, last: LogIndex) -> Result<Cow<'_, [Entry]>, StorageError> {
+        self.node().entries(first, last)
+    }
+
+    fn digest(&self, index: LogIndex) -> Option<Digest> {
+        self.node().digest(index).ok().flatten()
+    }
+
+    fn storage(&self) -> &dyn Storage {
+        self.node().storage()
+    }
+
+    fn storage_mut(&mut self) -> &mut dyn Any {
+        self.storage_mut()
+    }
+
+    fn queued_commands(&self) -> Vec<&[u8]> {
+        self.queued_commands().collect()
+    }
+
+    fn applied_commands(&self) -> u64 {
+        self.applied_commands()
+    }
+
+    fn election(&self, timeout: Duration) -> (Duration, Duration, usize) {
+        let (tick, (elapsed, randomized)) = (timeout / crate::options::ELECTION_TICKS, self.node().election_timer());
+        (tick.saturating_mul(elapsed), tick.saturating_mul(randomized), self.node().votes())
+    }
+
+    fn start_snapshot(&mut self) {
+        self.create_snapshot();
+    }
+}
