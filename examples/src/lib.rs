@@ -8,6 +8,9 @@
 //! | `client bench` | [`mod@bench`], [`load_generator`] |
 //! | `cluster`, the demo | [`cluster`], [`processes`], [`web`] (its live page) |
 //! | `chain` | [`chain`] |
+//!
+//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
+//! explains each id.
 
 use std::net::SocketAddr;
 

@@ -72,6 +72,9 @@
 //! | not in the paper: comparison of the replicas' states | `state_digest.rs` |
 //! | Figure 3, safety properties | `invariants.rs` |
 //!
+//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
+//! explains each id.
+//!
 //! # Features
 //!
 //! * `typed`: the modules `typed` (replicates a Rust type), `session` (applies each write of a client exactly once) and

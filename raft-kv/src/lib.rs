@@ -7,6 +7,9 @@
 //! * [`literal`] implements Python literals, the usual form of keys and values.
 //! * [`proof`] shows that a block is in the chain, and that a chain extends an older one.
 //!
+//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
+//! explains each id.
+//!
 //! # Features
 //!
 //! * `kv` (default): [`KvMachine`] with its commands, and [`literal`].

@@ -13,6 +13,9 @@
 //!
 //! Every wait has a deadline, and every queue has a budget: see [`ConnectionLimits`].
 //!
+//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
+//! explains each id.
+//!
 //! # Metrics
 //!
 //! Servers record these metrics through the crate `metrics`. Without a recorder, they are discarded. Several servers in

@@ -6,6 +6,9 @@
 //!
 //! The package `raft-sim` simulates the key-value store of `raft-kv` in this way.
 //!
+//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
+//! explains each id.
+//!
 //! # Example
 //!
 //! To simulate a state machine, write how its clients talk to it (a [`Protocol`]) and what it should do (a

@@ -1,6 +1,9 @@
 //! Simulates the key-value store: [`KvMachine`](raft_kv::KvMachine) on its [`BlockLog`](raft_kv::BlockLog), as in
 //! production, in the simulator of [`raft_core_sim`].
 //!
+//! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
+//! explains each id.
+//!
 //! ```
 //! let report = raft_sim::kv_simulation().run(7);
 //! assert_eq!(report.failure, None, "replay it: cargo run --release -p raft-sim -- replay --seed 7");
