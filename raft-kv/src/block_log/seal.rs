@@ -89,7 +89,7 @@ impl Seal {
     /// Returns evidence of damage if the valid frames of this segment end too early.
     pub(super) fn contradicts_end(&self, segment: u64, position: u64) -> Option<String> {
         let end = self.end.position;
-        let evidence = || format!("the seal records that the log was durable up to byte {end}, not {position}");
+        let evidence = || format!("the seal records that the log was durable up to position {end}, not {position}");
         (self.end.segment >= segment && position < end).then(evidence)
     }
 

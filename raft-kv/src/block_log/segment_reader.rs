@@ -1,4 +1,11 @@
 //! Reads the file of a segment from the beginning to the end, with bounded memory.
+//!
+//! A byte of a frame has two addresses:
+//!
+//! * Its *position* counts the bytes of the stream of all frames, across segments. Frame headers contain positions.
+//! * Its *offset* counts the bytes of this file, including the segment header. The disk reads at offsets.
+//!
+//! `start` is the position of the segment's first frame, which is at offset [`SEGMENT_HEADER_LEN`].
 
 use raft_core::StorageError;
 
@@ -15,8 +22,9 @@ pub(super) struct SegmentReader<'a, D> {
     file: String,
     /// Length of the file, which limits the buffers whatever lengths the contents claim.
     len: u64,
-    start: u64,
-    bytes: Vec<u8>,
+    /// Offset of the first byte of `buffer`.
+    buffer_offset: u64,
+    buffer: Vec<u8>,
 }
 
 pub(super) struct TailScan {
@@ -29,7 +37,9 @@ pub(super) struct TailScan {
 }
 
 struct Search {
+    /// The header that was accepted, with its position.
     found: Option<(u64, FrameHeader)>,
+    /// Offset after the last byte that was read and is not zero.
     used_len: u64,
 }
 
@@ -40,7 +50,7 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
 
     pub(super) fn open_file(disk: &'a D, file: String) -> Result<Self, StorageError> {
         let len = disk.len(&file)?;
-        Ok(Self { disk, file, len, start: 0, bytes: Vec::new() })
+        Ok(Self { disk, file, len, buffer_offset: 0, buffer: Vec::new() })
     }
 
     pub(super) const fn len(&self) -> u64 {
@@ -61,48 +71,48 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         })
     }
 
-    pub(super) fn frame(&mut self, start: u64, at: u64) -> Result<Option<(FrameHeader, &[u8])>, StorageError> {
-        let Some(header) = self.frame_header(start, at)? else { return Ok(None) };
-        let body = self.bytes(file_offset(start, at).saturating_add(FRAME_HEADER_LEN as u64), header.len)?;
+    pub(super) fn frame(&mut self, start: u64, position: u64) -> Result<Option<(FrameHeader, &[u8])>, StorageError> {
+        let Some(header) = self.frame_header(start, position)? else { return Ok(None) };
+        let body = self.bytes(file_offset(start, position).saturating_add(FRAME_HEADER_LEN as u64), header.len)?;
         Ok(body.filter(|body| header.matches(body)).map(|body| (header, body)))
     }
 
-    pub(super) fn frame_header(&mut self, start: u64, at: u64) -> Result<Option<FrameHeader>, StorageError> {
-        let bytes = self.bytes(file_offset(start, at), FRAME_HEADER_LEN)?;
-        Ok(bytes.and_then(|bytes| FrameHeader::parse(at, bytes.first_chunk()?)))
+    pub(super) fn frame_header(&mut self, start: u64, position: u64) -> Result<Option<FrameHeader>, StorageError> {
+        let bytes = self.bytes(file_offset(start, position), FRAME_HEADER_LEN)?;
+        Ok(bytes.and_then(|bytes| FrameHeader::parse(position, bytes.first_chunk()?)))
     }
 
-    /// Returns the position of the first valid frame header after position `at`.
-    pub(super) fn next_frame(&mut self, start: u64, at: u64) -> Result<Option<u64>, StorageError> {
-        Ok(self.search(start, at.saturating_add(1), |_| true)?.found.map(|(position, _)| position))
+    /// Returns the position of the first valid frame header after `position`.
+    pub(super) fn next_frame(&mut self, start: u64, position: u64) -> Result<Option<u64>, StorageError> {
+        Ok(self.search(start, position.saturating_add(1), |_| true)?.found.map(|(next, _)| next))
     }
 
-    /// Searches the file from position `at` on for a frame that was written when the log was durable beyond `at`.
+    /// Searches the file from `position` on for a frame that was written when the log was durable beyond `position`.
     ///
     /// A valid header is sufficient evidence, because its checksum covers the position. The search therefore takes
     /// linear time.
-    pub(super) fn scan_tail(&mut self, start: u64, at: u64) -> Result<TailScan, StorageError> {
+    pub(super) fn scan_tail(&mut self, start: u64, position: u64) -> Result<TailScan, StorageError> {
         let mut is_torn = false;
-        let Search { found, used_len } = self.search(start, at, |header| {
+        let Search { found, used_len } = self.search(start, position, |header| {
             is_torn = true;
-            header.synced > at
+            header.synced > position
         })?;
-        let damage = found.map(|(position, header)| {
-            let known = format!("records that the log was durable up to byte {}", header.synced);
-            let byte = file_offset(start, position);
-            format!("a frame at byte {byte} of {} {known}, but byte {at} is invalid", self.file)
+        let damage = found.map(|(later, header)| {
+            let known = format!("records that the log was durable up to position {}", header.synced);
+            let offset = file_offset(start, later);
+            format!("a frame at byte {offset} of {} {known}, but position {position} is invalid", self.file)
         });
         Ok(TailScan { damage, is_torn, used_len })
     }
 
-    /// Reads from position `at` to the first frame header that `is_hit` accepts, or to the end of the file.
+    /// Reads from `position` to the first frame header that `is_hit` accepts, or to the end of the file.
     fn search(
         &mut self,
         start: u64,
-        at: u64,
+        position: u64,
         mut is_hit: impl FnMut(FrameHeader) -> bool,
     ) -> Result<Search, StorageError> {
-        let mut offset = file_offset(start, at);
+        let mut offset = file_offset(start, position);
         let mut used_len = offset;
         loop {
             let rest = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
@@ -114,8 +124,8 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
             if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
                 used_len = offset.saturating_add(last as u64).saturating_add(1);
             }
-            let position = offset.saturating_sub(SEGMENT_HEADER_LEN as u64).saturating_add(start);
-            let found = FrameHeader::find_all(position, bytes).find(|(_, header)| is_hit(*header));
+            let found =
+                FrameHeader::find_all(stream_position(start, offset), bytes).find(|(_, header)| is_hit(*header));
             if found.is_some() || len < BUFFER_LEN {
                 return Ok(Search { found, used_len });
             }
@@ -124,22 +134,27 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         }
     }
 
-    fn bytes(&mut self, at: u64, len: usize) -> Result<Option<&[u8]>, StorageError> {
-        let rest = usize::try_from(self.len.saturating_sub(at)).unwrap_or(usize::MAX);
-        if at > self.len || len > rest {
+    /// Returns `None` if the file ends before `offset + len`.
+    fn bytes(&mut self, offset: u64, len: usize) -> Result<Option<&[u8]>, StorageError> {
+        let rest = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
+        if offset > self.len || len > rest {
             return Ok(None);
         }
-        let skip = |start: u64| at.checked_sub(start).and_then(|skip| usize::try_from(skip).ok());
-        let held = skip(self.start).is_some_and(|skip| skip.saturating_add(len) <= self.bytes.len());
+        let skip = |buffer_offset: u64| offset.checked_sub(buffer_offset).and_then(|skip| usize::try_from(skip).ok());
+        let held = skip(self.buffer_offset).is_some_and(|skip| skip.saturating_add(len) <= self.buffer.len());
         if !held {
-            self.start = at;
-            self.bytes.resize(len.max(BUFFER_LEN.min(rest)), 0);
-            self.disk.read_at(&self.file, at, &mut self.bytes)?;
+            self.buffer_offset = offset;
+            self.buffer.resize(len.max(BUFFER_LEN.min(rest)), 0);
+            self.disk.read_at(&self.file, offset, &mut self.buffer)?;
         }
-        Ok(skip(self.start).and_then(|skip| self.bytes.get(skip..)?.get(..len)))
+        Ok(skip(self.buffer_offset).and_then(|skip| self.buffer.get(skip..)?.get(..len)))
     }
 }
 
 const fn file_offset(start: u64, position: u64) -> u64 {
     position.saturating_sub(start).saturating_add(SEGMENT_HEADER_LEN as u64)
+}
+
+const fn stream_position(start: u64, offset: u64) -> u64 {
+    offset.saturating_sub(SEGMENT_HEADER_LEN as u64).saturating_add(start)
 }

@@ -514,8 +514,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("Recovery takes a read error for the end of the log: durable entries are removed, or the log does not open.")
             .in_file("raft-kv/src/block_log/segment_reader.rs")
             .replace(
-                "self.disk.read_at(&self.file, at, &mut self.bytes)?;",
-                "if self.disk.read_at(&self.file, at, &mut self.bytes).is_err() { return Ok(None); }",
+                "self.disk.read_at(&self.file, offset, &mut self.buffer)?;",
+                "if self.disk.read_at(&self.file, offset, &mut self.buffer).is_err() { return Ok(None); }",
             ),
         SeededBug::new("WitnessSharesSector", "D15")
             .effect("Only later frames prove that a frame was durable: one bad sector silently removes acknowledged entries.")
