@@ -73,7 +73,7 @@ pub enum Event {
     SnapshotChangedState,
     /// A committed entry cannot be decoded. The node halts.
     EntryUnreadable(UnreadableEntry),
-    /// The transport has reached a member that may have data but cannot respond, for example while it repairs its files.
+    /// The transport has reached a member that may have data but cannot respond, for example because of its version.
     /// An empty server waits for another [`discovery_ticks`](crate::Config::discovery_ticks) (fault M12).
     PeerCannotGreet,
 }

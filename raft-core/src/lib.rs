@@ -69,6 +69,7 @@
 //! | dissertation §3.10, leadership transfer | `transfer.rs` |
 //! | not in the paper: servers that have lost their disk | `incarnation.rs` |
 //! | not in the paper: servers of another history, or with other settings | `history.rs`, `greeting.rs`, `settings.rs` |
+//! | not in the paper: repair and reset of a damaged storage | `recovery.rs` |
 //! | not in the paper: comparison of the replicas' states | `state_digest.rs` |
 //! | Figure 3, safety properties | `invariants.rs` |
 //!
@@ -119,6 +120,7 @@ mod notice;
 mod progress;
 mod quorum;
 mod read_index;
+pub mod recovery;
 mod replica;
 mod replication;
 mod request;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::quorum::Configuration;
+use crate::recovery::RecoveryMessage;
 use crate::settings::SharedSettings;
 use crate::types::{Digest, Entries, EntryMeta, HistoryId, Incarnation, LogIndex, NodeId, Term};
 
@@ -75,6 +76,8 @@ pub enum Body {
     StateDigest(Box<StateReport>),
     /// Compares the histories and settings of two servers (`greeting.rs`).
     Greeting(Box<Greeting>),
+    /// From or to a server that repairs or resets its storage (`recovery.rs`).
+    Recovery(Box<RecoveryMessage>),
 }
 
 impl Body {
@@ -96,6 +99,7 @@ impl Body {
             | Self::ReadIndex(_)
             | Self::ReadIndexResponse(_)
             | Self::StateDigest(_)
+            | Self::Recovery(_)
             | Self::Greeting(_) => None,
         }
     }

@@ -211,6 +211,7 @@ impl<S: Storage> Node<S> {
             self.actions.extend(event.refused_by_halted());
             if let Event::Message(message) = &event {
                 self.answer_greeting(message);
+                self.answer_recovery(message);
             }
             return;
         }
@@ -283,6 +284,9 @@ impl<S: Storage> Node<S> {
             self.drop_message(message.from, PeerFault::Misrouted);
             return Ok(());
         }
+        if self.answer_recovery(&message) {
+            return Ok(());
+        }
         // Terms and logs can only be compared within one history.
         self.adopt_history(&message)?;
         if !self.admit(&message) {
@@ -311,7 +315,7 @@ impl<S: Storage> Node<S> {
             Body::ReadIndex(request) => self.on_read_index(from, request, self.lease_remaining().is_some()),
             Body::ReadIndexResponse(response) => self.on_read_index_response(from, response),
             Body::StateDigest(report) => self.on_state_report(from, &report)?,
-            Body::Greeting(_) => {} // `admit` has handled it.
+            Body::Greeting(_) | Body::Recovery(_) => {} // Handled above.
         }
         self.record_incarnations()
     }

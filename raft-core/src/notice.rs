@@ -76,6 +76,11 @@ pub enum Notice {
         /// Whether the peer's configuration contains this server. Otherwise it must be added.
         is_member: bool,
     },
+    /// This server is empty, and creates no cluster while a peer repairs its storage (fault M12).
+    PeerRepairing {
+        /// The peer.
+        peer: NodeId,
+    },
     /// A member responds with another disk than the recorded one (fault M10). It does not count towards a quorum until
     /// it is removed and added again.
     DiskReplaced {
@@ -206,6 +211,9 @@ impl fmt::Display for Notice {
             ),
             Self::PeerRefused { peer, mismatch } => {
                 write!(f, "server {peer} is refused: {mismatch}")
+            }
+            Self::PeerRepairing { peer } => {
+                write!(f, "waiting for server {peer}, which may have data: the server is repairing its files")
             }
             Self::ClusterFound { peer, is_member: true } => write!(
                 f,

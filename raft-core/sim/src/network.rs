@@ -211,6 +211,7 @@ impl Transport for Outbox {
 pub fn wire_bytes(message: &Message) -> u64 {
     let carried = match &message.body {
         Body::AppendEntries(append) => append.entries.iter().map(|entry| entry.cost() as u64).sum(),
+        Body::Recovery(message) => message.entries().iter().map(|entry| entry.cost() as u64).sum(),
         Body::InstallSnapshot(chunk) => chunk.data.len() as u64,
         _ => 0,
     };

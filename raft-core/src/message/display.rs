@@ -58,6 +58,7 @@ impl fmt::Display for Body {
                 let source = if report.is_independent { "" } else { ", from a snapshot" };
                 write!(f, "StateDigest {:.8} after {}{source}", report.digest.state, report.digest.index)
             }
+            Self::Recovery(message) => write!(f, "Recovery {message}"),
             Self::Greeting(greeting) => {
                 f.write_str(if greeting.is_response { "Greeting in response" } else { "Greeting" })
             }

@@ -13,6 +13,7 @@ pub(crate) struct KnownPeers {
     /// The tick at which an empty server stops waiting for them.
     discovery_end: u64,
     has_found_cluster: bool,
+    has_found_repair: bool,
     refused: BTreeMap<NodeId, Mismatch>,
 }
 
@@ -21,7 +22,13 @@ impl KnownPeers {
     const REFUSED_MAX: usize = 64;
 
     pub(crate) fn new(undiscovered: Vec<NodeId>, discovery_ticks: u32) -> Self {
-        Self { undiscovered, discovery_end: discovery_ticks.into(), has_found_cluster: false, refused: BTreeMap::new() }
+        Self {
+            undiscovered,
+            discovery_end: discovery_ticks.into(),
+            has_found_cluster: false,
+            has_found_repair: false,
+            refused: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn undiscovered(&self) -> &[NodeId] {
@@ -43,6 +50,11 @@ impl KnownPeers {
     /// Returns `true` only at the first call.
     pub(crate) const fn is_first_cluster_found(&mut self) -> bool {
         !core::mem::replace(&mut self.has_found_cluster, true)
+    }
+
+    /// Returns `true` only at the first call.
+    pub(crate) const fn is_first_repair_found(&mut self) -> bool {
+        !core::mem::replace(&mut self.has_found_repair, true)
     }
 
     pub(crate) fn refused(&self) -> Vec<(NodeId, Mismatch)> {

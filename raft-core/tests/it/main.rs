@@ -25,6 +25,7 @@ mod paper;
 mod random;
 mod random_lost_disks;
 mod reads;
+mod recovery;
 mod regressions;
 mod replica;
 mod replica_cluster;

@@ -97,6 +97,7 @@ impl Storage for ControlledStorage {
         to self.inner {
             fn hard_state(&self) -> Result<HardState, StorageError>;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
+            fn incarnation(&self) -> raft_core::Incarnation;
             fn first_index(&self) -> LogIndex;
             fn last_index(&self) -> LogIndex;
             fn term(&self, index: LogIndex) -> Result<Term, StorageError>;

@@ -93,6 +93,7 @@ fn content(body: &Body) -> String {
             let of = if report.is_independent { "" } else { " restored" };
             format!("StateDigest {}{of}", digest(&report.digest))
         }
+        Body::Recovery(message) => format!("Recovery {message}"),
         Body::Greeting(greeting) => format!("Greeting{}", if greeting.is_response { " response" } else { "" }),
         Body::InstallSnapshot(chunk) => format!("InstallSnapshot {}", self::chunk(chunk)),
         Body::InstallSnapshotResponse(_, InstallSnapshotResponse { last_included_index, offset, next_offset }) => {

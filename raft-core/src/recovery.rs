@@ -1,0 +1,313 @@
+//! Recovery of a server after damage to its storage, or a wrong state (faults D2, D8, M10).
+//!
+//! ```text
+//!     ┌──> open the storage ──> run a Replica
+//!     │          │                  │ damage, a wrong state, or a lack of resources
+//!     │          └────────┬─────────┘
+//!     │                   v
+//!     ├── try again ── RecoveryPolicy
+//!     │                   v
+//!     └── Recovery: repair the storage, or reset it
+//! ```
+//!
+//! * **Repair.** The server fetches the damaged entries from the other servers, and its storage verifies them. Several
+//!   damaged servers can repair each other, as long as each gap has an intact copy (fault D14).
+//! * **Reset.** If damage may hide its vote or an entry that it has acknowledged, or no other server has the missing
+//!   entries, the server discards its log and creates an empty one. This is a new disk (fault M10), which counts towards
+//!   no quorum until the server has rejoined the cluster. A reset waits until the other servers have a leader that does
+//!   not depend on this server.
+//!
+//! The storage stays closed meanwhile, so the server neither votes nor acknowledges entries.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::string::String;
+use core::fmt;
+use core::time::Duration;
+
+use crate::config::Config;
+use crate::error::StorageError;
+use crate::message::{Body, Message};
+use crate::types::{HistoryId, NodeId, Term};
+
+mod answer;
+mod fetch;
+mod message;
+mod policy;
+mod reset;
+mod storage;
+
+use fetch::GapFetch;
+use message::Content;
+pub use message::RecoveryMessage;
+pub use policy::{RecoveryPolicy, RecoveryStep};
+use reset::LeaderWatch;
+pub use storage::{Damage, DamagedStorage, GapState};
+
+/// Repairs or resets a storage. It runs instead of a [`Replica`](crate::Replica), with the same ticks and messages.
+///
+/// After each input, send each [`next_message`](Self::next_message) and log each [`next_notice`](Self::next_notice),
+/// until there is an [outcome](Self::take_outcome). It waits for the other servers without a time limit.
+pub struct Recovery {
+    config: Config,
+    tick: Duration,
+    storage: Box<dyn DamagedStorage>,
+    history: HistoryId,
+    peers: BTreeMap<NodeId, String>,
+    /// Set if the storage is reset even though it may be intact.
+    reset_reason: Option<String>,
+    /// Number of ticks since the start.
+    now: u64,
+    phase: Phase,
+    messages: VecDeque<Message>,
+    notices: VecDeque<String>,
+    outcome: Option<Result<RecoveryOutcome, RecoveryError>>,
+}
+
+enum Phase {
+    /// The work begins, or begins again, at this tick.
+    Begin {
+        at: u64,
+    },
+    Fetch(GapFetch),
+    /// The server was reset a short time ago.
+    ResetDelay {
+        reason: String,
+        until: u64,
+    },
+    AwaitLeader(LeaderWatch),
+    Ended,
+}
+
+/// The result of a [`Recovery`]. The storage can be opened again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RecoveryOutcome {
+    /// The log is complete again.
+    Repaired {
+        /// Number of damaged places.
+        places: usize,
+        /// Number of entries fetched from each server.
+        fetched: BTreeMap<NodeId, u64>,
+    },
+    /// The log is empty, and the server must rejoin the cluster.
+    Reset {
+        /// Why a repair was impossible.
+        reason: String,
+        /// Where the old data is kept.
+        old_files: String,
+        /// Resets within the last day, including this one.
+        resets: usize,
+    },
+}
+
+/// Why a [`Recovery`] has failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The storage cannot be read or written.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// There is no other server.
+    #[error("{what}, and there is no other server to repair it from: restore {place} from its latest backup")]
+    NoPeers {
+        /// The damage.
+        what: String,
+        /// The storage.
+        place: String,
+    },
+}
+
+impl Recovery {
+    /// Prepares a repair, which becomes a reset if it is impossible. The work begins with the first tick.
+    ///
+    /// `peers` are the other servers with their addresses, and `tick` is the length of a tick. [`Config::boot_id`] or
+    /// [`Config::seed`] must differ from that of earlier recoveries, so that responses to them are recognized.
+    #[must_use]
+    pub fn new(
+        config: Config,
+        tick: Duration,
+        mut peers: BTreeMap<NodeId, String>,
+        storage: Box<dyn DamagedStorage>,
+    ) -> Self {
+        peers.remove(&config.id);
+        Self {
+            config,
+            tick,
+            history: HistoryId::UNKNOWN,
+            storage,
+            peers,
+            reset_reason: None,
+            now: 0,
+            phase: Phase::Begin { at: 0 },
+            messages: VecDeque::new(),
+            notices: VecDeque::new(),
+            outcome: None,
+        }
+    }
+
+    /// The history that the server had in its last run, which the damaged storage may no longer show. Servers of other
+    /// histories are ignored (fault M13).
+    #[must_use]
+    pub const fn with_history(mut self, history: HistoryId) -> Self {
+        self.history = history;
+        self
+    }
+
+    /// Skips the repair: see [`RecoveryStep::Reset`].
+    #[must_use]
+    pub fn with_reset(mut self, reason: String) -> Self {
+        self.reset_reason = Some(reason);
+        self
+    }
+
+    /// Advances time by one tick.
+    pub fn tick(&mut self) {
+        self.now = self.now.saturating_add(1);
+        let result = match &mut self.phase {
+            Phase::Begin { at } if *at <= self.now => self.begin(),
+            Phase::Fetch(_) => self.tick_fetch(),
+            Phase::ResetDelay { reason, until } if *until <= self.now => {
+                let reason = core::mem::take(reason);
+                return self.await_leader(reason);
+            }
+            Phase::AwaitLeader(_) => return self.ask_for_leader(),
+            Phase::Begin { .. } | Phase::ResetDelay { .. } | Phase::Ended => return,
+        };
+        self.check(result);
+    }
+
+    /// Handles a message from another server. The messages of the Raft protocol are dropped.
+    pub fn receive(&mut self, message: Message) {
+        let Message { from, to, term, history, body, .. } = message;
+        if to != self.config.id || from == to || matches!(self.phase, Phase::Ended) {
+            return;
+        }
+        let RecoveryMessage { run, content } = match body {
+            Body::Recovery(message) => *message,
+            // This server may have the only copy of the data, so an empty one must not create a cluster (fault M12).
+            Body::Greeting(greeting) if !greeting.is_response => return self.send(from, 0, Content::Closed),
+            _ => return,
+        };
+        let result = match content {
+            Content::Fetch { first, last } => {
+                let entries = self.intact_entries(history, first, last);
+                return self.send(from, run, Content::Entries { first, entries });
+            }
+            _ if run != self.run() => return,
+            Content::Entries { first, entries } => self.on_entries(from, history, first, entries),
+            Content::Leading(clock) => self.on_leading(from, history, term, clock),
+            Content::Following { leader, address } => return self.on_following(history, leader, address),
+            Content::WhoLeads | Content::Closed => return,
+        };
+        self.check(result);
+    }
+
+    /// The next message to send.
+    pub fn next_message(&mut self) -> Option<Message> {
+        self.messages.pop_front()
+    }
+
+    /// The next line for the operator's log.
+    pub fn next_notice(&mut self) -> Option<String> {
+        self.notices.pop_front()
+    }
+
+    /// The servers to which messages go, with their addresses. A leader is added if a peer names it.
+    #[must_use]
+    pub const fn peers(&self) -> &BTreeMap<NodeId, String> {
+        &self.peers
+    }
+
+    /// The result, once the recovery has ended. Drop this value then, to release the storage.
+    pub const fn take_outcome(&mut self) -> Option<Result<RecoveryOutcome, RecoveryError>> {
+        self.outcome.take()
+    }
+
+    fn begin(&mut self) -> Result<(), RecoveryError> {
+        if !self.history.is_known() {
+            self.history = self.storage.history();
+        }
+        if let Some(reason) = self.reset_reason.clone() {
+            return self.begin_reset(reason);
+        }
+        match self.storage.diagnose()? {
+            Damage::Repairable { findings } => {
+                let places = findings.len();
+                self.notices.extend(findings);
+                self.fetch_next_gap(places, BTreeMap::new())
+            }
+            Damage::Unrepairable { what } => self.begin_reset(what),
+            // That reset has already waited for a leader.
+            Damage::ResetInterrupted => self.reset("an earlier reset was interrupted".into()),
+        }
+    }
+
+    /// After a lack of resources the work begins again (fault D13). Any other error ends it.
+    fn check(&mut self, result: Result<(), RecoveryError>) {
+        match result {
+            Ok(()) => {}
+            Err(RecoveryError::Storage(StorageError::Exhausted { what })) => {
+                self.notices.push_back(format!("{what}; trying again"));
+                self.phase = Phase::Begin { at: self.now.saturating_add(self.timeouts(2)) };
+            }
+            Err(error) => self.end(Err(error)),
+        }
+    }
+
+    fn end(&mut self, outcome: Result<RecoveryOutcome, RecoveryError>) {
+        self.phase = Phase::Ended;
+        self.outcome = Some(outcome);
+    }
+
+    fn check_peers(&self, what: &str) -> Result<(), RecoveryError> {
+        if self.peers.is_empty() {
+            return Err(RecoveryError::NoPeers { what: what.into(), place: self.storage.place() });
+        }
+        Ok(())
+    }
+
+    /// The term and the settings of this server are unknown, and no receiver compares them.
+    fn send(&mut self, to: NodeId, run: u64, content: Content) {
+        let message = Message::new(self.config.id, to, Term(0), content.into_body(run));
+        self.messages.push_back(Message { history: self.history, ..message });
+    }
+
+    fn run(&self) -> u64 {
+        self.config.boot_id.unwrap_or(self.config.seed)
+    }
+
+    /// This number of election timeouts, in ticks.
+    fn timeouts(&self, count: u64) -> u64 {
+        count.saturating_mul(self.config.election_timeout_ticks.into())
+    }
+}
+
+/// A server that has lost its history may belong to any.
+fn are_strangers(one: HistoryId, other: HistoryId) -> bool {
+    one.is_known() && other.is_known() && one != other
+}
+
+impl fmt::Debug for Recovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Recovery").field("id", &self.config.id).field("now", &self.now).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Display for RecoveryOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Repaired { places, fetched } => {
+                write!(f, "repaired: damage in {places} place{}", if *places == 1 { "" } else { "s" })?;
+                fetched.iter().try_for_each(|(peer, count)| write!(f, "; {count} blocks from server {peer}"))
+            }
+            Self::Reset { reason, old_files, resets } => {
+                write!(f, "reset: {reason}; the old files are in {old_files}")?;
+                if *resets < 2 {
+                    return Ok(());
+                }
+                write!(f, "; {resets} resets within a day: check the disk and the memory of this machine")
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Decides what a server does after a fault, before its next run.
+
+use alloc::format;
+use alloc::string::String;
+
+use super::RecoveryOutcome;
+use crate::error::{Fault, StartError, StorageError};
+use crate::request::Limits;
+use crate::types::LogIndex;
+
+/// Chooses the step after a fault. A step that did not help is not repeated, so keep one policy for all runs of a server.
+///
+/// | fault | first | if that did not help |
+/// |---|---|---|
+/// | damaged storage | repair it | reset the server: discard its log and rejoin the cluster |
+/// | the system lacks a resource, such as file descriptors | try again after a pause | the same |
+/// | state differs from that of a majority | rebuild the state from the storage | reset the server |
+#[derive(Clone, Debug, Default)]
+pub struct RecoveryPolicy {
+    previous: PreviousStep,
+    /// After this entry, the servers have compared their states at least once since the start of the run.
+    first_comparison: LogIndex,
+}
+
+/// What a server does after a fault.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RecoveryStep {
+    /// Run a [`Recovery`](super::Recovery).
+    Repair,
+    /// Start again after a pause. The text is for the log.
+    Retry(String),
+    /// Start again with an empty state machine. The text is for the log.
+    RebuildState(String),
+    /// Run a [`Recovery`](super::Recovery) that [discards the log](super::Recovery::with_reset) for this reason.
+    Reset(String),
+}
+
+#[derive(Clone, Debug, Default)]
+enum PreviousStep {
+    #[default]
+    Other,
+    StateRebuilt,
+    /// Damage was reported at this place.
+    Repairing(String),
+    /// The repair found no damage, although it was reported at this place.
+    NoDamageFound(String),
+}
+
+impl RecoveryPolicy {
+    /// Records that a run has started with a log that ends at `last_index`.
+    pub fn run_started(&mut self, last_index: LogIndex, limits: &Limits) {
+        self.first_comparison = LogIndex(last_index.0.saturating_add(limits.state_digest_every.unwrap_or(0)));
+    }
+
+    /// The step after a halt, or after a storage has reported an error. `None` if only an operator can help.
+    pub fn after_fault(&mut self, fault: &Fault) -> Option<RecoveryStep> {
+        Some(match (fault, core::mem::take(&mut self.previous)) {
+            (Fault::Storage(StorageError::Damaged { place, .. }), PreviousStep::NoDamageFound(before))
+                if *place == before =>
+            {
+                RecoveryStep::Reset(format!("damage was reported twice ({place}), but the repair found none"))
+            }
+            (Fault::Storage(StorageError::Damaged { place, .. }), _) => {
+                self.previous = PreviousStep::Repairing(place.clone());
+                RecoveryStep::Repair
+            }
+            (Fault::Storage(StorageError::Exhausted { what }), _) => {
+                RecoveryStep::Retry(format!("{what}; trying again"))
+            }
+            // No comparison has shown that the rebuilt state was ever right, so the storage may be the cause.
+            (Fault::StateDiverged { index } | Fault::StateCorrupted { index }, PreviousStep::StateRebuilt)
+                if *index <= self.first_comparison =>
+            {
+                RecoveryStep::Reset(format!("the state rebuilt from its files was also wrong after block {index}"))
+            }
+            (Fault::StateDiverged { index } | Fault::StateCorrupted { index }, _) => {
+                self.previous = PreviousStep::StateRebuilt;
+                let line = format!("the state was wrong after block {index}; rebuilding it from the files");
+                RecoveryStep::RebuildState(line)
+            }
+            _ => return None,
+        })
+    }
+
+    /// The step after a failed start. `None` if only an operator can help.
+    pub fn after_start_error(&mut self, error: &StartError) -> Option<RecoveryStep> {
+        let StartError::Storage(error) = error else { return None };
+        self.after_fault(&Fault::Storage(error.clone()))
+    }
+
+    /// Records the result of a repair or a reset.
+    pub fn recovered(&mut self, outcome: &RecoveryOutcome) {
+        if let (PreviousStep::Repairing(place), RecoveryOutcome::Repaired { places: 0, .. }) =
+            (core::mem::take(&mut self.previous), outcome)
+        {
+            self.previous = PreviousStep::NoDamageFound(place);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::collections::BTreeMap;
+
+    use super::*;
+
+    fn damaged(place: &str) -> StorageError {
+        StorageError::Damaged { place: place.into(), what: "wrong checksum".into() }
+    }
+
+    /// The repair, if there is one, finds this number of damaged places.
+    fn after_damage(policy: &mut RecoveryPolicy, place: &str, places: usize) -> Option<RecoveryStep> {
+        let step = policy.after_start_error(&damaged(place).into());
+        if step == Some(RecoveryStep::Repair) {
+            policy.recovered(&RecoveryOutcome::Repaired { places, fetched: BTreeMap::new() });
+        }
+        step
+    }
+
+    fn is_reset(step: Option<RecoveryStep>) -> bool {
+        matches!(step, Some(RecoveryStep::Reset(_)))
+    }
+
+    #[test]
+    fn d2_damage_that_is_reported_twice_and_never_found_leads_to_a_reset() {
+        let mut policy = RecoveryPolicy::default();
+        let mut next = |place| after_damage(&mut policy, place, 0);
+        assert_eq!(next("the snapshot of entry 9"), Some(RecoveryStep::Repair));
+        assert_eq!(next("segment 3 at byte 7"), Some(RecoveryStep::Repair), "another place");
+        assert!(is_reset(next("segment 3 at byte 7")));
+        assert_eq!(next("segment 3 at byte 7"), Some(RecoveryStep::Repair), "the files are new");
+    }
+
+    #[test]
+    fn d2_damage_that_was_repaired_can_be_repaired_again() {
+        let mut policy = RecoveryPolicy::default();
+        for _ in 0..3 {
+            assert_eq!(after_damage(&mut policy, "segment 3 at byte 7", 1), Some(RecoveryStep::Repair));
+        }
+    }
+
+    #[test]
+    fn i12_a_wrong_state_is_rebuilt_and_leads_to_a_reset_if_it_is_wrong_again() {
+        let mut policy = RecoveryPolicy::default();
+        let diverges = |policy: &mut RecoveryPolicy, start, index| {
+            policy.run_started(LogIndex(start), &Limits { state_digest_every: Some(1024), ..Limits::default() });
+            policy.after_fault(&Fault::StateDiverged { index: LogIndex(index) })
+        };
+        let is_rebuild = |step| matches!(step, Some(RecoveryStep::RebuildState(_)));
+        assert!(is_rebuild(diverges(&mut policy, 0, 1024)));
+        assert!(is_reset(diverges(&mut policy, 1030, 2048)), "the files give a wrong state");
+        assert!(is_rebuild(diverges(&mut policy, 4000, 4096)), "the files are new");
+        assert!(is_rebuild(diverges(&mut policy, 4100, 9216)), "the rebuilt state was right for a while");
+        assert_eq!(after_damage(&mut policy, "segment 3 at byte 7", 1), Some(RecoveryStep::Repair));
+        assert!(is_rebuild(diverges(&mut policy, 9220, 9216)), "the files were repaired meanwhile");
+    }
+
+    #[test]
+    fn d13_a_lack_of_resources_is_retried_and_a_failed_device_is_left_to_the_operator() {
+        let next = |error| RecoveryPolicy::default().after_fault(&Fault::Storage(error));
+        let what = || String::from("open a");
+        assert_eq!(
+            next(StorageError::Exhausted { what: what() }),
+            Some(RecoveryStep::Retry("open a; trying again".into()))
+        );
+        assert_eq!(next(StorageError::Io { what: what() }), None);
+    }
+}

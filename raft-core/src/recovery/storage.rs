@@ -1,0 +1,94 @@
+//! The optional extension of a storage that a [`Recovery`](super::Recovery) works on.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::error::StorageError;
+use crate::types::{Entry, HistoryId, LogIndex};
+
+/// A closed storage that may be damaged. No other process may open it while this value exists (fault D7).
+///
+/// A storage that can only be reset implements [`place`](Self::place) and [`reset`](Self::reset). A repair needs the
+/// other methods too, and a way to verify fetched entries, such as a hash chain.
+///
+/// # Errors
+/// After [`StorageError::Exhausted`], the recovery begins again. Any other error ends it.
+pub trait DamagedStorage {
+    /// The name of the storage in messages for the operator, such as its directory.
+    fn place(&self) -> String;
+
+    /// Replaces the storage by an empty one with a new [incarnation](crate::Storage::incarnation), and records durably
+    /// that the server must rejoin the cluster. Returns where the old data is kept.
+    fn reset(&mut self) -> Result<String, StorageError>;
+
+    /// The time since each earlier reset. Repeated resets are delayed. Default: there was none.
+    fn reset_ages(&self) -> Vec<Duration> {
+        Vec::new()
+    }
+
+    /// The history of the log, as far as the storage still shows it. Default: unknown.
+    fn history(&self) -> HistoryId {
+        HistoryId::UNKNOWN
+    }
+
+    /// Examines the storage, and begins a repair if one is possible. Abandons an earlier repair.
+    fn diagnose(&mut self) -> Result<Damage, StorageError> {
+        Ok(Damage::Unrepairable { what: "the storage is damaged".into() })
+    }
+
+    /// The first and the last entry that the first gap still lacks; `None` if the log is complete.
+    fn missing(&self) -> Option<(LogIndex, LogIndex)> {
+        None
+    }
+
+    /// Adds entries from another server, from the first missing one on. They may be wrong.
+    fn add_entries(&mut self, entries: &[Entry]) -> Result<GapState, StorageError> {
+        let _ = entries;
+        Ok(GapState::Mismatch)
+    }
+
+    /// Discards the entries that were added to a gap that is still [open](GapState::Open).
+    fn discard_entries(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Replaces the damaged log by the complete one, atomically and durably.
+    fn finish(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// The entry at `index`, if this storage has an intact copy. It is sent to other damaged servers (fault D14).
+    fn intact_entry(&mut self, index: LogIndex) -> Result<Option<Entry>, StorageError> {
+        let _ = index;
+        Ok(None)
+    }
+}
+
+/// The result of [`DamagedStorage::diagnose`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Damage {
+    /// The storage still proves the server's last term and vote, and the last entry that it has acknowledged.
+    Repairable {
+        /// One line per damaged place.
+        findings: Vec<String>,
+    },
+    /// The server's promises are lost.
+    Unrepairable {
+        /// The reason.
+        what: String,
+    },
+    /// A crash has interrupted a reset, which must be repeated.
+    ResetInterrupted,
+}
+
+/// The result of [`DamagedStorage::add_entries`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GapState {
+    /// More entries are needed before the added ones can be verified.
+    Open,
+    /// The added entries are verified.
+    Filled,
+    /// The entries do not belong to this log. All that were added to this gap are discarded.
+    Mismatch,
+}

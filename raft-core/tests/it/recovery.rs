@@ -1,0 +1,324 @@
+//! A [`Recovery`] with a storage in memory, among running replicas.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use raft_core::recovery::{Damage, DamagedStorage, GapState, Recovery, RecoveryError, RecoveryOutcome};
+use raft_core::{
+    Body, Config, Configuration, Entry, HardState, HistoryId, Incarnation, Limits, LogIndex, MemStorage, Message,
+    NodeId, Notice, Payload, Replica, RoleName, StorageError, Term,
+};
+
+use crate::cluster::storage;
+use crate::replica_cluster::{ReplicaCluster, TestReplica, notices, replica};
+
+/// The election timeout, in ticks.
+const T: u32 = 15;
+
+/// A log that lacks a range of entries. Like a hash chain, it detects wrong entries only at the end of the gap.
+#[derive(Default)]
+struct Files {
+    log: Vec<Entry>,
+    gap: Option<(u64, u64)>,
+    added: Vec<Entry>,
+    reset_ages: Vec<Duration>,
+    /// This number of diagnoses fail for lack of resources.
+    shortages: u32,
+    is_reset_interrupted: bool,
+}
+
+struct Damaged(Rc<RefCell<Files>>);
+
+impl DamagedStorage for Damaged {
+    fn place(&self) -> String {
+        "the directory".into()
+    }
+    fn reset(&mut self) -> Result<String, StorageError> {
+        self.0.borrow_mut().reset_ages.push(Duration::ZERO);
+        Ok("the attic".into())
+    }
+    fn reset_ages(&self) -> Vec<Duration> {
+        self.0.borrow().reset_ages.clone()
+    }
+    fn diagnose(&mut self) -> Result<Damage, StorageError> {
+        let mut files = self.0.borrow_mut();
+        if let Some(fewer) = files.shortages.checked_sub(1) {
+            files.shortages = fewer;
+            return Err(StorageError::Exhausted { what: "too many open files".into() });
+        }
+        let repairable = Damage::Repairable { findings: vec!["damage: a sector".into()] };
+        Ok(if files.is_reset_interrupted { Damage::ResetInterrupted } else { repairable })
+    }
+    fn missing(&self) -> Option<(LogIndex, LogIndex)> {
+        let files = self.0.borrow();
+        files.gap.map(|(first, last)| (LogIndex(first + files.added.len() as u64), LogIndex(last)))
+    }
+    fn add_entries(&mut self, entries: &[Entry]) -> Result<GapState, StorageError> {
+        let files = &mut *self.0.borrow_mut();
+        files.added.extend_from_slice(entries);
+        let (first, last) = files.gap.unwrap();
+        let lost = &files.log[first as usize - 1..last as usize];
+        if files.added.len() < lost.len() {
+            return Ok(GapState::Open);
+        }
+        if std::mem::take(&mut files.added) != lost {
+            return Ok(GapState::Mismatch);
+        }
+        files.gap = None;
+        Ok(GapState::Filled)
+    }
+    fn discard_entries(&mut self) -> Result<(), StorageError> {
+        self.0.borrow_mut().added.clear();
+        Ok(())
+    }
+    fn intact_entry(&mut self, index: LogIndex) -> Result<Option<Entry>, StorageError> {
+        let files = self.0.borrow();
+        let is_lost = files.gap.is_some_and(|(first, last)| (first..=last).contains(&index.0));
+        Ok(files.log.get(index.0 as usize - 1).filter(|_| !is_lost).cloned())
+    }
+}
+
+fn entries(terms: &[u64]) -> Vec<Entry> {
+    crate::cluster::entries(terms).into_iter().map(|entry| Entry { payload: Payload::Noop, ..entry }).collect()
+}
+
+fn files(gap: (u64, u64)) -> Files {
+    Files { log: entries(&[1; 9]), gap: Some(gap), ..Files::default() }
+}
+
+/// Each response has one entry.
+fn config(id: u32) -> Config {
+    Config { max_append_bytes: 1, ..Config::new(NodeId(id)) }
+}
+
+fn recovery(id: u32, size: u32, files: Files) -> Recovery {
+    let peers = (1..=size).map(|id| (NodeId(id), String::new())).collect();
+    Recovery::new(config(id), Duration::from_millis(20), peers, Box::new(Damaged(Rc::new(files.into()))))
+}
+
+/// A server that gets no ticks, and so stays a follower.
+fn follower(id: u32, terms: &[u64]) -> TestReplica {
+    let hard_state = HardState { current_term: Term(2), ..HardState::default() };
+    let storage = MemStorage::with_log(Configuration::new([1, 2, 3].map(NodeId)), hard_state, entries(terms));
+    replica(config(id), Limits::default(), storage.unwrap()).unwrap()
+}
+
+#[derive(Default)]
+struct Network {
+    running: Vec<TestReplica>,
+    has_ticks: bool,
+    damaged: BTreeMap<u32, Recovery>,
+    log: Vec<String>,
+    outcomes: BTreeMap<u32, Result<RecoveryOutcome, RecoveryError>>,
+    /// Messages for which this returns `true` are lost.
+    loses: Option<Box<dyn FnMut(&Message) -> bool>>,
+}
+
+impl Network {
+    fn new(running: impl IntoIterator<Item = TestReplica>, recovery: Recovery) -> Self {
+        Self { running: running.into_iter().collect(), damaged: [(3, recovery)].into(), ..Self::default() }
+    }
+
+    /// Servers 1 and 2 of a cluster that server 1 leads.
+    fn with_leader(recovery: Recovery) -> Self {
+        Self { has_ticks: true, ..Self::new(ReplicaCluster::new(3).servers.into_iter().take(2), recovery) }
+    }
+
+    /// Returns the outcome of server 3, as soon as it has one.
+    fn run(&mut self, ticks: u32) -> Option<String> {
+        for _ in 0..ticks {
+            self.running.iter_mut().filter(|_| self.has_ticks).for_each(Replica::tick);
+            self.damaged.values_mut().for_each(Recovery::tick);
+            while self.deliver() {}
+            if let Some(outcome) = self.outcomes.get(&3) {
+                return Some(outcome.as_ref().map_or_else(ToString::to_string, ToString::to_string));
+            }
+        }
+        None
+    }
+
+    fn deliver(&mut self) -> bool {
+        self.running.iter_mut().for_each(Replica::poll);
+        let mut messages: Vec<Message> =
+            self.running.iter_mut().flat_map(|it| it.transport_mut().split_off(0)).collect();
+        for (id, recovery) in &mut self.damaged {
+            messages.extend(std::iter::from_fn(|| recovery.next_message()));
+            self.log.extend(std::iter::from_fn(|| recovery.next_notice()));
+            self.outcomes.extend(recovery.take_outcome().map(|outcome| (*id, outcome)));
+        }
+        messages.retain(|message| !self.loses.as_mut().is_some_and(|loses| loses(message)));
+        for message in &messages {
+            self.damaged.values_mut().for_each(|recovery| recovery.receive(message.clone()));
+            let receivers = self.running.iter_mut().filter(|server| server.status().id == message.to);
+            receivers.for_each(|server| server.receive(message.clone()));
+        }
+        !messages.is_empty()
+    }
+
+    fn logged(&self, text: &str) -> usize {
+        self.log.iter().filter(|line| line.contains(text)).count()
+    }
+}
+
+const FROM_2: &str = "repaired: damage in 1 place; 3 blocks from server 2";
+const RESET: &str = "reset: a test; the old files are in the attic";
+
+#[test]
+fn d2_a_gap_is_fetched_from_one_server_even_if_it_does_not_know_what_is_committed() {
+    let mut network = Network::new([follower(2, &[1; 9])], recovery(3, 3, files((4, 6))));
+    assert_eq!(network.run(1).as_deref(), Some(FROM_2));
+    assert_eq!(network.log, ["damage: a sector"]);
+}
+
+#[test]
+fn d2_entries_that_do_not_fit_are_fetched_again_from_another_server() {
+    let running = [follower(1, &[1, 1, 1, 1, 1, 2]), follower(2, &[1; 9])];
+    assert_eq!(Network::new(running, recovery(3, 3, files((4, 6)))).run(2 * T).as_deref(), Some(FROM_2));
+}
+
+#[test]
+fn d2_another_server_takes_over_if_the_source_fails_within_a_gap() {
+    let mut network = Network::new([follower(1, &[1; 9]), follower(2, &[1; 9])], recovery(3, 3, files((4, 6))));
+    let mut responses = 0;
+    network.loses = Some(Box::new(move |message| {
+        responses += u32::from(message.from == NodeId(1));
+        message.from == NodeId(1) && responses > 1
+    }));
+    assert_eq!(network.run(6 * T).as_deref(), Some(FROM_2));
+}
+
+#[test]
+fn d2_a_repair_waits_without_a_limit_while_a_server_is_down() {
+    let mut network = Network::new([follower(1, &[1; 3])], recovery(3, 3, files((4, 6))));
+    assert_eq!(network.run(300 * T), None);
+    let waiting = "blocks 4 to 6 are damaged: waiting for a server that has them";
+    assert_eq!(network.logged(&format!("{waiting} (server 1: its log does not reach them yet)")), 1);
+    assert_eq!(network.logged(&format!("{waiting} (server 2: it does not respond)")), 1);
+    assert_eq!(network.logged("must be reset"), 0);
+    network.running.push(follower(2, &[1; 9]));
+    assert_eq!(network.run(T).as_deref(), Some(FROM_2));
+}
+
+#[test]
+fn d8_a_server_is_reset_if_no_peer_receives_the_missing_entries_for_long() {
+    let mut network = Network::with_leader(recovery(3, 3, files((7, 8))));
+    assert_eq!(network.run(100 * T), None);
+    assert!(network.run(4 * T).unwrap().starts_with("reset: no other server has blocks 7 to 8 any more"));
+}
+
+#[test]
+fn d8_a_server_is_reset_if_every_peer_has_compacted_the_missing_entries() {
+    let mut cluster = ReplicaCluster::with(3, |config, _| config.tail_entries = 0);
+    cluster.submit(1, &[1]);
+    cluster.settle();
+    cluster.servers.iter_mut().for_each(Replica::create_snapshot);
+    cluster.settle();
+    let mut network = Network::new(cluster.servers.into_iter().take(2), recovery(3, 3, files((1, 1))));
+    network.has_ticks = true;
+    assert!(network.run(4 * T).unwrap().starts_with("reset: no other server has blocks 1 to 1 any more"));
+    assert_eq!(network.logged("its log begins with block"), 2);
+}
+
+#[test]
+fn d14_damaged_servers_serve_their_intact_entries() {
+    let mut network = Network::new([], recovery(3, 3, files((4, 6))));
+    network.damaged.extend([(1, recovery(1, 3, files((5, 5)))), (2, recovery(2, 3, files((8, 9))))]);
+    // Server 2 must not end first: it would then open its storage, and answer as a replica.
+    network.loses = Some(Box::new(|message| {
+        message.to == NodeId(2) && matches!(&message.body, Body::Recovery(it) if !it.entries().is_empty())
+    }));
+    assert_eq!(network.run(6 * T).as_deref(), Some(FROM_2));
+    assert!(matches!(network.outcomes[&1], Ok(RecoveryOutcome::Repaired { .. })));
+}
+
+#[test]
+fn d8_a_reset_waits_until_a_leader_has_led_for_two_election_timeouts() {
+    let mut network = Network::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
+    assert_eq!(network.run(2 * T), None);
+    assert_eq!(network.run(T).as_deref(), Some(RESET));
+}
+
+#[test]
+fn d8_a_leader_that_depends_on_the_damaged_server_permits_no_reset() {
+    let mut network = Network::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
+    let second = network.running.pop().unwrap();
+    assert_eq!(network.run(50 * T), None);
+    network.running.push(second);
+    assert_eq!(network.run(8 * T).as_deref(), Some(RESET));
+}
+
+#[test]
+fn d8_the_time_of_a_leader_counts_from_its_last_election() {
+    let mut network = Network::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
+    for turn in 0..10 {
+        assert_eq!(network.run(T), None);
+        assert_eq!(network.running[turn % 2].status().role, RoleName::Leader);
+        network.running[turn % 2].transfer_leadership(NodeId(2 - turn as u32 % 2));
+    }
+}
+
+#[test]
+fn d8_a_follower_names_a_leader_that_the_damaged_server_does_not_know() {
+    let storage = Box::new(Damaged(Rc::default()));
+    let recovery = Recovery::new(config(3), Duration::from_millis(20), [(NodeId(2), String::new())].into(), storage);
+    assert_eq!(Network::with_leader(recovery.with_reset("a test".into())).run(4 * T).as_deref(), Some(RESET));
+}
+
+#[test]
+fn m10_a_second_reset_within_a_day_is_delayed() {
+    let files = Files { reset_ages: vec![Duration::from_secs(20)], ..files((4, 6)) };
+    let mut network = Network::with_leader(recovery(3, 3, files).with_reset("a test".into()));
+    assert_eq!(network.run(500), None);
+    assert_eq!(network.logged("waiting for 10 s, because this is reset 2 within a day"), 1);
+    assert!(network.run(3 * T).unwrap().contains("2 resets within a day"));
+}
+
+#[test]
+fn d8_an_interrupted_reset_is_repeated_at_once() {
+    let mut network = Network::new([], recovery(3, 3, Files { is_reset_interrupted: true, ..Files::default() }));
+    assert!(network.run(1).unwrap().starts_with("reset: an earlier reset was interrupted"));
+}
+
+#[test]
+fn d13_a_repair_begins_again_after_a_lack_of_resources() {
+    let mut network = Network::new([follower(2, &[1; 9])], recovery(3, 3, Files { shortages: 2, ..files((4, 6)) }));
+    assert_eq!(network.run(5 * T).as_deref(), Some(FROM_2));
+    assert_eq!(network.logged("too many open files; trying again"), 2);
+}
+
+#[test]
+fn d2_the_only_server_of_a_cluster_needs_its_backup() {
+    let mut network = Network::new([], recovery(3, 0, files((4, 6))));
+    let error = "blocks 4 to 6 are damaged, and there is no other server to repair it from: restore the directory";
+    assert!(network.run(1).unwrap().starts_with(error));
+}
+
+#[test]
+fn m13_a_server_of_another_history_provides_no_entries() {
+    let mut network = Network::new([], recovery(3, 3, files((4, 6))).with_history(HistoryId(7)));
+    network.damaged.insert(2, recovery(2, 3, files((9, 9))).with_history(HistoryId(8)));
+    assert_eq!(network.run(200 * T), None);
+    assert_eq!((network.logged("belongs to another history"), network.logged("must be reset")), (2, 0));
+}
+
+#[test]
+fn m13_a_leader_of_another_history_permits_no_reset() {
+    let recovery = recovery(3, 3, files((4, 6))).with_history(HistoryId(7)).with_reset("a test".into());
+    assert_eq!(Network::with_leader(recovery).run(20 * T), None);
+}
+
+#[test]
+fn m12_empty_servers_create_no_cluster_while_a_damaged_one_waits() {
+    let disk = |id: u32| storage(3, &[], 0).with_incarnation(Incarnation(id.into()));
+    let empty = |id| replica(config(id), Limits::default(), disk(id)).unwrap();
+    let mut network = Network { has_ticks: true, ..Network::new([empty(1), empty(2)], recovery(3, 3, files((4, 6)))) };
+    let has_leader = |network: &Network| network.running.iter().any(|server| server.status().leader.is_some());
+    network.run(30 * T);
+    assert!(!has_leader(&network));
+    assert_eq!(notices(&mut network.running[0]), [Notice::PeerRepairing { peer: NodeId(3) }]);
+    network.damaged.clear();
+    network.run(30 * T);
+    assert!(has_leader(&network), "a server that does not respond at all is not awaited forever");
+}
