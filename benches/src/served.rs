@@ -55,6 +55,7 @@ pub struct DiskServer {
 impl DiskServer {
     /// Creates a server in an empty directory. It is the leader once a session is open.
     pub fn new(dir: &Path, config: Config, limits: Limits) -> Result<Self> {
+        let config = Config { boot_id: Some(1), ..config };
         let mut replica = Replica::new(config, limits, create_log(dir)?, Vec::new(), KvMachine::default())?;
         replica.campaign();
         Ok(Self { replica, next_tick: Instant::now() + TICK })

@@ -40,7 +40,9 @@ impl StateMachine for Counter {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let voters = Configuration::new([1, 2, 3].map(NodeId));
     let server = |id| {
-        let (config, storage) = (Config::new(NodeId(id)), MemStorage::new(voters.clone()));
+        // A server that restarts needs another boot id, for example a random one.
+        let config = Config { boot_id: Some(1), ..Config::new(NodeId(id)) };
+        let storage = MemStorage::new(voters.clone());
         Replica::new(config, Limits::default(), storage, Vec::<Message>::new(), Counter::default())
     };
     let mut servers = [server(1)?, server(2)?, server(3)?];

@@ -52,7 +52,8 @@ pub struct Config {
     pub seed: u64,
     /// A number that is different after every restart of this server, for example a random one. A follower needs it to
     /// serve reads: it distinguishes responses to this run's requests from responses to an earlier run's, which may be
-    /// outdated (fault R2). Without it a follower refuses reads.
+    /// outdated (fault R2). Without it a follower refuses reads. A [`Replica`](crate::Replica) always needs it, to
+    /// distinguish its writes from those of an earlier run.
     pub boot_id: Option<u64>,
     /// Whether this server, with its present disk, may be an initial member of the cluster. Set it to `false` for a
     /// server that joins a running cluster, also if it had the same id before it lost its disk. Such a server does not

@@ -56,9 +56,9 @@ pub enum Refusal {
         /// The limit in bytes.
         limit: u64,
     },
-    /// Another entry replaced the command, which will never be applied.
-    #[error("a new leader replaced the entry before it was committed: send the request again")]
-    Superseded,
+    /// The request was cancelled before it was sent to a leader.
+    #[error("the request was cancelled before a leader received it: check that a majority is running, then retry")]
+    Cancelled,
     /// Another snapshot is in progress.
     #[error("another snapshot is in progress: retry when it is installed")]
     SnapshotInProgress,
@@ -86,8 +86,8 @@ pub enum Refusal {
         /// The first voter that does not respond.
         id: NodeId,
     },
-    /// The leader's disk is full (fault D6). Reads still work.
-    #[error("the leader's disk is full: free space there, then retry")]
+    /// This server's disk is full (fault D6). Reads still work.
+    #[error("the server's disk is full: free space there, then retry")]
     DiskFull,
     /// The chunk does not continue the snapshot.
     #[error("the chunk does not continue the current snapshot: start again with the first chunk")]
@@ -130,6 +130,9 @@ pub enum ConfigError {
         /// The field.
         name: &'static str,
     },
+    /// A [`Replica`](crate::Replica) has no boot id.
+    #[error("boot_id is missing: set it to a number that differs at each start, for example a random one")]
+    NoBootId,
 }
 
 /// Why a [`Node`](crate::Node) or [`Replica`](crate::Replica) cannot start.

@@ -64,7 +64,7 @@
 //! | §5.6, timing and availability | `config.rs` |
 //! | §6, cluster membership changes | `quorum.rs`, `membership.rs`, `state/configurations.rs` |
 //! | §7, log compaction; Figure 13, `InstallSnapshot` | `snapshot.rs`, `install_snapshot.rs` |
-//! | §8, client interaction | `replica.rs`, `session.rs` |
+//! | §8, client interaction | `replica.rs`, `replica/writes.rs`, `origins.rs`, `session.rs` |
 //! | §8, read-only operations; dissertation §6.4 | `read_index.rs`, `follower_read.rs`, `lease.rs` |
 //! | dissertation §3.10, leadership transfer | `transfer.rs` |
 //! | not in the paper: servers that have lost their disk | `incarnation.rs` |
@@ -117,6 +117,7 @@ mod message;
 mod new_cluster;
 mod node;
 mod notice;
+mod origins;
 mod progress;
 mod quorum;
 mod read_index;
@@ -149,14 +150,15 @@ pub use config::{Config, Lease};
 pub use error::{ConfigError, Fault, Mismatch, PeerFault, Refusal, StartError, StorageError, UnreadableEntry};
 pub use event::{Event, MembershipChange};
 pub use message::{
-    AppendEntries, AppendEntriesResponse, Body, Greeting, Heartbeat, HeartbeatResponse, InstallSnapshotResponse,
-    Message, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse,
-    SnapshotChunk, SnapshotMeta, StateDigest, StateReport,
+    AppendEntries, AppendEntriesResponse, Body, Forward, ForwardResponse, Greeting, Heartbeat, HeartbeatResponse,
+    InstallSnapshotResponse, Message, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote,
+    RequestVoteResponse, SnapshotChunk, SnapshotMeta, StateDigest, StateReport,
 };
 pub use new_cluster::force_new_cluster;
 pub use node::Node;
 pub use node::status::Status;
 pub use notice::{Notice, Severity};
+pub use origins::Origins;
 pub use progress::{Progress, ProgressState};
 pub use quorum::{Configuration, Member, VoteResult};
 pub use replica::{MachineTask, Replica, check_entry};

@@ -128,7 +128,7 @@ marks! {
     OtherHistoryRefused "A server refuses a peer of another history (M13)."
 
     StateDecided "A majority has reported the same state digest, and the leader appends it to the log (I12)."
-    UnknownOutcome "A client receives an unknown outcome, because leadership was lost before its command was applied."
+    UnknownOutcome "A client receives an unknown outcome, because its command was cancelled after it was sent."
 
     SessionExpired "A write of an unknown or expired session is refused."
     SessionEvicted "The oldest session is removed to open a new one (C2)."

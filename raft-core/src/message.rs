@@ -10,6 +10,7 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::origins::Origins;
 use crate::quorum::Configuration;
 use crate::recovery::RecoveryMessage;
 use crate::settings::SharedSettings;
@@ -78,6 +79,10 @@ pub enum Body {
     Greeting(Box<Greeting>),
     /// From or to a server that repairs or resets its storage (`recovery.rs`).
     Recovery(Box<RecoveryMessage>),
+    /// A follower sends a batch of commands to its leader (`replica/writes.rs`). A [`Node`](crate::Node) ignores it.
+    Forward(Box<Forward>),
+    /// The response.
+    ForwardResponse(Box<ForwardResponse>),
 }
 
 impl Body {
@@ -100,7 +105,9 @@ impl Body {
             | Self::ReadIndexResponse(_)
             | Self::StateDigest(_)
             | Self::Recovery(_)
-            | Self::Greeting(_) => None,
+            | Self::Greeting(_)
+            | Self::Forward(_)
+            | Self::ForwardResponse(_) => None,
         }
     }
 
@@ -264,6 +271,24 @@ pub struct ReadToken {
     pub sequence: u64,
 }
 
+/// A numbered batch of commands for the leader's log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Forward {
+    /// The payload of the entry.
+    pub payload: Bytes,
+}
+
+/// Response to [`Forward`]: the leader's log has this batch, and all earlier ones that the follower awaits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForwardResponse {
+    /// The boot id in the batch.
+    pub boot_id: u64,
+    /// The index in the batch that orders the starts of its origin: see [`Origins`].
+    pub since: LogIndex,
+    /// The number of the batch.
+    pub number: u64,
+}
+
 /// Description of a snapshot, without its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotMeta {
@@ -278,13 +303,22 @@ pub struct SnapshotMeta {
     /// [`StateMachine::digest`](crate::StateMachine::digest) of the state, checked after the state is restored (fault
     /// S5). `None` for the initial state.
     pub state: Option<Digest>,
+    /// The last batch of each server up to that entry.
+    pub origins: Origins,
 }
 
 impl SnapshotMeta {
     /// The initial state of a cluster.
     #[must_use]
     pub const fn genesis(configuration: Configuration) -> Self {
-        Self { last_included_index: LogIndex(0), last_included_term: Term(0), digest: None, configuration, state: None }
+        Self {
+            last_included_index: LogIndex(0),
+            last_included_term: Term(0),
+            digest: None,
+            configuration,
+            state: None,
+            origins: Origins::new(),
+        }
     }
 
     pub(crate) const fn last_entry(&self) -> EntryMeta {

@@ -85,6 +85,8 @@ pub struct Node<S> {
     pub(crate) confirmed_reads: VecDeque<ConfirmedRead>,
     /// Reads of a follower that wait for the leader.
     pub(crate) forwarded_reads: ForwardedReads,
+    /// The last message about forwarded writes that has passed all checks, with its sender. A `Replica` takes it.
+    pub(crate) write_message: Option<(NodeId, Body)>,
 
     /// The write that installs the latest snapshot.
     pub(crate) last_install: WriteId,
@@ -142,6 +144,7 @@ impl<S: Storage> Node<S> {
             lease_promise_end: 0,
             confirmed_reads: VecDeque::new(),
             forwarded_reads: ForwardedReads::default(),
+            write_message: None,
             last_install: WriteId(0),
             incoming_snapshot: None,
             own_snapshot: None,
@@ -316,6 +319,7 @@ impl<S: Storage> Node<S> {
             Body::ReadIndexResponse(response) => self.on_read_index_response(from, response),
             Body::StateDigest(report) => self.on_state_report(from, &report)?,
             Body::Greeting(_) | Body::Recovery(_) => {} // Handled above.
+            Body::Forward(_) | Body::ForwardResponse(_) => self.write_message = Some((from, body)),
         }
         self.record_incarnations()
     }

@@ -5,16 +5,16 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::action::{Action, RoleName};
-use crate::batch::Batch;
+use crate::action::Action;
 use crate::config::Config;
-use crate::error::{Refusal, StartError};
+use crate::error::{ConfigError, Refusal, StartError};
 use crate::event::{Event, MembershipChange};
 use crate::message::Message;
 use crate::node::Node;
 use crate::node::status::Status;
 use crate::notice::Notice;
-use crate::request::{CommandQueue, Limits, Outcome, Reply, RequestId};
+use crate::origins::Origins;
+use crate::request::{Limits, Outcome, Reply, RequestId};
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
 use crate::transport::Transport;
@@ -24,21 +24,26 @@ mod applier;
 mod decoding;
 mod digests;
 mod event_loop;
+mod forwarded_writes;
 mod free_space;
 mod machine_task;
-mod pending;
+mod own_writes;
 mod queries;
 mod seal_timer;
+mod send_window;
 mod snapshot;
+mod writes;
 
 use applier::Applier;
 pub use decoding::check_entry;
+use forwarded_writes::ForwardedWrites;
 pub use machine_task::MachineTask;
 use machine_task::TaskQueue;
-use pending::PendingEntry;
+use own_writes::OwnWrites;
 use queries::{ConfirmedQuery, Queries};
 use seal_timer::SealTimer;
 use snapshot::SnapshotWriter;
+use writes::CatchUp;
 
 /// A complete server without network and clock. It connects a [`Node`] with a [`Storage`], a [`Transport`] and a
 /// [`StateMachine`], and replies to clients.
@@ -72,7 +77,8 @@ use snapshot::SnapshotWriter;
 /// let id = NodeId(1);
 /// let storage = MemStorage::new(Configuration::new([id]));
 /// let transport = Vec::new(); // collects messages; here there are none
-/// let mut replica = Replica::new(Config::new(id), Limits::default(), storage, transport, Counter::default())?;
+/// let config = Config { boot_id: Some(1), ..Config::new(id) }; // another number at each start
+/// let mut replica = Replica::new(config, Limits::default(), storage, transport, Counter::default())?;
 /// replica.campaign(); // or wait until enough ticks have passed
 /// replica.poll();
 ///
@@ -87,6 +93,8 @@ use snapshot::SnapshotWriter;
 /// # Guarantees
 ///
 /// * Each request gets exactly one reply: executed, refused (not executed, and never will be), or unknown.
+/// * Every server accepts commands. Each applies at most once, and those of one server in the order of the calls, also
+///   if messages are lost or the leader changes.
 /// * A reply to a command leaves after a quorum has committed the command, and after it is durable and applied on this
 ///   server.
 /// * A command enters the log only if the state machine can decode it, and no committed command is skipped.
@@ -101,9 +109,11 @@ pub struct Replica<S, T, M> {
     /// `None` if the replica calls the state machine itself.
     tasks: Option<TaskQueue<M>>,
     limits: Limits,
-    queue: CommandQueue,
-    /// Ordered by index.
-    pending: VecDeque<PendingEntry>,
+    /// As of the last entry that was passed to the applier or to a task.
+    origins: Origins,
+    own_writes: OwnWrites,
+    forwarded_writes: ForwardedWrites,
+    catch_up: CatchUp,
     queries: Queries,
     /// The last write that has begun. Equal to `durable` when the disk is idle.
     begun: WriteId,
@@ -127,20 +137,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// it, and applies the later log entries again.
     ///
     /// # Errors
-    /// The configuration is invalid, the storage cannot be read, or this program cannot decode the snapshot or an entry
-    /// after it.
+    /// The configuration is invalid or has no [`boot_id`](Config::boot_id), the storage cannot be read, or this program
+    /// cannot decode the snapshot or an entry after it.
     pub fn new(config: Config, limits: Limits, storage: S, transport: T, machine: M) -> Result<Self, StartError> {
+        let own_writes = OwnWrites::new(config.id, config.boot_id.ok_or(ConfigError::NoBootId)?);
         let config = config.for_replica(&limits, &machine);
         let applier = Applier::new(machine, &storage, limits.state_digest_every)?;
         decoding::check_log::<M>(&storage)?;
         Ok(Self {
+            origins: storage.snapshot_meta()?.origins,
             node: Node::new(config, storage)?,
             transport,
             applier,
             tasks: None,
             limits,
-            queue: CommandQueue::default(),
-            pending: VecDeque::new(),
+            own_writes,
+            forwarded_writes: ForwardedWrites::default(),
+            catch_up: CatchUp::Unknown,
             queries: Queries::default(),
             begun: WriteId(0),
             durable: WriteId(0),
@@ -161,6 +174,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.tick_passed = true;
         }
+        self.tick_writes();
         self.handle(Event::Tick);
         if self.seal.tick((self.durable, self.node.commit_index()), !self.has_written_all()) && !self.is_halted() {
             self.seal();
@@ -178,6 +192,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub fn receive(&mut self, message: Message) {
         if self.has_space_for(&message) {
             self.handle(Event::Message(message));
+            if let Some((from, body)) = self.node.write_message.take() {
+                self.on_write_message(from, body);
+            }
         } else {
             mark!(FullDiskLoses);
             self.drop_for_space(&message);
@@ -186,6 +203,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Reports that the transport has lost messages to `peer`.
     pub fn unreachable(&mut self, peer: NodeId) {
+        if self.node.leader() == Some(peer) {
+            self.own_writes.window.messages_lost();
+        }
         self.handle(Event::Unreachable(peer));
     }
 
@@ -215,30 +235,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.handle(Event::ChangeMembership(change));
     }
 
-    /// Submits a command. A later [`poll`](Self::poll) proposes it.
-    pub fn submit(&mut self, request: RequestId, command: &[u8]) {
-        // A batch cannot contain commands above `u32::MAX` bytes.
-        let largest = u64::try_from(self.limits.max_command_bytes).unwrap_or(u64::MAX).min(u64::from(u32::MAX));
-        let refusal = if self.is_halted() {
-            Refusal::Halted
-        } else if self.node.role() != RoleName::Leader {
-            Refusal::NotLeader { leader: self.node.leader() }
-        } else if u64::try_from(command.len()).unwrap_or(u64::MAX) > largest {
-            Refusal::TooLarge { limit: largest }
-        } else if !self.has_free_space() {
-            Refusal::DiskFull
-        } else if self.queue.bytes.saturating_add(Batch::cost(command)) > self.limits.max_queued_bytes {
-            Refusal::Overloaded
-        } else if M::check_command(command).is_err() {
-            Refusal::Undecodable
-        } else {
-            self.queue.push(request, command, self.limits.max_batch_bytes);
-            return;
-        };
-        self.reply(request, Outcome::Refused(refusal));
-    }
-
-    /// Submits a linearizable query. Followers answer queries too if [`Config::boot_id`] is set.
+    /// Submits a linearizable query. Followers answer queries too.
     pub fn query(&mut self, request: RequestId, query: Bytes) {
         match self.queries.push(request, query, self.limits.max_query_bytes) {
             Some(read) => self.handle(Event::Read(read)),
@@ -246,13 +243,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Checks which writes are durable, proposes queued commands if the disk is idle, and writes the next chunk of a
-    /// snapshot if it is due. Call it after other inputs, and whenever the storage has completed a write.
+    /// Checks which writes are durable, proposes or forwards queued commands, and writes the next chunk of a snapshot
+    /// if it is due. Call it after other inputs, and whenever the storage has completed a write.
     pub fn poll(&mut self) {
         while self.check_writes() {
-            // The commands of a new cluster wait for its history.
-            if self.durable == self.begun && !self.queue.batches.is_empty() && !self.node.awaits_history() {
-                self.propose();
+            self.start_catch_up();
+            if self.due_bytes() > 0 {
+                self.send_batches();
             } else if self.is_chunk_due() {
                 self.write_chunk();
             } else {
@@ -262,11 +259,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// The first part of [`poll`](Self::poll): handles the writes that have become durable, but proposes nothing. Returns
-    /// the size in bytes of the commands that are ready for the idle disk. The caller may send replies and submit more
+    /// the size in bytes of the commands that are ready to be sent. The caller may send replies and submit more
     /// commands before it calls `poll`, for a larger batch. If the result is 0, call `poll` at once.
     pub fn poll_writes(&mut self) -> usize {
         // A chunk must not wait: the next task would take the state machine away.
-        if self.check_writes() && self.durable == self.begun && !self.is_chunk_due() { self.queue.bytes } else { 0 }
+        if self.check_writes() && !self.is_chunk_due() { self.due_bytes() } else { 0 }
     }
 
     /// Returns `false` if the storage has failed.
@@ -277,7 +274,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     self.durable = durable;
                     self.handle(Event::Persisted(durable));
                 }
-                Ok(_) => return true,
+                Ok(_) => {
+                    self.announce_commits_to_origins();
+                    return true;
+                }
                 Err(error) => {
                     self.handle(Event::WriteFailed(error));
                     return false;
@@ -357,13 +357,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         &mut self.transport
     }
 
-    /// The commands that are not proposed yet, oldest first.
+    /// The commands that are not proposed or forwarded yet, oldest first.
     pub fn queued_commands(&self) -> impl Iterator<Item = &[u8]> {
-        self.queue.batches.iter().flat_map(|(batch, _)| batch.commands())
+        self.own_writes.unsent_commands()
     }
 
-    /// Whether no write is in progress, no command is queued, and the state machine has no work. Always `true` once the
-    /// server has halted.
+    /// Whether no write is in progress, no command is ready to be sent, and the state machine has no work. Always `true`
+    /// once the server has halted.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let machine_is_idle = self.tasks.as_ref().is_none_or(TaskQueue::is_idle);
@@ -371,7 +371,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn has_written_all(&self) -> bool {
-        self.durable == self.begun && self.queue.batches.is_empty()
+        self.durable == self.begun && self.due_bytes() == 0
     }
 
     /// Whether the server has stopped after the error in [`Status::fault`]. It then refuses every request.

@@ -78,7 +78,7 @@ impl<S: Storage> Node<S> {
         self.append_as_leader(entries)
     }
 
-    fn proposal_refusal(&self, is_empty: bool, bytes: usize) -> Option<Refusal> {
+    pub(crate) fn proposal_refusal(&self, is_empty: bool, bytes: usize) -> Option<Refusal> {
         let Role::Leader(leader) = &self.role else { return Some(Refusal::NotLeader { leader: self.leader() }) };
         if let Some(transfer) = &leader.transfer {
             // The target could never catch up with a log that grows (fault E13).

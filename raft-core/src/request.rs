@@ -1,12 +1,8 @@
 //! Requests of clients to a [`Replica`](crate::Replica).
 
-use alloc::collections::VecDeque;
-use alloc::vec::Vec;
-
 use bytes::Bytes;
 
 use crate::action::ReadKind;
-use crate::batch::Batch;
 use crate::error::Refusal;
 use crate::state_machine::Position;
 use crate::types::LogIndex;
@@ -18,7 +14,8 @@ pub struct Limits {
     pub max_command_bytes: usize,
     /// Maximum size of the commands in one log entry. A single larger command gets an entry of its own.
     pub max_batch_bytes: usize,
-    /// Maximum size of all commands that wait for the disk.
+    /// Maximum size of the submitted commands that are not applied yet. A single larger command is accepted. A leader
+    /// queues as many bytes of forwarded commands.
     pub max_queued_bytes: usize,
     /// Maximum size of all pending queries, plus [`QUERY_COST`] per query.
     pub max_query_bytes: usize,
@@ -66,16 +63,11 @@ pub enum Outcome {
     },
     /// The request was not executed and never will be. A retry is safe.
     Refused(Refusal),
-    /// The command may have been executed, or may be executed later, because this server lost leadership or halted. A
-    /// query has this outcome only if its client is gone.
+    /// The command may have been executed, or may be executed later, because it was cancelled after it was sent, or this
+    /// server halted. A query has this outcome only if its client is gone.
     Unknown,
-}
-
-/// Commands that are not in the log yet, oldest first. Only the last batch can accept more commands.
-#[derive(Debug, Default)]
-pub(crate) struct CommandQueue {
-    pub(crate) batches: VecDeque<(Batch, Vec<RequestId>)>,
-    pub(crate) bytes: usize,
+    /// The command was applied, but its reply is lost: this server received a snapshot in place of the entry.
+    ReplyLost,
 }
 
 impl Default for Limits {
@@ -88,25 +80,5 @@ impl Default for Limits {
             snapshot_every_bytes: None,
             state_digest_every: Some(1024),
         }
-    }
-}
-
-impl CommandQueue {
-    pub(crate) fn push(&mut self, request: RequestId, command: &[u8], max_batch_bytes: usize) {
-        let cost = Batch::cost(command);
-        let fits = self.batches.back().is_some_and(|(batch, _)| batch.len().saturating_add(cost) <= max_batch_bytes);
-        if !fits {
-            self.batches.push_back((Batch::default(), Vec::new()));
-        }
-        if let Some((batch, requests)) = self.batches.back_mut() {
-            batch.push(command);
-            requests.push(request);
-            self.bytes = self.bytes.saturating_add(cost);
-        }
-    }
-
-    pub(crate) fn take(&mut self) -> VecDeque<(Batch, Vec<RequestId>)> {
-        self.bytes = 0;
-        core::mem::take(&mut self.batches)
     }
 }

@@ -15,6 +15,7 @@ use crate::error::{Fault, Refusal, StorageError};
 use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::node::Node;
 use crate::notice::Notice;
+use crate::origins::Origins;
 use crate::state::snapshot_transfer::{IncomingSnapshot, OwnSnapshot, ReceivePhase};
 use crate::storage::Storage;
 use crate::types::{Digest, EntryMeta};
@@ -34,6 +35,7 @@ impl<S: Storage> Node<S> {
             digest,
             configuration,
             state: Some(state),
+            origins: Origins::new(),
         })
     }
 

@@ -75,6 +75,8 @@ impl<S: Storage> Node<S> {
             | Body::InstallSnapshotResponse(_, _)
             | Body::ReadIndexResponse(_)
             | Body::StateDigest(_)
+            | Body::Forward(_)
+            | Body::ForwardResponse(_)
             | Body::TimeoutNow => return,
         };
         mark!(OldTermAnswered);

@@ -7,7 +7,9 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{MachineTask, NodeId, Outcome, Refusal, Replica, Reply, RequestId, StateMachine, Status, Storage};
+use raft_core::{
+    MachineTask, NodeId, Outcome, Refusal, Replica, Reply, RequestId, RoleName, StateMachine, Status, Storage,
+};
 use tokio::sync::watch;
 
 use crate::buffer_budget::BufferBudget;
@@ -210,7 +212,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     fn serve_request(&mut self, id: ConnectionId, number: u64, body: RequestBody<'_>) {
         let response = match body {
             RequestBody::Submit(command) => {
-                return self.start_request(id, number, |hub, request| hub.replica.submit(request, command));
+                return self.start_request(id, number, |hub, request| hub.submit(request, command));
             }
             RequestBody::Query(query) => {
                 let query = Bytes::copy_from_slice(query);
@@ -235,6 +237,16 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
             RequestBody::RemoveMember { id } => self.start_change(self.plan_to_remove(id)),
         };
         self.respond(id, number, response);
+    }
+
+    /// Only the leader accepts commands.
+    fn submit(&mut self, request: RequestId, command: &[u8]) {
+        let node = self.replica.node();
+        if node.role() == RoleName::Leader || node.is_halted() {
+            self.replica.submit(request, command);
+        } else {
+            self.finish_request(request, ResponseBody::Refused(Refusal::NotLeader { leader: node.leader() }));
+        }
     }
 
     fn start_request(&mut self, id: ConnectionId, number: u64, start: impl FnOnce(&mut Self, RequestId)) {
@@ -289,6 +301,9 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     /// Returns the time of the next iteration if delayed messages are waiting.
     pub(crate) fn run_iteration(&mut self, context: &mut Context<'_>) -> Option<Instant> {
         self.count_lease_ticks();
+        if self.replica.node().role() != RoleName::Leader {
+            self.replica.cancel(|_| true);
+        }
         if self.batch.stays_open(self.replica.poll_writes(), Instant::now()) {
             self.waker.wake();
         } else {
@@ -345,7 +360,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     fn send_reply(&mut self, Reply { request, outcome }: Reply) -> usize {
         let bytes = match &outcome {
             Outcome::Applied { reply, .. } | Outcome::Answered { reply, .. } => reply.len(),
-            Outcome::Refused(_) | Outcome::Unknown => 0,
+            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost => 0,
         };
         let body = match outcome {
             Outcome::Applied { position, reply } => ResponseBody::Applied {
@@ -359,8 +374,11 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
                 let hash = self.replica.node().digest(index).ok().flatten();
                 ResponseBody::Answered { index, hash, reply }
             }
+            Outcome::Refused(Refusal::Cancelled) => {
+                ResponseBody::Refused(Refusal::NotLeader { leader: self.replica.node().leader() })
+            }
             Outcome::Refused(refusal) => ResponseBody::Refused(refusal),
-            Outcome::Unknown => ResponseBody::Unknown,
+            Outcome::Unknown | Outcome::ReplyLost => ResponseBody::Unknown,
         };
         self.finish_request(request, body);
         bytes

@@ -42,7 +42,14 @@ fn log_directory(archive: bool) -> tempfile::TempDir {
     let (index, term, state) = (LogIndex(30), Term(1), Some(Digest([5; 32])));
     let digest = log.digest(index).unwrap();
     let configuration = members.clone();
-    let meta = SnapshotMeta { last_included_index: index, last_included_term: term, digest, configuration, state };
+    let meta = SnapshotMeta {
+        last_included_index: index,
+        last_included_term: term,
+        digest,
+        configuration,
+        state,
+        origins: Default::default(),
+    };
     let chunk = SnapshotChunk { meta, offset: 0, data: b"the state".as_slice().into(), done: true };
     write(&mut log, WriteOp::SnapshotChunk(chunk.into()));
     write(&mut log, WriteOp::InstallSnapshot { index, keep_from: Some(LogIndex(31)) });

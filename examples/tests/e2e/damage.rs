@@ -238,6 +238,7 @@ fn alter_state(cluster: &Cluster, id: u16) {
         digest: Some(last.hash),
         configuration: log.snapshot_meta().unwrap().configuration,
         state: Some(machine.digest()),
+        origins: raft_core::Origins::new(),
     };
     let chunk = SnapshotChunk { meta, offset: 0, data: machine.snapshot().into(), done: true };
     let install = WriteOp::InstallSnapshot { index: last.height, keep_from: Some(last.height.next()) };

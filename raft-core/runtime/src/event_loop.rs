@@ -115,7 +115,8 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             Ok(end) => end,
             Err(error) => return error,
         };
-        let error = if matches!(end, ServerError::Halted(_)) { Rejection::Recovering.into() } else { end.clone().into() };
+        let error =
+            if matches!(end, ServerError::Halted(_)) { Rejection::Recovering.into() } else { end.clone().into() };
         self.shared.close(&error);
         let finished = self.finish().await;
         self.send_replies(Some(&error));
@@ -126,8 +127,10 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     async fn finish(&mut self) -> Result<(), ServerError> {
         let start = Instant::now();
         self.replica.resign_leadership();
-        self.run_until(|this| (this.replica.status().transfer.is_none() || start.elapsed() > TRANSFER_MAX).then_some(()))
-            .await?;
+        self.run_until(|this| {
+            (this.replica.status().transfer.is_none() || start.elapsed() > TRANSFER_MAX).then_some(())
+        })
+        .await?;
         self.run_until(|this| (this.replica.is_idle() || start.elapsed() > SHUTDOWN_MAX).then_some(())).await?;
         self.replica.seal();
         Ok(())
@@ -157,7 +160,11 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn tick(&mut self) {
-        if self.lease_clock.is_some() { self.count_lease_ticks() } else { self.replica.tick() }
+        if self.lease_clock.is_some() {
+            self.count_lease_ticks()
+        } else {
+            self.replica.tick()
+        }
         self.callers.tick(Instant::now(), self.replica.node().leader().is_some());
         self.callers.expire_queued(&mut self.shared.queues());
         self.publish_status();
@@ -312,7 +319,8 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn publish_status(&mut self) {
-        let peers = self.shared.options.members.iter().filter(|(id, _)| *id != self.shared.options.id).cloned().collect();
+        let peers =
+            self.shared.options.members.iter().filter(|(id, _)| *id != self.shared.options.id).cloned().collect();
         if peers != self.peers {
             self.replica.transport_mut().set_peers(&peers);
             self.peers = peers;

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Status};
+use raft_core::Status;
 use tokio::sync::watch;
 
 use crate::builder::Builder;

@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use raft_core::{
-    Digest, Entry, LogIndex, Refusal, Replica, StateMachine, Status, Storage, StorageError, Term,
-    Transport,
+    Digest, Entry, LogIndex, Refusal, Replica, StateMachine, Status, Storage, StorageError, Term, Transport,
 };
 
 /// A running server, within [`Inbox::inspect`](crate::Inbox::inspect).

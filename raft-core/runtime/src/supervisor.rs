@@ -72,7 +72,10 @@ pub(crate) fn spawn<A: Replicated, S: OpenStorage>(
 
 /// The tasks of clients have a run queue of their own. Tokio runs a few dozen tasks of each queue in turn, so the event loop
 /// and the transport never wait for thousands of clients.
-fn run_tasks(server: impl Future<Output = ServerError> + 'static, mut tasks: UnboundedReceiver<StartTask>) -> ServerError {
+fn run_tasks(
+    server: impl Future<Output = ServerError> + 'static,
+    mut tasks: UnboundedReceiver<StartTask>,
+) -> ServerError {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return error.into(),

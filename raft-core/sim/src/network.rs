@@ -213,6 +213,7 @@ pub fn wire_bytes(message: &Message) -> u64 {
         Body::AppendEntries(append) => append.entries.iter().map(|entry| entry.cost() as u64).sum(),
         Body::Recovery(message) => message.entries().iter().map(|entry| entry.cost() as u64).sum(),
         Body::InstallSnapshot(chunk) => chunk.data.len() as u64,
+        Body::Forward(forward) => forward.payload.len() as u64,
         _ => 0,
     };
     carried.saturating_add(MESSAGE_BYTES)

@@ -3,6 +3,7 @@
 use core::fmt;
 
 use super::{AppendEntries, AppendEntriesResponse, Body};
+use crate::batch::BatchHeader;
 
 /// A summary in one line, without payloads. The first word is the name of the variant. `9/3` is entry 9 of term 3.
 impl fmt::Display for Body {
@@ -62,6 +63,11 @@ impl fmt::Display for Body {
             Self::Greeting(greeting) => {
                 f.write_str(if greeting.is_response { "Greeting in response" } else { "Greeting" })
             }
+            Self::Forward(forward) => match BatchHeader::of(&forward.payload) {
+                Some(batch) => write!(f, "Forward batch {}, floor {}", batch.number, batch.floor),
+                None => f.write_str("Forward without a number"),
+            },
+            Self::ForwardResponse(response) => write!(f, "ForwardResponse up to batch {}", response.number),
         }
     }
 }

@@ -84,6 +84,12 @@ impl<S: Storage> Node<S> {
         self.send(to, Body::Heartbeat(request));
     }
 
+    /// The last committed entry that this follower has acknowledged; 0 unless this server is its leader.
+    pub(crate) fn commit_index_for(&self, follower: NodeId) -> LogIndex {
+        let Role::Leader(leader) = &self.role else { return LogIndex(0) };
+        leader.follower(follower).map_or(LogIndex(0), |progress| progress.match_index()).min(self.log.commit_index())
+    }
+
     /// Reports to the leader that its log differs from this one at an entry with the same index and term. One of the
     /// logs is damaged, so nothing is acknowledged.
     pub(crate) fn report_divergence(&mut self, leader: NodeId, index: LogIndex) {

@@ -10,11 +10,12 @@ use bytes::Bytes;
 
 use super::decoding::check_entry;
 use super::digests::DigestHistory;
+use super::own_writes::Requests;
 use crate::batch::Commands;
 use crate::error::{StartError, StorageError};
 use crate::event::Event;
 use crate::message::SnapshotMeta;
-use crate::request::{Outcome, Reply, RequestId};
+use crate::request::{Outcome, Reply};
 use crate::state_machine::{Position, RestoreError, StateMachine};
 use crate::storage::Storage;
 use crate::types::{Digest, Entry, LogIndex, Payload};
@@ -33,6 +34,14 @@ pub(super) struct Applier<M> {
     pub(super) commands: u64,
 }
 
+#[derive(Debug)]
+pub(super) struct CommittedEntry {
+    pub(super) entry: Entry,
+    pub(super) digest: Option<Digest>,
+    /// `None` if the commands are skipped (`origins.rs`). Empty if no request on this server waits for them.
+    pub(super) requests: Option<Requests>,
+}
+
 impl<M: StateMachine> Applier<M> {
     /// Begins with the snapshot in the storage, if there is one.
     pub(super) fn new(mut machine: M, storage: &impl Storage, digest_every: Option<u64>) -> Result<Self, StartError> {
@@ -45,19 +54,17 @@ impl<M: StateMachine> Applier<M> {
         Self { machine, trial_machine: None, digests, applied_bytes: 0, snapshot_bytes: 0, commands: 0 }
     }
 
-    /// Applies a committed entry. `requests` is empty if another server proposed its commands. Returns `Break` without
-    /// applying anything if the entry cannot be decoded, or shows that a majority had another state. The next event
-    /// then halts the node.
+    /// Applies a committed entry. Returns `Break` without applying anything if the entry cannot be decoded, or shows that
+    /// a majority had another state. The next event then halts the node.
     pub(super) fn apply(
         &mut self,
-        entry: &Entry,
-        digest: Option<Digest>,
-        requests: Vec<RequestId>,
+        committed: CommittedEntry,
         replies: &mut VecDeque<Reply>,
         events: &mut VecDeque<Event>,
     ) -> ControlFlow<()> {
+        let CommittedEntry { ref entry, digest, requests } = committed;
         // This server has checked its own commands when they were submitted.
-        if requests.is_empty()
+        if requests.as_ref().is_none_or(Vec::is_empty)
             && let Err(unreadable) = check_entry::<M>(entry)
         {
             events.push_front(Event::EntryUnreadable(unreadable));
@@ -68,13 +75,13 @@ impl<M: StateMachine> Applier<M> {
             return ControlFlow::Break(());
         }
         self.applied_bytes = self.applied_bytes.saturating_add(entry.cost());
-        if let Payload::Command(payload) = &entry.payload {
+        if let (Payload::Command(payload), Some(requests)) = (&entry.payload, requests) {
             let mut requests = requests.into_iter();
             for (command, number) in Commands::of(payload).zip(0..) {
                 let position = Position { index: entry.index, term: entry.term, number, digest };
                 let reply = self.machine.apply(&position, command);
                 self.commands = self.commands.saturating_add(1);
-                if let Some(request) = requests.next() {
+                if let Some(request) = requests.next().flatten() {
                     replies.push_back(Reply { request, outcome: Outcome::Applied { position, reply } });
                 }
             }

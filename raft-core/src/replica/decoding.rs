@@ -42,7 +42,7 @@ pub fn check_entry<M: StateMachine>(entry: &Entry) -> Result<(), UnreadableEntry
     checked.map_err(|what| UnreadableEntry { index: entry.index, what })
 }
 
-fn check_batch<M: StateMachine>(payload: &[u8]) -> Result<(), String> {
+pub(super) fn check_batch<M: StateMachine>(payload: &[u8]) -> Result<(), String> {
     let mut commands = Commands::of(payload);
     for (number, command) in commands.by_ref().enumerate() {
         M::check_command(command).map_err(|error| format!("command {number}: {}", error.what))?;

@@ -2,7 +2,8 @@
 //!
 //! The replica refuses or drops everything that needs free space before a write can fail:
 //!
-//! * A leader refuses commands, and still answers queries. It tries to transfer leadership, but only once until it has
+//! * Every server refuses commands, and still answers queries.
+//! * A leader drops forwarded commands. It tries to transfer leadership, but only once until it has
 //!   had free space, so that servers with full disks do not pass leadership around forever.
 //! * A follower drops new commands and snapshot chunks, which the leader sends again. It still accepts all other
 //!   entries, so that a new leader can commit an entry of its term.
@@ -12,6 +13,7 @@
 
 use super::Replica;
 use crate::action::RoleName;
+use crate::error::Refusal;
 use crate::event::Event;
 use crate::message::{Body, Message};
 use crate::state_machine::StateMachine;
@@ -44,6 +46,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 let bytes = length_of(chunk.data.len()).max(if begins_again { needed } else { 0 });
                 self.node.storage().has_space_for_snapshot(bytes)
             }
+            Body::Forward(_) => self.has_free_space(),
             _ => true,
         }
     }
@@ -59,6 +62,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn check_free_space(&mut self) {
         let is_full = !self.has_free_space();
+        if is_full {
+            self.own_writes.refuse_unsent(|_| true, Refusal::DiskFull, &mut self.replies);
+        }
         if is_full != self.transferred_when_full && (!is_full || self.node.role() == RoleName::Leader) {
             self.transferred_when_full = is_full;
             if is_full {

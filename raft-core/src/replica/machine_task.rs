@@ -18,9 +18,9 @@ use core::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::Replica;
-use super::applier::{Applier, read_snapshot};
-use super::pending::visit_committed;
+use super::applier::{Applier, CommittedEntry, read_snapshot};
 use super::queries::{ConfirmedQuery, query_cost};
+use super::writes::visit_committed;
 use crate::error::StorageError;
 use crate::event::Event;
 use crate::message::SnapshotMeta;
@@ -28,7 +28,7 @@ use crate::request::{Outcome, Reply, RequestId};
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
 use crate::transport::Transport;
-use crate::types::{Digest, Entry, LogIndex};
+use crate::types::{Digest, LogIndex};
 
 /// Work of a state machine, from [`Replica::take_task`]. Call [`run`](Self::run) on any thread, then
 /// [`Replica::finish_task`].
@@ -58,13 +58,6 @@ enum TaskWork {
     None,
     Apply(Vec<CommittedEntry>, LogIndex),
     Restore(Box<SnapshotMeta>, Vec<u8>),
-}
-
-#[derive(Debug)]
-struct CommittedEntry {
-    entry: Entry,
-    digest: Option<Digest>,
-    requests: Vec<RequestId>,
 }
 
 #[derive(Debug)]
@@ -128,8 +121,8 @@ impl<M: StateMachine> MachineTask<M> {
 
     fn apply(&mut self, entries: Vec<CommittedEntry>, last: LogIndex) {
         let mut entries = entries.into_iter();
-        for CommittedEntry { entry, digest, requests } in entries.by_ref() {
-            if self.applier.apply(&entry, digest, requests, &mut self.replies, &mut self.events).is_break() {
+        for entry in entries.by_ref() {
+            if self.applier.apply(entry, &mut self.replies, &mut self.events).is_break() {
                 self.replies.extend(unknown_outcomes(entries));
                 return;
             }
@@ -227,10 +220,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         last: LogIndex,
     ) -> Result<(Vec<CommittedEntry>, LogIndex), StorageError> {
         let (mut committed, mut end, mut bytes) = (Vec::new(), first, 0_usize);
-        let (pending, replies) = (&mut self.pending, &mut self.replies);
-        let visited = visit_committed(&self.node, (first, last), pending, replies, |entry, digest, requests, _| {
-            committed.push(CommittedEntry { entry: entry.clone(), digest, requests });
-            (end, bytes) = (entry.index, bytes.saturating_add(entry.cost()));
+        let visited = visit_committed(&self.node, (first, last), &mut self.origins, &mut self.own_writes, |next| {
+            (end, bytes) = (next.entry.index, bytes.saturating_add(next.entry.cost()));
+            committed.push(next);
             if bytes < ENTRY_BYTES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         match visited {
@@ -269,7 +261,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 }
 
 fn unknown_outcomes(entries: impl IntoIterator<Item = CommittedEntry>) -> impl Iterator<Item = Reply> {
-    let requests = entries.into_iter().flat_map(|entry| entry.requests);
+    let requests = entries.into_iter().filter_map(|entry| entry.requests).flatten().flatten();
     requests.map(|request| Reply { request, outcome: Outcome::Unknown })
 }
 

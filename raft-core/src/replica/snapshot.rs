@@ -71,7 +71,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match self.node.describe_snapshot(Digest([0; 32])) {
             Ok(meta) => {
                 self.snapshot = Some(SnapshotWriter {
-                    meta,
+                    meta: SnapshotMeta { origins: self.origins.clone(), ..meta },
                     has_begun: false,
                     offset: 0,
                     unwritten: Bytes::new(),

@@ -115,8 +115,8 @@ fn s7_requests_that_a_snapshot_skips_have_an_unknown_outcome() {
     assert_eq!(cluster.outcomes.get(&waiting), None);
     cluster.cut = None;
     cluster.ticks(&[1, 2, 3], 20);
-    assert_eq!(cluster.outcomes.get(&waiting), Some(&Outcome::Unknown));
-    assert_eq!(cluster.servers[0].machine().sum, 40);
+    assert_eq!(cluster.reply(waiting), "140");
+    assert_eq!(cluster.servers[0].machine().sum, 140);
     assert!(cluster.servers[0].status().snapshot_index > LogIndex(2));
 }
 
@@ -213,9 +213,14 @@ fn a_large_state_is_read_completely() {
     // The replica reads it in chunks of one MiB.
     for bytes in [(1 << 20) - 1, 1 << 20, (1 << 20) + 1, 2 << 20] {
         let storage = with_snapshot(&LargeMachine(bytes).snapshot(), LargeMachine(bytes).digest());
-        let replica =
-            Replica::new(Config::new(NodeId(3)), Limits::default(), storage, Vec::<Message>::new(), LargeMachine(0))
-                .unwrap();
+        let replica = Replica::new(
+            crate::replica_cluster::booted(Config::new(NodeId(3))),
+            Limits::default(),
+            storage,
+            Vec::<Message>::new(),
+            LargeMachine(0),
+        )
+        .unwrap();
         assert_eq!(replica.machine().0, bytes);
     }
 }

@@ -77,7 +77,14 @@ fn chunk() -> impl Strategy<Value = Body> {
     let meta = (index(), term(), digest(), configuration(), digest());
     (meta, prop_oneof![0_u64..9, Just(u64::MAX)], prop::collection::vec(any::<u8>(), 0..4), any::<bool>()).prop_map(
         |((last_included_index, last_included_term, digest, configuration, state), offset, data, done)| {
-            let meta = SnapshotMeta { last_included_index, last_included_term, digest, configuration, state };
+            let meta = SnapshotMeta {
+                last_included_index,
+                last_included_term,
+                digest,
+                configuration,
+                state,
+                origins: Default::default(),
+            };
             Body::InstallSnapshot(SnapshotChunk { meta, offset, data: data.into(), done }.into())
         },
     )

@@ -13,6 +13,7 @@ mod cluster;
 mod compaction;
 mod determinism;
 mod faulty_storage;
+mod forwarding;
 mod histories;
 mod hostile;
 mod limits;

@@ -81,16 +81,6 @@ fn a_query_runs_when_its_reply_is_taken() {
 }
 
 #[test]
-fn a_follower_refuses_requests_and_names_the_leader() {
-    let mut cluster = ReplicaCluster::new(3);
-    let (write, read) = (cluster.submit(2, &[1]), cluster.query(2));
-    cluster.settle();
-    let refused = Outcome::Refused(Refusal::NotLeader { leader: Some(NodeId(1)) });
-    assert_eq!(cluster.outcomes[&write], refused);
-    assert_eq!(cluster.outcomes[&read], refused);
-}
-
-#[test]
 fn requests_above_a_limit_are_refused_with_a_reason() {
     let mut cluster = ReplicaCluster::new(3);
     let large = cluster.submit(1, &[0; 101]);
@@ -214,7 +204,7 @@ fn waiting_queries_are_limited() {
 }
 
 #[test]
-fn a_deposed_leader_reports_an_unknown_outcome() {
+fn a_deposed_leader_forwards_its_writes_to_the_next() {
     let mut cluster = ReplicaCluster::new(3);
     cluster.cut = Some(1);
     let lost = cluster.submit(1, &[100]);
@@ -227,8 +217,7 @@ fn a_deposed_leader_reports_an_unknown_outcome() {
     assert!(!cluster.outcomes.contains_key(&lost));
     cluster.cut = None;
     cluster.ticks(&[1, 2, 3], 10);
-    assert_eq!(cluster.outcomes[&lost], Outcome::Unknown);
-    assert_eq!(cluster.servers[0].machine().sum, 5);
+    assert_eq!(cluster.reply(lost), "105");
     assert_eq!(cluster.servers[0].machine().digest(), cluster.servers[1].machine().digest());
 }
 
@@ -285,6 +274,7 @@ fn a_restarted_server_applies_its_log_again() {
 #[derive(Clone, Debug)]
 enum Op {
     Submit { server: u32, command: u8 },
+    Cancel { server: u32, every: u64 },
     Query { server: u32 },
     Tick { server: u32, times: u32 },
     Deliver { at: usize },
@@ -299,6 +289,7 @@ fn op() -> impl Strategy<Value = Op> {
     let server = || 1_u32..=3;
     prop_oneof![
         8 => (server(), 1_u8..4).prop_map(|(server, command)| Op::Submit { server, command }),
+        2 => (server(), 1_u64..4).prop_map(|(server, every)| Op::Cancel { server, every }),
         4 => server().prop_map(|server| Op::Query { server }),
         8 => (server(), 1_u32..8).prop_map(|(server, times)| Op::Tick { server, times }),
         30 => any::<usize>().prop_map(|at| Op::Deliver { at }),
@@ -315,6 +306,7 @@ impl ReplicaCluster {
         let in_flight = self.network.len();
         match *op {
             Op::Submit { server, command } => drop(self.submit(server, &[command])),
+            Op::Cancel { server, every } => self.servers[server as usize - 1].cancel(|request| request.0 % every == 0),
             Op::Query { server } => drop(self.query(server)),
             Op::Tick { server, times } => (0..times).for_each(|_| self.servers[server as usize - 1].tick()),
             Op::Deliver { at } if in_flight > 0 => {

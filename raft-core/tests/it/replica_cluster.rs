@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_core::{
     Action, Bytes, Config, DecodeError, Digest, Entry, Event, HardState, Limits, LogIndex, MemStorage, Message, NodeId,
@@ -141,8 +142,14 @@ impl Storage for ControlledStorage {
 
 pub type TestReplica = Replica<ControlledStorage, Vec<Message>, Sum>;
 
+/// The configuration with a new boot id.
+pub fn booted(config: Config) -> Config {
+    static STARTS: AtomicU64 = AtomicU64::new(1);
+    Config { boot_id: Some(STARTS.fetch_add(1, Ordering::Relaxed)), ..config }
+}
+
 pub fn replica(config: Config, limits: Limits, storage: MemStorage) -> Result<TestReplica, StartError> {
-    Replica::new(config, limits, ControlledStorage::new(storage), Vec::new(), Sum::default())
+    Replica::new(booted(config), limits, ControlledStorage::new(storage), Vec::new(), Sum::default())
 }
 
 /// Takes all notices of a replica.
@@ -249,11 +256,11 @@ impl ReplicaCluster {
     }
 }
 
-/// Every replica creates a snapshot after 300 bytes, and keeps two trailing entries.
+/// Every replica creates a snapshot after 700 bytes, and keeps two trailing entries.
 pub fn compacting_cluster() -> ReplicaCluster {
     ReplicaCluster::with(3, |config, limits| {
         (config.tail_entries, config.max_chunk_bytes) = (2, 3);
-        limits.snapshot_every_bytes = Some(300);
+        limits.snapshot_every_bytes = Some(700);
     })
 }
 

@@ -170,8 +170,8 @@ fn the_next_chunk_is_written_after_a_tick_and_after_the_previous_one_is_durable(
 /// Otherwise, a log that grows faster than the snapshot is written would grow without limit.
 #[test]
 fn a_snapshot_does_not_wait_for_ticks_if_the_next_one_is_due() {
-    let mut cluster = single_server(Some(300));
-    // An entry costs 29 bytes: after entry 11 a snapshot is due, and after entry 22 the next one.
+    let mut cluster = single_server(Some(700));
+    // An entry costs 65 bytes: after entry 11 a snapshot is due, and after entry 22 the next one.
     add(&mut cluster, 1, 15);
     assert_eq!(cluster.servers[0].status().snapshot_index, LogIndex(0), "no tick has passed");
     add(&mut cluster, 1, 7);
@@ -324,7 +324,7 @@ type ChunkedServer = Replica<MemStorage, Vec<Message>, ChunkedMachine>;
 
 /// A single server with this state.
 fn server_with_state(bytes: &[u8], chunk: usize) -> ChunkedServer {
-    let mut config = Config::new(NodeId(1));
+    let mut config = crate::replica_cluster::booted(Config::new(NodeId(1)));
     (config.max_chunk_bytes, config.tail_entries) = (chunk, 0);
     let storage = MemStorage::new(Configuration::new([NodeId(1)]));
     let mut server = Replica::new(config, Limits::default(), storage, Vec::new(), ChunkedMachine::default()).unwrap();

@@ -116,6 +116,7 @@ pub fn meta(index: u64, term: u64) -> SnapshotMeta {
         digest: None,
         configuration: three(),
         state: Some(digest("state")),
+        origins: raft_core::Origins::new(),
     }
 }
 

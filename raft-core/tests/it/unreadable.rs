@@ -11,7 +11,7 @@ use crate::replica_cluster::{ReplicaCluster, Sum, UNDECODABLE, add, notices, rep
 /// Each server has counted to 3, in the entries 2 to 4. A snapshot is due after 300 bytes, and removes the whole log.
 fn cluster(size: u32, has_tasks: bool) -> ReplicaCluster {
     let mut cluster = ReplicaCluster::with(size, |config, limits| {
-        (config.tail_entries, limits.snapshot_every_bytes) = (0, Some(300));
+        (config.tail_entries, limits.snapshot_every_bytes) = (0, Some(700));
     });
     add(&mut cluster, 1, 3);
     cluster.ticks(&[1], 5);
@@ -46,7 +46,7 @@ fn entry(index: u64, payload: Payload) -> Entry {
 
 /// Each with the reason in the error.
 fn unreadable_batches() -> [(Payload, &'static str); 2] {
-    let cut_off = batch(&[&[1], &[1, 2]]).slice(..10);
+    let cut_off = batch(&[&[1], &[1, 2]]).slice(..46);
     [
         (Payload::Command(batch(&[&[1], UNDECODABLE])), "command 1: unknown"),
         (Payload::Command(cut_off), "its last 5 bytes are not a command"),

@@ -276,8 +276,8 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
     let members = Configuration::new([NodeId(1)]);
     let log = Log::create(disk, genesis().cluster, members.clone(), DISK, LONG).unwrap();
     let machine = crate::KvMachine::default();
-    let mut server =
-        Replica::new(Config::new(NodeId(1)), Limits::default(), log, Vec::<Message>::new(), machine).unwrap();
+    let config = Config { boot_id: Some(1), ..Config::new(NodeId(1)) };
+    let mut server = Replica::new(config, Limits::default(), log, Vec::<Message>::new(), machine).unwrap();
     let mut run = |ticks, command: Option<&[u8]>| {
         command.into_iter().for_each(|command| server.submit(RequestId(1), command));
         for _ in 0..=ticks {

@@ -171,7 +171,7 @@ impl From<CodecError> for BackupError {
     }
 }
 
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 #[cfg(test)]
 mod tests {

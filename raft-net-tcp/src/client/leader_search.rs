@@ -101,7 +101,7 @@ impl Client {
                 search.last_error = ClientError::NoLeader;
                 self.target = search.next_server(&self.servers);
             }
-            Refusal::LeadershipLost | Refusal::Superseded => search.last_error = ClientError::NoLeader,
+            Refusal::LeadershipLost | Refusal::Cancelled => search.last_error = ClientError::NoLeader,
             Refusal::Overloaded
             | Refusal::DiskFull
             | Refusal::ChangeInProgress

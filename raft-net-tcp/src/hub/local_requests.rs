@@ -58,7 +58,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
         let request = RequestId(self.local_requests.last | LOCAL);
         self.local_requests.pending.insert(request, (sender, deadline));
         match local {
-            LocalRequest::Submit(command) => self.replica.submit(request, command),
+            LocalRequest::Submit(command) => self.submit(request, command),
             LocalRequest::Query(query) => self.replica.query(request, Bytes::copy_from_slice(query)),
         }
         self.waker.wake();

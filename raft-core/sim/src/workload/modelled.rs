@@ -206,7 +206,7 @@ impl<P: Protocol> Workload for ModelledWorkload<P> {
                     known.leader = server;
                     self.returned(client, open, &reply, io);
                 }
-                Outcome::Refused(_) | Outcome::Unknown => {
+                Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost => {
                     if let Outcome::Refused(Refusal::NotLeader { leader: Some(leader) }) = outcome {
                         known.leader = leader;
                     }

@@ -184,7 +184,8 @@ impl Backup {
         if self.meta.last_included_index > LogIndex(0) {
             machine.restore(&self.state).map_err(|error| error.to_string())?;
         }
-        for Entry { index, term, payload } in &self.entries {
+        let mut origins = self.meta.origins.clone();
+        for Entry { index, term, payload } in self.entries.iter().filter(|entry| origins.admit(entry)) {
             let Payload::Command(commands) = payload else { continue };
             let digest = storage.digest(*index).map_err(|error| error.to_string())?;
             for (command, number) in Commands::of(commands).zip(0..) {

@@ -94,6 +94,7 @@ fn content(body: &Body) -> String {
             format!("StateDigest {}{of}", digest(&report.digest))
         }
         Body::Recovery(message) => format!("Recovery {message}"),
+        Body::Forward(_) | Body::ForwardResponse(_) => body.to_string(),
         Body::Greeting(greeting) => format!("Greeting{}", if greeting.is_response { " response" } else { "" }),
         Body::InstallSnapshot(chunk) => format!("InstallSnapshot {}", self::chunk(chunk)),
         Body::InstallSnapshotResponse(_, InstallSnapshotResponse { last_included_index, offset, next_offset }) => {
@@ -205,6 +206,7 @@ fn parse_chunk(text: &str) -> Result<SnapshotChunk, String> {
         digest: Some(Digest([7; 32])),
         configuration: parse_configuration(members)?,
         state: Some(state_digest(&state)),
+        origins: raft_core::Origins::new(),
     };
     Ok(SnapshotChunk { meta, offset: fields.number("offset")?, data, done: fields.has("done") })
 }

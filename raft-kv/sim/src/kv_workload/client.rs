@@ -135,11 +135,11 @@ impl ClientStep<'_, '_> {
             }
             Outcome::Answered { reply, .. } => self.answered(open, &reply),
             Outcome::Refused(refusal) if is_current => self.refused(open, server, refusal),
-            Outcome::Unknown if is_current => {
+            Outcome::Unknown | Outcome::ReplyLost if is_current => {
                 open.due = self.io.now + backoff(self.io, open.attempt);
                 self.client.open.push(open);
             }
-            Outcome::Refused(_) | Outcome::Unknown => self.client.open.push(open),
+            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost => self.client.open.push(open),
         }
         self.continue_work();
     }

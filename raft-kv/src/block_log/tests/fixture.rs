@@ -114,6 +114,7 @@ pub(crate) fn describe(log: &impl Storage, index: u64) -> SnapshotMeta {
         digest: log.digest(LogIndex(index)).unwrap_or(other),
         configuration: Configuration::new([NodeId(index as u32), NodeId(1)]),
         state: Some(Digest([!index as u8; 32])),
+        origins: raft_core::Origins::new(),
     }
 }
 

@@ -376,9 +376,9 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         }",
             ),
         SeededBug::new("WaitersStranded", "S7")
-            .effect("Clients whose commands are in the log when the leader steps down never get a reply.")
+            .effect("Clients whose commands a received snapshot covers never get a reply.")
             .in_file("raft-core/src/replica/event_loop.rs")
-            .replace("self.reply(request, Outcome::Unknown);", "let _ = request;"),
+            .replace("self.own_writes.restored(&self.origins, &mut self.replies);", "self.own_writes.restored(&self.origins, &mut Default::default());"),
         SeededBug::new("ReadBeforeFirstCommit", "R1")
             .effect("A new leader serves reads before it has committed an entry of its term: a stale read.")
             .in_file("raft-core/src/read_index.rs")

@@ -1,0 +1,302 @@
+//! The writes of which this server is the origin, from their submission until their batch is applied.
+//!
+//! ```text
+//!   push ──> unsent batches ── next_payload ──> sent batches ── applied ──> the state machine replies
+//!            can be taken back                  have a number, and may apply even if they are abandoned
+//! ```
+//!
+//! `origins.rs` explains the numbers. Costs per command are one copy and one push; all other work is per batch.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::send_window::SendWindow;
+use crate::batch::{Batch, BatchHeader};
+use crate::error::Refusal;
+use crate::message::ForwardResponse;
+use crate::origins::Origins;
+use crate::request::{Outcome, Reply, RequestId};
+use crate::types::{Entry, LogIndex, NodeId};
+
+/// The requests of a batch, in the order of its commands. A cancelled request is `None`: it has had its reply.
+pub(super) type Requests = Vec<Option<RequestId>>;
+
+#[derive(Debug)]
+pub(super) struct OwnWrites {
+    id: NodeId,
+    boot_id: u64,
+    /// See [`BatchHeader::since`]. `None` until the first batch is sent.
+    since: Option<LogIndex>,
+    /// Oldest first. None is empty, and only the last one accepts more commands.
+    unsent: VecDeque<(Batch, Requests)>,
+    /// The payloads of the batches with the numbers from `floor` on.
+    sent: VecDeque<(Bytes, Requests)>,
+    floor: u64,
+    /// Size of the commands in `unsent` and `sent`.
+    bytes: usize,
+    pub(super) window: SendWindow,
+}
+
+impl OwnWrites {
+    pub(super) fn new(id: NodeId, boot_id: u64) -> Self {
+        let (unsent, sent, window) = (VecDeque::new(), VecDeque::new(), SendWindow::starting_at(1));
+        Self { id, boot_id, since: None, unsent, sent, floor: 1, bytes: 0, window }
+    }
+
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn unsent_commands(&self) -> impl Iterator<Item = &[u8]> {
+        self.unsent.iter().flat_map(|(batch, _)| batch.commands())
+    }
+
+    pub(super) fn push(&mut self, request: RequestId, command: &[u8], max_batch_bytes: usize) {
+        let cost = Batch::cost(command);
+        if self.unsent.back().is_none_or(|(batch, _)| batch.len().saturating_add(cost) > max_batch_bytes) {
+            self.unsent.push_back((Batch::default(), Vec::new()));
+        }
+        if let Some((batch, requests)) = self.unsent.back_mut() {
+            batch.push(command);
+            requests.push(Some(request));
+            self.bytes = self.bytes.saturating_add(cost);
+        }
+    }
+
+    /// The sizes of the payloads that [`next_payload`](Self::next_payload) would return.
+    pub(super) fn due_sizes(&self) -> impl Iterator<Item = usize> {
+        let position = self.window.next().map(|number| self.position(number));
+        position.into_iter().flat_map(|position| {
+            let unsent = self.unsent.iter().map(|(batch, _)| batch.len().saturating_add(BatchHeader::LEN));
+            self.sent.iter().skip(position).map(|(payload, _)| payload.len()).chain(unsent)
+        })
+    }
+
+    /// Whether a follower may forward the next batch. Few batches are unapplied at a time, so that the commands that arrive
+    /// meanwhile share one. Full batches gain nothing from waiting.
+    pub(super) fn may_forward(&self, max_inflight_bytes: usize) -> bool {
+        const PARTIAL_BATCHES_MAX: usize = 2;
+        let Some(number) = self.window.next() else { return false };
+        if self.position(number) < self.sent.len() {
+            return true;
+        }
+        match self.unsent.len() {
+            0 => false,
+            1 if self.sent.len() >= PARTIAL_BATCHES_MAX => false,
+            _ => self.sent.iter().map(|(payload, _)| payload.len()).sum::<usize>() < max_inflight_bytes,
+        }
+    }
+
+    /// The next batch for the leader: one that must be sent again, or else the oldest unsent one.
+    pub(super) fn next_payload(&mut self, commit_index: LogIndex) -> Option<Bytes> {
+        let number = self.window.next()?;
+        let (position, since) = (self.position(number), self.since.unwrap_or(commit_index));
+        let header = BatchHeader { origin: self.id, boot_id: self.boot_id, since, number, floor: self.floor };
+        let payload = if let Some((payload, _)) = self.sent.get_mut(position) {
+            header.replace_in(payload);
+            payload.clone()
+        } else {
+            let (batch, requests) = self.unsent.pop_front()?;
+            let payload = batch.into_numbered_payload(&header);
+            self.sent.push_back((payload.clone(), requests));
+            payload
+        };
+        self.since = Some(since);
+        self.window.advance();
+        Some(payload)
+    }
+
+    /// All sent batches are in the leader's log.
+    pub(super) fn confirm_all(&mut self) {
+        self.window.confirm(self.last_number(), self.last_number());
+    }
+
+    pub(super) fn confirm(&mut self, response: &ForwardResponse) {
+        if (response.boot_id, Some(response.since)) == (self.boot_id, self.since) {
+            self.window.confirm(response.number, self.last_number());
+        }
+    }
+
+    /// Forgets all confirmations, for example because a new leader may lack the entries.
+    pub(super) fn send_all_again(&mut self) {
+        self.window = SendWindow::starting_at(self.floor);
+    }
+
+    /// Records a committed entry in `origins`. Returns `None` if its commands must be skipped, and otherwise the requests
+    /// that wait for them.
+    pub(super) fn admit(&mut self, origins: &mut Origins, entry: &Entry) -> Option<Requests> {
+        let Some(batch) = BatchHeader::of_entry(entry) else { return Some(Vec::new()) };
+        if !origins.admit_batch(entry.index, &batch) {
+            return None;
+        }
+        if (batch.origin, batch.boot_id, batch.number) == (self.id, self.boot_id, self.floor) {
+            return Some(self.pop_sent().unwrap_or_default());
+        }
+        if batch.origin == self.id && self.supersede_other_start(origins) {
+            self.send_all_again();
+        }
+        Some(Vec::new())
+    }
+
+    /// A snapshot with these origins has replaced entries that this server has not applied.
+    pub(super) fn restored(&mut self, origins: &Origins, replies: &mut VecDeque<Reply>) {
+        if self.supersede_other_start(origins) {
+            // If two processes run with this id, the record no longer shows which of these batches have applied.
+            self.end_sent(u64::MAX, &Outcome::Unknown, replies);
+        } else if let Some(record) = origins.record(self.id).filter(|record| record.boot_id == self.boot_id) {
+            self.end_sent(record.last, &Outcome::ReplyLost, replies);
+        }
+    }
+
+    /// A delayed batch of an earlier start may apply after `since`. The batches of this start are then skipped until they
+    /// have a later `since`. Returns whether it was raised.
+    fn supersede_other_start(&mut self, origins: &Origins) -> bool {
+        let (Some(since), Some(record)) = (&mut self.since, origins.record(self.id)) else { return false };
+        let is_raised = record.boot_id != self.boot_id && record.opened > *since;
+        if is_raised {
+            *since = record.opened;
+        }
+        is_raised
+    }
+
+    /// Replies to the cancelled requests. Abandons the oldest sent batches if no request waits for them.
+    pub(super) fn cancel(&mut self, is_cancelled: impl Fn(RequestId) -> bool, replies: &mut VecDeque<Reply>) {
+        for request in self.sent.iter_mut().flat_map(|(_, requests)| requests) {
+            if let Some(request) = request.take_if(|request| is_cancelled(*request)) {
+                mark!(UnknownOutcome);
+                replies.push_back(Reply { request, outcome: Outcome::Unknown });
+            }
+        }
+        while self.sent.front().is_some_and(|(_, requests)| requests.iter().all(Option::is_none)) {
+            self.pop_sent();
+        }
+        self.refuse_unsent(is_cancelled, Refusal::Cancelled, replies);
+    }
+
+    /// Takes back the unsent commands of these requests.
+    pub(super) fn refuse_unsent(
+        &mut self,
+        is_refused: impl Fn(RequestId) -> bool,
+        refusal: Refusal,
+        replies: &mut VecDeque<Reply>,
+    ) {
+        for (batch, requests) in &mut self.unsent {
+            let refused = requests.iter_mut().filter_map(|request| request.take_if(|request| is_refused(*request)));
+            replies.extend(refused.map(|request| Reply { request, outcome: Outcome::Refused(refusal) }));
+            if requests.contains(&None) {
+                let mut kept = Batch::default();
+                for (command, _) in batch.commands().zip(&*requests).filter(|(_, request)| request.is_some()) {
+                    kept.push(command);
+                }
+                self.bytes = self.bytes.saturating_sub(batch.len().saturating_sub(kept.len()));
+                *batch = kept;
+                requests.retain(Option::is_some);
+            }
+        }
+        self.unsent.retain(|(batch, _)| !batch.is_empty());
+    }
+
+    /// Sent commands have an unknown outcome: the other servers may still commit them (fault S7).
+    pub(super) fn halt(&mut self, replies: &mut VecDeque<Reply>) {
+        self.end_sent(u64::MAX, &Outcome::Unknown, replies);
+        self.refuse_unsent(|_| true, Refusal::Halted, replies);
+    }
+
+    /// Replies to the requests of the sent batches up to the number `last`.
+    fn end_sent(&mut self, last: u64, outcome: &Outcome, replies: &mut VecDeque<Reply>) {
+        while self.floor <= last
+            && let Some(requests) = self.pop_sent()
+        {
+            replies.extend(requests.into_iter().flatten().map(|request| Reply { request, outcome: outcome.clone() }));
+        }
+    }
+
+    fn pop_sent(&mut self) -> Option<Requests> {
+        self.window.confirm(self.floor, self.last_number());
+        let (payload, requests) = self.sent.pop_front()?;
+        self.floor = self.floor.saturating_add(1);
+        self.bytes = self.bytes.saturating_sub(payload.len().saturating_sub(BatchHeader::LEN));
+        Some(requests)
+    }
+
+    fn last_number(&self) -> u64 {
+        self.floor.saturating_add(u64::try_from(self.sent.len()).unwrap_or(u64::MAX)).saturating_sub(1)
+    }
+
+    /// The position in `sent` of the batch with this number.
+    fn position(&self, number: u64) -> usize {
+        usize::try_from(number.saturating_sub(self.floor)).unwrap_or(usize::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::batch::Commands;
+    use crate::types::{Payload, Term};
+
+    /// Request `n` has the command `[n]`, and a batch has two commands.
+    fn writes(boot_id: u64, requests: u8) -> OwnWrites {
+        let mut writes = OwnWrites::new(NodeId(1), boot_id);
+        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), &[n], 10));
+        writes
+    }
+
+    fn next_entry(writes: &mut OwnWrites, index: u64) -> Entry {
+        let payload = Payload::Command(writes.next_payload(LogIndex(0)).unwrap());
+        Entry { index: LogIndex(index), term: Term(1), payload }
+    }
+
+    fn outcomes(replies: VecDeque<Reply>) -> Vec<(u64, Outcome)> {
+        replies.into_iter().map(|reply| (reply.request.0, reply.outcome)).collect()
+    }
+
+    #[test]
+    fn cancelling_takes_unsent_commands_back_and_raises_the_floor() {
+        let (mut writes, mut replies) = (writes(7, 4), VecDeque::new());
+        next_entry(&mut writes, 1);
+        writes.cancel(|request| request.0 <= 3, &mut replies);
+        let cancelled = Outcome::Refused(Refusal::Cancelled);
+        assert_eq!(outcomes(replies), [(1, Outcome::Unknown), (2, Outcome::Unknown), (3, cancelled)]);
+        let entry = next_entry(&mut writes, 1);
+        assert!(Commands::of(entry.payload.bytes()).eq([[4]]));
+        assert_eq!(writes.admit(&mut Origins::new(), &entry), Some([Some(RequestId(4))].into()));
+        assert_eq!(writes.bytes(), 0);
+    }
+
+    #[test]
+    fn a_delayed_batch_of_an_earlier_start_makes_this_one_send_again() {
+        let (mut earlier, mut writes, mut origins) = (writes(7, 1), writes(8, 1), Origins::new());
+        let skipped = next_entry(&mut writes, 2);
+        writes.confirm_all();
+        assert_eq!(writes.admit(&mut origins, &next_entry(&mut earlier, 1)), Some(Vec::new()));
+        assert_eq!(writes.admit(&mut origins, &skipped), None);
+        writes.confirm(&ForwardResponse { boot_id: 8, since: LogIndex(0), number: 1 });
+        let again = next_entry(&mut writes, 3);
+        assert_eq!(writes.admit(&mut origins, &again), Some([Some(RequestId(1))].into()));
+    }
+
+    #[test]
+    fn a_snapshot_ends_the_batches_that_it_may_cover() {
+        let (mut other, mut writes, mut origins) = (writes(7, 1), writes(8, 3), Origins::new());
+        let (first, _) = (next_entry(&mut writes, 1), next_entry(&mut writes, 2));
+        let mut replies = VecDeque::new();
+        assert!(origins.admit(&first));
+        writes.restored(&origins, &mut replies);
+        other.since = Some(LogIndex(1));
+        assert!(origins.admit(&next_entry(&mut other, 3)));
+        writes.restored(&origins, &mut replies);
+        assert_eq!(outcomes(replies), [(1, Outcome::ReplyLost), (2, Outcome::ReplyLost), (3, Outcome::Unknown)]);
+    }
+
+    #[test]
+    fn only_full_batches_are_forwarded_while_two_are_unapplied() {
+        let forwarded = |requests, max_bytes| {
+            let mut writes = writes(7, requests);
+            core::iter::from_fn(|| writes.may_forward(max_bytes).then(|| next_entry(&mut writes, 1))).count()
+        };
+        assert_eq!([forwarded(3, 999), forwarded(5, 999), forwarded(9, 999), forwarded(9, 100)], [2, 2, 4, 3]);
+    }
+}

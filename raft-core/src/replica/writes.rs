@@ -1,0 +1,208 @@
+//! The path of a write. Every server accepts writes, and each applies exactly once, in the order of the calls.
+//!
+//! ```text
+//!   submit ──> numbered batch ──> leader (as `Forward`, from a follower) ──> log ──> commit
+//!                                                                                      │
+//!   reply <── the state machine of the origin <── every server applies the batch <─────┘
+//! ```
+//!
+//! This file connects the origin's side (`own_writes.rs`), the leader's side (`forwarded_writes.rs`) and the replicated
+//! table that skips copies (`origins.rs`) with the node.
+
+use alloc::boxed::Box;
+use core::ops::ControlFlow;
+
+use super::Replica;
+use super::applier::CommittedEntry;
+use super::decoding::check_batch;
+use super::forwarded_writes::ForwardedWrites;
+use super::own_writes::OwnWrites;
+use crate::action::RoleName;
+use crate::batch::{Batch, BatchHeader};
+use crate::error::{Refusal, StorageError};
+use crate::event::Event;
+use crate::message::{Body, Forward};
+use crate::node::Node;
+use crate::origins::Origins;
+use crate::request::{Outcome, RequestId};
+use crate::state_machine::StateMachine;
+use crate::storage::Storage;
+use crate::transport::Transport;
+use crate::types::{Entry, LogIndex, NodeId, ReadId};
+
+/// Whether a follower has applied what was committed when it began to follow its leader. Until then it forwards nothing:
+/// its batches may already be in the log, and a snapshot would probably replace new ones, with their replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CatchUp {
+    Unknown,
+    /// The read [`CATCH_UP_READ`] is in progress.
+    Reading,
+    /// The read has failed, and is repeated after the next tick.
+    Failed,
+    Done,
+}
+
+/// The ids of queries begin at 1.
+pub(super) const CATCH_UP_READ: ReadId = ReadId(0);
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Submits a command, on any server. A later [`poll`](Self::poll) proposes it, or forwards it to the leader. It waits
+    /// while there is no leader, until it is [cancelled](Self::cancel).
+    pub fn submit(&mut self, request: RequestId, command: &[u8]) {
+        // A batch cannot contain commands above `u32::MAX` bytes.
+        let largest = u64::try_from(self.limits.max_command_bytes).unwrap_or(u64::MAX).min(u64::from(u32::MAX));
+        let refusal = if self.is_halted() {
+            Refusal::Halted
+        } else if u64::try_from(command.len()).unwrap_or(u64::MAX) > largest {
+            Refusal::TooLarge { limit: largest }
+        } else if !self.has_free_space() {
+            Refusal::DiskFull
+        } else if !self.has_room(command.len()) {
+            Refusal::Overloaded
+        } else if M::check_command(command).is_err() {
+            Refusal::Undecodable
+        } else {
+            return self.own_writes.push(request, command, self.limits.max_batch_bytes);
+        };
+        self.reply(request, Outcome::Refused(refusal));
+    }
+
+    /// Whether a command of this size fits into [`Limits::max_queued_bytes`](crate::Limits::max_queued_bytes). Otherwise
+    /// [`submit`](Self::submit) refuses it as [`Overloaded`](Refusal::Overloaded). Always `true` if no command waits.
+    #[must_use]
+    pub const fn has_room(&self, bytes: usize) -> bool {
+        let waiting = self.own_writes.bytes();
+        waiting == 0 || waiting.saturating_add(Batch::cost(&[])).saturating_add(bytes) <= self.limits.max_queued_bytes
+    }
+
+    /// Ends the waiting requests for which `is_cancelled` returns `true`, for example after a timeout. It visits all
+    /// waiting requests, so call it once per tick.
+    ///
+    /// A command that was not sent yet is refused as [`Cancelled`](Refusal::Cancelled). The outcome of a sent one is
+    /// [`Unknown`](Outcome::Unknown): it may still apply, but not after a command that was submitted later.
+    pub fn cancel(&mut self, is_cancelled: impl Fn(RequestId) -> bool) {
+        self.own_writes.cancel(is_cancelled, &mut self.replies);
+    }
+
+    /// The size of the batches that [`send_batches`](Self::send_batches) would propose or forward now.
+    pub(super) fn due_bytes(&self) -> usize {
+        if self.node.role() != RoleName::Leader {
+            let may_forward = self.own_writes.may_forward(self.node.config.max_inflight_bytes);
+            let is_due = may_forward && self.catch_up == CatchUp::Done && self.node.leader().is_some();
+            return if is_due { self.own_writes.due_sizes().sum() } else { 0 };
+        }
+        // Group commit: batches grow while the disk is busy. A new leader's log may already contain its own batches.
+        if self.durable != self.begun || !self.node.has_committed_in_term() {
+            return 0;
+        }
+        let sizes = self.own_writes.due_sizes().chain(self.forwarded_writes.sizes());
+        let bytes = sizes.map(|size| size.saturating_add(Entry::cost_of(&[]))).sum();
+        let is_due = bytes > 0 && self.has_free_space() && self.node.proposal_refusal(false, bytes).is_none();
+        if is_due { bytes } else { 0 }
+    }
+
+    /// Proposes all batches that are due, or forwards the next one.
+    pub(super) fn send_batches(&mut self) {
+        let commit_index = self.node.commit_index();
+        if self.node.role() == RoleName::Leader {
+            let (mut payloads, responses) = self.forwarded_writes.take(self.node.log.last().index.next());
+            payloads.extend(core::iter::from_fn(|| self.own_writes.next_payload(commit_index)));
+            self.own_writes.confirm_all();
+            self.handle(Event::Propose(payloads));
+            for (origin, response) in responses {
+                self.send(|node| node.send(origin, Body::ForwardResponse(Box::new(response))));
+            }
+        } else if let Some(leader) = self.node.leader()
+            && let Some(payload) = self.own_writes.next_payload(commit_index)
+        {
+            self.send(|node| node.send(leader, Body::Forward(Box::new(Forward { payload }))));
+        }
+    }
+
+    /// A follower with writes checks that it is not far behind.
+    pub(super) fn start_catch_up(&mut self) {
+        let is_following = self.node.role() == RoleName::Follower && self.node.leader().is_some();
+        if self.catch_up == CatchUp::Unknown && is_following && self.own_writes.bytes() > 0 {
+            self.catch_up = CatchUp::Reading;
+            self.handle(Event::Read(CATCH_UP_READ));
+        }
+    }
+
+    /// An origin replies only after it has applied its batch, so it must not wait for the next heartbeat.
+    pub(super) fn announce_commits_to_origins(&mut self) {
+        while let Some(origin) = self.forwarded_writes.next_to_announce(|origin| self.node.commit_index_for(origin)) {
+            self.send(|node| node.send_heartbeat(origin));
+        }
+    }
+
+    pub(super) fn tick_writes(&mut self) {
+        self.own_writes.window.tick(self.node.config.heartbeat_ticks.saturating_mul(2));
+        if self.catch_up == CatchUp::Failed {
+            self.catch_up = CatchUp::Unknown;
+        }
+    }
+
+    /// A confirmation is valid only while its sender leads.
+    pub(super) fn on_leader_changed(&mut self) {
+        self.own_writes.send_all_again();
+        self.forwarded_writes = ForwardedWrites::default();
+        self.catch_up = CatchUp::Unknown;
+    }
+
+    /// Handles a message that has passed the node's checks of history, settings and term.
+    pub(super) fn on_write_message(&mut self, from: NodeId, body: Body) {
+        match body {
+            Body::Forward(forward) => self.on_forward(from, *forward),
+            Body::ForwardResponse(response) if self.node.leader() == Some(from) => self.own_writes.confirm(&response),
+            _ => {}
+        }
+    }
+
+    /// A refusal needs no response: the origin sends the batch again, perhaps to another leader.
+    fn on_forward(&mut self, from: NodeId, Forward { payload }: Forward) {
+        let may_accept = self.node.role() == RoleName::Leader && self.node.configuration().is_member(from);
+        if let Some(batch) = BatchHeader::of(&payload).filter(|batch| may_accept && batch.origin == from)
+            && check_batch::<M>(&payload).is_ok()
+            && let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes)
+        {
+            self.send(|node| node.send(from, Body::ForwardResponse(Box::new(response))));
+        }
+    }
+
+    /// Lets the node send a message between two steps.
+    fn send(&mut self, send: impl FnOnce(&mut Node<S>)) {
+        if !self.is_halted() {
+            send(&mut self.node);
+        }
+        while let Some(action) = self.node.actions.pop() {
+            self.perform(action);
+        }
+    }
+}
+
+/// Passes the committed entries from `first` to `last` to `visit`, until it returns `Break`. The entries are recorded in
+/// `origins`, so `visit` must apply them.
+pub(super) fn visit_committed<S: Storage>(
+    node: &Node<S>,
+    (first, last): (LogIndex, LogIndex),
+    origins: &mut Origins,
+    own_writes: &mut OwnWrites,
+    mut visit: impl FnMut(CommittedEntry) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, StorageError> {
+    let mut next = first;
+    while next <= last {
+        let entries = node.entries(next, last)?;
+        let Some(end) = entries.last().map(|entry| entry.index) else {
+            return Err(StorageError::OutOfRange { index: next, last: next.prev() });
+        };
+        for entry in entries.iter() {
+            let digest = node.digest(entry.index)?;
+            let requests = own_writes.admit(origins, entry);
+            if visit(CommittedEntry { entry: entry.clone(), digest, requests }).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        next = end.next();
+    }
+    Ok(ControlFlow::Continue(()))
+}
