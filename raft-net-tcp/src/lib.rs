@@ -41,6 +41,7 @@ mod connecting;
 mod connection;
 mod control;
 mod engine;
+mod files;
 pub mod frame;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -76,6 +77,7 @@ pub use client_connection::{ClientConnection, ConnectionError, Identity};
 pub use config::{CommandOwner, ConnectionLimits, Password, ServerConfig, draw_incarnation};
 pub use control::{Control, ServerHandle, ServerStopped};
 pub use engine::{Engine, EngineError, EngineHandle, EngineLog, RaftOptions};
+pub use files::BlockFiles;
 #[cfg(feature = "kv")]
 pub use kv_client::{KvClient, KvResponse, ScanPage};
 pub use links::{Link, LinkError, LinkFaults};

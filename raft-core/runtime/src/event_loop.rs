@@ -100,16 +100,19 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.replica.storage_mut()
     }
 
-    /// Runs until the server is stopped or removed, or has a fault for which `ends_run` returns `true`. Then it transfers
+    /// Runs until the server is stopped or removed, or `watch` returns a fault. Then it transfers
     /// its leadership, and finishes its writes.
-    pub(crate) async fn run(&mut self, ends_run: impl Fn(&Fault) -> bool) -> ServerError {
+    pub(crate) async fn run(
+        &mut self,
+        mut watch: impl FnMut(&Replica<S, SharedTransport, SharedMachine<A::Machine>>, Option<&Fault>) -> Option<Fault>,
+    ) -> ServerError {
         self.publish_status();
         if self.shared.options.join && self.replica.node().storage().last_index() == LogIndex(0) {
             self.log_waiting();
         }
         let reason = |this: &Self| match &this.fault {
             _ if this.shared.queues().is_stopping => Some(ServerError::ShutDown),
-            fault => fault.clone().filter(&ends_run).map(ServerError::Halted),
+            fault => watch(&this.replica, fault.as_ref()).map(ServerError::Halted),
         };
         let end = match self.run_until(reason).await {
             Ok(end) => end,
@@ -137,7 +140,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     /// Ticks that are missed while the process is stopped are skipped (fault P1).
-    async fn run_until<R>(&mut self, result: impl Fn(&Self) -> Option<R>) -> Result<R, ServerError> {
+    async fn run_until<R>(&mut self, mut result: impl FnMut(&Self) -> Option<R>) -> Result<R, ServerError> {
         let (shared, mut busy) = (self.shared.clone(), BusyWarning::new());
         let mut ticks = interval(shared.options.tick());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

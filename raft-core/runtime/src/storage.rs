@@ -2,7 +2,8 @@
 
 use std::task::Waker;
 
-use raft_core::{Configuration, Incarnation, NodeId, Storage};
+use raft_core::recovery::DamagedStorage;
+use raft_core::{Configuration, Incarnation, NodeId, Storage, StorageError};
 
 use crate::error::Cause;
 
@@ -13,11 +14,42 @@ pub trait OpenStorage: Send + 'static {
     type Storage: Storage + 'static;
 
     /// Opens the storage, or creates it from `context`. Runs on the thread of the server, and may block.
+    ///
+    /// # Errors
+    /// If the error is a [`StorageError`], the server repairs a `Damaged` storage, and tries again after `Exhausted`.
+    /// Any other error stops it.
     fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause>;
 
     /// Closes the storage at the end of a run. May block. Default: drops it.
     fn close(&mut self, storage: &mut Self::Storage) {
         let _ = storage;
+    }
+
+    /// Returns the next result of a check that runs in the background, as a [remark](crate::Inbox::remarks). Called in
+    /// each iteration of the event loop, so it must be fast. Default: there is no check.
+    ///
+    /// # Errors
+    /// An error ends the run. After [`StorageError::Damaged`], the storage is repaired.
+    fn check(&mut self, storage: &Self::Storage) -> Result<Option<String>, StorageError> {
+        let _ = storage;
+        Ok(None)
+    }
+
+    /// Opens the closed storage for a repair or a reset. Default: `None`, so damage stops the server.
+    fn open_damaged(&mut self, context: &StorageContext) -> Result<Option<Box<dyn DamagedStorage>>, Cause> {
+        let _ = context;
+        Ok(None)
+    }
+
+    /// Whether the storage was [reset](DamagedStorage::reset), and [`rejoined`](Self::rejoined) was not called since.
+    fn is_rejoining(&self, storage: &Self::Storage) -> bool {
+        let _ = storage;
+        false
+    }
+
+    /// Records durably that the server is a member again after a reset.
+    fn rejoined(&mut self) -> Result<(), Cause> {
+        Ok(())
     }
 }
 

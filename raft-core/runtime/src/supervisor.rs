@@ -29,7 +29,7 @@ use tracing::{Dispatch, dispatcher, info_span};
 use crate::error::{Cause, Rejection, ServerError};
 use crate::event_loop::EventLoop;
 use crate::inbox::{Inbox, ServerState, Shared, StartTask, lock};
-use crate::recovery::Recovery;
+use crate::recovery::RecoveryDriver;
 use crate::replicated::Replicated;
 use crate::storage::{OpenStorage, StorageContext};
 
@@ -109,28 +109,28 @@ async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, 
     if let Some(address) = transport.address().or_else(|| shared.options.own_address().map(String::from)) {
         shared.address.get_or_init(|| address);
     }
-    let mut recovery = Recovery::default();
+    let mut recovery = RecoveryDriver::new(shared.clone(), transport.clone());
     let reason = loop {
         shared.open();
         let opened = storage.open(&storage_context(&shared)).map_err(|cause| ServerError::Storage(cause.into()));
-        let config = shared.options.node_config(shared.address.get().map(String::as_str));
         let started = opened.and_then(|opened| {
+            let config = recovery.begin_run(&storage, &opened);
             EventLoop::new(shared.clone(), config, opened, transport.clone(), &initial, initial_command.clone())
         });
         let end = match started {
             Ok(mut event_loop) => {
-                let end = event_loop.run(|fault| recovery.ends_run(fault)).await;
+                let end = event_loop.run(|replica, fault| recovery.watch(&mut storage, replica, fault)).await;
                 storage.close(event_loop.storage());
                 end
             }
             Err(error) => error,
         };
-        if !recovery.overcomes(&end) {
-            break end;
-        }
+        let Some(step) = recovery.next_step(&end) else { break end };
         shared.close(&Rejection::Recovering.into());
-        shared.status.send_replace(None);
         shared.state.send_replace(ServerState::Recovering);
+        if let Err(error) = recovery.perform(step, &mut storage, end).await {
+            break error;
+        }
     };
     shared.close(&reason.clone().into());
     drop(transport);

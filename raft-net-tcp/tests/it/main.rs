@@ -9,6 +9,7 @@ mod disk;
 mod embedding;
 mod failover;
 mod fake_server;
+mod files;
 mod history;
 mod leader_hints;
 mod members;
