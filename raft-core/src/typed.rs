@@ -47,22 +47,29 @@
 //!
 //! # Comparison of the servers' states
 //!
-//! The [digest](StateMachine::digest) covers the commands since the first one, and
-//! [`Application::checksum`]. It does not cover the encoded state, so that servers with different versions of a type can
-//! be compared.
+//! The [digest](StateMachine::digest) covers all commands with their replies, and [`Application::checksum`]. It does not
+//! cover the encoded state, so that servers with different versions of a type can be compared.
+//!
+//! The order of the elements in a reply is not compared, so a reply may contain a `HashMap` or a `HashSet`.
+//!
+//! A new version must give the same replies as the old one to the commands that the old one accepts. Otherwise it has
+//! another digest, and halts. A new field of a reply is therefore an `Option`, which is `None` for these commands: fields
+//! that are `None` are not compared.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sha2::{Digest as _, Sha256};
+use twox_hash::XxHash3_128;
 
 use crate::{DecodeError, Digest, Position, RestoreError, StateMachine};
 
 mod query;
+mod reply_hash;
 mod strict;
 
 pub use query::{Queries, Query};
@@ -86,7 +93,7 @@ pub trait Application: Serialize + DeserializeOwned {
 
     /// A number that depends on the state, and that all versions of the program compute alike. The servers compare it now
     /// and then, and a server that disagrees with a majority restores its state. Default: 0, so that only the applied
-    /// commands are compared.
+    /// commands and their replies are compared.
     fn checksum(&self) -> u64 {
         0
     }
@@ -100,12 +107,14 @@ pub trait Application: Serialize + DeserializeOwned {
 #[derive(Clone, Debug)]
 pub struct Typed<A> {
     application: A,
-    /// A hash chain over all commands.
-    history: Digest,
+    /// A hash chain over all commands and their replies. It detects accidents, but not attackers.
+    history: u128,
     /// Whether the first command must be an [initial state](encode_initial_state).
     needs_initial_state: bool,
     /// Digest of the copy that the last snapshot was decoded to.
     snapshot_digest: Option<Digest>,
+    /// Reused to encode replies.
+    buffer: Vec<u8>,
 }
 
 /// A value that cannot be encoded or decoded.
@@ -142,10 +151,10 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, TypedError> {
 /// Like [`encode`], but appends to `buffer`. After an error, `buffer` is unchanged.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Result<(), TypedError> {
     let start = buffer.len();
-    let reason = match rmp_serde::encode::write_named(buffer, value) {
+    let reason = match serialize(value, buffer) {
         Ok(()) if buffer.len().saturating_sub(start) <= ENCODED_BYTES_MAX => return Ok(()),
         Ok(()) => "it is larger than 2 MiB".into(),
-        Err(error) => error.to_string(),
+        Err(reason) => reason,
     };
     buffer.truncate(start);
     Err(TypedError::Encode(reason))
@@ -166,7 +175,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
         NO_REPLY => Err(TypedError::NoReply),
         NO_QUERIES => Err(TypedError::NoQueries),
         NO_INITIAL_STATE => Err(TypedError::NoInitialState),
-        _ => rmp_serde::from_slice(bytes).map_err(|error| TypedError::Decode(error.to_string())),
+        _ => strict::decode_known_fields(bytes).map_err(TypedError::Decode),
     }
 }
 
@@ -174,13 +183,19 @@ impl<A: Application> Typed<A> {
     /// Replicates this state. It must be the same on every server and at every start, as in a test. If the log begins
     /// with an [initial state](encode_initial_state), that one replaces it.
     pub const fn new(application: A) -> Self {
-        Self { application, history: NO_HISTORY, needs_initial_state: false, snapshot_digest: None }
+        Self { application, history: NO_HISTORY, needs_initial_state: false, snapshot_digest: None, buffer: Vec::new() }
     }
 
     /// Takes the [initial state](encode_initial_state) from the log, so that it is the same on every server and at every
     /// start (fault N10). Until then, each reply is [`TypedError::NoInitialState`]. `placeholder` has no effect.
     pub const fn without_initial_state(placeholder: A) -> Self {
-        Self { application: placeholder, history: NO_HISTORY, needs_initial_state: true, snapshot_digest: None }
+        Self {
+            application: placeholder,
+            history: NO_HISTORY,
+            needs_initial_state: true,
+            snapshot_digest: None,
+            buffer: Vec::new(),
+        }
     }
 
     /// The current state.
@@ -194,8 +209,34 @@ impl<A: Application> Typed<A> {
         self.needs_initial_state && self.history == NO_HISTORY
     }
 
-    fn record(&mut self, command: &[u8]) {
-        self.history = Digest(Sha256::new().chain_update(self.history.0).chain_update(command).finalize().into());
+    fn record(&mut self, command: &[u8], reply: &[u8]) {
+        let step = XxHash3_128::oneshot(command) ^ u128::from(reply_hash::of(reply));
+        self.history = XxHash3_128::oneshot(&concatenate(self.history, step));
+    }
+
+    /// A reply of one byte, such as `()`, `None` or a small number, needs no allocation.
+    fn encode_reply(&mut self, reply: &A::Reply) -> Bytes {
+        self.buffer.clear();
+        if encode_into(reply, &mut self.buffer).is_err() {
+            self.buffer = Vec::new();
+            return Bytes::from_static(NO_REPLY);
+        }
+        if let [byte] = *self.buffer
+            && let Some(byte) = SINGLE_BYTES.get(usize::from(byte))
+        {
+            return Bytes::from_static(core::slice::from_ref(byte));
+        }
+        if self.buffer.len() > COPIED_BYTES_MAX {
+            return core::mem::take(&mut self.buffer).into();
+        }
+        Bytes::copy_from_slice(&self.buffer)
+    }
+
+    /// The history, followed by the state.
+    fn encode_snapshot(&self) -> Result<Vec<u8>, String> {
+        let mut snapshot = self.history.to_le_bytes().to_vec();
+        serialize(&self.application, &mut snapshot)?;
+        Ok(snapshot)
     }
 }
 
@@ -203,22 +244,24 @@ impl<A: Application> StateMachine for Typed<A> {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
         if let [INITIAL_STATE, state @ ..] = command {
             if self.history == NO_HISTORY
-                && let Ok(application) = decode(state)
+                && let Ok(application) = strict::decode(state)
             {
                 self.application = application;
-                self.record(command);
+                self.record(command, &[]);
             }
             return Bytes::new();
         }
         if self.lacks_initial_state() {
             return Bytes::from_static(NO_INITIAL_STATE);
         }
-        let (applied, reply) = match decode(command) {
-            Ok(known) => (command, encode(&self.application.apply(known)).unwrap_or_else(|_| NO_REPLY.into())),
-            Err(_) => (UNKNOWN, UNKNOWN.into()),
+        let Ok(known) = strict::decode(command) else {
+            self.record(UNKNOWN, UNKNOWN);
+            return Bytes::from_static(UNKNOWN);
         };
-        self.record(applied);
-        reply.into()
+        let reply = self.application.apply(known);
+        let reply = self.encode_reply(&reply);
+        self.record(command, &reply);
+        reply
     }
 
     fn check_command(command: &[u8]) -> Result<(), DecodeError> {
@@ -237,17 +280,16 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        let state = rmp_serde::to_vec_named(&self.application);
-        state.map_or_else(|_| Vec::new(), |state| [&self.history.0[..], &state].concat())
+        self.encode_snapshot().unwrap_or_default()
     }
 
     /// The trial restores a copy, so that the state survives a failure.
     fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
-        let state =
-            rmp_serde::to_vec_named(&self.application).map_err(|error| RestoreError { what: error.to_string() })?;
-        check_copy(&self.application, &state).map_err(|what| RestoreError { what })?;
+        let snapshot = self.encode_snapshot().map_err(|what| RestoreError { what })?;
+        let state = snapshot.get(size_of::<u128>()..).unwrap_or_default();
+        check_copy(&self.application, state).map_err(|what| RestoreError { what })?;
         self.snapshot_digest = Some(self.digest());
-        Ok([&self.history.0[..], &state].concat().into())
+        Ok(snapshot.into())
     }
 
     fn snapshot_digest(&self) -> Option<Digest> {
@@ -257,20 +299,40 @@ impl<A: Application> StateMachine for Typed<A> {
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let (history, state) = snapshot.split_first_chunk().ok_or(RestoreError { what: "it is too short".into() })?;
         self.application = strict::decode(state).map_err(|what| RestoreError { what })?;
-        self.history = Digest(*history);
+        self.history = u128::from_le_bytes(*history);
         Ok(())
     }
 
     fn digest(&self) -> Digest {
         let checksum = if self.lacks_initial_state() { 0 } else { self.application.checksum() };
-        Digest(Sha256::new().chain_update(self.history.0).chain_update(checksum.to_le_bytes()).finalize().into())
+        // A change of the checksum also changes the first bytes, which messages show.
+        Digest(concatenate(self.history ^ u128::from(checksum), u128::from(checksum)))
     }
+}
+
+/// Appends the encoding of `value`, in which a `Vec<u8>` is a byte string. Returns the reason as the error.
+fn serialize<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Result<(), String> {
+    let start = buffer.len();
+    let mut write = |mode| {
+        buffer.truncate(start);
+        value.serialize(&mut rmp_serde::Serializer::new(&mut *buffer).with_struct_map().with_bytes(mode))
+    };
+    // The first mode fails on a sequence that only begins with a `u8`, as one of an untagged enum can.
+    write(BytesMode::ForceIterables).or_else(|_| write(BytesMode::Normal)).map_err(|error| error.to_string())
+}
+
+#[inline]
+fn concatenate(first: u128, second: u128) -> [u8; 32] {
+    let mut bytes = [0; 32];
+    bytes.as_chunks_mut().0.copy_from_slice(&[first.to_le_bytes(), second.to_le_bytes()]);
+    bytes
 }
 
 /// Checks that `encoded` decodes to `state` (fault S11). Returns the reason as the error.
 fn check_copy<A: Application>(state: &A, encoded: &[u8]) -> Result<(), String> {
     let copy: A = strict::decode(encoded).map_err(|what| format!("the state cannot be decoded again: {what}"))?;
-    let encoded_again = rmp_serde::to_vec_named(&copy).map_err(|error| error.to_string())?;
+    let mut encoded_again = Vec::with_capacity(encoded.len());
+    serialize(&copy, &mut encoded_again)?;
     if copy.checksum() == state.checksum() && byte_counts(&encoded_again) == byte_counts(encoded) {
         return Ok(());
     }
@@ -288,7 +350,20 @@ fn byte_counts(bytes: &[u8]) -> [usize; 256] {
     counts
 }
 
-const NO_HISTORY: Digest = Digest([0; 32]);
+const NO_HISTORY: u128 = 0;
+
+/// Each byte value at its own index.
+static SINGLE_BYTES: [u8; 256] = {
+    let (mut bytes, mut byte) = ([0; 256], 0);
+    let mut rest: &mut [u8] = &mut bytes;
+    while let [first, others @ ..] = rest {
+        (*first, byte, rest) = (byte, u8::wrapping_add(byte, 1), others);
+    }
+    bytes
+};
+
+/// A longer reply takes over the buffer instead of being copied from it.
+const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// The first byte of the command that contains the initial state. MessagePack never uses this byte.
 const INITIAL_STATE: u8 = 0xc1;
@@ -428,6 +503,19 @@ mod tests {
         assert_eq!(decode::<Option<(u64, String)>>(&reply), Err(TypedError::Unknown));
         assert_eq!(decode::<Option<(u64, String)>>(&new.apply(&at(1), &clear)), Ok(None));
         assert_ne!(old.digest(), new.digest());
+    }
+
+    #[test]
+    fn i12_different_replies_give_different_digests() {
+        let digest = |name: &str| {
+            let mut machine = Typed::new(Jobs { queue: [(1, name.into())].into() });
+            let reply = machine.apply(&at(1), &encode(&JobCommand::Pop).unwrap());
+            assert_eq!(decode(&reply), Ok(Some((1, String::from(name)))));
+            assert_eq!(machine.apply(&at(2), &encode(&JobCommand::Pop).unwrap()), encode(&()).unwrap());
+            machine.digest()
+        };
+        assert_eq!(digest("mail"), digest("mail"));
+        assert_ne!(digest("mail"), digest(&"x".repeat(COPIED_BYTES_MAX)));
     }
 
     #[test]

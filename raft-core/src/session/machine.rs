@@ -144,4 +144,4 @@ fn decode_sessions(rest: &mut &[u8]) -> Result<SessionTable, RestoreError> {
 }
 
 /// "session" and, in the highest byte, the version of the format.
-const FORMAT: u64 = u64::from_le_bytes(*b"session\x01");
+const FORMAT: u64 = u64::from_le_bytes(*b"session\x02");

@@ -4,6 +4,9 @@
 //! command only in part. This module wraps the decoder and everything that it passes to a type, and refuses to skip.
 //!
 //! It also limits the nesting and catches panics, because the bytes come from clients.
+//!
+//! A `Vec<u8>` is encoded as a byte string. Serde buffers the content of types with `tag`, `untagged` or `flatten`, and
+//! cannot read a `Vec<u8>` from a buffered byte string. So a type that asks for any value receives a sequence instead.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -12,18 +15,35 @@ use std::panic::catch_unwind;
 
 use rmp_serde::decode::Error as MessagePackError;
 use serde::Deserialize;
+use serde::de::value::SeqDeserializer;
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-/// A part of a decoder, and the number of levels that may still be nested.
-struct Strict<T>(T, u8);
+/// A part of a decoder, or a visitor. With `ANY`, the visitor has asked for any value.
+struct Strict<T, const ANY: bool = false>(T, Rules);
+
+#[derive(Clone, Copy)]
+struct Rules {
+    /// The number of levels that may still be nested.
+    levels: u8,
+    skips_unknown_fields: bool,
+}
 
 /// Returns the reason as the error.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    decode_with(bytes, Rules { levels: DEPTH_MAX, skips_unknown_fields: false })
+}
+
+/// Like [`decode`], but skips unknown fields, so that a client can read the replies of newer servers.
+pub(super) fn decode_known_fields<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    decode_with(bytes, Rules { levels: DEPTH_MAX, skips_unknown_fields: true })
+}
+
+fn decode_with<T: DeserializeOwned>(bytes: &[u8], rules: Rules) -> Result<T, String> {
     let decoded = catch_unwind(|| {
         let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
-        let value = T::deserialize(Strict(&mut decoder, DEPTH_MAX)).map_err(|error| error.to_string())?;
+        let value = T::deserialize(strict(&mut decoder, rules)).map_err(|error| error.to_string())?;
         // The decoder does not reveal its position. At the end, it cannot read the first byte of another value.
         match bool::deserialize(&mut decoder) {
             Err(MessagePackError::InvalidMarkerRead(_)) => Ok(value),
@@ -33,16 +53,20 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     decoded.unwrap_or_else(|_| Err("the type has panicked while it was decoded".into()))
 }
 
-fn nested<T, E: Error>(inner: T, levels: u8) -> Result<Strict<T>, E> {
-    let levels = levels.checked_sub(1).ok_or_else(|| E::custom("the value is nested too deeply"))?;
-    Ok(Strict(inner, levels))
+const fn strict<T>(inner: T, rules: Rules) -> Strict<T> {
+    Strict(inner, rules)
+}
+
+fn nested<T, E: Error>(inner: T, rules: Rules) -> Result<Strict<T>, E> {
+    let levels = rules.levels.checked_sub(1).ok_or_else(|| E::custom("the value is nested too deeply"))?;
+    Ok(strict(inner, Rules { levels, ..rules }))
 }
 
 /// Forwards methods whose last argument is a visitor.
 macro_rules! forward_with_visitor {
     ($($method:ident($($argument:ident: $kind:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(self, $($argument: $kind,)* visitor: V) -> Result<V::Value, Self::Error> {
-            self.0.$method($($argument,)* Strict(visitor, self.1))
+            self.0.$method($($argument,)* strict(visitor, self.1))
         }
     )*};
 }
@@ -62,7 +86,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<D> {
     type Error = D::Error;
 
     forward_with_visitor! {
-        deserialize_any() deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
+        deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_str() deserialize_string() deserialize_bytes() deserialize_byte_buf() deserialize_identifier()
@@ -74,7 +98,14 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<D> {
         deserialize_enum(name: &'static str, variants: Names)
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.0.deserialize_any(Strict::<_, true>(visitor, self.1))
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        if self.1.skips_unknown_fields {
+            return self.0.deserialize_ignored_any(strict(visitor, self.1));
+        }
         Err(Error::custom("it has a field that this program does not have"))
     }
 
@@ -83,7 +114,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<D> {
     }
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Strict<V> {
+impl<'de, V: Visitor<'de>, const ANY: bool> Visitor<'de> for Strict<V, ANY> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -96,7 +127,15 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Strict<V> {
         visit_i8(value: i8) visit_i16(value: i16) visit_i32(value: i32) visit_i64(value: i64) visit_i128(value: i128)
         visit_u8(value: u8) visit_u16(value: u16) visit_u32(value: u32) visit_u64(value: u64) visit_u128(value: u128)
         visit_str(value: &str) visit_borrowed_str(value: &'de str) visit_string(value: String)
-        visit_bytes(value: &[u8]) visit_borrowed_bytes(value: &'de [u8]) visit_byte_buf(value: Vec<u8>)
+        visit_bytes(value: &[u8]) visit_byte_buf(value: Vec<u8>)
+    }
+
+    fn visit_borrowed_bytes<E: Error>(self, bytes: &'de [u8]) -> Result<V::Value, E> {
+        if ANY {
+            self.visit_seq(SeqDeserializer::new(bytes.iter().copied()))
+        } else {
+            self.0.visit_borrowed_bytes(bytes)
+        }
     }
 
     fn visit_some<D: Deserializer<'de>>(self, decoder: D) -> Result<V::Value, D::Error> {
@@ -108,7 +147,13 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Strict<V> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, elements: A) -> Result<V::Value, A::Error> {
-        self.0.visit_seq(nested(elements, self.1)?)
+        let mut elements = nested(elements, self.1)?;
+        let value = self.0.visit_seq(&mut elements)?;
+        // The decoder does not check that an array or a tuple has read all of a byte string.
+        match elements.size_hint() {
+            Some(1..) => Err(Error::custom("a sequence has more elements than its type")),
+            _ => Ok(value),
+        }
     }
 
     fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<V::Value, A::Error> {
@@ -124,7 +169,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Strict<S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, decoder: D) -> Result<S::Value, D::Error> {
-        self.0.deserialize(Strict(decoder, self.1))
+        self.0.deserialize(strict(decoder, self.1))
     }
 }
 
@@ -132,7 +177,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Strict<A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_element_seed(Strict(seed, self.1))
+        self.0.next_element_seed(strict(seed, self.1))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -144,11 +189,11 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Strict<A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_key_seed(Strict(seed, self.1))
+        self.0.next_key_seed(strict(seed, self.1))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.next_value_seed(Strict(seed, self.1))
+        self.0.next_value_seed(strict(seed, self.1))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -161,8 +206,8 @@ impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Strict<A> {
     type Variant = Strict<A::Variant>;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
-        let (name, content) = self.0.variant_seed(Strict(seed, self.1))?;
-        Ok((name, Strict(content, self.1)))
+        let (name, content) = self.0.variant_seed(strict(seed, self.1))?;
+        Ok((name, strict(content, self.1)))
     }
 }
 
@@ -176,7 +221,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Strict<A> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.newtype_variant_seed(Strict(seed, self.1))
+        self.0.newtype_variant_seed(strict(seed, self.1))
     }
 }
 
@@ -238,6 +283,47 @@ mod tests {
             recode::<Tree<Old>>(&Tree::Above(Tree::Leaf { value: new() }.into())).err(),
         ];
         assert_eq!(errors, [(); 5].map(|()| Some("it has a field that this program does not have".into())));
+    }
+
+    #[test]
+    fn a_client_skips_unknown_fields() {
+        assert_eq!(decode_known_fields(&encode(&New { amount: 1, bonus: 2 }).unwrap()), Ok(Old { amount: 1 }));
+    }
+
+    #[test]
+    fn a_vector_of_bytes_costs_its_length_in_any_type() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        #[serde(tag = "kind")]
+        enum Tagged {
+            Put { value: Vec<u8>, shared: bytes::Bytes },
+        }
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        #[serde(untagged)]
+        enum Untagged {
+            Small(u8),
+            Text(String),
+            Bytes(Vec<u8>),
+        }
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Flat {
+            #[serde(flatten)]
+            fields: BTreeMap<String, Vec<u8>>,
+        }
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Byte(u8);
+
+        for bytes in [vec![], vec![b'a'], vec![200; 1000]] {
+            let tagged = Tagged::Put { value: bytes.clone(), shared: "b".into() };
+            let flat = Flat { fields: [("a".into(), bytes.clone())].into() };
+            let value = (bytes.clone(), tagged, Untagged::Bytes(bytes.clone()), flat);
+            assert!(encode(&value).unwrap().len() < 4 * bytes.len() + 60);
+            assert_eq!(recode(&value).as_ref(), Ok(&value));
+        }
+        let similar = (vec![Byte(200)], vec![Some(1_u8), None], vec![1_i8, -1], vec![true], [200_u8; 2]);
+        assert_eq!(recode(&similar).as_ref(), Ok(&similar));
+        let mixed = vec![Untagged::Small(1), Untagged::Text("a".into())];
+        assert_eq!(recode(&mixed).as_ref(), Ok(&mixed));
+        assert!(recode::<[u8; 2]>(&vec![7_u8; 3]).is_err());
     }
 
     #[test]
