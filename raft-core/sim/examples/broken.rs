@@ -1,64 +1,38 @@
-//! An incorrect state machine, and how the simulator finds the error.
+//! An incorrect application, and how the simulator finds the error.
 //!
-//! This counter also counts its reads. A read is executed by only one server, so the states become different. Rule 3 of
-//! [`StateMachine`] forbids this: `query` must not change the state.
+//! The snapshot of this counter omits a field. A server that restores it gives other replies than the others.
 //!
 //! `cargo run --release -p raft-core-sim --example broken`
 #![allow(unreachable_pub, reason = "a test uses it")]
 
-use std::cell::Cell;
-
-use bytes::Bytes;
-use raft_core::{Digest, Position, RestoreError, StateMachine};
+use raft_core::typed::Application;
 use raft_core_sim::plan::RunPlan;
-use raft_core_sim::{ModelledWorkload, Report, Simulation, minimize, trace};
+use raft_core_sim::{Report, Simulation, minimize, trace};
+use rand::RngExt;
+use serde::{Deserialize, Serialize};
 
-#[allow(dead_code, reason = "the file is also a program")]
-#[path = "simulated_counter.rs"]
-mod simulated_counter;
-
-use simulated_counter::{Counter, CounterProtocol};
-
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Broken {
-    counter: Counter,
-    reads: Cell<u8>,
+    total: u64,
+    #[serde(skip)]
+    count: u64,
 }
 
-impl StateMachine for Broken {
-    fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
-        self.counter.apply(at, command)
-    }
+impl Application for Broken {
+    type Command = u64;
+    /// The average of all amounts.
+    type Reply = u64;
 
-    fn query(&self, query: &[u8]) -> Bytes {
-        self.reads.set(self.reads.get().wrapping_add(1));
-        self.counter.query(query)
-    }
-
-    fn snapshot(&self) -> Vec<u8> {
-        let mut bytes = self.counter.snapshot();
-        bytes.push(self.reads.get());
-        bytes
-    }
-
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let (reads, counter) = snapshot.split_last().ok_or_else(|| RestoreError { what: "empty".into() })?;
-        self.counter.restore(counter)?;
-        self.reads.set(*reads);
-        Ok(())
-    }
-
-    fn digest(&self) -> Digest {
-        let Digest(mut digest) = self.counter.digest();
-        digest[31] = self.reads.get();
-        Digest(digest)
+    fn apply(&mut self, amount: u64) -> u64 {
+        self.total += amount;
+        self.count += 1;
+        self.total / self.count
     }
 }
 
 /// Runs a plan that fails, after it was minimized.
 pub fn report() -> Report {
-    let simulation =
-        Simulation::new(Broken::default, |plan| ModelledWorkload::new(CounterProtocol, plan.shape.clients));
+    let simulation = Simulation::typed(Broken::default, |rng| rng.random_range(1..100));
     let rule = |plan: &RunPlan| simulation.run_plan(plan.clone(), false).failure.map(|failure| failure.rule);
     let plan = RunPlan::calm(1, 3);
     let broken = rule(&plan);

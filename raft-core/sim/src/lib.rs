@@ -11,9 +11,8 @@
 //!
 //! # Example
 //!
-//! To simulate a state machine, write how its clients talk to it (a [`Protocol`]) and what it should do (a
-//! [`SequentialModel`](linearizability::SequentialModel)). Clients that need more control implement [`Workload`]. This
-//! is `examples/simulated_counter.rs`:
+//! [`Simulation::typed`] takes an [`Application`](raft_core::typed::Application) as it is, and a function that draws its
+//! commands. For any other state machine, implement its clients as a [`Workload`]. This is `examples/simulated_counter.rs`:
 //!
 //! ```
 #![doc = include_str!("../examples/simulated_counter.rs")]
@@ -61,14 +60,13 @@
 //!
 //! A plan is plain data: save it as JSON, edit it, or write one with [`RunPlan::calm`](plan::RunPlan::calm).
 //!
-//! `examples/broken.rs` has a counter whose reads change its state. This is the timeline of its shortest failure:
+//! `examples/broken.rs` has a counter whose snapshot omits a field. This is the timeline of its shortest failure:
 //!
 //! ```text
 #![doc = include_str!("../examples/broken.txt")]
 //! ```
 //!
-//! The last line shows the broken rule. Two servers have applied the same entries, but their states differ, and there was no
-//! fault. So the state machine is wrong.
+//! The last line shows the error. The run has no fault, so the application is wrong.
 
 pub mod linearizability;
 mod minimize;
@@ -91,4 +89,4 @@ pub use simulation::{Simulation, StorageConfig};
 pub use storage::{SimStorage, SimulatedDisk};
 pub use time::{Rng, Time, between, chance, exponential, rng};
 pub use trace::{TraceEntry, TraceEvent};
-pub use workload::{Call, ClientContext, ClientRequestId, ModelledWorkload, Protocol, Workload};
+pub use workload::{Call, ClientContext, TypedWorkload, Workload};

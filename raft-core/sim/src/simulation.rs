@@ -1,13 +1,17 @@
 //! Configures a simulation.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
+use raft_core::session::{SessionLimits, Sessions};
+use raft_core::typed::{Application, Typed};
 use raft_core::{Configuration, Incarnation, NodeId, StateMachine, Storage};
 
 use crate::plan::RunPlan;
 use crate::report::Report;
 use crate::storage::{SimStorage, SimulatedDisk};
-use crate::workload::Workload;
+use crate::time::Rng;
+use crate::workload::{TypedWorkload, Workload};
 use crate::world::World;
 
 /// A cluster in a simulated world, ready to run from any seed.
@@ -38,6 +42,26 @@ pub struct StorageConfig {
     pub incarnation: Incarnation,
     /// The length of a segment in bytes, if the storage writes segments.
     pub segment_bytes: u64,
+}
+
+impl<A: Application<Command: Debug, Reply: Debug> + 'static>
+    Simulation<Sessions<Typed<A>>, SimStorage, TypedWorkload<A>>
+{
+    /// Creates a simulation of a typed application. `initial` returns its first state, and `draw` a random command.
+    ///
+    /// Replies are compared byte by byte, so they must not contain a `HashMap` or a `HashSet`.
+    #[must_use]
+    pub fn typed(
+        initial: impl Fn() -> A + Send + Sync + 'static,
+        draw: impl Fn(&mut Rng) -> A::Command + Send + Sync + 'static,
+    ) -> Self {
+        let (initial, draw) = (Arc::new(initial), Arc::new(draw));
+        let for_servers = Arc::clone(&initial);
+        Self::new(
+            move || Sessions::new(Typed::new(for_servers()), SessionLimits::default()),
+            move |plan| TypedWorkload::new(&*initial, draw.clone(), plan.shape.clients),
+        )
+    }
 }
 
 impl<M: StateMachine, W: Workload> Simulation<M, SimStorage, W> {

@@ -1,12 +1,12 @@
 //! Simulated clients.
 
-mod modelled;
+mod typed;
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Outcome, Position, StateMachine};
 
 use crate::time::{Rng, Time};
-pub use modelled::{ClientRequestId, ModelledWorkload, Protocol};
+pub use typed::TypedWorkload;
 
 /// All clients of a run, numbered from 1.
 ///

@@ -1,17 +1,59 @@
-//! The documentation shows the output of the example `broken`.
+//! Simulations of typed applications. The documentation shows the output of the example `broken`.
 #![allow(clippy::expect_used, reason = "a test fails by panicking")]
 
-use raft_core_sim::trace;
+use std::collections::HashSet;
+
+use raft_core::typed::Application;
+use raft_core_sim::{Simulation, trace};
+use rand::RngExt;
+use serde::{Deserialize, Serialize};
 
 #[allow(dead_code, unused_imports, reason = "it is a program too")]
 #[path = "../examples/broken.rs"]
 mod broken;
 
 #[test]
-fn a_machine_whose_reads_change_it_is_found() {
+fn a_snapshot_that_omits_a_field_is_found() {
     let report = broken::report();
     let failure = report.failure.as_ref().expect("it is wrong");
-    assert_eq!(failure.rule, "equal states");
+    assert!(failure.to_string().contains("omits a field"), "{failure}");
     let documented = include_str!("../examples/broken.txt");
     assert_eq!(trace::timeline(&report).to_string(), documented, "save the new output of the example as broken.txt");
+}
+
+/// A command adds a job, or takes one: the smallest if `IS_ORDERED`, otherwise any.
+#[derive(Default, Serialize, Deserialize)]
+struct Jobs<const IS_ORDERED: bool>(HashSet<u8>);
+
+impl<const IS_ORDERED: bool> Application for Jobs<IS_ORDERED> {
+    type Command = Option<u8>;
+    type Reply = Option<u8>;
+
+    fn apply(&mut self, job: Option<u8>) -> Option<u8> {
+        let Some(job) = job else {
+            let next = *if IS_ORDERED { self.0.iter().min() } else { self.0.iter().next() }?;
+            return self.0.take(&next);
+        };
+        self.0.replace(job)
+    }
+}
+
+fn draw(rng: &mut raft_core_sim::Rng) -> Option<u8> {
+    rng.random_ratio(2, 3).then(|| rng.random_range(0..100))
+}
+
+#[test]
+fn a_correct_application_passes() {
+    let simulation = Simulation::typed(Jobs::<true>::default, draw);
+    for seed in 0..4 {
+        let report = simulation.run(seed);
+        assert_eq!(report.failure, None, "seed {seed}");
+        assert!(report.operations > 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn an_application_that_is_not_deterministic_fails() {
+    let plan = raft_core_sim::plan::RunPlan::calm(1, 3);
+    assert!(Simulation::typed(Jobs::<false>::default, draw).run_plan(plan, false).failure.is_some());
 }

@@ -1,0 +1,185 @@
+//! Clients of a typed application.
+
+mod model;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_core::session::{SessionCommand, SessionWriter};
+use raft_core::typed::{Application, Typed, encode};
+use raft_core::{NodeId, Outcome, Position, Refusal, StateMachine, codec};
+use rand::RngExt;
+
+use super::{Call, ClientContext, Workload};
+use crate::time::{Rng, Time, between, exponential};
+use model::{Model, show};
+
+/// The clients of [`Simulation::typed`](crate::Simulation::typed). Each opens a session, writes one command after the other,
+/// and retries until it receives a reply.
+///
+/// Another instance of the application applies each write once, at a moment between its call and its reply. The clients
+/// must receive the replies of this instance, so their writes are linearizable and applied exactly once.
+pub struct TypedWorkload<A: Application> {
+    draw: Arc<DrawCommand<A>>,
+    model: Model<A>,
+    clients: Vec<TypedClient>,
+    is_finishing: bool,
+    completed: u64,
+    error: Option<String>,
+}
+
+type DrawCommand<A> = dyn Fn(&mut Rng) -> <A as Application>::Command;
+
+struct TypedClient {
+    session: SessionWriter,
+    leader: NodeId,
+    /// The number of the latest call. Its retries have the same number.
+    call: u64,
+    open: Option<OpenWrite>,
+    /// When the client retries the open write, or begins the next one.
+    wake_at: Time,
+    has_last_write: bool,
+}
+
+struct OpenWrite {
+    operation: Bytes,
+    /// Contains the operation, or opens the session first.
+    command: Bytes,
+}
+
+impl<A: Application<Command: Debug, Reply: Debug>> TypedWorkload<A> {
+    pub(crate) fn new(initial: &dyn Fn() -> A, draw: Arc<DrawCommand<A>>, clients: u32) -> Self {
+        let client = |id: u32| TypedClient {
+            session: SessionWriter::new(id.into(), id.into()),
+            leader: NodeId(1),
+            call: 0,
+            open: None,
+            wake_at: Time::ZERO,
+            has_last_write: false,
+        };
+        let clients = (1..=clients).map(client).collect();
+        Self { draw, model: Model::new(initial), clients, is_finishing: false, completed: 0, error: None }
+    }
+
+    fn retry_or_begin(&mut self, index: usize, io: &mut ClientContext<'_>) -> Result<(), String> {
+        let Some(client) = self.clients.get_mut(index).filter(|client| client.wake_at <= io.now) else { return Ok(()) };
+        if client.open.is_some() {
+            client.send(io);
+        } else if !self.is_finishing || client.has_last_write {
+            client.has_last_write = false;
+            let command = (self.draw)(io.rng);
+            io.record(|| format!("writes {command:?}"));
+            let operation = encode(&command).map_err(|error| format!("{command:?}: {error}"))?;
+            Typed::<A>::check_command(&operation).map_err(|error| format!("{command:?}: {error}"))?;
+            client.begin_call(operation.into(), io);
+        }
+        Ok(())
+    }
+
+    fn on_reply(&mut self, index: usize, reply: &[u8], io: &mut ClientContext<'_>) -> Result<(), String> {
+        let Some(client) = self.clients.get_mut(index) else { return Ok(()) };
+        let Some(open) = client.open.take() else { return Ok(()) };
+        let Some(applied) = client.session.on_reply::<Bytes>(reply, true).map_err(|error| error.to_string())? else {
+            client.begin_call(open.operation, io);
+            return Ok(());
+        };
+        io.record(|| format!("receives {}", show::<A::Reply>(&applied.outcome)));
+        client.wake_at = exponential(io.rng, io.now + Time::millis(1), io.think);
+        self.completed += 1;
+        match codec::decode::<SessionCommand<&[u8]>>(&open.command) {
+            Ok(SessionCommand::Write { request, .. }) => self.model.check(request, &applied.outcome),
+            _ => Err("a command that is not a write has a result".into()),
+        }
+    }
+
+    fn end_step(&mut self, index: usize, result: Result<(), String>, io: &mut ClientContext<'_>) {
+        if let Err(what) = result {
+            self.error.get_or_insert(what);
+        }
+        let is_active = |client: &&TypedClient| client.is_pending() || !(self.is_finishing || self.error.is_some());
+        io.wake_at = self.clients.get(index).filter(is_active).map(|client| client.wake_at);
+    }
+}
+
+impl TypedClient {
+    fn begin_call(&mut self, operation: Bytes, io: &mut ClientContext<'_>) {
+        let command = Bytes::copy_from_slice(self.session.next_command(&operation));
+        self.call += 1;
+        self.open = Some(OpenWrite { operation, command });
+        self.send(io);
+    }
+
+    /// Unless this server responds, the next attempt goes to a random one.
+    fn send(&mut self, io: &mut ClientContext<'_>) {
+        let Some(open) = &self.open else { return };
+        io.calls.push((self.leader, self.call, Call::Command(open.command.clone())));
+        self.leader = NodeId(io.rng.random_range(1..=io.servers.max(1)));
+        self.wake_at = io.now + between(io.rng, Time::millis(300), Time::millis(1_500));
+    }
+
+    const fn is_pending(&self) -> bool {
+        self.open.is_some() || self.has_last_write
+    }
+}
+
+impl<A: Application<Command: Debug, Reply: Debug>> Workload for TypedWorkload<A> {
+    fn wake(&mut self, client: u32, io: &mut ClientContext<'_>) {
+        let index = (client as usize).wrapping_sub(1);
+        let result = self.retry_or_begin(index, io);
+        self.end_step(index, result, io);
+    }
+
+    fn receive_response(
+        &mut self,
+        client: u32,
+        server: NodeId,
+        call: u64,
+        outcome: Outcome,
+        io: &mut ClientContext<'_>,
+    ) {
+        let (index, mut result) = ((client as usize).wrapping_sub(1), Ok(()));
+        if let Some(client) = self.clients.get_mut(index).filter(|client| client.call == call && client.open.is_some())
+        {
+            if let Outcome::Applied { reply, .. } = outcome {
+                client.leader = server;
+                result = self.on_reply(index, &reply, io);
+            } else {
+                if let Outcome::Refused(Refusal::NotLeader { leader: Some(leader) }) = outcome {
+                    client.leader = leader;
+                }
+                client.wake_at = io.now + between(io.rng, Time::millis(5), Time::millis(100));
+            }
+        }
+        self.end_step(index, result, io);
+    }
+
+    fn applied(&mut self, _: NodeId, at: &Position, command: &[u8], _: &[u8]) -> Result<(), String> {
+        match codec::decode(command) {
+            Ok(SessionCommand::Write { request, operation, .. }) => self.model.apply(at, request, operation),
+            _ => Ok(()),
+        }
+    }
+
+    fn finish(&mut self) {
+        self.is_finishing = true;
+    }
+
+    fn begin_last(&mut self) {
+        for client in &mut self.clients {
+            (client.has_last_write, client.wake_at) = (true, Time::ZERO);
+        }
+    }
+
+    fn pending(&self) -> usize {
+        self.clients.iter().filter(|client| client.is_pending()).count()
+    }
+
+    fn completed(&self) -> u64 {
+        self.completed
+    }
+
+    fn check(&self) -> Result<(), String> {
+        self.error.clone().map_or(Ok(()), Err)
+    }
+}
