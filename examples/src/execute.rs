@@ -236,7 +236,9 @@ async fn backup(client: &KvClient, path: &str) -> CommandResult {
             let text = format!("saved all data up to block {last} in {path}");
             Ok(CommandOutput::ok("backup", text, json!({"height": last.0})))
         }
-        Err(BackupError::Client(error)) => Err(error.into()),
+        Err(BackupError::Request(ref cause)) if let Some(error) = cause.downcast_ref::<ClientError>() => {
+            Err(error.clone().into())
+        }
         Err(error) => Ok(CommandOutput::error("backup", &format!("{path}: {error}"), Exit::Failed)),
     }
 }

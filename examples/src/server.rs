@@ -166,7 +166,9 @@ fn run(args: &ServerArgs) -> Result<(), String> {
     if let Some(path) = &args.restore {
         let restored = options.restore(path, KvMachine::default());
         let last = restored.map_err(|error| match error {
-            BackupError::Engine(error) => format!("--restore: {}", explain(args, &error)),
+            BackupError::Request(ref cause) if let Some(error) = cause.downcast_ref() => {
+                format!("--restore: {}", explain(args, error))
+            }
             error => format!("--restore {}: {error}", path.display()),
         })?;
         print_line(&format!(

@@ -216,6 +216,19 @@ impl fmt::Display for LogIndex {
 }
 
 /// Lower-case hexadecimal. `{:.8}` prints the first 8 digits.
+#[cfg(feature = "typed")]
+impl Digest {
+    /// The digest of the entry that follows the one with this digest, in the hash chain that backups verify:
+    /// `SHA-256(self || index || term || kind || payload)`. Index and term have 8 bytes each, little-endian.
+    #[must_use]
+    pub fn link(&self, index: LogIndex, term: Term, kind: u8, payload: &[u8]) -> Self {
+        use sha2::{Digest as _, Sha256};
+        let numbers = u128::from(index.0) | u128::from(term.0) << 64;
+        let fields = Sha256::new().chain_update(self.0).chain_update(numbers.to_le_bytes()).chain_update([kind]);
+        Self(fields.chain_update(payload).finalize().into())
+    }
+}
+
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digits = f.precision().unwrap_or(64);

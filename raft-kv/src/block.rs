@@ -58,7 +58,7 @@ impl Block {
     /// Whether `hash` matches the other fields.
     #[must_use]
     pub fn is_intact(&self) -> bool {
-        self.hash == hash(&self.prev_hash, self.height, self.term, self.kind, &self.payload)
+        self.hash == self.prev_hash.link(self.height, self.term, self.kind, &self.payload)
     }
 }
 
@@ -78,7 +78,7 @@ impl Genesis {
         let payload = Bytes::from(self.to_bytes());
         let prev_hash = Digest([0; 32]);
         let (height, term, kind) = (LogIndex(0), Term(0), GENESIS_KIND);
-        Block { height, term, kind, prev_hash, hash: hash(&prev_hash, height, term, kind, &payload), payload }
+        Block { height, term, kind, prev_hash, hash: prev_hash.link(height, term, kind, &payload), payload }
     }
 
     /// The cluster id's 16 bytes, then the configuration's [`to_bytes`](Configuration::to_bytes).
@@ -98,7 +98,7 @@ impl Genesis {
 /// The hash of `entry` as the successor of the block with hash `prev`.
 #[must_use]
 pub fn link(prev: &Digest, entry: &Entry) -> Digest {
-    hash(prev, entry.index, entry.term, entry.payload.kind(), entry.payload.bytes())
+    prev.link(entry.index, entry.term, entry.payload.kind(), entry.payload.bytes())
 }
 
 pub(crate) fn payload(kind: u8, bytes: Bytes) -> Option<Payload> {
@@ -109,12 +109,6 @@ pub(crate) fn payload(kind: u8, bytes: Bytes) -> Option<Payload> {
         3 => Some(Payload::StateDigest(bytes)),
         _ => None,
     }
-}
-
-pub(crate) fn hash(prev: &Digest, height: LogIndex, term: Term, kind: u8, payload: &[u8]) -> Digest {
-    let numbers = u128::from(height.0) | u128::from(term.0) << 64;
-    let fields = Sha256::new().chain_update(prev.0).chain_update(numbers.to_le_bytes()).chain_update([kind]);
-    Digest(fields.chain_update(payload).finalize().into())
 }
 
 impl fmt::Display for ClusterId {

@@ -26,6 +26,7 @@ use crate::pool::ConnectionPool;
 use crate::protocol::{FetchedBlocks, RequestBody, ResponseBody, ServerStatus};
 use crate::tls::Tls;
 
+mod backup;
 mod cached_connection;
 mod error;
 mod history;

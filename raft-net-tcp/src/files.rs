@@ -98,6 +98,14 @@ impl OpenStorage for BlockFiles {
     fn rejoined(&mut self) -> Result<(), Cause> {
         Ok(repair::rejoined(&self.dir)?)
     }
+
+    fn begin_restore(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
+        Ok(BlockLog::begin_restore(&self.dir, genesis(context), context.incarnation, self.log)?)
+    }
+
+    fn finish_restore(&mut self, log: Self::Storage) -> Result<(), Cause> {
+        Ok(log.finish_restore()?)
+    }
 }
 
 fn genesis(context: &StorageContext) -> Genesis {

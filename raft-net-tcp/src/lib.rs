@@ -68,7 +68,6 @@ mod tls;
 mod waker;
 
 pub use address::{AddressError, ServerAddress};
-pub use backup::BackupError;
 pub use client::{
     Client, ClientError, ClientOptions, ClientResponse, HistoryError, MemberList, RequestError, RewrittenHistory,
     UnfinishedChange, VerifiedHead,
@@ -87,6 +86,7 @@ pub use pool::ConnectionPool;
 pub use raft::Raft;
 pub use raft_kv::CodecError;
 use raft_kv::codec;
+pub use raft_runtime::BackupError;
 pub use server::{BindError, Server};
 #[cfg(feature = "tls")]
 pub use tls::TlsError;

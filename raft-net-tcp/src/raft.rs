@@ -10,7 +10,7 @@ use raft_core::typed::{Application, Query, Typed, TypedError, decode, encode, en
 use raft_core::{LogIndex, NodeId, Refusal, StateMachine, Status};
 use tokio::sync::watch;
 
-use crate::backup::BackupError;
+use crate::BackupError;
 use crate::client::{Client, ClientError, ClientOptions, RequestError};
 use crate::client_connection::Identity;
 use crate::engine::{Engine, EngineHandle, EngineState, RaftOptions};
@@ -72,7 +72,10 @@ impl<A: Application + Clone + Send + 'static> Raft<A> {
     ///
     /// # Errors
     /// As for [`RaftOptions::restore`].
-    pub fn restore(options: &RaftOptions, backup: &Path, initial: A) -> Result<LogIndex, BackupError> {
+    pub fn restore(options: &RaftOptions, backup: &Path, initial: A) -> Result<LogIndex, BackupError>
+    where
+        A: Sync,
+    {
         options.restore(backup, Sessions::new(Typed::without_initial_state(initial), SessionLimits::default()))
     }
 

@@ -72,6 +72,7 @@ fn d16_a_failed_backup_leaves_no_file_and_keeps_the_old_one() {
     assert_eq!(fs::read_to_string(&old).unwrap(), "monday");
 }
 
+#[derive(Clone)]
 struct OtherMachine {
     accepts_snapshots: bool,
 }

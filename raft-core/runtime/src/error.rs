@@ -74,6 +74,12 @@ pub enum ServerError {
     /// The storage cannot be opened or repaired.
     #[error("{0}")]
     Storage(Arc<dyn std::error::Error + Send + Sync>),
+    /// The storage has only a part of a backup (fault D16).
+    #[error("a restore was interrupted: delete the storage, and restore the backup again")]
+    RestoreInterrupted,
+    /// A forced recovery has found no log.
+    #[error("the storage is empty: recover another server, or restore a backup")]
+    NoData,
     /// The transport cannot start.
     #[error("{0}")]
     Transport(Arc<dyn std::error::Error + Send + Sync>),

@@ -20,6 +20,7 @@ use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::info;
 
+use crate::backup::check_not_restoring;
 use crate::error::{Error, Rejection, ServerError};
 use crate::inbox::{ConfirmedState, Job, ServerState, Shared, Write};
 use crate::machine::{MachineLock, MachineThread, SharedMachine};
@@ -67,6 +68,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         initial: &A,
         initial_command: Option<Vec<u8>>,
     ) -> Result<Self, ServerError> {
+        check_not_restoring(&storage)?;
         let (options, new_machine) = (&shared.options, || SharedMachine::new(initial.machine()));
         let machine = new_machine();
         let lock = machine.lock.clone();

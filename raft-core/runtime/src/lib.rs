@@ -33,6 +33,8 @@
 //! # }
 //! ```
 //!
+//! [`BlockingStorage`] makes a storage of an embedded database. [`TestCluster`] runs servers in memory, for unit tests.
+//!
 //! # Threads
 //!
 //! This crate gives a [`Replica`](raft_core::Replica) threads and a clock. The replica makes all decisions.
@@ -50,6 +52,8 @@
 //! The server logs with `tracing`, and records the histogram `raft_server_commit_duration_seconds` with `metrics`.
 //! `docs/FAULTS.md` in the repository explains ids such as "fault P4".
 
+mod backup;
+mod blocking;
 mod builder;
 mod error;
 mod event_loop;
@@ -62,7 +66,10 @@ mod replicated;
 mod server_view;
 mod storage;
 mod supervisor;
+mod test_cluster;
 
+pub use backup::{BackupError, BackupSource, configuration_in_backup};
+pub use blocking::{BackendChange, BlockingBackend, BlockingStorage};
 pub use builder::Builder;
 pub use error::{Cause, Error, Rejection, ServerError};
 pub use inbox::Inbox;
@@ -72,3 +79,4 @@ pub use raft_core::typed::Application;
 pub use replicated::{Raw, Replicated};
 pub use server_view::ServerView;
 pub use storage::{OpenStorage, StorageContext};
+pub use test_cluster::TestCluster;

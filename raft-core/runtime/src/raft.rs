@@ -104,6 +104,12 @@ impl<A> Raft<A> {
         self.inbox.status()
     }
 
+    /// The id of this server.
+    #[must_use]
+    pub fn id(&self) -> raft_core::NodeId {
+        self.inbox.options().id
+    }
+
     /// The address under which the others reach this server. If the options have port 0, this has the actual port.
     #[must_use]
     pub fn address(&self) -> Option<&str> {

@@ -1,11 +1,13 @@
 //! How a server opens its storage.
 
+use std::num::NonZeroU64;
 use std::task::Waker;
 
 use raft_core::recovery::DamagedStorage;
 use raft_core::{Configuration, Incarnation, NodeId, Storage, StorageError};
 
 use crate::error::Cause;
+use crate::options::RaftOptions;
 
 /// Opens the storage of a server: at its start, and again after a fault. A closure `|context: &StorageContext|` that
 /// returns a `Result` implements this trait.
@@ -51,6 +53,18 @@ pub trait OpenStorage: Send + 'static {
     fn rejoined(&mut self) -> Result<(), Cause> {
         Ok(())
     }
+
+    /// Opens the storage for a [restore](crate::Builder::restore). Override this and
+    /// [`finish_restore`](Self::finish_restore) to replace what an interrupted restore has left. Default: opens it.
+    fn begin_restore(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
+        self.open(context)
+    }
+
+    /// Closes the storage after all writes of a restore are durable. Default: closes it.
+    fn finish_restore(&mut self, mut storage: Self::Storage) -> Result<(), Cause> {
+        self.close(&mut storage);
+        Ok(())
+    }
 }
 
 /// The parameters of a storage.
@@ -69,6 +83,21 @@ pub struct StorageContext {
     pub incarnation: Incarnation,
     /// A storage that writes in the background wakes this whenever a write has become durable, or has failed.
     pub waker: Waker,
+}
+
+impl StorageContext {
+    /// The parameters for a server with these options, and a new incarnation. Tests of a storage need this.
+    #[must_use]
+    pub fn new(options: &RaftOptions, waker: Waker) -> Self {
+        Self {
+            id: options.id,
+            cluster: options.cluster.clone(),
+            join: options.join,
+            configuration: options.initial_configuration(),
+            incarnation: Incarnation(rand::random::<NonZeroU64>().get()),
+            waker,
+        }
+    }
 }
 
 impl<S: Storage + 'static, F: FnMut(&StorageContext) -> Result<S, Cause> + Send + 'static> OpenStorage for F {

@@ -12,14 +12,13 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
-use raft_core::{Incarnation, Message, NodeId, Transport};
+use raft_core::{Message, NodeId, Transport};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
@@ -101,7 +100,7 @@ fn run_tasks(
 async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, S>) -> ServerError {
     let Parts { initial, initial_command, mut storage, transport } = parts;
     let shared = inbox.shared.clone();
-    wait_for_dropped(&shared).await;
+    wait_for_dropped(shared.options.id, Some(&shared)).await;
     let transport = match transport(inbox) {
         Ok(transport) => SharedTransport(Rc::new(RefCell::new(transport))),
         Err(cause) => return ServerError::Transport(cause.into()),
@@ -140,23 +139,15 @@ async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, 
 }
 
 pub(crate) fn storage_context(shared: &Arc<Shared>) -> StorageContext {
-    let options = &shared.options;
-    StorageContext {
-        id: options.id,
-        cluster: options.cluster.clone(),
-        join: options.join,
-        configuration: options.initial_configuration(),
-        incarnation: Incarnation(rand::random::<NonZeroU64>().get()),
-        waker: shared.waker(),
-    }
+    StorageContext::new(&shared.options, shared.waker())
 }
 
 /// A dropped server with this id may still have the port and the files of a new one.
-async fn wait_for_dropped(new: &Arc<Shared>) {
+pub(crate) async fn wait_for_dropped(id: NodeId, new: Option<&Arc<Shared>>) {
     let dropped: Vec<Arc<Shared>> = lock(&DROPPED).iter().filter_map(Weak::upgrade).collect();
     // Only earlier ones, so that two servers never wait for each other.
-    let earlier = dropped.iter().take_while(|server| !Arc::ptr_eq(server, new));
-    for server in earlier.filter(|server| server.options.id == new.options.id) {
+    let earlier = dropped.iter().take_while(|server| new.is_none_or(|new| !Arc::ptr_eq(server, new)));
+    for server in earlier.filter(|server| server.options.id == id) {
         server.stopped().await;
     }
 }

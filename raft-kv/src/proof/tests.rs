@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use raft_core::Term;
 
 use super::*;
-use crate::{block, codec};
+use crate::codec;
 
 fn sha(parts: &[&[u8]]) -> Digest {
     Digest(Sha256::digest(parts.concat()).into())
@@ -64,7 +64,7 @@ pub(super) fn chain(len: u64) -> Chain {
     for height in 0..len {
         let (height, term, kind) = (LogIndex(height), Term(1 + height / 3), 1);
         let payload = Bytes::from(format!("payload {height}"));
-        let hash = block::hash(&prev_hash, height, term, kind, &payload);
+        let hash = prev_hash.link(height, term, kind, &payload);
         tree.push(&hash);
         small.push(&hash);
         assert_eq!(small.head(), tree.head());

@@ -1,4 +1,5 @@
-//! The file of a backup: a sequence of frames, like a connection. Each contains a [`BackupRecord`]:
+//! The file of a backup: a sequence of frames. Each has the length and the CRC-32C of its body, in four little-endian bytes
+//! each, and a [`BackupRecord`] as its body:
 //!
 //! ```text
 //!   Begin, Snapshot (a chunk) ..., Entries ..., End
@@ -8,19 +9,17 @@
 //!
 //! * The checksum of a frame detects damage within it.
 //! * The checksum in the end mark detects frames that are missing, repeated, reordered or from another backup.
-//! * The blocks must form a hash chain up to the height and hash in the end mark. The server reports these separately from
-//!   the blocks, so this also detects blocks that were wrong before they reached the file.
+//! * The blocks must be consecutive up to the height in the end mark. If the storage has a hash chain, they must also lead to
+//!   the hash there. The server reports both separately from the blocks, so this also detects blocks that were wrong before
+//!   they reached the file.
 
-use std::io::{Read, Write};
+use std::io::{BufReader, Read, Write};
 
-use raft_core::{Digest, Entry, LogIndex, SnapshotChunk};
-use raft_kv::{CodecError, link};
+use raft_core::{Digest, Entry, LogIndex, Payload, SnapshotChunk, Storage, Term, codec};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::BackupError;
-use crate::codec;
-use crate::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum BackupRecord {
@@ -30,7 +29,7 @@ pub(super) enum BackupRecord {
     Snapshot(Box<SnapshotChunk>),
     Entries {
         /// Hash of the block before the first entry.
-        previous: Digest,
+        previous: Option<Digest>,
         entries: Vec<Entry>,
     },
     End(EndMark),
@@ -39,8 +38,8 @@ pub(super) enum BackupRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EndMark {
     pub(super) last: LogIndex,
-    /// Hash of the last block.
-    hash: Digest,
+    /// Hash of the last block, if the blocks form a chain by [`link`].
+    pub(super) hash: Option<Digest>,
     /// SHA-256 of all earlier records.
     checksum: Digest,
 }
@@ -56,7 +55,7 @@ enum ReadPosition {
     BeforeBegin,
     AfterBegin,
     InSnapshot { index: LogIndex, offset: u64 },
-    AfterBlock { height: LogIndex, hash: Digest },
+    AfterBlock { height: LogIndex, hash: Option<Digest> },
 }
 
 impl<W: Write> BackupWriter<W> {
@@ -67,15 +66,14 @@ impl<W: Write> BackupWriter<W> {
     }
 
     pub(super) fn write(&mut self, record: &BackupRecord) -> Result<(), BackupError> {
-        let mut bytes = Vec::new();
-        if !frame::encode_into(FrameKind::Response, record, CLIENT_FRAME_BYTES_MAX, &mut bytes) {
-            return Err(damaged("a block is too large for a frame"));
-        }
-        self.checksum.update(codec::encode(record));
-        Ok(self.out.write_all(&bytes)?)
+        let body = codec::encode(record);
+        let length = u32::try_from(body.len()).map_err(|_| damaged("a block is too large for a frame"))?;
+        self.checksum.update(&body);
+        self.out.write_all([length, crc_fast::crc32_iscsi(&body)].map(u32::to_le_bytes).as_flattened())?;
+        Ok(self.out.write_all(&body)?)
     }
 
-    pub(super) fn finish(mut self, last: LogIndex, hash: Digest) -> Result<(), BackupError> {
+    pub(super) fn finish(mut self, last: LogIndex, hash: Option<Digest>) -> Result<(), BackupError> {
         let checksum = Digest(self.checksum.clone().finalize().into());
         self.write(&BackupRecord::End(EndMark { last, hash, checksum }))?;
         Ok(self.out.flush()?)
@@ -84,31 +82,38 @@ impl<W: Write> BackupWriter<W> {
 
 /// Passes the records before the end mark to `handle`. They are verified only when this returns successfully.
 pub(super) fn read(
-    mut file: impl Read,
+    file: impl Read,
     mut handle: impl FnMut(BackupRecord) -> Result<(), BackupError>,
 ) -> Result<EndMark, BackupError> {
-    let mut frames = FrameReader::new(CLIENT_FRAME_BYTES_MAX);
-    let (mut position, mut checksum) = (ReadPosition::BeforeBegin, Sha256::new());
+    let (mut file, mut position, mut checksum) = (BufReader::new(file), ReadPosition::BeforeBegin, Sha256::new());
     loop {
-        while let Some(frame) = frames.next_frame()? {
-            let record = codec::decode(frame.body)?;
-            position = position.after(&record)?;
-            if let BackupRecord::End(end) = record {
-                if end.checksum != Digest(checksum.finalize().into()) {
-                    return Err(damaged("its content does not have the checksum in its end mark"));
-                }
-                let has_more = !frames.read_buffer().is_empty() || file.read(&mut [0])? > 0;
-                return if has_more { Err(damaged("there is data after its end mark")) } else { Ok(end) };
+        let body = read_frame(&mut file)?;
+        let record = codec::decode(&body).map_err(|error| damaged(error.to_string()))?;
+        position = position.after(&record)?;
+        if let BackupRecord::End(end) = record {
+            if end.checksum != Digest(checksum.finalize().into()) {
+                return Err(damaged("its content does not have the checksum in its end mark"));
             }
-            checksum.update(frame.body);
-            handle(record)?;
+            return if file.read(&mut [0])? > 0 { Err(damaged("there is data after its end mark")) } else { Ok(end) };
         }
-        let mut bytes = [0; 64 << 10];
-        match file.read(&mut bytes)? {
-            0 => return Err(damaged("its end is missing")),
-            count => frames.read_buffer().extend_from_slice(bytes.get(..count).unwrap_or_default()),
-        }
+        checksum.update(&body);
+        handle(record)?;
     }
+}
+
+fn read_frame(file: &mut impl Read) -> Result<Vec<u8>, BackupError> {
+    let header = read_bytes(file, 8)?;
+    let ([length, checksum], _) = header.as_chunks() else { return Err(damaged("its end is missing")) };
+    let body = read_bytes(file, u32::from_le_bytes(*length))?;
+    let is_intact = crc_fast::crc32_iscsi(&body) == u32::from_le_bytes(*checksum);
+    if is_intact { Ok(body) } else { Err(damaged("a frame has a wrong checksum")) }
+}
+
+/// Memory grows with the bytes in the file, not with a length that may be damaged.
+fn read_bytes(file: &mut impl Read, count: u32) -> Result<Vec<u8>, BackupError> {
+    let mut bytes = Vec::new();
+    file.take(count.into()).read_to_end(&mut bytes)?;
+    if bytes.len() == count as usize { Ok(bytes) } else { Err(damaged("its end is missing")) }
 }
 
 impl ReadPosition {
@@ -126,7 +131,7 @@ impl ReadPosition {
             (Self::AfterBlock { height, .. }, BackupRecord::End(end)) if height != end.last => {
                 Err(damaged(format!("its last block is {height}, but should be {}", end.last)))
             }
-            (Self::AfterBlock { height, hash }, BackupRecord::End(end)) if hash != end.hash => {
+            (Self::AfterBlock { height, hash }, BackupRecord::End(end)) if end.hash.is_some() && hash != end.hash => {
                 Err(damaged(format!("block {height} does not have the hash in its end mark")))
             }
             (Self::AfterBlock { .. }, BackupRecord::End(_)) => Ok(self),
@@ -139,48 +144,45 @@ impl ReadPosition {
         if self != expected {
             return Err(damaged("a chunk of its snapshot is missing or out of place"));
         }
-        let hash = chunk.meta.digest.ok_or_else(|| damaged("its snapshot has no hash"))?;
-        let offset = offset.saturating_add(chunk.data.len() as u64);
+        let (hash, offset) = (chunk.meta.digest, offset.saturating_add(chunk.data.len() as u64));
         Ok(if chunk.done { Self::AfterBlock { height: index, hash } } else { Self::InSnapshot { index, offset } })
     }
 }
 
-fn chain(mut height: LogIndex, mut hash: Digest, entries: &[Entry]) -> Result<ReadPosition, BackupError> {
+fn chain(mut height: LogIndex, mut hash: Option<Digest>, entries: &[Entry]) -> Result<ReadPosition, BackupError> {
     for entry in entries {
         if entry.index != height.next() {
             return Err(damaged(format!("block {} follows block {height}", entry.index)));
         }
-        (height, hash) = (entry.index, link(&hash, entry));
+        (height, hash) = (entry.index, hash.map(|previous| link(&previous, entry)));
     }
     Ok(ReadPosition::AfterBlock { height, hash })
+}
+
+/// Whether this file format can verify the hash chain of `storage`. Any other chain is treated like none.
+pub(super) fn has_known_chain(storage: &dyn Storage) -> bool {
+    let (previous, entry) = (Digest([0; 32]), Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop });
+    storage.link(&previous, &entry) == Some(link(&previous, &entry))
+}
+
+fn link(previous: &Digest, entry: &Entry) -> Digest {
+    previous.link(entry.index, entry.term, entry.payload.kind(), entry.payload.bytes())
 }
 
 pub(super) fn damaged(what: impl Into<String>) -> BackupError {
     BackupError::Damaged { what: what.into() }
 }
 
-impl From<FrameError> for BackupError {
-    fn from(error: FrameError) -> Self {
-        damaged(error.to_string())
-    }
-}
-
-impl From<CodecError> for BackupError {
-    fn from(error: CodecError) -> Self {
-        damaged(error.to_string())
-    }
-}
-
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Configuration, NodeId, Payload, SnapshotMeta, Term};
+    use raft_core::{Configuration, NodeId, SnapshotMeta};
 
     use super::*;
 
     /// Three chunks if the snapshot covers blocks, then three blocks. `data` distinguishes backups.
-    fn records(snapshot: u64, data: u8) -> (Vec<BackupRecord>, LogIndex, Digest) {
+    fn records(snapshot: u64, data: u8) -> (Vec<BackupRecord>, LogIndex, Option<Digest>) {
         let mut hash = Digest([1; 32]);
         let meta = SnapshotMeta {
             last_included_index: LogIndex(snapshot),
@@ -194,18 +196,19 @@ mod tests {
             let entry = Entry { index, term: Term(1), payload: Payload::Command(vec![data].into()) };
             let previous = hash;
             hash = link(&previous, &entry);
-            records.push(BackupRecord::Entries { previous, entries: vec![entry] });
+            records.push(BackupRecord::Entries { previous: Some(previous), entries: vec![entry] });
         }
-        (records, LogIndex(snapshot + 3), hash)
+        (records, LogIndex(snapshot + 3), Some(hash))
     }
 
-    fn frames((records, last, hash): (Vec<BackupRecord>, LogIndex, Digest)) -> Vec<Vec<u8>> {
+    fn frames((records, last, hash): (Vec<BackupRecord>, LogIndex, Option<Digest>)) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
         let mut writer = BackupWriter::begin(&mut bytes).unwrap();
         records.iter().for_each(|record| writer.write(record).unwrap());
         writer.finish(last, hash).unwrap();
         let mut rest = &bytes[..];
-        std::iter::from_fn(|| Some(rest.split_off(..frame::front_bytes(rest)?)?.to_vec())).collect()
+        std::iter::from_fn(|| Some(rest.split_off(..8 + u32::from_le_bytes(*rest.first_chunk()?) as usize)?.to_vec()))
+            .collect()
     }
 
     fn verify(frames: &[Vec<u8>]) -> Result<LogIndex, BackupError> {
@@ -239,7 +242,8 @@ mod tests {
         for at in 0..good.len() {
             let mut incomplete = good.clone();
             incomplete.remove(at);
-            assert!(verify(&frames((incomplete, last, hash))).is_err(), "without record {at}");
+            assert!(verify(&frames((incomplete.clone(), last, hash))).is_err(), "without record {at}");
+            assert!(verify(&frames((incomplete, last, None))).is_err(), "without record {at} and a hash chain");
         }
         let mixed = [&good[..4], &other[4..5], &good[5..]].concat();
         let error = verify(&frames((mixed, last, hash))).unwrap_err().to_string();
@@ -247,9 +251,19 @@ mod tests {
     }
 
     #[test]
+    fn d16_a_changed_byte_is_reported_as_damage() {
+        let good = frames(records(7, 1)).concat();
+        for at in 0..good.len() {
+            let mut changed = good.clone();
+            changed[at] ^= 0x10;
+            assert!(matches!(verify(&[changed]), Err(BackupError::Damaged { .. })), "byte {at}");
+        }
+    }
+
+    #[test]
     fn a_backup_of_an_older_format_is_refused() {
         let mut bytes = Vec::new();
-        frame::encode_into(FrameKind::Response, &BackupRecord::Begin { format: 1 }, CLIENT_FRAME_BYTES_MAX, &mut bytes);
+        BackupWriter { out: &mut bytes, checksum: Sha256::new() }.write(&BackupRecord::Begin { format: 1 }).unwrap();
         assert!(matches!(verify(&[bytes]), Err(BackupError::Format { format: 1 })));
     }
 }

@@ -1,0 +1,222 @@
+//! Backups of a running cluster: the newest snapshot of one server, and its entries after that.
+//!
+//! A backup is verified after it is written, and again before a restore opens the storage (fault D16). `backup/file.rs` has
+//! the format and the checks, and `backup/restore.rs` the way back.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufWriter, Seek as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_core::{Digest, Entry, LogIndex, NodeId, RestoreError, SnapshotChunk, SnapshotMeta, UnreadableEntry};
+use tokio::sync::oneshot;
+
+use crate::error::{Cause, ServerError};
+
+mod file;
+mod local;
+mod restore;
+
+use file::{BackupRecord, BackupWriter};
+pub(crate) use restore::check_not_restoring;
+pub use restore::configuration_in_backup;
+
+/// A server whose snapshot and log can be copied. [`Raft::backup`](crate::Raft::backup) reads its own server. Implement this
+/// trait only for a remote client.
+///
+/// The methods run on a thread of their own, within a new Tokio runtime.
+pub trait BackupSource: Send + Sized + 'static {
+    /// Begins an attempt with a linearizable read. Returns an entry that the read includes, and its hash if the storage
+    /// chains its entries by [`Digest::link`]. The other methods then read from the same server.
+    fn begin(&mut self) -> impl Future<Output = Result<(LogIndex, Option<Digest>), BackupError>>;
+
+    /// A chunk of the installed snapshot, or `None` if there is no snapshot.
+    fn snapshot_chunk(&mut self, offset: u64) -> impl Future<Output = Result<Option<SnapshotChunk>, BackupError>>;
+
+    /// The hash of the entry before `first`, and at least one of these entries.
+    fn entries(
+        &mut self,
+        first: LogIndex,
+        last: LogIndex,
+    ) -> impl Future<Output = Result<(Option<Digest>, Vec<Entry>), BackupError>>;
+
+    /// Writes a backup to a new file, like [`Raft::backup`](crate::Raft::backup).
+    fn save(self, path: &Path) -> impl Future<Output = Result<LogIndex, BackupError>> + Send {
+        let path = path.to_owned();
+        on_thread(move || save(self, path))
+    }
+}
+
+/// Why a backup cannot be created or restored.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The file cannot be read or written.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The file is damaged or incomplete.
+    #[error("the file is not a complete backup: {what}")]
+    Damaged {
+        /// The reason.
+        what: String,
+    },
+    /// Another release wrote the file.
+    #[error("the backup has format {format}: restore it with the release that wrote it")]
+    Format {
+        /// The format.
+        format: u32,
+    },
+    /// A request to the server has failed. The cause is an [`Error`](crate::Error), or the error of a remote client.
+    #[error(transparent)]
+    Request(Cause),
+    /// The server has compacted its log during the backup.
+    #[error("the server has compacted its log meanwhile: try again")]
+    Interrupted,
+    /// The server cannot read its storage, or has halted.
+    #[error("server {server} cannot read its files: see its log")]
+    Unreadable {
+        /// The server.
+        server: NodeId,
+    },
+    /// A backup never replaces a file.
+    #[error("the file already exists: choose another name")]
+    Exists,
+    /// The state machine cannot restore the snapshot in the backup.
+    #[error("{0}. Restore the backup with the application and the release that wrote it")]
+    OtherMachine(#[from] RestoreError),
+    /// The state machine cannot decode an entry in the backup.
+    #[error(
+        "entry {} cannot be decoded ({}). Restore the backup with the application and the release that wrote it",
+        .0.index, .0.what
+    )]
+    OtherCommands(UnreadableEntry),
+    /// Each restored server is a cluster of its own, so only the initial member with the lowest id may be restored.
+    #[error("restore the backup on server {first} only. The other servers then join it with empty directories")]
+    NotFirst {
+        /// The server to restore.
+        first: NodeId,
+    },
+    /// A restore never replaces data.
+    #[error("the storage is not empty: delete it, or restore the backup into another one")]
+    NotEmpty,
+    /// The options are invalid, or the new storage cannot be written.
+    #[error(transparent)]
+    Server(#[from] ServerError),
+}
+
+/// A backup under a temporary name. Dropping this deletes the file, unless it has been renamed.
+struct IncompleteFile(PathBuf);
+
+async fn save(mut source: impl BackupSource, path: PathBuf) -> Result<LogIndex, BackupError> {
+    if path.try_exists()? {
+        return Err(BackupError::Exists);
+    }
+    let incomplete = IncompleteFile(path.with_added_extension(format!("incomplete-{:x}", rand::random::<u32>())));
+    let mut file = create_private(&incomplete.0)?;
+    copy_with_retries(&mut source, &file).await?;
+    file.sync_all()?;
+    file.rewind()?;
+    let end = file::read(&file, |_| Ok(()))?;
+    // Reserves the name, because a rename would replace a file that was created meanwhile.
+    create_private(&path)?;
+    std::fs::rename(&incomplete.0, &path)?;
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
+    Ok(end.last)
+}
+
+async fn copy_with_retries(source: &mut impl BackupSource, mut file: &File) -> Result<(), BackupError> {
+    let mut attempts = 1;
+    loop {
+        let (index, hash) = source.begin().await?;
+        match copy_state(source, file, index, hash).await {
+            // A new snapshot may have replaced the old one meanwhile.
+            Err(BackupError::Interrupted | BackupError::Unreadable { .. } | BackupError::Request(_))
+                if attempts < ATTEMPTS_MAX =>
+            {
+                attempts += 1;
+            }
+            result => return result,
+        }
+        file.set_len(0)?;
+        file.rewind()?;
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Copies at least up to the entry at `index`, which has this `hash`.
+async fn copy_state(
+    source: &mut impl BackupSource,
+    file: &File,
+    index: LogIndex,
+    hash: Option<Digest>,
+) -> Result<(), BackupError> {
+    let mut out = BackupWriter::begin(BufWriter::new(file))?;
+    let mut last = match copy_snapshot(source, &mut out).await? {
+        Some(meta) if meta.last_included_index > index => return out.finish(meta.last_included_index, meta.digest),
+        meta => meta.map_or(LogIndex(0), |meta| meta.last_included_index),
+    };
+    while last < index {
+        let (previous, entries) = source.entries(last.next(), index).await?;
+        last = entries.last().ok_or(BackupError::Interrupted)?.index;
+        out.write(&BackupRecord::Entries { previous, entries })?;
+    }
+    out.finish(index, hash)
+}
+
+/// Returns `None` if the server has no snapshot.
+async fn copy_snapshot(
+    source: &mut impl BackupSource,
+    out: &mut BackupWriter<BufWriter<&File>>,
+) -> Result<Option<SnapshotMeta>, BackupError> {
+    let Some(mut chunk) = source.snapshot_chunk(0).await? else { return Ok(None) };
+    let meta = chunk.meta.clone();
+    loop {
+        let (end, done) = (chunk.offset.saturating_add(chunk.data.len() as u64), chunk.done);
+        out.write(&BackupRecord::Snapshot(chunk.into()))?;
+        if done {
+            return Ok(Some(meta));
+        }
+        chunk = source.snapshot_chunk(end).await?.filter(|next| next.meta == meta).ok_or(BackupError::Interrupted)?;
+    }
+}
+
+/// Runs a task that blocks. If the caller gives up, the task ends at its next `await`.
+async fn on_thread<T: Send + 'static, E: From<io::Error> + From<ServerError> + Send + 'static, F>(
+    task: impl FnOnce() -> F + Send + 'static,
+) -> Result<T, E>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let (mut sender, result) = oneshot::channel();
+    std::thread::Builder::new().name("raft-backup".into()).spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let result = runtime.map_err(E::from).and_then(|runtime| {
+            runtime.block_on(async {
+                tokio::select! {
+                    result = task() => result,
+                    () = sender.closed() => Err(ServerError::ShutDown.into()),
+                }
+            })
+        });
+        drop(sender.send(result));
+    })?;
+    result.await.unwrap_or_else(|_| Err(ServerError::Panicked.into()))
+}
+
+fn create_private(path: &Path) -> Result<File, BackupError> {
+    let created = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
+    created
+        .map_err(|error| if error.kind() == io::ErrorKind::AlreadyExists { BackupError::Exists } else { error.into() })
+}
+
+impl Drop for IncompleteFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+const ATTEMPTS_MAX: u32 = 3;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);

@@ -1,0 +1,69 @@
+//! The backup of a server in this process. Its event loop reads the storage, one piece at a time.
+
+use std::path::Path;
+
+use raft_core::{Digest, Entry, LogIndex, SnapshotChunk, StorageError};
+
+use super::file::has_known_chain;
+use super::{BackupError, BackupSource};
+use crate::error::Error;
+use crate::inbox::Inbox;
+use crate::raft::Raft;
+use crate::server_view::ServerView;
+
+struct LocalSource(Inbox);
+
+impl<A> Raft<A> {
+    /// Saves the state of the cluster in a new file, for [`Builder::restore`](crate::Builder::restore), and returns the
+    /// last entry of the backup. It contains all writes that were complete when the backup began, on any server.
+    ///
+    /// Only the owner can read the file. It gets its name after it has been read back and verified.
+    ///
+    /// # Errors
+    /// The file exists or cannot be written, or no majority responds in time. No file is left then.
+    pub async fn backup(&self, path: impl AsRef<Path>) -> Result<LogIndex, BackupError> {
+        LocalSource(self.inbox.clone()).save(path.as_ref()).await
+    }
+}
+
+impl LocalSource {
+    async fn read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&dyn ServerView) -> Result<R, StorageError> + Send + 'static,
+    ) -> Result<R, BackupError> {
+        self.0.inspect(|server| read(server)).await.map_err(failed)?.map_err(|error| match error {
+            StorageError::Compacted { .. } | StorageError::NoSnapshot { .. } => BackupError::Interrupted,
+            _ => BackupError::Unreadable { server: self.0.options().id },
+        })
+    }
+}
+
+impl BackupSource for LocalSource {
+    async fn begin(&mut self) -> Result<(LogIndex, Option<Digest>), BackupError> {
+        let state = self.0.confirm().await.map_err(failed)?;
+        let is_verifiable = self.read(|server| Ok(has_known_chain(server.storage()))).await?;
+        Ok((state.index, state.digest.filter(|_| is_verifiable)))
+    }
+
+    async fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, BackupError> {
+        let read = move |server: &dyn ServerView| {
+            let meta = server.storage().snapshot_meta()?;
+            if meta.last_included_index == LogIndex(0) {
+                return Ok(None);
+            }
+            let data = server.storage().snapshot_chunk(meta.last_included_index, offset, CHUNK_BYTES)?;
+            Ok(Some(SnapshotChunk { meta, offset, done: data.len() < CHUNK_BYTES, data }))
+        };
+        self.read(read).await
+    }
+
+    async fn entries(&mut self, first: LogIndex, last: LogIndex) -> Result<(Option<Digest>, Vec<Entry>), BackupError> {
+        self.read(move |server| Ok((server.digest(first.prev()), server.entries(first, last)?.into_owned()))).await
+    }
+}
+
+fn failed(error: Error) -> BackupError {
+    BackupError::Request(error.into())
+}
+
+const CHUNK_BYTES: usize = 1 << 20;

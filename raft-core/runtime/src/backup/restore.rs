@@ -1,0 +1,231 @@
+//! The two ways to begin a new cluster of one server with old data: a restore, and a forced recovery.
+//!
+//! A server must never start with a part of a backup (fault D16). So the first write of a restore is a vote in term 0, which
+//! no server casts, and the last write replaces it. A crash keeps a prefix of the writes, in every storage.
+
+use std::fs::File;
+use std::io::Seek as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use raft_core::{
+    Configuration, Entry, HardState, LogIndex, Payload, RestoreError, SnapshotChunk, StateMachine, Storage,
+    StorageError, Term, Write, WriteId, WriteOp, check_entry, force_new_cluster,
+};
+
+use super::file::{BackupRecord, EndMark, damaged, has_known_chain, read};
+use super::{BackupError, on_thread};
+use crate::builder::Builder;
+use crate::error::{Cause, ServerError};
+use crate::options::RaftOptions;
+use crate::replicated::Replicated;
+use crate::storage::{OpenStorage, StorageContext};
+use crate::supervisor::wait_for_dropped;
+
+impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
+    /// Creates the storage of this server from a [backup](crate::Raft::backup), and returns the last entry of the backup.
+    /// At its next start, the server is the only member of a cluster with a new history. Add the others with empty storages.
+    ///
+    /// Stop all servers of the old cluster first (fault C7). The backup may come from another kind of storage. `initial` is
+    /// needed for a trial restore of the snapshot.
+    ///
+    /// # Errors
+    /// The storage is not empty, the backup is incomplete or of another state machine, or another initial member has a lower
+    /// id. Nothing was changed then. If a write fails, no server starts with the storage.
+    pub async fn restore(self, path: impl AsRef<Path>, initial: A) -> Result<LogIndex, BackupError> {
+        let (Self { options, mut storage, .. }, path) = (self, path.as_ref().to_owned());
+        options.check()?;
+        if let Some(first) = options.members.iter().map(|(id, _)| *id).min().filter(|first| *first != options.id) {
+            return Err(BackupError::NotFirst { first });
+        }
+        wait_for_dropped(options.id, None).await;
+        on_thread(move || async move {
+            let mut file = File::open(path)?;
+            let end = verify(&file, initial.machine())?;
+            file.rewind()?;
+            let context = StorageContext::new(&options, Waker::noop().clone());
+            let mut opened = storage.begin_restore(&context).map_err(storage_error)?;
+            restore_into(&mut opened, &options, &file, end)?;
+            storage.finish_restore(opened).map_err(storage_error)?;
+            Ok(end.last)
+        })
+        .await
+    }
+
+    /// Makes this server, which must be stopped, the only member of its cluster, after a majority of the servers is lost for
+    /// good. Returns its last entry, or `None` if it is already the only member. Later writes of the old cluster are lost.
+    ///
+    /// Stop all other servers first (fault C7). See [`raft_core::force_new_cluster`].
+    ///
+    /// # Errors
+    /// The storage is empty, or cannot be read or written.
+    pub async fn force_new_cluster(self) -> Result<Option<LogIndex>, ServerError> {
+        let Self { options, mut storage, .. } = self;
+        options.check()?;
+        wait_for_dropped(options.id, None).await;
+        on_thread(move || async move {
+            let context = StorageContext::new(&options, Waker::noop().clone());
+            let mut opened = storage.open(&context).map_err(storage_error)?;
+            check_not_restoring(&opened)?;
+            if opened.last_index() == LogIndex(0) {
+                return Err(ServerError::NoData);
+            }
+            let last = begin_history(&mut opened, &options).map_err(storage_error)?;
+            storage.close(&mut opened);
+            Ok(last)
+        })
+        .await
+    }
+}
+
+/// Verifies a backup, and returns the newest configuration in it. Before a restore, a transport can check with it that the old
+/// servers have stopped. This function blocks.
+///
+/// # Errors
+/// The file cannot be read, or is not a complete backup.
+pub fn configuration_in_backup(path: &Path) -> Result<Option<Configuration>, BackupError> {
+    let configuration = |entry: &Entry| match &entry.payload {
+        Payload::Configuration(bytes) => Configuration::from_bytes(bytes),
+        _ => None,
+    };
+    let mut newest = None;
+    read(File::open(path)?, |record| {
+        match record {
+            BackupRecord::Snapshot(chunk) => newest = Some(chunk.meta.configuration),
+            BackupRecord::Entries { entries, .. } => {
+                newest = entries.iter().rev().find_map(configuration).or(newest.take());
+            }
+            BackupRecord::Begin { .. } | BackupRecord::End(_) => {}
+        }
+        Ok(())
+    })?;
+    Ok(newest)
+}
+
+pub(crate) fn check_not_restoring(storage: &impl Storage) -> Result<(), ServerError> {
+    match storage.hard_state() {
+        Ok(HardState { current_term: Term(0), voted_for: Some(_), .. }) => Err(ServerError::RestoreInterrupted),
+        // The caller reads the hard state again, and handles an error.
+        _ => Ok(()),
+    }
+}
+
+/// Checks the file, decodes its entries and restores its snapshot, as a server does when it starts.
+fn verify<M: StateMachine>(file: &File, mut machine: M) -> Result<EndMark, BackupError> {
+    let (mut meta, mut state) = (None, Vec::new());
+    let end = read(file, |record| {
+        match record {
+            BackupRecord::Snapshot(chunk) => {
+                state.extend_from_slice(&chunk.data);
+                meta = Some(chunk.meta);
+            }
+            BackupRecord::Entries { entries, .. } => {
+                entries.iter().try_for_each(check_entry::<M>).map_err(BackupError::OtherCommands)?;
+            }
+            BackupRecord::Begin { .. } | BackupRecord::End(_) => {}
+        }
+        Ok(())
+    })?;
+    if let Some(meta) = meta {
+        machine.restore(&state)?;
+        if meta.state != Some(machine.digest()) {
+            return Err(RestoreError { what: "the restored state has another digest".into() }.into());
+        }
+    }
+    Ok(end)
+}
+
+fn restore_into(
+    storage: &mut impl Storage,
+    options: &RaftOptions,
+    file: &File,
+    verified: EndMark,
+) -> Result<(), BackupError> {
+    if storage.last_index() > LogIndex(0) || storage.hard_state().map_err(storage_error)?.current_term > Term(0) {
+        return Err(BackupError::NotEmpty);
+    }
+    let marker = HardState { voted_for: Some(options.id), ..HardState::default() };
+    write(storage, WriteOp::HardState(marker)).map_err(storage_error)?;
+    let is_same_chain = verified.hash.is_some() && has_known_chain(storage);
+    let end = read(file, |record| {
+        let written = match record {
+            BackupRecord::Snapshot(chunk) => write_chunk(storage, chunk),
+            BackupRecord::Entries { entries, .. } => write_entries(storage, entries, is_same_chain),
+            BackupRecord::Begin { .. } | BackupRecord::End(_) => Ok(()),
+        };
+        Ok(written.map_err(storage_error)?)
+    })?;
+    if end != verified {
+        return Err(damaged("it has changed during the restore"));
+    }
+    Ok(finish(storage, options).map_err(storage_error)?)
+}
+
+fn write_chunk(storage: &mut impl Storage, mut chunk: Box<SnapshotChunk>) -> Result<(), StorageError> {
+    // The snapshot has a hash if and only if the new storage has a chain.
+    chunk.meta.digest = storage.digest(LogIndex(0))?.map(|genesis| chunk.meta.digest.unwrap_or(genesis));
+    let (index, done) = (chunk.meta.last_included_index, chunk.done);
+    write(storage, WriteOp::SnapshotChunk(chunk))?;
+    if done { write(storage, WriteOp::InstallSnapshot { index, keep_from: None }) } else { Ok(()) }
+}
+
+/// The entries keep their hashes only after a snapshot, because the genesis depends on the cluster. Otherwise the digests of
+/// the state in the log, which cover hashes, are no longer valid.
+fn write_entries(storage: &mut impl Storage, mut entries: Vec<Entry>, is_same_chain: bool) -> Result<(), StorageError> {
+    let keeps_hashes = is_same_chain && storage.first_index() > LogIndex(1);
+    for entry in &mut entries {
+        if !keeps_hashes && matches!(entry.payload, Payload::StateDigest(_)) {
+            entry.payload = Payload::Noop;
+        }
+    }
+    let mut hash = storage.digest(storage.last_index())?;
+    let link = |entry| {
+        hash = hash.and_then(|previous| storage.link(&previous, entry));
+        hash
+    };
+    let digests = entries.iter().map(link).collect::<Option<Arc<[_]>>>();
+    write(storage, WriteOp::Append { entries: entries.into(), digests })
+}
+
+/// Appends the new configuration first, so that the single write of the new history completes the restore.
+fn finish(storage: &mut impl Storage, options: &RaftOptions) -> Result<(), StorageError> {
+    let (id, last) = (options.id, storage.last_index());
+    let mut alone = Configuration::new([id]).with_incarnation(id, storage.incarnation());
+    if let Some(address) = options.own_address() {
+        alone = alone.with_address(id, address);
+    }
+    let payload = Payload::Configuration(alone.to_bytes().into());
+    let entry = Entry { index: last.next(), term: storage.term(last)?.next(), payload };
+    write_entries(storage, vec![entry], false)?;
+    begin_history(storage, options).map(drop)
+}
+
+fn begin_history(storage: &mut impl Storage, options: &RaftOptions) -> Result<Option<LogIndex>, StorageError> {
+    let first = storage.persisted()?.next();
+    let last = force_new_cluster(storage, options.id, options.own_address().unwrap_or_default(), rand::random())?;
+    // It writes the hard state, and an entry unless the server is already alone.
+    wait_until_durable(storage, if last.is_some() { first.next() } else { first })?;
+    Ok(last)
+}
+
+/// Waits for the write, which limits the memory for writes in progress.
+fn write(storage: &mut impl Storage, op: WriteOp) -> Result<(), StorageError> {
+    let id = storage.persisted()?.next();
+    storage.write(Write { id, op })?;
+    wait_until_durable(storage, id)
+}
+
+fn wait_until_durable(storage: &mut impl Storage, id: WriteId) -> Result<(), StorageError> {
+    while storage.persisted()? < id {
+        std::thread::sleep(WRITE_PAUSE);
+    }
+    Ok(())
+}
+
+fn storage_error(cause: impl Into<Cause>) -> ServerError {
+    ServerError::Storage(cause.into().into())
+}
+
+const WRITE_PAUSE: Duration = Duration::from_millis(1);

@@ -1,0 +1,201 @@
+//! A cluster in memory, for the unit tests of an application.
+#![allow(clippy::panic, reason = "tests fail by panicking, and only tests use this module")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use raft_core::{Bytes, Message, NodeId, RoleName, Transport};
+
+use crate::blocking::{BackendChange, BlockingBackend, BlockingStorage};
+use crate::inbox::{Inbox, lock};
+use crate::options::RaftOptions;
+use crate::raft::Raft;
+use crate::replicated::Replicated;
+use crate::storage::StorageContext;
+
+/// Servers with the ids 1, 2, 3, … that need no ports and no files. They run in real time, with the code of real servers.
+///
+/// ```
+/// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// # struct Counter(u64);
+/// # impl raft_runtime::Application for Counter {
+/// #     type Command = u64;
+/// #     type Reply = ();
+/// #     fn apply(&mut self, amount: u64) { self.0 += amount; }
+/// # }
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), raft_runtime::Error> {
+/// let cluster = raft_runtime::TestCluster::start(3, Counter::default).await;
+/// cluster.server(1).write(5).await?;
+/// cluster.partition([cluster.leader().await.id()]);
+/// assert_eq!(cluster.leader().await.read(|counter| counter.0).await?, 5);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Panics
+/// The methods fail the test if a server does not exist or cannot start, or if there is no leader within 30 s.
+pub struct TestCluster<A> {
+    /// Includes stopped servers.
+    servers: BTreeMap<NodeId, (Raft<A>, MemoryBackend)>,
+    network: MemoryTransport,
+    /// Those of server 1.
+    options: RaftOptions,
+    initial: Box<dyn Fn() -> A + Send + Sync>,
+}
+
+#[derive(Clone, Default)]
+struct MemoryTransport(Arc<Mutex<Network>>);
+
+#[derive(Default)]
+struct Network {
+    inboxes: BTreeMap<NodeId, Inbox>,
+    /// Each is cut off from all servers outside of it.
+    partitions: Vec<BTreeSet<NodeId>>,
+    /// These servers can only send.
+    unreachable: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Default)]
+struct MemoryBackend(Arc<Mutex<BTreeMap<Vec<u8>, Bytes>>>);
+
+impl<A: Replicated> TestCluster<A> {
+    /// Starts this many servers. `initial` returns the state before the first command.
+    pub async fn start(servers: u32, initial: impl Fn() -> A + Send + Sync + 'static) -> Self {
+        Self::start_with(servers, initial, |_| ()).await
+    }
+
+    /// Like [`start`](Self::start), but `configure` changes the options of all servers, such as timeouts and limits.
+    pub async fn start_with(
+        servers: u32,
+        initial: impl Fn() -> A + Send + Sync + 'static,
+        configure: impl FnOnce(&mut RaftOptions),
+    ) -> Self {
+        let ids = (1..=servers).map(NodeId);
+        let mut options = RaftOptions::new(1, ids.clone().map(|id| (id, address(id))));
+        configure(&mut options);
+        let (servers, network) = (BTreeMap::new(), MemoryTransport::default());
+        let mut cluster = Self { servers, network, options, initial: Box::new(initial) };
+        for id in ids {
+            cluster.start_server(id, false, MemoryBackend::default()).await;
+        }
+        cluster
+    }
+
+    /// The handle of a server. After a restart, get the new one.
+    #[must_use]
+    pub fn server(&self, id: impl Into<NodeId>) -> Raft<A> {
+        self.find(id.into()).0.clone()
+    }
+
+    /// Waits for a leader that a majority follows.
+    pub async fn leader(&self) -> Raft<A> {
+        let leads = |raft: &Raft<A>| raft.status().borrow().as_ref().is_some_and(|it| it.role == RoleName::Leader);
+        let start = Instant::now();
+        while start.elapsed() < ELECTION_MAX {
+            for (raft, _) in self.servers.values().filter(|(raft, _)| leads(raft)) {
+                if raft.inbox.failing_without_leader().confirm().await.is_ok() && leads(raft) {
+                    return raft.clone();
+                }
+            }
+            tokio::time::sleep(self.options.tick()).await;
+        }
+        panic!("no leader within {ELECTION_MAX:?}: a majority of the servers must run and be connected")
+    }
+
+    /// Cuts these servers off from all others. Earlier partitions remain.
+    pub fn partition(&self, ids: impl IntoIterator<Item = impl Into<NodeId>>) {
+        let ids = ids.into_iter().map(Into::into).collect();
+        lock(&self.network.0).partitions.push(ids);
+    }
+
+    /// A one-way partition: the server can send, but receives nothing.
+    pub fn drop_messages_to(&self, id: impl Into<NodeId>) {
+        lock(&self.network.0).unreachable.insert(id.into());
+    }
+
+    /// Ends all partitions.
+    pub fn heal(&self) {
+        let mut network = lock(&self.network.0);
+        network.partitions.clear();
+        network.unreachable.clear();
+    }
+
+    /// Stops a server, and keeps its data. To the others this looks like a crash: a leader transfers no leadership.
+    pub async fn stop(&self, id: impl Into<NodeId>) {
+        let id = id.into();
+        lock(&self.network.0).inboxes.remove(&id);
+        // It may have stopped before, for any reason.
+        drop(self.server(id).shutdown().await);
+    }
+
+    /// Stops a server if it runs, and starts it again with its data.
+    pub async fn restart(&mut self, id: impl Into<NodeId>) -> Raft<A> {
+        let id = id.into();
+        self.stop(id).await;
+        self.start_server(id, false, self.find(id).1.clone()).await
+    }
+
+    /// Starts a server with the next id, which waits until it is added.
+    pub async fn start_joining(&mut self) -> Raft<A> {
+        let id = NodeId(self.servers.keys().last().map_or(1, |last| last.0.saturating_add(1)));
+        self.start_server(id, true, MemoryBackend::default()).await
+    }
+
+    async fn start_server(&mut self, id: NodeId, join: bool, backend: MemoryBackend) -> Raft<A> {
+        let options = RaftOptions { id, join, address: Some(address(id)), ..self.options.clone() };
+        let (data, transport) = (backend.clone(), self.network.clone());
+        let builder = Raft::builder(options)
+            .storage(move |context: &StorageContext| Ok(BlockingStorage::open(data.clone(), context)?))
+            .transport(move |inbox| {
+                lock(&transport.0).inboxes.insert(id, inbox);
+                Ok(transport)
+            });
+        let started = builder.start((self.initial)()).await;
+        let raft = started.unwrap_or_else(|error| panic!("server {id} cannot start: {error}"));
+        self.servers.insert(id, (raft.clone(), backend));
+        raft
+    }
+
+    fn find(&self, id: NodeId) -> &(Raft<A>, MemoryBackend) {
+        self.servers.get(&id).unwrap_or_else(|| panic!("the test cluster has no server {id}"))
+    }
+}
+
+impl Transport for MemoryTransport {
+    fn send(&mut self, message: Message) {
+        let (network, from, to) = (lock(&self.0), message.from, message.to);
+        let is_cut = network.partitions.iter().any(|inside| inside.contains(&from) != inside.contains(&to));
+        let is_lost = is_cut || network.unreachable.contains(&to) || !network.inboxes.contains_key(&from);
+        if let Some(inbox) = network.inboxes.get(&to).filter(|_| !is_lost) {
+            inbox.receive(message);
+        }
+    }
+}
+
+impl BlockingBackend for MemoryBackend {
+    type Error = Infallible;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Infallible> {
+        Ok(lock(&self.0).get(key).map(|value| value.to_vec()))
+    }
+
+    fn commit(&self, changes: &[BackendChange]) -> Result<(), Infallible> {
+        let mut values = lock(&self.0);
+        for change in changes {
+            match change {
+                BackendChange::Put { key, value } => drop(values.insert(key.clone(), value.clone())),
+                BackendChange::Delete(range) => values.extract_if(range.clone(), |_, _| true).for_each(drop),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn address(id: NodeId) -> String {
+    format!("memory:{id}")
+}
+
+const ELECTION_MAX: Duration = Duration::from_secs(30);

@@ -1,0 +1,183 @@
+//! Backups, restores and forced recoveries of storages that know nothing about them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use raft_core::suite::short_hash;
+use raft_core::{Bytes, Digest, Entry, MemStorage, Message, NodeId};
+use raft_runtime::{
+    BackendChange, BackupError, BlockingBackend, BlockingStorage, Builder, Cause, OpenStorage, Raft, RaftOptions,
+    ServerError, StorageContext, configuration_in_backup,
+};
+
+use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, status, three};
+
+/// A database that fails after a number of commits.
+#[derive(Clone, Default)]
+struct Database {
+    values: Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>,
+    commits_left: Arc<Mutex<Option<u32>>>,
+}
+
+impl BlockingBackend for Database {
+    type Error = io::Error;
+
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.values.lock().unwrap().get(key).cloned())
+    }
+
+    fn commit(&self, changes: &[BackendChange]) -> io::Result<()> {
+        if let Some(left) = &mut *self.commits_left.lock().unwrap() {
+            *left = left.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
+        }
+        let mut values = self.values.lock().unwrap();
+        for change in changes {
+            match change {
+                BackendChange::Put { key, value } => drop(values.insert(key.clone(), value.to_vec())),
+                BackendChange::Delete(range) => values.retain(|key, _| !range.contains(key)),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl OpenStorage for Database {
+    type Storage = BlockingStorage<Self>;
+
+    fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
+        Ok(BlockingStorage::open(self.clone(), context)?)
+    }
+}
+
+/// A storage with a hash chain.
+#[derive(Clone)]
+struct Chained(Arc<Mutex<Option<MemStorage>>>, fn(&Digest, &Entry) -> Digest);
+
+impl OpenStorage for Chained {
+    type Storage = MemStorage;
+
+    fn open(&mut self, context: &StorageContext) -> Result<MemStorage, Cause> {
+        let new = MemStorage::new(context.configuration.clone()).with_incarnation(context.incarnation);
+        Ok(self.0.lock().unwrap().clone().map_or(new.with_hash_chain(self.1), MemStorage::reopen))
+    }
+
+    fn close(&mut self, storage: &mut MemStorage) {
+        *self.0.lock().unwrap() = Some(storage.clone());
+    }
+}
+
+fn builder<S: OpenStorage>(id: u32, storage: S) -> Builder<Journal, S> {
+    Raft::builder(RaftOptions::new(id, [(1, "one"), (2, "two"), (3, "three")])).storage(storage)
+}
+
+async fn start(id: u32, storage: impl OpenStorage) -> Result<Raft<Journal>, ServerError> {
+    let started = builder(id, storage).transport(|_| Ok(Vec::<Message>::new())).start(Journal::default());
+    Ok(started.await?.with_timeout(PATIENCE))
+}
+
+/// A follower's backup of the journal `[1, 2, 3]`. If there is a snapshot, it covers the first command.
+async fn back_up(dir: &Path, has_snapshot: bool) -> PathBuf {
+    let (_cluster, leader, follower) = three().await;
+    leader.write(Command::Push(1)).await.unwrap();
+    assert_eq!(journal(&follower).await, [1]);
+    if has_snapshot {
+        follower.snapshot().await.unwrap();
+    }
+    for number in [2, 3] {
+        leader.write(Command::PushPadded(number, Bytes::from(vec![0; 700_000]))).await.unwrap();
+    }
+    let path = dir.join(format!("backup-{has_snapshot}"));
+    follower.backup(&path).await.unwrap();
+    path
+}
+
+/// Restores a backup, appends a number, and returns the journal and a new backup.
+async fn continue_from(backup: &Path, storage: impl OpenStorage + Clone, number: u64) -> (Vec<u64>, PathBuf) {
+    builder(1, storage.clone()).restore(backup, Journal::default()).await.unwrap();
+    let raft = start(1, storage).await.unwrap();
+    raft.write(Command::Push(number)).await.unwrap();
+    assert_eq!(status(&raft).configuration.members(), [NodeId(1)]);
+    let path = backup.with_added_extension("next");
+    raft.backup(&path).await.unwrap();
+    (journal(&raft).await, path)
+}
+
+#[tokio::test]
+async fn a_backup_moves_between_storages_with_and_without_hash_chains() {
+    let dir = tempfile::tempdir().unwrap();
+    let known = |previous: &Digest, it: &Entry| previous.link(it.index, it.term, it.payload.kind(), it.payload.bytes());
+    for has_snapshot in [false, true] {
+        let backup = back_up(dir.path(), has_snapshot).await;
+        assert_eq!(configuration_in_backup(&backup).unwrap().unwrap().members().len(), 3);
+        let (_, backup) = continue_from(&backup, Chained(Arc::default(), known), 4).await;
+        let (_, backup) = continue_from(&backup, Chained(Arc::default(), known), 5).await;
+        let (_, backup) = continue_from(&backup, Chained(Arc::default(), short_hash), 6).await;
+        let (journal, backup) = continue_from(&backup, Database::default(), 7).await;
+        assert_eq!(journal, [1, 2, 3, 4, 5, 6, 7]);
+        assert_eq!(configuration_in_backup(&backup).unwrap().unwrap().members(), [NodeId(1)]);
+    }
+}
+
+#[tokio::test]
+async fn d16_no_server_starts_with_a_part_of_a_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = back_up(dir.path(), true).await;
+    // The first commit creates the storage, and the second one marks it.
+    for commits in 2.. {
+        let database = Database::default();
+        *database.commits_left.lock().unwrap() = Some(commits);
+        let restored = builder(1, database.clone()).restore(&backup, Journal::default()).await;
+        *database.commits_left.lock().unwrap() = None;
+        if restored.is_ok() {
+            assert!(commits >= 7, "the restore takes only {commits} commits");
+            assert_eq!(journal(&start(1, database).await.unwrap()).await, [1, 2, 3]);
+            return;
+        }
+        assert!(matches!(start(1, database.clone()).await, Err(ServerError::RestoreInterrupted)), "{commits}");
+        assert!(matches!(builder(1, database).force_new_cluster().await, Err(ServerError::RestoreInterrupted)));
+    }
+}
+
+#[tokio::test]
+async fn d16_a_refused_restore_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (backup, database) = (back_up(dir.path(), false).await, Database::default());
+    let restore = async |id, path: &Path| builder(id, database.clone()).restore(path, Journal::default()).await;
+    assert!(matches!(restore(2, &backup).await, Err(BackupError::NotFirst { first: NodeId(1) })));
+    let (cut, bytes) = (dir.path().join("cut"), std::fs::read(&backup).unwrap());
+    std::fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
+    assert!(matches!(restore(1, &cut).await, Err(BackupError::Damaged { .. })));
+    assert!(database.values.lock().unwrap().is_empty());
+    restore(1, &backup).await.unwrap();
+    let before = database.values.lock().unwrap().clone();
+    assert!(matches!(restore(1, &backup).await, Err(BackupError::NotEmpty)));
+    assert!(*database.values.lock().unwrap() == before);
+}
+
+#[tokio::test]
+async fn d16_a_failed_backup_leaves_no_file_and_keeps_the_old_one() {
+    let (dir, (cluster, _, follower)) = (tempfile::tempdir().unwrap(), three().await);
+    std::fs::write(dir.path().join("old"), "monday").unwrap();
+    assert!(matches!(follower.backup(dir.path().join("old")).await, Err(BackupError::Exists)));
+    isolate(&cluster, &follower).await;
+    assert!(matches!(follower.with_timeout(SHORT).backup(dir.path().join("new")).await, Err(BackupError::Request(_))));
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    assert_eq!(std::fs::read_to_string(dir.path().join("old")).unwrap(), "monday");
+}
+
+#[tokio::test]
+async fn m13_a_forced_recovery_continues_alone_in_a_new_history() {
+    let (dir, database) = (tempfile::tempdir().unwrap(), Database::default());
+    assert!(matches!(builder(1, database.clone()).force_new_cluster().await, Err(ServerError::NoData)));
+    builder(1, database.clone()).restore(back_up(dir.path(), false).await, Journal::default()).await.unwrap();
+    let raft = start(1, database.clone()).await.unwrap();
+    let old = status(&raft);
+    raft.shutdown().await.unwrap();
+    assert_eq!(builder(1, database.clone()).force_new_cluster().await.unwrap(), None, "it is already alone");
+    let raft = start(1, database).await.unwrap();
+    assert_eq!(journal(&raft).await, [1, 2, 3]);
+    assert_eq!(status(&raft).configuration.members(), [NodeId(1)]);
+    assert_ne!(status(&raft).history, old.history);
+}
