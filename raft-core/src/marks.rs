@@ -128,6 +128,9 @@ marks! {
     OtherHistoryRefused "A server refuses a peer of another history (M13)."
 
     StateDecided "A majority has reported the same state digest, and the leader appends it to the log (I12)."
+    BatchResent "An origin sends a batch again."
+    CopyConfirmed "A leader receives a copy of a batch in its log, and confirms it again."
+    ReplyLost "A received snapshot covers a batch of this server (S7)."
     UnknownOutcome "A client receives an unknown outcome, because its command was cancelled after it was sent."
 
     SessionExpired "A write of an unknown or expired session is refused."

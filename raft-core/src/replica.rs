@@ -176,7 +176,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.tick_writes();
         self.handle(Event::Tick);
-        if self.seal.tick((self.durable, self.node.commit_index()), !self.has_written_all()) && !self.is_halted() {
+        let is_writing = self.durable != self.begun || self.proposal_bytes() > 0;
+        if self.seal.tick((self.durable, self.node.commit_index()), is_writing) && !self.is_halted() {
             self.seal();
         }
     }
@@ -367,11 +368,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let machine_is_idle = self.tasks.as_ref().is_none_or(TaskQueue::is_idle);
-        self.is_halted() || (self.has_written_all() && machine_is_idle)
-    }
-
-    fn has_written_all(&self) -> bool {
-        self.durable == self.begun && self.due_bytes() == 0
+        self.is_halted() || (self.durable == self.begun && self.due_bytes() == 0 && machine_is_idle)
     }
 
     /// Whether the server has stopped after the error in [`Status::fault`]. It then refuses every request.

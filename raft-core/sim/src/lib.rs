@@ -44,7 +44,7 @@
 //!
 //! # Checks
 //!
-//! The [`Oracle`] checks nineteen invariants after every input of every server. While a leader has a lease, no other server
+//! The [`Oracle`] checks twenty invariants after every input of every server. While a leader has a lease, no other server
 //! may lead or be electable. The replies to clients must be [linearizable](linearizability).
 //!
 //! # Storages

@@ -24,6 +24,7 @@
 //! | 17 | recovery | When all faults have ended, the servers become equal and idle ([`settled`](Oracle::settled)). |
 //! | 18 | one history | A message from another history changes no server with data. An empty server that has reached one with data creates no cluster. |
 //! | 19 | acknowledged writes stay | An acknowledged write remains on every disk that had it, until the operator erases the disk. |
+//! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. |
 //!
 //! Three cases are not violations. A server whose disk was replaced ([`wiped`](Oracle::wiped)) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader
@@ -36,6 +37,7 @@ mod recovery;
 mod shadow;
 mod states;
 mod steps;
+mod submissions;
 mod tap;
 #[cfg(test)]
 mod tests;
@@ -56,6 +58,7 @@ use crate::report::Failure;
 use history::{ClusterHistory, check};
 use recovery::DiskOrigin;
 use shadow::{EntryMark, ShadowLog};
+pub(crate) use submissions::{Submissions, split_tag};
 use tap::{StepChanges, Tap};
 pub use watched::{WatchedMachine, WatchedStorage};
 
@@ -83,6 +86,8 @@ pub struct AppliedCommand {
     pub command: Bytes,
     /// The reply of the state machine.
     pub reply: Bytes,
+    /// Identifies the submission, if the simulator has made it.
+    pub(crate) tag: Option<usize>,
 }
 
 #[derive(Debug)]

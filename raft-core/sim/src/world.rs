@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use raft_core::{Fault as NodeFault, Message, Node, NodeId, Notice, Outcome, RoleName, StateMachine, Storage};
 
 use crate::network::{Network, wire_bytes};
-use crate::oracle::{Oracle, WatchedStorage};
+use crate::oracle::{Oracle, Submissions, WatchedStorage};
 use crate::plan::{FaultTarget, RunPlan};
 use crate::report::{Failure, Report};
 use crate::simulation::Simulation;
@@ -55,8 +55,10 @@ pub(crate) struct World<'a, M, S, W> {
     clogged: Vec<(u64, Box<Message>)>,
     disk_rng: Rng,
     fault_rng: Rng,
+    timeout_rng: Rng,
     clients: ClientSchedule,
     oracle: Oracle,
+    submissions: Submissions,
     workload: W,
     operator: Operator,
     disaster: Option<Disaster>,
@@ -111,6 +113,8 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             clogged: Vec::new(),
             disk_rng: rng(seed, "disks"),
             fault_rng: rng(seed, "faults"),
+            timeout_rng: rng(seed, "timeouts"),
+            submissions: Submissions::default(),
             clients: ClientSchedule { rng: rng(seed, "clients"), wakes: vec![None; shape.clients as usize] },
             oracle: Oracle::new(&shape.limits),
             workload: (simulation.workload)(&plan),
@@ -249,6 +253,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.oracle.stepped(id, &process.replica)?;
         let is_outsider = self.disaster.as_ref().is_some_and(|disaster| disaster.survivor != id);
         for applied in self.oracle.take_applied(id).into_iter().filter(|_| !is_outsider) {
+            applied.tag.map_or(Ok(()), |tag| self.submissions.applied(tag, &applied.position))?;
             self.workload
                 .applied(id, &applied.position, &applied.command, &applied.reply)
                 .map_err(|what| Failure::new("exactly once", what))?;
@@ -283,6 +288,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 let what = format!("server {id} replies to {:?}, which is not pending", reply.request);
                 return Err(Failure::new("answered once", what));
             };
+            if let Some((tag, _)) = process.commands.remove(&reply.request) {
+                self.submissions.replied(tag, &reply.outcome)?;
+            }
             self.oracle.replied(id, &reply.outcome)?;
             for at in self.network.transmit(self.now, id.0, CLIENTS.saturating_add(caller.client), 100) {
                 self.queue.push(at, WorldEvent::Reply(id, caller, Box::new(reply.outcome.clone())));

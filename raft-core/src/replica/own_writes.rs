@@ -95,6 +95,7 @@ impl OwnWrites {
         let (position, since) = (self.position(number), self.since.unwrap_or(commit_index));
         let header = BatchHeader { origin: self.id, boot_id: self.boot_id, since, number, floor: self.floor };
         let payload = if let Some((payload, _)) = self.sent.get_mut(position) {
+            mark!(BatchResent);
             header.replace_in(payload);
             payload.clone()
         } else {
@@ -146,6 +147,9 @@ impl OwnWrites {
             // If two processes run with this id, the record no longer shows which of these batches have applied.
             self.end_sent(u64::MAX, &Outcome::Unknown, replies);
         } else if let Some(record) = origins.record(self.id).filter(|record| record.boot_id == self.boot_id) {
+            if record.last >= self.floor {
+                mark!(ReplyLost);
+            }
             self.end_sent(record.last, &Outcome::ReplyLost, replies);
         }
     }

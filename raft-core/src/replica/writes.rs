@@ -95,10 +95,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.durable != self.begun || !self.node.has_committed_in_term() {
             return 0;
         }
-        let sizes = self.own_writes.due_sizes().chain(self.forwarded_writes.sizes());
-        let bytes = sizes.map(|size| size.saturating_add(Entry::cost_of(&[]))).sum();
+        let bytes = self.proposal_bytes();
         let is_due = bytes > 0 && self.has_free_space() && self.node.proposal_refusal(false, bytes).is_none();
         if is_due { bytes } else { 0 }
+    }
+
+    /// The cost of the entries that wait for this leader's log.
+    pub(super) fn proposal_bytes(&self) -> usize {
+        if self.node.role() != RoleName::Leader {
+            return 0;
+        }
+        let sizes = self.own_writes.due_sizes().chain(self.forwarded_writes.sizes());
+        sizes.map(|size| size.saturating_add(Entry::cost_of(&[]))).sum()
     }
 
     /// Proposes all batches that are due, or forwards the next one.
@@ -165,6 +173,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             && check_batch::<M>(&payload).is_ok()
             && let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes)
         {
+            mark!(CopyConfirmed);
             self.send(|node| node.send(from, Body::ForwardResponse(Box::new(response))));
         }
     }

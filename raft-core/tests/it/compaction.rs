@@ -104,7 +104,7 @@ fn a_snapshot_transfer_succeeds_although_new_snapshots_are_due_meanwhile() {
 }
 
 #[test]
-fn s7_requests_that_a_snapshot_skips_have_an_unknown_outcome() {
+fn s7_a_request_that_a_snapshot_does_not_cover_is_sent_again() {
     let mut cluster = compacting_cluster();
     cluster.cut = Some(1);
     let waiting = cluster.submit(1, &[100]);

@@ -70,7 +70,7 @@ fn a_follower_replies_to_writes_without_waiting_for_a_tick() {
 }
 
 #[test]
-fn lost_repeated_and_reordered_batches_apply_once_and_in_order() {
+fn c8_lost_repeated_and_reordered_batches_apply_once_and_in_order() {
     let mut cluster = cluster();
     let ((first, early), (second, late)) = (cluster.forward(1), cluster.forward(10));
     let last_index = cluster.servers[0].status().last_index.0;
@@ -107,7 +107,7 @@ fn a_batch_is_sent_again_at_the_next_tick_if_the_transport_has_lost_it() {
 }
 
 #[test]
-fn writes_survive_a_failover_whether_or_not_their_entry_does() {
+fn c8_writes_survive_a_failover_whether_or_not_their_entry_does() {
     for is_replicated in [false, true] {
         let mut cluster = cluster();
         let (first, forward) = cluster.forward(1);
@@ -127,7 +127,7 @@ fn writes_survive_a_failover_whether_or_not_their_entry_does() {
 }
 
 #[test]
-fn a_delayed_batch_of_an_earlier_start_never_applies_after_a_write_of_the_next() {
+fn c10_a_batch_of_an_earlier_start_never_applies_after_a_write_of_the_next() {
     for (is_first, sum) in [(true, 11), (false, 10)] {
         let mut cluster = cluster();
         let (_, old) = cluster.forward(1);
@@ -140,7 +140,7 @@ fn a_delayed_batch_of_an_earlier_start_never_applies_after_a_write_of_the_next()
 }
 
 #[test]
-fn a_cancelled_write_is_taken_back_or_has_an_unknown_outcome() {
+fn c9_a_cancelled_write_is_taken_back_or_has_an_unknown_outcome() {
     let mut cluster = cluster();
     let (sent, delayed) = cluster.forward(1);
     let [unsent, kept] = [10, 100].map(|command| cluster.submit(2, &[command]));
@@ -169,7 +169,7 @@ fn writes_wait_for_a_leader_within_the_budget() {
 }
 
 #[test]
-fn a_snapshot_that_covers_a_batch_loses_its_reply_and_skips_its_copies() {
+fn s7_a_snapshot_that_covers_a_batch_loses_its_reply_and_skips_its_copies() {
     let mut cluster = compacting_cluster();
     let (request, forward) = cluster.forward(100);
     cluster.cut = Some(2);

@@ -7,8 +7,8 @@ use raft_core::{
     SnapshotMeta, StateMachine, Storage, StorageError, Term, Write, WriteId,
 };
 
-use super::AppliedCommand;
 use super::tap::{STRIDE, Tap};
+use super::{AppliedCommand, split_tag};
 
 /// A storage whose writes are reported to the [`Oracle`](super::Oracle).
 #[derive(Debug)]
@@ -112,14 +112,15 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
             self.tap.borrow_mut().changes.states.push((stride, self.inner.digest()));
         }
         self.stride = Some(stride);
+        let (command, tag) = split_tag(command);
         let reply = self.inner.apply(at, command);
         let command = Bytes::copy_from_slice(command);
-        self.tap.borrow_mut().record_applied(AppliedCommand { position: *at, command, reply: reply.clone() });
+        self.tap.borrow_mut().record_applied(AppliedCommand { position: *at, command, reply: reply.clone(), tag });
         reply
     }
 
     fn check_command(command: &[u8]) -> Result<(), DecodeError> {
-        M::check_command(command)
+        M::check_command(split_tag(command).0)
     }
 
     /// With an altered state, the digest must not be computed from the snapshot, which is correct.

@@ -3,8 +3,9 @@ use raft_core::{Config, NodeId, Replica, RequestId, StateMachine, Storage};
 use super::server::{ServerInput, ServerProcess, SimServer, config};
 use super::{ProcessEvent, World, WorldEvent};
 use crate::network::Outbox;
+use crate::plan::ClusterShape;
 use crate::report::Failure;
-use crate::time::{Time, exponential};
+use crate::time::{Rng, Time, between, chance, exponential};
 use crate::trace::TraceEvent;
 use crate::workload::{Call, Workload};
 
@@ -136,13 +137,20 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         {
             self.oracle.delivered(message.from, id);
         }
-        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
+        let Some(&mut SimServer { boot_id, process: Some(ref mut process), .. }) = self.servers.get_mut(id) else {
+            return Ok(());
+        };
         if let Some(held) = &mut process.held {
             held.push(input);
             return Ok(());
         }
         match input {
-            ServerInput::Tick => process.replica.tick(),
+            ServerInput::Tick => {
+                process.replica.tick();
+                // After the faults, a command that gets no reply must be noticed.
+                let is_overdue = |request| process.commands.get(&request).is_some_and(|(_, until)| *until <= self.now);
+                process.replica.cancel(|request| self.phase.has_faults() && is_overdue(request));
+            }
             ServerInput::Message(message) => process.replica.receive(*message),
             ServerInput::MachineTaskDone => {
                 if let Some(task) = process.machine_task.take() {
@@ -154,7 +162,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 let request = RequestId(process.last_request);
                 process.requests.insert(request, caller);
                 match call {
-                    Call::Command(command) => process.replica.submit(request, &command),
+                    Call::Command(command) => {
+                        let (tag, command) = self.submissions.submit((id, boot_id), &command);
+                        let timeout = command_timeout(&mut self.timeout_rng, &self.plan.shape);
+                        process.commands.insert(request, (tag, self.now + timeout));
+                        process.replica.submit(request, &command);
+                    }
                     Call::Query(query) => process.replica.query(request, query),
                 }
             }
@@ -206,4 +219,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.crash(id);
         self.queue.push(self.now + down, WorldEvent::Start(id));
     }
+}
+
+/// Most callers wait for several elections. Some give up so early that their commands are still on the way.
+fn command_timeout(rng: &mut Rng, shape: &ClusterShape) -> Time {
+    let election = shape.tick.times(u64::from(shape.election_ticks));
+    if chance(rng, 200) { between(rng, Time::ZERO, election) } else { between(rng, election, election.times(6)) }
 }

@@ -18,6 +18,7 @@ use raft_core::{
 use rand::RngExt;
 
 use super::{World, WorldEvent};
+use crate::oracle::split_tag;
 use crate::plan::InjectedFault;
 use crate::report::Failure;
 use crate::time::{Time, between};
@@ -116,6 +117,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.sync(id);
         self.oracle.recovered(id, &storage).map_err(|error| error.to_string())?;
         let machine = backup.replay((self.simulation.machine)(), &storage)?;
+        self.submissions.recovered(backup.meta.last_included_index);
         self.workload.recovered(self.now, backup.meta.last_included_index, &machine);
         drop(storage);
         if let Some(server) = self.servers.get(id) {
@@ -189,7 +191,7 @@ impl Backup {
             let Payload::Command(commands) = payload else { continue };
             let digest = storage.digest(*index).map_err(|error| error.to_string())?;
             for (command, number) in Commands::of(commands).zip(0..) {
-                machine.apply(&Position { index: *index, term: *term, number, digest }, command);
+                machine.apply(&Position { index: *index, term: *term, number, digest }, split_tag(command).0);
             }
         }
         Ok(machine)

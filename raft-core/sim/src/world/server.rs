@@ -46,6 +46,8 @@ pub(super) struct ServerProcess<S, M> {
     pub(super) held: Option<Vec<ServerInput>>,
     pub(super) is_poll_scheduled: bool,
     pub(super) requests: BTreeMap<RequestId, Caller>,
+    /// The requests that are commands, each with its tag and the time at which it is cancelled.
+    pub(super) commands: BTreeMap<RequestId, (usize, Time)>,
     pub(super) last_request: u64,
     pub(super) crash_at: Option<CrashAt>,
     pub(super) snapshot_beyond: Option<LogIndex>,
@@ -156,6 +158,7 @@ impl<S, M> ServerProcess<S, M> {
             held: None,
             is_poll_scheduled: false,
             requests: BTreeMap::new(),
+            commands: BTreeMap::new(),
             last_request: 0,
             crash_at: None,
             snapshot_beyond: None,

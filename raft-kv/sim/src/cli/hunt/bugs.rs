@@ -379,6 +379,32 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("Clients whose commands a received snapshot covers never get a reply.")
             .in_file("raft-core/src/replica/event_loop.rs")
             .replace("self.own_writes.restored(&self.origins, &mut self.replies);", "self.own_writes.restored(&self.origins, &mut Default::default());"),
+        SeededBug::new("CopyApplied", "C8")
+            .effect("A copy of the last batch applies again: a write is executed twice.")
+            .in_file("raft-core/src/origins.rs")
+            .replace("batch.number == next.max(batch.floor);", "batch.number + 1 >= next;"),
+        SeededBug::new("FloorIgnored", "C9")
+            .effect("The numbers of abandoned batches cannot be skipped: later writes of their origin never apply.")
+            .in_file("raft-core/src/origins.rs")
+            .replace("batch.number == next.max(batch.floor);", "batch.number == next;"),
+        SeededBug::new("GapApplied", "C9")
+            .effect("A batch applies although the previous one is missing: writes overtake each other, or are lost.")
+            .in_file("raft-core/src/origins.rs")
+            .replace("batch.number == next.max(batch.floor);", "batch.number >= next;")
+            .in_file("raft-core/src/replica/forwarded_writes.rs")
+            .replace("batch.number == progress.next.max(batch.floor) &&", "batch.number >= progress.next &&"),
+        SeededBug::new("EarlierStartAccepted", "C10")
+            .effect("A delayed batch of a crashed process applies after those of its successor, perhaps a second time.")
+            .in_file("raft-core/src/origins.rs")
+            .replace("if batch.since < record.opened =>", "if batch.since < record.opened && index.0 == 0 =>"),
+        SeededBug::new("SnapshotLacksOrigins", "C8")
+            .effect("A snapshot lacks the last batch of each server: replicas skip different batches.")
+            .in_file("raft-core/src/replica/snapshot.rs")
+            .replace("SnapshotMeta { origins: self.origins.clone(), ..meta }", "meta"),
+        SeededBug::new("ConfirmationOutlivesLeader", "C8")
+            .effect("A batch that a former leader has confirmed is not sent again, although its entry is lost.")
+            .in_file("raft-core/src/replica/writes.rs")
+            .replace("self.own_writes.send_all_again();", ""),
         SeededBug::new("ReadBeforeFirstCommit", "R1")
             .effect("A new leader serves reads before it has committed an entry of its term: a stale read.")
             .in_file("raft-core/src/read_index.rs")

@@ -91,8 +91,8 @@ fn d3_a_leader_whose_sync_fails_is_replaced() {
 /// The disks are full from second 3 to 5.
 fn run_with_full_disks(targets: &[FaultTarget]) -> ObservedRun {
     let mut plan = world(3);
-    // The reserved space of a segment holds a few hundred frames, so it is used up in time.
-    (plan.shape.limits.segment_bytes, plan.shape.limits.snapshot_every_bytes) = (8_000, None);
+    // The reserved space is used up in time, but holds several of the largest entries.
+    (plan.shape.limits.segment_bytes, plan.shape.limits.snapshot_every_bytes) = (64_000, None);
     let full = targets.iter().map(|&target| InjectedFault::FullDisk { target, lasts: Time::secs(2) });
     run(full.fold(plan, |plan, fault| plan.with(Time::secs(3), fault)))
 }

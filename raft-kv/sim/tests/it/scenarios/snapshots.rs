@@ -35,9 +35,12 @@ fn sent(observed: &ObservedRun, from: Time, until: Time) -> BTreeSet<&str> {
 
 #[test]
 fn s1_a_late_or_duplicated_snapshot_does_not_revert_the_state() {
+    assert!((1..=16).any(receives_late_chunk), "no chunk arrived after the snapshot was installed");
+}
+
+fn receives_late_chunk(seed: u64) -> bool {
     let mut plan = away();
-    // With this seed, a snapshot arrives late enough to revert something.
-    plan.seed = 1;
+    plan.seed = seed;
     let network = &mut plan.shape.network;
     (network.duplication, network.late, network.late_max, network.in_order) = (500, 50, Time::secs(2), false);
     let observed = run(plan);
@@ -50,7 +53,7 @@ fn s1_a_late_or_duplicated_snapshot_does_not_revert_the_state() {
     let late = observed
         .between(done + Time::millis(1), Time(u64::MAX))
         .filter(|entry| matches!(&entry.event, TraceEvent::Delivered { message } if chunks.contains(message)));
-    assert!(late.count() > 0, "no chunk arrived after the snapshot was installed");
+    late.count() > 0
 }
 
 /// The leader of a minority appends entries that are never committed. It then receives a snapshot that ends among them.
@@ -237,14 +240,14 @@ fn installs_snapshot_without_key(seed: u64) -> bool {
     (0..8).any(|key| is_deleted(&format!("k{key}")))
 }
 
-/// The leader cannot know whether its proposals were committed, so it must respond that the outcome is unknown.
+/// The next leader commits the proposals of the paused one, which then receives them as part of a snapshot.
 #[test]
 fn s7_clients_that_wait_when_a_snapshot_is_installed_get_a_response() {
-    // The seed decides whether the leader's disk is idle when it continues, so that requests are proposed at once.
-    assert!((1..=16).any(paused_leader_responds_unknown), "the waiting clients got no response");
+    // The seed decides whether a proposal is on its way when the leader is paused.
+    assert!((1..=16).any(paused_leader_loses_replies), "the waiting clients got no response");
 }
 
-fn paused_leader_responds_unknown(seed: u64) -> bool {
+fn paused_leader_loses_replies(seed: u64) -> bool {
     let mut plan = compacting(world(3));
     plan.seed = seed;
     plan.shape.limits.max_chunk_bytes = 256 << 10;
@@ -258,7 +261,7 @@ fn paused_leader_responds_unknown(seed: u64) -> bool {
         "no snapshot was installed"
     );
     let seen = seen.lock().unwrap();
-    seen.unknown.iter().any(|(server, at)| *server == old && *at >= Time::secs(5))
+    seen.lost_replies.iter().any(|(server, at)| *server == old && *at >= Time::secs(5))
 }
 
 #[test]

@@ -14,7 +14,7 @@ pub struct Seen {
     pub places: BTreeMap<OperationId, BTreeSet<(u64, u32)>>,
     by_server: BTreeMap<NodeId, BTreeSet<OperationId>>,
     pub from_snapshot: usize,
-    pub unknown: Vec<(NodeId, Time)>,
+    pub lost_replies: Vec<(NodeId, Time)>,
 }
 
 struct Watching {
@@ -42,8 +42,8 @@ impl Workload for Watching {
         outcome: Outcome,
         io: &mut ClientContext<'_>,
     ) {
-        if outcome == Outcome::Unknown {
-            self.seen.lock().unwrap().unknown.push((server, io.now));
+        if outcome == Outcome::ReplyLost {
+            self.seen.lock().unwrap().lost_replies.push((server, io.now));
         }
         self.clients.receive_response(client, server, call, outcome, io);
     }
