@@ -112,6 +112,8 @@ pub struct HardState {
     pub voted_for: Option<NodeId>,
     /// The history of the log (faults M12, M13).
     pub history: HistoryId,
+    /// Whether this storage was created to join a cluster: see [`Config::is_initial_member`](crate::Config::is_initial_member).
+    pub has_joined: bool,
 }
 
 /// How the leadership was confirmed for a read.

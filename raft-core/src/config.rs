@@ -2,6 +2,9 @@
 //!
 //! The node has no clock. Its caller decides how long a tick is, and all timeouts are numbers of ticks (§5.6).
 
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
 use crate::error::ConfigError;
 use crate::request::Limits;
 use crate::settings::SharedSettings;
@@ -58,7 +61,19 @@ pub struct Config {
     /// Whether this server, with its present disk, may be an initial member of the cluster. Set it to `false` for a
     /// server that joins a running cluster, also if it had the same id before it lost its disk. Such a server does not
     /// vote before a configuration names its disk (fault M10).
+    ///
+    /// A [`Replica`](crate::Replica) records `false` in its empty storage, so later starts may use either value. It does not
+    /// start with `true` and an empty storage whose initial members lack this server.
     pub is_initial_member: bool,
+    /// Whether a [`Replica`](crate::Replica) asks the cluster to remove it and to add it again, because its storage was
+    /// reset. Set it at each start until [`is_rejoining`](crate::Replica::is_rejoining) has become `false`. Such a server
+    /// is not an initial member.
+    pub rejoin: bool,
+    /// The addresses of the initial members and of this server, in the transport's format. Addresses in the replicated
+    /// configuration take precedence. See [`Replica::peers`](crate::Replica::peers).
+    pub addresses: BTreeMap<NodeId, String>,
+    /// Addresses that take precedence over the replicated ones, for members that have moved (fault M11).
+    pub moved: BTreeMap<NodeId, String>,
     /// A server with an empty log takes part in elections only when all initial members have responded, or after this
     /// number of ticks. If one of them has data, it creates no cluster (fault M12).
     pub discovery_ticks: u32,
@@ -106,6 +121,9 @@ impl Config {
             seed: u64::from(id.0),
             boot_id: None,
             is_initial_member: true,
+            rejoin: false,
+            addresses: BTreeMap::new(),
+            moved: BTreeMap::new(),
             discovery_ticks: 100,
             shared_settings: SharedSettings::default(),
             lease: None,

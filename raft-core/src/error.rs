@@ -95,6 +95,29 @@ pub enum Refusal {
     /// The state machine cannot decode the command (fault V1).
     #[error("the server cannot decode the command: check that the client and the servers use the same types")]
     Undecodable,
+    /// The server is not a member.
+    #[error("server {id} is not a member")]
+    NoMember {
+        /// The server.
+        id: NodeId,
+    },
+    /// Another member has the address of the server to add.
+    #[error("this is the address of server {holder}: use the address on which the new server listens")]
+    AddressTaken {
+        /// The member that has it.
+        holder: NodeId,
+    },
+    /// The leader cannot be removed while a new voter catches up.
+    #[error(
+        "the leader must remain a voter while server {id} is catching up: start server {id}, or cancel with remove {id}"
+    )]
+    PendingVoter {
+        /// The new voter.
+        id: NodeId,
+    },
+    /// No other server could take over the leadership.
+    #[error("there is no other voter to transfer the leadership to")]
+    NoOtherVoter,
 }
 
 fn leader_hint(leader: Option<NodeId>) -> String {
@@ -156,6 +179,12 @@ pub enum StartError {
     /// The log contains an entry that this program cannot decode.
     #[error(transparent)]
     Unreadable(#[from] UnreadableEntry),
+    /// The server neither is an initial member nor joins a cluster.
+    #[error("server {id} is not an initial member: add it to the list on all servers, or let it join the cluster")]
+    NoMember {
+        /// The server.
+        id: NodeId,
+    },
 }
 
 /// An intact entry that this program cannot decode (fault V1).
@@ -253,6 +282,9 @@ pub enum PeerFault {
     /// Two servers claim to lead the same term (§5.2).
     #[error("two servers claim to lead the same term")]
     SecondLeader,
+    /// The term exceeds the receiver's by more than any cluster holds elections.
+    #[error("its term is impossibly high")]
+    TermTooHigh,
 }
 
 /// Why a server refuses to work with a peer.

@@ -67,6 +67,7 @@
 //! | §8, client interaction | `replica.rs`, `replica/writes.rs`, `origins.rs`, `session.rs` |
 //! | §8, read-only operations; dissertation §6.4 | `read_index.rs`, `follower_read.rs`, `lease.rs` |
 //! | dissertation §3.10, leadership transfer | `transfer.rs` |
+//! | not in the paper: membership requests on any server, addresses, removal | `replica/members.rs` |
 //! | not in the paper: servers that have lost their disk | `incarnation.rs` |
 //! | not in the paper: servers of another history, or with other settings | `history.rs`, `greeting.rs`, `settings.rs` |
 //! | not in the paper: repair and reset of a damaged storage | `recovery.rs` |
@@ -93,6 +94,7 @@ mod mark;
 
 mod action;
 mod batch;
+mod cluster_request;
 #[cfg(feature = "typed")]
 pub mod codec;
 mod config;
@@ -146,6 +148,7 @@ mod types;
 pub use action::{Action, HardState, ReadKind, RoleName, Write, WriteOp};
 pub use batch::{Batch, Commands};
 pub use bytes::Bytes;
+pub use cluster_request::{ClusterMessage, ClusterRequest};
 pub use config::{Config, Lease};
 pub use error::{ConfigError, Fault, Mismatch, PeerFault, Refusal, StartError, StorageError, UnreadableEntry};
 pub use event::{Event, MembershipChange};
@@ -156,7 +159,7 @@ pub use message::{
 };
 pub use new_cluster::force_new_cluster;
 pub use node::Node;
-pub use node::status::Status;
+pub use node::status::{MemberRole, MemberStatus, Status};
 pub use notice::{Notice, Severity};
 pub use origins::Origins;
 pub use progress::{Progress, ProgressState};

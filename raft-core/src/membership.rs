@@ -57,7 +57,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Returns the first configuration to append, and whether the change must then wait for its new voters.
-    fn plan_change(&self, change: &MembershipChange) -> Result<(Configuration, bool), Refusal> {
+    pub(crate) fn plan_change(&self, change: &MembershipChange) -> Result<(Configuration, bool), Refusal> {
         let current = self.configurations.current();
         let Role::Leader(leader) = &self.role else { return Err(Refusal::NotLeader { leader: self.leader() }) };
         if let Some(transfer) = &leader.transfer {
@@ -186,4 +186,4 @@ fn next_configuration(current: &Configuration, target: &Configuration) -> Config
 }
 
 /// In bytes: a host name of 253 characters, a port, and some reserve.
-const MAX_ADDRESS_LEN: usize = 512;
+pub(crate) const MAX_ADDRESS_LEN: usize = 512;

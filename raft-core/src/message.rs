@@ -10,6 +10,7 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_request::ClusterMessage;
 use crate::origins::Origins;
 use crate::quorum::Configuration;
 use crate::recovery::RecoveryMessage;
@@ -83,6 +84,8 @@ pub enum Body {
     Forward(Box<Forward>),
     /// The response.
     ForwardResponse(Box<ForwardResponse>),
+    /// Membership requests and addresses (`replica/members.rs`). A [`Node`](crate::Node) ignores it.
+    Cluster(Box<ClusterMessage>),
 }
 
 impl Body {
@@ -106,6 +109,7 @@ impl Body {
             | Self::StateDigest(_)
             | Self::Recovery(_)
             | Self::Greeting(_)
+            | Self::Cluster(_)
             | Self::Forward(_)
             | Self::ForwardResponse(_) => None,
         }

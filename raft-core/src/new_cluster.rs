@@ -36,7 +36,8 @@ pub fn force_new_cluster(
     // Only a leader may append entries of its term, and another server may lead in the current one.
     let term = storage.hard_state()?.current_term.max(storage.term(last)?).next();
     // The history changes first: after a crash, a server that has the new entry must not follow the old servers.
-    let hard_state = HardState { current_term: term, voted_for: None, history: HistoryId::from_random(random) };
+    let hard_state =
+        HardState { current_term: term, voted_for: None, history: HistoryId::from_random(random), has_joined: false };
     let id = storage.persisted()?.next();
     storage.write(Write { id, op: WriteOp::HardState(hard_state) })?;
     if current.members() == [survivor] && current.incarnation(survivor) == storage.incarnation() {

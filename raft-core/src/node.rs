@@ -59,6 +59,8 @@ pub struct Node<S> {
     pub(crate) log: Log,
     /// Also persistent (`history.rs`).
     pub(crate) history: HistoryId,
+    /// Also persistent: see [`HardState::has_joined`].
+    pub(crate) has_joined: bool,
     /// Whether `current_term` or `voted_for` has changed and is not written yet.
     pub(crate) hard_state_changed: bool,
 
@@ -112,14 +114,14 @@ impl<S: Storage> Node<S> {
     /// The configuration is invalid, or the storage cannot be read.
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
         config.validate()?;
-        let HardState { current_term, voted_for, history } = storage.hard_state()?;
+        let HardState { current_term, voted_for, history, has_joined } = storage.hard_state()?;
         let configurations = Configurations::open(&storage)?;
         let log = Log::open(&storage, TailSizes::new(config.tail_bytes))?;
         check_log(&log, current_term)?;
         let identity = DiskIdentity {
             id: config.id,
             incarnation: storage.incarnation(),
-            is_initial_member: config.is_initial_member,
+            is_initial_member: config.is_initial_member && !config.rejoin && !has_joined,
         };
         let mut node = Self {
             rng: ChaCha8Rng::seed_from_u64(config.seed),
@@ -132,6 +134,7 @@ impl<S: Storage> Node<S> {
             voted_for,
             log,
             history,
+            has_joined,
             hard_state_changed: false,
             role: Role::Follower { leader: None },
             configurations,
@@ -319,6 +322,7 @@ impl<S: Storage> Node<S> {
             Body::ReadIndexResponse(response) => self.on_read_index_response(from, response),
             Body::StateDigest(report) => self.on_state_report(from, &report)?,
             Body::Greeting(_) | Body::Recovery(_) => {} // Handled above.
+            Body::Cluster(_) => {}                      // For a `Replica`.
             Body::Forward(_) | Body::ForwardResponse(_) => self.write_message = Some((from, body)),
         }
         self.record_incarnations()

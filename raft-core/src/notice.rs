@@ -125,6 +125,13 @@ pub enum Notice {
     /// A [`Replica`](crate::Replica) has stopped, and refuses all requests. A `Node` returns
     /// [`Action::Halt`](crate::Action::Halt) instead.
     Halted(Fault),
+    /// A leader has confirmed that this server is no longer a member: see
+    /// [`Replica::is_removed`](crate::Replica::is_removed).
+    Removed,
+    /// The leader refuses a step of this server's [rejoin](crate::Config::rejoin). The server repeats it.
+    RejoinDelayed(Refusal),
+    /// This server votes again after a reset.
+    Rejoined,
 }
 
 /// The level at which to log a [`Notice`].
@@ -144,7 +151,9 @@ impl Notice {
     pub const fn severity(&self) -> Severity {
         match self {
             Self::Halted(_) | Self::SnapshotDiscarded(_) | Self::PeerRefused { .. } => Severity::Error,
-            Self::PeerDiverged { .. } | Self::EntriesLost { .. } | Self::StateDiffers { .. } => Severity::Warning,
+            Self::Removed | Self::PeerDiverged { .. } | Self::EntriesLost { .. } | Self::StateDiffers { .. } => {
+                Severity::Warning
+            }
             _ => Severity::Info,
         }
     }
@@ -223,6 +232,9 @@ impl fmt::Display for Notice {
             Self::ClusterFound { peer, is_member: false } => {
                 write!(f, "server {peer} runs in a cluster without this server, which therefore creates no cluster")
             }
+            Self::Removed => f.write_str("was removed from the cluster, and stops soon unless it is added again"),
+            Self::RejoinDelayed(reason) => write!(f, "waiting to rejoin the cluster: {reason}"),
+            Self::Rejoined => f.write_str("member of the cluster again"),
             Self::Halted(fault) => write!(f, "halted: {fault}"),
         }
     }

@@ -27,6 +27,7 @@ mod event_loop;
 mod forwarded_writes;
 mod free_space;
 mod machine_task;
+mod members;
 mod own_writes;
 mod queries;
 mod seal_timer;
@@ -39,6 +40,7 @@ pub use decoding::check_entry;
 use forwarded_writes::ForwardedWrites;
 pub use machine_task::MachineTask;
 use machine_task::TaskQueue;
+use members::Members;
 use own_writes::OwnWrites;
 use queries::{ConfirmedQuery, Queries};
 use seal_timer::SealTimer;
@@ -115,6 +117,7 @@ pub struct Replica<S, T, M> {
     forwarded_writes: ForwardedWrites,
     catch_up: CatchUp,
     queries: Queries,
+    members: Members,
     /// The last write that has begun. Equal to `durable` when the disk is idle.
     begun: WriteId,
     durable: WriteId,
@@ -144,9 +147,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let config = config.for_replica(&limits, &machine);
         let applier = Applier::new(machine, &storage, limits.state_digest_every)?;
         decoding::check_log::<M>(&storage)?;
+        let origins = storage.snapshot_meta()?.origins;
+        let mut node = Node::new(config, storage)?;
+        let must_record_join = members::is_joining(&node)?;
+        node.has_joined |= must_record_join;
+        // The first step of the node writes it.
+        node.hard_state_changed |= must_record_join;
         Ok(Self {
-            origins: storage.snapshot_meta()?.origins,
-            node: Node::new(config, storage)?,
+            origins,
+            members: Members::new(&node),
+            node,
             transport,
             applier,
             tasks: None,
@@ -176,6 +186,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.tick_writes();
         self.handle(Event::Tick);
+        self.tick_members();
         let is_writing = self.durable != self.begun || self.proposal_bytes() > 0;
         if self.seal.tick((self.durable, self.node.commit_index()), is_writing) && !self.is_halted() {
             self.seal();
@@ -191,6 +202,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Handles a message from another server. Drops it if it needs more free space than the disk has.
     pub fn receive(&mut self, message: Message) {
+        let Some(message) = self.admit(message) else { return };
         if self.has_space_for(&message) {
             self.handle(Event::Message(message));
             if let Some((from, body)) = self.node.write_message.take() {
@@ -233,6 +245,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Changes the members. A [notice](Self::next_notice) reports the result.
     pub fn change_membership(&mut self, change: MembershipChange) {
+        self.resume_deferred_change();
         self.handle(Event::ChangeMembership(change));
     }
 
@@ -326,7 +339,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The status, for operators and metrics.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.node.status()
+        Status { members: self.member_statuses(), is_changing: self.is_changing(), ..self.node.status() }
     }
 
     /// The protocol state and the log.

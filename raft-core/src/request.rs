@@ -68,6 +68,8 @@ pub enum Outcome {
     Unknown,
     /// The command was applied, but its reply is lost: this server received a snapshot in place of the entry.
     ReplyLost,
+    /// The [`ClusterRequest`](crate::ClusterRequest) has taken effect.
+    Done,
 }
 
 impl Default for Limits {

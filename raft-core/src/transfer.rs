@@ -23,7 +23,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    fn transfer_refusal(&self, target: NodeId) -> Option<Refusal> {
+    pub(crate) fn transfer_refusal(&self, target: NodeId) -> Option<Refusal> {
         let Role::Leader(leader) = &self.role else { return Some(Refusal::NotLeader { leader: self.leader() }) };
         if target == self.config.id {
             return Some(Refusal::Unchanged);
@@ -35,9 +35,15 @@ impl<S: Storage> Node<S> {
         current.map(|target| Refusal::TransferInProgress { target })
     }
 
-    /// Prefers a voter that responds and remains after a membership change, then the longest log.
     pub(crate) fn transfer_to_best_voter(&mut self) {
-        let Role::Leader(leader) = &self.role else { return };
+        if let Some(target) = self.best_voter() {
+            self.start_transfer(target);
+        }
+    }
+
+    /// Prefers a voter that responds and remains after a membership change, then the longest log.
+    pub(crate) fn best_voter(&self) -> Option<NodeId> {
+        let Role::Leader(leader) = &self.role else { return None };
         let current = self.configurations.current();
         let timeout = u64::from(self.config.election_timeout_ticks);
         let is_preferred = |id: NodeId, progress: &Progress| {
@@ -47,9 +53,7 @@ impl<S: Storage> Node<S> {
             leader.followers().iter().filter(|(id, progress)| progress.is_recognized() && current.is_voter(*id));
         let best = voters
             .max_by_key(|(id, progress)| (is_preferred(*id, progress), progress.match_index(), progress.last_active));
-        if let Some((target, _)) = best {
-            self.start_transfer(*target);
-        }
+        best.map(|(id, _)| *id)
     }
 
     fn start_transfer(&mut self, target: NodeId) {

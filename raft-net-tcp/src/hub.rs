@@ -360,7 +360,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
     fn send_reply(&mut self, Reply { request, outcome }: Reply) -> usize {
         let bytes = match &outcome {
             Outcome::Applied { reply, .. } | Outcome::Answered { reply, .. } => reply.len(),
-            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost => 0,
+            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost | Outcome::Done => 0,
         };
         let body = match outcome {
             Outcome::Applied { position, reply } => ResponseBody::Applied {
@@ -378,7 +378,7 @@ impl<S: Storage, M: StateMachine> Hub<S, M> {
                 ResponseBody::Refused(Refusal::NotLeader { leader: self.replica.node().leader() })
             }
             Outcome::Refused(refusal) => ResponseBody::Refused(refusal),
-            Outcome::Unknown | Outcome::ReplyLost => ResponseBody::Unknown,
+            Outcome::Unknown | Outcome::ReplyLost | Outcome::Done => ResponseBody::Unknown,
         };
         self.finish_request(request, body);
         bytes

@@ -308,7 +308,7 @@ impl Oracle {
                 let what = || format!("server {id} responds from entry {index}, but has applied only {}", seen.applied);
                 check(*index <= seen.applied, "durable responses", what)
             }
-            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost => Ok(()),
+            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost | Outcome::Done => Ok(()),
         }
     }
 }

@@ -60,6 +60,7 @@ impl fmt::Display for Body {
                 write!(f, "StateDigest {:.8} after {}{source}", report.digest.state, report.digest.index)
             }
             Self::Recovery(message) => write!(f, "Recovery {message}"),
+            Self::Cluster(message) => write!(f, "Cluster {message}"),
             Self::Greeting(greeting) => {
                 f.write_str(if greeting.is_response { "Greeting in response" } else { "Greeting" })
             }

@@ -63,7 +63,8 @@ impl<S: Storage> Node<S> {
     }
 
     pub(crate) const fn hard_state(&self) -> HardState {
-        HardState { current_term: self.current_term, voted_for: self.voted_for, history: self.history }
+        let Self { current_term, voted_for, history, has_joined, .. } = *self;
+        HardState { current_term, voted_for, history, has_joined }
     }
 
     /// Sends a heartbeat to all followers.

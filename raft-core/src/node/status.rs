@@ -1,6 +1,10 @@
 //! The status, and conditions that several sections of the protocol use.
 
+use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::action::RoleName;
@@ -35,6 +39,11 @@ pub struct Status {
     pub configuration: Configuration,
     /// Index of the configuration's entry, or of its snapshot.
     pub configuration_index: LogIndex,
+    /// The members of that configuration. Empty in the status of a [`Node`].
+    pub members: Vec<MemberStatus>,
+    /// Whether a membership change is in progress. Only on the leader does this include the time in which new voters catch
+    /// up. `false` in the status of a [`Node`].
+    pub is_changing: bool,
     /// Last entry of the snapshot; 0 without one.
     pub snapshot_index: LogIndex,
     /// First index in the log.
@@ -67,6 +76,45 @@ pub struct Status {
     pub fault: Option<Fault>,
 }
 
+/// A member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberStatus {
+    /// The server.
+    pub id: NodeId,
+    /// Its role.
+    pub role: MemberRole,
+    /// Its address, if known.
+    pub address: Option<String>,
+}
+
+/// The role of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MemberRole {
+    /// Votes, and counts towards a quorum.
+    Voter,
+    /// Votes until the current membership change is complete.
+    Leaving,
+    /// Receives the log, and becomes a voter once it has caught up.
+    CatchingUp,
+    /// Receives the log and does not vote. Only the leader can distinguish this from `CatchingUp`.
+    Learner,
+    /// Has lost its disk, and does not count until it is removed and added again (fault M10).
+    Replaced,
+}
+
+/// Programs may parse these texts.
+impl fmt::Display for MemberRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Voter => "votes",
+            Self::Leaving => "is leaving",
+            Self::CatchingUp => "is catching up, votes then",
+            Self::Learner => "receives, does not vote",
+            Self::Replaced => "has lost its disk, does not count: remove it and add it again",
+        })
+    }
+}
+
 impl<S: Storage> Node<S> {
     /// The status.
     #[must_use]
@@ -86,6 +134,8 @@ impl<S: Storage> Node<S> {
             leader: self.leader(),
             configuration: self.configurations.current().clone(),
             configuration_index: self.configurations.index(),
+            members: Vec::new(),
+            is_changing: false,
             snapshot_index: self.log.snapshot_index(),
             first_index: self.log.compacted_index().next(),
             receiving: self.incoming_snapshot.as_ref().map(|incoming| (incoming.index(), incoming.next_offset)),

@@ -78,6 +78,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             // `due_bytes` has checked that the node accepts the proposal.
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
+            Action::Notice(Notice::DiskReplaced { id }) if id == self.node.config.id => self.on_own_disk_replaced(),
             Action::Notice(notice) => {
                 if let Notice::SnapshotInstalled { .. } | Notice::SnapshotRefused(_) | Notice::SnapshotDiscarded(_) =
                     notice
@@ -114,7 +115,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         const NOTICES_MAX: usize = 100;
         match &notice {
             Notice::RoleChanged { .. } => self.on_leader_changed(),
-            Notice::Halted(_) => self.own_writes.halt(&mut self.replies),
+            Notice::Halted(_) => {
+                self.own_writes.halt(&mut self.replies);
+                self.abort_cluster_requests();
+            }
             _ => {}
         }
         if self.notices.len() >= NOTICES_MAX {

@@ -80,7 +80,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     ///
     /// A command that was not sent yet is refused as [`Cancelled`](Refusal::Cancelled). The outcome of a sent one is
     /// [`Unknown`](Outcome::Unknown): it may still apply, but not after a command that was submitted later.
+    ///
+    /// A [`request`](Self::request) is `Unknown` if a leader may have begun it, and `Done` if it is complete. Otherwise it
+    /// is refused with the reason for which it was waiting.
     pub fn cancel(&mut self, is_cancelled: impl Fn(RequestId) -> bool) {
+        self.cancel_cluster_requests(&is_cancelled);
         self.own_writes.cancel(is_cancelled, &mut self.replies);
     }
 

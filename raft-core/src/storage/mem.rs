@@ -50,7 +50,12 @@ impl MemStorage {
     pub const fn new(configuration: Configuration) -> Self {
         let snapshot = Snapshot { meta: SnapshotMeta::genesis(configuration), state: Bytes::new() };
         Self {
-            hard_state: HardState { current_term: Term(0), voted_for: None, history: HistoryId::UNKNOWN },
+            hard_state: HardState {
+                current_term: Term(0),
+                voted_for: None,
+                history: HistoryId::UNKNOWN,
+                has_joined: false,
+            },
             snapshot,
             before: EntryMeta { index: LogIndex(0), term: Term(0), digest: None },
             batches: VecDeque::new(),

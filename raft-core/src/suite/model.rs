@@ -221,9 +221,9 @@ pub(super) fn summary(entry: &Entry) -> String {
     format!("{}@{}:{}B:{}", entry.index, entry.term, bytes.len(), head.concat())
 }
 
-fn hard_state_summary(HardState { current_term, voted_for, history }: HardState) -> String {
+fn hard_state_summary(HardState { current_term, voted_for, history, has_joined }: HardState) -> String {
     let vote = voted_for.map_or_else(|| String::from("no vote"), |id| format!("vote for {id}"));
-    format!("term {current_term}, {vote}, history {history}")
+    format!("term {current_term}, {vote}, history {history}{}", if has_joined { ", has joined" } else { "" })
 }
 
 pub(super) fn write_summary(write: &WriteOp) -> String {
@@ -259,7 +259,12 @@ impl WriteGenerator {
     pub(super) fn hard_state(&mut self, state: &ExpectedState, terms: u64) -> WriteOp {
         let current_term = Term(state.hard_state.current_term.0.saturating_add(terms));
         let voted_for = self.rng.random_bool(0.7).then(|| NodeId(self.rng.random_range(1..4)));
-        WriteOp::HardState(HardState { current_term, voted_for, history: HistoryId(!current_term.0) })
+        WriteOp::HardState(HardState {
+            current_term,
+            voted_for,
+            history: HistoryId(!current_term.0),
+            has_joined: current_term.0 % 2 == 1,
+        })
     }
 
     /// In term 0, which has no entries, begins term 1 instead.

@@ -10,6 +10,7 @@
 
 mod addresses;
 mod cluster;
+mod cluster_requests;
 mod compaction;
 mod determinism;
 mod faulty_storage;

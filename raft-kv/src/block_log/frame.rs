@@ -8,7 +8,7 @@
 //!                               genesis length 4 | genesis: the payload of block 0 |
 //!                               has a snapshot 1 | its description | membership blocks 4 |
 //!                               for each: height 8 | length 4 | configuration
-//!                 1 hard state  term 8 | has voted 1 | vote 4
+//!                 1 hard state  term 8 | flags 1 (1: has voted, 2: has joined) | vote 4
 //!                 2 truncate    first height removed 8 | the block before it: term 8 | hash 32
 //!                 3 append      blocks, to the end of the body
 //!                 4 install     keeps blocks 1 | the first of them 8 | description of the snapshot
@@ -218,7 +218,7 @@ pub(super) fn parse_snapshot_meta(bytes: &[u8]) -> Option<SnapshotMeta> {
 
 pub(super) fn put_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
     out.extend(hard_state.current_term.0.to_le_bytes());
-    out.push(u8::from(hard_state.voted_for.is_some()));
+    out.push(u8::from(hard_state.voted_for.is_some()) | (u8::from(hard_state.has_joined) << 1));
     out.extend(hard_state.voted_for.map_or(0, |id| id.0).to_le_bytes());
     out.extend(hard_state.history.0.to_le_bytes());
 }
@@ -355,8 +355,9 @@ impl<'a> FieldReader<'a> {
     }
 
     pub(super) fn hard_state(&mut self) -> Option<HardState> {
-        let (current_term, voted, id) = (Term(self.u64()?), self.u8()?, NodeId(self.u32()?));
-        Some(HardState { current_term, voted_for: (voted != 0).then_some(id), history: HistoryId(self.u64()?) })
+        let (current_term, flags, id) = (Term(self.u64()?), self.u8()?, NodeId(self.u32()?));
+        let (voted_for, has_joined) = ((flags & 1 != 0).then_some(id), flags & 2 != 0);
+        Some(HardState { current_term, voted_for, history: HistoryId(self.u64()?), has_joined })
     }
 
     pub(super) fn block_ref(&mut self) -> Option<BlockRef> {
@@ -465,7 +466,7 @@ mod tests {
             let checkpoint = Checkpoint {
                 incarnation: Incarnation(height),
                 genesis: Genesis { cluster: crate::ClusterId([5; 16]), configuration },
-                hard_state: HardState { current_term: Term(height), voted_for: vote.map(NodeId), history: HistoryId(!height) },
+                hard_state: HardState { current_term: Term(height), voted_for: vote.map(NodeId), history: HistoryId(!height), has_joined: count == 1 },
                 last: BlockRef { height: LogIndex(height), term: Term(8), hash: Digest([9; 32]) },
                 snapshot: (count > 0).then_some(meta),
                 configurations: vec![(LogIndex(height), Bytes::from_static(b"any")); count],

@@ -36,6 +36,7 @@ fn write_golden(dir: &Path) {
             current_term: Term(term),
             voted_for: Some(NodeId(id)),
             history: HistoryId(0x1d),
+            has_joined: false,
         })
     };
     let append = |index, term, payload| {
@@ -91,7 +92,8 @@ fn copy_of(version: &str) -> tempfile::TempDir {
 
 fn check(dir: &Path) {
     let log = open(dir).unwrap();
-    let vote = HardState { current_term: Term(3), voted_for: Some(NodeId(2)), history: HistoryId(0x1d) };
+    let vote =
+        HardState { current_term: Term(3), voted_for: Some(NodeId(2)), history: HistoryId(0x1d), has_joined: false };
     assert_eq!((log.hard_state(), log.incarnation()), (Ok(vote), Incarnation(0x60_1d)));
     assert_eq!((log.first_index(), log.last_index()), (LogIndex(5), LogIndex(12)));
     assert_eq!(log.commit_index(), LogIndex(11));

@@ -3,48 +3,10 @@
 use std::time::Duration;
 
 use raft_core::{Body, Digest, Fault, HistoryId, LogIndex, Mismatch, NodeId, RoleName, Term};
+pub use raft_core::{MemberRole, MemberStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::links::Link;
-
-/// A member of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberStatus {
-    /// The server.
-    pub id: NodeId,
-    /// Its role.
-    pub role: MemberRole,
-    /// Its address, if known.
-    pub address: Option<String>,
-}
-
-/// The role of a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MemberRole {
-    /// Votes, and counts towards a quorum.
-    Voter,
-    /// Votes until the current membership change is complete.
-    Leaving,
-    /// Receives the log, and becomes a voter once it has caught up.
-    CatchingUp,
-    /// Receives the log and does not vote. Only the leader can distinguish this from `CatchingUp`.
-    Learner,
-    /// Has lost its disk, and does not count until it is removed and added again (fault M10).
-    Replaced,
-}
-
-/// Programs may parse these texts.
-impl std::fmt::Display for MemberRole {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Voter => "votes",
-            Self::Leaving => "is leaving",
-            Self::CatchingUp => "is catching up, votes then",
-            Self::Learner => "receives, does not vote",
-            Self::Replaced => "has lost its disk, does not count: remove it and add it again",
-        })
-    }
-}
 
 /// The status of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -61,7 +61,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             server.is_lost = true;
             if is_wipe {
                 server.replace_disk();
-                server.is_initial_member = true;
+                server.is_initial_member = id.0 <= self.plan.shape.voters;
                 self.oracle.wiped(id);
                 let down = between(&mut self.fault_rng, Time::millis(10), Time::millis(500));
                 self.queue.push(self.now + down, WorldEvent::Start(id));

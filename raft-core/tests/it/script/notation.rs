@@ -53,6 +53,7 @@ pub fn body(body: &Body) -> String {
 fn content(body: &Body) -> String {
     let granted = |granted: bool| if granted { "granted" } else { "refused" };
     match body {
+        Body::Cluster(_) => body.to_string(),
         Body::PreVote(request) => {
             let PreVote { next_term, last_log_index, last_log_term, voter } = request;
             format!("PreVote next={next_term} last={last_log_index}@{last_log_term}{}", voter_disk(*voter))

@@ -139,7 +139,7 @@ impl ClientStep<'_, '_> {
                 open.due = self.io.now + backoff(self.io, open.attempt);
                 self.client.open.push(open);
             }
-            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost => self.client.open.push(open),
+            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost | Outcome::Done => self.client.open.push(open),
         }
         self.continue_work();
     }

@@ -1,0 +1,286 @@
+//! Membership requests and leadership transfers, on any server.
+//!
+//! The server that has a request is its *origin*. It repeats an [`Attempt`] until the leader's response ends the request:
+//!
+//! ```text
+//!   origin                                   leader
+//!   attempt without a version   ───────>     checks the change
+//!                               <───────     Ready in version V, or a refusal
+//!   attempt for version V       ───────>     begins the change if its version is still V, which ends V
+//!                               <───────     Begun
+//!   the same attempt            ───────>
+//!                               <───────     Unchanged: the change is committed
+//! ```
+//!
+//! * A delayed or duplicated copy has no effect, because its [version](crate::cluster_request::Version) has ended.
+//! * A request is reported as refused only if no attempt has named a version. Otherwise its outcome is unknown.
+//! * After a failover or a concurrent change, the leader responds with its new version, and the origin continues with
+//!   that. The leader first checks in its log that this would not undo a later change.
+//!
+//! `members/leader.rs` has the leader's side, and `members/origin.rs` the origin's. A server also sends such requests for
+//! itself: to find out whether it was removed (`members/removal.rs`), and to rejoin after a reset (`members/rejoin.rs`).
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use super::Replica;
+use crate::action::RoleName;
+use crate::cluster_request::{Attempt, ClusterMessage, ClusterRequest, Contact, Content, Response, Token};
+use crate::config::Config;
+use crate::error::{PeerFault, Refusal, StartError};
+use crate::event::{Event, MembershipChange};
+use crate::message::{Body, Message};
+use crate::node::Node;
+use crate::notice::Notice;
+use crate::request::{Outcome, RequestId};
+use crate::state_machine::StateMachine;
+use crate::storage::Storage;
+use crate::transport::Transport;
+use crate::types::{HistoryId, NodeId, Term};
+
+mod addresses;
+mod leader;
+mod origin;
+mod own;
+mod rejoin;
+mod removal;
+
+use addresses::Contacts;
+use origin::{Next, OpenRequest, Owner};
+use rejoin::Rejoin;
+use removal::Removal;
+
+#[derive(Debug)]
+pub(super) struct Members {
+    /// The requests of which this server is the origin.
+    requests: Vec<OpenRequest>,
+    last_token: Token,
+    contacts: Contacts,
+    /// Leader only: a change to repeat as soon as the current one is committed, and the term in which it was deferred.
+    deferred: Option<(Term, MembershipChange)>,
+    /// The number of changes that this server has begun as a leader.
+    changes: u64,
+    removal: Removal,
+    rejoin: Option<Rejoin>,
+    has_reported_lost_disk: bool,
+}
+
+impl Members {
+    pub(super) fn new<S: Storage>(node: &Node<S>) -> Self {
+        let Config { id, boot_id, election_timeout_ticks, rejoin, .. } = node.config;
+        let recorded = node.configuration().incarnation(id);
+        let was_added_again = recorded.is_known() && recorded == node.identity.incarnation;
+        Self {
+            requests: Vec::new(),
+            last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
+            contacts: Contacts::default(),
+            deferred: None,
+            changes: 0,
+            removal: Removal::new(election_timeout_ticks),
+            rejoin: rejoin.then(|| Rejoin::new(election_timeout_ticks, was_added_again)),
+            has_reported_lost_disk: false,
+        }
+    }
+
+    const fn next_token(&mut self) -> Token {
+        self.last_token.sequence = self.last_token.sequence.saturating_add(1);
+        self.last_token
+    }
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Changes the members or the leader, from any server. The request gets one [reply](Self::next_reply):
+    ///
+    /// * [`Outcome::Done`] when the change is committed, or the target leads. A member waits a few election timeouts
+    ///   longer if its own status does not show this yet.
+    /// * [`Outcome::Refused`] if the change is impossible or changes nothing.
+    /// * [`Outcome::Unknown`] if the change may have begun, and cannot continue: another change has cancelled it, the
+    ///   target of a transfer has not taken over in time, or this server has halted.
+    ///
+    /// The request waits while there is no leader, another change is in progress, or a new voter catches up. It has no
+    /// timeout: use [`cancel`](Self::cancel).
+    pub fn request(&mut self, request: RequestId, change: ClusterRequest) {
+        if self.is_halted() {
+            self.reply(request, Outcome::Refused(Refusal::Halted));
+        } else if self.members.requests.len() >= REQUESTS_MAX {
+            self.reply(request, Outcome::Refused(Refusal::Overloaded));
+        } else {
+            self.open_request(Owner::Caller(request), change);
+        }
+    }
+
+    pub(super) fn cancel_cluster_requests(&mut self, is_cancelled: impl Fn(RequestId) -> bool) {
+        self.end_requests(|open| {
+            matches!(open.owner, Owner::Caller(id) if is_cancelled(id)).then(|| open.cancelled(None))
+        });
+    }
+
+    pub(super) fn abort_cluster_requests(&mut self) {
+        self.end_requests(|open| Some(open.cancelled(Some(Refusal::Halted))));
+    }
+
+    pub(super) fn tick_members(&mut self) {
+        if self.is_halted() {
+            return;
+        }
+        self.resume_deferred_change();
+        self.tick_addresses();
+        self.tick_removal();
+        self.tick_rejoin();
+        if self.members.requests.is_empty() {
+            return;
+        }
+        if self.is_heartbeat_due() || self.node.role() == RoleName::Leader {
+            let attempts: Vec<Attempt> = self.members.requests.iter().filter_map(OpenRequest::attempt).collect();
+            attempts.into_iter().for_each(|attempt| self.send_attempt(attempt));
+        }
+        self.end_confirmed_requests();
+    }
+
+    /// Handles the messages of this module, and drops those that must not reach the node. Returns all others.
+    pub(super) fn admit(&mut self, message: Message) -> Option<Message> {
+        let (from, node) = (message.from, &self.node);
+        if message.term.0.saturating_sub(node.current_term().0) > TERM_JUMP_MAX {
+            self.notice(Notice::MessageDropped { from, reason: PeerFault::TermTooHigh });
+            return None;
+        }
+        if let Body::Cluster(_) = message.body {
+            self.on_cluster_message(message);
+            return None;
+        }
+        // While there is a leader, a non-member can only get a greeting or data for a repair (fault N6).
+        // Without a leader, this
+        // server's configuration may be outdated.
+        let is_admitted = node.leader().is_none_or(|leader| leader == from)
+            || node.configuration().is_member(from)
+            || matches!(message.body, Body::Greeting(_) | Body::Recovery(_))
+            || (node.history().is_known() && message.history != node.history());
+        is_admitted.then_some(message)
+    }
+
+    fn on_cluster_message(&mut self, message: Message) {
+        let Body::Cluster(body) = &message.body else { return };
+        let (from, node) = (message.from, &self.node);
+        if message.to != node.config.id || from == node.config.id {
+            return self.handle(Event::Message(message)); // The node reports it.
+        }
+        // An empty server has no data to protect, and may ask to be added to any history.
+        let has_same_history = message.history == node.history() || node.is_empty();
+        let is_request = matches!(body.content, Content::Request(_));
+        let agrees = message.settings == node.settings_digest()
+            && (has_same_history || (is_request && !message.history.is_known()));
+        if let Some(contact) = &body.contact {
+            self.members.contacts.insert(contact, contact.id == from && has_same_history, node.now);
+        }
+        match &body.content {
+            Content::Address => {}
+            // The node responds with a greeting.
+            _ if !agrees => self.handle(Event::Message(message)),
+            _ if self.is_halted() => {}
+            Content::Request(attempt) => self.on_attempt(from, attempt),
+            Content::Response(response) => self.on_response(from, response),
+        }
+    }
+
+    fn on_attempt(&mut self, from: NodeId, attempt: &Attempt) {
+        match self.node.leader() {
+            Some(leader) if leader == self.node.config.id => {
+                let response = self.respond(from, attempt);
+                self.send_cluster_message(from, self.contact(leader), Content::Response(response));
+            }
+            // The sender may be a non-member that lacks the leader's address.
+            Some(leader) => {
+                if let Some(contact) = self.contact(leader) {
+                    self.send_cluster_message(from, Some(contact), Content::Address);
+                }
+            }
+            None => {}
+        }
+    }
+
+    fn on_response(&mut self, from: NodeId, response: &Response) {
+        self.on_removal_response(response);
+        let deadline = self.node.now.saturating_add(self.election_timeouts(OWN_STATUS_TIMEOUTS));
+        let token = self.members.next_token();
+        let Some(open) = self.members.requests.iter_mut().find(|open| open.awaits(response)) else { return };
+        match open.on_response(from, response, token, deadline) {
+            Next::Wait => self.end_confirmed_requests(),
+            Next::Send(attempt) => self.send_attempt(attempt),
+            Next::End(outcome) => self.end_requests(|open| open.awaits(response).then(|| outcome.clone())),
+        }
+    }
+
+    fn open_request(&mut self, owner: Owner, change: ClusterRequest) {
+        let attempt = Attempt { token: self.members.next_token(), change, version: None };
+        self.members.requests.push(OpenRequest::new(owner, attempt.clone()));
+        self.send_attempt(attempt);
+    }
+
+    fn end_confirmed_requests(&mut self) {
+        let (now, commit_index) = (self.node.now, self.node.commit_index());
+        let led_term = self.node.leader().map(|_| self.node.current_term());
+        self.end_requests(|open| open.is_done(led_term, commit_index, now).then_some(Outcome::Done));
+    }
+
+    /// Ends each request for which `outcome` returns one.
+    fn end_requests(&mut self, outcome: impl Fn(&OpenRequest) -> Option<Outcome>) {
+        let mut ended = Vec::new();
+        self.members.requests.retain(|open| outcome(open).map(|outcome| ended.push((open.owner, outcome))).is_none());
+        for (owner, outcome) in ended {
+            match owner {
+                Owner::Caller(request) => self.reply(request, outcome),
+                Owner::Rejoin => self.on_rejoin_outcome(&outcome),
+            }
+        }
+    }
+
+    /// Sends an attempt to the leader. A server without one asks all peers.
+    fn send_attempt(&mut self, attempt: Attempt) {
+        let id = self.node.config.id;
+        let receivers = match self.node.leader() {
+            Some(leader) if leader == id => {
+                let response = self.respond(id, &attempt);
+                return self.on_response(id, &response);
+            }
+            Some(leader) => Vec::from([leader]),
+            None => self.peer_ids(),
+        };
+        for to in receivers {
+            self.send_cluster_message(to, self.contact(id), Content::Request(attempt.clone()));
+        }
+    }
+
+    /// Like a greeting, the message has no term and promises nothing, so it waits for no write.
+    fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
+        let history = if self.node.is_empty() { HistoryId::UNKNOWN } else { self.node.history() };
+        let (from, settings) = (self.node.config.id, self.node.settings_digest());
+        let body = Body::Cluster(Box::new(ClusterMessage { contact, content }));
+        self.transport.send(Message { from, to, term: Term(0), history, settings, body });
+    }
+
+    fn is_heartbeat_due(&self) -> bool {
+        self.node.now.is_multiple_of(self.node.config.heartbeat_ticks.into())
+    }
+
+    /// This number of election timeouts, in ticks.
+    fn election_timeouts(&self, count: u64) -> u64 {
+        count.saturating_mul(self.node.config.election_timeout_ticks.into())
+    }
+}
+
+/// Whether this server begins to join a cluster with this start.
+pub(super) fn is_joining<S: Storage>(node: &Node<S>) -> Result<bool, StartError> {
+    let id = node.config.id;
+    if node.is_empty() && node.identity.is_initial_member && !node.configuration().is_member(id) {
+        return Err(StartError::NoMember { id });
+    }
+    Ok(node.is_empty() && !node.identity.is_initial_member && !node.has_joined)
+}
+
+const REQUESTS_MAX: usize = 256;
+
+/// For this number of election timeouts, a completed request waits until the origin's own status shows the change.
+const OWN_STATUS_TIMEOUTS: u64 = 4;
+
+/// No cluster holds this many elections, but a higher term would leave too few for later ones.
+const TERM_JUMP_MAX: u64 = 1 << 32;

@@ -1,0 +1,276 @@
+//! The leader's side of a [`ClusterRequest`].
+//!
+//! A new server must catch up before it becomes a voter, and other changes must not cancel this. If a second server is
+//! added meanwhile, the leader waits for both. If a server is removed meanwhile, the leader defers the promotion, and
+//! repeats it afterwards.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::SocketAddr;
+
+use crate::action::RoleName;
+use crate::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
+use crate::error::{Refusal, StorageError};
+use crate::event::{Event, MembershipChange};
+use crate::node::status::{MemberRole, MemberStatus};
+use crate::quorum::Configuration;
+use crate::replica::Replica;
+use crate::role::{Leader, Role};
+use crate::state_machine::StateMachine;
+use crate::storage::Storage;
+use crate::transport::Transport;
+use crate::types::{LogIndex, NodeId, Term};
+
+enum Plan {
+    Change { change: MembershipChange, deferred: Option<MembershipChange> },
+    Transfer(NodeId),
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Begins a change on the leader, without retries and without a reply: see [`request`](Self::request) for those.
+    /// Returns the first entry of a membership change, or the last entry before a leadership transfer.
+    ///
+    /// # Errors
+    /// This server is not the leader, or the change is impossible now.
+    pub fn start_change(&mut self, change: &ClusterRequest) -> Result<(LogIndex, Term), Refusal> {
+        self.plan(change).map(|plan| self.begin(plan))
+    }
+
+    pub(super) fn respond(&mut self, from: NodeId, attempt: &Attempt) -> Response {
+        let verdict = self.judge(from, attempt).unwrap_or_else(Verdict::Refused);
+        let (commit_index, is_member) = (self.node.commit_index(), self.node.configuration().is_member(from));
+        Response { token: attempt.token, verdict, version: self.version(), commit_index, is_member }
+    }
+
+    fn judge(&mut self, from: NodeId, Attempt { change, version, .. }: &Attempt) -> Result<Verdict, Refusal> {
+        let plan = self.plan(change)?;
+        // A non-member may only ask to be added (fault N6).
+        if !self.node.configuration().is_member(from) && change.member() != Some(from) {
+            return Err(Refusal::NoMember { id: from });
+        }
+        Ok(match *version {
+            Some(version) if version == self.version() => {
+                self.begin(plan);
+                Verdict::Begun
+            }
+            Some(_) if self.is_in_progress(change) => Verdict::Begun,
+            Some(version) if self.may_be_overtaken(change, version).unwrap_or(true) => Verdict::Overtaken,
+            _ => Verdict::Ready,
+        })
+    }
+
+    fn version(&self) -> Version {
+        let (term, configuration_index) = (self.node.current_term(), self.node.configuration_index());
+        Version { term, configuration_index, changes: self.members.changes }
+    }
+
+    fn begin(&mut self, plan: Plan) -> (LogIndex, Term) {
+        let (last, term) = (self.node.log.last().index, self.node.current_term());
+        self.members.changes = self.members.changes.saturating_add(1);
+        match plan {
+            Plan::Change { change, deferred } => {
+                self.members.deferred = deferred.map(|deferred| (term, deferred));
+                self.handle(Event::ChangeMembership(change));
+                (last.next(), term)
+            }
+            Plan::Transfer(target) => {
+                self.handle(Event::TransferLeadership(target));
+                (last, term)
+            }
+        }
+    }
+
+    pub(in crate::replica) fn resume_deferred_change(&mut self) {
+        let Some(change) = self.deferred_change() else { return };
+        let must_wait = matches!(
+            self.node.plan_change(change),
+            Err(Refusal::ChangeInProgress | Refusal::TransferInProgress { .. })
+        );
+        if let Some((_, change)) = self.members.deferred.take_if(|_| !must_wait) {
+            self.handle(Event::ChangeMembership(change));
+        }
+    }
+
+    /// Returns a plan that the node will accept.
+    fn plan(&self, request: &ClusterRequest) -> Result<Plan, Refusal> {
+        if self.is_halted() {
+            return Err(Refusal::Halted);
+        }
+        let leader = self.as_leader().ok_or(Refusal::NotLeader { leader: self.node.leader() })?;
+        let plan = match *request {
+            ClusterRequest::TransferLeadership { target } => {
+                let target = target.or(leader.transfer.map(|transfer| transfer.target));
+                let target = target.or_else(|| self.node.best_voter()).ok_or(Refusal::NoOtherVoter)?;
+                return self.node.transfer_refusal(target).map_or(Ok(Plan::Transfer(target)), Err);
+            }
+            // `Unchanged` and `NoMember` confirm a change, so they must describe the final, committed configuration.
+            _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
+            _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
+            ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if self.member_role(id).is_none() => {
+                Err(Refusal::NoMember { id })
+            }
+            ClusterRequest::Remove { id } => self.plan_at_once(id, |members| without_member(members, id)),
+            ClusterRequest::Promote { id } | ClusterRequest::AddVoter { id, .. } => {
+                self.plan_to_add(id, request.address(), MemberRole::Voter)
+            }
+            ClusterRequest::AddLearner { id, .. } => self.plan_to_add(id, request.address(), MemberRole::Learner),
+        }?;
+        if let Plan::Change { change, .. } = &plan {
+            self.node.plan_change(change)?;
+        }
+        Ok(plan)
+    }
+
+    fn plan_to_add(&self, id: NodeId, address: &str, role: MemberRole) -> Result<Plan, Refusal> {
+        let current = self.node.configuration();
+        if self.member_role(id) == Some(MemberRole::Replaced) {
+            return Err(Refusal::DiskLost { id });
+        }
+        let has_address = |other: &NodeId| self.address_of(*other).is_some_and(|its| is_same_address(its, address));
+        if let Some(holder) = current.members().into_iter().filter(|other| *other != id).find(has_address) {
+            return Err(Refusal::AddressTaken { holder });
+        }
+        if self.member_role(id) == Some(role) && is_at(current, id, address) {
+            return Err(Refusal::Unchanged);
+        }
+        // The new member, and all later ones, must be able to reach the initial members.
+        let unrecorded = current.members().into_iter().filter(|member| current.address(*member).is_none());
+        let mut addresses: Vec<(NodeId, String)> =
+            unrecorded.filter_map(|member| Some((member, self.address_of(member)?.into()))).collect();
+        addresses.extend((!address.is_empty()).then(|| (id, address.into())));
+        let with_member = |members: &Configuration| {
+            let mut change = without_member(members, id);
+            if role == MemberRole::Voter { &mut change.voters } else { &mut change.learners }.push(id);
+            MembershipChange { addresses: addresses.clone(), ..change }
+        };
+        if role == MemberRole::Learner {
+            return self.plan_at_once(id, with_member);
+        }
+        let base = self.pending_change().map_or_else(|| current.clone(), MembershipChange::configuration);
+        Ok(Plan::Change { change: with_member(&base), deferred: None })
+    }
+
+    /// The change of server `id` does not wait for a new voter that is catching up.
+    fn plan_at_once(&self, id: NodeId, change: impl Fn(&Configuration) -> MembershipChange) -> Result<Plan, Refusal> {
+        let current = self.node.configuration();
+        let deferred = self.pending_change().map(|pending| change(&pending.configuration()));
+        let mut future_voters = deferred.iter().flat_map(|change| &change.voters).copied();
+        match future_voters.find(|voter| !current.is_voter(*voter)) {
+            // The next leader would not have the deferred change.
+            Some(voter) if id == self.node.config.id => Err(Refusal::PendingVoter { id: voter }),
+            Some(_) => Ok(Plan::Change { change: change(current), deferred }),
+            None => Ok(Plan::Change { change: change(current), deferred: None }),
+        }
+    }
+
+    /// Whether this leader is already making a change for which it has a plan.
+    fn is_in_progress(&self, change: &ClusterRequest) -> bool {
+        match *change {
+            ClusterRequest::AddVoter { id, .. } | ClusterRequest::Promote { id } => {
+                self.member_role(id) == Some(MemberRole::CatchingUp)
+                    && is_at(self.node.configuration(), id, change.address())
+            }
+            ClusterRequest::TransferLeadership { .. } => self.as_leader().is_some_and(|own| own.transfer.is_some()),
+            ClusterRequest::AddLearner { .. } | ClusterRequest::Remove { .. } => false,
+        }
+    }
+
+    /// Whether the configurations after `version` may have moved towards the change, and then away from it.
+    fn may_be_overtaken(&self, change: &ClusterRequest, version: Version) -> Result<bool, StorageError> {
+        let (since, current) = (version.configuration_index, self.node.configuration());
+        let Some(id) = change.member().filter(|_| self.node.configuration_index() > since) else { return Ok(false) };
+        let is_learner =
+            |members: &Configuration| members.learners().contains(&id) && is_at(members, id, change.address());
+        let progress = |members: &Configuration| match change {
+            ClusterRequest::Remove { .. } => u8::from(!members.is_member(id)),
+            ClusterRequest::AddLearner { .. } => u8::from(is_learner(members)),
+            _ if members.voters().contains(&id) && is_at(members, id, change.address()) => 2,
+            _ => u8::from(is_learner(members)),
+        };
+        // Compaction may have removed some of the configurations. A promotion that a failover has interrupted continues.
+        let is_interrupted = progress(current) > 0 && version.term < self.node.current_term();
+        if self.node.log.snapshot_index() > since && !is_interrupted {
+            return Ok(true);
+        }
+        let later = self.node.storage().configurations()?.into_iter().filter(|(index, _)| *index > since);
+        Ok(!later.map(|(_, members)| progress(&members)).is_sorted())
+    }
+
+    pub(in crate::replica) fn member_statuses(&self) -> Vec<MemberStatus> {
+        let address = |id| self.address_of(id).map(String::from);
+        let status = |id| Some(MemberStatus { id, role: self.member_role(id)?, address: address(id) });
+        self.node.configuration().members().into_iter().filter_map(status).collect()
+    }
+
+    pub(in crate::replica) fn is_changing(&self) -> bool {
+        !self.is_settled() || self.pending_change().is_some()
+    }
+
+    /// `None` for a non-member.
+    pub(super) fn member_role(&self, id: NodeId) -> Option<MemberRole> {
+        let current = self.node.configuration();
+        let is_replaced = match id == self.node.config.id {
+            true => self.node.is_replaced(),
+            false => self.as_leader().and_then(|leader| leader.follower(id)).is_some_and(|its| !its.is_recognized()),
+        };
+        current.is_member(id).then(|| match () {
+            () if is_replaced => MemberRole::Replaced,
+            () if current.voters().contains(&id) => MemberRole::Voter,
+            () if current.is_voter(id) => MemberRole::Leaving,
+            () if self.pending_change().is_some_and(|change| change.voters.contains(&id)) => MemberRole::CatchingUp,
+            () => MemberRole::Learner,
+        })
+    }
+
+    /// Whether the configuration is committed and no second step of a joint change follows.
+    pub(super) fn is_settled(&self) -> bool {
+        !self.node.configuration().is_joint() && self.node.configuration_index() <= self.node.commit_index()
+    }
+
+    /// The change that waits for new voters to catch up.
+    fn pending_change(&self) -> Option<&MembershipChange> {
+        self.as_leader()?.promotion.as_ref().map(|promotion| &promotion.change).or_else(|| self.deferred_change())
+    }
+
+    fn deferred_change(&self) -> Option<&MembershipChange> {
+        let (term, change) = self.members.deferred.as_ref()?;
+        (*term == self.node.current_term() && self.node.role() == RoleName::Leader).then_some(change)
+    }
+
+    pub(super) fn as_leader(&self) -> Option<&Leader> {
+        if let Role::Leader(leader) = &self.node.role { Some(leader) } else { None }
+    }
+}
+
+fn without_member(current: &Configuration, id: NodeId) -> MembershipChange {
+    let without = |ids: &[NodeId]| ids.iter().copied().filter(|member| *member != id).collect();
+    let (voters, learners) = (without(current.voters()), without(current.learners()));
+    MembershipChange { voters, learners, catch_up: true, addresses: Vec::new() }
+}
+
+/// Whether a request with this address leaves the member's address unchanged.
+fn is_at(configuration: &Configuration, id: NodeId, address: &str) -> bool {
+    address.is_empty() || configuration.address(id) == Some(address)
+}
+
+fn is_same_address(one: &str, other: &str) -> bool {
+    match (one.parse::<SocketAddr>(), other.parse::<SocketAddr>()) {
+        (Ok(one), Ok(other)) => one == other,
+        _ => one.eq_ignore_ascii_case(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_addresses_in_different_notation_are_recognized() {
+        for (one, other) in [("host:1", "HOST:1"), ("127.0.0.1:1", "127.0.0.1:01"), ("[::1]:1", "[0:0::1]:1")] {
+            assert!(is_same_address(one, other), "{one} {other}");
+        }
+        for (one, other) in [("host:1", "host:2"), ("127.0.0.1:1", "127.0.0.1:2"), ("host:1", "127.0.0.1:1")] {
+            assert!(!is_same_address(one, other), "{one} {other}");
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! One request on its origin.
+
+use crate::cluster_request::{Attempt, ClusterRequest, Response, Token, Verdict};
+use crate::error::Refusal;
+use crate::request::{Outcome, RequestId};
+use crate::types::{LogIndex, NodeId, Term};
+
+#[derive(Debug)]
+pub(super) struct OpenRequest {
+    pub(super) owner: Owner,
+    /// The current attempt. A leader may have begun the change if it names a version.
+    attempt: Attempt,
+    /// The leader of that version.
+    leader: Option<NodeId>,
+    /// The last term whose leader has reported the change as begun.
+    begun_in: Option<Term>,
+    /// Why the request is waiting.
+    reason: Refusal,
+    confirmed: Option<Confirmed>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Owner {
+    Caller(RequestId),
+    Rejoin,
+}
+
+pub(super) enum Next {
+    Wait,
+    Send(Attempt),
+    End(Outcome),
+}
+
+/// The change is complete. The reply waits until the origin has reached this term and commit index.
+#[derive(Clone, Copy, Debug)]
+struct Confirmed {
+    term: Term,
+    index: LogIndex,
+    /// The tick at which it stops waiting.
+    deadline: u64,
+}
+
+impl OpenRequest {
+    pub(super) const fn new(owner: Owner, attempt: Attempt) -> Self {
+        let reason = Refusal::NotLeader { leader: None };
+        Self { owner, attempt, leader: None, begun_in: None, reason, confirmed: None }
+    }
+
+    /// The attempt to repeat; `None` once the change is complete.
+    pub(super) fn attempt(&self) -> Option<Attempt> {
+        self.confirmed.is_none().then(|| self.attempt.clone())
+    }
+
+    /// Responses to earlier attempts and from earlier leaders are ignored.
+    pub(super) fn awaits(&self, response: &Response) -> bool {
+        self.confirmed.is_none()
+            && response.token == self.attempt.token
+            && Some(response.version) >= self.attempt.version
+    }
+
+    /// `token` is for the next attempt, and `deadline` limits the wait for the origin's own status.
+    pub(super) fn on_response(&mut self, from: NodeId, response: &Response, token: Token, deadline: u64) -> Next {
+        let (term, index) = (response.version.term, response.version.configuration_index);
+        if self.has_taken_effect(from, response.verdict) {
+            // A non-member receives no more entries.
+            let deadline = if response.is_member { deadline } else { 0 };
+            self.confirmed = Some(Confirmed { term, index: index.min(response.commit_index), deadline });
+            return Next::Wait;
+        }
+        match response.verdict {
+            // The leader that began the change has dropped it: another change cancelled it, or the transfer timed out.
+            Verdict::Ready if self.begun_in == Some(term) => Next::End(Outcome::Unknown),
+            Verdict::Ready => {
+                (self.attempt.token, self.attempt.version, self.leader) = (token, Some(response.version), Some(from));
+                Next::Send(self.attempt.clone())
+            }
+            Verdict::Begun => {
+                self.begun_in = Some(term);
+                Next::Wait
+            }
+            Verdict::Overtaken => Next::End(Outcome::Unknown),
+            Verdict::Refused(reason) if self.is_transient(reason) => {
+                self.reason = reason;
+                Next::Wait
+            }
+            Verdict::Refused(reason) => Next::End(self.cancelled(Some(reason))),
+        }
+    }
+
+    /// `led_term` is the origin's term, if it knows the leader of that term.
+    pub(super) fn is_done(&self, led_term: Option<Term>, commit_index: LogIndex, now: u64) -> bool {
+        self.confirmed.is_some_and(|Confirmed { term, index, deadline }| {
+            (led_term >= Some(term) && commit_index >= index) || now >= deadline
+        })
+    }
+
+    /// The outcome if the request ends now, for this reason or for the one that it was waiting for.
+    pub(super) fn cancelled(&self, reason: Option<Refusal>) -> Outcome {
+        match (self.confirmed, self.attempt.version) {
+            (Some(_), _) => Outcome::Done,
+            (None, Some(_)) => Outcome::Unknown,
+            (None, None) => Outcome::Refused(reason.unwrap_or(self.reason)),
+        }
+    }
+
+    /// A membership change that changes nothing is an error, unless an earlier copy may have made it.
+    fn has_taken_effect(&self, from: NodeId, verdict: Verdict) -> bool {
+        let may_have_begun = self.attempt.version.is_some();
+        match self.attempt.change {
+            ClusterRequest::TransferLeadership { target: Some(target) } => from == target,
+            ClusterRequest::TransferLeadership { target: None } => self.leader.is_some_and(|leader| leader != from),
+            ClusterRequest::Remove { id } => may_have_begun && verdict == Verdict::Refused(Refusal::NoMember { id }),
+            _ => may_have_begun && verdict == Verdict::Refused(Refusal::Unchanged),
+        }
+    }
+
+    const fn is_transient(&self, reason: Refusal) -> bool {
+        match reason {
+            Refusal::ChangeInProgress | Refusal::NoCommitInTerm | Refusal::TransferInProgress { .. } => true,
+            // A new leader may not have received responses from all voters yet.
+            Refusal::VoterUnreachable { .. } => self.attempt.version.is_some(),
+            _ => false,
+        }
+    }
+}

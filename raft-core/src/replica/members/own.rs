@@ -1,0 +1,105 @@
+//! This server's own membership: its removal, a lost disk, and the way back into the cluster.
+
+use super::origin::Owner;
+use super::rejoin::RejoinStep;
+use crate::cluster_request::{Attempt, ClusterRequest, Response, Verdict};
+use crate::error::Refusal;
+use crate::node::status::MemberRole;
+use crate::notice::Notice;
+use crate::replica::Replica;
+use crate::request::Outcome;
+use crate::state_machine::StateMachine;
+use crate::storage::Storage;
+use crate::transport::Transport;
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Whether this server was removed from the cluster, and was not added again within 33 election timeouts after
+    /// [`Notice::Removed`]. Stop it then. A server with an empty log waits to be added instead.
+    #[must_use]
+    pub const fn is_removed(&self) -> bool {
+        self.members.removal.is_removed()
+    }
+
+    /// Whether this server was started with [`Config::rejoin`](crate::Config::rejoin), and does not vote again yet.
+    #[must_use]
+    pub const fn is_rejoining(&self) -> bool {
+        self.members.rejoin.is_some()
+    }
+
+    pub(super) fn tick_removal(&mut self) {
+        if self.members.removal.tick(self.is_membership_in_doubt(), self.node.now) {
+            let token = self.members.next_token();
+            self.members.removal.begin_check(token);
+            // Without a version this changes nothing. The refusal tells whether this server is a member with this disk.
+            let change = ClusterRequest::Promote { id: self.node.config.id };
+            self.send_attempt(Attempt { token, change, version: None });
+        }
+    }
+
+    fn is_membership_in_doubt(&self) -> bool {
+        let role = self.member_role(self.node.config.id);
+        let is_active = self.node.leader().is_some() && role.is_some_and(|role| role != MemberRole::Replaced);
+        !is_active && !self.node.is_empty() && !self.is_rejoining()
+    }
+
+    pub(super) fn on_removal_response(&mut self, response: &Response) {
+        let node = &self.node;
+        // A deposed leader may lack the entry that added this server.
+        let is_current =
+            (response.version.term, response.commit_index) >= (node.log.last().term, node.configuration_index());
+        if !self.members.removal.awaits(response.token) || !is_current || !self.is_membership_in_doubt() {
+            return;
+        }
+        if response.is_member {
+            self.members.removal.on_member();
+        }
+        match response.verdict {
+            Verdict::Refused(Refusal::NoMember { .. }) if self.members.removal.on_removed(self.node.now) => {
+                self.notice(Notice::Removed);
+            }
+            Verdict::Refused(Refusal::DiskLost { .. }) if self.node.is_replaced() => self.report_lost_disk(),
+            _ => {}
+        }
+    }
+
+    /// The node has found another disk for this server in its configuration. A new member receives old configurations
+    /// while it catches up, so the report waits for the leader's confirmation. An empty initial member reports it at once,
+    /// because a peer has told it so, and there may never be a leader again.
+    pub(in crate::replica) fn on_own_disk_replaced(&mut self) {
+        if self.node.is_empty() && !self.node.has_joined {
+            self.report_lost_disk();
+        }
+    }
+
+    fn report_lost_disk(&mut self) {
+        if !core::mem::replace(&mut self.members.has_reported_lost_disk, true) {
+            self.notice(Notice::DiskReplaced { id: self.node.config.id });
+        }
+    }
+
+    pub(super) fn tick_rejoin(&mut self) {
+        let (id, now) = (self.node.config.id, self.node.now);
+        let votes = self.is_rejoining() && self.is_settled() && self.member_role(id) == Some(MemberRole::Voter);
+        let Some(step) = self.members.rejoin.as_mut().and_then(|rejoin| rejoin.tick(votes, now)) else { return };
+        self.members.requests.retain(|open| open.owner != Owner::Rejoin);
+        match step {
+            RejoinStep::Remove => self.open_request(Owner::Rejoin, ClusterRequest::Remove { id }),
+            RejoinStep::Add => {
+                let address = self.node.config.addresses.get(&id).cloned().unwrap_or_default();
+                self.open_request(Owner::Rejoin, ClusterRequest::AddVoter { id, address });
+            }
+            RejoinStep::Finish => {
+                self.members.rejoin = None;
+                self.notice(Notice::Rejoined);
+            }
+        }
+    }
+
+    pub(super) fn on_rejoin_outcome(&mut self, outcome: &Outcome) {
+        let now = self.node.now;
+        let obstacle = self.members.rejoin.as_mut().and_then(|rejoin| rejoin.on_outcome(outcome, now));
+        if let Some(reason) = obstacle.filter(|_| !self.is_halted()) {
+            self.notice(Notice::RejoinDelayed(reason));
+        }
+    }
+}

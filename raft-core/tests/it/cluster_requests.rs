@@ -1,0 +1,366 @@
+//! Membership requests, removal and rejoin, over a transport that only reaches the addresses in `Replica::peers`.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use raft_core::{
+    Body, ClusterRequest, Config, Configuration, Incarnation, Limits, MemStorage, MemberRole, Message, NodeId, Notice,
+    Outcome, PeerFault, Refusal, Replica, RequestId, RoleName, StartError, Storage as _, Term,
+};
+
+use crate::replica_cluster::Sum;
+
+type Server = Replica<MemStorage, Vec<Message>, Sum>;
+
+/// Servers 1, 2 and 3 are the initial members.
+#[derive(Default)]
+struct Servers {
+    running: BTreeMap<u32, Server>,
+    /// These servers receive no responses to their requests.
+    deaf: Vec<u32>,
+    /// If set, each third `Body::Cluster` message is lost, and the others arrive twice.
+    is_unreliable: bool,
+    /// All `Body::Cluster` messages that were sent.
+    sent: Vec<Message>,
+    outcomes: BTreeMap<RequestId, Outcome>,
+    notices: Vec<(u32, Notice)>,
+    counter: u64,
+}
+
+impl Servers {
+    /// Server 1 leads.
+    fn new() -> Self {
+        let mut servers = Self::default();
+        (1..=3).for_each(|id| servers.start(id, None, |_| ()));
+        servers.run(2);
+        servers.server(1).campaign();
+        servers.run(6);
+        assert_eq!(servers.leader(), 1);
+        servers
+    }
+
+    fn start(&mut self, id: u32, storage: Option<MemStorage>, change: impl Fn(&mut Config)) {
+        self.counter += 1;
+        let addresses = [1, 2, 3, id].map(|id| (NodeId(id), address(id))).into();
+        let mut config = Config { boot_id: Some(self.counter), addresses, ..Config::new(NodeId(id)) };
+        change(&mut config);
+        let storage = storage.unwrap_or_else(|| empty_storage(self.counter));
+        self.running.insert(id, Replica::new(config, Limits::default(), storage, Vec::new(), Sum::default()).unwrap());
+    }
+
+    fn join(&mut self, id: u32) {
+        self.start(id, None, |config| config.is_initial_member = false);
+    }
+
+    fn stop(&mut self, id: u32) -> MemStorage {
+        self.running.remove(&id).unwrap().storage_mut().clone().reopen()
+    }
+
+    fn server(&mut self, id: u32) -> &mut Server {
+        self.running.get_mut(&id).unwrap()
+    }
+
+    fn leader(&self) -> u32 {
+        *self.running.iter().find(|(_, server)| server.node().role() == RoleName::Leader).unwrap().0
+    }
+
+    fn members(&self, id: u32) -> String {
+        self.running[&id].node().configuration().to_string()
+    }
+
+    fn role(&self, on: u32, id: u32) -> Option<MemberRole> {
+        self.running[&on].status().members.iter().find(|member| member.id.0 == id).map(|member| member.role)
+    }
+
+    fn request(&mut self, on: u32, change: ClusterRequest) -> RequestId {
+        self.counter += 1;
+        let request = RequestId(self.counter);
+        self.server(on).request(request, change);
+        request
+    }
+
+    fn outcome(&mut self, request: RequestId) -> Outcome {
+        self.run_until(|servers| servers.outcomes.contains_key(&request));
+        self.outcomes[&request].clone()
+    }
+
+    fn call(&mut self, on: u32, change: ClusterRequest) -> Outcome {
+        let request = self.request(on, change);
+        self.outcome(request)
+    }
+
+    #[track_caller]
+    fn run_until(&mut self, is_reached: impl Fn(&Self) -> bool) {
+        for _ in 0..1000 {
+            if is_reached(self) {
+                return;
+            }
+            self.run(1);
+        }
+        panic!("not reached: {:#?}", self.notices);
+    }
+
+    fn run(&mut self, ticks: u32) {
+        for _ in 0..ticks {
+            self.running.values_mut().for_each(Replica::tick);
+            self.settle();
+        }
+    }
+
+    fn settle(&mut self) {
+        let mut network = VecDeque::new();
+        loop {
+            for (id, server) in &mut self.running {
+                server.poll();
+                let sent = std::mem::take(server.transport_mut());
+                network
+                    .extend(sent.into_iter().filter(|sent| server.peers().get(&sent.to) == Some(&address(sent.to.0))));
+                self.notices.extend(std::iter::from_fn(|| server.next_notice()).map(|notice| (*id, notice)));
+                while let Some(reply) = server.next_reply() {
+                    assert_eq!(self.outcomes.insert(reply.request, reply.outcome), None, "a second reply");
+                }
+            }
+            let Some(message) = network.pop_front() else { return };
+            let mut copies = 1;
+            if let Body::Cluster(_) = message.body {
+                self.sent.push(message.clone());
+                let is_lost = self.is_unreliable && self.sent.len().is_multiple_of(3);
+                copies =
+                    if is_lost || self.deaf.contains(&message.to.0) { 0 } else { 1 + usize::from(self.is_unreliable) };
+            }
+            (0..copies).for_each(|_| self.deliver(message.clone()));
+        }
+    }
+
+    fn deliver(&mut self, message: Message) {
+        if let Some(server) = self.running.get_mut(&message.to.0) {
+            server.receive(message);
+        }
+    }
+
+    fn count(&self, id: u32, notice: &Notice) -> usize {
+        self.notices.iter().filter(|(by, seen)| *by == id && seen == notice).count()
+    }
+}
+
+fn empty_storage(incarnation: u64) -> MemStorage {
+    MemStorage::new(Configuration::new([1, 2, 3].map(NodeId))).with_incarnation(Incarnation(incarnation))
+}
+
+fn address(id: u32) -> String {
+    format!("host{id}:1")
+}
+
+fn add(id: u32) -> ClusterRequest {
+    ClusterRequest::AddVoter { id: NodeId(id), address: address(id) }
+}
+
+fn add_learner(id: u32) -> ClusterRequest {
+    ClusterRequest::AddLearner { id: NodeId(id), address: address(id) }
+}
+
+fn remove(id: u32) -> ClusterRequest {
+    ClusterRequest::Remove { id: NodeId(id) }
+}
+
+fn transfer(target: Option<u32>) -> ClusterRequest {
+    ClusterRequest::TransferLeadership { target: target.map(NodeId) }
+}
+
+#[test]
+fn each_request_works_on_any_server_although_messages_are_lost_and_duplicated() {
+    for (origin, is_unreliable) in [(1, false), (2, false), (2, true)] {
+        let mut servers = Servers::new();
+        servers.is_unreliable = is_unreliable;
+        [4, 5].into_iter().for_each(|id| servers.join(id));
+        for (change, members) in [
+            (add(4), "1,2,3,4"),
+            (add_learner(5), "1,2,3,4, learners 5"),
+            (ClusterRequest::Promote { id: NodeId(5) }, "1,2,3,4,5"),
+            (add_learner(4), "1,2,3,5, learners 4"),
+            (remove(4), "1,2,3,5"),
+        ] {
+            assert_eq!(servers.call(origin, change), Outcome::Done);
+            assert_eq!((servers.members(origin), servers.server(origin).status().is_changing), (members.into(), false));
+        }
+        assert_eq!(servers.call(origin, transfer(Some(5))), Outcome::Done);
+        assert_eq!(servers.server(origin).status().leader, Some(NodeId(5)));
+        assert_eq!(servers.call(origin, transfer(None)), Outcome::Done);
+        assert_ne!(servers.leader(), 5);
+    }
+}
+
+#[test]
+fn an_impossible_request_is_refused_with_its_reason() {
+    let mut servers = Servers::new();
+    assert_eq!(servers.call(2, add(3)), Outcome::Done, "it records the address");
+    for (change, reason) in [
+        (add(3), Refusal::Unchanged),
+        (remove(9), Refusal::NoMember { id: NodeId(9) }),
+        (ClusterRequest::Promote { id: NodeId(9) }, Refusal::NoMember { id: NodeId(9) }),
+        (ClusterRequest::AddVoter { id: NodeId(9), address: address(1) }, Refusal::AddressTaken { holder: NodeId(1) }),
+        (transfer(Some(9)), Refusal::NotVoter { id: NodeId(9) }),
+    ] {
+        assert_eq!(servers.call(2, change), Outcome::Refused(reason));
+    }
+    assert_eq!(servers.server(2).start_change(&remove(3)), Err(Refusal::NotLeader { leader: Some(NodeId(1)) }));
+}
+
+#[test]
+fn an_addition_continues_after_a_failover() {
+    let mut servers = Servers::new();
+    let request = servers.request(2, add(4));
+    servers.run(10);
+    assert_eq!(servers.role(1, 4), Some(MemberRole::CatchingUp));
+    servers.stop(1);
+    servers.join(4);
+    assert_eq!((servers.outcome(request), servers.members(2)), (Outcome::Done, "1,2,3,4".into()));
+}
+
+#[test]
+fn other_changes_do_not_cancel_an_addition() {
+    let mut servers = Servers::new();
+    servers.join(5);
+    let requests = [servers.request(1, add(4)), servers.request(2, add(5))];
+    servers.run(20);
+    assert_eq!(servers.call(2, remove(1)), Outcome::Refused(Refusal::PendingVoter { id: NodeId(4) }));
+    assert_eq!(servers.call(2, remove(3)), Outcome::Done);
+    assert_eq!([4, 5].map(|id| servers.role(1, id)), [Some(MemberRole::CatchingUp); 2]);
+    servers.join(4);
+    assert_eq!(requests.map(|request| servers.outcome(request)), [Outcome::Done, Outcome::Done]);
+    assert_eq!(servers.members(2), "1,2,4,5");
+}
+
+#[test]
+fn a_delayed_copy_does_not_undo_a_later_change() {
+    let mut servers = Servers::new();
+    servers.join(4);
+    for change in [add(4), remove(4), add_learner(4), transfer(Some(3)), transfer(Some(1))] {
+        assert_eq!(servers.call(2, change), Outcome::Done);
+    }
+    let before = servers.server(1).status();
+    for message in std::mem::take(&mut servers.sent) {
+        servers.deliver(message);
+        servers.run(1);
+    }
+    let after = servers.server(1).status();
+    assert_eq!((after.term, after.last_index), (before.term, before.last_index));
+}
+
+#[test]
+fn a_retry_does_not_undo_a_later_change() {
+    let mut servers = Servers::new();
+    let request = servers.request(2, add(4));
+    // The origin receives the version, but not that the change has begun.
+    for from in [2, 1] {
+        std::mem::take(servers.server(from).transport_mut()).into_iter().for_each(|sent| servers.deliver(sent));
+    }
+    servers.deaf.push(2);
+    servers.run(5);
+    assert_eq!(servers.call(3, remove(4)), Outcome::Done);
+    servers.deaf.clear();
+    assert_eq!((servers.outcome(request), servers.members(1)), (Outcome::Unknown, "1,2,3".into()));
+}
+
+#[test]
+fn a_cancelled_request_is_unknown_only_if_it_may_have_begun() {
+    let mut servers = Servers::new();
+    let begun = servers.request(2, add(4));
+    servers.run(5);
+    servers.stop(1);
+    let waiting = servers.request(2, remove(3));
+    servers.server(2).cancel(|_| true);
+    let no_leader = Outcome::Refused(Refusal::NotLeader { leader: None });
+    assert_eq!([begun, waiting].map(|request| servers.outcome(request)), [Outcome::Unknown, no_leader]);
+}
+
+#[test]
+fn a_transfer_to_a_stopped_server_is_not_repeated() {
+    let mut servers = Servers::new();
+    servers.stop(3);
+    assert_eq!(servers.call(2, transfer(Some(3))), Outcome::Unknown);
+    assert_eq!(servers.count(1, &Notice::TransferAborted { target: NodeId(3) }), 1);
+}
+
+#[test]
+fn a_server_joins_after_all_initial_members_have_removed_themselves() {
+    let mut servers = Servers::new();
+    for (old, new) in [(1, 4), (2, 5), (3, 6)] {
+        servers.join(new);
+        assert_eq!([add(new), remove(old)].map(|change| servers.call(old, change)), [Outcome::Done, Outcome::Done]);
+        servers.stop(old);
+    }
+    servers.join(7);
+    assert_eq!((servers.call(4, add(7)), servers.members(7)), (Outcome::Done, "4,5,6,7".into()));
+    servers.run(300);
+    assert_eq!(servers.server(7).peers(), [4, 5, 6].map(|id| (NodeId(id), address(id))).into());
+}
+
+#[test]
+fn a_removed_server_stops_unless_it_is_added_again() {
+    let mut servers = Servers::new();
+    servers.join(4);
+    assert_eq!([remove(2), remove(3)].map(|change| servers.call(1, change)), [Outcome::Done, Outcome::Done]);
+    servers.run_until(|servers| [2, 3].map(|id| servers.count(id, &Notice::Removed)) == [1, 1]);
+    assert_eq!(servers.call(3, add(4)), Outcome::Refused(Refusal::NoMember { id: NodeId(3) }));
+    assert_eq!(servers.call(1, add(2)), Outcome::Done);
+    servers.run(400);
+    assert!(!servers.server(3).is_removed());
+    servers.run(200);
+    assert_eq!([1, 2, 3, 4].map(|id| servers.server(id).is_removed()), [false, false, true, false]);
+}
+
+#[test]
+fn m10_a_server_rejoins_after_a_reset_and_finds_a_leader_that_is_not_in_its_list() {
+    let mut servers = Servers::new();
+    servers.join(4);
+    assert_eq!([add(4), transfer(Some(4))].map(|change| servers.call(1, change)), [Outcome::Done, Outcome::Done]);
+    servers.start(3, None, |config| config.rejoin = true);
+    servers.run_until(|servers| !servers.running[&3].is_rejoining());
+    let disk = servers.server(3).storage_mut().incarnation();
+    assert_eq!(servers.server(4).node().configuration().incarnation(NodeId(3)), disk);
+    assert_eq!((servers.role(4, 3), servers.count(3, &Notice::Rejoined)), (Some(MemberRole::Voter), 1));
+    assert_eq!(servers.count(3, &Notice::DiskReplaced { id: NodeId(3) }), 0);
+}
+
+#[test]
+fn m10_a_server_reports_its_lost_disk_only_if_the_leader_confirms_it() {
+    let lost = |id| Notice::DiskReplaced { id: NodeId(id) };
+    let mut servers = Servers::new();
+    assert_eq!(servers.call(1, remove(2)), Outcome::Done);
+    servers.join(2);
+    assert_eq!(servers.call(1, add(2)), Outcome::Done);
+    servers.join(3);
+    servers.run(300);
+    assert_eq!([2, 3].map(|id| servers.count(id, &lost(id))), [0, 1]);
+}
+
+#[test]
+fn a_server_remembers_that_it_has_joined() {
+    let config = Config { boot_id: Some(1), ..Config::new(NodeId(4)) };
+    let refused = Replica::new(config, Limits::default(), empty_storage(1), Vec::new(), Sum::default());
+    assert_eq!(refused.err(), Some(StartError::NoMember { id: NodeId(4) }));
+    let mut servers = Servers::default();
+    for id in [3, 4] {
+        servers.join(id);
+        servers.run(1);
+        let storage = servers.stop(id);
+        servers.start(id, Some(storage), |_| ());
+    }
+    assert!(servers.server(3).status().is_replaced, "it is not the initial member with this id");
+}
+
+#[test]
+fn n6_a_non_member_and_an_impossible_term_do_not_depose_the_leader() {
+    let mut servers = Servers::new();
+    let leader = servers.server(1);
+    let (history, settings) = (leader.node().history(), leader.node().settings_digest());
+    for (from, term) in [(9, 100), (2, 1 << 40)] {
+        leader.receive(Message {
+            history,
+            settings,
+            ..Message::new(NodeId(from), NodeId(1), Term(term), Body::TimeoutNow)
+        });
+    }
+    assert_eq!(leader.node().role(), RoleName::Leader);
+    assert_eq!(leader.next_notice(), Some(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::TermTooHigh }));
+}
