@@ -1,13 +1,16 @@
 //! `chain`: verifies, prints and proves the block chain in the directory of a stopped server.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use raft_core::{LogIndex, StateMachine as _};
+use raft_core::{Entry, LogIndex, Origins, Payload, SnapshotMeta, StateMachine as _};
 use raft_kv::KvMachine;
-use raft_kv::inspect::Inspection;
+use raft_kv::inspect::{FoundBlock, Inspection};
+use serde_json::json;
 
+use crate::execute::merged;
 use crate::server_console;
 use crate::terminal::{check_output, print_error, progress_bar};
 
@@ -121,6 +124,7 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
     let mut print = |line: String| {
         if check_output(writeln!(out, "{line}")) { Ok(()) } else { Err(ChainError::OutputEnded) }
     };
+    let skipped = skipped_blocks(inspection.snapshot(), inspection.blocks(LogIndex(1), to).map_while(Result::ok));
     let mut next = from;
     let mut is_complete = inspection.is_intact();
     for block in inspection.blocks(from, to) {
@@ -129,8 +133,11 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
             is_complete &= print_gap(&inspection, next, block.height.prev(), output, &mut print)?;
         }
         next = block.height.next();
+        let is_skipped = skipped.contains(&block.height);
         print(match output {
+            ChainOutputFormat::Text if is_skipped => format!("{}\n  {SKIPPED}", text::block(&block)),
             ChainOutputFormat::Text => text::block(&block),
+            ChainOutputFormat::Json if is_skipped => merged(text::json(&block), json!({ "skipped": true })).to_string(),
             ChainOutputFormat::Json => text::json(&block).to_string(),
         })?;
     }
@@ -153,6 +160,23 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
             dir.display()
         ))),
     }
+}
+
+/// The blocks whose commands no server applies. Between a gap and the snapshot this is unknown, and none is returned.
+fn skipped_blocks(snapshot: Option<&SnapshotMeta>, blocks: impl Iterator<Item = FoundBlock>) -> BTreeSet<LogIndex> {
+    let (mut origins, mut next, mut skipped) = (Origins::new(), LogIndex(1), BTreeSet::new());
+    for FoundBlock { height: index, term, kind, payload, .. } in blocks {
+        if let Some(snapshot) = snapshot.filter(|snapshot| snapshot.last_included_index.next() == index) {
+            (origins, next) = (snapshot.origins.clone(), index);
+        }
+        if index == next {
+            next = index.next();
+            if kind == 1 && !origins.admit(&Entry { index, term, payload: Payload::Command(payload) }) {
+                skipped.insert(index);
+            }
+        }
+    }
+    skipped
 }
 
 /// Prints the snapshot in place of the blocks that it covers, so that the output has all data of the server. Returns
@@ -201,4 +225,36 @@ fn missing_blocks(inspection: &Inspection, first: LogIndex, last: LogIndex) -> S
 
 fn print_note(text: &str) {
     print_error(&format!("chain: {text}"));
+}
+
+const SKIPPED: &str = "skipped: these requests are a copy, or their server had abandoned them";
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Configuration, Digest, Term};
+
+    use super::*;
+
+    #[test]
+    fn a_copy_of_a_batch_is_skipped_also_after_a_snapshot() {
+        // The first batch of server 1, as docs/FORMAT.md describes it.
+        let payload = [&1_u32.to_le_bytes()[..], &[7, 0, 1, 1].map(u64::to_le_bytes).concat()].concat();
+        let copy = |height| FoundBlock {
+            height: LogIndex(height),
+            term: Term(1),
+            kind: 1,
+            prev_hash: None,
+            hash: Digest([0; 32]),
+            payload: payload.clone().into(),
+        };
+        assert_eq!(skipped_blocks(None, (1..=2).map(copy)), [LogIndex(2)].into());
+        let mut snapshot = SnapshotMeta::genesis(Configuration::new([]));
+        snapshot.last_included_index = LogIndex(5);
+        snapshot.origins.admit(&Entry {
+            index: LogIndex(1),
+            term: Term(1),
+            payload: Payload::Command(copy(1).payload),
+        });
+        assert_eq!(skipped_blocks(Some(&snapshot), (4..=6).map(copy)), [LogIndex(6)].into());
+    }
 }
