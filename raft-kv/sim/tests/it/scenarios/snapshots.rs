@@ -6,7 +6,6 @@ use raft_core::NodeId;
 use raft_sim::plan::{FaultTarget, InjectedFault, RunPlan};
 use raft_sim::{Time, TraceEvent};
 
-use super::watching::watched;
 use super::{ObservedRun, compacting, run, server, world};
 
 const AWAY: NodeId = NodeId(3);
@@ -240,28 +239,22 @@ fn installs_snapshot_without_key(seed: u64) -> bool {
     (0..8).any(|key| is_deleted(&format!("k{key}")))
 }
 
-/// The next leader commits the proposals of the paused one, which then receives them as part of a snapshot.
+/// The old leader forwards the commands that wait. The run fails if one of them gets no response.
 #[test]
 fn s7_clients_that_wait_when_a_snapshot_is_installed_get_a_response() {
-    // The seed decides whether a proposal is on its way when the leader is paused.
-    assert!((1..=16).any(paused_leader_loses_replies), "the waiting clients got no response");
-}
-
-fn paused_leader_loses_replies(seed: u64) -> bool {
     let mut plan = compacting(world(3));
-    plan.seed = seed;
     plan.shape.limits.max_chunk_bytes = 256 << 10;
     (plan.shape.clients, plan.shape.think, plan.shape.duration) = (8, Time::millis(5), Time::secs(6));
-    let (observed, seen) =
-        watched(plan.with(Time::secs(2), InjectedFault::Pause { target: FaultTarget::Leader, lasts: Time::secs(3) }));
+    let observed =
+        run(plan.with(Time::secs(2), InjectedFault::Pause { target: FaultTarget::Leader, lasts: Time::secs(3) }));
     let old = observed.leader_at(Time::secs(2));
     assert!(observed.succeeded(old, Time::secs(2)) < Time::secs(4));
     assert!(
         observed.notices(old, "SnapshotInstalled").iter().any(|(at, _)| *at > Time::secs(5)),
         "no snapshot was installed"
     );
-    let seen = seen.lock().unwrap();
-    seen.lost_replies.iter().any(|(server, at)| *server == old && *at >= Time::secs(5))
+    let forwards = |what: &TraceEvent| matches!(what, TraceEvent::Sent { from, words, .. } if *from == old && words.starts_with("Forward batch"));
+    assert!(observed.happens_between(Time::secs(5), Time(u64::MAX), forwards), "no command waited");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use raft_core::session::{OperationId, SessionLimits};
 use raft_core::{NodeId, Outcome, Position};
 use raft_kv::{KvCommand, KvMachine};
 use raft_sim::plan::RunPlan;
-use raft_sim::{ClientContext, KvWorkload, Time, Workload, kv_simulation};
+use raft_sim::{ClientContext, KvWorkload, Workload, kv_simulation};
 
 use super::{ObservedRun, run_in};
 
@@ -14,7 +14,6 @@ pub struct Seen {
     pub places: BTreeMap<OperationId, BTreeSet<(u64, u32)>>,
     by_server: BTreeMap<NodeId, BTreeSet<OperationId>>,
     pub from_snapshot: usize,
-    pub lost_replies: Vec<(NodeId, Time)>,
 }
 
 struct Watching {
@@ -26,26 +25,13 @@ impl Workload for Watching {
     delegate::delegate! {
         to self.clients {
             fn wake(&mut self, client: u32, io: &mut ClientContext<'_>);
+            fn receive_response(&mut self, client: u32, from: NodeId, call: u64, outcome: Outcome, io: &mut ClientContext<'_>);
             fn finish(&mut self);
             fn begin_last(&mut self);
             fn pending(&self) -> usize;
             fn completed(&self) -> u64;
             fn check(&self) -> Result<(), String>;
         }
-    }
-
-    fn receive_response(
-        &mut self,
-        client: u32,
-        server: NodeId,
-        call: u64,
-        outcome: Outcome,
-        io: &mut ClientContext<'_>,
-    ) {
-        if outcome == Outcome::ReplyLost {
-            self.seen.lock().unwrap().lost_replies.push((server, io.now));
-        }
-        self.clients.receive_response(client, server, call, outcome, io);
     }
 
     fn applied(&mut self, server: NodeId, at: &Position, command: &[u8], reply: &[u8]) -> Result<(), String> {
