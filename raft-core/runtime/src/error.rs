@@ -105,7 +105,7 @@ pub enum ServerError {
 
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
-        Self::NotApplied(Rejection::Refused(refusal))
+        Self::NotApplied(if refusal == Refusal::Cancelled { Rejection::Timeout } else { Rejection::Refused(refusal) })
     }
 }
 

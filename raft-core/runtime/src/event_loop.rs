@@ -114,6 +114,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         }
         let reason = |this: &Self| match &this.fault {
             _ if this.shared.queues().is_stopping => Some(ServerError::ShutDown),
+            _ if this.replica.is_removed() => Some(ServerError::Removed),
             fault => watch(&this.replica, fault.as_ref()).map(ServerError::Halted),
         };
         let end = match self.run_until(reason).await {
@@ -124,6 +125,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             if matches!(end, ServerError::Halted(_)) { Rejection::Recovering.into() } else { end.clone().into() };
         self.shared.close(&error);
         let finished = self.finish().await;
+        self.replica.cancel(|_| true);
         self.send_replies(Some(&error));
         self.callers.fail_all(&error);
         finished.err().unwrap_or(end)
@@ -172,6 +174,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         }
         self.callers.tick(Instant::now(), self.replica.node().leader().is_some());
         self.callers.expire_queued(&mut self.shared.queues());
+        if !self.callers.is_empty() {
+            self.replica.cancel(|request| self.callers.has_given_up(request));
+        }
         self.publish_status();
     }
 
@@ -239,7 +244,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 
     /// Leaves the writes for which the replica has no room.
     fn submit(&mut self, writes: &mut VecDeque<Write>) {
-        while let Some(Write { command, caller, .. }) = writes.pop_front() {
+        while let Some(Write { command, caller, .. }) = writes.pop_front_if(|it| self.replica.has_room(it.command.len())) {
             if !caller.sender.is_closed() {
                 self.replica.submit(self.callers.insert(Caller::Write(caller)), &command);
             }
@@ -267,6 +272,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         match job {
             Job::Unreachable(peer) => self.replica.unreachable(peer),
             Job::PeerCannotGreet => self.replica.peer_cannot_greet(),
+            Job::Change(change, caller) => self.replica.request(self.callers.insert(Caller::Change(caller)), change),
             Job::Inspect(look) => look(&mut self.replica),
             Job::Snapshot(caller) => {
                 self.callers.snapshots.push((self.replica.node().last_applied(), caller));
@@ -324,8 +330,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn publish_status(&mut self) {
-        let peers =
-            self.shared.options.members.iter().filter(|(id, _)| *id != self.shared.options.id).cloned().collect();
+        let peers = self.replica.peers();
         if peers != self.peers {
             self.replica.transport_mut().set_peers(&peers);
             self.peers = peers;
@@ -349,7 +354,11 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
                     let state = ConfirmedState { machine: self.machine.clone(), index, digest };
                     callers.into_iter().for_each(|caller| caller.finish(Ok(state.clone())));
                 }
-                (Caller::InitialState, Outcome::Applied { .. }) => {}
+                (Caller::Change(caller), Outcome::Done) => {
+                    self.publish_status();
+                    caller.finish(Ok(()));
+                }
+                (Caller::InitialState, Outcome::Applied { .. } | Outcome::ReplyLost) => {}
                 (caller, outcome) => {
                     let error = self.error(&outcome, end);
                     self.callers.fail(caller, error);
@@ -368,7 +377,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     fn error(&self, outcome: &Outcome, end: Option<&Error>) -> Error {
         match (outcome, &self.fault, end) {
             (Outcome::Refused(Refusal::Halted), Some(fault), _) => ServerError::Halted(fault.clone()).into(),
+            (Outcome::Refused(Refusal::Cancelled), _, Some(end)) => end.clone(),
             (Outcome::Refused(refusal), ..) => (*refusal).into(),
+            (Outcome::ReplyLost, ..) => Error::ReplyLost,
             _ => Error::OutcomeUnknown,
         }
     }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use raft_core::{Bytes, Digest, LogIndex, Message, NodeId, Position, Status};
+use raft_core::{Bytes, ClusterRequest, Digest, LogIndex, Message, NodeId, Position, Status};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::spawn_local;
 
@@ -77,6 +77,7 @@ pub(crate) struct Write {
 pub(crate) enum Job {
     Unreachable(NodeId),
     PeerCannotGreet,
+    Change(ClusterRequest, Waiting<()>),
     Snapshot(Waiting<()>),
     Inspect(Box<dyn FnOnce(&mut dyn ServerView) + Send>),
 }
@@ -308,7 +309,7 @@ impl Shared {
         writes.into_iter().for_each(|write| write.caller.finish(Err(error.clone())));
         reads.into_iter().for_each(|caller| caller.finish(Err(error.clone())));
         for job in jobs {
-            if let Job::Snapshot(caller) = job {
+            if let Job::Change(_, caller) | Job::Snapshot(caller) = job {
                 caller.finish(Err(error.clone()));
             }
         }

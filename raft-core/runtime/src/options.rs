@@ -86,9 +86,10 @@ impl RaftOptions {
     }
 
     /// The configuration for one run. `address` is that of this server.
-    pub(crate) fn node_config(&self, _address: Option<&str>) -> Config {
+    pub(crate) fn node_config(&self, address: Option<&str>) -> Config {
         // One more, because the ticks of two servers do not begin at the same time.
         let lease = |drift| Lease { drift_ticks: self.ticks(drift).saturating_add(1).min(ELECTION_TICKS) };
+        let own = address.map(|address| (self.id, address.to_owned()));
         let mut config = Config {
             election_timeout_ticks: ELECTION_TICKS,
             announce_commits: false,
@@ -97,6 +98,8 @@ impl RaftOptions {
             is_initial_member: !self.join,
             discovery_ticks: self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS),
             lease: self.lease_drift.map(lease),
+            addresses: self.members.iter().cloned().chain(own).collect(),
+            moved: self.moved.clone(),
             ..Config::new(self.id)
         };
         let settings = &mut config.shared_settings;

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::Status;
+use raft_core::{ClusterRequest, NodeId, Status};
 use tokio::sync::watch;
 
 use crate::builder::Builder;
@@ -114,6 +114,36 @@ impl<A> Raft<A> {
     #[must_use]
     pub fn address(&self) -> Option<&str> {
         self.inbox.shared.address.get().map(String::as_str)
+    }
+
+    /// Adds a server that was started with [`RaftOptions::join`], and waits until it has caught up and votes. For a
+    /// member, this changes its address.
+    pub async fn add_member(&self, id: impl Into<NodeId>, address: &str) -> Result<(), Error> {
+        self.change(ClusterRequest::AddVoter { id: id.into(), address: address.into() }).await
+    }
+
+    /// Adds a server that receives the log but does not vote, or makes a voter such a server.
+    pub async fn add_learner(&self, id: impl Into<NodeId>, address: &str) -> Result<(), Error> {
+        self.change(ClusterRequest::AddLearner { id: id.into(), address: address.into() }).await
+    }
+
+    /// Waits until a learner has caught up, and makes it a voter.
+    pub async fn promote(&self, id: impl Into<NodeId>) -> Result<(), Error> {
+        self.change(ClusterRequest::Promote { id: id.into() }).await
+    }
+
+    /// Removes a server from the cluster. If it runs, it stops some seconds later.
+    pub async fn remove_member(&self, id: impl Into<NodeId>) -> Result<(), Error> {
+        self.change(ClusterRequest::Remove { id: id.into() }).await
+    }
+
+    /// Makes this voter the leader. With `None`, the leader chooses its successor.
+    pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<(), Error> {
+        self.change(ClusterRequest::TransferLeadership { target }).await
+    }
+
+    async fn change(&self, change: ClusterRequest) -> Result<(), Error> {
+        self.inbox.request(CHANGE_TIMEOUT, |caller| Job::Change(change, caller)).await
     }
 
     /// Writes a snapshot of this server's state, and compacts its log. This also happens by itself.
