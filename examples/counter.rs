@@ -6,8 +6,7 @@
 
 use std::error::Error;
 
-use raft_core::typed::Application;
-use raft_net_tcp::{Raft, RaftOptions};
+use raft_net_tcp::{Application, Options, Raft};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -28,8 +27,8 @@ impl Application for Counter {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let id: u32 = std::env::args().nth(1).ok_or("which server? 1, 2 or 3")?.parse()?;
-    let members = [(1, "127.0.0.1:7101".parse()?), (2, "127.0.0.1:7102".parse()?), (3, "127.0.0.1:7103".parse()?)];
-    let raft = Raft::start(RaftOptions::new(id, members, format!("data/counter-{id}")), Counter::default()).await?;
+    let members = [(1, "127.0.0.1:7101"), (2, "127.0.0.1:7102"), (3, "127.0.0.1:7103")];
+    let raft = raft_net_tcp::start(Options::new(id, members, format!("data/counter-{id}")), Counter::default()).await?;
     for line in std::io::stdin().lines() {
         match add(&raft, &line?).await {
             Ok(count) => println!("the counter is {count}"),

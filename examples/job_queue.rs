@@ -19,8 +19,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use raft_core::typed::{Application, Queries, Query};
-use raft_net_tcp::{Raft, RaftOptions, RequestError};
+use raft_net_tcp::{Application, Options, Raft};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,8 +45,6 @@ impl Application for Jobs {
     /// The new job, or the job that was taken.
     type Reply = Option<Job>;
 
-    const QUERIES: Queries<Self> = Queries::of::<()>();
-
     fn apply(&mut self, command: JobCommand) -> Option<Job> {
         match command {
             JobCommand::Push { task } => {
@@ -60,21 +57,13 @@ impl Application for Jobs {
     }
 }
 
-impl Query<Jobs> for () {
-    type Answer = VecDeque<Job>;
-
-    fn answer(self, state: &Jobs) -> VecDeque<Job> {
-        state.waiting.clone()
-    }
-}
-
 type HttpError = (StatusCode, String);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let id: u32 = std::env::args().nth(1).ok_or("which server? 1, 2 or 3")?.parse()?;
-    let members = [(1, "127.0.0.1:7201".parse()?), (2, "127.0.0.1:7202".parse()?), (3, "127.0.0.1:7203".parse()?)];
-    let raft = Raft::start(RaftOptions::new(id, members, format!("data/jobs-{id}")), Jobs::default()).await?;
+    let members = [(1, "127.0.0.1:7201"), (2, "127.0.0.1:7202"), (3, "127.0.0.1:7203")];
+    let raft = raft_net_tcp::start(Options::new(id, members, format!("data/jobs-{id}")), Jobs::default()).await?;
     let routes =
         Router::new().route("/jobs", get(list).post(push)).route("/jobs/take", post(take)).with_state(raft.clone());
     let listener = tokio::net::TcpListener::bind(format!("127.0.0.1:730{id}")).await?;
@@ -93,11 +82,14 @@ async fn take(State(raft): State<Raft<Jobs>>) -> Result<Json<Option<Job>>, HttpE
 }
 
 async fn list(State(raft): State<Raft<Jobs>>) -> Result<Json<VecDeque<Job>>, HttpError> {
-    raft.read(()).await.map(Json).map_err(failure)
+    raft.read(|jobs| jobs.waiting.clone()).await.map(Json).map_err(failure)
 }
 
 /// If the outcome is unknown, the job may have been pushed or taken.
-fn failure(error: RequestError) -> HttpError {
-    let status = if error.is_unknown() { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::SERVICE_UNAVAILABLE };
+fn failure(error: raft_net_tcp::Error) -> HttpError {
+    let status = match error {
+        raft_net_tcp::Error::NotApplied(_) | raft_net_tcp::Error::Stopped(_) => StatusCode::SERVICE_UNAVAILABLE,
+        raft_net_tcp::Error::OutcomeUnknown | raft_net_tcp::Error::ReplyLost => StatusCode::GATEWAY_TIMEOUT,
+    };
     (status, error.to_string())
 }

@@ -7,7 +7,8 @@ use raft_core::{Digest, LogIndex, NodeId, Refusal, RoleName};
 use raft_kv::literal::Literal;
 use raft_kv::{OperationOutcome, Pair, Value};
 use raft_net_tcp::handshake::HandshakeRefusal;
-use raft_net_tcp::protocol::{ChangeRefusal, MemberRole, MemberStatus, ServerStatus};
+use raft_net_tcp::protocol::ServerStatus;
+use raft_core::{MemberRole, MemberStatus, Refusal};
 use raft_net_tcp::{BackupError, ClientError, KvClient, KvResponse, MemberList, RequestError};
 use serde_json::{Value as Json, json};
 
@@ -54,7 +55,7 @@ impl From<&RequestError> for Exit {
             error if error.is_unknown() => Self::Unknown,
             RequestError::Client(
                 ClientError::Refused(_)
-                | ClientError::NotChanged(_)
+                | ClientError::Panicked { .. }
                 | ClientError::Unfinished(_)
                 | ClientError::WrongAddress { .. }
                 | ClientError::History(_)
@@ -101,7 +102,7 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         ClientCommand::AddLearner(id, at) => listed(name, &client.operator().add_learner(*id, at).await?, true),
         ClientCommand::Promote(id) => {
             let member = client.members().await?.members.into_iter().find(|member| member.id == *id);
-            let no_member = ClientError::NotChanged(ChangeRefusal::NoMember { id: *id });
+            let no_member = ClientError::Refused(Refusal::NoMember { id: *id });
             let address = member.and_then(|member| member.address).ok_or(no_member)?;
             listed(name, &client.operator().add_member(*id, &address).await?, true)
         }

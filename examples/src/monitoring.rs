@@ -16,32 +16,31 @@ use axum::routing::get;
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use raft_core::{NodeId, RoleName, Status};
-use raft_kv::KvMachine;
-use raft_net_tcp::EngineHandle;
+use raft_net_tcp::Rejection;
 use raft_net_tcp::protocol::ServerStatus;
 use tokio::time::sleep;
 
 use crate::execute::{lost_disks, status_json};
+use crate::server::Server;
 
-type MonitoredEngine = State<EngineHandle<KvMachine>>;
 type HttpResult<T> = Result<T, (StatusCode, String)>;
 
 /// Serves the state on this address, from a thread of its own.
-pub fn start(address: SocketAddr, engine: EngineHandle<KvMachine>) -> Result<(), String> {
+pub(crate) fn start(address: SocketAddr, server: Server) -> Result<(), String> {
     let recorder =
         PrometheusBuilder::new().set_buckets(&DURATION_BUCKETS).and_then(PrometheusBuilder::install_recorder);
     let recorded = recorder.map_err(|error| format!("--http: {error}"))?;
     let rendered = recorded.clone();
-    let all_metrics = async move |engine: MonitoredEngine| {
-        let raft = engine.status().borrow().clone();
-        status(engine).await.map(|status| metrics(&status, raft.as_ref()) + &rendered.render())
+    let all_metrics = async move |server: State<Server>| {
+        let raft = server.raft.status().borrow().clone();
+        status(server).await.map(|status| metrics(&status, raft.as_ref()) + &rendered.render())
     };
     let router = Router::new()
         .route("/livez", get(live))
         .route("/readyz", get(ready))
-        .route("/status", get(async |engine| status(engine).await.map(|status| Json(status_json(&status)))))
+        .route("/status", get(async |server| status(server).await.map(|status| Json(status_json(&status)))))
         .route("/metrics", get(all_metrics))
-        .with_state(engine);
+        .with_state(server);
     let upkeep = async move || loop {
         sleep(UPKEEP_INTERVAL).await;
         recorded.run_upkeep();
@@ -49,18 +48,20 @@ pub fn start(address: SocketAddr, engine: EngineHandle<KvMachine>) -> Result<(),
     crate::serve_http(address, router, upkeep).map_err(|error| format!("--http cannot use {address}: {error}"))
 }
 
-async fn status(engine: MonitoredEngine) -> HttpResult<ServerStatus> {
-    let server = engine.server().map_err(unavailable)?;
-    server.with(|control| control.status()).await.map_err(unavailable)
+async fn status(server: State<Server>) -> HttpResult<ServerStatus> {
+    if server.raft.status().borrow().is_none() {
+        return Err(unavailable(Rejection::Recovering));
+    }
+    server.status().await.map_err(unavailable)
 }
 
 /// A server without a state still opens or repairs its files. It must not be killed.
-async fn live(engine: MonitoredEngine) -> HttpResult<&'static str> {
-    if engine.server().is_err() { Ok("recovering\n") } else { status(engine).await.map(|_| "ok\n") }
+async fn live(server: State<Server>) -> HttpResult<&'static str> {
+    if server.raft.status().borrow().is_none() { Ok("recovering\n") } else { status(server).await.map(|_| "ok\n") }
 }
 
-async fn ready(engine: MonitoredEngine) -> HttpResult<&'static str> {
-    match status(engine).await? {
+async fn ready(server: State<Server>) -> HttpResult<&'static str> {
+    match status(server).await? {
         ServerStatus { fault: Some(fault), .. } => Err(unavailable(fault)),
         ServerStatus { leader: None, .. } => Err(unavailable("there is no leader")),
         _ => Ok("ok\n"),

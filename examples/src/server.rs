@@ -1,17 +1,20 @@
 //! `server <id>`: runs one server of a cluster. Commands on its standard input show its state and make it fail.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use raft_core::{Configuration, Lease, NodeId};
+use raft_core::{Mismatch, NodeId, SharedSettings, StartError};
 use raft_kv::KvMachine;
-use raft_net_tcp::{BackupError, BindError, Engine, EngineError, Password, RaftOptions, ServerAddress};
+use raft_net_tcp::protocol::ServerStatus;
+use raft_net_tcp::{BackupError, Inbox, Options, Raft, Raw, ServerAddress, ServerError, Tcp, TcpError, serve_redis};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing::{Event, Subscriber, error, info, info_span, warn};
+use tokio::time::sleep;
+use tracing::{Event, Instrument as _, Subscriber, error, info, info_span, warn};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::registry::{LookupSpan, Scope};
@@ -50,7 +53,7 @@ pub struct ServerArgs {
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Join an existing cluster instead of creating a new one: the server waits until a client adds it (add ID
-    /// 127.0.0.1:PORT). Needed at every start of a server that was added later, or that has lost its files
+    /// 127.0.0.1:PORT). Needed at the first start of a new server, and of one that has lost its files
     #[arg(long)]
     pub(crate) join: bool,
     /// Make this server the only member, after a majority of the servers is lost for good, and exit. Writes that it has not
@@ -122,9 +125,24 @@ const ADD_OTHERS: &str = "Then start the other servers with --join and empty dir
 /// With a longer delay, clients would time out.
 pub(crate) const DELAY_MS_MAX: u64 = 500;
 
-/// Increase of the tick for each unit of `--delay-ms`. An election needs four messages in sequence (pre-vote, vote, and
-/// their responses), and with this factor the election timeout of 15 ticks grows by six delays.
-const TICK_PER_DELAY: f32 = 0.4;
+/// The election timeout grows by this many delays. An election needs four messages in sequence: pre-vote, vote, and their
+/// responses.
+const DELAYS_PER_ELECTION: u32 = 6;
+
+type KvStore = Raw<KvMachine>;
+
+/// The running server.
+#[derive(Clone, Debug)]
+pub(crate) struct Server {
+    pub(crate) raft: Raft<KvStore>,
+    tcp: Tcp,
+}
+
+impl Server {
+    pub(crate) async fn status(&self) -> Result<ServerStatus, raft_net_tcp::Error> {
+        self.tcp.status(self.raft.inbox()).await
+    }
+}
 
 /// Runs a server until it receives SIGINT or SIGTERM, or fails.
 #[must_use]
@@ -151,106 +169,140 @@ fn run(args: &ServerArgs) -> Result<(), String> {
         return Err("--lease-drift-ms must not exceed --election-timeout-ms".into());
     }
     let options = options(args)?;
-    options.check().map_err(|error| explain(args, &error))?;
+    options.tcp.listen_address(&options.raft).map_err(|error| explain_tcp(&error))?;
     if let Some(address) = args.http {
-        options.server.check_exposure(address).map_err(|error| explain(args, &error.into()))?;
+        options.tcp.check_exposure(address).map_err(|error| explain_tcp(&error))?;
     }
-    if args.force_new_cluster {
-        let message = match options.force_new_cluster().map_err(|error| explain(args, &error))? {
-            Some(last) => format!("is now the only member. Writes that were acknowledged after block {last} are lost"),
-            None => "was already the only member".into(),
-        };
-        print_line(&format!("server {} {message}. Start it again without --force-new-cluster. {ADD_OTHERS}", args.id));
-        return Ok(());
-    }
-    if let Some(path) = &args.restore {
-        let restored = options.restore(path, KvMachine::default());
-        let last = restored.map_err(|error| match error {
-            BackupError::Request(ref cause) if let Some(error) = cause.downcast_ref() => {
-                format!("--restore: {}", explain(args, error))
-            }
-            error => format!("--restore {}: {error}", path.display()),
-        })?;
-        print_line(&format!(
-            "server {} has all data up to block {last}. Start it again without --restore. {ADD_OTHERS}",
-            args.id
-        ));
-        return Ok(());
-    }
-    let (engine, handle) = Engine::new(options, KvMachine::default);
-    let resp_port = args.resp_port;
-    let engine = engine.with_server(move |server| {
-        let server = server.with_proofs(|log| log);
-        let Some(port) = resp_port else { return Ok(server) };
-        let address = SocketAddr::new(server.address().ip(), port);
-        info!("listens on {address} for Redis clients");
-        server.with_redis(address)
-    });
+    crate::runtime()?.block_on(async {
+        let assume_stopped: Vec<NodeId> = args.assume_stopped.iter().copied().map(NodeId).collect();
+        if args.force_new_cluster {
+            force_new_cluster(args, options, &assume_stopped).await
+        } else if let Some(path) = &args.restore {
+            restore(args, options, path, &assume_stopped).await
+        } else {
+            serve(args, options).await
+        }
+    })
+}
+
+async fn force_new_cluster(args: &ServerArgs, options: Options, assume_stopped: &[NodeId]) -> Result<(), String> {
+    let message = match options.force_new_cluster(assume_stopped).await.map_err(|error| explain(args, &error))? {
+        Some(last) => format!("is now the only member. Writes that were acknowledged after block {last} are lost"),
+        None => "was already the only member".into(),
+    };
+    print_line(&format!("server {} {message}. Start it again without --force-new-cluster. {ADD_OTHERS}", args.id));
+    Ok(())
+}
+
+async fn restore(args: &ServerArgs, options: Options, path: &Path, assume_stopped: &[NodeId]) -> Result<(), String> {
+    let last = options.restore(path, KvStore::default(), assume_stopped).await.map_err(|error| match error {
+        BackupError::Server(error) => format!("--restore: {}", explain(args, &error)),
+        error => format!("--restore {}: {error}", path.display()),
+    })?;
+    let id = args.id;
+    print_line(&format!("server {id} has all data up to block {last}. Start it again without --restore. {ADD_OTHERS}"));
+    Ok(())
+}
+
+async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
+    // Registered first, so that a signal during the start stops the server cleanly.
+    let stop = stop_signal();
+    let tcp = Tcp::new(options.tcp);
+    let (opened, resp_port, password) = (tcp.clone(), args.resp_port, args.resp_password.clone());
+    let transport = move |inbox: Inbox| {
+        let transport = opened.open(inbox.clone())?;
+        if let (Some(port), Some(own)) = (resp_port, opened.local_address()) {
+            serve_redis(&opened, &inbox, SocketAddr::new(own.ip(), port), password.as_deref())?;
+        }
+        Ok(transport)
+    };
+    let builder = Raft::builder(options.raft).storage(options.files).transport(transport);
+    let server = Server { raft: builder.spawn(KvStore::default()).map_err(|error| explain(args, &error))?, tcp };
     if let Some(address) = args.http {
-        monitoring::start(address, handle.clone())?;
+        monitoring::start(address, server.clone())?;
         info!("monitoring on http://{address}/metrics");
     }
-    let (id, args, console, stopped) = (args.id, args.clone(), handle.clone(), handle);
-    std::thread::spawn(move || commands::read(&args, &console));
-    std::thread::spawn(move || {
-        if let Ok(runtime) = crate::runtime() {
-            runtime.block_on(stop_signal());
-        }
-        stopped.stop();
-    });
-    match engine.run() {
+    let (console_args, console, span) = (args.clone(), server.clone(), info_span!("server", message = args.id));
+    std::thread::spawn(move || commands::read(&console_args, &console));
+    let result = tokio::select! {
+        () = stop => server.raft.shutdown().await,
+        error = server.raft.stopped() => Err(error),
+        () = name_options(&server).instrument(span.clone()) => Ok(()),
+    };
+    match result {
         // A service manager should not start it again.
-        Err(error @ EngineError::Removed) => {
-            info_span!("server", message = id).in_scope(|| warn!("{error}"));
+        Err(error @ ServerError::Removed) => {
+            span.in_scope(|| warn!("{error}"));
             Ok(())
         }
-        result => result.map_err(|error| error.to_string()),
+        result => result.map_err(|error| explain(args, &error)),
     }
 }
 
+/// If this server refuses another one because of a setting, logs the options that determine it. Never returns.
+async fn name_options(server: &Server) {
+    let (mut status, mut logged) = (server.raft.status(), BTreeSet::new());
+    while status.changed().await.is_ok() {
+        for (_, mismatch) in status.borrow_and_update().iter().flat_map(|status| &status.refused) {
+            let Mismatch::Setting { name, .. } = mismatch else { continue };
+            let options = match name.as_str() {
+                SharedSettings::INITIAL_MEMBERS => "--servers or --peers",
+                name if name.contains(SharedSettings::LEASES) => "--lease-drift-ms, --election-timeout-ms and --delay-ms",
+                _ => continue,
+            };
+            if logged.insert(options) {
+                error!("the setting \"{name}\" depends on {options}");
+            }
+        }
+        // The status of a busy server changes all the time.
+        sleep(Duration::from_millis(200)).await;
+    }
+    std::future::pending().await
+}
+
 /// Adds the names of the options that help.
-fn explain(args: &ServerArgs, error: &EngineError) -> String {
+fn explain(args: &ServerArgs, error: &ServerError) -> String {
     match error {
-        EngineError::OtherServerMayRun { id, .. } => format!("{error}: add {id} to --assume-stopped ID,ID"),
-        EngineError::NoMember { .. } => no_member(args),
-        EngineError::Bind(BindError::ZeroId) if args.shared.peers.is_empty() => no_member(args),
-        EngineError::Bind(BindError::Exposed { .. }) => format!("{error} (use --tls, or add --insecure)"),
-        EngineError::Bind(BindError::OtherCertificate { .. }) => format!("--tls: {error}"),
+        ServerError::Transport(cause) => cause.downcast_ref().map_or_else(|| cause.to_string(), explain_tcp),
+        ServerError::Start(StartError::NoMember { .. }) => no_member(args),
+        ServerError::ZeroId if args.shared.peers.is_empty() => no_member(args),
         _ => error.to_string(),
     }
 }
 
-fn options(args: &ServerArgs) -> Result<RaftOptions, String> {
-    let ServerArgs { id, shared, .. } = args;
-    let data_dir = args.data_dir.join(format!("server-{id}"));
-    let mut options = RaftOptions::new(u32::from(*id), shared.addresses()?, data_dir).cluster(&shared.cluster);
-    options.initial_members = Configuration::new(shared.members());
-    options.join = args.join;
-    options.assume_stopped = args.assume_stopped.iter().copied().map(NodeId).collect();
-    options.log.archive = args.archive;
-    options.scrub_mib_per_second = args.scrub_mib_s;
+fn explain_tcp(error: &TcpError) -> String {
+    match error {
+        TcpError::OtherServerMayRun { id, .. } => format!("{error}: add {id} to --assume-stopped ID,ID"),
+        TcpError::Exposed { .. } => format!("{error} (use --tls, or add --insecure)"),
+        TcpError::OtherCertificate { .. } => format!("--tls: {error}"),
+        _ => error.to_string(),
+    }
+}
 
-    let server = &mut options.server;
-    server.tls = args.tls.load()?;
-    server.insecure = args.insecure;
-    server.redis_password = args.resp_password.as_deref().map(|password| Password(password.into()));
-    raise_open_files_max();
-    (server.connections.clients_max, server.connections.redis_clients_max) = (CLIENTS_MAX, CLIENTS_MAX);
-    let own_address = args.advertise.clone().map_or_else(|| shared.address(server.raft.id), Ok);
+fn options(args: &ServerArgs) -> Result<Options, String> {
+    let ServerArgs { id, shared, .. } = args;
+    let initial_members = shared.members();
+    let members = shared.addresses()?.into_iter().filter(|(id, _)| initial_members.contains(id));
+    let mut options = Options::new(u32::from(*id), members, args.data_dir.join(format!("server-{id}")));
+    let own_address = args.advertise.clone().map_or_else(|| shared.address(options.raft.id), Ok);
     let own_address = own_address.map_err(|error| if args.join { error } else { no_member(args) })?;
-    server.listen = listen_address(args, &own_address)?;
-    server.advertise = Some(own_address);
-    server.moved = shared.moved.iter().cloned().collect();
-    server.delay = Duration::from_millis(args.delay_ms);
-    server.tick = Duration::from_millis(args.election_timeout_ms) / server.raft.election_timeout_ticks;
-    server.tick = server.tick.saturating_add(server.delay.mul_f32(TICK_PER_DELAY));
-    server.raft.lease = args.lease_drift_ms.map(|drift| {
-        // One more, because the ticks of two servers do not begin at the same time.
-        let ticks =
-            Duration::from_millis(drift.into()).as_nanos().div_ceil(server.tick.as_nanos().max(1)).saturating_add(1);
-        Lease { drift_ticks: u32::try_from(ticks).unwrap_or(u32::MAX).min(server.raft.election_timeout_ticks) }
-    });
-    server.requests.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
+    let delay = Duration::from_millis(args.delay_ms);
+
+    let Options { raft, files, tcp, .. } = &mut options;
+    (raft.join, raft.address) = (args.join, Some(own_address.to_string()));
+    raft.cluster.clone_from(&shared.cluster);
+    raft.moved = shared.moved.iter().map(|(id, address)| (*id, address.to_string())).collect();
+    raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
+    raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));
+    raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
+    raft.apply_on_event_loop = true;
+
+    (files.log.archive, files.scrub_mib_per_second) = (args.archive, args.scrub_mib_s);
+
+    (tcp.tls, tcp.insecure) = (args.tls.load()?, args.insecure);
+    (tcp.listen, tcp.delay, tcp.proofs) = (Some(listen_address(args, &own_address)?), delay, true);
+    raise_open_files_max();
+    (tcp.connections.clients_max, tcp.connections.redis_clients_max) = (CLIENTS_MAX, CLIENTS_MAX);
     Ok(options)
 }
 
@@ -268,14 +320,14 @@ fn raise_open_files_max() {
 
 const CLIENTS_MAX: usize = 10_000;
 
-async fn stop_signal() {
-    let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
-    else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
+fn stop_signal() -> impl Future<Output = ()> {
+    let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
+    async {
+        let (Ok(mut interrupt), Ok(mut terminate)) = signals else { return std::future::pending().await };
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
     }
 }
 

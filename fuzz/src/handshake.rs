@@ -1,6 +1,6 @@
 //! Target: the first bytes that a server receives from a client, and a client from a server.
 
-use raft_core::{HistoryId, NodeId};
+use raft_core::NodeId;
 use raft_net_tcp::frame::{FrameKind, HANDSHAKE_FRAME_BYTES_MAX, encode_into};
 use raft_net_tcp::fuzzing::{admit, dial};
 use raft_net_tcp::handshake::{HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
@@ -10,7 +10,7 @@ use crate::input::FuzzInput;
 const CLUSTER: [u8; 16] = [7; 16];
 
 const fn hello(sender: u64, receiver: Option<u64>, role: Role) -> Hello {
-    Hello { version: PROTOCOL_VERSION, cluster: CLUSTER, sender, receiver, role, history: HistoryId::UNKNOWN }
+    Hello { version: PROTOCOL_VERSION, cluster: CLUSTER, sender, receiver, role }
 }
 
 /// Input: whether to put the other bytes into a valid frame, and the bytes.

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{Digest, HistoryId, LogIndex, NodeId, Term};
+use raft_core::{Digest, LogIndex, NodeId, Term};
 use raft_kv::proof::ChainHead;
 
 use crate::address::ServerAddress;
@@ -50,8 +50,6 @@ pub struct Client {
     connections: BTreeMap<NodeId, CachedConnection>,
     tls: Option<Tls>,
     pool: Option<ConnectionPool>,
-    /// A client within a server sends nothing to servers of another history (fault M13).
-    pub(crate) history: HistoryId,
     /// The server for the next request.
     target: Option<NodeId>,
     /// The newest block that this client has verified. With [`ClientOptions::check_history`], each server must prove that
@@ -97,7 +95,7 @@ impl Client {
         options: ClientOptions,
     ) -> Self {
         let servers = servers.into_iter().map(|(id, address)| (id, address.into())).collect();
-        let (connections, history) = (BTreeMap::new(), HistoryId::UNKNOWN);
+        let connections = BTreeMap::new();
         Self {
             identity,
             servers,
@@ -105,7 +103,6 @@ impl Client {
             connections,
             tls: None,
             pool: None,
-            history,
             target: None,
             trusted_head: None,
         }
@@ -249,11 +246,7 @@ impl Client {
     ) -> Result<ResponseBody, AttemptError> {
         let until = |now: Instant| now.checked_add(timeout).map_or(deadline, |until| until.min(deadline));
         let now = Instant::now();
-        let history = self.history;
         let (connection, now) = self.connection(server, now, until(now)).await?;
-        if history.is_known() && connection.history().is_known() && connection.history() != history {
-            return Err(AttemptError::NotSent(HandshakeError::Refusing(HandshakeRefusal::OtherHistory)));
-        }
         let response = connection.request(body, now, until(now)).await;
         if response.is_none() {
             self.connections.remove(&server);

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use raft_core::{HistoryId, NodeId, Refusal};
+use raft_core::{NodeId, Refusal};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -26,7 +26,6 @@ pub struct ClientConnection {
     socket: Socket,
     frames: FrameReader,
     server: NodeId,
-    pub(crate) history: HistoryId,
     requests: RequestBuffer,
     sent: usize,
 }
@@ -89,13 +88,12 @@ impl ClientConnection {
             sender: identity.client,
             receiver: server.map(|id| u64::from(id.0)),
             role: identity.role,
-            history: HistoryId::UNKNOWN,
         };
         let connected = timeout(deadline, handshake::connect(address.as_str(), server, tls, hello)).await;
         let ServerConnection { socket, mut frames, response } = connected.unwrap_or(Err(HandshakeError::Deadline))?;
         frames.set_cap(CLIENT_FRAME_BYTES_MAX);
         let server = NodeId(u32::try_from(response.sender).unwrap_or(u32::MAX));
-        Ok(Self { socket, frames, server, history: response.history, requests: RequestBuffer::default(), sent: 0 })
+        Ok(Self { socket, frames, server, requests: RequestBuffer::default(), sent: 0 })
     }
 
     /// The server's id.

@@ -19,11 +19,12 @@ use scrub::Scrubber;
 /// A [`BlockLog`] in a directory. A server with this storage repairs its damaged files from the other servers.
 #[derive(Debug)]
 pub struct BlockFiles {
+    /// The directory. It is created if it does not exist. Only the owner can read the files.
+    pub dir: PathBuf,
     /// Options of the log.
     pub log: LogOptions,
     /// Rate at which the files are checked for damage in the background; 0 disables this. Default: 4.
     pub scrub_mib_per_second: u32,
-    dir: PathBuf,
     scrubber: Option<Scrubber>,
 }
 
@@ -57,6 +58,13 @@ impl BlockFiles {
             warn!("removed {bytes} invalid bytes after block {last} from the end of the log: {advice}");
         }
         info!("files in {dir} ({})", contents(log));
+    }
+}
+
+/// Copies the options only.
+impl Clone for BlockFiles {
+    fn clone(&self) -> Self {
+        Self { dir: self.dir.clone(), scrubber: None, ..*self }
     }
 }
 

@@ -145,6 +145,11 @@ impl FrameReader {
         &mut self.buffer
     }
 
+    /// The number of received bytes after the last returned frame.
+    pub(crate) fn unread_bytes(&self) -> usize {
+        self.buffer.len().saturating_sub(self.at)
+    }
+
     /// Returns the next complete frame.
     pub fn next_frame(&mut self) -> Result<Option<WireFrame<'_>>, FrameError> {
         let Some((kind, length)) = self.find_frame()? else { return Ok(None) };

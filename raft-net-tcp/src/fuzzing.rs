@@ -61,8 +61,7 @@ pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Byt
 pub fn admit(sent: &[u8], cluster: [u8; 16], this: NodeId) -> Result<Hello, HandshakeError> {
     let (mut socket, mut frames) = (join(sent, sink()), FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX));
     let hello = run_ready(handshake::receive_hello(&mut socket, &mut frames))?;
-    let is_expected = |id: NodeId| id.0 < 4;
-    HandshakePolicy { cluster, this }.admit(&hello, None, is_expected).map_err(HandshakeError::Refusing)?;
+    HandshakePolicy { cluster, this }.admit(&hello, None).map_err(HandshakeError::Refusing)?;
     Ok(hello)
 }
 

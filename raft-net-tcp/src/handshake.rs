@@ -11,7 +11,7 @@
 
 use std::io;
 
-use raft_core::{HistoryId, NodeId};
+use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -20,7 +20,7 @@ use crate::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameRea
 use crate::tls::{self, CertificateOwner, Socket, Stream, Tls};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 12;
+pub const PROTOCOL_VERSION: u32 = 13;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,8 +35,6 @@ pub struct Hello {
     pub receiver: Option<u64>,
     /// The role of the sender.
     pub role: Role,
-    /// The history of the sender, if it is a server with data.
-    pub history: HistoryId,
 }
 
 /// Determines which frames a connection may send, and which budget it uses.
@@ -72,8 +70,8 @@ pub enum HandshakeRefusal {
         /// The refusing server.
         this: u64,
     },
-    /// The other side is not the expected server, or not a member (fault N6).
-    #[error("server {id} is not expected here: check its id and address, or add it to the cluster")]
+    /// The other side is not the expected server (fault N6).
+    #[error("server {id} is not expected here: check its id and address")]
     UnknownServer {
         /// Its id.
         id: u64,
@@ -92,10 +90,7 @@ pub enum HandshakeRefusal {
         "the certificate does not permit this: its name must match the id, and administration needs that of an operator"
     )]
     NotCertified,
-    /// A server does not pass requests to a server of another history (fault M13).
-    #[error("the server belongs to another history of this cluster: see its log")]
-    OtherHistory,
-    /// The server takes no part in the protocol while it repairs its files.
+    /// The server serves no clients while it repairs its files.
     #[error("the server is repairing its files: see its log")]
     Repairing,
 }
@@ -142,12 +137,15 @@ pub(crate) struct HandshakePolicy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerIdentity {
     Server(NodeId),
-    Client {
-        id: u64,
-        /// Its certificate names this client, so it may only use its own sessions.
-        is_certified: bool,
-    },
-    Admin(u64),
+    Client(ClientIdentity),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClientIdentity {
+    pub(crate) id: u64,
+    pub(crate) is_admin: bool,
+    /// Its certificate names this client, so it may only use its own sessions.
+    pub(crate) is_certified: bool,
 }
 
 impl HandshakePolicy {
@@ -155,7 +153,6 @@ impl HandshakePolicy {
         self,
         hello: &Hello,
         owner: Option<CertificateOwner>,
-        is_expected: impl Fn(NodeId) -> bool,
     ) -> Result<PeerIdentity, HandshakeRefusal> {
         let this = u64::from(self.this.0);
         if owner.is_some_and(|owner| !owner.permits(hello)) {
@@ -172,15 +169,15 @@ impl HandshakePolicy {
             return Err(HandshakeRefusal::NotForMe { this });
         }
         match hello.role {
-            Role::Client => {
-                let is_certified = matches!(owner, Some(CertificateOwner::Client(_)));
-                Ok(PeerIdentity::Client { id: hello.sender, is_certified })
-            }
-            Role::Admin => Ok(PeerIdentity::Admin(hello.sender)),
+            Role::Client | Role::Admin => Ok(PeerIdentity::Client(ClientIdentity {
+                id: hello.sender,
+                is_admin: hello.role == Role::Admin,
+                is_certified: matches!(owner, Some(CertificateOwner::Client(_))),
+            })),
             Role::Server => u32::try_from(hello.sender)
                 .ok()
                 .map(NodeId)
-                .filter(|id| is_expected(*id))
+                .filter(|id| *id != self.this)
                 .map(PeerIdentity::Server)
                 .ok_or(HandshakeRefusal::UnknownServer { id: hello.sender }),
         }
@@ -188,8 +185,8 @@ impl HandshakePolicy {
 }
 
 impl Hello {
-    pub(crate) fn response(&self, this: NodeId, history: HistoryId) -> Self {
-        Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, history, ..*self }
+    pub(crate) fn response(&self, this: NodeId) -> Self {
+        Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, ..*self }
     }
 
     fn check(&self, response: &Self) -> Result<(), HandshakeRefusal> {
@@ -306,22 +303,22 @@ mod tests {
             sender: 2,
             receiver: Some(1),
             role,
-            history: HistoryId::UNKNOWN,
         }
     }
 
     fn admit(hello: &Hello) -> Result<PeerIdentity, HandshakeRefusal> {
-        HandshakePolicy { cluster: [7; 16], this: NodeId(1) }.admit(hello, None, |id| id == NodeId(2))
+        HandshakePolicy { cluster: [7; 16], this: NodeId(1) }.admit(hello, None)
     }
 
     #[test]
     fn a_valid_hello_is_accepted() {
+        let client = |id, is_admin| PeerIdentity::Client(ClientIdentity { id, is_admin, is_certified: false });
         assert_eq!(admit(&hello(Role::Server)), Ok(PeerIdentity::Server(NodeId(2))));
         assert_eq!(
             admit(&Hello { sender: 7001, ..hello(Role::Client) }),
-            Ok(PeerIdentity::Client { id: 7001, is_certified: false })
+            Ok(client(7001, false))
         );
-        assert_eq!(admit(&Hello { receiver: None, ..hello(Role::Admin) }), Ok(PeerIdentity::Admin(2)));
+        assert_eq!(admit(&Hello { receiver: None, ..hello(Role::Admin) }), Ok(client(2, true)));
     }
 
     #[test]
@@ -330,7 +327,7 @@ mod tests {
         assert_eq!(admit(&Hello { cluster: [8; 16], ..server }), Err(HandshakeRefusal::WrongCluster));
         assert_eq!(admit(&Hello { receiver: Some(3), ..server }), Err(HandshakeRefusal::NotForMe { this: 1 }));
         assert_eq!(admit(&Hello { receiver: None, ..server }), Err(HandshakeRefusal::NotForMe { this: 1 }));
-        assert_eq!(admit(&Hello { sender: 9, ..server }), Err(HandshakeRefusal::UnknownServer { id: 9 }));
+        assert_eq!(admit(&Hello { sender: 1, ..server }), Err(HandshakeRefusal::UnknownServer { id: 1 }));
         let wide = u64::from(u32::MAX) + 3;
         assert_eq!(admit(&Hello { sender: wide, ..server }), Err(HandshakeRefusal::UnknownServer { id: wide }));
     }
@@ -351,7 +348,7 @@ mod tests {
     async fn the_dialer_refuses_another_server_at_the_address() {
         let (mut near, mut far) = tokio::io::duplex(4096);
         let sent = hello(Role::Client);
-        send(&mut far, FrameKind::Hello, &sent.response(NodeId(3), HistoryId(5))).await.unwrap();
+        send(&mut far, FrameKind::Hello, &sent.response(NodeId(3))).await.unwrap();
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let error = dial(&mut near, &mut frames, &sent).await.unwrap_err();
         let expected = HandshakeRefusal::UnknownServer { id: 3 };

@@ -5,12 +5,11 @@
 //! If a client times out, and no response has arrived since its request, new requests use a new connection. Requests on
 //! the old one can still complete.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use raft_core::{HistoryId, NodeId};
+use raft_core::NodeId;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::timeout;
@@ -18,8 +17,8 @@ use tokio::time::timeout;
 use crate::address::ServerAddress;
 use crate::client_connection::{ClientConnection, ConnectionError, Identity, RequestBuffer, too_large_response};
 use crate::handshake::HandshakeError;
-use crate::links::{Link, LinkFaults};
 use crate::protocol::{RequestBody, Response, ResponseBody};
+use crate::server::lock;
 use crate::tls::Tls;
 
 /// Connections that clients share. Clones use the same connections. Their tasks run on the Tokio runtime of the client
@@ -29,8 +28,6 @@ pub struct ConnectionPool {
     identity: Identity,
     pub(crate) tls: Option<Tls>,
     connections: Arc<Mutex<BTreeMap<NodeId, ConnectionSlot>>>,
-    /// Servers whose links are cut on purpose.
-    cut: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 /// Locked during the handshake, so that only one client opens a connection.
@@ -43,7 +40,6 @@ pub(crate) struct SharedConnection(Arc<ConnectionTask>);
 struct ConnectionTask {
     requests: Arc<SharedRequests>,
     task: AbortHandle,
-    history: HistoryId,
 }
 
 #[derive(Debug)]
@@ -65,29 +61,13 @@ impl ConnectionPool {
     /// Creates an empty pool.
     #[must_use]
     pub fn new(identity: Identity) -> Self {
-        Self { identity, tls: None, connections: Arc::default(), cut: Arc::default() }
+        Self { identity, tls: None, connections: Arc::default() }
     }
 
     /// Encrypts and authenticates the connections. With the certificate of a client, all clients of the pool need its id.
     #[must_use]
     pub fn with_tls(self, tls: impl Into<Option<Tls>>) -> Self {
         Self { tls: tls.into(), ..self }
-    }
-
-    /// Refuses connections to servers whose links are cut on purpose, and closes open ones.
-    pub(crate) fn set_cut(&self, links: &LinkFaults) {
-        let is_cut = |server: &NodeId| links.is_cut(Link::Server(*server));
-        for (_, slot) in lock(&self.connections).iter().filter(|(server, _)| is_cut(server)) {
-            let connection = slot.try_lock().ok().and_then(|mut slot| slot.take());
-            if let Some(SharedConnection(connection)) = connection {
-                connection.update(|state| {
-                    state.is_open = false;
-                    state.waiting.clear();
-                });
-            }
-        }
-        let servers = links.iter().filter_map(|link| if let Link::Server(id) = link { Some(id) } else { None });
-        *lock(&self.cut) = servers.collect();
     }
 
     /// `deadline` also limits the wait for another client that is opening the connection.
@@ -97,9 +77,6 @@ impl ConnectionPool {
         address: &ServerAddress,
         deadline: Duration,
     ) -> Result<SharedConnection, HandshakeError> {
-        if lock(&self.cut).contains(&server) {
-            return Err(io::Error::other("the link is cut").into());
-        }
         let slot = lock(&self.connections).entry(server).or_default().clone();
         let found = async {
             let mut slot = slot.lock().await;
@@ -124,13 +101,8 @@ impl SharedConnection {
             silent_since: None,
         };
         let requests = Arc::new(SharedRequests { state: Mutex::new(state), has_requests: Notify::new() });
-        let history = connection.history;
         let task = tokio::spawn(run(connection, CloseOnDrop(requests.clone()))).abort_handle();
-        Self(Arc::new(ConnectionTask { requests, task, history }))
-    }
-
-    pub(crate) fn history(&self) -> HistoryId {
-        self.0.history
+        Self(Arc::new(ConnectionTask { requests, task }))
     }
 
     /// Returns `false` after [`SILENCE_MAX`] without a response, even if every client gives up sooner (fault N4).
@@ -244,10 +216,6 @@ async fn run(mut connection: ClientConnection, requests: CloseOnDrop) -> Result<
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// After this time without a response, a connection accepts no new requests.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 mod status;
 
-pub use status::{MemberRole, MemberStatus, SentMessages, ServerActivity, ServerStatus};
+pub use status::{SentMessages, ServerActivity, ServerStatus};
 
 /// A client's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct ClientRequest<'a> {
 /// The kinds of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestBody<'a> {
-    /// Replicate and apply this command.
+    /// Replicate and apply this command. A follower refuses it, and names the leader.
     Submit(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Answer this linearizable query.
     Query(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
@@ -74,30 +74,32 @@ pub enum RequestBody<'a> {
         /// Position in the snapshot, in bytes.
         offset: u64,
     },
-    /// Begin to transfer the leadership to this server, and return the [`ServerStatus`]. Requires
-    /// [`Role::Admin`](crate::handshake::Role::Admin) and version 11.
+    /// Begin to transfer the leadership to this server. Requires
+    /// [`Role::Admin`](crate::handshake::Role::Admin).
     TransferLeadership {
         /// The next leader.
         target: NodeId,
     },
-    /// Begin a snapshot on this server, which compacts its log, and return the [`ServerStatus`]. Requires
-    /// [`Role::Admin`](crate::handshake::Role::Admin) and version 11.
+    /// Begin a snapshot on this server, which compacts its log. Requires
+    /// [`Role::Admin`](crate::handshake::Role::Admin).
     CreateSnapshot,
     /// Add a server that receives the log but does not vote, or make a voter such a server. Requires
-    /// [`Role::Admin`](crate::handshake::Role::Admin) and version 11.
+    /// [`Role::Admin`](crate::handshake::Role::Admin).
     AddLearner {
         /// The server.
         id: NodeId,
         /// Its host and port.
         address: &'a str,
     },
+    /// Like [`Submit`](Self::Submit), but a follower forwards the command to the leader.
+    Forward(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 impl RequestBody<'_> {
     /// Whether this request is allowed without [`Role::Admin`](crate::handshake::Role::Admin).
     pub(crate) const fn is_for_clients(&self) -> bool {
         let is_proof = matches!(self, Self::Head | Self::ProveBlock { .. } | Self::ProvePrefix { .. });
-        is_proof || matches!(self, Self::Submit(_) | Self::Query(_) | Self::Status)
+        is_proof || matches!(self, Self::Submit(_) | Self::Forward(_) | Self::Query(_) | Self::Status)
     }
 }
 
@@ -154,8 +156,6 @@ pub enum ResponseBody {
         /// The term of that entry.
         term: Term,
     },
-    /// The leader refuses the membership change.
-    ChangeRefused(ChangeRefusal),
     /// The head of the chain up to the last applied block.
     Head(ChainHead),
     /// The proof for a block.
@@ -169,6 +169,10 @@ pub enum ResponseBody {
     /// A part of the newest snapshot. `None` if there is no snapshot.
     #[serde(serialize_with = "rare")]
     SnapshotChunk(Option<Box<SnapshotChunk>>),
+    /// The snapshot has begun.
+    Done,
+    /// The query has panicked, with this message.
+    Panicked(String),
 }
 
 /// Encodes as usual, but lets the compiler optimize for the other responses (`benches/instructions`).
@@ -203,39 +207,6 @@ pub enum FetchedBlocks {
     Unable,
 }
 
-/// Why the leader refuses to change the members.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum ChangeRefusal {
-    /// The server to remove is not a member.
-    #[error("server {id} is not a member")]
-    NoMember {
-        /// The server.
-        id: NodeId,
-    },
-    /// The member to add has lost its disk (fault M10).
-    #[error("server {id} has lost its disk: remove it, then add it again")]
-    DiskLost {
-        /// The member.
-        id: NodeId,
-    },
-    /// Another member has the same address.
-    #[error("{address} is the address of server {holder}: use the address on which the new server listens")]
-    AddressTaken {
-        /// The given address.
-        address: String,
-        /// The member that has it.
-        holder: NodeId,
-    },
-    /// The leader cannot be removed while a new voter catches up.
-    #[error(
-        "the leader must remain a voter while server {id} is catching up: start server {id}, or cancel with remove {id}"
-    )]
-    PendingVoter {
-        /// The new voter.
-        id: NodeId,
-    },
-}
-
 /// Reasons for closing a connection after the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CloseReason {
@@ -254,9 +225,6 @@ pub enum CloseReason {
     /// The other side has sent nothing for too long.
     #[error("no data received for too long")]
     Idle,
-    /// The other side is not a member of the cluster.
-    #[error("the server is not a member of the cluster")]
-    NotMember,
     /// The other side does not read fast enough.
     #[error("messages were not read fast enough")]
     TooSlow,

@@ -6,7 +6,7 @@
 //! 1. `parser.rs` splits the received bytes into commands.
 //! 2. `command.rs` translates a command into operations (`SET k v` becomes a `Put`) or queries (`GET k`).
 //! 3. `connection.rs` groups consecutive writes into one transaction, and consecutive reads into one query.
-//! 4. `local_client.rs` adds a session and a number to the transaction, and submits it.
+//! 4. This file submits the transaction to the inbox of the server, which applies it exactly once.
 //! 5. `command.rs` turns the outcomes into replies.
 //!
 //! Clients can connect to any server, and reads are linearizable on all of them.
@@ -24,30 +24,26 @@
 //!   this connection has read the key in between.
 //! * There are no databases, expiration, users, or types other than strings.
 
-use std::cell::RefCell;
-use std::io;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
-use raft_core::{Bytes, StateMachine, Storage};
+use raft_core::session::DIRECT_PREFIX;
+use raft_core::{Bytes, Refusal};
 use raft_kv::{
-    KvMachine, Operation, OperationOutcome, Query, QueryReply, SingleOperation, SingleOutcome, SingleQuery,
-    SingleReply, codec,
+    KvReply, Operation, OperationOutcome, Query, QueryReply, SingleOperation, SingleOutcome, SingleQuery, SingleReply,
 };
+use raft_runtime::{Error, Inbox, Rejection};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_local;
-use tokio::time::timeout;
+use tracing::info;
 
-use crate::client::{Delivery, RequestError, deadline_after};
-use crate::connecting::{ACCEPT_PAUSE, accept};
-use crate::hub::LocalRequest;
-use crate::local_client::{LocalClient, REQUEST_TIMEOUT};
-use crate::notice::Notice;
-use crate::server::{BindError, Server, listen};
-use crate::tls;
+use crate::codec;
+use crate::server::{Tcp, TcpError};
+use crate::tls::Socket;
 
 mod command;
 mod command_table;
@@ -68,93 +64,101 @@ use cursors::ScanCursors;
 use open_connections::OpenConnections;
 use server_commands::ServerInfo;
 
-struct RedisServer<S, M> {
-    local: Rc<LocalClient<S, M>>,
+struct RedisServer {
+    tcp: Tcp,
+    inbox: Inbox,
+    password: Option<Arc<str>>,
     cursors: RefCell<ScanCursors>,
     open: OpenConnections,
+    last_connection: Cell<u64>,
 }
 
-impl<S: Storage + 'static> Server<S, KvMachine> {
-    /// Also serves Redis clients, on the given address. [`ServerConfig`](crate::ServerConfig) says whether they need a
-    /// certificate or a password. Every client can read and write all keys.
-    ///
-    /// # Errors
-    /// The address is in use, or [exposed](crate::ServerConfig::check_exposure). A password does not replace TLS.
-    pub fn with_redis(mut self, address: SocketAddr) -> Result<Self, BindError> {
-        self.hub.config.check_exposure(address)?;
-        let listener = listen(address)?;
-        listener.set_nonblocking(true).map_err(|source| BindError::Listen { address, source })?;
-        self.services.push(Box::new(|local| Ok(spawn_local(serve(local, TcpListener::from_std(listener)?)))));
-        Ok(self)
+/// Serves Redis clients on `address`, for the server with this inbox, whose state machine must be a
+/// [`KvMachine`](raft_kv::KvMachine). Call it after [`Tcp::open`], whose certificate and limits it uses. Clients must send
+/// `password` with `AUTH`, and can then read and write all keys.
+///
+/// # Errors
+/// The address is in use, or [exposed](crate::TcpOptions::check_exposure). A password does not replace TLS.
+pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr, password: Option<&str>) -> Result<(), TcpError> {
+    let listener = tcp.listen(address)?;
+    info!("listens on {address} for Redis clients");
+    let (tcp, server, password) = (tcp.clone(), inbox.clone(), password.map(Arc::from));
+    inbox.spawn(move || {
+        let (cursors, (open, last_connection)) = (RefCell::new(ScanCursors::new(rand::random())), Default::default());
+        let server = Rc::new(RedisServer { tcp, inbox: server, password, cursors, open, last_connection });
+        listener.accept(HANDSHAKES_MAX, move |socket, _| server.clone().accept_client(socket))
+    });
+    Ok(())
+}
+
+impl RedisServer {
+    async fn accept_client(self: Rc<Self>, mut socket: Socket) -> Result<(), crate::handshake::HandshakeError> {
+        if !self.open.make_room(self.tcp.0.options.connections.redis_clients_max, Instant::now()) {
+            return Ok(socket.write_all(b"-ERR max number of clients reached\r\n").await?);
+        }
+        let id = self.last_connection.get().saturating_add(1);
+        self.last_connection.set(id);
+        let task = spawn_local(RedisConnection::new(self.clone(), socket, id).serve());
+        self.open.set_task(id, task.abort_handle());
+        Ok(())
+    }
+
+    async fn info(&self) -> Result<ServerInfo, String> {
+        let status = self.inbox.inspect(|server| server.status()).await.map_err(error_reply)?;
+        let size = self.inbox.query_local(&Query::Size.encode()).await.map(|size| QueryReply::decode(&size));
+        let keys = if let Ok(Ok(QueryReply::Size { keys, .. })) = size { keys } else { 0 };
+        Ok(ServerInfo { status, keys, clients: self.open.len() })
+    }
+
+    async fn write(&self, operations: OneOrMore<&SingleOperation>) -> Result<Vec<SingleOutcome>, String> {
+        let operation = match &operations[..] {
+            [one] => BorrowedOperation::Single(one),
+            operations => BorrowedOperation::Transaction(Operation::Transaction { operations }),
+        };
+        let bytes = operations.iter().map(|operation| operation.bytes().saturating_add(OPERATION_BYTES)).sum();
+        self.apply(&operation, bytes).await.map(OperationOutcome::into_singles)
+    }
+
+    /// `bytes` estimates the size of the operation. The error is the reply to the client.
+    async fn apply(&self, operation: &impl Serialize, bytes: usize) -> Result<OperationOutcome, String> {
+        let mut command = Vec::with_capacity(bytes);
+        command.extend_from_slice(DIRECT_PREFIX);
+        codec::encode_into(operation, &mut command);
+        let (_, reply) = self.inbox.write(command).await.map_err(error_reply)?;
+        match KvReply::decode(&reply) {
+            Ok(KvReply::Done { outcome, .. }) => Ok(outcome),
+            Ok(KvReply::Malformed { what }) => Err(format!("ERR {what}")),
+            _ => Err(error_reply(Error::ReplyLost)),
+        }
+    }
+
+    /// Returns at least one reply, and as many more as fit into a response. All are from the same state.
+    async fn read(&self, queries: OneOrMore<&SingleQuery>) -> Result<Vec<SingleReply>, String> {
+        let query = codec::encode(&Query::Several { queries: &queries[..] });
+        let (.., reply) = self.inbox.query(&query).await.map_err(error_reply)?;
+        match QueryReply::decode(&reply) {
+            Ok(QueryReply::Several { replies }) if !replies.is_empty() => Ok(replies),
+            Ok(QueryReply::Malformed { what }) => Err(format!("ERR {what}")),
+            _ => Err(command::UNEXPECTED_REPLY.into()),
+        }
     }
 }
 
-async fn serve<S: Storage + 'static, M: StateMachine + 'static>(local: Rc<LocalClient<S, M>>, listener: TcpListener) {
-    let hub = local.hub.clone();
-    let server = Rc::new(RedisServer {
-        local,
-        cursors: RefCell::new(ScanCursors::new(rand::random())),
-        open: OpenConnections::default(),
-    });
-    let mut last_id = 0_u64;
-    let handshake = |socket, from| {
-        last_id = last_id.saturating_add(1);
-        server.clone().accept_client(socket, from, last_id)
-    };
-    accept(hub, listener, HANDSHAKES_MAX, handshake).await;
-}
-
-impl<S: Storage + 'static, M: StateMachine + 'static> RedisServer<S, M> {
-    async fn accept_client(self: Rc<Self>, socket: TcpStream, from: SocketAddr, id: u64) {
-        let hub = &self.local.hub;
-        let (limits, tls) = (hub.borrow().config.connections, hub.borrow().config.tls.clone());
-        let accepted = timeout(limits.handshake_deadline, tls::accept(tls.as_ref(), socket)).await;
-        let mut socket = match accepted.map_err(io::Error::from).flatten() {
-            Ok((socket, _)) => socket,
-            Err(error) => return hub.borrow_mut().notice(Notice::Refused { from, reason: error.to_string() }),
-        };
-        if !self.open.make_room(limits.redis_clients_max, Instant::now()) {
-            let refusal = b"-ERR max number of clients reached\r\n";
-            drop(timeout(ACCEPT_PAUSE, socket.write_all(refusal)).await);
-            return;
-        }
-        let alarm = hub.borrow().alarm.clone();
-        let task = alarm.spawn(RedisConnection::new(self.clone(), socket, id).serve());
-        self.open.set_task(id, task.abort_handle());
+/// The first word is a code that clients act on, see `docs/OPERATIONS.md`.
+fn error_reply(error: Error) -> String {
+    match error {
+        Error::OutcomeUnknown | Error::ReplyLost => format!("UNKNOWN {error}"),
+        Error::NotApplied(Rejection::Refused(Refusal::TooLarge { .. } | Refusal::Undecodable) | Rejection::Panicked { .. })
+        | Error::Stopped(raft_runtime::ServerError::Halted(_)) => format!("ERR {error}"),
+        error => format!("TRYAGAIN {error}"),
     }
 }
 
 /// Redis clients often reconnect all at once.
 const HANDSHAKES_MAX: usize = 512;
 
-impl<S: Storage, M: StateMachine> RedisServer<S, M> {
-    fn info(&self) -> ServerInfo {
-        let mut hub = self.local.hub.borrow_mut();
-        let size = QueryReply::decode(&hub.replica.machine().query(&Query::Size.encode()));
-        let keys = if let Ok(QueryReply::Size { keys, .. }) = size { keys } else { 0 };
-        ServerInfo { status: hub.status(), keys, clients: self.open.len() }
-    }
-
-    async fn write(&self, operations: OneOrMore<&SingleOperation>) -> Result<Vec<SingleOutcome>, RequestError> {
-        let operation = match &operations[..] {
-            [one] => BorrowedOperation::Single(one),
-            operations => BorrowedOperation::Transaction(Operation::Transaction { operations }),
-        };
-        self.local.write(&operation).await.map(OperationOutcome::into_singles)
-    }
-
-    /// Returns at least one reply, and as many more as fit into a response. All are from the same state.
-    async fn read(&self, queries: OneOrMore<&SingleQuery>) -> Result<Vec<SingleReply>, RequestError> {
-        let query = codec::encode(&Query::Several { queries: &queries[..] });
-        let deadline = deadline_after(REQUEST_TIMEOUT);
-        let (reply, _) = self.local.request(LocalRequest::Query(&query), Delivery::AtLeastOnce, deadline).await?;
-        match QueryReply::decode(&reply).map_err(|_| RequestError::UnexpectedReply)? {
-            QueryReply::Several { replies } if !replies.is_empty() => Ok(replies),
-            QueryReply::Malformed { what } => Err(RequestError::Malformed { what: what.into_owned() }),
-            _ => Err(RequestError::UnexpectedReply),
-        }
-    }
-}
+/// The encoding of an operation needs about this many bytes besides its key and its value.
+const OPERATION_BYTES: usize = 48;
 
 /// Has the encoding of an [`Operation`].
 #[derive(Serialize)]

@@ -1,101 +1,98 @@
-//! A server: one Raft replica behind TCP sockets.
+//! The TCP side of a server: a [`Transport`] to the other servers, and the service for remote clients. Both share one port.
 //!
-//! # Architecture
-//!
-//! All tasks run on one thread and share one [`Hub`]: the replica, the connections and the configuration. Only the
-//! storage writes on a thread of its own.
+//! All tasks run on the thread of the server:
 //!
 //! ```text
-//!   accept, dial ──> read (one task per connection) ──> Hub::on_bytes ──┐
-//!   run_clock ────────────────────────────────────────> Hub::tick ──────┤ each wakes
-//!   run_jobs (the application, on other threads) ─────> LocalClient ────┤ the event loop
-//!   storage thread ("write 7 is durable") ────────────> Waker ──────────┤
-//!                                                                       v
-//!            run_event_loop ──> Hub::run_iteration: drain the replica, flush the sockets
+//!   listener.rs ── handshake ──┬── a server ──> peers.rs:   one task reads ──> Inbox::receive
+//!   dialing.rs ─── handshake ──┘                            the event loop sends and flushes
+//!   listener.rs ── handshake ───── a client ──> clients.rs: one task per connection ──> requests.rs ──> Inbox
 //! ```
 //!
-//! # The path of a write
-//!
-//! 1. `connecting::accept` starts a task that reads from the connection.
-//! 2. [`Hub::on_bytes`] decodes the request, queues its command in the replica, and wakes the event loop.
-//! 3. The event loop runs after the tasks that were ready. Once no more commands arrive, it proposes all of them as one
-//!    log entry (**group commit**, `hub/open_batch.rs`).
-//! 4. The storage wakes the loop once the write is durable.
-//! 5. Once a quorum has the entry, the next iteration applies it, encodes the replies, and flushes the sockets.
-//!
-//! # Overload and failures
-//!
-//! * **Backpressure:** requests, connections and send queues have budgets, see [`ServerConfig`].
-//! * An iteration does a limited amount of work and leaves the rest to the next one, so that clients do not delay
-//!   heartbeats (fault P4).
-//! * The tasks of clients have a run queue of their own. Tokio runs a few dozen tasks of each queue in turn, so the clock,
-//!   the event loop and the peers never wait for thousands of clients.
+//! Every wait has a deadline, and every queue has a budget: see [`ConnectionLimits`].
 
-use std::cell::RefCell;
-use std::future::{Future, poll_fn};
+use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io;
-use std::net::{SocketAddr, TcpListener as StdListener};
-use std::panic::resume_unwind;
+use std::net::SocketAddr;
 use std::pin::pin;
-use std::rc::Rc;
-use std::task::{Poll, ready};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use raft_core::{NodeId, Replica, StartError, StateMachine, Status, Storage};
-use raft_kv::proof::ChainSource;
-use rustix::process::{Resource, getrlimit};
-use rustix::time::{ClockId, clock_gettime};
-use tokio::net::TcpListener;
+use raft_core::{Message, NodeId, Status, Transport};
+use raft_kv::ClusterId;
+use raft_runtime::{Cause, Error, Inbox};
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, LocalSet, spawn_blocking, spawn_local, yield_now};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::sleep;
+use tracing::info;
 
-use crate::client::deadline_after;
-use crate::config::ServerConfig;
-use crate::connecting::{SharedHub, accept, accept_peer, dial_members};
-use crate::control::{Control, Job, JobQueue, ServerHandle};
-use crate::hub::{Hub, LocalRequest};
-use crate::local_client::{LocalClient, REQUEST_TIMEOUT};
-use crate::notice::Notice;
-use crate::peers::Peers;
-use crate::tls::CertificateOwner;
-use crate::waker::Waker;
+use crate::buffer_budget::BufferBudget;
+use crate::handshake::{self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, PeerIdentity};
+use crate::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+use crate::protocol::{CloseReason, ServerStatus};
+use crate::tls::{CertificateOwner, Socket};
 
-/// A server that listens but does not run yet.
+mod clients;
+mod connection;
+mod dialing;
+mod links;
+mod listener;
+mod options;
+mod output;
+mod peers;
+mod proofs;
+mod requests;
+
+pub(crate) use clients::IDLE_MIN;
+use clients::OpenClients;
+pub use links::{Link, LinkError};
+pub(crate) use listener::{ACCEPT_PAUSE, LINGER, Listener, discard};
+pub use options::{ConnectionLimits, TcpOptions};
+use peers::Peers;
+use proofs::Proofs;
+
+/// The TCP side of one server. Clones refer to the same one.
 ///
 /// ```no_run
-/// # fn storage(_: raft_net_tcp::Waker) -> raft_core::MemStorage { raft_core::MemStorage::new(raft_core::Configuration::new([])) }
-/// use raft_core::NodeId;
-/// use raft_kv::KvMachine;
-/// use raft_net_tcp::{Server, ServerAddress, ServerConfig, Waker};
-///
-/// let peers = [(NodeId(2), "127.0.0.1:8002".parse::<ServerAddress>()?)];
-/// let config = ServerConfig::new(NodeId(1), [7; 16], ([127, 0, 0, 1], 8001).into(), peers);
-/// let waker = Waker::new();
-/// let storage = storage(waker.clone());
-/// let server = Server::bind(config, storage, KvMachine::default(), waker, |notice| println!("{notice}"))?;
-/// server.run_blocking(std::future::pending())?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # use raft_core::MemStorage;
+/// # use raft_net_tcp::{Application, Raft, RaftOptions, StorageContext, Tcp, TcpOptions};
+/// # async fn example<Jobs: Application + Clone + Default + Send + Sync + 'static>() -> Result<(), Box<dyn std::error::Error>> {
+/// let tcp = Tcp::new(TcpOptions::default());
+/// let raft = Raft::builder(RaftOptions::new(1, [(1, "127.0.0.1:8001"), (2, "127.0.0.1:8002")]))
+///     .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+///     .transport(move |inbox| tcp.open(inbox))
+///     .start(Jobs::default())
+///     .await?;
+/// # Ok(())
+/// # }
 /// ```
-pub struct Server<S, M> {
-    pub(crate) hub: Hub<S, M>,
-    listener: StdListener,
-    pub(crate) services: Vec<Service<S, M>>,
-    run_machine: Option<fn(&SharedHub<S, M>)>,
-    /// Polled at the end of a shutdown, until it returns true.
-    pub(crate) finish_storage: fn(&mut S) -> bool,
-    address: SocketAddr,
-    handle: ServerHandle<S, M>,
-    jobs: JobQueue<S, M>,
+#[derive(Clone, Debug)]
+pub struct Tcp(pub(crate) Arc<TcpState>);
+
+#[derive(Debug)]
+pub(crate) struct TcpState {
+    pub(crate) options: TcpOptions,
+    pub(crate) buffers: Arc<BufferBudget>,
+    address: OnceLock<SocketAddr>,
+    peers: Mutex<Peers>,
+    clients: Mutex<OpenClients>,
+    proofs: Proofs,
 }
 
-/// Starts a task that serves other clients, within the event loop.
-pub(crate) type Service<S, M> = Box<dyn FnOnce(Rc<LocalClient<S, M>>) -> io::Result<JoinHandle<()>> + Send>;
-
-/// Why a server cannot start.
+/// Why a port cannot be opened, or a cluster must not be replaced.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum BindError {
+pub enum TcpError {
+    /// The options have no address for this server.
+    #[error("server {id} is not an initial member: add it to the list on all servers, or let it join with its address")]
+    NoAddress {
+        /// This server.
+        id: NodeId,
+    },
+    /// An address is not `HOST:PORT`.
+    #[error(transparent)]
+    Address(#[from] crate::AddressError),
     /// The address is in use.
     #[error("port {} is in use: is this server already running? (address {address})", address.port())]
     AddressInUse {
@@ -110,7 +107,7 @@ pub enum BindError {
         /// The reason.
         source: io::Error,
     },
-    /// Other machines could connect without TLS (fault N11). See [`ServerConfig::insecure`].
+    /// Other machines could connect without TLS (fault N11). See [`TcpOptions::insecure`].
     #[error(
         "{address} can be reached from other machines. Without TLS, everybody who reaches the port can read and erase all \
          data. Listen on a loopback address, use TLS, or allow an insecure server if only trusted machines can reach it"
@@ -127,350 +124,219 @@ pub enum BindError {
         /// This server.
         id: NodeId,
     },
-    /// A server has the id 0.
-    #[error("invalid id 0: the ids of servers begin at 1")]
-    ZeroId,
-    /// Two servers have the same id.
-    #[error("the list of servers has server {id} twice")]
-    DuplicateId {
-        /// The id.
+    /// A forced recovery and a restore are only for a cluster that is lost.
+    #[error(
+        "server {id} responds, so the cluster is not lost. If that server has lost its files, or you want to \
+         give up its cluster, stop it first"
+    )]
+    OtherServerRuns {
+        /// The other server.
         id: NodeId,
     },
-    /// [`ServerConfig::tick`] is zero.
-    #[error("the tick must be longer than 0")]
-    ZeroTick,
-    /// The replica cannot start.
-    #[error("{0}")]
-    Start(#[from] StartError),
+    /// It is unknown whether another server runs.
+    #[error(
+        "server {id} cannot be reached at {address} ({cause}), so it may still run. Make sure that it is shut down or \
+         locked out, then assume that it is stopped"
+    )]
+    OtherServerMayRun {
+        /// The other server.
+        id: NodeId,
+        /// Its address.
+        address: String,
+        /// Why it cannot be reached.
+        cause: io::Error,
+    },
 }
 
-impl<S: Storage + 'static, M: StateMachine + 'static> Server<S, M> {
-    /// Listens on the configured address.
-    ///
-    /// `machine` must be in its initial state; the log or a snapshot restores its contents. `storage` must wake a clone
-    /// of `waker` whenever a write has become durable.
-    pub fn bind(
-        config: ServerConfig,
-        storage: S,
-        machine: M,
-        waker: Waker,
-        notices: impl FnMut(Notice) + Send + 'static,
-    ) -> Result<Self, BindError> {
-        config.check()?;
-        let listener = listen(config.listen)?;
-        Self::with_listener(config, listener, storage, machine, waker, notices)
-    }
+/// The TCP side together with its server.
+#[derive(Clone, Debug)]
+struct Endpoint {
+    tcp: Arc<TcpState>,
+    inbox: Inbox,
+    status: watch::Receiver<Option<Status>>,
+    policy: HandshakePolicy,
+}
 
-    /// Like [`bind`](Self::bind), with an existing listener.
-    pub fn with_listener(
-        mut config: ServerConfig,
-        listener: StdListener,
-        storage: S,
-        machine: M,
-        waker: Waker,
-        notices: impl FnMut(Notice) + Send + 'static,
-    ) -> Result<Self, BindError> {
-        let listen_error = |source| BindError::Listen { address: config.listen, source };
-        listener.set_nonblocking(true).map_err(listen_error)?;
-        let address = listener.local_addr().map_err(listen_error)?;
-        config.listen = address;
-        config.check()?;
-        let files_max = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
-        config.connections = config.connections.within_open_files(files_max.unwrap_or(usize::MAX));
-        config.peers.remove(&config.raft.id);
-        let peers = Peers::new(config.connections);
-        let replica = Replica::new(config.node_config(&machine), config.requests, storage, peers, machine)?;
-        let (handle, jobs) = ServerHandle::new();
-        let hub = Hub::new(config, replica, waker, Box::new(notices));
-        Ok(Self {
-            hub,
-            listener,
-            services: Vec::new(),
-            run_machine: None,
-            finish_storage: |_| true,
-            address,
-            handle,
-            jobs,
-        })
-    }
+struct TcpTransport {
+    endpoint: Endpoint,
+    accepting: JoinHandle<()>,
+    /// The address of each server, and the task that dials it.
+    dialing: BTreeMap<NodeId, (String, JoinHandle<()>)>,
+}
 
-    /// Serves proofs about the block chain. This needs every block since the first, so log compaction must keep them in
-    /// the archive.
+impl Tcp {
+    /// Opens no port yet.
     #[must_use]
-    pub fn with_proofs(mut self, source: fn(&mut S) -> &mut dyn ChainSource) -> Self {
-        self.hub.proofs.source = Some(source);
-        self.hub.waker.wake();
-        self
+    pub fn new(mut options: TcpOptions) -> Self {
+        options.connections = options.connections.within_open_files(options::open_files_max());
+        Self(Arc::new(TcpState {
+            buffers: BufferBudget::new(options.connections.client_buffers_bytes_max),
+            address: OnceLock::new(),
+            peers: Mutex::new(Peers::new(options.connections)),
+            clients: Mutex::default(),
+            proofs: Proofs::default(),
+            options,
+        }))
     }
 
-    /// Runs the state machine on a thread of its own, so that a slow command, query or snapshot does not delay heartbeats
-    /// (fault P4). Each batch then takes about 50 µs longer. [`Replica::machine`] returns `placeholder` while it works.
-    #[must_use]
-    pub fn with_machine_thread(mut self, placeholder: M) -> Self
-    where
-        M: Send,
-    {
-        self.hub.replica = self.hub.replica.with_tasks(placeholder);
-        self.run_machine = Some(|hub| drop(hub.borrow().alarm.spawn(run_machine(hub.clone()))));
-        self
-    }
-
-    /// Verifies each snapshot with a state machine in its initial state, see [`Replica::with_trial_machine`].
-    #[must_use]
-    pub fn with_trial_machine(mut self, fresh: M) -> Self {
-        self.hub.replica = self.hub.replica.with_trial_machine(fresh);
-        self
-    }
-
-    /// Publishes the status once per tick.
-    pub(crate) fn with_status(mut self, status: watch::Sender<Option<Status>>) -> Self {
-        self.hub.published_status = status;
-        self
-    }
-
-    /// The address on which this server listens.
-    #[must_use]
-    pub const fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// A handle for controlling this server.
-    #[must_use]
-    pub fn handle(&self) -> ServerHandle<S, M> {
-        self.handle.clone()
-    }
-
-    /// Wakes the event loop of this server.
-    #[must_use]
-    pub fn waker(&self) -> Waker {
-        self.hub.waker.clone()
-    }
-
-    /// Runs until `shutdown` completes or [`ServerHandle::stop`] is called. Then the server transfers leadership,
-    /// finishes pending disk writes, closes its connections and drops the storage.
-    ///
-    /// Needs a Tokio runtime with I/O and time enabled.
+    /// Opens the port, and returns the transport. Call it in [`Builder::transport`](crate::Builder::transport).
     ///
     /// # Errors
-    /// The sockets cannot be used, or the state machine or the storage has panicked (fault P5). Create a new server then.
-    pub async fn run(self, shutdown: impl Future<Output = ()>) -> io::Result<()> {
-        let Self { hub, listener, services, run_machine, finish_storage, handle, jobs, .. } = self;
-        let listener = TcpListener::from_std(listener)?;
-        let alarm = hub.alarm.clone();
-        let hub = Rc::new(RefCell::new(hub));
-        let (protocol_tasks, client_tasks) = (LocalSet::new(), Rc::new(LocalSet::new()));
-        let local = Rc::new(LocalClient::new(hub.clone()));
-        let accepting = {
-            let _entered = protocol_tasks.enter();
-            if let Some(run_machine) = run_machine {
-                run_machine(&hub);
-            }
-            start(&hub, listener, client_tasks.clone())
+    /// A [`TcpError`].
+    pub fn open(&self, inbox: Inbox) -> Result<impl Transport + use<>, Cause> {
+        let options = inbox.options();
+        let listener = self.listen(self.0.options.listen_address(options)?)?;
+        info!("listens on {}", self.0.address.get_or_init(|| listener.address));
+        let policy = HandshakePolicy { cluster: ClusterId::from_name(&options.cluster).0, this: options.id };
+        let endpoint = Endpoint { tcp: self.0.clone(), status: inbox.status(), inbox, policy };
+        spawn_local(endpoint.clone().maintain_peers());
+        if self.0.options.proofs {
+            spawn_local(endpoint.clone().follow_chain());
+        }
+        let (accepted, handshakes_max) = (endpoint.clone(), self.0.options.connections.handshakes_max);
+        let accepting = listener.accept(handshakes_max, move |socket, owner| accepted.clone().identify(socket, owner));
+        Ok(TcpTransport { accepting: spawn_local(accepting), endpoint, dialing: BTreeMap::new() })
+    }
+
+    /// The address on which the server listens, once it is [open](Self::open).
+    #[must_use]
+    pub fn local_address(&self) -> Option<SocketAddr> {
+        self.0.address.get().copied()
+    }
+
+    /// Cuts a link, as a network that loses all packets does. For demonstrations and tests.
+    pub fn cut(&self, link: Link) -> Result<(), LinkError> {
+        lock(&self.0.peers).cut(link)
+    }
+
+    /// Restores a link.
+    pub fn restore(&self, link: Link) -> Result<(), LinkError> {
+        lock(&self.0.peers).links.restore(link)
+    }
+
+    /// The status that remote clients get from the server with this inbox.
+    pub async fn status(&self, inbox: &Inbox) -> Result<ServerStatus, Error> {
+        self.0.status(inbox).await
+    }
+
+    pub(crate) fn listen(&self, address: SocketAddr) -> Result<Listener, TcpError> {
+        self.0.options.check_exposure(address)?;
+        Listener::bind(address, self.0.options.tls.clone(), self.0.options.connections.handshake_deadline)
+    }
+}
+
+impl Endpoint {
+    /// Receives the hello of a new connection, and starts the task that serves it.
+    async fn identify(self, mut socket: Socket, owner: Option<CertificateOwner>) -> Result<(), HandshakeError> {
+        let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
+        let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
+        let peer = match self.admit(&hello, owner) {
+            Ok(peer) => peer,
+            Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         };
-        let serving = client_tasks.run_until(async {
-            alarm.spawn(run_jobs(local.clone(), jobs));
-            let services = services.into_iter().map(|start| start(local.clone())).collect::<io::Result<Vec<_>>>()?;
-            tokio::select! {
-                biased;
-                () = alarm.raised() => return Err(io::Error::other("the state machine or the storage has panicked")),
-                () = shutdown => {}
-                () = handle.stopped() => {}
-            }
-            accepting.abort();
-            services.iter().for_each(JoinHandle::abort);
-            shut_down(&hub).await;
-            wait_until(SHUTDOWN_STEP_MAX, || finish_storage(hub.borrow_mut().replica.storage_mut())).await;
-            Ok(())
-        });
-        protocol_tasks.run_until(serving).await
+        handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this)).await?;
+        match peer {
+            PeerIdentity::Server(server) => drop(self.serve_peer(server, socket, frames)),
+            PeerIdentity::Client(client) => self.serve_client(client, socket, frames),
+        }
+        Ok(())
     }
 
-    /// Like [`run`](Self::run), with its own runtime on the calling thread.
-    pub fn run_blocking(self, shutdown: impl Future<Output = ()>) -> io::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let result = runtime.block_on(self.run(shutdown));
-        // Does not wait for a slow state machine.
-        runtime.shutdown_background();
-        result
-    }
-}
-
-pub(crate) fn listen(address: SocketAddr) -> Result<StdListener, BindError> {
-    let bound = StdListener::bind(address).and_then(|listener| {
-        rustix::net::listen(&listener, BACKLOG)?;
-        Ok(listener)
-    });
-    bound.map_err(|source| match source.kind() {
-        io::ErrorKind::AddrInUse => BindError::AddressInUse { address },
-        _ => BindError::Listen { address, source },
-    })
-}
-
-fn start<S: Storage + 'static, M: StateMachine + 'static>(
-    hub: &SharedHub<S, M>,
-    listener: TcpListener,
-    client_tasks: Rc<LocalSet>,
-) -> JoinHandle<()> {
-    let alarm = hub.borrow().alarm.clone();
-    alarm.spawn(run_event_loop(hub.clone()));
-    alarm.spawn(run_clock(hub.clone()));
-    spawn_local(dial_members(hub.clone()));
-    let (shared, handshakes_max) = (hub.clone(), hub.borrow().config.connections.handshakes_max);
-    let handshake = move |socket, from| accept_peer(shared.clone(), client_tasks.clone(), socket, from);
-    spawn_local(accept(hub.clone(), listener, handshakes_max, handshake))
-}
-
-/// Runs an iteration when the [`Waker`] wakes this task, a full socket accepts more bytes, or a delayed message is due.
-async fn run_event_loop<S: Storage, M: StateMachine>(hub: SharedHub<S, M>) {
-    let waker = hub.borrow().waker.clone();
-    let mut woken = pin!(waker.woken());
-    let mut delay = pin!(sleep(Duration::ZERO));
-    // Lets the ready tasks read their sockets before each iteration, so that their requests share one disk write.
-    let mut other_tasks = pin!(yield_now());
-    poll_fn(|context| {
-        ready!(other_tasks.as_mut().poll(context));
-        other_tasks.set(yield_now());
-        // Consume the wake-ups so far, and register for the next one before the iteration begins.
-        while woken.as_mut().poll(context).is_ready() {
-            woken.set(waker.woken());
-        }
-        while let Some(due) = hub.borrow_mut().run_iteration(context) {
-            delay.as_mut().reset(due.into());
-            if delay.as_mut().poll(context).is_pending() {
-                break;
-            }
-        }
-        Poll::Pending
-    })
-    .await
-}
-
-/// Ticks missed while the process was stopped are skipped (fault P1).
-async fn run_clock<S: Storage, M: StateMachine>(hub: SharedHub<S, M>) {
-    let mut ticks = interval(hub.borrow().config.tick);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut cpu_time, mut reported) = (thread_time(), None::<Instant>);
-    loop {
-        ticks.tick().await;
-        let (now, before) = (Instant::now(), std::mem::replace(&mut cpu_time, thread_time()));
-        let mut hub = hub.borrow_mut();
-        let excess = cpu_time.saturating_sub(before).saturating_sub(hub.config.tick);
-        if excess > hub.config.election_timeout() / 10 && reported.is_none_or(|at| now - at > BUSY_REPORT_INTERVAL) {
-            reported = Some(now);
-            hub.notice(Notice::LoopBusy(excess));
-        }
-        hub.tick(now);
-    }
-}
-
-/// The time for which this thread has run. It does not count the time in which other processes run.
-fn thread_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
-}
-
-/// The event loop wakes this task when there is work. In between, it writes chunks of snapshots.
-async fn run_machine<S: Storage, M: StateMachine + Send + 'static>(hub: SharedHub<S, M>) {
-    let waker = hub.borrow().machine_waker.clone();
-    loop {
-        waker.woken().await;
-        let Some(task) = hub.borrow_mut().take_machine_task() else { continue };
-        match spawn_blocking(|| task.run()).await {
-            Ok(task) => hub.borrow_mut().replica.finish_task(task),
-            Err(error) => match error.try_into_panic() {
-                // Ends the server.
-                Ok(panic) => resume_unwind(panic),
-                Err(_) => return,
-            },
-        }
-        hub.borrow().waker.wake();
-    }
-}
-
-async fn run_jobs<S: Storage + 'static, M: StateMachine + 'static>(
-    local: Rc<LocalClient<S, M>>,
-    mut jobs: JobQueue<S, M>,
-) {
-    let alarm = local.hub.borrow().alarm.clone();
-    while let Some(job) = jobs.receiver.recv().await {
-        match job {
-            Job::Control(command) => {
-                let mut hub = local.hub.borrow_mut();
-                command(&mut Control::new(&mut hub));
-                hub.waker.wake();
-            }
-            Job::Request(request, delivery, result) => {
-                let local = local.clone();
-                alarm.spawn(async move {
-                    let request = match &request {
-                        LocalRequest::Submit(command) => LocalRequest::Submit(&command[..]),
-                        LocalRequest::Query(query) => LocalRequest::Query(&query[..]),
-                    };
-                    let reply = local.request(request, delivery, deadline_after(REQUEST_TIMEOUT)).await;
-                    // Sending fails if the caller has stopped waiting.
-                    drop(result.send(reply.map(|(reply, _)| reply)));
-                });
-            }
-            Job::Write(command, result) => {
-                let local = local.clone();
-                alarm.spawn(async move {
-                    drop(result.send(local.write(&serde_bytes::Bytes::new(&command)).await));
-                });
+    fn admit(&self, hello: &Hello, owner: Option<CertificateOwner>) -> Result<PeerIdentity, HandshakeRefusal> {
+        let peer = self.policy.admit(hello, owner)?;
+        match peer {
+            PeerIdentity::Server(server) if lock(&self.tcp.peers).has_room_for(server) => Ok(peer),
+            PeerIdentity::Server(_) => Err(HandshakeRefusal::TooManyConnections),
+            PeerIdentity::Client(_) if self.status.borrow().is_none() => Err(HandshakeRefusal::Repairing),
+            PeerIdentity::Client(client) => {
+                lock(&self.tcp.clients).make_room(client, &self.tcp.options.connections, Instant::now()).map(|()| peer)
             }
         }
     }
-}
 
-async fn shut_down<S: Storage, M: StateMachine>(hub: &SharedHub<S, M>) {
-    hub.borrow_mut().transfer_leadership();
-    wait_until(TRANSFER_MAX, || !hub.borrow().is_transferring_leadership()).await;
-    wait_until(SHUTDOWN_STEP_MAX, || hub.borrow().replica.is_idle()).await;
-    hub.borrow_mut().close_all();
-    wait_until(SHUTDOWN_STEP_MAX, || hub.borrow_mut().has_no_connections()).await;
-    hub.borrow_mut().replica.seal();
-}
+    /// Continues to send when a full socket accepts more bytes or a delayed message is due, and checks the timeouts.
+    async fn maintain_peers(self) {
+        let (mut timer, mut next_check) = (pin!(sleep(Duration::ZERO)), Instant::now());
+        poll_fn(|context| {
+            loop {
+                let (mut peers, now) = (lock(&self.tcp.peers), Instant::now());
+                peers.waker.clone_from(context.waker());
+                if now >= next_check {
+                    peers.keep_alive(now);
+                    next_check = now + CHECK_INTERVAL;
+                }
+                let due = self.flush_peers(&mut peers, now);
+                timer.as_mut().reset(due.map_or(next_check, |due| due.min(next_check)).into());
+                if timer.as_mut().poll(context).is_pending() {
+                    return Poll::Pending;
+                }
+            }
+        })
+        .await
+    }
 
-async fn wait_until(deadline: Duration, mut condition: impl FnMut() -> bool) {
-    let waiting = async {
-        while !condition() {
-            sleep(POLL_INTERVAL).await;
+    /// Returns the time at which a delayed message is due.
+    fn flush_peers(&self, peers: &mut Peers, now: Instant) -> Option<Instant> {
+        let waker = std::mem::replace(&mut peers.waker, Waker::noop().clone());
+        let due = peers.flush(&mut Context::from_waker(&waker), now);
+        peers.waker = waker;
+        while let Some(peer) = peers.next_lost() {
+            self.inbox.unreachable(peer);
         }
-    };
-    drop(timeout(deadline, waiting).await);
-}
-
-/// Connections that wait to be accepted. Clients beyond this number retry after a second, and the default is only 128.
-const BACKLOG: i32 = 4096;
-
-const BUSY_REPORT_INTERVAL: Duration = Duration::from_secs(60);
-
-/// An election takes a few milliseconds if another server is available.
-const TRANSFER_MAX: Duration = Duration::from_millis(300);
-
-const SHUTDOWN_STEP_MAX: Duration = Duration::from_millis(500);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-#[cfg(test)]
-mod tests {
-    use raft_core::{Configuration, MemStorage, NodeId};
-    use raft_kv::KvMachine;
-    use tokio::sync::mpsc;
-
-    use super::*;
-
-    #[test]
-    fn p4_the_event_loop_does_not_wait_for_all_ready_clients() {
-        let (id, address) = (NodeId(1), SocketAddr::from(([127, 0, 0, 1], 0)));
-        let config = ServerConfig::new(id, [7; 16], address, [(id, address)]);
-        let storage = MemStorage::new(Configuration::new([id]));
-        let mut server = Server::bind(config, storage, KvMachine::default(), Waker::new(), drop).unwrap();
-        let (sender, mut is_answered) = mpsc::unbounded_channel();
-        server.services.push(Box::new(|local| {
-            let deadline = deadline_after(REQUEST_TIMEOUT);
-            let response = local.hub.borrow_mut().start_local_request(LocalRequest::Submit(b""), deadline);
-            (0..1000).for_each(|_| drop(spawn_local(async {})));
-            Ok(spawn_local(async move { sender.send(!response.is_empty()).unwrap() }))
-        }));
-        server.run_blocking(async { assert_eq!(is_answered.recv().await, Some(true)) }).unwrap();
+        due
     }
 }
+
+impl Transport for TcpTransport {
+    fn send(&mut self, message: Message) {
+        lock(&self.endpoint.tcp.peers).send(&message);
+    }
+
+    fn flush(&mut self) {
+        let mut peers = lock(&self.endpoint.tcp.peers);
+        if self.endpoint.flush_peers(&mut peers, Instant::now()).is_some() {
+            peers.waker.wake_by_ref();
+        }
+    }
+
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
+        lock(&self.endpoint.tcp.peers).set_wanted(peers.keys().copied().collect());
+        for (_, (_, task)) in self.dialing.extract_if(.., |peer, (address, _)| peers.get(peer) != Some(address)) {
+            task.abort();
+        }
+        for (peer, address) in peers {
+            let dial = || spawn_local(self.endpoint.clone().dial(*peer, address.clone()));
+            self.dialing.entry(*peer).or_insert_with(|| (address.clone(), dial()));
+        }
+    }
+
+    /// Replaces port 0 by the actual one.
+    fn address(&self) -> Option<String> {
+        let bound = self.endpoint.tcp.address.get()?;
+        match self.endpoint.inbox.options().own_address() {
+            Some(own) => own.strip_suffix(":0").map(|host| format!("{host}:{}", bound.port())),
+            None => Some(bound.to_string()),
+        }
+    }
+}
+
+impl Drop for TcpTransport {
+    fn drop(&mut self) {
+        self.accepting.abort();
+        self.dialing.values().for_each(|(_, task)| task.abort());
+        lock(&self.endpoint.tcp.clients).close_all();
+        lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
+        self.flush();
+    }
+}
+
+/// No code panics while it holds one of these locks.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn malformed(error: impl std::fmt::Display) -> CloseReason {
+    CloseReason::Malformed { what: error.to_string() }
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);

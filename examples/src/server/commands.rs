@@ -2,21 +2,20 @@
 
 use std::error::Error;
 use std::io::BufRead as _;
-use std::time::Duration;
 
-use raft_core::{Entry, LogIndex, NodeId, Payload};
-use raft_kv::KvMachine;
-use raft_net_tcp::protocol::{MemberStatus, ServerStatus};
-use raft_net_tcp::{Control, EngineHandle, EngineLog, Link, ServerHandle, ServerStopped};
+use raft_core::{Entry, LogIndex, MemberStatus, NodeId, Payload};
+use raft_kv::{BlockLog, FileDisk};
+use raft_net_tcp::{Link, ServerView};
 use rustix::process::{Signal, getpid, kill_process};
 
-use super::ServerArgs;
+use super::{Server, ServerArgs};
 use crate::execute::{member_address, status_text};
 use crate::options::CLIENT_MAX;
 use crate::server_console::{self, request};
 use crate::terminal::print_line;
 
-type KvServerHandle = ServerHandle<EngineLog, KvMachine>;
+/// Every valid command fails while the server repairs its files.
+type Output = Result<String, Box<dyn Error>>;
 
 const HELP: &str = "\
 failProcess              kill this server (SIGKILL)
@@ -36,13 +35,16 @@ const PRINT_USAGE: &str =
 
 /// The server continues after the end of standard input. In the demo, a command waits until the server has started, and an
 /// empty line ends its output.
-pub(super) fn read(args: &ServerArgs, engine: &EngineHandle<KvMachine>) {
+pub(super) fn read(args: &ServerArgs, server: &Server) {
+    let Ok(runtime) = crate::runtime() else { return };
     for line in std::io::stdin().lock().split(b'\n') {
         let Ok(line) = line else { return };
-        while args.is_in_demo && engine.server().is_err() {
-            std::thread::sleep(Duration::from_millis(1));
+        if args.is_in_demo {
+            // The command reports an error of the start.
+            let _ = runtime.block_on(server.raft.started());
         }
-        let output = run_line(args, engine, &String::from_utf8_lossy(&line)).unwrap_or_else(|error| error.to_string());
+        let output = runtime.block_on(run_line(args, server, &String::from_utf8_lossy(&line)));
+        let output = output.unwrap_or_else(|error| error.to_string());
         if !output.is_empty() {
             print_line(&output);
         }
@@ -52,48 +54,41 @@ pub(super) fn read(args: &ServerArgs, engine: &EngineHandle<KvMachine>) {
     }
 }
 
-fn run_line(args: &ServerArgs, engine: &EngineHandle<KvMachine>, line: &str) -> Result<String, Box<dyn Error>> {
-    // Every valid command fails while the server opens or repairs its files.
-    let server = engine.server();
+async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
     Ok(match line.split_whitespace().collect::<Vec<_>>()[..] {
         [] => String::new(),
         // SIGKILL, so that the server cannot flush anything or transfer leadership.
         ["failProcess"] => kill_process(getpid(), Signal::KILL).map(|()| String::new())?,
         [command @ ("failLink" | "fixLink"), port] => {
             let port = port.parse().map_err(|_| format!("{port} is not a port"))?;
-            change_link(args, &server?, port, command == "failLink")?
+            change_link(args, server, port, command == "failLink").await?
         }
         [command @ ("failLink" | "fixLink"), ..] => format!("usage: {command} <port>"),
-        ["print", "blockchain" | "bc"] => print_blocks(&server?)?,
-        ["print", "kvstore" | "kv"] => server?.with_blocking(|control| {
-            lines_or(control.replica().machine().pairs().map(|pair| server_console::pair(&pair)), "the store is empty")
-        })?,
-        ["print", "depth"] => status(&server?)?.last_index.to_string(),
-        ["print", "requestQueue" | "rq"] => server?.with_blocking(request_queue)?,
-        ["print", "brokenLinks" | "bl"] => lines_or(status(&server?)?.cut, "no link is cut"),
-        ["print", "serverList" | "sl"] => lines_or(status(&server?)?.members.iter().map(member_address), ""),
+        ["print", "blockchain" | "bc"] => print_blocks(server).await?,
+        ["print", "kvstore" | "kv"] => {
+            let pairs: Vec<_> = server.raft.read_local(|store| store.pairs().collect()).await?;
+            lines_or(pairs.iter().map(server_console::pair), "the store is empty")
+        }
+        ["print", "depth"] => server.status().await?.last_index.to_string(),
+        ["print", "requestQueue" | "rq"] => server.raft.inbox().inspect(|server| request_queue(server)).await?,
+        ["print", "brokenLinks" | "bl"] => lines_or(server.status().await?.cut, "no link is cut"),
+        ["print", "serverList" | "sl"] => lines_or(server.status().await?.members.iter().map(member_address), ""),
         ["print", ..] => PRINT_USAGE.into(),
-        ["status"] => status_text(&status(&server?)?),
+        ["status"] => status_text(&server.status().await?),
         ["help"] => HELP.into(),
         [other, ..] => format!("unknown command: {other}; type help for a list of commands"),
     })
 }
 
-fn change_link(args: &ServerArgs, handle: &KvServerHandle, port: u16, cut: bool) -> Result<String, ServerStopped> {
-    let Some(link) = link_of_port(args, &status(handle)?.members, port) else {
+async fn change_link(args: &ServerArgs, server: &Server, port: u16, cut: bool) -> Output {
+    let Some(link) = link_of_port(args, &server.status().await?.members, port) else {
         let ports = |base: u16, count: u16| format!("{} to {}", base.saturating_add(1), base.saturating_add(count));
         let servers = ports(args.shared.base_port, args.shared.servers);
         let clients = ports(args.client_base_port, CLIENT_MAX);
         return Ok(format!("no link for port {port}: other servers have ports {servers}, clients {clients}"));
     };
-    handle.with_blocking(move |control| {
-        let changed = if cut { control.links().cut(link) } else { control.links().restore(link) };
-        match changed {
-            Ok(()) if cut => format!("the link to {link} is cut"),
-            Ok(()) => format!("the link to {link} is restored"),
-            Err(error) => error.to_string(),
-        }
-    })
+    if cut { server.tcp.cut(link) } else { server.tcp.restore(link) }?;
+    Ok(format!("the link to {link} is {}", if cut { "cut" } else { "restored" }))
 }
 
 /// Several servers of `--peers` may have the same port, on different machines. No link is meant then.
@@ -117,25 +112,23 @@ fn link_of_port(args: &ServerArgs, members: &[MemberStatus], port: u16) -> Optio
     }
 }
 
-fn status(handle: &KvServerHandle) -> Result<ServerStatus, ServerStopped> {
-    handle.with_blocking(|control| control.status())
-}
-
 fn lines_or(lines: impl IntoIterator<Item = impl ToString>, if_empty: &str) -> String {
     let lines: Vec<String> = lines.into_iter().map(|line| line.to_string()).collect();
     if lines.is_empty() { if_empty.into() } else { lines.join("\n") }
 }
 
 /// Prints in parts, so that the server's event loop is blocked only briefly. Returns the last part.
-fn print_blocks(handle: &KvServerHandle) -> Result<String, ServerStopped> {
+async fn print_blocks(server: &Server) -> Output {
     const BLOCKS_PER_PART: u64 = 200;
-    print_line(&handle.with_blocking(|control| {
-        let genesis = control.storage().genesis();
-        format!("block 0 term 0 committed\n  {genesis}\n  hash {}", genesis.block().hash)
-    })?);
+    let inbox = server.raft.inbox();
+    let genesis = |server: &mut dyn ServerView| {
+        let genesis = server.storage_mut().downcast_ref::<BlockLog<FileDisk>>()?.genesis();
+        Some(format!("block 0 term 0 committed\n  {genesis}\n  hash {}", genesis.block().hash))
+    };
+    print_line(&inbox.inspect(genesis).await?.unwrap_or_default());
     let mut next = LogIndex(1);
     loop {
-        let (text, last) = handle.with_blocking(move |control| blocks(control, next, BLOCKS_PER_PART))?;
+        let (text, last) = inbox.inspect(move |server| blocks(server, next, BLOCKS_PER_PART)).await?;
         let Some(last) = last else { return Ok(text) };
         print_line(&text);
         next = last.next();
@@ -144,8 +137,8 @@ fn print_blocks(handle: &KvServerHandle) -> Result<String, ServerStopped> {
 
 /// Returns at most `count` blocks, and the index of the last one. The index is `None` after the end of the log, or if a
 /// block cannot be read; then the text is the error.
-fn blocks(control: &Control<'_, EngineLog, KvMachine>, first: LogIndex, count: u64) -> (String, Option<LogIndex>) {
-    let (node, status) = (control.replica().node(), control.replica().status());
+fn blocks(server: &dyn ServerView, first: LogIndex, count: u64) -> (String, Option<LogIndex>) {
+    let status = server.status();
     if first > status.last_index {
         return (String::new(), None);
     }
@@ -154,22 +147,21 @@ fn blocks(control: &Control<'_, EngineLog, KvMachine>, first: LogIndex, count: u
         return (format!("blocks {first} to {last} are in the snapshot"), Some(last));
     }
     let last = status.last_index.min(LogIndex(first.0.saturating_add(count.saturating_sub(1))));
-    let entries = match node.entries(first, last) {
+    let entries = match server.entries(first, last) {
         Ok(entries) => entries,
         Err(error) => return (format!("block {first} cannot be read: {error}"), None),
     };
-    let hash = |index| node.digest(index).ok().flatten();
+    let hash = |index| server.digest(index);
     let text = |it: &Entry| server_console::block(it, hash(it.index.prev()), hash(it.index), status.commit_index);
     (lines_or(entries.iter().map(text), ""), entries.last().map(|entry| entry.index))
 }
 
 /// Requests in blocks that are not yet applied, followed by requests that are not yet in a block.
-fn request_queue(control: &mut Control<'_, EngineLog, KvMachine>) -> String {
-    let replica = control.replica();
-    let status = replica.status();
+fn request_queue(server: &dyn ServerView) -> String {
+    let status = server.status();
     let mut lines = Vec::new();
     let mut next = status.last_applied.next();
-    while let Ok(entries) = replica.node().entries(next, status.last_index) {
+    while let Ok(entries) = server.entries(next, status.last_index) {
         let Some(last) = entries.last() else { break };
         for entry in entries.iter().filter(|entry| matches!(entry.payload, Payload::Command(_))) {
             let commands = raft_core::Commands::of(entry.payload.bytes());
@@ -177,6 +169,6 @@ fn request_queue(control: &mut Control<'_, EngineLog, KvMachine>) -> String {
         }
         next = last.index.next();
     }
-    lines.extend(replica.queued_commands().map(|command| format!("{} (not in a block yet)", request(command))));
+    lines.extend(server.queued_commands().into_iter().map(|command| format!("{} (not in a block yet)", request(command))));
     lines_or(lines, "no requests are pending")
 }

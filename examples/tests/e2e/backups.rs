@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use raft_core::{Bytes, DecodeError, Digest, Position, RestoreError, StateMachine};
-use raft_net_tcp::{BackupError, RaftOptions};
+use raft_net_tcp::{BackupError, Options, Raw};
 
 use crate::support::{Cluster, ProgramOutput, run_program, wait_until};
 
@@ -16,6 +16,12 @@ fn back_up(cluster: &mut Cluster) -> PathBuf {
     cluster.kill(1);
     cluster.delete_files(1);
     path
+}
+
+fn restore_into(cluster: &Cluster, backup: &Path, machine: OtherMachine) -> Result<raft_core::LogIndex, BackupError> {
+    let options = Options::new(1, [(1, "127.0.0.1:1")], cluster.server_dir(1));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(options.restore(backup, Raw(machine), &[]))
 }
 
 fn restore(cluster: &Cluster, backup: &Path) -> ProgramOutput {
@@ -109,9 +115,8 @@ fn d16_a_snapshot_that_the_state_machine_cannot_restore_creates_no_files() {
     cluster.client(1, &["snapshot"]).ok();
     wait_until("a snapshot", || names(&cluster.server_dir(1)).iter().any(|name| name.starts_with("snapshot-")));
     let backup = back_up(&mut cluster);
-    let options = RaftOptions::new(1, [(1, "127.0.0.1:1".parse().unwrap())], cluster.server_dir(1));
     for accepts_snapshots in [false, true] {
-        let result = options.restore(&backup, OtherMachine { accepts_snapshots });
+        let result = restore_into(&cluster, &backup, OtherMachine { accepts_snapshots });
         assert!(matches!(result, Err(BackupError::OtherMachine(_))), "{result:?}");
         assert!(!cluster.server_dir(1).exists());
     }
@@ -124,8 +129,7 @@ fn d16_a_snapshot_that_the_state_machine_cannot_restore_creates_no_files() {
 fn d16_a_command_that_the_state_machine_cannot_decode_creates_no_files() {
     let mut cluster = Cluster::storing(1, "1", "42");
     let backup = back_up(&mut cluster);
-    let options = RaftOptions::new(1, [(1, "127.0.0.1:1".parse().unwrap())], cluster.server_dir(1));
-    let result = options.restore(&backup, OtherMachine { accepts_snapshots: true });
+    let result = restore_into(&cluster, &backup, OtherMachine { accepts_snapshots: true });
     assert!(matches!(result, Err(BackupError::OtherCommands(_))), "{result:?}");
     assert!(!cluster.server_dir(1).exists());
 }

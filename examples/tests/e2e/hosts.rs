@@ -148,7 +148,7 @@ fn the_container_file_runs_a_server_with_a_read_only_root() {
     command.env(name, "/mnt").env("RAFT_BASE_PORT", free_ports(1).to_string());
     let mut server = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(server.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let listens = log.find(|line| line.contains("listens on"));
+    let listens = log.find(|line| line.contains("files in"));
     kill_process(Pid::from_child(&server), Signal::TERM).unwrap();
     assert!(listens.is_some_and(|line| line.contains("/mnt/server-1")) && server.wait().unwrap().success());
 }

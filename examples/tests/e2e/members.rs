@@ -1,8 +1,6 @@
 //! Membership: servers that are added and removed, and servers that have lost their disks.
 
-use raft_core::{NodeId, Notice as RaftNotice, PeerFault, Refusal};
-use raft_net_tcp::Notice;
-use raft_net_tcp::protocol::MemberRole;
+use raft_core::{NodeId, MemberRole, Notice, PeerFault, Refusal};
 use serde_json::Value;
 
 use crate::support::{Cluster, ProgramOutput, run_program, wait_for, wait_until};
@@ -40,7 +38,7 @@ fn cluster_with_a_lost_disk() -> (Cluster, [u16; 3]) {
     cluster.kill(lost);
     cluster.delete_files(lost);
     cluster.start_server(lost);
-    let notice = Notice::Raft(RaftNotice::DiskReplaced { id: NodeId(lost.into()) }).to_string();
+    let notice = Notice::DiskReplaced { id: NodeId(lost.into()) }.to_string();
     cluster.server(leader).wait_for_log(&notice);
     cluster.server(lost).wait_for_log(&notice);
     cluster.converged();
@@ -253,7 +251,7 @@ fn errors_of_membership_commands_name_the_cause() {
     let learner = format!("server 4: {new_address}, {}; to make it a voter: promote 4\n", MemberRole::Learner);
     assert!(text.contains(&learner), "{text}");
     for id in (1..=3).filter(|id| *id != leader) {
-        let refused = Notice::Raft(RaftNotice::MembershipRefused(Refusal::Unchanged)).to_string();
+        let refused = Notice::MembershipRefused(Refusal::Unchanged).to_string();
         let refused = refused.trim_end_matches(&Refusal::Unchanged.to_string());
         assert_eq!(cluster.server(id).log_line_count(refused), 0, "server {id} received no such request");
     }

@@ -156,7 +156,7 @@ impl Cluster {
         let server = self.server_mut(id);
         wait_until(&format!("server {id} to listen"), || {
             assert_eq!(server.child.try_wait().unwrap(), None, "server {id} ended: {:?}", server.stderr);
-            server.log_line_count("listens on") > 0
+            server.log_line_count("files in") > 0
         });
     }
 

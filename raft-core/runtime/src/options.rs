@@ -62,8 +62,8 @@ impl RaftOptions {
         self.address.as_ref().or(listed).map(String::as_str)
     }
 
-    /// A server does this before it touches a file or a port (fault N11).
-    pub(crate) fn check(&self) -> Result<(), ServerError> {
+    /// Refuses invalid options. A server does this before it touches a file or a port (fault N11).
+    pub fn check(&self) -> Result<(), ServerError> {
         let mut ids = BTreeSet::new();
         if let Some((id, _)) = self.members.iter().find(|(id, _)| !ids.insert(*id)) {
             return Err(ServerError::DuplicateId { id: *id });

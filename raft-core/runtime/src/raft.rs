@@ -35,12 +35,6 @@ pub struct Raft<A> {
 }
 
 impl<A: Replicated> Raft<A> {
-    /// Begins to set up a server with your own storage or transport.
-    #[must_use]
-    pub fn builder(options: RaftOptions) -> Builder<A> {
-        Builder::new(options)
-    }
-
     /// Replicates a command, applies it exactly once, and returns its reply.
     ///
     /// The write begins with this call, not when the future is first polled. Writes through one server are applied in the
@@ -83,6 +77,12 @@ impl<A: Replicated> Raft<A> {
 }
 
 impl<A> Raft<A> {
+    /// Begins to set up a server with your own storage or transport.
+    #[must_use]
+    pub fn builder(options: RaftOptions) -> Builder<A> {
+        Builder::new(options)
+    }
+
     pub(crate) fn new(inbox: Inbox) -> Self {
         Self { running: Arc::new(StopOnDrop(inbox.shared.clone())), inbox, application: PhantomData }
     }

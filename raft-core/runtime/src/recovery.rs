@@ -39,6 +39,7 @@ impl RecoveryDriver {
         self.is_rejoining = opener.is_rejoining(storage);
         let mut config = self.node_config();
         config.is_initial_member &= !self.is_rejoining;
+        config.rejoin = self.is_rejoining;
         config
     }
 
@@ -51,10 +52,10 @@ impl RecoveryDriver {
         fault: Option<&Fault>,
     ) -> Option<Fault> {
         let node = replica.node();
-        if self.is_rejoining && has_rejoined(&replica.status()) {
+        if self.is_rejoining && !replica.is_rejoining() {
             self.is_rejoining = false;
             match opener.rejoined() {
-                Ok(()) => info!("member of the cluster again"),
+                Ok(()) => {}
                 Err(error) => warn!(
                     "member of the cluster again, but this could not be stored and it will rejoin at the next start: {error}"
                 ),
@@ -187,15 +188,6 @@ impl RecoveryDriver {
     fn publish_remarks(&self, check: Option<String>) {
         *lock(&self.shared.remarks) = self.remarks.iter().cloned().chain(check).collect();
     }
-}
-
-/// Whether a committed configuration has this disk as a voter.
-fn has_rejoined(status: &Status) -> bool {
-    let Status { id, configuration, .. } = status;
-    configuration.is_voter(*id)
-        && !configuration.is_joint()
-        && configuration.incarnation(*id) == status.incarnation
-        && status.configuration_index <= status.commit_index
 }
 
 /// The error of the storage that has prevented a start.

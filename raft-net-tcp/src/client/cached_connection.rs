@@ -5,7 +5,6 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use raft_core::HistoryId;
 use tokio::time::{Sleep, sleep};
 
 use crate::client_connection::{ClientConnection, ConnectionError, too_large_response};
@@ -32,13 +31,6 @@ struct ReusableTimer(Pin<Box<Sleep>>);
 impl CachedConnection {
     pub(super) fn new(kind: ConnectionKind) -> Self {
         Self { kind, timer: ReusableTimer(Box::pin(sleep(Duration::ZERO))), last_response: Instant::now() }
-    }
-
-    pub(super) fn history(&self) -> HistoryId {
-        match &self.kind {
-            ConnectionKind::Exclusive(connection) => connection.history,
-            ConnectionKind::Shared(connection) => connection.history(),
-        }
     }
 
     pub(super) async fn is_open(&mut self, now: Instant) -> bool {

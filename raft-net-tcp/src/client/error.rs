@@ -5,7 +5,6 @@ use raft_core::{LogIndex, NodeId, Refusal};
 use raft_kv::proof::{ChainHead, NoProof, ProofError};
 
 use crate::handshake::HandshakeRefusal;
-use crate::protocol::ChangeRefusal;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,13 +28,11 @@ pub enum ClientError {
         /// Whether the command may have been applied.
         unknown: bool,
     },
-    /// The server in this process has stopped.
-    #[error("{reason}; {}", if *.unknown { "the outcome is unknown" } else { "nothing was done" })]
-    Stopped {
-        /// The reason.
-        reason: String,
-        /// Whether the command may have been applied.
-        unknown: bool,
+    /// The query has panicked. The server continues.
+    #[error("the query has panicked: {message}")]
+    Panicked {
+        /// The message of the panic.
+        message: String,
     },
     /// A new server is still catching up.
     #[error("{}", waiting_text(*.added, *.id, .address.as_deref(), *.is_connected))]
@@ -62,9 +59,6 @@ pub enum ClientError {
     /// A change was abandoned.
     #[error("the change was not finished, because {0}: check the members, and try again")]
     Unfinished(UnfinishedChange),
-    /// The leader refuses this membership change.
-    #[error("{0}")]
-    NotChanged(ChangeRefusal),
     /// The cluster refuses the request.
     #[error("{0}")]
     Refused(Refusal),
@@ -82,14 +76,10 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    pub(crate) fn stopped(reason: impl Into<String>) -> Self {
-        Self::Stopped { reason: reason.into(), unknown: false }
-    }
-
     /// Whether the request may have taken effect, or may still.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {
-        matches!(self, Self::Timeout { unknown: true } | Self::Stopped { unknown: true, .. } | Self::Waiting { .. })
+        matches!(self, Self::Timeout { unknown: true } | Self::Waiting { .. })
     }
 }
 

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, Refusal};
+use raft_core::{NodeId, Refusal};
 use tokio::time::sleep;
 
 use super::{AttemptError, Client, ClientError, ClientOptions, ClientResponse, Delivery, HistoryError};
 use crate::handshake::{HandshakeError, HandshakeRefusal};
-use crate::peers::Backoff;
+use crate::backoff::Backoff;
 use crate::protocol::{RequestBody, ResponseBody};
 
 pub(super) struct LeaderSearch {
@@ -50,8 +50,7 @@ impl Client {
                 }
                 Ok(ResponseBody::Answered { index, hash, reply }) => return done(index, None, hash, reply),
                 Ok(ResponseBody::ChangeBegun { index, term }) => return done(index, Some(term), None, Bytes::new()),
-                Ok(ResponseBody::Status(_)) => return done(LogIndex(0), None, None, Bytes::new()),
-                Ok(ResponseBody::ChangeRefused(refusal)) => return Err(ClientError::NotChanged(refusal)),
+                Ok(ResponseBody::Panicked(message)) => return Err(ClientError::Panicked { message }),
                 Ok(ResponseBody::Refused(refusal)) => {
                     self.on_refusal(server, refusal, search).await?;
                     continue;

@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use raft_core::{NodeId, Refusal, RoleName};
+use raft_core::{MemberRole, MemberStatus, NodeId, Refusal, RoleName};
 
 use super::leader_search::LeaderSearch;
 use super::{Client, ClientError, Delivery, UnfinishedChange, deadline_after};
 use crate::address::{AddressError, ServerAddress};
 use crate::client_connection::{ClientConnection, Identity};
 use crate::handshake::Role;
-use crate::protocol::{ChangeRefusal, MemberRole, MemberStatus, RequestBody, ResponseBody, ServerStatus};
+use crate::protocol::{RequestBody, ResponseBody, ServerStatus};
 
 /// The members of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,12 +168,6 @@ impl Client {
         Err(newest.and_then(|leader| waiting_error(&leader, id)).unwrap_or(ClientError::Timeout { unknown: true }))
     }
 
-    /// Asks every server once.
-    pub(crate) async fn leader_status(&mut self) -> Option<ServerStatus> {
-        let statuses: Vec<_> = self.statuses().await.into_iter().flat_map(|(_, status)| status).collect();
-        newest_leader(&statuses).cloned()
-    }
-
     async fn poll_statuses(&mut self, search: &mut LeaderSearch) -> Vec<ServerStatus> {
         let mut servers: Vec<NodeId> = self.servers().collect();
         servers.sort_by_key(|server| Some(*server) != self.target);
@@ -229,5 +223,5 @@ fn waiting_error(leader: &ServerStatus, added: NodeId) -> Option<ClientError> {
 }
 
 const fn is_already_done(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(Refusal::Unchanged) | ClientError::NotChanged(ChangeRefusal::NoMember { .. }))
+    matches!(error, ClientError::Refused(Refusal::Unchanged | Refusal::NoMember { .. }))
 }

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use raft_core::{Body, Digest, Fault, HistoryId, LogIndex, Mismatch, NodeId, RoleName, Term};
-pub use raft_core::{MemberRole, MemberStatus};
+use raft_core::{Body, Digest, Fault, HistoryId, LogIndex, MemberRole, MemberStatus, Mismatch, NodeId, RoleName, Term};
 use serde::{Deserialize, Serialize};
 
-use crate::links::Link;
+use crate::server::Link;
 
 /// The status of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,6 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Instant;
 
-use raft_core::{Refusal, StateMachine, Storage};
 use raft_kv::{QUERIES_MAX, SingleOperation, SingleQuery, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::coop::consume_budget;
@@ -26,13 +25,11 @@ use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::transaction::{RedisTransaction, TransactionCommand};
 use crate::buffer_budget::BufferShare;
-use crate::client::{ClientError, RequestError};
-use crate::config::ConnectionLimits;
-use crate::connecting::{LINGER, discard};
+use crate::server::{ConnectionLimits, LINGER, discard};
 use crate::tls::Socket;
 
-pub(super) struct RedisConnection<S, M> {
-    server: Rc<RedisServer<S, M>>,
+pub(super) struct RedisConnection {
+    server: Rc<RedisServer>,
     id: u64,
     usage: Rc<ConnectionUsage>,
     socket: Socket,
@@ -52,12 +49,12 @@ pub(super) struct RedisConnection<S, M> {
 #[derive(Debug)]
 pub(super) struct ConnectionClosed;
 
-impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
-    pub(super) fn new(server: Rc<RedisServer<S, M>>, socket: Socket, id: u64) -> Self {
+impl RedisConnection {
+    pub(super) fn new(server: Rc<RedisServer>, socket: Socket, id: u64) -> Self {
         let usage = server.open.insert(id);
-        let buffers = server.local.hub.borrow().buffers.share();
-        let limits = server.local.hub.borrow().config.connections;
-        let password = server.local.hub.borrow().config.redis_password.clone();
+        let buffers = server.tcp.0.buffers.share();
+        let limits = server.tcp.0.options.connections;
+        let password = server.password.clone();
         Self {
             server,
             id,
@@ -234,8 +231,12 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
             Ok(command) if self.transaction.is_open() && !is_quit => self.transaction.queue(command, &mut self.replies),
             Ok(RedisCommand::Read(first)) => self.read(first).await?,
             Ok(RedisCommand::Write(first)) => self.write(first).await,
+            Ok(RedisCommand::Server(spec, _)) if spec.name == "info" => match Box::pin(self.server.info()).await {
+                Ok(info) => self.replies.bulk(info.text().as_bytes()),
+                Err(error) => self.replies.error(&error),
+            },
             Ok(RedisCommand::Server(spec, words)) => {
-                if self.server_commands.execute(spec, &words, || self.server.info(), &mut self.replies) {
+                if self.server_commands.execute(spec, &words, &mut self.replies) {
                     return self.close().await;
                 }
             }
@@ -280,7 +281,7 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     }
 
     async fn watch(&mut self, queries: Vec<SingleQuery>) {
-        let replies = self.server.read(queries.iter().collect()).await.map_err(|error| error_reply(&error));
+        let replies = self.server.read(queries.iter().collect()).await;
         match replies.and_then(|replies| Ok(self.transaction.watch(queries, replies)?)) {
             Ok(()) => self.replies.simple("OK"),
             Err(error) => self.transaction.refuse_watch(&error, &mut self.replies),
@@ -291,9 +292,9 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
         let mut transaction = core::mem::take(&mut self.transaction);
         match transaction.operation() {
             Ok(None) => self.replies.null_array(),
-            Ok(Some(operation)) => match self.server.local.write(&operation).await {
+            Ok(Some(operation)) => match self.server.apply(&operation, transaction.bytes()).await {
                 Ok(outcome) => transaction.reply(outcome, &self.server.cursors, &mut self.replies).await,
-                Err(error) => self.replies.error(&error_reply(&error)),
+                Err(error) => self.replies.error(&error),
             },
             Err(error) => self.replies.error(error),
         }
@@ -307,7 +308,7 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
             let replies = match self.server.read(queries).await {
                 Ok(replies) => replies,
                 Err(error) => {
-                    reads.iter().for_each(|_| self.replies.error(&error_reply(&error)));
+                    reads.iter().for_each(|_| self.replies.error(&error));
                     break;
                 }
             };
@@ -340,7 +341,7 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
             Err(error) => {
                 for write in &writes {
                     self.transaction.on_write(&write.operations, &[]);
-                    self.replies.error(&error_reply(&error));
+                    self.replies.error(&error);
                 }
                 return;
             }
@@ -354,22 +355,8 @@ impl<S: Storage, M: StateMachine> RedisConnection<S, M> {
     }
 }
 
-impl<S, M> Drop for RedisConnection<S, M> {
+impl Drop for RedisConnection {
     fn drop(&mut self) {
         self.server.open.remove(self.id);
-    }
-}
-
-/// The first word is a code that clients act on, see `docs/OPERATIONS.md`.
-fn error_reply(error: &RequestError) -> String {
-    match error {
-        error if error.is_unknown() => format!("UNKNOWN {error}"),
-        RequestError::Malformed { what } => format!("ERR {what}"),
-        RequestError::Client(ClientError::Refused(
-            Refusal::TooLarge { .. } | Refusal::Undecodable | Refusal::Halted,
-        )) => {
-            format!("ERR {error}")
-        }
-        error => format!("TRYAGAIN {error}"),
     }
 }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use metrics::gauge;
 use tokio::task::AbortHandle;
 
-use crate::clients::IDLE_MIN;
+use crate::server::IDLE_MIN;
 
 #[derive(Debug, Default)]
 pub(super) struct OpenConnections {

@@ -1,7 +1,9 @@
 //! Commands that do not use the state machine, such as `PING` and `INFO`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use raft_core::RoleName;
+use raft_core::{RoleName, Status};
 use subtle::ConstantTimeEq as _;
 
 use super::command::RedisCommand;
@@ -9,26 +11,23 @@ use super::command_table::{self, COMMANDS, CommandSpec};
 use super::glob::Glob;
 use super::reply_buffer::ReplyBuffer;
 use super::transaction::TransactionCommand;
-use crate::config::Password;
-use crate::protocol::ServerStatus;
 
-#[derive(Debug)]
 pub(super) struct ServerCommands {
     connection_id: u64,
     client_name: Bytes,
-    password: Option<Password>,
+    password: Option<Arc<str>>,
     is_authenticated: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct ServerInfo {
-    pub(super) status: ServerStatus,
+    pub(super) status: Status,
     pub(super) keys: u64,
     pub(super) clients: usize,
 }
 
 impl ServerCommands {
-    pub(super) const fn new(connection_id: u64, password: Option<Password>) -> Self {
+    pub(super) const fn new(connection_id: u64, password: Option<Arc<str>>) -> Self {
         let is_authenticated = password.is_none();
         Self { connection_id, client_name: Bytes::new(), password, is_authenticated }
     }
@@ -51,7 +50,6 @@ impl ServerCommands {
         &mut self,
         spec: &CommandSpec,
         words: &[Bytes],
-        info: impl FnOnce() -> ServerInfo,
         out: &mut ReplyBuffer,
     ) -> bool {
         let arguments = words.get(1..).unwrap_or_default();
@@ -61,7 +59,6 @@ impl ServerCommands {
             ("quit", _) => out.simple("OK"),
             ("auth", [password]) => confirm(self.authenticate(b"default", password), out),
             ("auth", [user, password]) => confirm(self.authenticate(user, password), out),
-            ("info", _) => out.bulk(info().text().as_bytes()),
             ("command", _) => command(arguments, out),
             ("config", _) => config(arguments, out),
             ("client", _) => self.client(arguments, out),
@@ -74,7 +71,7 @@ impl ServerCommands {
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<(), &'static str> {
         let Some(expected) = &self.password else { return Err("ERR this server has no password: send none") };
         // The comparison takes the same time wherever they differ.
-        if user != b"default" || !bool::from(expected.0.as_bytes().ct_eq(password)) {
+        if user != b"default" || !bool::from(expected.as_bytes().ct_eq(password)) {
             return Err("WRONGPASS invalid username-password pair");
         }
         self.is_authenticated = true;
@@ -143,7 +140,7 @@ impl ServerCommands {
 
 impl ServerInfo {
     /// `role` is always `master`, because clients can write to every server.
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let Self { status, keys, clients } = self;
         let leader = status.leader.map_or_else(|| "none".into(), |leader| leader.to_string());
         let followers = if status.role == RoleName::Leader { status.followers.len() } else { 0 };
@@ -295,7 +292,7 @@ mod tests {
             ("auth default secret", true),
             ("hello 3 auth default secret setname me", true),
         ] {
-            let mut commands = ServerCommands::new(7, Some(Password("secret".into())));
+            let mut commands = ServerCommands::new(7, Some("secret".into()));
             assert!(is_refused(&commands));
             assert_eq!(!execute(&mut commands, line).0.starts_with('-'), is_accepted, "{line}");
             assert_eq!(!is_refused(&commands), is_accepted, "{line}");

@@ -1,49 +1,45 @@
-//! A cluster of servers for tests, each on its own thread.
+//! A cluster of servers for tests.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{Configuration, NodeId, RoleName, Storage};
-use raft_kv::{BlockLog, ClusterId, FileDisk, Key, KvMachine, LogOptions, Value};
+use raft_core::{NodeId, RoleName};
+use raft_kv::{ClusterId, Key, KvMachine, LogOptions, Value};
 use raft_net_tcp::handshake::Role;
 use raft_net_tcp::protocol::{RequestBody, ServerStatus};
 use raft_net_tcp::{
-    ClientConnection, ClientOptions, Control, Identity, KvClient, Link, Notice, Server, ServerConfig, ServerHandle,
-    Waker, draw_incarnation,
+    ClientConnection, ClientOptions, Identity, KvClient, Link, OpenStorage, Options, Raft, Raw, ServerView, Tcp,
 };
 use tokio::net::TcpSocket;
 
 use crate::disk::Disk;
 
-pub(crate) const CLUSTER: [u8; 16] = *b"a test's cluster";
-
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
-pub(crate) struct Cluster<S: Storage + 'static = Disk> {
+pub(crate) struct Cluster {
     pub(crate) addresses: BTreeMap<NodeId, SocketAddr>,
     initial_members: BTreeMap<NodeId, SocketAddr>,
-    pub(crate) notices: Arc<Mutex<Vec<(NodeId, Notice)>>>,
-    running: BTreeMap<NodeId, Running<S>>,
+    pub(crate) log: Log,
+    pub(crate) running: BTreeMap<NodeId, Running>,
     /// Keep the ports of stopped servers, which another test could use otherwise. They refuse connections.
-    reserved: BTreeMap<NodeId, TcpSocket>,
-    create: CreateServer<S>,
+    reserved: Vec<TcpSocket>,
+    create: CreateServer,
 }
 
-type CreateServer<S> = Box<dyn FnMut(ServerConfig, TcpListener, Box<dyn FnMut(Notice) + Send>) -> Server<S, KvMachine>>;
+type CreateServer = Box<dyn FnMut(Options, &Log) -> Running>;
 
 impl Cluster {
     pub(crate) fn new(size: u32) -> Self {
         Self::tuned(size, |_| {})
     }
 
-    pub(crate) fn tuned(size: u32, tune: fn(&mut ServerConfig)) -> Self {
+    pub(crate) fn tuned(size: u32, tune: fn(&mut Options)) -> Self {
         Self::in_memory(1..=size, tune)
     }
 
@@ -55,77 +51,69 @@ impl Cluster {
         (cluster, leader)
     }
 
-    pub(crate) fn in_memory(ids: RangeInclusive<u32>, tune: fn(&mut ServerConfig)) -> Self {
-        let (members, mut disks) = (Configuration::new(ids.clone().map(NodeId)), BTreeMap::new());
-        let create: CreateServer<_> = Box::new(move |mut config, listener, notices| {
-            tune(&mut config);
-            let disk = disks.entry(config.raft.id).or_insert_with(|| Disk::new(members.clone())).reopen();
-            Server::with_listener(config, listener, disk, KvMachine::default(), Waker::new(), notices).unwrap()
+    pub(crate) fn in_memory(ids: RangeInclusive<u32>, tune: fn(&mut Options)) -> Self {
+        let mut disks = BTreeMap::<NodeId, Disk>::new();
+        let create: CreateServer = Box::new(move |mut options, log| {
+            tune(&mut options);
+            let disk = disks.entry(options.raft.id).or_default().clone();
+            Running::start(options, disk, log)
         });
         Self::of(ids, create)
     }
-}
 
-impl Cluster<BlockLog<FileDisk>> {
     /// Three servers that serve proofs, each with a block log in a subdirectory.
-    pub(crate) fn with_files(dir: &Path, options: LogOptions, tune: fn(&mut ServerConfig)) -> Self {
+    pub(crate) fn with_files(dir: &Path, log_options: LogOptions, tune: fn(&mut Options)) -> Self {
         let dir = dir.to_owned();
-        let create: CreateServer<_> = Box::new(move |mut config, listener, notices| {
-            tune(&mut config);
-            let (waker, members) = (Waker::new(), Configuration::new((1..=3).map(NodeId)));
-            let notify = waker.clone();
-            let disk = FileDisk::open(dir.join(config.raft.id.to_string()), move || notify.wake()).unwrap();
-            let log = BlockLog::open_or_create(disk, ClusterId(CLUSTER), members, draw_incarnation(), options).unwrap();
-            let server = Server::with_listener(config, listener, log, KvMachine::default(), waker, notices).unwrap();
-            server.with_proofs(|log| log)
+        let create: CreateServer = Box::new(move |mut options, log| {
+            tune(&mut options);
+            (options.files.dir, options.files.log) = (dir.join(options.raft.id.to_string()), log_options);
+            options.tcp.proofs = true;
+            Running::start(options.clone(), options.files, log)
         });
         Self::of(1..=3, create)
     }
-}
 
-impl<S: Storage + Send + 'static> Cluster<S> {
-    fn of(ids: RangeInclusive<u32>, create: CreateServer<S>) -> Self {
-        let listeners: Vec<_> = ids.map(|id| (NodeId(id), TcpListener::bind("127.0.0.1:0").unwrap())).collect();
-        let addresses: BTreeMap<_, _> = listeners.iter().map(|(id, port)| (*id, port.local_addr().unwrap())).collect();
-        let (notices, running, reserved) = Default::default();
-        let mut cluster = Self { initial_members: addresses.clone(), addresses, notices, running, reserved, create };
-        listeners.into_iter().for_each(|(id, listener)| cluster.start(id, listener));
+    fn of(ids: RangeInclusive<u32>, create: CreateServer) -> Self {
+        let (addresses, initial_members, log, running, reserved) = Default::default();
+        let mut cluster = Self { addresses, initial_members, log, running, reserved, create };
+        ids.clone().for_each(|id| cluster.reserve_port(NodeId(id)));
+        cluster.initial_members = cluster.addresses.clone();
+        ids.for_each(|id| cluster.restart(NodeId(id)));
         cluster
     }
 
-    fn start(&mut self, id: NodeId, listener: TcpListener) {
-        let config = ServerConfig::new(id, CLUSTER, self.addresses[&id], self.initial_members.clone());
-        let notices = self.notices.clone();
-        let sink = Box::new(move |notice| notices.lock().unwrap().push((id, notice)));
-        self.running.insert(id, Running::start((self.create)(config, listener, sink)));
+    fn reserve_port(&mut self, id: NodeId) {
+        let port = TcpSocket::new_v4().unwrap();
+        port.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        port.set_reuseaddr(true).unwrap();
+        self.addresses.insert(id, port.local_addr().unwrap());
+        self.reserved.push(port);
     }
 
     /// Starts a server that is not a member yet, and returns its address.
     pub(crate) fn join(&mut self, id: NodeId) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        self.addresses.insert(id, listener.local_addr().unwrap());
-        self.start(id, listener);
+        self.reserve_port(id);
+        self.restart(id);
         self.addresses[&id].to_string()
     }
 
     pub(crate) fn stop(&mut self, id: NodeId) {
         self.running.remove(&id).unwrap();
-        let port = TcpSocket::new_v4().unwrap();
-        port.set_reuseaddr(true).unwrap();
-        port.bind(self.addresses[&id]).unwrap();
-        self.reserved.insert(id, port);
     }
 
     pub(crate) fn restart(&mut self, id: NodeId) {
-        self.reserved.remove(&id);
-        self.start(id, TcpListener::bind(self.addresses[&id]).unwrap());
+        let mut options = Options::new(id, self.initial_members.clone(), "unused");
+        if !self.initial_members.contains_key(&id) {
+            options = options.join(self.addresses[&id]);
+        }
+        self.running.insert(id, (self.create)(options, &self.log));
     }
 
     /// Stops all servers at the same time, and starts them again after `meanwhile`.
     pub(crate) fn restart_all(&mut self, meanwhile: impl FnOnce()) {
         let ids = self.ids();
-        self.running.values().for_each(|server| server.handle.stop());
-        ids.iter().for_each(|id| self.stop(*id));
+        block_on(futures_util::future::join_all(self.running.values().map(|server| server.raft.shutdown())));
+        self.running.clear();
         meanwhile();
         ids.iter().for_each(|id| self.restart(*id));
     }
@@ -141,26 +129,28 @@ impl<S: Storage + Send + 'static> Cluster<S> {
     pub(crate) async fn with<R: Send + 'static>(
         &self,
         id: NodeId,
-        command: impl FnOnce(&mut Control<'_, S, KvMachine>) -> R + Send + 'static,
+        look: impl FnOnce(&mut dyn ServerView) -> R + Send + 'static,
     ) -> R {
-        self.running[&id].handle.with(command).await.unwrap()
+        self.running[&id].raft.inbox().inspect(look).await.unwrap()
     }
 
     pub(crate) async fn status(&self, id: NodeId) -> ServerStatus {
-        self.with(id, |control| control.status()).await
+        let Running { raft, tcp } = &self.running[&id];
+        tcp.status(raft.inbox()).await.unwrap()
     }
 
     /// The value in the state machine of this server.
     pub(crate) async fn stored(&self, id: NodeId, key: &'static [u8]) -> Option<Value> {
-        self.with(id, |control| control.replica().machine().value(key).map(Bytes::copy_from_slice)).await.map(Value)
+        let read = self.running[&id].raft.read_local(|store| store.value(key).map(Bytes::copy_from_slice));
+        read.await.unwrap().map(Value)
     }
 
-    pub(crate) async fn cut(&self, id: NodeId, link: Link) {
-        self.with(id, move |control| control.links().cut(link)).await.unwrap();
+    pub(crate) fn cut(&self, id: NodeId, link: Link) {
+        self.running[&id].tcp.cut(link).unwrap();
     }
 
-    pub(crate) async fn restore(&self, id: NodeId, link: Link) {
-        self.with(id, move |control| control.links().restore(link)).await.unwrap();
+    pub(crate) fn restore(&self, id: NodeId, link: Link) {
+        self.running[&id].tcp.restore(link).unwrap();
     }
 
     /// Waits for a leader that has committed an entry of its term.
@@ -189,11 +179,6 @@ impl<S: Storage + Send + 'static> Cluster<S> {
         statuses
     }
 
-    pub(crate) async fn wait_for_notice(&self, condition: impl Fn(NodeId, &Notice) -> bool) {
-        let notices = async || self.notices.lock().unwrap().clone();
-        wait_for("a notice", notices, |all| all.iter().any(|(id, notice)| condition(*id, notice))).await;
-    }
-
     pub(crate) fn client(&self, id: u64) -> KvClient {
         self.client_with(id, within(PATIENCE))
     }
@@ -207,24 +192,71 @@ impl<S: Storage + Send + 'static> Cluster<S> {
     }
 }
 
-/// A server on its own thread. Dropping this stops it.
-pub(crate) struct Running<S: Storage + 'static> {
-    handle: ServerHandle<S, KvMachine>,
-    thread: Option<JoinHandle<()>>,
+/// Dropping this stops the server, and waits for that.
+pub(crate) struct Running {
+    pub(crate) raft: Raft<Raw<KvMachine>>,
+    pub(crate) tcp: Tcp,
 }
 
-impl<S: Storage + Send> Running<S> {
-    pub(crate) fn start(server: Server<S, KvMachine>) -> Self {
-        let handle = server.handle();
-        Self { handle, thread: Some(std::thread::spawn(move || server.run_blocking(std::future::pending()).unwrap())) }
+impl Running {
+    pub(crate) fn start(mut options: Options, storage: impl OpenStorage, log: &Log) -> Self {
+        options.raft.apply_on_event_loop = true;
+        let tcp = Tcp::new(options.tcp);
+        let opened = tcp.clone();
+        let builder = Raft::builder(options.raft).storage(storage).transport(move |inbox| opened.open(inbox));
+        let raft = log.capture(|| builder.spawn(Raw(KvMachine::default()))).unwrap();
+        block_on(raft.started()).unwrap();
+        Self { raft, tcp }
     }
 }
 
-impl<S: Storage> Drop for Running<S> {
+impl Drop for Running {
     fn drop(&mut self) {
-        self.handle.stop();
-        assert!(self.thread.take().unwrap().join().is_ok() || std::thread::panicking());
+        let stopped = block_on(self.raft.shutdown());
+        assert!(!matches!(stopped, Err(raft_net_tcp::ServerError::Panicked)) || std::thread::panicking());
     }
+}
+
+/// The lines that servers have logged, such as ` INFO server{1}: leader of term 1`.
+#[derive(Clone, Default)]
+pub(crate) struct Log(Arc<Mutex<String>>);
+
+impl Log {
+    /// Collects the lines of the servers that `start` starts.
+    pub(crate) fn capture<R>(&self, start: impl FnOnce() -> R) -> R {
+        let log = self.clone();
+        let subscriber = tracing_subscriber::fmt().without_time().with_target(false).with_writer(move || log.clone());
+        tracing::subscriber::with_default(subscriber.finish(), start)
+    }
+
+    pub(crate) fn contains(&self, text: &str) -> bool {
+        self.0.lock().unwrap().contains(text)
+    }
+
+    pub(crate) async fn wait_for(&self, text: &str) {
+        wait_for(text, async || self.0.lock().unwrap().clone(), |all| all.contains(text)).await;
+    }
+}
+
+impl std::io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.lock().unwrap().push_str(&String::from_utf8_lossy(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Also works within a runtime.
+pub(crate) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> T {
+    let run = || tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future);
+    std::thread::scope(|scope| scope.spawn(run).join().unwrap())
+}
+
+pub(crate) fn cluster_id() -> [u8; 16] {
+    ClusterId::from_name("raft").0
 }
 
 /// Returns the first result of `observe` that meets the condition.
@@ -256,7 +288,7 @@ pub(crate) fn within(deadline: Duration) -> ClientOptions {
 }
 
 pub(crate) fn identity(client: u64) -> Identity {
-    Identity { cluster: CLUSTER, client, role: Role::Client }
+    Identity { cluster: cluster_id(), client, role: Role::Client }
 }
 
 pub(crate) fn key(name: &str) -> Key {

@@ -194,8 +194,7 @@ async fn large_responses_reach_all_clients_of_a_connection() {
         reads.spawn(async move { client.get(key("k").canonical).await.unwrap().value });
     }
     assert_eq!(reads.join_all().await, vec![Some(large); 64]);
-    let is_closed = |(_, notice): &(NodeId, Notice)| matches!(notice, Notice::ClientClosed(..));
-    assert!(!cluster.notices.lock().unwrap().iter().any(is_closed), "the server closed a connection");
+    assert!(!cluster.log.contains("closed the connection"), "the server closed a connection");
 }
 
 /// The caller cancels each request before the client's own timeout, so the client cannot report one.

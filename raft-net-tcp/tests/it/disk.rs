@@ -1,30 +1,29 @@
 //! A [`MemStorage`] that survives a restart of its server.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use raft_core::{
-    Bytes, Configuration, Digest, Entry, HardState, LogIndex, MemStorage, SnapshotMeta, Storage, StorageError, Term,
+    Bytes, Digest, Entry, HardState, LogIndex, MemStorage, SnapshotMeta, Storage, StorageError, Term,
     Write, WriteId,
 };
+use raft_net_tcp::{Cause, OpenStorage, StorageContext};
 
-#[derive(Clone)]
-pub(crate) struct Disk(Arc<Mutex<MemStorage>>);
+#[derive(Clone, Default)]
+pub(crate) struct Disk(Arc<OnceLock<Mutex<MemStorage>>>);
 
-impl Disk {
-    pub(crate) fn new(configuration: Configuration) -> Self {
-        Self(Arc::new(Mutex::new(MemStorage::new(configuration))))
-    }
+impl OpenStorage for Disk {
+    type Storage = Self;
 
-    pub(crate) fn reopen(&self) -> Self {
-        let mut storage = self.0.lock().unwrap();
+    fn open(&mut self, context: &StorageContext) -> Result<Self, Cause> {
+        let mut storage = self.0.get_or_init(|| MemStorage::new(context.configuration.clone()).into()).lock().unwrap();
         *storage = storage.clone().reopen();
-        self.clone()
+        Ok(self.clone())
     }
 }
 
 impl Storage for Disk {
     delegate::delegate! {
-        to self.0.lock().unwrap() {
+        to self.0.get().unwrap().lock().unwrap() {
             fn hard_state(&self) -> Result<HardState, StorageError>;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
             fn first_index(&self) -> LogIndex;

@@ -4,13 +4,12 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft_core::typed::{Application, Queries, Query};
-use raft_core::{NodeId, RoleName, Status};
-use raft_net_tcp::{ClientError, Raft, RaftOptions, RequestError};
+use raft_core::{RoleName, Status};
+use raft_net_tcp::{Application, Error, Options, Raft, ServerError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::cluster::{PATIENCE, wait_for};
+use crate::cluster::PATIENCE;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter {
@@ -29,8 +28,6 @@ impl Application for Counter {
     type Command = CounterCommand;
     type Reply = u64;
 
-    const QUERIES: Queries<Self> = Queries::of::<()>();
-
     fn apply(&mut self, command: CounterCommand) -> u64 {
         match command {
             CounterCommand::Add(amount) => self.count += amount,
@@ -47,27 +44,19 @@ impl Application for Counter {
     }
 }
 
-impl Query<Counter> for () {
-    type Answer = u64;
-
-    fn answer(self, state: &Counter) -> u64 {
-        state.count
-    }
-}
-
 /// Each test has loopback addresses of its own, so that no other process uses its ports.
-pub(crate) fn options(test: u8, ids: &[u32], dir: &tempfile::TempDir) -> Vec<RaftOptions> {
+pub(crate) fn options(test: u8, ids: &[u32], dir: &tempfile::TempDir) -> Vec<Options> {
     let process = (std::process::id() % 250) as u8;
-    let address = |id: u32| (id, SocketAddr::from(([127, 1 + test, 1 + process, id as u8], 7000)).into());
-    let options = |id: &u32| RaftOptions::new(*id, ids.iter().copied().map(address), dir.path().join(id.to_string()));
+    let address = |id: u32| (id, SocketAddr::from(([127, 1 + test, 1 + process, id as u8], 7000)));
+    let options = |id: &u32| Options::new(*id, ids.iter().copied().map(address), dir.path().join(id.to_string()));
     ids.iter().map(options).collect()
 }
 
-async fn start(options: &RaftOptions) -> Raft<Counter> {
-    Raft::start(options.clone(), Counter::default()).await.unwrap()
+async fn start(options: &Options) -> Raft<Counter> {
+    raft_net_tcp::start(options.clone(), Counter::default()).await.unwrap()
 }
 
-pub(crate) async fn wait_for_status<A: Application + Clone + Send + 'static>(
+pub(crate) async fn wait_for_status<A>(
     raft: &Raft<A>,
     condition: impl Fn(&Status) -> bool,
 ) -> Status {
@@ -95,57 +84,52 @@ async fn every_server_accepts_writes_and_reads_and_the_state_survives_restarts()
         writer.await.unwrap();
     }
     for raft in &servers {
-        assert_eq!(raft.read(()).await, Ok(60));
+        assert_eq!(raft.read(|counter| counter.count).await.unwrap(), 60);
     }
 
     let leader = wait_for_status(&servers[0], |status| status.leader.is_some()).await.leader.unwrap();
     let at = usize::try_from(leader.0).unwrap() - 1;
     servers.remove(at).shutdown().await.unwrap();
-    assert_eq!(servers[0].write(CounterCommand::Add(1)).await, Ok(61));
+    assert_eq!(servers[0].write(CounterCommand::Add(1)).await.unwrap(), 61);
 
     servers.insert(at, start(&options[at]).await);
-    assert_eq!(servers[at].read(()).await, Ok(61));
+    assert_eq!(servers[at].read(|counter| counter.count).await.unwrap(), 61);
     for raft in servers {
         raft.shutdown().await.unwrap();
     }
     let (one, two) = (start(&options[0]).await, start(&options[1]).await);
-    assert_eq!((one.read(()).await, two.read(()).await), (Ok(61), Ok(61)));
+    assert_eq!((one.read(|counter| counter.count).await.unwrap(), two.read(|counter| counter.count).await.unwrap()), (61, 61));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_leadership_and_snapshots_can_be_changed() {
     let dir = tempfile::tempdir().unwrap();
-    let all = options(1, &[1, 2], &dir);
-    let first = RaftOptions::new(1, [(1, all[0].server.listen.into())], dir.path().join("1"));
-    let mut second = first.clone();
-    (second.server.raft.id, second.server.listen) = (NodeId(2), all[1].server.listen);
-    (second.data_dir, second.join) = (dir.path().join("2"), true);
-
-    let (one, two) = (start(&first).await, start(&second).await);
+    let one = start(&Options::new(1, [(1, "127.0.0.1:0")], dir.path().join("1"))).await;
+    let two = start(&Options::new(2, [(1, one.address().unwrap())], dir.path().join("2")).join("127.0.0.1:0")).await;
     one.write(CounterCommand::Add(5)).await.unwrap();
-    one.create_snapshot().await.unwrap();
-    one.add_member(2, &second.server.listen.to_string()).await.unwrap();
-    assert_eq!(two.read(()).await, Ok(5));
+    one.snapshot().await.unwrap();
+    one.add_member(2, two.address().unwrap()).await.unwrap();
+    assert_eq!(two.read(|counter| counter.count).await.unwrap(), 5);
 
-    one.transfer_leadership().await.unwrap();
+    one.transfer_leadership(None).await.unwrap();
     wait_for_status(&two, |status| status.role == RoleName::Leader).await;
     two.remove_member(1).await.unwrap();
-    assert_eq!(two.write(CounterCommand::Add(1)).await, Ok(6));
+    assert_eq!(two.write(CounterCommand::Add(1)).await.unwrap(), 6);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn n10_another_initial_state_has_no_effect() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(20, &[1, 2], &dir);
-    let start = async |at: usize, count| Raft::start(options[at].clone(), Counter { count }).await.unwrap();
+    let start = async |at: usize, count| raft_net_tcp::start(options[at].clone(), Counter { count }).await.unwrap();
     let (one, two) = tokio::join!(start(0, 100), start(1, 200));
-    assert_eq!(two.read(()).await, Ok(200));
-    assert_eq!(one.write(CounterCommand::Add(1)).await, Ok(201));
+    assert_eq!(two.read(|counter| counter.count).await.unwrap(), 200);
+    assert_eq!(one.write(CounterCommand::Add(1)).await.unwrap(), 201);
     for raft in [one, two] {
         raft.shutdown().await.unwrap();
     }
     let (one, two) = tokio::join!(start(0, 300), start(1, 300));
-    assert_eq!((one.read(()).await, two.read(()).await), (Ok(201), Ok(201)));
+    assert_eq!((one.read(|counter| counter.count).await.unwrap(), two.read(|counter| counter.count).await.unwrap()), (201, 201));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,13 +137,13 @@ async fn p4_a_slow_command_costs_no_leadership() {
     let dir = tempfile::tempdir().unwrap();
     let mut servers = Vec::new();
     for options in options(4, &[1, 2, 3], &dir) {
-        assert!(options.server.election_timeout() < Duration::from_secs(1));
+        assert!(options.raft.election_timeout < Duration::from_secs(1));
         servers.push(start(&options).await);
     }
     servers[0].write(CounterCommand::Add(1)).await.unwrap();
     let before = wait_for_status(&servers[0], |status| status.leader.is_some()).await.term;
-    assert_eq!(servers[1].write(CounterCommand::AddSlowly(1)).await, Ok(2));
-    assert_eq!(servers[2].read(()).await, Ok(2));
+    assert_eq!(servers[1].write(CounterCommand::AddSlowly(1)).await.unwrap(), 2);
+    assert_eq!(servers[2].read(|counter| counter.count).await.unwrap(), 2);
     assert_eq!(servers[0].status().borrow().as_ref().unwrap().term, before);
 }
 
@@ -167,11 +151,10 @@ async fn p4_a_slow_command_costs_no_leadership() {
 async fn p5_a_panic_of_the_application_is_an_error_for_every_caller() {
     let dir = tempfile::tempdir().unwrap();
     let raft = start(&options(2, &[1], &dir)[0]).await;
-    let is_panic = |error: &RequestError| error.to_string().contains("panicked");
     let error = timeout(PATIENCE, raft.write(CounterCommand::Panic)).await.unwrap().unwrap_err();
-    assert!(is_panic(&error) && error.is_unknown(), "{error}");
+    assert!(matches!(error, Error::OutcomeUnknown), "{error}");
     let error = raft.write(CounterCommand::Add(1)).await.unwrap_err();
-    assert!(is_panic(&error) && !error.is_unknown(), "{error}");
+    assert!(matches!(error, Error::Stopped(ServerError::Panicked)), "{error}");
     assert!(raft.shutdown().await.unwrap_err().to_string().contains("panicked"));
 }
 
@@ -179,17 +162,17 @@ async fn p5_a_panic_of_the_application_is_an_error_for_every_caller() {
 async fn errors_of_the_start_say_what_to_do() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(3, &[1], &dir);
-    let error = async |options| Raft::start(options, Counter::default()).await.err().unwrap().to_string();
-    let other_id = RaftOptions::new(2, [(1, options[0].server.listen.into())], dir.path().join("2"));
+    let error = async |options| raft_net_tcp::start(options, Counter::default()).await.err().unwrap().to_string();
+    let other_id = Options::new(2, options[0].raft.members.clone(), dir.path().join("2"));
     assert!(error(other_id).await.contains("add it to the list"));
 
     let raft = start(&options[0]).await;
     let mut same_port = options[0].clone();
-    same_port.data_dir = dir.path().join("2");
+    same_port.files.dir = dir.path().join("2");
     assert!(error(same_port).await.contains("port 7000 is in use"));
-    assert!(error(options[0].clone()).await.contains("another process"));
+    let same_files = Options::new(1, [(1, "127.0.0.1:0")], &options[0].files.dir);
+    assert!(error(same_files).await.contains("another process"));
     drop(raft);
     // The server stops when its last handle is dropped.
-    let restart = || Raft::start(options[0].clone(), Counter::default());
-    wait_for("a restart", async || restart().await.err(), |it| !matches!(it, Some(ClientError::Stopped { .. }))).await;
+    start(&options[0]).await;
 }

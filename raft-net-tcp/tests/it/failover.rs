@@ -48,10 +48,10 @@ async fn an_isolated_leader_is_replaced_and_follows_after_its_links_are_restored
     let old = cluster.leader().await;
     let others = cluster.others(old);
     for other in &others {
-        cluster.cut(old, Link::Server(*other)).await;
+        cluster.cut(old, Link::Server(*other));
     }
     let link = Link::Server(others[0]);
-    assert_eq!(cluster.with(old, move |control| control.links().cut(link)).await, Err(LinkError::AlreadyBroken(link)));
+    assert_eq!(cluster.running[&old].tcp.cut(link), Err(LinkError::AlreadyBroken(link)));
 
     let new = cluster.leader_among(&others).await;
     let put = client.put(key("k"), value("2")).await.unwrap();
@@ -59,7 +59,7 @@ async fn an_isolated_leader_is_replaced_and_follows_after_its_links_are_restored
     assert_eq!(client.get(Bytes::from("k")).await.unwrap().value, Some(value("2")));
 
     for other in &others {
-        cluster.restore(old, Link::Server(*other)).await;
+        cluster.restore(old, Link::Server(*other));
     }
     cluster.wait_until_equal().await;
     assert_eq!(cluster.stored(old, b"k").await, Some(value("2")));
@@ -72,12 +72,12 @@ async fn an_isolated_follower_catches_up_after_its_link_is_restored() {
     client.put(key("k"), value("0")).await.unwrap();
     let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];
-    cluster.cut(leader, Link::Server(follower)).await;
+    cluster.cut(leader, Link::Server(follower));
     for number in 1..200 {
         client.put(key("k"), value(&number.to_string())).await.unwrap();
     }
     assert!(cluster.status(follower).await.last_applied < cluster.status(leader).await.commit_index);
-    cluster.restore(leader, Link::Server(follower)).await;
+    cluster.restore(leader, Link::Server(follower));
     cluster.wait_until_equal().await;
     assert_eq!(cluster.stored(follower, b"k").await, Some(value("199")));
 }
@@ -90,7 +90,7 @@ async fn a_write_without_a_response_has_an_unknown_outcome() {
     let mut client = cluster.client_with(7001, short);
     client.put(key("k"), value("1")).await.unwrap();
     for id in cluster.ids() {
-        cluster.cut(id, Link::Client(7001)).await;
+        cluster.cut(id, Link::Client(7001));
     }
     let lost = client.put(key("k"), value("2")).await.unwrap_err();
     assert_eq!(lost, RequestError::Client(ClientError::Timeout { unknown: true }));
@@ -99,7 +99,7 @@ async fn a_write_without_a_response_has_an_unknown_outcome() {
     let other = cluster.client(7002).get(Bytes::from("k")).await.unwrap();
     assert_eq!(other.value, Some(value("1")), "the links of other clients work");
     for id in cluster.ids() {
-        cluster.restore(id, Link::Client(7001)).await;
+        cluster.restore(id, Link::Client(7001));
     }
     assert_eq!(client.put(key("k"), value("3")).await.unwrap().value, OperationOutcome::Success);
 }
@@ -200,7 +200,7 @@ async fn without_a_majority_a_write_fails_and_the_client_reports_that_nothing_wa
 #[tokio::test]
 async fn a_delay_applies_to_every_message_and_keeps_their_order() {
     const DELAY: Duration = Duration::from_millis(20);
-    let cluster = Cluster::tuned(3, |config| config.delay = DELAY);
+    let cluster = Cluster::tuned(3, |options| options.tcp.delay = DELAY);
     let mut client = cluster.client(7001);
     client.put(key("k"), value("0")).await.unwrap();
     let start = Instant::now();

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use raft_core::HistoryId;
 use raft_kv::codec;
 use raft_net_tcp::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use raft_net_tcp::handshake::{Hello, PROTOCOL_VERSION, Role};
@@ -13,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::cluster::{CLUSTER, PATIENCE};
+use crate::cluster::{PATIENCE, cluster_id};
 
 pub(crate) struct FakeServer {
     socket: TcpStream,
@@ -79,11 +78,10 @@ impl FakeServer {
 pub(crate) fn hello(sender: u64, receiver: u64, role: Role) -> Vec<u8> {
     let hello = Hello {
         version: PROTOCOL_VERSION,
-        cluster: CLUSTER,
+        cluster: cluster_id(),
         sender,
         receiver: Some(receiver),
         role,
-        history: HistoryId::UNKNOWN,
     };
     framed(FrameKind::Hello, &hello)
 }

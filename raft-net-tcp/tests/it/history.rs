@@ -14,7 +14,7 @@ use raft_net_tcp::{
 
 use crate::cluster::{Cluster, PATIENCE, key, send, value, wait_for, within};
 
-fn start() -> (tempfile::TempDir, Cluster<BlockLog<FileDisk>>) {
+fn start() -> (tempfile::TempDir, Cluster) {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::with_files(dir.path(), LogOptions::default(), |_| {});
     (dir, cluster)
@@ -51,8 +51,8 @@ async fn acknowledged_writes_survive_a_restart_of_all_servers() {
     assert_eq!(got.value, Some(value("v")));
     assert!(got.height > put.height && got.hash.is_some());
     for id in cluster.ids() {
-        let block = cluster.with(id, move |control| control.storage().block(LogIndex(put.height))).await.unwrap();
-        assert_eq!(Some(block.hash), put.hash, "the hash in the reply to the client");
+        let hash = cluster.with(id, move |server| server.digest(LogIndex(put.height))).await;
+        assert_eq!(hash, put.hash, "the hash in the reply to the client");
     }
     // The session is part of the log, so the client can continue it.
     client.put(key("k"), value("w")).await.unwrap();
@@ -122,8 +122,8 @@ async fn a_rewritten_or_shortened_history_is_reported_with_both_heads() {
 async fn archived_blocks_can_be_proved_and_deleted_blocks_cannot() {
     for archive in [true, false] {
         let dir = tempfile::tempdir().unwrap();
-        let mut cluster = Cluster::with_files(dir.path(), LogOptions { segment_bytes: 4_000, archive }, |config| {
-            (config.requests.snapshot_every_bytes, config.raft.tail_entries) = (Some(3_000), 10);
+        let mut cluster = Cluster::with_files(dir.path(), LogOptions { segment_bytes: 4_000, archive }, |options| {
+            options.raft.limits.snapshot_every_bytes = Some(3_000);
         });
         let mut client = cluster.client(7001);
         let early = client.put(key("early"), value("1")).await.unwrap();
@@ -142,7 +142,7 @@ async fn archived_blocks_can_be_proved_and_deleted_blocks_cannot() {
                 );
             }
         }
-        let first = cluster.with(NodeId(1), |control| control.storage().first_index()).await;
+        let first = cluster.with(NodeId(1), |server| server.storage().first_index()).await;
         assert!(first > LogIndex(100), "the log begins at {first}");
         assert_eq!(dir.path().join("1/archive").exists(), archive);
     }
@@ -165,7 +165,7 @@ async fn a_head_covers_only_committed_blocks() {
     put(&mut writer, 3).await;
     let leader = cluster.leader().await;
     for other in cluster.others(leader) {
-        cluster.cut(leader, Link::Server(other)).await;
+        cluster.cut(leader, Link::Server(other));
     }
     let mut connection = cluster.connect(leader, 7002).await;
     let open = KvCommand::OpenSession { client: 7002, nonce: 0 }.encode();

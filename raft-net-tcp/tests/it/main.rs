@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "these are tests")]
 
+mod blocks;
 mod cluster;
 mod connection_pool;
 mod disk;
@@ -15,7 +16,6 @@ mod leader_hints;
 mod members;
 mod network_faults;
 mod panics;
-mod repair;
 mod safe_defaults;
 mod transport;
 mod unreadable;

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::{LogIndex, MembershipChange, NodeId, Notice as RaftNotice, Refusal};
+use raft_core::{LogIndex, MemberRole, NodeId, Refusal};
 use raft_net_tcp::handshake::Role;
-use raft_net_tcp::protocol::{ChangeRefusal, CloseReason, MemberRole, RequestBody, ResponseBody, ServerStatus};
-use raft_net_tcp::{ClientConnection, ClientError, ClientOptions, ConnectionError, Identity, Notice, UnfinishedChange};
+use raft_net_tcp::protocol::{CloseReason, RequestBody, ResponseBody, ServerStatus};
+use raft_net_tcp::{ClientConnection, ClientError, ClientOptions, ConnectionError, Identity, ServerError, UnfinishedChange};
 
 use crate::cluster::{Cluster, PATIENCE, identity, key, send, value, wait_for, within};
 
@@ -73,39 +73,28 @@ async fn a_restarted_member_accepts_a_leader_that_it_does_not_know() {
 }
 
 #[tokio::test]
-async fn a_removed_server_is_disconnected_and_refused() {
-    let (cluster, leader) = Cluster::settled(3).await;
+async fn a_removed_server_stops_and_does_not_disturb_the_others() {
+    let mut cluster = Cluster::tuned(3, |options| options.raft.election_timeout = Duration::from_millis(150));
+    let leader = cluster.leader().await;
+    cluster.wait_until_equal().await;
     let removed = cluster.others(leader)[0];
-    let rest = cluster.others(removed);
     cluster.client(7001).operator().remove_member(removed).await.unwrap();
-    for server in &rest {
-        let disconnected = Notice::PeerLost(removed, CloseReason::NotMember);
-        cluster.wait_for_notice(|id, notice| id == *server && *notice == disconnected).await;
-    }
-    let expected = format!("server {removed} is not expected here");
-    let is_refusal = |it: &Notice| matches!(it, Notice::PeerUnreachable { reason, .. } if reason.contains(&expected));
-    cluster.wait_for_notice(|id, notice| id == removed && is_refusal(notice)).await;
-    let status = cluster.status(leader).await;
-    assert_eq!(status.connected.len(), 1, "{status:?}");
+    let stopped = tokio::time::timeout(3 * PATIENCE, cluster.running[&removed].raft.stopped()).await.unwrap();
+    assert!(matches!(stopped, ServerError::Removed), "{stopped}");
+    cluster.stop(removed);
+    assert_eq!(voters(&cluster.status(cluster.leader().await).await).len(), 2);
 }
 
 #[tokio::test]
 async fn an_impossible_change_is_refused_with_a_reason() {
-    let (cluster, leader) = Cluster::settled(3).await;
+    let (cluster, _) = Cluster::settled(3).await;
     let mut operator = cluster.client(7001).operator();
-    let not_a_member = ClientError::NotChanged(ChangeRefusal::NoMember { id: NodeId(9) });
+    let not_a_member = ClientError::Refused(Refusal::NoMember { id: NodeId(9) });
     assert_eq!(operator.remove_member(NodeId(9)).await, Err(not_a_member));
     for (address, holder) in &cluster.addresses.iter().map(|(id, at)| (at.to_string(), *id)).collect::<Vec<_>>() {
-        let taken = ChangeRefusal::AddressTaken { address: address.clone(), holder: *holder };
-        assert_eq!(operator.add_member(NodeId(9), address).await, Err(ClientError::NotChanged(taken)));
+        let taken = Refusal::AddressTaken { holder: *holder };
+        assert_eq!(operator.add_member(NodeId(9), address).await, Err(ClientError::Refused(taken)));
     }
-    let no_members = MembershipChange { voters: vec![], learners: vec![], catch_up: true, addresses: vec![] };
-    let refused = cluster.with(leader, |control| control.change_members(no_members)).await;
-    assert_eq!(refused, Err(Refusal::EmptyVoters));
-    let follower = cluster.others(leader)[0];
-    let change = MembershipChange { voters: vec![NodeId(1)], learners: vec![], catch_up: true, addresses: vec![] };
-    let refused = cluster.with(follower, |control| control.change_members(change)).await;
-    assert_eq!(refused, Err(Refusal::NotLeader { leader: Some(leader) }));
     assert_eq!(operator.members().await.unwrap().members.len(), 3);
 }
 
@@ -139,7 +128,7 @@ async fn an_unreachable_new_server_does_not_vote_and_can_be_removed_again() {
     let status = cluster.status(leader).await;
     let new = status.members.iter().find(|member| member.id == NodeId(3)).unwrap();
     assert_eq!((new.role, status.is_changing), (MemberRole::CatchingUp, true));
-    cluster.wait_for_notice(|_, notice| matches!(notice, Notice::PeerUnreachable { peer: NodeId(3), .. })).await;
+    cluster.log.wait_for("cannot connect to server 3").await;
     let members = cluster.client(7001).operator().remove_member(NodeId(3)).await.unwrap();
     assert_eq!(members.len(), 2);
 }
@@ -174,7 +163,7 @@ async fn the_leader_is_not_removed_while_a_new_server_catches_up() {
     let mut impatient = cluster.client_with(7001, short_deadline()).operator();
     assert!(impatient.add_member(NodeId(4), UNREACHABLE).await.unwrap_err().is_unknown());
     let mut operator = cluster.client(7001).operator();
-    let pending = ClientError::NotChanged(ChangeRefusal::PendingVoter { id: NodeId(4) });
+    let pending = ClientError::Refused(Refusal::PendingVoter { id: NodeId(4) });
     assert_eq!(operator.remove_member(leader).await, Err(pending));
     operator.remove_member(NodeId(4)).await.unwrap();
     assert_eq!(operator.remove_member(leader).await.unwrap().len(), 2);
@@ -213,8 +202,7 @@ async fn a_follower_redirects_an_operator_without_a_notice() {
     send(&mut connection, &[RequestBody::RemoveMember { id: NodeId(3) }]).await;
     let refused = ResponseBody::Refused(Refusal::NotLeader { leader: Some(leader) });
     assert_eq!(connection.receive().await.unwrap().body, refused);
-    let is_refusal = |notice: &Notice| matches!(notice, Notice::Raft(RaftNotice::MembershipRefused(_)));
-    assert!(!cluster.notices.lock().unwrap().iter().any(|(_, notice)| is_refusal(notice)));
+    assert!(!cluster.log.contains("the members were not changed"));
 }
 
 #[tokio::test]

@@ -1,22 +1,21 @@
 //! Network faults N1 to N7.
 
-use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener as StdListener};
+use std::net::TcpListener as StdListener;
 use std::time::{Duration, Instant};
 
-use raft_core::{Body, Configuration, Heartbeat, LogIndex, MemStorage, Message, NodeId, Term};
+use raft_core::{Body, Heartbeat, LogIndex, Message, NodeId, Term};
 use raft_kv::{KvMachine, Query};
 use raft_net_tcp::frame::{self, FrameKind, FrameReader};
 use raft_net_tcp::handshake::{HandshakeError, HandshakeRefusal, Role};
-use raft_net_tcp::protocol::{CloseReason, RequestBody, ResponseBody};
+use raft_net_tcp::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{
-    BindError, ClientConnection, ClientError, ConnectionError, Identity, Notice, RequestError, Server, ServerConfig,
-    Waker,
+    ClientConnection, ClientError, ConnectionError, Identity, Options, Raw, RequestError, ServerError, TcpError,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::cluster::{CLUSTER, Cluster, PATIENCE, Running, identity, key, send, value, wait_for, within};
+use crate::cluster::{Cluster, Log, PATIENCE, Running, identity, key, send, value, wait_for, within};
+use crate::disk::Disk;
 use crate::fake_server::{framed, hello};
 
 /// Opens a connection to server 1, and sends these bytes.
@@ -80,46 +79,40 @@ async fn n3_connections_from_another_cluster_are_refused() {
     let other_cluster = Identity { cluster: *b"another cluster!", ..identity(7001) };
     assert_eq!(refusal(&cluster, other_cluster, NodeId(1)).await, HandshakeRefusal::WrongCluster);
     assert_eq!(refusal(&cluster, identity(7001), NodeId(2)).await, HandshakeRefusal::NotForMe { this: 1 });
-    let server = Identity { role: Role::Server, ..identity(9) };
-    cluster.leader().await;
-    assert_eq!(refusal(&cluster, server, NodeId(1)).await, HandshakeRefusal::UnknownServer { id: 9 });
-    let is_refusal = |it: &Notice| matches!(it, Notice::Refused { reason, .. } if reason.contains("another cluster"));
-    cluster.wait_for_notice(|_, notice| is_refusal(notice)).await;
+    let server = Identity { role: Role::Server, ..identity(1) };
+    assert_eq!(refusal(&cluster, server, NodeId(1)).await, HandshakeRefusal::UnknownServer { id: 1 });
+    cluster.log.wait_for("another cluster").await;
 }
 
 #[tokio::test]
 async fn n4_a_half_open_connection_is_closed_and_dialed_again() {
     // This test acts as server 1, which sends nothing after the handshake. Server 2 dials it because of its higher id.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addresses: BTreeMap<NodeId, SocketAddr> = BTreeMap::from([(NodeId(1), listener.local_addr().unwrap())]);
-    let mut config = ServerConfig::new(NodeId(2), CLUSTER, ([127, 0, 0, 1], 0).into(), addresses);
-    config.connections.peer_idle_max = Duration::from_millis(200);
-    let storage = MemStorage::new(Configuration::new([NodeId(1), NodeId(2)]));
-    let (sender, mut notices) = tokio::sync::mpsc::unbounded_channel();
-    let sink = move |notice| drop(sender.send(notice));
-    let _server = Running::start(Server::bind(config, storage, KvMachine::default(), Waker::new(), sink).unwrap());
+    let members = [(1, listener.local_addr().unwrap().to_string()), (2, "127.0.0.1:0".into())];
+    let (mut options, log) = (Options::new(2, members, "unused"), Log::default());
+    options.tcp.connections.peer_idle_max = Duration::from_millis(200);
+    let _server = Running::start(options, Disk::default(), &log);
 
     for _ in 0..2 {
         let (mut socket, _) = tokio::time::timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
         socket.write_all(&hello(1, 2, Role::Server)).await.unwrap();
         let kinds = kinds_until_closed(socket).await;
         assert_eq!(kinds.first(), Some(&FrameKind::Hello));
-        let lost = async { while notices.recv().await != Some(Notice::PeerLost(NodeId(1), CloseReason::Idle)) {} };
-        tokio::time::timeout(PATIENCE, lost).await.unwrap();
+        log.wait_for("server 1 is disconnected: no data received for too long").await;
     }
 }
 
 #[tokio::test]
 async fn n5_a_client_that_does_not_read_uses_its_budget_and_is_disconnected() {
-    let cluster = Cluster::tuned(1, |config| {
-        config.connections.client_queue_bytes_max = 3 << 20;
-        config.connections.stall_max = Duration::from_millis(300);
+    let cluster = Cluster::tuned(1, |options| {
+        options.tcp.connections.client_queue_bytes_max = 3 << 20;
+        options.tcp.connections.stall_max = Duration::from_millis(300);
     });
     cluster.client(7001).put(key("k"), value(&"v".repeat(1 << 19))).await.unwrap();
     let mut connection = cluster.connect(NodeId(1), 7002).await;
     let get = Query::Get { key: key("k").canonical }.encode();
     send(&mut connection, &[RequestBody::Query(&get); 100]).await;
-    cluster.wait_for_notice(|_, notice| *notice == Notice::ClientClosed(7002, CloseReason::TooSlow)).await;
+    cluster.log.wait_for("client 7002: messages were not read fast enough").await;
     let error = loop {
         if let Err(error) = connection.receive().await {
             break error;
@@ -131,10 +124,10 @@ async fn n5_a_client_that_does_not_read_uses_its_budget_and_is_disconnected() {
 
 #[tokio::test]
 async fn n5_incomplete_requests_and_unread_responses_share_a_budget() {
-    let cluster = Cluster::tuned(1, |config| {
-        config.connections.client_buffers_bytes_max = 1 << 20;
-        config.connections.stall_max = Duration::MAX;
-        config.connections.client_queue_bytes_max = usize::MAX;
+    let cluster = Cluster::tuned(1, |options| {
+        options.tcp.connections.client_buffers_bytes_max = 1 << 20;
+        options.tcp.connections.stall_max = Duration::MAX;
+        options.tcp.connections.client_queue_bytes_max = usize::MAX;
     });
     cluster.client(7001).put(key("k"), value(&"v".repeat(1 << 19))).await.unwrap();
 
@@ -142,18 +135,18 @@ async fn n5_incomplete_requests_and_unread_responses_share_a_budget() {
     let request = framed(FrameKind::Request, &"x".repeat(1 << 20));
     let parts = [&hello(7002, 1, Role::Client), &request[..700_000]];
     let _sockets = [send_raw(&cluster, &parts).await, send_raw(&cluster, &parts).await];
-    cluster.wait_for_notice(|_, notice| matches!(notice, Notice::ClientClosed(7002, CloseReason::Closed { .. }))).await;
+    cluster.log.wait_for("client 7002: connection closed: the server has no memory").await;
 
     let mut connection = cluster.connect(NodeId(1), 7003).await;
     let get = Query::Get { key: key("k").canonical }.encode();
     send(&mut connection, &[RequestBody::Query(&get); 100]).await;
-    cluster.wait_for_notice(|_, notice| *notice == Notice::ClientClosed(7003, CloseReason::TooSlow)).await;
+    cluster.log.wait_for("client 7003: messages were not read fast enough").await;
     cluster.client(7001).put(key("k"), value("v")).await.unwrap();
 }
 
 #[tokio::test]
 async fn n5_requests_beyond_the_limit_of_a_connection_are_refused() {
-    let cluster = Cluster::tuned(1, |config| config.connections.requests_max = 0);
+    let cluster = Cluster::tuned(1, |options| options.tcp.connections.requests_max = 0);
     cluster.leader().await;
     let mut connection = cluster.connect(NodeId(1), 7001).await;
     send(&mut connection, &[RequestBody::Query(b"")]).await;
@@ -163,10 +156,10 @@ async fn n5_requests_beyond_the_limit_of_a_connection_are_refused() {
 
 #[tokio::test]
 async fn n6_n7_each_role_has_its_own_budget_of_connections() {
-    let cluster = Cluster::tuned(1, |config| {
-        config.connections.clients_max = 2;
-        config.connections.handshakes_max = 4;
-        config.connections.handshake_deadline = PATIENCE;
+    let cluster = Cluster::tuned(1, |options| {
+        options.tcp.connections.clients_max = 2;
+        options.tcp.connections.handshakes_max = 4;
+        options.tcp.connections.handshake_deadline = PATIENCE;
     });
     let (_one, _two) = (cluster.connect(NodeId(1), 7001).await, cluster.connect(NodeId(1), 7002).await);
     assert_eq!(refusal(&cluster, identity(7003), NodeId(1)).await, HandshakeRefusal::TooManyConnections);
@@ -188,14 +181,15 @@ async fn n9_an_impossibly_high_term_is_refused() {
     let message = Message::new(NodeId(2), NodeId(1), Term(u64::MAX), body);
     let mut forged = hello(2, 1, Role::Server);
     assert!(frame::encode_message_into(&message, frame::PEER_FRAME_BYTES_MAX, &mut forged));
-    let socket = send_raw(&cluster, &[&forged]).await;
-    assert_eq!(kinds_until_closed(socket).await, [FrameKind::Hello, FrameKind::Goodbye]);
+    // The server closes the connection after the message, because a hello must not follow it.
+    let socket = send_raw(&cluster, &[&forged, &hello(2, 1, Role::Server)]).await;
+    assert_eq!(kinds_until_closed(socket).await.last(), Some(&FrameKind::Goodbye));
     assert!(cluster.status(NodeId(1)).await.term < Term(1000));
 }
 
 #[tokio::test]
 async fn n7_idle_connections_of_one_client_do_not_lock_out_others() {
-    let cluster = Cluster::tuned(1, |config| config.connections.clients_max = 3);
+    let cluster = Cluster::tuned(1, |options| options.tcp.connections.clients_max = 3);
     let mut other = cluster.connect(NodeId(1), 7001).await;
     let (mut first, _second) = (cluster.connect(NodeId(1), 7002).await, cluster.connect(NodeId(1), 7002).await);
     let address = cluster.addresses[&NodeId(1)];
@@ -208,7 +202,7 @@ async fn n7_idle_connections_of_one_client_do_not_lock_out_others() {
 
 #[tokio::test]
 async fn n7_a_client_beyond_the_limit_learns_the_reason() {
-    let cluster = Cluster::tuned(3, |config| config.connections.clients_max = 1);
+    let cluster = Cluster::tuned(3, |options| options.tcp.connections.clients_max = 1);
     let leader = cluster.leader().await;
     let _one = cluster.connect(leader, 7001).await;
     let error =
@@ -219,28 +213,27 @@ async fn n7_a_client_beyond_the_limit_learns_the_reason() {
 
 #[tokio::test]
 async fn n7_a_handshake_without_a_hello_times_out() {
-    let cluster = Cluster::tuned(1, |config| config.connections.handshake_deadline = Duration::from_millis(50));
+    let cluster = Cluster::tuned(1, |options| options.tcp.connections.handshake_deadline = Duration::from_millis(50));
     let socket = send_raw(&cluster, &[]).await;
     let started = Instant::now();
     assert_eq!(kinds_until_closed(socket).await, []);
     assert!(started.elapsed() >= Duration::from_millis(50));
 }
 
-#[test]
-fn the_error_for_a_port_in_use_contains_the_port() {
+#[tokio::test]
+async fn the_error_for_a_port_in_use_contains_the_port() {
     let taken = StdListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let config = ServerConfig::new(NodeId(1), CLUSTER, address, BTreeMap::<NodeId, SocketAddr>::new());
-    let storage = MemStorage::new(Configuration::new([NodeId(1)]));
-    let error = Server::bind(config, storage, KvMachine::default(), Waker::new(), |_| {}).err().unwrap();
-    assert!(matches!(error, BindError::AddressInUse { address: named } if named == address));
+    let error = raft_net_tcp::start(Options::new(1, [(1, address)], "unused"), Raw(KvMachine::default())).await.unwrap_err();
+    let ServerError::Transport(cause) = &error else { panic!("{error}") };
+    assert!(matches!(cause.downcast_ref(), Some(TcpError::AddressInUse { address: named }) if *named == address));
     assert!(error.to_string().contains(&format!("port {}", address.port())), "{error}");
 }
 
 #[tokio::test]
 async fn n5_pipelined_writes_do_not_starve_a_query() {
     const IN_FLIGHT: usize = 8192;
-    let cluster = Cluster::tuned(1, |config| config.connections.requests_max = 2 * IN_FLIGHT);
+    let cluster = Cluster::tuned(1, |options| options.tcp.connections.requests_max = 2 * IN_FLIGHT);
     let mut connection = cluster.connect(cluster.leader().await, 7001).await;
     for _ in 0..IN_FLIGHT {
         connection.enqueue(RequestBody::Submit(b"write")).unwrap();

@@ -1,15 +1,15 @@
 //! State machines that panic (fault P5), and that are slow (fault P4).
 
-use std::net::SocketAddr;
-use std::sync::mpsc;
 use std::time::Duration;
 
-use raft_core::{Bytes, Configuration, Digest, MemStorage, NodeId, Position, RestoreError, StateMachine};
-use raft_net_tcp::{Client, Notice, Server, ServerConfig, Waker};
+use raft_core::{Bytes, Digest, NodeId, Position, RestoreError, StateMachine};
+use raft_net_tcp::{Client, ClientError, Raft, RaftOptions, Raw, ServerError, Tcp, TcpOptions};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::cluster::{CLUSTER, identity, wait_for, within};
+use crate::cluster::{Log, identity, within};
+use crate::disk::Disk;
 
+#[derive(Clone)]
 struct Faulty;
 
 impl StateMachine for Faulty {
@@ -23,7 +23,8 @@ impl StateMachine for Faulty {
         while cpu_time() - start < Duration::from_millis(200) {}
         Bytes::new()
     }
-    fn query(&self, _query: &[u8]) -> Bytes {
+    fn query(&self, query: &[u8]) -> Bytes {
+        assert!(query.is_empty(), "a bug in the query");
         Bytes::new()
     }
     fn snapshot(&self) -> Vec<u8> {
@@ -37,31 +38,50 @@ impl StateMachine for Faulty {
     }
 }
 
-fn faulty_server(notices: impl FnMut(Notice) + Send + 'static) -> Server<MemStorage, Faulty> {
-    let (id, address) = (NodeId(1), SocketAddr::from(([127, 0, 0, 1], 0)));
-    let config = ServerConfig::new(id, CLUSTER, address, [(id, address)]);
-    Server::bind(config, MemStorage::new(Configuration::new([id])), Faulty, Waker::new(), notices).unwrap()
+async fn faulty_server(log: &Log) -> (Raft<Raw<Faulty>>, Client) {
+    let mut options = RaftOptions::new(1, [(1, "127.0.0.1:0")]);
+    options.apply_on_event_loop = true;
+    let builder = Raft::builder(options).storage(Disk::default());
+    let builder = builder.transport(|inbox| Tcp::new(TcpOptions::default()).open(inbox));
+    let raft = log.capture(|| builder.spawn(Raw(Faulty))).unwrap();
+    raft.started().await.unwrap();
+    let address: std::net::SocketAddr = raft.address().unwrap().parse().unwrap();
+    (raft, Client::new([(NodeId(1), address)], identity(7001), within(Duration::from_secs(2))))
 }
 
 #[tokio::test]
 async fn p5_a_panic_of_the_state_machine_ends_the_server_with_an_error() {
-    let server = faulty_server(drop);
-    let mut client = Client::new([(NodeId(1), server.address())], identity(7001), within(Duration::from_secs(2)));
-    let handle = server.handle();
-    let running = std::thread::spawn(|| server.run_blocking(std::future::pending()));
-    let (remote, embedded) = tokio::join!(client.submit(b"panic"), handle.submit("panic"));
+    let (raft, mut client) = faulty_server(&Log::default()).await;
+    let (remote, embedded) = tokio::join!(client.submit(b"panic"), raft.write(b"panic".into()));
     assert!(remote.is_err() && embedded.is_err());
-    assert!(running.join().unwrap().unwrap_err().to_string().contains("panicked"));
+    assert!(matches!(raft.stopped().await, ServerError::Panicked));
 }
 
-#[test]
-fn p4_a_slow_command_on_the_event_loop_is_reported() {
-    let (notices, received) = mpsc::channel();
-    let server = faulty_server(move |notice| drop(notices.send(notice)));
-    let handle = server.handle();
-    let test = async {
-        handle.submit("slow").await.unwrap();
-        wait_for("the notice", async || received.try_recv(), |it| matches!(it, Ok(Notice::LoopBusy(_)))).await.unwrap();
-    };
-    server.run_blocking(test).unwrap();
+#[tokio::test]
+async fn p5_a_remote_query_that_panics_fails_alone() {
+    let (_raft, mut client) = faulty_server(&Log::default()).await;
+    assert_eq!(client.query(b"panic").await, Err(ClientError::Panicked { message: "a bug in the query".into() }));
+    client.query(b"").await.unwrap();
+}
+
+#[tokio::test]
+async fn p4_a_slow_command_on_the_event_loop_is_reported() {
+    let log = Log::default();
+    let (raft, _) = faulty_server(&log).await;
+    raft.write(b"slow".into()).await.unwrap();
+    log.wait_for("the event loop was busy").await;
+}
+
+#[tokio::test]
+async fn p4_the_event_loop_does_not_wait_for_all_ready_clients() {
+    let (raft, _) = faulty_server(&Log::default()).await;
+    let (inbox, (sender, finished_tasks)) = (raft.inbox().clone(), tokio::sync::oneshot::channel());
+    raft.inbox().spawn(async move || {
+        let finished = std::sync::Arc::new(std::sync::atomic::AtomicU32::new(0));
+        for counter in vec![finished.clone(); 1000] {
+            tokio::task::spawn_local(async move { counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed) });
+        }
+        sender.send(inbox.inspect(move |_| finished.load(std::sync::atomic::Ordering::Relaxed)).await).unwrap();
+    });
+    assert!(finished_tasks.await.unwrap().unwrap() < 200);
 }

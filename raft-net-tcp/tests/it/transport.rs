@@ -8,20 +8,20 @@
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use raft_core::suite::{self, TransportHarness};
 use raft_core::{
-    AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Entries, Heartbeat, HeartbeatResponse,
-    Incarnation, Limits, LogIndex, MemStorage, Message, Node, NodeId, Term,
+    AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse,
+    Incarnation, LogIndex, Message, NodeId, Term,
 };
-use raft_kv::KvMachine;
 use raft_net_tcp::frame::{self, FrameKind, FrameReader};
 use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{Server, ServerConfig, Waker};
+use raft_net_tcp::Options;
 
-use crate::cluster::{CLUSTER, PATIENCE, Running};
+use crate::cluster::{Log, PATIENCE, Running};
+use crate::disk::Disk;
 use crate::fake_server::{framed, hello};
 
 const SERVER: NodeId = NodeId(1);
@@ -38,6 +38,8 @@ struct FakePeer {
     id: NodeId,
     socket: TcpStream,
     frames: FrameReader,
+    /// The digest of the server's settings.
+    settings: u64,
 }
 
 impl FakePeer {
@@ -45,13 +47,25 @@ impl FakePeer {
         let mut socket = TcpStream::connect(server).unwrap();
         socket.set_nodelay(true).unwrap();
         socket.write_all(&hello(id.0.into(), SERVER.0.into(), Role::Server)).unwrap();
-        let mut peer = Self { id, socket, frames: FrameReader::new(frame::PEER_FRAME_BYTES_MAX) };
+        let mut peer = Self { id, socket, frames: FrameReader::new(frame::PEER_FRAME_BYTES_MAX), settings: 0 };
         let begun = Instant::now();
         while peer.frames.next_frame().unwrap().is_none_or(|frame| frame.kind != FrameKind::Hello) {
             assert!(begun.elapsed() < PATIENCE, "no hello from the server");
             peer.read();
         }
         peer
+    }
+
+    /// The server answers a message with other settings by a greeting.
+    fn ask_for_settings(&mut self) -> u64 {
+        self.send(self.id, Body::TimeoutNow);
+        let begun = Instant::now();
+        loop {
+            if let Some(greeting) = self.receive_all().first() {
+                return greeting.settings;
+            }
+            assert!(begun.elapsed() < PATIENCE, "no greeting from the server");
+        }
     }
 
     fn read(&mut self) {
@@ -68,6 +82,10 @@ impl FakePeer {
     }
 
     fn receive(&mut self) -> Vec<Message> {
+        self.receive_all().into_iter().filter(|message| !matches!(message.body, Body::Greeting(_))).collect()
+    }
+
+    fn receive_all(&mut self) -> Vec<Message> {
         self.read();
         let mut messages = Vec::new();
         while let Some(frame) = self.frames.next_frame().unwrap() {
@@ -80,14 +98,16 @@ impl FakePeer {
 
     /// Sends a request that claims to come from `from`, and returns it.
     fn send(&mut self, from: NodeId, body: Body) -> Message {
-        let message = message(from, SERVER, if self.id == LEADER { TERM } else { OLD_TERM }, body);
+        let term = if self.id == LEADER { TERM } else { OLD_TERM };
+        let message = Message { settings: self.settings, ..Message::new(from, SERVER, term, body) };
         self.socket.write_all(&framed(FrameKind::Message, &message)).unwrap();
         message
     }
 }
 
 struct TcpHarness {
-    _server: Running<MemStorage>,
+    _server: Running,
+    settings: u64,
     peers: BTreeMap<NodeId, FakePeer>,
     begun: Instant,
     requests: Vec<Message>,
@@ -95,18 +115,16 @@ struct TcpHarness {
 
 impl TcpHarness {
     fn new() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
         // Servers with higher ids dial server 1, so their addresses are not used.
-        let addresses: BTreeMap<_, _> = [SERVER, LEADER, OTHER].map(|id| (id, address)).into();
-        let mut config = ServerConfig::new(SERVER, CLUSTER, address, addresses);
+        let mut options = Options::new(SERVER, [(1, "127.0.0.1:0"), (2, "127.0.0.1:1"), (3, "127.0.0.1:1")], "unused");
         // The clock practically stands still: server 1 only responds.
-        config.tick = Duration::from_secs(3600);
-        let disk = MemStorage::new(Configuration::new([SERVER, LEADER, OTHER]));
-        let server = Server::with_listener(config, listener, disk, KvMachine::default(), Waker::new(), |_| {}).unwrap();
-        let _server = Running::start(server);
-        let peers = [LEADER, OTHER].map(|id| (id, FakePeer::connect(id, address))).into();
-        let mut harness = Self { _server, peers, begun: Instant::now(), requests: Vec::new() };
+        options.raft.election_timeout = Duration::from_hours(15);
+        let _server = Running::start(options, Disk::default(), &Log::default());
+        let address = _server.tcp.local_address().unwrap();
+        let mut peers: BTreeMap<_, _> = [LEADER, OTHER].map(|id| (id, FakePeer::connect(id, address))).into();
+        let settings = peers.get_mut(&LEADER).unwrap().ask_for_settings();
+        peers.values_mut().for_each(|peer| peer.settings = settings);
+        let mut harness = Self { _server, peers, settings, begun: Instant::now(), requests: Vec::new() };
         // Server 1 must follow server 2 first.
         harness.request(LEADER, LEADER, Body::Heartbeat(Heartbeat { leader_commit: LogIndex(0), round: 0 }));
         while harness.receive().is_empty() {
@@ -125,13 +143,6 @@ impl TcpHarness {
         let position = self.requests.iter().position(is_match)?;
         Some(Message { from: receiver, ..self.requests.swap_remove(position) })
     }
-}
-
-/// A message with the settings of the server.
-fn message(from: NodeId, to: NodeId, term: Term, body: Body) -> Message {
-    let config = Config::new(SERVER).for_replica(&Limits::default(), &KvMachine::default());
-    let node = Node::new(config, MemStorage::new(Configuration::new([SERVER]))).unwrap();
-    Message { settings: node.settings_digest(), ..Message::new(from, to, term, body) }
 }
 
 fn response_to(body: &Body) -> Option<Body> {
@@ -177,10 +188,10 @@ impl TransportHarness for TcpHarness {
             rejection(LogIndex(number))
         };
         if from == SERVER {
-            return message(from, to, TERM, response);
+            return Message { settings: self.settings, ..Message::new(from, to, TERM, response) };
         }
         let term = if from == LEADER { TERM } else { OLD_TERM };
-        message(from, to, term, request_for(&response))
+        Message { settings: self.settings, ..Message::new(from, to, term, request_for(&response)) }
     }
 
     fn send(&mut self, by: NodeId, message: Message) {

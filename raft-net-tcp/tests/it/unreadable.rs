@@ -6,9 +6,8 @@ use std::marker::PhantomData;
 use std::net::IpAddr;
 use std::path::Path;
 
-use raft_core::typed::{Application, Queries, Query};
-use raft_core::{Fault, LogIndex};
-use raft_net_tcp::{ClientError, Raft, RaftOptions, RequestError};
+use raft_core::{Fault, LogIndex, Refusal};
+use raft_net_tcp::{Application, Error, Options, Raft, Rejection, ServerError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -22,19 +21,9 @@ impl<C: Serialize + DeserializeOwned> Application for Tally<C> {
     type Command = C;
     type Reply = u64;
 
-    const QUERIES: Queries<Self> = Queries::of::<()>();
-
     fn apply(&mut self, _: C) -> u64 {
         self.0 += 1;
         self.0
-    }
-}
-
-impl<C: Serialize + DeserializeOwned> Query<Tally<C>> for () {
-    type Answer = u64;
-
-    fn answer(self, state: &Tally<C>) -> u64 {
-        state.0
     }
 }
 
@@ -65,26 +54,16 @@ impl Application for Registry {
     type Command = IpAddr;
     type Reply = ();
 
-    const QUERIES: Queries<Self> = Queries::of::<()>();
-
     fn apply(&mut self, ip: IpAddr) {
         self.0.push(Endpoint::Host { ip });
     }
 }
 
-impl Query<Registry> for () {
-    type Answer = usize;
-
-    fn answer(self, state: &Registry) -> usize {
-        state.0.len()
-    }
-}
-
-async fn start<C>(options: &RaftOptions) -> Result<Raft<Tally<C>>, ClientError>
+async fn start<C>(options: &Options) -> Result<Raft<Tally<C>>, ServerError>
 where
-    C: Serialize + DeserializeOwned + Clone + Send + 'static,
+    C: Serialize + DeserializeOwned + Clone + Send + Sync + 'static,
 {
-    Raft::start(options.clone(), Tally(0, PhantomData)).await
+    raft_net_tcp::start(options.clone(), Tally(0, PhantomData)).await
 }
 
 /// The files with data.
@@ -98,14 +77,14 @@ async fn v1_a_program_that_cannot_decode_its_log_does_not_start_and_changes_no_f
     let dir = tempfile::tempdir().unwrap();
     let options = &options(21, &[1], &dir)[0];
     let old = start(options).await.unwrap();
-    assert_eq!(old.write(Deposit::default()).await, Ok(1));
+    assert_eq!(old.write(Deposit::default()).await.unwrap(), 1);
     old.shutdown().await.unwrap();
 
-    let before = files(&options.data_dir);
+    let before = files(&options.files.dir);
     let error = start::<NotedDeposit>(options).await.err().unwrap().to_string();
     assert!(error.contains("entry ") && error.contains("missing field `note`"), "{error}");
-    assert!(files(&options.data_dir) == before, "the files have changed");
-    assert_eq!(start::<Deposit>(options).await.unwrap().read(()).await, Ok(1));
+    assert!(files(&options.files.dir) == before, "the files have changed");
+    assert_eq!(start::<Deposit>(options).await.unwrap().read(|tally| tally.0).await.unwrap(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,15 +93,15 @@ async fn v1_a_running_server_stops_at_a_command_of_another_version() {
     let options = options(22, &[1, 2, 3], &dir);
     let (one, two) = tokio::join!(start::<NotedDeposit>(&options[0]), start::<NotedDeposit>(&options[1]));
     let (one, _two) = (one.unwrap(), two.unwrap());
-    assert_eq!(one.write(NotedDeposit::default()).await, Ok(1));
+    assert_eq!(one.write(NotedDeposit::default()).await.unwrap(), 1);
 
     let old = start::<Deposit>(&options[2]).await.unwrap();
     let fault = wait_for_status(&old, |status| status.fault.is_some()).await.fault.unwrap();
     assert!(matches!(fault, Fault::Unreadable(_)), "{fault}");
-    let error = old.read(()).await.unwrap_err().to_string();
+    let error = old.read(|tally| tally.0).await.unwrap_err().to_string();
     assert!(error.starts_with(&fault.to_string()), "{error}");
     old.shutdown().await.unwrap();
-    assert_eq!(start::<NotedDeposit>(&options[2]).await.unwrap().read(()).await, Ok(1));
+    assert_eq!(start::<NotedDeposit>(&options[2]).await.unwrap().read(|tally| tally.0).await.unwrap(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,23 +111,22 @@ async fn v1_leader_and_follower_refuse_a_command_that_can_be_encoded_but_not_dec
     let (one, two) = tokio::join!(start(&options[0]), start(&options[1]));
     for (count, raft) in (1..).zip([&one.unwrap(), &two.unwrap()]) {
         let error = raft.write(Endpoint::Host { ip: [10, 0, 0, 1].into() }).await.unwrap_err();
-        assert!(matches!(error, RequestError::Malformed { .. }), "{error}");
-        assert_eq!(raft.write(Endpoint::Local).await, Ok(count));
+        assert!(matches!(error, Error::NotApplied(Rejection::Refused(Refusal::Undecodable))), "{error}");
+        assert_eq!(raft.write(Endpoint::Local).await.unwrap(), count);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn s11_a_state_that_cannot_be_decoded_keeps_its_log() {
     let dir = tempfile::tempdir().unwrap();
-    let mut options = options(24, &[1], &dir).remove(0);
-    options.server.raft.tail_entries = 0;
-    let raft = Raft::start(options.clone(), Registry::default()).await.unwrap();
+    let options = options(24, &[1], &dir).remove(0);
+    let raft = raft_net_tcp::start(options.clone(), Registry::default()).await.unwrap();
     for number in 0..5 {
         raft.write([10, 0, 0, number].into()).await.unwrap();
-        raft.create_snapshot().await.unwrap();
+        assert!(matches!(raft.snapshot().await, Err(Error::NotApplied(Rejection::Invalid { .. }))));
     }
     let status = wait_for_status(&raft, |status| status.last_applied > LogIndex(5)).await;
     assert_eq!((status.snapshot_index, status.fault), (LogIndex(0), None));
     raft.shutdown().await.unwrap();
-    assert_eq!(Raft::start(options, Registry::default()).await.unwrap().read(()).await, Ok(5));
+    assert_eq!(raft_net_tcp::start(options, Registry::default()).await.unwrap().read(|registry| registry.0.len()).await.unwrap(), 5);
 }

@@ -54,6 +54,9 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
         .await
     }
 
+}
+
+impl<A, S: OpenStorage, T> Builder<A, S, T> {
     /// Makes this server, which must be stopped, the only member of its cluster, after a majority of the servers is lost for
     /// good. Returns its last entry, or `None` if it is already the only member. Later writes of the old cluster are lost.
     ///

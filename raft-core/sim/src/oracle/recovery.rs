@@ -42,7 +42,7 @@ impl Oracle {
     pub fn recovered(&mut self, id: NodeId, storage: &impl Storage) -> Result<(), StorageError> {
         let log = ShadowState::read(storage)?.log;
         (self.history, self.acknowledged) = (ClusterHistory::default(), None);
-        for index in (log.base().0..log.last().0).map(LogIndex) {
+        for index in (log.base().0..=log.last().0).map(LogIndex) {
             // The history is empty, so nothing can contradict the entry.
             let _ = log.get(index).map(|mark| self.history.record_commit(id, mark.term, index, mark));
         }

@@ -8,30 +8,19 @@ use std::time::{Duration, Instant};
 use raft_core::Message;
 use serde::Serialize;
 use tokio::io::{AsyncWrite as _, WriteHalf};
-use tokio::task::AbortHandle;
 
+use super::output::SendQueue;
 use crate::frame::FrameKind;
-use crate::output::SendQueue;
 use crate::protocol::CloseReason;
 use crate::tls::Socket;
 
-/// The number is never reused, the slot (an index into a table of connections) is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ConnectionId {
-    pub(crate) number: u64,
-    pub(crate) slot: usize,
-}
-
-/// The sending half of a connection. A reading task owns the other half. It is aborted when this value is dropped,
-/// except after it has sent the reason for which it [closes](Self::close).
+/// The sending half of a connection.
 #[derive(Debug)]
-pub(crate) struct OpenConnection {
-    pub(crate) id: ConnectionId,
+pub(super) struct OpenConnection {
     socket: WriteHalf<Socket>,
     queue: SendQueue,
     /// Since this time, the socket has refused waiting bytes.
     stalled_since: Option<Instant>,
-    reader: Option<AbortHandle>,
     last_received: Instant,
     /// When the queue last became empty after a new frame.
     last_sent: Instant,
@@ -41,7 +30,7 @@ pub(crate) struct OpenConnection {
 }
 
 #[derive(Debug)]
-pub(crate) enum AfterFlush {
+pub(super) enum AfterFlush {
     /// Everything is sent.
     Done,
     /// Flush again when the socket becomes writable, or at this time, when a delayed frame is due.
@@ -50,13 +39,11 @@ pub(crate) enum AfterFlush {
 }
 
 impl OpenConnection {
-    pub(crate) const fn new(id: ConnectionId, socket: WriteHalf<Socket>, queue: SendQueue, now: Instant) -> Self {
+    pub(super) const fn new(socket: WriteHalf<Socket>, queue: SendQueue, now: Instant) -> Self {
         Self {
-            id,
             socket,
             queue,
             stalled_since: None,
-            reader: None,
             last_received: now,
             last_sent: now,
             has_new_frames: false,
@@ -64,20 +51,16 @@ impl OpenConnection {
         }
     }
 
-    pub(crate) fn set_reader(&mut self, reader: AbortHandle) {
-        self.reader = Some(reader);
-    }
-
-    pub(crate) const fn mark_received(&mut self, now: Instant) {
+    pub(super) const fn mark_received(&mut self, now: Instant) {
         self.last_received = now;
     }
 
     /// Returns `false` if the queue is full or the connection is closing.
-    pub(crate) fn push<T: Serialize + ?Sized>(&mut self, kind: FrameKind, value: &T) -> bool {
+    pub(super) fn push<T: Serialize + ?Sized>(&mut self, kind: FrameKind, value: &T) -> bool {
         self.push_with(|queue| queue.push(kind, value))
     }
 
-    pub(crate) fn push_message(&mut self, message: &Message) -> bool {
+    pub(super) fn push_message(&mut self, message: &Message) -> bool {
         self.push_with(|queue| queue.push_message(message))
     }
 
@@ -88,17 +71,17 @@ impl OpenConnection {
     }
 
     /// Drops the frames that are not sent yet, except one that is partly sent.
-    pub(crate) fn discard_unsent(&mut self) {
+    pub(super) fn discard_unsent(&mut self) {
         self.queue.discard();
     }
 
     /// Sends the reason if the queue has space for it; [`flush`](Self::flush) then returns [`AfterFlush::Remove`].
-    pub(crate) fn close(&mut self, reason: &CloseReason) {
+    pub(super) fn close(&mut self, reason: &CloseReason) {
         self.push(FrameKind::Goodbye, reason);
         self.closing.get_or_insert_with(|| reason.clone());
     }
 
-    pub(crate) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> AfterFlush {
+    pub(super) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> AfterFlush {
         match self.poll_send(context, now) {
             Poll::Ready(Ok(())) => self.stalled_since = None,
             Poll::Ready(Err(error)) => return AfterFlush::Remove(CloseReason::Closed { what: error.to_string() }),
@@ -111,11 +94,8 @@ impl OpenConnection {
             self.last_sent = now;
         }
         let Some(reason) = self.closing.take() else { return AfterFlush::Done };
-        if Pin::new(&mut self.socket).poll_shutdown(context).is_ready() {
-            // The reading task continues: if input were left unread, the operating system would reset the connection, and
-            // the reason might not arrive.
-            self.reader = None;
-        }
+        // The connection ends in any case.
+        let _ = Pin::new(&mut self.socket).poll_shutdown(context);
         AfterFlush::Remove(reason)
     }
 
@@ -132,11 +112,11 @@ impl OpenConnection {
         Pin::new(&mut self.socket).poll_flush(context)
     }
 
-    pub(crate) const fn queued_bytes(&self) -> usize {
+    pub(super) const fn queued_bytes(&self) -> usize {
         self.queue.queued_bytes()
     }
 
-    pub(crate) fn timed_out(&self, now: Instant, idle_max: Duration, stall_max: Duration) -> Option<CloseReason> {
+    pub(super) fn timed_out(&self, now: Instant, idle_max: Duration, stall_max: Duration) -> Option<CloseReason> {
         if self.stalled_since.is_some_and(|since| now.saturating_duration_since(since) > stall_max) {
             Some(CloseReason::TooSlow)
         } else if self.idle_for(now) > idle_max {
@@ -146,23 +126,11 @@ impl OpenConnection {
         }
     }
 
-    pub(crate) const fn is_closing(&self) -> bool {
-        self.closing.is_some()
-    }
-
-    pub(crate) fn idle_for(&self, now: Instant) -> Duration {
+    pub(super) fn idle_for(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.last_received)
     }
 
-    pub(crate) fn needs_ping(&self, now: Instant, interval: Duration) -> bool {
+    pub(super) fn needs_ping(&self, now: Instant, interval: Duration) -> bool {
         now.saturating_duration_since(self.last_sent) >= interval
-    }
-}
-
-impl Drop for OpenConnection {
-    fn drop(&mut self) {
-        if let Some(reader) = &self.reader {
-            reader.abort();
-        }
     }
 }

@@ -11,10 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// The links of this server that are cut on purpose.
 #[derive(Debug, Default)]
-pub struct LinkFaults {
+pub(super) struct LinkFaults {
     cut: BTreeSet<Link>,
-    /// Frames may still be queued for a link that is cut.
-    pub(crate) has_new_cuts: bool,
 }
 
 /// A link of this server.
@@ -38,28 +36,19 @@ pub enum LinkError {
 }
 
 impl LinkFaults {
-    /// Cuts a link.
-    pub fn cut(&mut self, link: Link) -> Result<(), LinkError> {
-        if !self.cut.insert(link) {
-            return Err(LinkError::AlreadyBroken(link));
-        }
-        self.has_new_cuts = true;
-        Ok(())
+    pub(super) fn cut(&mut self, link: Link) -> Result<(), LinkError> {
+        if self.cut.insert(link) { Ok(()) } else { Err(LinkError::AlreadyBroken(link)) }
     }
 
-    /// Restores a link.
-    pub fn restore(&mut self, link: Link) -> Result<(), LinkError> {
+    pub(super) fn restore(&mut self, link: Link) -> Result<(), LinkError> {
         if self.cut.remove(&link) { Ok(()) } else { Err(LinkError::NotBroken(link)) }
     }
 
-    /// Whether a link is cut.
-    #[must_use]
-    pub fn is_cut(&self, link: Link) -> bool {
+    pub(super) fn is_cut(&self, link: Link) -> bool {
         self.cut.contains(&link)
     }
 
-    /// The links that are cut.
-    pub fn iter(&self) -> impl Iterator<Item = Link> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = Link> {
         self.cut.iter().copied()
     }
 }

@@ -18,7 +18,7 @@ use crate::client::deadline_after;
 use crate::frame::{self, FrameKind};
 
 #[derive(Debug)]
-pub(crate) struct SendQueue {
+pub(super) struct SendQueue {
     bytes: Vec<u8>,
     sent: usize,
     released: usize,
@@ -30,16 +30,16 @@ pub(crate) struct SendQueue {
 }
 
 impl SendQueue {
-    pub(crate) const fn new(delay: Duration, frame_bytes_max: usize, budget_bytes: usize) -> Self {
+    pub(super) const fn new(delay: Duration, frame_bytes_max: usize, budget_bytes: usize) -> Self {
         Self { bytes: Vec::new(), sent: 0, released: 0, delayed: VecDeque::new(), delay, frame_bytes_max, budget_bytes }
     }
 
     /// Returns `false` if the frame is too large or exceeds the budget.
-    pub(crate) fn push<T: Serialize + ?Sized>(&mut self, kind: FrameKind, value: &T) -> bool {
+    pub(super) fn push<T: Serialize + ?Sized>(&mut self, kind: FrameKind, value: &T) -> bool {
         self.push_frame(|cap, bytes| frame::encode_into(kind, value, cap, bytes))
     }
 
-    pub(crate) fn push_message(&mut self, message: &Message) -> bool {
+    pub(super) fn push_message(&mut self, message: &Message) -> bool {
         self.push_frame(|cap, bytes| frame::encode_message_into(message, cap, bytes))
     }
 
@@ -60,12 +60,12 @@ impl SendQueue {
         true
     }
 
-    pub(crate) const fn queued_bytes(&self) -> usize {
+    pub(super) const fn queued_bytes(&self) -> usize {
         self.bytes.len().saturating_sub(self.sent)
     }
 
     /// Drops all frames except one that is partly sent.
-    pub(crate) fn discard(&mut self) {
+    pub(super) fn discard(&mut self) {
         let keep = self.frame_boundaries().find(|end| *end >= self.sent).unwrap_or(self.bytes.len());
         self.bytes.truncate(keep);
         // A partly sent frame was released as a whole, so `keep` is at most `released`.
@@ -74,18 +74,18 @@ impl SendQueue {
         self.remove_sent();
     }
 
-    pub(crate) fn ready(&mut self, now: Instant) -> &[u8] {
+    pub(super) fn ready(&mut self, now: Instant) -> &[u8] {
         while let Some((_, end)) = self.delayed.pop_front_if(|(due, _)| *due <= now) {
             self.released = end;
         }
         self.bytes.get(self.sent..self.released).unwrap_or_default()
     }
 
-    pub(crate) fn next_due(&self) -> Option<Instant> {
+    pub(super) fn next_due(&self) -> Option<Instant> {
         self.delayed.front().map(|(due, _)| *due)
     }
 
-    pub(crate) fn mark_sent(&mut self, count: usize) {
+    pub(super) fn mark_sent(&mut self, count: usize) {
         self.sent = self.sent.saturating_add(count).min(self.released);
         self.remove_sent();
     }

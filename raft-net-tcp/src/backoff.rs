@@ -1,0 +1,45 @@
+//! Pauses between attempts.
+
+use std::time::Duration;
+
+/// Exponential backoff. Each pause is shortened by a random amount of up to half, so that servers do not retry at the
+/// same time.
+#[derive(Debug)]
+pub(crate) struct Backoff {
+    next: Duration,
+    min: Duration,
+    max: Duration,
+}
+
+impl Backoff {
+    pub(crate) const fn new(min: Duration, max: Duration) -> Self {
+        Self { next: min, min, max }
+    }
+
+    pub(crate) const fn reset(&mut self) {
+        self.next = self.min;
+    }
+
+    pub(crate) fn pause(&mut self) -> Duration {
+        let pause = self.next.mul_f64(rand::random_range(0.5..=1.0));
+        self.next = self.next.saturating_mul(2).min(self.max);
+        pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_double_up_to_the_maximum_and_can_be_reset() {
+        let (min, max) = (Duration::from_millis(20), Duration::from_millis(150));
+        let mut backoff = Backoff::new(min, max);
+        for expected in [20, 40, 80, 150, 150] {
+            let (pause, expected) = (backoff.pause(), Duration::from_millis(expected));
+            assert!(pause >= expected / 2 && pause <= expected, "{pause:?}");
+        }
+        backoff.reset();
+        assert!(backoff.pause() <= min);
+    }
+}

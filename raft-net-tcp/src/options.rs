@@ -1,0 +1,120 @@
+//! The default wiring: a server with the block log and TCP.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::{Configuration, LogIndex, NodeId, Storage as _};
+use raft_kv::{BlockLog, ClusterId, FileDisk, OpenError};
+use raft_runtime::{BackupError, Raft, RaftOptions, Replicated, ServerError, configuration_in_backup};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::files::BlockFiles;
+use crate::server::{Tcp, TcpError, TcpOptions};
+
+/// Options of a server with the block log and TCP.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The cluster, timeouts and budgets.
+    pub raft: RaftOptions,
+    /// The directory, and options of the log.
+    pub files: BlockFiles,
+    /// The port, TLS and budgets of connections.
+    pub tcp: TcpOptions,
+}
+
+/// Starts a server in this process, and waits until it has restored its state. See [`Builder::start`](crate::Builder::start).
+///
+/// On several machines, the servers need [certificates](TcpOptions::tls).
+pub async fn start<A: Replicated>(options: Options, initial: A) -> Result<Raft<A>, ServerError> {
+    let tcp = Tcp::new(options.tcp);
+    Raft::builder(options.raft).storage(options.files).transport(move |inbox| tcp.open(inbox)).start(initial).await
+}
+
+impl Options {
+    /// Server `id` of a cluster with these initial members, whose addresses are `HOST:PORT`. All servers need the same list,
+    /// also those that [join](Self::join). The directory is created if it does not exist, and only its owner can read it.
+    pub fn new(
+        id: impl Into<NodeId>,
+        members: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>,
+        data_dir: impl Into<PathBuf>,
+    ) -> Self {
+        Self { raft: RaftOptions::new(id, members), files: BlockFiles::new(data_dir), tcp: TcpOptions::default() }
+    }
+
+    /// A new server at this address, which waits until a member [adds](Raft::add_member) it.
+    #[must_use]
+    pub fn join(mut self, address: impl ToString) -> Self {
+        (self.raft.join, self.raft.address) = (true, Some(address.to_string()));
+        self
+    }
+
+    /// Makes this server the only member, as [`Builder::force_new_cluster`](crate::Builder::force_new_cluster) does, after it
+    /// has checked that the other members are stopped. `assume_stopped` lists those that neither accept nor refuse a
+    /// connection, and that the operator has shut down or locked out for good (fault C7).
+    pub async fn force_new_cluster(self, assume_stopped: &[NodeId]) -> Result<Option<LogIndex>, ServerError> {
+        self.check()?;
+        let newest = self.newest_configuration().map_err(|error| ServerError::Storage(Arc::new(error)))?;
+        self.check_stopped(Some(&newest), assume_stopped).await.map_err(transport_error)?;
+        Raft::<()>::builder(self.raft).storage(self.files).force_new_cluster().await
+    }
+
+    /// Creates the files of this server from a backup, as [`Builder::restore`](crate::Builder::restore) does, after it has checked
+    /// that the initial members and those in the backup are stopped. `assume_stopped` is as for
+    /// [`force_new_cluster`](Self::force_new_cluster).
+    pub async fn restore<A: Replicated>(
+        self,
+        backup: &Path,
+        initial: A,
+        assume_stopped: &[NodeId],
+    ) -> Result<LogIndex, BackupError> {
+        self.check()?;
+        // `restore` refuses other servers, whether the members run or not.
+        if self.raft.members.iter().all(|(id, _)| *id >= self.raft.id) {
+            let newest = configuration_in_backup(backup)?;
+            self.check_stopped(newest.as_ref(), assume_stopped).await.map_err(transport_error)?;
+        }
+        Raft::builder(self.raft).storage(self.files).restore(backup, initial).await
+    }
+
+    /// Refuses invalid and unsafe options before a file is touched (fault N11).
+    fn check(&self) -> Result<(), ServerError> {
+        self.raft.check()?;
+        self.tcp.listen_address(&self.raft).map(drop).map_err(transport_error)
+    }
+
+    fn newest_configuration(&self) -> Result<Configuration, OpenError> {
+        let disk = FileDisk::open(&self.files.dir, || ()).map_err(OpenError::Disk)?;
+        let initial = Configuration::new(self.raft.members.iter().map(|(id, _)| *id));
+        let log = BlockLog::open(disk, ClusterId::from_name(&self.raft.cluster), initial, self.files.log)?;
+        let newest = log.configurations()?.pop().map(|(_, newest)| newest);
+        Ok(newest.unwrap_or(log.snapshot_meta()?.configuration))
+    }
+
+    /// Refuses to replace a cluster that may still run. Only a refused connection shows that a server is stopped.
+    async fn check_stopped(&self, newest: Option<&Configuration>, assume_stopped: &[NodeId]) -> Result<(), TcpError> {
+        let RaftOptions { id: this, members, moved, .. } = &self.raft;
+        let recorded = newest.iter().flat_map(|it| it.members().into_iter().filter_map(|id| Some((id, it.address(id)?))));
+        let listed = members.iter().map(|(id, address)| (*id, address.as_str())).chain(recorded);
+        let servers: BTreeSet<_> = listed.map(|(id, address)| (id, moved.get(&id).map_or(address, String::as_str))).collect();
+        for (id, address) in servers.into_iter().filter(|(id, _)| id != this) {
+            let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+            match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                Ok(_) => return Err(TcpError::OtherServerRuns { id }),
+                Err(cause) if cause.kind() == io::ErrorKind::ConnectionRefused || assume_stopped.contains(&id) => {}
+                Err(cause) => return Err(TcpError::OtherServerMayRun { id, address: address.into(), cause }),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn transport_error(error: TcpError) -> ServerError {
+    ServerError::Transport(Arc::new(error))
+}
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,0 +1,310 @@
+//! Connections of clients. One task per connection reads its requests, waits for all of them, and sends the responses.
+
+use std::collections::BTreeMap;
+use std::future::{Future as _, poll_fn};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use metrics::gauge;
+use raft_core::Refusal;
+use tokio::io::{AsyncReadExt as _, ReadHalf, split};
+use tokio::time::{Sleep, sleep, timeout};
+use tracing::info;
+
+use super::connection::{AfterFlush, OpenConnection};
+use super::options::ConnectionLimits;
+use super::output::SendQueue;
+use super::requests::PendingResponse;
+use super::{Endpoint, LINGER, Link, discard, lock, malformed};
+use crate::buffer_budget::BufferShare;
+use crate::codec;
+use crate::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
+use crate::handshake::{ClientIdentity, HandshakeRefusal};
+use crate::protocol::{ClientRequest, CloseReason, Response, ResponseBody};
+use crate::tls::Socket;
+
+/// The open connections, by a number that is never reused.
+#[derive(Debug, Default)]
+pub(super) struct OpenClients {
+    connections: BTreeMap<u64, (ClientIdentity, Arc<Mutex<Usage>>)>,
+    last_number: u64,
+}
+
+/// The part of a connection that other tasks see.
+#[derive(Debug)]
+struct Usage {
+    last_received: Instant,
+    has_requests: bool,
+    order: Option<Order>,
+    waker: Waker,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Order {
+    MakeRoom,
+    ShutDown,
+}
+
+struct ClientTask {
+    endpoint: Endpoint,
+    client: ClientIdentity,
+    number: u64,
+    usage: Arc<Mutex<Usage>>,
+    input: ReadHalf<Socket>,
+    frames: FrameReader,
+    output: OpenConnection,
+    pending: FuturesUnordered<PendingResponse>,
+    /// The incomplete request, and the responses that the socket has not accepted.
+    buffers: BufferShare,
+    /// After this is set, input is ignored.
+    is_closing: bool,
+    /// Expires at or before the next deadline. To change it for each request would cost more.
+    timer: Pin<Box<Sleep>>,
+}
+
+impl OpenClients {
+    /// If there are too many connections, closes one of the client with the most, unless `new` would then have as many.
+    /// Otherwise only an idle connection is closed. So no client locks out others (fault N7).
+    pub(super) fn make_room(
+        &mut self,
+        new: ClientIdentity,
+        limits: &ConnectionLimits,
+        now: Instant,
+    ) -> Result<(), HandshakeRefusal> {
+        let max = if new.is_admin { limits.admins_max } else { limits.clients_max };
+        if max == 0 {
+            return Err(HandshakeRefusal::RoleNotAllowed);
+        }
+        let in_role = || self.connections.iter().filter(|(_, (client, _))| client.is_admin == new.is_admin);
+        if self.connections.len() < max || in_role().count() < max {
+            return Ok(());
+        }
+        let stride = max.div_ceil(SAMPLE_MAX);
+        let sample = in_role().skip(rand::random_range(0..stride)).step_by(stride).collect::<Vec<_>>();
+        let mut counts = BTreeMap::<u64, usize>::new();
+        sample.iter().for_each(|(_, (client, _))| *counts.entry(client.id).or_default() += 1);
+        let count = |client: u64| counts.get(&client).copied().unwrap_or(0);
+        let closable = sample.iter().filter_map(|(number, (client, usage))| {
+            let (usage, its, own) = (lock(usage), count(client.id), count(new.id));
+            let idle_for = now.saturating_duration_since(usage.last_received);
+            let is_idle = !usage.has_requests && idle_for >= IDLE_MIN;
+            (is_idle && its >= own || its > own.saturating_add(1)).then_some((its, idle_for, **number))
+        });
+        let (.., number) = closable.max().ok_or(HandshakeRefusal::TooManyConnections)?;
+        self.remove(number).inspect(|usage| lock(usage).give(Order::MakeRoom));
+        Ok(())
+    }
+
+    pub(super) fn close_all(&mut self) {
+        self.connections.values().for_each(|(_, usage)| lock(usage).give(Order::ShutDown));
+    }
+
+    fn insert(&mut self, client: ClientIdentity, usage: Arc<Mutex<Usage>>) -> u64 {
+        self.last_number = self.last_number.saturating_add(1);
+        self.connections.insert(self.last_number, (client, usage));
+        self.record_number();
+        self.last_number
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Arc<Mutex<Usage>>> {
+        let (_, usage) = self.connections.remove(&number)?;
+        self.record_number();
+        Some(usage)
+    }
+
+    fn record_number(&self) {
+        gauge!("raft_network_client_connections").set(u32::try_from(self.connections.len()).unwrap_or(u32::MAX));
+    }
+}
+
+impl Usage {
+    fn give(&mut self, order: Order) {
+        self.order = Some(order);
+        self.waker.wake_by_ref();
+    }
+}
+
+impl Endpoint {
+    pub(super) fn serve_client(&self, client: ClientIdentity, socket: Socket, mut frames: FrameReader) {
+        let (now, waker) = (Instant::now(), Waker::noop().clone());
+        let usage = Arc::new(Mutex::new(Usage { last_received: now, has_requests: false, order: None, waker }));
+        let number = lock(&self.tcp.clients).insert(client, usage.clone());
+        let endpoint = Self { inbox: self.inbox.failing_without_leader(), ..self.clone() };
+        frames.set_cap(CLIENT_FRAME_BYTES_MAX);
+        self.inbox.spawn(move || {
+            let ((input, output), options) = (split(socket), &endpoint.tcp.options);
+            let queue = SendQueue::new(options.delay, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
+            let task = ClientTask {
+                buffers: endpoint.tcp.buffers.share(),
+                endpoint,
+                client,
+                number,
+                usage,
+                input,
+                frames,
+                output: OpenConnection::new(output, queue, now),
+                pending: FuturesUnordered::new(),
+                is_closing: false,
+                timer: Box::pin(sleep(Duration::ZERO)),
+            };
+            task.run()
+        });
+    }
+}
+
+impl ClientTask {
+    async fn run(mut self) {
+        // The handshake may have read more than the hello.
+        self.start_requests();
+        let ended = poll_fn(|context| self.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
+        lock(&self.endpoint.tcp.clients).remove(self.number);
+        let Self { input, client, is_closing, .. } = { self };
+        if let Some(reason) = ended {
+            info!("closed the connection of client {}: {reason}", client.id);
+        } else if is_closing {
+            drop(timeout(LINGER, discard(input)).await);
+        }
+    }
+
+    /// The error ends the connection. It has a reason if that is not logged yet.
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), Option<CloseReason>> {
+        let now = Instant::now();
+        let has_received = !self.is_closing && self.receive(context)?;
+        let is_cut = self.is_cut();
+        let (start, mut has_more) = (self.output.queued_bytes(), has_received);
+        while let Poll::Ready(Some(response)) = self.pending.poll_next_unpin(context) {
+            self.respond(response).map_err(Some)?;
+            if self.output.queued_bytes() > start.saturating_add(RESPONSE_BYTES_PER_TURN) {
+                has_more = true;
+                break;
+            }
+        }
+        if is_cut && !self.is_closing {
+            self.output.discard_unsent();
+        }
+        if has_more {
+            context.waker().wake_by_ref();
+        }
+        self.update_usage(context, has_received.then_some(now))?;
+        self.flush(context, now)
+    }
+
+    /// Returns whether bytes have arrived.
+    fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, Option<CloseReason>> {
+        match pin!(self.input.read_buf(self.frames.read_buffer())).poll(context) {
+            Poll::Pending => return Ok(false),
+            Poll::Ready(Ok(0) | Err(_)) => return Err(None),
+            Poll::Ready(Ok(_)) => {}
+        }
+        self.start_requests();
+        let bytes = self.frames.read_buffer().len().saturating_add(self.output.queued_bytes());
+        if !self.buffers.resize(bytes) {
+            self.close(&CloseReason::Closed { what: "the server has no memory for this request: retry later".into() });
+        }
+        Ok(true)
+    }
+
+    fn start_requests(&mut self) {
+        if let Err(reason) = self.try_start_requests() {
+            self.close(&reason);
+        }
+    }
+
+    fn try_start_requests(&mut self) -> Result<(), CloseReason> {
+        let is_cut = self.is_cut();
+        while let Some(frame) = self.frames.next_frame().map_err(malformed)? {
+            let ClientRequest { number, body } = match frame.kind {
+                FrameKind::Request if !is_cut => codec::decode(frame.body).map_err(malformed)?,
+                FrameKind::Request | FrameKind::Ping => continue,
+                FrameKind::Goodbye => return Err(codec::decode(frame.body).map_err(malformed)?),
+                _ => return Err(CloseReason::NotAllowed),
+            };
+            if !self.endpoint.permits(self.client, body) {
+                return Err(CloseReason::NotAllowed);
+            }
+            if self.pending.len() < self.endpoint.tcp.options.connections.requests_max {
+                self.pending.push(self.endpoint.start_request(number, body));
+            } else {
+                self.respond(Response { number, body: ResponseBody::Refused(Refusal::Overloaded) })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A query whose response does not fit is refused, because the client can repeat it.
+    fn respond(&mut self, response: Response) -> Result<(), CloseReason> {
+        let overloaded = Response { number: response.number, body: ResponseBody::Refused(Refusal::Overloaded) };
+        let is_query = matches!(response.body, ResponseBody::Answered { .. });
+        let is_done = self.is_closing
+            || self.output.push(FrameKind::Response, &response)
+            || is_query && self.output.push(FrameKind::Response, &overloaded);
+        if is_done { Ok(()) } else { Err(CloseReason::TooSlow) }
+    }
+
+    fn close(&mut self, reason: &CloseReason) {
+        if !std::mem::replace(&mut self.is_closing, true) && *reason != CloseReason::ShuttingDown {
+            info!("closed the connection of client {}: {reason}", self.client.id);
+        }
+        self.frames = FrameReader::new(0);
+        self.output.close(reason);
+    }
+
+    fn is_cut(&self) -> bool {
+        lock(&self.endpoint.tcp.peers).links.is_cut(Link::Client(self.client.id))
+    }
+
+    fn update_usage(&mut self, context: &Context<'_>, received: Option<Instant>) -> Result<(), Option<CloseReason>> {
+        let order = {
+            let mut usage = lock(&self.usage);
+            usage.waker.clone_from(context.waker());
+            (usage.has_requests, usage.last_received) = (!self.pending.is_empty(), received.unwrap_or(usage.last_received));
+            self.output.mark_received(usage.last_received);
+            usage.order.take()
+        };
+        match order {
+            Some(Order::MakeRoom) => return Err(None),
+            Some(Order::ShutDown) => self.close(&CloseReason::ShuttingDown),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Result<(), Option<CloseReason>> {
+        let limits = &self.endpoint.tcp.options.connections;
+        let due = match self.output.flush(context, now) {
+            AfterFlush::Done => now + limits.client_idle_max.min(IDLE_CHECK_INTERVAL),
+            AfterFlush::Continue(due) => due.unwrap_or(now + STALL_CHECK_INTERVAL),
+            AfterFlush::Remove(_) => return Err(None),
+        };
+        if !self.buffers.resize(self.frames.unread_bytes().saturating_add(self.output.queued_bytes())) {
+            return Err(Some(CloseReason::TooSlow));
+        }
+        if let Some(reason) = self.output.timed_out(now, limits.client_idle_max, limits.stall_max) {
+            return Err(Some(reason));
+        }
+        if self.timer.is_elapsed() || due < self.timer.deadline().into() {
+            self.timer.as_mut().reset(due.into());
+        }
+        if self.timer.as_mut().poll(context).is_ready() {
+            context.waker().wake_by_ref();
+        }
+        Ok(())
+    }
+}
+
+/// More responses wait for the next turn of the task, so that they do not delay heartbeats (fault P4).
+const RESPONSE_BYTES_PER_TURN: usize = 256 << 10;
+
+/// Only this number of connections is compared for a new one, so that many handshakes do not block the loop (fault P4).
+const SAMPLE_MAX: usize = 256;
+
+/// A connection that is used more often than this is not closed for a new one.
+pub(crate) const IDLE_MIN: Duration = Duration::from_secs(1);
+
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);

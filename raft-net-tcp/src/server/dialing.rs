@@ -1,0 +1,120 @@
+//! Dials the other servers, and reads their messages.
+//!
+//! Two servers share one connection. The server with the higher id dials. The other one dials only if that takes too
+//! long, because the first may not know its address yet.
+
+use std::io::ErrorKind;
+use std::time::{Duration, Instant};
+
+use raft_core::NodeId;
+use tokio::io::{AsyncReadExt, ReadHalf, split};
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use super::connection::OpenConnection;
+use super::output::SendQueue;
+use super::{Endpoint, LINGER, Link, discard, lock, malformed};
+use crate::backoff::Backoff;
+use crate::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
+use crate::handshake::{self, HandshakeError, HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
+use crate::protocol::CloseReason;
+use crate::tls::Socket;
+use crate::{codec, message};
+
+impl Endpoint {
+    pub(super) async fn dial(self, peer: NodeId, address: String) {
+        let (this, options) = (self.policy.this, &self.tcp.options);
+        let (limits, sender, receiver) = (options.connections, u64::from(this.0), Some(u64::from(peer.0)));
+        let hello = Hello { version: PROTOCOL_VERSION, cluster: self.policy.cluster, sender, receiver, role: Role::Server };
+        let is_connected = || lock(&self.tcp.peers).is_connected(peer);
+        let (mut backoff, mut reported) = (Backoff::new(REDIAL_MIN, REDIAL_MAX), None);
+        loop {
+            if !is_connected() && peer > this {
+                sleep(REDIAL_MAX.saturating_mul(2)).await;
+            }
+            if is_connected() {
+                sleep(REDIAL_MAX).await;
+                continue;
+            }
+            let connecting = handshake::connect(&address, Some(peer), options.tls.as_ref(), hello);
+            match timeout(limits.handshake_deadline, connecting).await.unwrap_or(Err(HandshakeError::Deadline)) {
+                Ok(connection) => {
+                    reported = None;
+                    backoff.reset();
+                    drop(self.serve_peer(peer, connection.socket, connection.frames).await);
+                }
+                Err(error) => {
+                    let reason = Some(error.to_string());
+                    if std::mem::replace(&mut reported, reason.clone()) != reason {
+                        info!("cannot connect to server {peer}: {error}");
+                    }
+                    if matches!(error, HandshakeError::Refused(HandshakeRefusal::WrongVersion { .. })) {
+                        self.inbox.peer_cannot_greet();
+                    }
+                }
+            }
+            sleep(backoff.pause()).await;
+        }
+    }
+
+    /// Returns the task that reads from the connection.
+    pub(super) fn serve_peer(&self, peer: NodeId, socket: Socket, mut frames: FrameReader) -> JoinHandle<()> {
+        frames.set_cap(PEER_FRAME_BYTES_MAX);
+        let ((reading, writing), options) = (split(socket), &self.tcp.options);
+        let queue = SendQueue::new(options.delay, PEER_FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX);
+        let reader = spawn_local(self.clone().read(peer, reading, frames));
+        lock(&self.tcp.peers).connect(peer, OpenConnection::new(writing, queue, Instant::now()), reader.abort_handle());
+        reader
+    }
+
+    /// A new connection to the same server aborts this task.
+    async fn read(self, peer: NodeId, mut socket: ReadHalf<Socket>, mut frames: FrameReader) {
+        let what = loop {
+            // Handle frames before the first read: the handshake may have read more than the hello.
+            if let Err(reason) = self.receive_frames(peer, &mut frames) {
+                lock(&self.tcp.peers).close_one(peer, &reason);
+                drop(timeout(LINGER, discard(socket)).await);
+                return;
+            }
+            match socket.read_buf(frames.read_buffer()).await {
+                Ok(0) => break "by the other side".into(),
+                Ok(_) => {}
+                // The other side has closed a TLS connection without `close_notify`.
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => break "by the other side".into(),
+                Err(error) => break error.to_string(),
+            }
+        };
+        lock(&self.tcp.peers).disconnect(peer, &CloseReason::Closed { what });
+    }
+
+    fn receive_frames(&self, peer: NodeId, frames: &mut FrameReader) -> Result<(), CloseReason> {
+        let is_cut = {
+            let mut peers = lock(&self.tcp.peers);
+            peers.mark_received(peer, Instant::now());
+            peers.links.is_cut(Link::Server(peer))
+        };
+        while let Some(frame) = frames.next_frame().map_err(malformed)? {
+            match frame.kind {
+                FrameKind::Message if !is_cut => {
+                    let mut message = message::read(frame).map_err(malformed)?;
+                    // The sender is the server that the handshake has identified, whatever the message contains.
+                    message.from = peer;
+                    self.inbox.receive(message);
+                }
+                FrameKind::Message | FrameKind::Ping => {}
+                FrameKind::Goodbye => return Err(codec::decode(frame.body).map_err(malformed)?),
+                _ => return Err(CloseReason::NotAllowed),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Messages that do not fit are dropped; Raft sends them again.
+const PEER_QUEUE_BYTES_MAX: usize = 32 << 20;
+
+const REDIAL_MIN: Duration = Duration::from_millis(20);
+
+/// Below half an election timeout, so that a restarted server receives heartbeats before it starts an election.
+const REDIAL_MAX: Duration = Duration::from_millis(150);

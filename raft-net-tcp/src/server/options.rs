@@ -1,0 +1,176 @@
+//! Options of the TCP side of a server.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use raft_core::session::session_client;
+use raft_runtime::RaftOptions;
+use rustix::process::{Resource, getrlimit};
+
+use super::TcpError;
+use crate::address::ServerAddress;
+
+use crate::tls::{CertificateOwner, Tls};
+
+/// Options of [`Tcp`](crate::Tcp).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TcpOptions {
+    /// The address to listen on. Default: the address of this server; all IPv4 addresses of the machine if that has a host name
+    /// other than `localhost`. Other than a loopback address, it needs [`tls`](Self::tls) or [`insecure`](Self::insecure).
+    pub listen: Option<SocketAddr>,
+    /// Encrypts and authenticates all connections. The certificate must belong to this server.
+    pub tls: Option<Tls>,
+    /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read and
+    /// erase all data.
+    pub insecure: bool,
+    /// Returns the client to which a command belongs. A client with a certificate may submit only its own commands. The
+    /// default reads the client of a session: replace it if the state machine has no sessions.
+    pub command_owner: fn(&[u8]) -> Option<u64>,
+    /// Serve proofs about the block chain. This needs every block since the first, so log compaction must keep them in the
+    /// archive.
+    pub proofs: bool,
+    /// Artificial latency of every message and response.
+    pub delay: Duration,
+    /// Budgets and deadlines of connections.
+    pub connections: ConnectionLimits,
+}
+
+/// Budgets and deadlines of connections. Servers and clients have separate budgets, so that a flood of clients cannot
+/// disconnect servers (fault N7).
+///
+/// A server reduces the numbers of connections if the process's limit of open files does not allow them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConnectionLimits {
+    /// Pending handshakes. Beyond this number the oldest one is aborted.
+    pub handshakes_max: usize,
+    /// Connections of clients; 0 refuses all. Beyond this number, the client with the most connections loses an idle one.
+    pub clients_max: usize,
+    /// Connections of Redis clients; 0 refuses all. Beyond this number, the one that is idle for longest is closed.
+    pub redis_clients_max: usize,
+    /// Connections of operators' tools; 0 refuses all.
+    pub admins_max: usize,
+    /// Pending requests per connection.
+    pub requests_max: usize,
+    /// Size of the send queue per client, in bytes. A query whose response does not fit is refused. For other
+    /// responses, the connection is closed (fault N5).
+    pub client_queue_bytes_max: usize,
+    /// Size of the incomplete requests and unread responses of all clients together, in bytes. Beyond it, a connection that
+    /// grows above an equal share is closed.
+    pub client_buffers_bytes_max: usize,
+    /// Deadline for connecting to a server, and for each handshake.
+    pub handshake_deadline: Duration,
+    /// The connection to a server is closed after this time without input (fault N4).
+    pub peer_idle_max: Duration,
+    /// The connection to a client is closed after this time without input.
+    pub client_idle_max: Duration,
+    /// A connection is closed after its socket has refused waiting bytes for this long.
+    pub stall_max: Duration,
+}
+
+impl TcpOptions {
+    /// Returns the address on which a server with these options listens. A server does this before it touches a file or a port.
+    ///
+    /// # Errors
+    /// The options are invalid or unsafe (fault N11).
+    pub fn listen_address(&self, raft: &RaftOptions) -> Result<SocketAddr, TcpError> {
+        let id = raft.id;
+        if let Some(owner) = self.tls.as_ref().map(Tls::owner).filter(|owner| *owner != CertificateOwner::Server(id)) {
+            return Err(TcpError::OtherCertificate { owner, id });
+        }
+        for address in raft.members.iter().map(|(_, address)| address).chain(raft.moved.values()).chain(&raft.address) {
+            address.parse::<ServerAddress>()?;
+        }
+        let address = match (self.listen, raft.own_address()) {
+            (Some(address), _) => address,
+            (None, Some(own)) => {
+                let is_local = own.to_ascii_lowercase().starts_with("localhost:");
+                let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+                own.parse().unwrap_or((ip, own.parse::<ServerAddress>()?.port()).into())
+            }
+            (None, None) => return Err(TcpError::NoAddress { id }),
+        };
+        self.check_exposure(address).map(|()| address)
+    }
+
+    /// Checks whether this server may open a port on `address`. Use it for further ports of your application.
+    ///
+    /// # Errors
+    /// Other machines can reach the address, and there is neither [`tls`](Self::tls) nor [`insecure`](Self::insecure).
+    pub fn check_exposure(&self, address: SocketAddr) -> Result<(), TcpError> {
+        let is_allowed = address.ip().to_canonical().is_loopback() || self.tls.is_some() || self.insecure;
+        if is_allowed { Ok(()) } else { Err(TcpError::Exposed { address }) }
+    }
+}
+
+impl Default for TcpOptions {
+    fn default() -> Self {
+        Self {
+            listen: None,
+            tls: None,
+            insecure: false,
+            command_owner: session_client,
+            proofs: false,
+            delay: Duration::ZERO,
+            connections: ConnectionLimits::default(),
+        }
+    }
+}
+
+impl ConnectionLimits {
+    /// Leaves file descriptors for the log and the other servers. Beyond a minimum for other clients, Redis clients get the spare
+    /// ones first, because each of them needs a connection of its own.
+    pub(crate) fn within_open_files(self, files_max: usize) -> Self {
+        let spare = files_max.saturating_sub(OTHER_FILES_MAX).max(files_max / 4);
+        let reserved = self.clients_max.min(CLIENTS_RESERVED).min(spare / 2);
+        let redis_clients_max = self.redis_clients_max.min(spare - reserved);
+        let clients_max = self.clients_max.min(spare - redis_clients_max);
+        Self { clients_max, redis_clients_max, handshakes_max: self.handshakes_max.min(files_max / 4), ..self }
+    }
+}
+
+impl Default for ConnectionLimits {
+    fn default() -> Self {
+        Self {
+            handshakes_max: 256,
+            clients_max: 256,
+            redis_clients_max: 512,
+            admins_max: 8,
+            requests_max: 1024,
+            client_queue_bytes_max: 8 << 20,
+            client_buffers_bytes_max: 256 << 20,
+            handshake_deadline: Duration::from_secs(1),
+            peer_idle_max: Duration::from_secs(3),
+            client_idle_max: Duration::from_secs(300),
+            stall_max: Duration::from_secs(5),
+        }
+    }
+}
+
+pub(super) fn open_files_max() -> usize {
+    getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
+}
+
+/// Files of the log, and connections of servers and operators.
+const OTHER_FILES_MAX: usize = 256;
+
+const CLIENTS_RESERVED: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn n11_connections_stay_below_the_limit_of_open_files() {
+        let default = ConnectionLimits::default();
+        assert_eq!(default.within_open_files(1024), default);
+        let many = ConnectionLimits { clients_max: 10_000, redis_clients_max: 10_000, ..default };
+        for (files_max, expected) in
+            [(256, (32, 32)), (1024, (256, 512)), (11_000, (744, 10_000)), (usize::MAX, (10_000, 10_000))]
+        {
+            let limits = many.within_open_files(files_max);
+            assert_eq!((limits.clients_max, limits.redis_clients_max), expected, "{files_max}");
+        }
+    }
+}

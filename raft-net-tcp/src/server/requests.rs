@@ -1,0 +1,166 @@
+//! Translates the requests of clients for the inbox.
+
+use std::future::ready;
+
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
+use raft_core::{ClusterRequest, LogIndex, Refusal, SnapshotChunk, StorageError};
+use raft_runtime::{Error, Inbox, Rejection, ServerView};
+
+use super::proofs::ProofRequest;
+use super::{Endpoint, TcpState, lock};
+use crate::handshake::ClientIdentity;
+use crate::protocol::{FetchedBlocks, RequestBody, Response, ResponseBody, ServerActivity, ServerStatus};
+
+pub(super) type PendingResponse = LocalBoxFuture<'static, Response>;
+
+impl Endpoint {
+    pub(super) fn permits(&self, client: ClientIdentity, body: RequestBody<'_>) -> bool {
+        match body {
+            _ if client.is_admin => true,
+            RequestBody::Submit(command) | RequestBody::Forward(command) if client.is_certified => {
+                (self.tcp.options.command_owner)(command) == Some(client.id)
+            }
+            _ => body.is_for_clients(),
+        }
+    }
+
+    pub(super) fn start_request(&self, number: u64, body: RequestBody<'_>) -> PendingResponse {
+        let change = |change: ClusterRequest| {
+            let begun = |(index, term)| ResponseBody::ChangeBegun { index, term };
+            self.inspect(number, move |server| server.start_change(&change).map_or_else(ResponseBody::Refused, begun))
+        };
+        let prove = |request| pending(number, self.clone().prove(request));
+        match body {
+            RequestBody::Submit(command) | RequestBody::Forward(command) => match self.redirection(body) {
+                Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
+                None => pending(number, self.write(command)),
+            },
+            RequestBody::Query(query) => {
+                let (inbox, query) = (self.inbox.clone(), query.to_vec());
+                let answered = |(index, hash, reply)| ResponseBody::Answered { index, hash, reply };
+                pending(number, async move { inbox.query(&query).await.map(answered) })
+            }
+            RequestBody::Status => {
+                let Self { tcp, inbox, .. } = self.clone();
+                pending(number, async move { Ok(ResponseBody::Status(tcp.status(&inbox).await?.into())) })
+            }
+            RequestBody::Head => prove(ProofRequest::Head),
+            RequestBody::ProveBlock { height, head } => prove(ProofRequest::Block { height, head }),
+            RequestBody::ProvePrefix { older, newer } => prove(ProofRequest::Prefix { older, newer }),
+            RequestBody::Blocks { first, last } => {
+                self.inspect(number, move |server| ResponseBody::Blocks(read_blocks(server, first, last)))
+            }
+            RequestBody::SnapshotChunk { offset } => self.inspect(number, move |server| {
+                read_snapshot(server, offset).unwrap_or(ResponseBody::Blocks(FetchedBlocks::Unable))
+            }),
+            RequestBody::CreateSnapshot => self.inspect(number, |server| {
+                server.start_snapshot();
+                ResponseBody::Done
+            }),
+            RequestBody::TransferLeadership { target } => change(ClusterRequest::TransferLeadership { target: Some(target) }),
+            RequestBody::AddMember { id, address } => change(ClusterRequest::AddVoter { id, address: address.into() }),
+            RequestBody::AddLearner { id, address } => change(ClusterRequest::AddLearner { id, address: address.into() }),
+            RequestBody::RemoveMember { id } => change(ClusterRequest::Remove { id }),
+        }
+    }
+
+    /// A client that can reach the leader saves a round trip there.
+    fn redirection(&self, body: RequestBody<'_>) -> Option<Refusal> {
+        let status = self.status.borrow();
+        let leader = status.as_ref().filter(|status| status.fault.is_none())?.leader;
+        let accepts = leader.is_some_and(|id| id == self.policy.this || matches!(body, RequestBody::Forward(_)));
+        (!accepts).then_some(Refusal::NotLeader { leader })
+    }
+
+    fn write(&self, command: &[u8]) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
+        self.inbox.write(command.to_vec()).map(|applied| {
+            let (at, reply) = applied?;
+            Ok(ResponseBody::Applied { index: at.index, term: at.term, hash: at.digest, number: at.number, reply })
+        })
+    }
+
+    fn inspect(
+        &self,
+        number: u64,
+        look: impl FnOnce(&mut dyn ServerView) -> ResponseBody + Send + 'static,
+    ) -> PendingResponse {
+        let inbox = self.inbox.clone();
+        pending(number, async move { inbox.inspect(look).await })
+    }
+}
+
+impl TcpState {
+    pub(super) async fn status(&self, inbox: &Inbox) -> Result<ServerStatus, Error> {
+        let timeout = inbox.options().election_timeout;
+        let (status, (silence, election_timeout, votes), applied_commands) =
+            inbox.inspect(move |server| (server.status(), server.election(timeout), server.applied_commands())).await?;
+        let peers = lock(&self.peers);
+        Ok(ServerStatus {
+            id: status.id,
+            role: status.role,
+            term: status.term,
+            leader: status.leader,
+            members: status.members,
+            is_changing: status.is_changing,
+            configuration_index: status.configuration_index,
+            last_index: status.last_index,
+            persisted_index: status.persisted_index,
+            commit_index: status.commit_index,
+            last_applied: status.last_applied,
+            head: status.head,
+            followers: status.followers.iter().map(|(id, progress)| (*id, progress.known_match_index())).collect(),
+            connected: peers.connected().collect(),
+            cut: peers.links.iter().collect(),
+            has_free_space: status.has_free_space,
+            remarks: inbox.remarks(),
+            history: status.history,
+            refused: status.refused,
+            fault: status.fault,
+            activity: ServerActivity { silence, election_timeout, votes, applied_commands, sent: peers.sent().collect() },
+        })
+    }
+}
+
+fn pending(number: u64, result: impl Future<Output = Result<ResponseBody, Error>> + 'static) -> PendingResponse {
+    Box::pin(result.map(move |result| Response { number, body: result.unwrap_or_else(failure) }))
+}
+
+fn failure(error: Error) -> ResponseBody {
+    ResponseBody::Refused(match error {
+        // The session of a client has the lost reply, so a retry gets it.
+        Error::OutcomeUnknown | Error::ReplyLost => return ResponseBody::Unknown,
+        Error::NotApplied(Rejection::Panicked { message }) => return ResponseBody::Panicked(message),
+        Error::NotApplied(Rejection::Refused(refusal)) => refusal,
+        Error::NotApplied(Rejection::Timeout) => Refusal::NotLeader { leader: None },
+        Error::NotApplied(_) | Error::Stopped(_) => Refusal::Halted,
+    })
+}
+
+/// Blocks may be uncommitted, because the requester checks them by hash.
+fn read_blocks(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> FetchedBlocks {
+    let (storage, status) = (server.storage(), server.status());
+    let end = storage.last_index();
+    match storage.entries(first, last.min(end), RESPONSE_BYTES) {
+        _ if status.fault.is_some() => FetchedBlocks::Unable,
+        _ if first > end => FetchedBlocks::Behind { last: end },
+        Ok(entries) => {
+            FetchedBlocks::Held { entries, previous: server.digest(first.prev()), commit_index: status.commit_index }
+        }
+        Err(StorageError::Compacted { first, .. }) => FetchedBlocks::Compacted { first },
+        Err(_) => FetchedBlocks::Unable,
+    }
+}
+
+fn read_snapshot(server: &dyn ServerView, offset: u64) -> Result<ResponseBody, StorageError> {
+    let meta = server.storage().snapshot_meta()?;
+    if meta.last_included_index == LogIndex(0) {
+        return Ok(ResponseBody::SnapshotChunk(None));
+    }
+    let data = server.storage().snapshot_chunk(meta.last_included_index, offset, RESPONSE_BYTES)?;
+    let done = data.len() < RESPONSE_BYTES;
+    Ok(ResponseBody::SnapshotChunk(Some(SnapshotChunk { meta, offset, data, done }.into())))
+}
+
+/// The last block may exceed this size, but the response still fits into a frame.
+const RESPONSE_BYTES: usize = 512 << 10;
