@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use raft_core::{Digest, LogIndex, NodeId, Refusal, RoleName};
+use raft_core::{Digest, LogIndex, MemberRole, MemberStatus, NodeId, Refusal, RoleName};
 use raft_kv::literal::Literal;
 use raft_kv::{OperationOutcome, Pair, Value};
 use raft_net_tcp::handshake::HandshakeRefusal;
 use raft_net_tcp::protocol::ServerStatus;
-use raft_core::{MemberRole, MemberStatus, Refusal};
+
 use raft_net_tcp::{BackupError, ClientError, KvClient, KvResponse, MemberList, RequestError};
 use serde_json::{Value as Json, json};
 

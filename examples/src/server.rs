@@ -247,7 +247,9 @@ async fn name_options(server: &Server) {
             let Mismatch::Setting { name, .. } = mismatch else { continue };
             let options = match name.as_str() {
                 SharedSettings::INITIAL_MEMBERS => "--servers or --peers",
-                name if name.contains(SharedSettings::LEASES) => "--lease-drift-ms, --election-timeout-ms and --delay-ms",
+                name if name.contains(SharedSettings::LEASES) => {
+                    "--lease-drift-ms, --election-timeout-ms and --delay-ms"
+                }
                 _ => continue,
             };
             if logged.insert(options) {

@@ -96,16 +96,7 @@ impl Client {
     ) -> Self {
         let servers = servers.into_iter().map(|(id, address)| (id, address.into())).collect();
         let connections = BTreeMap::new();
-        Self {
-            identity,
-            servers,
-            options,
-            connections,
-            tls: None,
-            pool: None,
-            target: None,
-            trusted_head: None,
-        }
+        Self { identity, servers, options, connections, tls: None, pool: None, target: None, trusted_head: None }
     }
 
     /// Encrypts and authenticates the connections, except those of a [pool](Self::with_pool), which has its own certificate.

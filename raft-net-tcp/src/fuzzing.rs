@@ -30,7 +30,7 @@ pub enum WireBody<'a> {
 }
 
 /// Decodes the body of a frame.
-pub fn read_body(frame: WireFrame<'_>) -> Result<WireBody<'_>, crate::CodecError> {
+pub fn read_body(frame: WireFrame<'_>) -> Result<WireBody<'_>, codec::CodecError> {
     let body = frame.body;
     Ok(match frame.kind {
         FrameKind::Message => WireBody::Message(message::read(frame)?),

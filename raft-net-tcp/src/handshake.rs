@@ -297,13 +297,7 @@ mod tests {
     use super::*;
 
     fn hello(role: Role) -> Hello {
-        Hello {
-            version: PROTOCOL_VERSION,
-            cluster: [7; 16],
-            sender: 2,
-            receiver: Some(1),
-            role,
-        }
+        Hello { version: PROTOCOL_VERSION, cluster: [7; 16], sender: 2, receiver: Some(1), role }
     }
 
     fn admit(hello: &Hello) -> Result<PeerIdentity, HandshakeRefusal> {
@@ -314,10 +308,7 @@ mod tests {
     fn a_valid_hello_is_accepted() {
         let client = |id, is_admin| PeerIdentity::Client(ClientIdentity { id, is_admin, is_certified: false });
         assert_eq!(admit(&hello(Role::Server)), Ok(PeerIdentity::Server(NodeId(2))));
-        assert_eq!(
-            admit(&Hello { sender: 7001, ..hello(Role::Client) }),
-            Ok(client(7001, false))
-        );
+        assert_eq!(admit(&Hello { sender: 7001, ..hello(Role::Client) }), Ok(client(7001, false)));
         assert_eq!(admit(&Hello { receiver: None, ..hello(Role::Admin) }), Ok(client(2, true)));
     }
 

@@ -98,9 +98,11 @@ impl Options {
     /// Refuses to replace a cluster that may still run. Only a refused connection shows that a server is stopped.
     async fn check_stopped(&self, newest: Option<&Configuration>, assume_stopped: &[NodeId]) -> Result<(), TcpError> {
         let RaftOptions { id: this, members, moved, .. } = &self.raft;
-        let recorded = newest.iter().flat_map(|it| it.members().into_iter().filter_map(|id| Some((id, it.address(id)?))));
+        let recorded =
+            newest.iter().flat_map(|it| it.members().into_iter().filter_map(|id| Some((id, it.address(id)?))));
         let listed = members.iter().map(|(id, address)| (*id, address.as_str())).chain(recorded);
-        let servers: BTreeSet<_> = listed.map(|(id, address)| (id, moved.get(&id).map_or(address, String::as_str))).collect();
+        let servers: BTreeSet<_> =
+            listed.map(|(id, address)| (id, moved.get(&id).map_or(address, String::as_str))).collect();
         for (id, address) in servers.into_iter().filter(|(id, _)| id != this) {
             let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
             match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {

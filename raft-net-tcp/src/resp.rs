@@ -148,7 +148,9 @@ impl RedisServer {
 fn error_reply(error: Error) -> String {
     match error {
         Error::OutcomeUnknown | Error::ReplyLost => format!("UNKNOWN {error}"),
-        Error::NotApplied(Rejection::Refused(Refusal::TooLarge { .. } | Refusal::Undecodable) | Rejection::Panicked { .. })
+        Error::NotApplied(
+            Rejection::Refused(Refusal::TooLarge { .. } | Refusal::Undecodable) | Rejection::Panicked { .. },
+        )
         | Error::Stopped(raft_runtime::ServerError::Halted(_)) => format!("ERR {error}"),
         error => format!("TRYAGAIN {error}"),
     }

@@ -28,8 +28,8 @@ use tokio::time::sleep;
 use tracing::info;
 
 use crate::buffer_budget::BufferBudget;
-use crate::handshake::{self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, PeerIdentity};
 use crate::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+use crate::handshake::{self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, PeerIdentity};
 use crate::protocol::{CloseReason, ServerStatus};
 use crate::tls::{CertificateOwner, Socket};
 
@@ -47,7 +47,7 @@ mod requests;
 pub(crate) use clients::IDLE_MIN;
 use clients::OpenClients;
 pub use links::{Link, LinkError};
-pub(crate) use listener::{ACCEPT_PAUSE, LINGER, Listener, discard};
+pub(crate) use listener::{LINGER, Listener, discard};
 pub use options::{ConnectionLimits, TcpOptions};
 use peers::Peers;
 use proofs::Proofs;

@@ -169,6 +169,8 @@ fn request_queue(server: &dyn ServerView) -> String {
         }
         next = last.index.next();
     }
-    lines.extend(server.queued_commands().into_iter().map(|command| format!("{} (not in a block yet)", request(command))));
+    lines.extend(
+        server.queued_commands().into_iter().map(|command| format!("{} (not in a block yet)", request(command))),
+    );
     lines_or(lines, "no requests are pending")
 }

@@ -48,6 +48,10 @@ fn the_job_queue_survives_the_loss_of_a_server() {
 }
 
 #[test]
-fn the_storage_on_redb_keeps_the_contract() {
-    run_program(&mut Command::new(example("redb_storage")), "").code(0);
+fn the_examples_with_their_own_storage_and_transport_count() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, count) in [("http_transport", 3), ("redb_storage", 3), ("redb_storage", 6)] {
+        let output = run_program(Command::new(example(name)).current_dir(&dir), "");
+        output.code(0).prints(&format!("server 3: the counter is {count}"));
+    }
 }

@@ -244,7 +244,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 
     /// Leaves the writes for which the replica has no room.
     fn submit(&mut self, writes: &mut VecDeque<Write>) {
-        while let Some(Write { command, caller, .. }) = writes.pop_front_if(|it| self.replica.has_room(it.command.len())) {
+        while let Some(Write { command, caller, .. }) =
+            writes.pop_front_if(|it| self.replica.has_room(it.command.len()))
+        {
             if !caller.sender.is_closed() {
                 self.replica.submit(self.callers.insert(Caller::Write(caller)), &command);
             }

@@ -138,7 +138,16 @@ impl<A: Replicated> TestCluster<A> {
         self.start_server(id, false, self.find(id).1.clone()).await
     }
 
-    /// Starts a server with the next id, which waits until it is added.
+    /// Starts a server with the next id, and waits until it votes.
+    pub async fn add_server(&mut self) -> Raft<A> {
+        let new = self.start_joining().await;
+        match self.leader().await.add_member(new.id(), &address(new.id())).await {
+            Ok(()) => new,
+            Err(error) => panic!("server {} cannot be added: {error}", new.id()),
+        }
+    }
+
+    /// Starts a server with the next id, which waits for [`Raft::add_member`] or [`Raft::add_learner`].
     pub async fn start_joining(&mut self) -> Raft<A> {
         let id = NodeId(self.servers.keys().last().map_or(1, |last| last.0.saturating_add(1)));
         self.start_server(id, true, MemoryBackend::default()).await

@@ -12,8 +12,8 @@ use raft_core::{NodeId, Refusal};
 use tokio::time::sleep;
 
 use super::{AttemptError, Client, ClientError, ClientOptions, ClientResponse, Delivery, HistoryError};
-use crate::handshake::{HandshakeError, HandshakeRefusal};
 use crate::backoff::Backoff;
+use crate::handshake::{HandshakeError, HandshakeRefusal};
 use crate::protocol::{RequestBody, ResponseBody};
 
 pub(super) struct LeaderSearch {

@@ -46,12 +46,7 @@ impl ServerCommands {
     }
 
     /// Returns whether the connection must close.
-    pub(super) fn execute(
-        &mut self,
-        spec: &CommandSpec,
-        words: &[Bytes],
-        out: &mut ReplyBuffer,
-    ) -> bool {
+    pub(super) fn execute(&mut self, spec: &CommandSpec, words: &[Bytes], out: &mut ReplyBuffer) -> bool {
         let arguments = words.get(1..).unwrap_or_default();
         match (spec.name, arguments) {
             ("ping", []) => out.simple("PONG"),
@@ -245,7 +240,7 @@ mod tests {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let spec = command_table::find(&first_lowercase(&words)).unwrap();
         let mut out = ReplyBuffer::default();
-        let closes = commands.execute(spec, &words, || panic!("no INFO"), &mut out);
+        let closes = commands.execute(spec, &words, &mut out);
         (String::from_utf8(out.unwritten().to_vec()).unwrap(), closes)
     }
 

@@ -137,7 +137,8 @@ impl Endpoint {
         frames.set_cap(CLIENT_FRAME_BYTES_MAX);
         self.inbox.spawn(move || {
             let ((input, output), options) = (split(socket), &endpoint.tcp.options);
-            let queue = SendQueue::new(options.delay, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
+            let queue =
+                SendQueue::new(options.delay, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
             let task = ClientTask {
                 buffers: endpoint.tcp.buffers.share(),
                 endpoint,
@@ -261,7 +262,8 @@ impl ClientTask {
         let order = {
             let mut usage = lock(&self.usage);
             usage.waker.clone_from(context.waker());
-            (usage.has_requests, usage.last_received) = (!self.pending.is_empty(), received.unwrap_or(usage.last_received));
+            (usage.has_requests, usage.last_received) =
+                (!self.pending.is_empty(), received.unwrap_or(usage.last_received));
             self.output.mark_received(usage.last_received);
             usage.order.take()
         };

@@ -26,7 +26,8 @@ impl Endpoint {
     pub(super) async fn dial(self, peer: NodeId, address: String) {
         let (this, options) = (self.policy.this, &self.tcp.options);
         let (limits, sender, receiver) = (options.connections, u64::from(this.0), Some(u64::from(peer.0)));
-        let hello = Hello { version: PROTOCOL_VERSION, cluster: self.policy.cluster, sender, receiver, role: Role::Server };
+        let hello =
+            Hello { version: PROTOCOL_VERSION, cluster: self.policy.cluster, sender, receiver, role: Role::Server };
         let is_connected = || lock(&self.tcp.peers).is_connected(peer);
         let (mut backoff, mut reported) = (Backoff::new(REDIAL_MIN, REDIAL_MAX), None);
         loop {

@@ -63,7 +63,9 @@ impl Listener {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // Usually the process has too many open files. Pause instead of using a whole CPU.
-                    warn!("cannot accept connections, will retry: {error}. If this persists, raise the limit of open files");
+                    warn!(
+                        "cannot accept connections, will retry: {error}. If this persists, raise the limit of open files"
+                    );
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -126,7 +128,7 @@ pub(crate) async fn discard(mut socket: impl AsyncRead + Unpin) {
     while socket.read(&mut scratch).await.is_ok_and(|count| count > 0) {}
 }
 
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) const LINGER: Duration = Duration::from_secs(1);
 

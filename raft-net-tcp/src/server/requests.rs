@@ -58,9 +58,13 @@ impl Endpoint {
                 server.start_snapshot();
                 ResponseBody::Done
             }),
-            RequestBody::TransferLeadership { target } => change(ClusterRequest::TransferLeadership { target: Some(target) }),
+            RequestBody::TransferLeadership { target } => {
+                change(ClusterRequest::TransferLeadership { target: Some(target) })
+            }
             RequestBody::AddMember { id, address } => change(ClusterRequest::AddVoter { id, address: address.into() }),
-            RequestBody::AddLearner { id, address } => change(ClusterRequest::AddLearner { id, address: address.into() }),
+            RequestBody::AddLearner { id, address } => {
+                change(ClusterRequest::AddLearner { id, address: address.into() })
+            }
             RequestBody::RemoveMember { id } => change(ClusterRequest::Remove { id }),
         }
     }
@@ -117,7 +121,13 @@ impl TcpState {
             history: status.history,
             refused: status.refused,
             fault: status.fault,
-            activity: ServerActivity { silence, election_timeout, votes, applied_commands, sent: peers.sent().collect() },
+            activity: ServerActivity {
+                silence,
+                election_timeout,
+                votes,
+                applied_commands,
+                sent: peers.sent().collect(),
+            },
         })
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Term};
 use raft_kv::OperationOutcome;
 use raft_net_tcp::protocol::{RequestBody, ResponseBody};
-use raft_net_tcp::{Client, ClientError, ClientOptions, ConnectionPool, Notice};
+use raft_net_tcp::{Client, ClientError, ClientOptions, ConnectionPool};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 

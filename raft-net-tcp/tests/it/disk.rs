@@ -3,8 +3,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use raft_core::{
-    Bytes, Digest, Entry, HardState, LogIndex, MemStorage, SnapshotMeta, Storage, StorageError, Term,
-    Write, WriteId,
+    Bytes, Digest, Entry, HardState, LogIndex, MemStorage, SnapshotMeta, Storage, StorageError, Term, Write, WriteId,
 };
 use raft_net_tcp::{Cause, OpenStorage, StorageContext};
 

@@ -56,10 +56,7 @@ async fn start(options: &Options) -> Raft<Counter> {
     raft_net_tcp::start(options.clone(), Counter::default()).await.unwrap()
 }
 
-pub(crate) async fn wait_for_status<A>(
-    raft: &Raft<A>,
-    condition: impl Fn(&Status) -> bool,
-) -> Status {
+pub(crate) async fn wait_for_status<A>(raft: &Raft<A>, condition: impl Fn(&Status) -> bool) -> Status {
     let mut status = raft.status();
     let met = status.wait_for(|status| status.as_ref().is_some_and(&condition));
     timeout(PATIENCE, met).await.unwrap().unwrap().clone().unwrap()
@@ -98,7 +95,10 @@ async fn every_server_accepts_writes_and_reads_and_the_state_survives_restarts()
         raft.shutdown().await.unwrap();
     }
     let (one, two) = (start(&options[0]).await, start(&options[1]).await);
-    assert_eq!((one.read(|counter| counter.count).await.unwrap(), two.read(|counter| counter.count).await.unwrap()), (61, 61));
+    assert_eq!(
+        (one.read(|counter| counter.count).await.unwrap(), two.read(|counter| counter.count).await.unwrap()),
+        (61, 61)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,7 +129,10 @@ async fn n10_another_initial_state_has_no_effect() {
         raft.shutdown().await.unwrap();
     }
     let (one, two) = tokio::join!(start(0, 300), start(1, 300));
-    assert_eq!((one.read(|counter| counter.count).await.unwrap(), two.read(|counter| counter.count).await.unwrap()), (201, 201));
+    assert_eq!(
+        (one.read(|counter| counter.count).await.unwrap(), two.read(|counter| counter.count).await.unwrap()),
+        (201, 201)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

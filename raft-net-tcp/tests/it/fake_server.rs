@@ -76,13 +76,7 @@ impl FakeServer {
 
 /// The first frame of a connection.
 pub(crate) fn hello(sender: u64, receiver: u64, role: Role) -> Vec<u8> {
-    let hello = Hello {
-        version: PROTOCOL_VERSION,
-        cluster: cluster_id(),
-        sender,
-        receiver: Some(receiver),
-        role,
-    };
+    let hello = Hello { version: PROTOCOL_VERSION, cluster: cluster_id(), sender, receiver: Some(receiver), role };
     framed(FrameKind::Hello, &hello)
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, Storage as _};
+use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::NoProof;
-use raft_kv::{BlockLog, FileDisk, KvCommand, LogOptions};
+use raft_kv::{KvCommand, LogOptions};
 use raft_net_tcp::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{
     ClientError, ClientOptions, HistoryError, KvClient, Link, RequestError, RewrittenHistory, VerifiedHead,

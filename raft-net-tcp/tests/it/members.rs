@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use raft_core::{LogIndex, MemberRole, NodeId, Refusal};
 use raft_net_tcp::handshake::Role;
 use raft_net_tcp::protocol::{CloseReason, RequestBody, ResponseBody, ServerStatus};
-use raft_net_tcp::{ClientConnection, ClientError, ClientOptions, ConnectionError, Identity, ServerError, UnfinishedChange};
+use raft_net_tcp::{
+    ClientConnection, ClientError, ClientOptions, ConnectionError, Identity, ServerError, UnfinishedChange,
+};
 
 use crate::cluster::{Cluster, PATIENCE, identity, key, send, value, wait_for, within};
 

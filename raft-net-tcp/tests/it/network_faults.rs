@@ -224,7 +224,8 @@ async fn n7_a_handshake_without_a_hello_times_out() {
 async fn the_error_for_a_port_in_use_contains_the_port() {
     let taken = StdListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let error = raft_net_tcp::start(Options::new(1, [(1, address)], "unused"), Raw(KvMachine::default())).await.unwrap_err();
+    let error =
+        raft_net_tcp::start(Options::new(1, [(1, address)], "unused"), Raw(KvMachine::default())).await.unwrap_err();
     let ServerError::Transport(cause) = &error else { panic!("{error}") };
     assert!(matches!(cause.downcast_ref(), Some(TcpError::AddressInUse { address: named }) if *named == address));
     assert!(error.to_string().contains(&format!("port {}", address.port())), "{error}");

@@ -40,9 +40,7 @@ async fn n11_a_server_on_localhost_accepts_no_other_connections_and_has_private_
 async fn n11_unsafe_options_are_refused_before_a_file_is_created() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("data");
-    let options = |id: u32, members: &[(u32, &str)]| {
-        Options::new(id, members.iter().copied(), &dir)
-    };
+    let options = |id: u32, members: &[(u32, &str)]| Options::new(id, members.iter().copied(), &dir);
     let mut long_drift = options(1, &[(1, "127.0.0.1:0")]);
     long_drift.raft.lease_drift = Some(Duration::from_secs(20));
     for (options, expected) in [

@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 
 use raft_core::suite::{self, TransportHarness};
 use raft_core::{
-    AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse,
-    Incarnation, LogIndex, Message, NodeId, Term,
+    AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse, Incarnation, LogIndex, Message,
+    NodeId, Term,
 };
+use raft_net_tcp::Options;
 use raft_net_tcp::frame::{self, FrameKind, FrameReader};
 use raft_net_tcp::handshake::Role;
-use raft_net_tcp::Options;
 
 use crate::cluster::{Log, PATIENCE, Running};
 use crate::disk::Disk;

@@ -128,5 +128,13 @@ async fn s11_a_state_that_cannot_be_decoded_keeps_its_log() {
     let status = wait_for_status(&raft, |status| status.last_applied > LogIndex(5)).await;
     assert_eq!((status.snapshot_index, status.fault), (LogIndex(0), None));
     raft.shutdown().await.unwrap();
-    assert_eq!(raft_net_tcp::start(options, Registry::default()).await.unwrap().read(|registry| registry.0.len()).await.unwrap(), 5);
+    assert_eq!(
+        raft_net_tcp::start(options, Registry::default())
+            .await
+            .unwrap()
+            .read(|registry| registry.0.len())
+            .await
+            .unwrap(),
+        5
+    );
 }

@@ -53,7 +53,6 @@ impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
         })
         .await
     }
-
 }
 
 impl<A, S: OpenStorage, T> Builder<A, S, T> {

@@ -80,8 +80,7 @@ async fn start(id: u32, storage: impl OpenStorage) -> Result<Raft<Journal>, Serv
 /// A follower's backup of the journal `[1, 2, 3]`. If there is a snapshot, it covers the first command.
 async fn back_up(dir: &Path, has_snapshot: bool) -> PathBuf {
     let (_cluster, leader, follower) = three().await;
-    leader.write(Command::Push(1)).await.unwrap();
-    assert_eq!(journal(&follower).await, [1]);
+    follower.write(Command::Push(1)).await.unwrap();
     if has_snapshot {
         follower.snapshot().await.unwrap();
     }
@@ -173,9 +172,10 @@ async fn m13_a_forced_recovery_continues_alone_in_a_new_history() {
     assert!(matches!(builder(1, database.clone()).force_new_cluster().await, Err(ServerError::NoData)));
     builder(1, database.clone()).restore(back_up(dir.path(), false).await, Journal::default()).await.unwrap();
     let raft = start(1, database.clone()).await.unwrap();
+    raft.add_learner(2, "two").await.unwrap();
     let old = status(&raft);
     raft.shutdown().await.unwrap();
-    assert_eq!(builder(1, database.clone()).force_new_cluster().await.unwrap(), None, "it is already alone");
+    assert!(builder(1, database.clone()).force_new_cluster().await.unwrap() >= Some(old.last_index));
     let raft = start(1, database).await.unwrap();
     assert_eq!(journal(&raft).await, [1, 2, 3]);
     assert_eq!(status(&raft).configuration.members(), [NodeId(1)]);

@@ -1,0 +1,116 @@
+//! The tests of `redb_storage.rs`.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::task::Waker;
+use std::time::Duration;
+
+use raft_core::Configuration;
+use raft_core::suite::{self, StorageHarness};
+use raft_runtime::{BlockingBackend as _, BlockingStorage, RaftOptions, StorageContext};
+use redb::{BackendError, Database, StorageBackend};
+
+use crate::{Network, Redb};
+
+mod scenario;
+
+#[tokio::test]
+async fn a_cluster_on_redb_survives_its_leader_and_grows() {
+    let (dir, network) = (tempfile::tempdir().unwrap(), Network::default());
+    let start = async |options| crate::start(options, dir.path().into(), network.clone()).await.unwrap();
+    scenario::run([1, 2, 3, 4].map(|id| format!("server {id}")), start).await;
+}
+
+#[test]
+fn the_storage_conforms_with_crashes_and_failures() {
+    suite::storage(Harness(MemoryFile::default()));
+}
+
+struct Harness(MemoryFile);
+
+/// A file for redb that loses its unsynced writes in a crash.
+#[derive(Clone, Debug, Default)]
+struct MemoryFile(Arc<Mutex<Content>>);
+
+#[derive(Debug, Default)]
+struct Content {
+    written: Vec<u8>,
+    synced: Vec<u8>,
+    is_failing: bool,
+}
+
+impl Harness {
+    fn open(&mut self, bytes: Vec<u8>, configuration: Configuration) -> Result<BlockingStorage<Redb>, String> {
+        self.0 = MemoryFile(Arc::new(Mutex::new(Content { written: bytes.clone(), synced: bytes, is_failing: false })));
+        let backend = Redb(Database::builder().create_with_backend(self.0.clone()).map_err(|error| error.to_string())?);
+        backend.commit(&[]).map_err(|error| error.to_string())?;
+        let mut context = StorageContext::new(&RaftOptions::new(1, [(1, "")]), Waker::noop().clone());
+        context.configuration = configuration;
+        BlockingStorage::open(backend, &context).map_err(|error| error.to_string())
+    }
+}
+
+impl StorageHarness for Harness {
+    type Storage = BlockingStorage<Redb>;
+
+    fn create(&mut self, genesis: Configuration) -> Self::Storage {
+        self.open(Vec::new(), genesis).unwrap()
+    }
+
+    fn advance(&mut self, _: &mut Self::Storage) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+
+    fn crash_points(&self, _: &Self::Storage) -> u64 {
+        2
+    }
+
+    /// Point 0 is a loss of power, and point 1 lets the writes in progress finish.
+    fn crash(&mut self, mut storage: Self::Storage, point: u64) -> Result<Self::Storage, String> {
+        if point == 0 {
+            self.fail(&mut storage);
+        }
+        drop(storage);
+        let synced = self.0.0.lock().unwrap().synced.clone();
+        self.open(synced, Configuration::new([]))
+    }
+
+    fn fail(&mut self, _: &mut Self::Storage) -> bool {
+        self.0.0.lock().unwrap().is_failing = true;
+        true
+    }
+
+    fn seeds(&self) -> u64 {
+        8
+    }
+}
+
+impl StorageBackend for MemoryFile {
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.lock().unwrap().written.len() as u64)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        out.copy_from_slice(&self.0.lock().unwrap().written[offset as usize..][..out.len()]);
+        Ok(())
+    }
+
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        self.0.lock().unwrap().written.resize(length as usize, 0);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        let Content { written, synced, is_failing } = &mut *self.0.lock().unwrap();
+        if *is_failing {
+            return Err(io::Error::other("the disk has failed").into());
+        }
+        synced.clone_from(written);
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        self.0.lock().unwrap().written[offset as usize..][..data.len()].copy_from_slice(data);
+        Ok(())
+    }
+}

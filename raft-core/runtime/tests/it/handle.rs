@@ -1,0 +1,128 @@
+//! Each method of the handle works on a follower, and a server starts again after it has stopped.
+
+use std::sync::{Arc, Mutex};
+
+use raft_core::{LogIndex, MemStorage, NodeId, RoleName};
+use raft_runtime::{Raft, RaftOptions, ServerError, StorageContext, TestCluster};
+
+use crate::support::{Command, Journal, PATIENCE, isolate, journal, next, status, three, wait_until};
+
+#[tokio::test]
+async fn a_follower_writes_reads_and_compacts() {
+    let (_cluster, leader, follower) = three().await;
+    assert_eq!(follower.write(Command::Push(7)).await.unwrap(), 1);
+    assert_eq!(follower.read_local(|journal| journal.0.clone()).await.unwrap(), [7]);
+    assert_eq!(leader.write(Command::Push(8)).await.unwrap(), 2);
+    assert_eq!(journal(&follower).await, [7, 8]);
+    let applied = follower.inbox().inspect(|server| server.status().last_applied).await.unwrap();
+    follower.snapshot().await.unwrap();
+    assert!(status(&follower).snapshot_index >= applied);
+    assert_eq!(status(&leader).snapshot_index, LogIndex(0));
+    assert_eq!(follower.address(), Some(&*format!("memory:{}", follower.id())));
+}
+
+#[tokio::test]
+async fn a_follower_adds_promotes_and_removes_members() {
+    let (mut cluster, _, follower) = three().await;
+    follower.write(Command::Push(1)).await.unwrap();
+    let (fourth, fifth) = (cluster.start_joining().await, cluster.start_joining().await);
+    let ids = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
+    let members = || {
+        let configuration = status(&follower).configuration;
+        (ids(configuration.voters()), ids(configuration.learners()))
+    };
+    follower.add_learner(4, fourth.address().unwrap()).await.unwrap();
+    assert_eq!(members(), (vec![1, 2, 3], vec![4]));
+    assert_eq!(fourth.with_timeout(PATIENCE).write(Command::Push(2)).await.unwrap(), 2, "a learner writes too");
+    follower.promote(4).await.unwrap();
+    assert_eq!(members(), (vec![1, 2, 3, 4], vec![]));
+    follower.add_member(5, fifth.address().unwrap()).await.unwrap();
+    assert_eq!(members(), (vec![1, 2, 3, 4, 5], vec![]));
+    assert_eq!(journal(&fifth).await, [1, 2]);
+    follower.remove_member(4).await.unwrap();
+    assert_eq!(members(), (vec![1, 2, 3, 5], vec![]));
+    assert!(matches!(tokio::time::timeout(PATIENCE, fourth.stopped()).await.unwrap(), ServerError::Removed));
+}
+
+#[tokio::test]
+async fn a_follower_transfers_the_leadership() {
+    let (cluster, _, follower) = three().await;
+    let target = next(follower.id());
+    follower.transfer_leadership(Some(target)).await.unwrap();
+    assert_eq!(cluster.leader().await.id(), target);
+    follower.transfer_leadership(Some(follower.id())).await.unwrap();
+    assert_eq!(status(&follower).role, RoleName::Leader);
+    cluster.server(target).transfer_leadership(None).await.unwrap();
+    assert_ne!(cluster.leader().await.id(), follower.id());
+}
+
+#[tokio::test]
+async fn a_follower_removes_the_leader() {
+    let (cluster, leader, follower) = three().await;
+    follower.remove_member(leader.id()).await.unwrap();
+    assert_eq!(follower.write(Command::Push(1)).await.unwrap(), 1);
+    assert_ne!(cluster.leader().await.id(), leader.id());
+}
+
+#[tokio::test]
+async fn an_isolated_server_reads_only_locally_and_catches_up() {
+    let (cluster, old, follower) = three().await;
+    old.write(Command::Push(1)).await.unwrap();
+    isolate(&cluster, &old).await;
+    assert_ne!(cluster.leader().await.id(), old.id());
+    follower.write(Command::Push(2)).await.unwrap();
+    assert_eq!(old.read_local(|journal| journal.0.clone()).await.unwrap(), [1]);
+    cluster.heal();
+    assert_eq!(journal(&old).await, [1, 2]);
+}
+
+#[tokio::test]
+async fn restarted_servers_keep_their_data_and_need_join_only_once() {
+    let mut cluster = TestCluster::start(1, Journal::default).await;
+    cluster.leader().await.write(Command::Push(1)).await.unwrap();
+    let second = cluster.add_server().await.with_timeout(PATIENCE);
+    assert!(second.inbox().options().join);
+    second.snapshot().await.unwrap();
+    second.write(Command::Push(2)).await.unwrap();
+    cluster.stop(1).await;
+    let second = cluster.restart(2).await.with_timeout(PATIENCE);
+    assert!(!second.inbox().options().join);
+    cluster.restart(1).await;
+    assert_eq!(second.write(Command::Push(3)).await.unwrap(), 3);
+    assert_eq!(journal(&cluster.server(1)).await, [1, 2, 3]);
+}
+
+#[tokio::test]
+async fn the_first_initial_state_counts_on_all_servers() {
+    let calls = Mutex::new(0..);
+    let cluster = TestCluster::start(3, move || Journal(vec![calls.lock().unwrap().next().unwrap()])).await;
+    assert_eq!(journal(&cluster.server(2)).await, [1]);
+    for id in [1, 3] {
+        wait_until("the state is the same", async || journal(&cluster.server(id)).await == [1]).await;
+    }
+}
+
+/// The transport stands for a port that only one server can have.
+#[tokio::test]
+async fn a_server_starts_directly_after_a_shutdown_or_a_drop() {
+    struct Exclusive(#[allow(dead_code, reason = "it is only counted")] Arc<()>);
+    impl raft_core::Transport for Exclusive {
+        fn send(&mut self, _: raft_core::Message) {}
+    }
+    let users = Arc::new(());
+    for round in 0..6 {
+        let user = Arc::downgrade(&users);
+        let builder = Raft::builder(RaftOptions::new(1, [(1, "here")]))
+            .storage(|context: &StorageContext| Ok(MemStorage::new(context.configuration.clone())))
+            .transport(move |_| match user.strong_count() {
+                1 => Ok(Exclusive(user.upgrade().unwrap())),
+                _ => Err("the previous server still runs".into()),
+            });
+        let raft = builder.start(Journal::default()).await.unwrap();
+        assert_eq!(raft.with_timeout(PATIENCE).write(Command::Push(round)).await.unwrap(), 1);
+        if round % 2 == 0 {
+            raft.shutdown().await.unwrap();
+            assert_eq!(Arc::strong_count(&users), 1);
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The order of writes, and backpressure.
+
+use std::time::Duration;
+
+use raft_core::Bytes;
+use raft_runtime::TestCluster;
+
+use crate::support::{Command, Journal, isolate, journal, next, three, wait_until};
+
+#[tokio::test]
+async fn writes_apply_in_the_order_of_their_calls() {
+    let (_cluster, leader, follower) = three().await;
+    for (raft, numbers) in [(&leader, 0..500), (&follower, 500..1000)] {
+        let writes: Vec<_> = numbers.map(|number| (number, raft.write(Command::Push(number)))).collect();
+        for (number, write) in writes.into_iter().rev() {
+            assert_eq!(write.await.unwrap() as u64, number + 1);
+        }
+    }
+    assert_eq!(journal(&leader).await, (0..1000).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn writes_apply_once_and_in_order_although_the_leader_crashes() {
+    let (cluster, leader, follower) = three().await;
+    let mut writes: Vec<_> = (0..100).map(|number| follower.write(Command::Push(number))).collect();
+    cluster.stop(leader.id()).await;
+    writes.extend((100..200).map(|number| follower.write(Command::Push(number))));
+    for (write, length) in writes.into_iter().zip(1..) {
+        assert_eq!(write.await.unwrap(), length);
+    }
+    assert_eq!(journal(&follower).await, (0..200).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn a_cancelled_write_never_applies_after_a_later_one() {
+    let (_cluster, _, follower) = three().await;
+    for number in (0..200).step_by(2) {
+        let cancelled = follower.write(Command::Push(number));
+        // Cancels the write at different stages of its way.
+        std::thread::sleep(Duration::from_micros(number * 2));
+        drop(cancelled);
+        follower.write(Command::Push(number + 1)).await.unwrap();
+    }
+    let applied = journal(&follower).await;
+    assert!(applied.is_sorted_by(|earlier, later| earlier < later), "{applied:?}");
+    assert_eq!(applied.iter().filter(|number| *number % 2 == 1).count(), 100);
+}
+
+#[tokio::test]
+async fn a_burst_of_large_writes_is_slow_but_succeeds() {
+    let cluster = TestCluster::start(3, Journal::default).await;
+    // This handle has the default timeout.
+    let follower = cluster.server(next(cluster.leader().await.id()));
+    let padding = Bytes::from(vec![7; 500_000]);
+    let writes: Vec<_> = (0..200).map(|number| follower.write(Command::PushPadded(number, padding.clone()))).collect();
+    for (write, length) in writes.into_iter().zip(1..) {
+        assert_eq!(write.await.unwrap(), length);
+    }
+}
+
+#[tokio::test]
+async fn cancelled_writes_without_a_leader_do_not_pile_up() {
+    let (cluster, _, follower) = three().await;
+    isolate(&cluster, &follower).await;
+    let padding = Bytes::from(vec![7; 100_000]);
+    let queued = async || follower.inbox().inspect(|server| server.queued_commands().len()).await.unwrap();
+    let write = |number| follower.write(Command::PushPadded(number, padding.clone()));
+    let writes: Vec<_> = (0..300).map(write).collect();
+    wait_until("the replica has some of the writes", async || queued().await > 0).await;
+    drop(writes);
+    wait_until("the writes are taken back", async || queued().await == 0).await;
+    cluster.heal();
+    assert_eq!(follower.write(Command::Push(300)).await.unwrap(), 1);
+}
