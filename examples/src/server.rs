@@ -267,6 +267,9 @@ fn explain(args: &ServerArgs, error: &ServerError) -> String {
     match error {
         ServerError::Transport(cause) => cause.downcast_ref().map_or_else(|| cause.to_string(), explain_tcp),
         ServerError::Start(StartError::NoMember { .. }) => no_member(args),
+        ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(StartError::NoMember { .. })) => {
+            no_member(args)
+        }
         ServerError::ZeroId if args.shared.peers.is_empty() => no_member(args),
         _ => error.to_string(),
     }

@@ -72,6 +72,10 @@ impl OpenStorage for BlockFiles {
     type Storage = BlockLog<FileDisk>;
 
     fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
+        if !context.join && !context.configuration.is_member(context.id) && !self.dir.exists() {
+            // The replica would refuse too, but only after the files are created.
+            return Err(raft_core::StartError::NoMember { id: context.id }.into());
+        }
         self.scrubber = None;
         let log = self.open_log(context).map_err(cause)?;
         self.describe(&log, context);

@@ -186,7 +186,7 @@ impl Tcp {
     pub fn open(&self, inbox: Inbox) -> Result<impl Transport + use<>, Cause> {
         let options = inbox.options();
         let listener = self.listen(self.0.options.listen_address(options)?)?;
-        info!("listens on {}", self.0.address.get_or_init(|| listener.address));
+        let address = *self.0.address.get_or_init(|| listener.address);
         let policy = HandshakePolicy { cluster: ClusterId::from_name(&options.cluster).0, this: options.id };
         let endpoint = Endpoint { tcp: self.0.clone(), status: inbox.status(), inbox, policy };
         spawn_local(endpoint.clone().maintain_peers());
@@ -195,7 +195,12 @@ impl Tcp {
         }
         let (accepted, handshakes_max) = (endpoint.clone(), self.0.options.connections.handshakes_max);
         let accepting = listener.accept(handshakes_max, move |socket, owner| accepted.clone().identify(socket, owner));
-        Ok(TcpTransport { accepting: spawn_local(accepting), endpoint, dialing: BTreeMap::new() })
+        // The task first runs after the storage is open, so a start that fails logs only its error.
+        let accepting = spawn_local(async move {
+            info!("listens on {address}");
+            accepting.await;
+        });
+        Ok(TcpTransport { accepting, endpoint, dialing: BTreeMap::new() })
     }
 
     /// The address on which the server listens, once it is [open](Self::open).

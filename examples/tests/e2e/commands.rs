@@ -117,7 +117,9 @@ fn a_server_that_cannot_start_prints_the_cause_in_one_line() {
     assert!(error(cluster.server_command(4)).contains("ids are 1 to 3"));
     assert!(error(cluster.server_command(0)).contains("ids are 1 to 3"));
     cluster.start_server(1);
-    let held = error(cluster.server_command(1));
+    let mut other_port = cluster.server_command(1);
+    other_port.arg("--listen=127.0.0.1:0");
+    let held = error(other_port);
     assert!(held.contains("server-1"), "the directory is named: {held}");
     let mut elsewhere = cluster.server_command(1);
     elsewhere.arg("--data-dir").arg(cluster.dir.path().join("other"));

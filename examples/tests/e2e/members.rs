@@ -232,7 +232,7 @@ fn errors_of_membership_commands_name_the_cause() {
     let unknown = error(&["remove", "77"], 1);
     assert!(unknown.contains("server 77"), "{unknown}");
     let taken = error(&["add", "4", &address(&cluster, 2)], 1);
-    assert!(taken.contains(&address(&cluster, 2)) && taken.contains("server 2"), "{taken}");
+    assert!(taken.contains("the address of server 2"), "{taken}");
 
     let new_address = address(&cluster, 4);
     let begun = std::time::Instant::now();

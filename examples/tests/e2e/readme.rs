@@ -14,7 +14,9 @@ fn the_list_of_faults_names_tests_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let faults = std::fs::read_to_string(root.join("docs/FAULTS.md")).unwrap();
     let mut sources = String::new();
-    for folder in ["raft-core", "raft-core/sim", "raft-kv", "raft-kv/sim", "raft-net-tcp", "examples"] {
+    for folder in
+        ["raft-core", "raft-core/runtime", "raft-core/sim", "raft-kv", "raft-kv/sim", "raft-net-tcp", "examples"]
+    {
         gather(&root.join(folder).join("src"), &mut sources);
         gather(&root.join(folder).join("tests"), &mut sources);
     }

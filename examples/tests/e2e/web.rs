@@ -73,6 +73,7 @@ fn a_server_reports_its_health_and_metrics() {
     let get = |path: &str| http(port, &format!("GET {path}"), "", "").and_then(read_to_string).unwrap();
     cluster.options = vec![format!("--http=127.0.0.1:{port}").leak()];
     cluster.start_server(1);
+    wait_for("the port", || std::net::TcpStream::connect(("127.0.0.1", port)).ok());
     assert!(get("/livez").starts_with("HTTP/1.1 200"));
     let response = get("/readyz");
     assert!(response.starts_with("HTTP/1.1 503") && response.ends_with("there is no leader\n"), "{response}");

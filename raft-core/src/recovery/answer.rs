@@ -8,7 +8,7 @@ use crate::message::{Body, Message};
 use crate::node::Node;
 use crate::notice::Notice;
 use crate::storage::Storage;
-use crate::types::{HistoryId, LogIndex, NodeId};
+use crate::types::{HistoryId, LogIndex, NodeId, Term};
 
 impl<S: Storage> Node<S> {
     /// Returns `false` for a message of another kind. A halted server answers too. The responses promise nothing, so
@@ -27,10 +27,11 @@ impl<S: Storage> Node<S> {
             Content::Entries { .. } | Content::Leading(_) | Content::Following { .. } => None,
         };
         if let Some(response) = response {
+            // Only the term of a leader is sure to be durable.
+            let term = if matches!(response, Content::Leading(_)) { self.current_term } else { Term(0) };
             // The history of an empty server may still change.
             let history = if self.is_empty() { HistoryId::UNKNOWN } else { self.history };
-            let response =
-                Message::new(self.config.id, message.from, self.current_term, response.into_body(request.run));
+            let response = Message::new(self.config.id, message.from, term, response.into_body(request.run));
             self.actions.push(Action::Send(Message { history, ..response }));
         }
         true

@@ -133,11 +133,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.member_role(id) == Some(role) && is_at(current, id, address) {
             return Err(Refusal::Unchanged);
         }
-        // The new member, and all later ones, must be able to reach the initial members.
-        let unrecorded = current.members().into_iter().filter(|member| current.address(*member).is_none());
-        let mut addresses: Vec<(NodeId, String)> =
-            unrecorded.filter_map(|member| Some((member, self.address_of(member)?.into()))).collect();
-        addresses.extend((!address.is_empty()).then(|| (id, address.into())));
+        let addresses = Vec::from_iter((!address.is_empty()).then(|| (id, String::from(address))));
         let with_member = |members: &Configuration| {
             let mut change = without_member(members, id);
             if role == MemberRole::Voter { &mut change.voters } else { &mut change.learners }.push(id);
