@@ -28,7 +28,7 @@ pub fn run(input: &[u8]) {
         assert_eq!(hello.version, PROTOCOL_VERSION);
         assert_eq!(hello.cluster, CLUSTER);
         assert!(hello.receiver.is_none_or(|receiver| receiver == 1));
-        assert!(hello.role != Role::Server || hello.sender < 4 && hello.receiver.is_some());
+        assert!(hello.role != Role::Server || hello.sender != 1 && hello.receiver.is_some());
     }
     let answer = dial(&stream, &hello(9, Some(1), Role::Client));
     assert!(answer.is_err() || answer.is_ok_and(|server| server == 1));

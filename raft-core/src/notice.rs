@@ -183,9 +183,7 @@ impl fmt::Display for Notice {
                  server that disagrees with a majority halts"
             ),
             Self::MessageDropped { from, reason } => write!(f, "a message from server {from} was dropped: {reason}"),
-            Self::SnapshotReceived { index } => {
-                write!(f, "received a snapshot of entry {index}, restoring it")
-            }
+            Self::SnapshotReceived { index } => write!(f, "received a snapshot of entry {index}, restoring it"),
             Self::SnapshotInstalled { index, first_index } => {
                 write!(f, "compacted the log: snapshot of entry {index}, log entries from {first_index}")
             }
@@ -193,12 +191,10 @@ impl fmt::Display for Notice {
                 write!(f, "the snapshot was aborted because the disk is full: free some space")
             }
             Self::SnapshotRefused(reason) => write!(f, "no snapshot was created: {reason}"),
-            Self::SnapshotDiscarded(reason) => {
-                write!(
-                    f,
-                    "the snapshot was discarded because it cannot be restored, and the log keeps growing: {reason}"
-                )
-            }
+            Self::SnapshotDiscarded(reason) => write!(
+                f,
+                "the snapshot was discarded because it cannot be restored, and the log keeps growing: {reason}"
+            ),
             Self::SnapshotRejected { peer, index } => write!(
                 f,
                 "server {peer} cannot restore the snapshot of entry {index}: run the same program version on both. The \
@@ -218,9 +214,7 @@ impl fmt::Display for Notice {
                 f,
                 "the transfer of leadership to server {target} was aborted: that server is too slow or no longer a voter"
             ),
-            Self::PeerRefused { peer, mismatch } => {
-                write!(f, "server {peer} is refused: {mismatch}")
-            }
+            Self::PeerRefused { peer, mismatch } => write!(f, "server {peer} is refused: {mismatch}"),
             Self::PeerRepairing { peer } => {
                 write!(f, "waiting for server {peer}, which may have data: the server is repairing its files")
             }

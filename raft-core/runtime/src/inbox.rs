@@ -79,8 +79,10 @@ pub(crate) enum Job {
     PeerCannotGreet,
     Change(ClusterRequest, Waiting<()>),
     Snapshot(Waiting<()>),
-    Inspect(Box<dyn FnOnce(&mut dyn ServerView) + Send>),
+    Inspect(Inspection),
 }
+
+type Inspection = Box<dyn FnOnce(&mut dyn ServerView) + Send>;
 
 /// A caller that waits for a `T`.
 pub(crate) struct Waiting<T> {

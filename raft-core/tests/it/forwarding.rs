@@ -194,7 +194,7 @@ fn a_leader_drops_batches_of_other_terms_settings_and_senders() {
     let mut cluster = cluster();
     let (_, good) = cluster.forward(1);
     let last_index = cluster.servers[0].status().last_index;
-    let Body::Forward(mut cut_off) = good.body.clone() else { unreachable!() };
+    let Body::Forward(mut cut_off) = good.body.clone() else { panic!() };
     cut_off.payload.truncate(cut_off.payload.len() - 1);
     cluster.deliver_all(&[
         &Message { term: raft_core::Term(0), ..good.clone() },

@@ -113,8 +113,10 @@ struct Network {
     log: Vec<String>,
     outcomes: BTreeMap<u32, Result<RecoveryOutcome, RecoveryError>>,
     /// Messages for which this returns `true` are lost.
-    loses: Option<Box<dyn FnMut(&Message) -> bool>>,
+    loses: Filter,
 }
+
+type Filter = Option<Box<dyn FnMut(&Message) -> bool>>;
 
 impl Network {
     fn new(running: impl IntoIterator<Item = TestReplica>, recovery: Recovery) -> Self {

@@ -163,6 +163,18 @@ async fn each_increment_is_applied_once_while_leaders_stop() {
 }
 
 #[tokio::test]
+async fn a_follower_forwards_a_command_only_on_request() {
+    let (cluster, leader) = Cluster::settled(3).await;
+    let mut connection = cluster.connect(cluster.others(leader)[0], 7001).await;
+    let open = KvCommand::OpenSession { client: 7001, nonce: 0 }.encode();
+    send(&mut connection, &[RequestBody::Submit(&open)]).await;
+    let redirection = ResponseBody::Refused(raft_core::Refusal::NotLeader { leader: Some(leader) });
+    assert_eq!(connection.receive().await.unwrap().body, redirection);
+    send(&mut connection, &[RequestBody::Forward(&open)]).await;
+    assert!(matches!(connection.receive().await.unwrap().body, ResponseBody::Applied { .. }));
+}
+
+#[tokio::test]
 async fn many_requests_are_in_flight_on_one_connection() {
     let cluster = Cluster::new(3);
     let leader = cluster.leader().await;
