@@ -118,7 +118,7 @@ impl TestGroup {
         let log = disk.open(self.initial_members.clone(), self.incarnations[&id]).unwrap();
         let limits = ServerLimits { state_digest_every: self.state_digest_every, ..limits() };
         let config = Config {
-            is_initial_member: self.incarnations[&id].0 < 1000,
+            is_initial_member: self.incarnations[&id].0 < 1000 && self.initial_members.is_member(NodeId(id)),
             election_timeout_ticks: 10,
             heartbeat_ticks: 2,
             seed: self.starts,
