@@ -48,6 +48,7 @@ fn the_job_queue_survives_the_loss_of_a_server() {
 }
 
 #[test]
+#[ignore = "needs cargo build --examples: cargo test builds these two only with their tests"]
 fn the_examples_with_their_own_storage_and_transport_count() {
     let dir = tempfile::tempdir().unwrap();
     for (name, count) in [("http_transport", 3), ("redb_storage", 3), ("redb_storage", 6)] {

@@ -132,7 +132,7 @@ async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, 
         }
     };
     shared.close(&reason.clone().into());
-    drop(transport);
+    drop((recovery, transport));
     // Lets the tasks of the transport send their last responses.
     sleep(LINGER).await;
     reason

@@ -211,6 +211,7 @@ fn d6_a_snapshot_is_discarded_when_the_disk_is_full() {
 #[test]
 fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
     let mut cluster = single_server(None);
+    add_server_2(&mut cluster.servers[0]);
     let meta = SnapshotMeta { state: Some(digest([7])), ..meta(9, 2) };
     let send = |cluster: &mut ReplicaCluster, offset, data: &'static str, done, free_bytes| {
         cluster.servers[0].storage_mut().free_bytes = free_bytes;
@@ -400,6 +401,7 @@ fn a_state_machine_that_needs_more_time_continues_at_the_next_tick() {
 #[test]
 fn a_state_machine_can_release_a_snapshot_that_is_not_needed() {
     let mut server = server_with_state(b"abcdefg", 3);
+    add_server_2(&mut server);
     server.create_snapshot();
     // The leader of a later term sends a newer snapshot.
     receive(&mut server, install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
@@ -408,4 +410,11 @@ fn a_state_machine_can_release_a_snapshot_that_is_not_needed() {
     let calls = &server.machine().calls;
     let calls: Vec<&str> = calls.iter().map(String::as_str).filter(|call| call.parse::<u8>().is_err()).collect();
     assert_eq!(calls, ["begin", "end", "restore"]);
+}
+
+/// A leader drops the messages of servers that are not members (fault N6).
+fn add_server_2(server: &mut raft_core::Replica<impl Storage, Vec<raft_core::Message>, impl StateMachine>) {
+    let (voters, learners) = (vec![raft_core::NodeId(1)], vec![raft_core::NodeId(2)]);
+    server.change_membership(raft_core::MembershipChange { voters, learners, catch_up: false, addresses: Vec::new() });
+    server.poll();
 }
