@@ -13,6 +13,7 @@ use raft_net_tcp::protocol::ServerStatus;
 use raft_net_tcp::{BackupError, Inbox, Options, Raft, Raw, ServerAddress, ServerError, Tcp, TcpError, serve_redis};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{Event, Instrument as _, Subscriber, error, info, info_span, warn};
 use tracing_subscriber::fmt::format::Writer;
@@ -219,7 +220,9 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     let builder = Raft::builder(options.raft).storage(options.files).transport(transport);
     let server = Server { raft: builder.spawn(KvStore::default()).map_err(|error| explain(args, &error))?, tcp };
     if let Some(address) = args.http {
-        monitoring::start(address, server.clone())?;
+        // It creates a runtime of its own, which must not happen within this one.
+        let monitored = server.clone();
+        spawn_blocking(move || monitoring::start(address, monitored)).await.map_err(|error| error.to_string())??;
         info!("monitoring on http://{address}/metrics");
     }
     let (console_args, console, span) = (args.clone(), server.clone(), info_span!("server", message = args.id));
