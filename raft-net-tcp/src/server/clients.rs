@@ -7,11 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use metrics::gauge;
 use raft_core::Refusal;
 use tokio::io::{AsyncReadExt as _, ReadHalf, split};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep, timeout};
 use tracing::info;
 
@@ -177,7 +178,8 @@ impl ClientTask {
         let has_received = !self.is_closing && self.receive(context)?;
         let is_cut = self.is_cut();
         let (start, mut has_more) = (self.output.queued_bytes(), has_received);
-        while let Poll::Ready(Some(response)) = self.pending.poll_next_unpin(context) {
+        // Tokio's budget would postpone ready responses again and again. The bytes per turn limit the work instead.
+        while let Poll::Ready(Some(response)) = unconstrained(self.pending.next()).poll_unpin(context) {
             self.respond(response).map_err(Some)?;
             if self.output.queued_bytes() > start.saturating_add(RESPONSE_BYTES_PER_TURN) {
                 has_more = true;
