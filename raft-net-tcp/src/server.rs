@@ -44,6 +44,7 @@ mod peers;
 mod proofs;
 mod requests;
 
+#[cfg(feature = "kv")]
 pub(crate) use clients::IDLE_MIN;
 use clients::OpenClients;
 pub use links::{Link, LinkError};
