@@ -206,6 +206,11 @@ impl Transport for Outbox {
     }
 }
 
+/// The address of a server in configurations. The network itself delivers by id.
+pub(crate) fn address(id: NodeId) -> String {
+    format!("server {id}")
+}
+
 /// Returns the approximate encoded size of a message.
 #[must_use]
 pub fn wire_bytes(message: &Message) -> u64 {

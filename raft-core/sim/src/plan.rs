@@ -3,7 +3,7 @@
 //! A plan is drawn from a seed ([`RunPlan::draw`]), written by hand ([`RunPlan::calm`]), or read from a JSON file.
 //! Equal plans give equal runs.
 
-use raft_core::NodeId;
+use raft_core::{ClusterRequest, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
@@ -256,6 +256,8 @@ pub enum InjectedFault {
     Transfer { to: u32 },
     /// The leader prepares to stop and transfers leadership to a server of its choice.
     HandOver,
+    /// The operator asks any server to change the members or the leader.
+    Request { target: FaultTarget, change: ClusterRequest },
     /// The operator requests a snapshot.
     Snapshot { target: FaultTarget },
     /// The operator requests a snapshot as soon as the server has applied another entry.
@@ -309,6 +311,7 @@ impl InjectedFault {
             Self::Membership { .. } => "membership change",
             Self::Transfer { .. } => "leadership transfer",
             Self::HandOver => "handover",
+            Self::Request { .. } => "cluster request",
             Self::Snapshot { .. } | Self::NextSnapshot { .. } => "snapshot",
         }
     }
@@ -350,6 +353,7 @@ impl InjectedFault {
             | Self::Membership { .. }
             | Self::Transfer { .. }
             | Self::HandOver
+            | Self::Request { .. }
             | Self::Snapshot { .. }
             | Self::NextSnapshot { .. } => None,
         }
@@ -380,6 +384,7 @@ impl InjectedFault {
             Self::Membership { .. }
             | Self::Transfer { .. }
             | Self::HandOver
+            | Self::Request { .. }
             | Self::Snapshot { .. }
             | Self::NextSnapshot { .. } => FaultCategory::Operator,
             Self::WipedMajority { .. } | Self::ForcedRecovery { .. } | Self::Restore { .. } => FaultCategory::Disaster,
@@ -407,6 +412,7 @@ impl InjectedFault {
             | Self::WipedMajority { target, .. }
             | Self::ForcedRecovery { target, .. }
             | Self::Restore { target, .. }
+            | Self::Request { target, .. }
             | Self::Snapshot { target }
             | Self::NextSnapshot { target } => Some(*target),
             Self::Partition { .. } | Self::Chain { .. } | Self::Clog { .. } | Self::Detour { .. } => None,

@@ -35,6 +35,7 @@ mod operator;
 mod process;
 mod queue;
 mod recovery;
+mod requests;
 mod server;
 
 use clients::ClientSchedule;
@@ -43,6 +44,7 @@ use healing::RunPhase;
 use operator::Operator;
 use queue::EventQueue;
 use recovery::Disaster;
+use requests::MembershipRecord;
 use server::{Caller, ServerInput, ServerProcess, Servers, SimServer};
 
 pub(crate) struct World<'a, M, S, W> {
@@ -61,6 +63,7 @@ pub(crate) struct World<'a, M, S, W> {
     submissions: Submissions,
     workload: W,
     operator: Operator,
+    membership: MembershipRecord,
     disaster: Option<Disaster>,
     phase: RunPhase,
     messages: u64,
@@ -119,6 +122,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             oracle: Oracle::new(&shape.limits),
             workload: (simulation.workload)(&plan),
             operator: Operator::default(),
+            membership: MembershipRecord::default(),
             disaster: None,
             phase: RunPhase::Faults,
             messages: 0,
@@ -273,10 +277,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             *process.replica.transport_mut().messages_mut() = outbox;
         }
         self.check_leases()?;
+        self.record_membership(id);
         self.send_replies(id)?;
         self.handle_notices(id)?;
         self.begin_sync(id);
         self.crash_at_write(id, false);
+        self.stop_if_removed(id);
         Ok(())
     }
 
@@ -284,6 +290,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         loop {
             let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
             let Some(reply) = process.replica.next_reply() else { return Ok(()) };
+            if let Some(open) = process.changes.remove(&reply.request) {
+                self.check_change(id, &open, &reply.outcome)?;
+                continue;
+            }
             let Some(caller) = process.requests.remove(&reply.request) else {
                 let what = format!("server {id} replies to {:?}, which is not pending", reply.request);
                 return Err(Failure::new("answered once", what));
@@ -305,6 +315,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let Some(process) = &mut server.process else { return Ok(()) };
             let Some(notice) = process.replica.next_notice() else { break };
             match &notice {
+                Notice::Removed => self.check_removed(id)?,
+                Notice::Rejoined => self.end_rejoin(id)?,
                 Notice::Halted(fault) => {
                     process.halted = true;
                     let is_expected = match fault {

@@ -7,12 +7,14 @@
 
 use std::iter::repeat_n;
 
+use raft_core::{ClusterRequest, NodeId};
 use rand::RngExt;
 
 use super::scenarios::FaultScenario;
 use super::{
     ClusterShape, DiskProfile, FaultTarget, InjectedFault, NetworkProfile, RunPlan, ScheduledFault, ServerLimits,
 };
+use crate::network::address;
 use crate::time::{Rng, Time, between, chance, exponential, rng};
 
 impl RunPlan {
@@ -191,7 +193,7 @@ const CLOCK_FAULTS: [(usize, DrawFault); 3] = [
     (2, |faults, rng| InjectedFault::Jump { target: faults.target(rng), ticks: pick(rng, &[2, 10, 30, 100]) }),
 ];
 
-const OTHER_FAULTS: [(usize, DrawFault); 18] = [
+const OTHER_FAULTS: [(usize, DrawFault); 19] = [
     (6, |faults, rng| InjectedFault::Crash { target: faults.target(rng), down: down(rng) }),
     (4, |faults, rng| InjectedFault::CrashAtWrite {
         target: faults.target(rng),
@@ -220,6 +222,7 @@ const OTHER_FAULTS: [(usize, DrawFault); 18] = [
     (2, |faults, rng| InjectedFault::BitRot { target: faults.target(rng), down: down(rng) }),
     (2, |faults, rng| InjectedFault::LostFiles { target: faults.target(rng), down: down(rng), torn: chance(rng, 500) }),
     (4, FaultMix::membership),
+    (6, FaultMix::request),
     (3, |faults, rng| InjectedFault::Transfer { to: faults.server(rng) }),
     (1, |_, _| InjectedFault::HandOver),
     (3, |faults, rng| InjectedFault::Snapshot { target: faults.target(rng) }),
@@ -288,6 +291,8 @@ impl FaultMix {
             InjectedFault::CrashAtWrite { target: target @ FaultTarget::Leader, down, .. } => {
                 vec![InjectedFault::CrashAtWrite { target: *target, writes: 1, durable: chance(rng, 500), down: *down }]
             }
+            InjectedFault::Request { .. } if chance(rng, 500) => vec![self.request(rng)],
+            InjectedFault::Request { .. } => vec![InjectedFault::Isolate { target: FaultTarget::Leader, lasts }],
             InjectedFault::Membership { voters, .. } => {
                 let outsider = (1..=self.servers).find(|id| !voters.contains(id));
                 let target = outsider.map_or(FaultTarget::Leader, FaultTarget::Server);
@@ -326,6 +331,18 @@ impl FaultMix {
             }
         }
         sides
+    }
+
+    fn request(&self, rng: &mut Rng) -> InjectedFault {
+        let id = NodeId(self.server(rng));
+        let change = match rng.random_range(0..10) {
+            0..4 => ClusterRequest::AddVoter { id, address: address(id) },
+            4 => ClusterRequest::AddLearner { id, address: address(id) },
+            5 => ClusterRequest::Promote { id },
+            6..8 => ClusterRequest::Remove { id },
+            _ => ClusterRequest::TransferLeadership { target: chance(rng, 700).then_some(id) },
+        };
+        InjectedFault::Request { target: self.target(rng), change }
     }
 
     fn membership(&self, rng: &mut Rng) -> InjectedFault {

@@ -59,6 +59,7 @@ impl fmt::Display for InjectedFault {
                 write!(f, "the operator requests voters {}{learners}{catch_up}", ids(voters))
             }
             Self::Transfer { to } => write!(f, "the operator requests server {to} as leader"),
+            Self::Request { target, change } => write!(f, "the operator asks {target}: {change}"),
             Self::HandOver => f.write_str("the leader is asked to transfer leadership"),
             Self::Snapshot { target } => write!(f, "the operator requests a snapshot of {target}"),
             Self::NextSnapshot { target } => {

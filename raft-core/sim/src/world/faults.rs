@@ -210,6 +210,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             InjectedFault::Snapshot { .. } => process.replica.create_snapshot(),
             InjectedFault::NextSnapshot { .. } => process.snapshot_beyond = Some(process.replica.node().last_applied()),
             InjectedFault::Transfer { to } => process.replica.transfer_leadership(NodeId(*to)),
+            InjectedFault::Request { change, .. } => {
+                if !self.request_change(id, change) {
+                    return Ok(false);
+                }
+            }
             InjectedFault::HandOver => process.replica.resign_leadership(),
             InjectedFault::Membership { voters, learners, catch_up } if !is_disk_lost => {
                 let ids = |of: &[u32]| of.iter().copied().map(NodeId).collect();

@@ -167,7 +167,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         };
         let configurations: Vec<Configuration> = statuses.flat_map(known).collect();
         let mut broken: Vec<NodeId> = Vec::new();
-        if chance(&mut self.fault_rng, 500) {
+        if chance(&mut self.fault_rng, 500) && !self.may_change_members() {
             let attempts = self.fault_rng.random_range(0..self.servers.0.len().max(1));
             for _ in 0..attempts {
                 let drawn = self.fault_rng.random_range(0..self.servers.0.len());
@@ -202,7 +202,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let works = |server: &&SimServer<S, M>| !server.is_lost && !server.is_broken;
         let members = self.servers.iter().filter(|server| current.is_member(server.id)).filter(works);
         for (id, process) in members.clone().filter_map(|server| Some((server.id, server.process.as_ref()?))) {
-            let pending = process.requests.len();
+            let pending = process.requests.len().saturating_add(process.changes.len());
             if pending > 0 && !process.replica.is_halted() {
                 let what = format!("server {id} has never replied to {pending} requests");
                 return Err(Failure::new("answered once", what));

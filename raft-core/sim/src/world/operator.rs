@@ -1,4 +1,5 @@
-//! The operator replaces a lost or damaged disk: removes the server from the cluster and adds it again.
+//! The operator replaces a lost or damaged disk: removes the server from the cluster and adds it again. In half of
+//! the cases the server asks for this itself, as after a reset.
 //!
 //! It replaces one disk at a time, and only while no membership change is in progress. A quorum therefore always has
 //! every acknowledged entry, and any loss is a bug.
@@ -36,18 +37,36 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             current.incarnation(server.id) == server.incarnation && server.process.as_ref().is_some_and(agrees)
         });
         // A change that waits for new voters to catch up may need this server.
-        let has_pending_change = node.status().promotion.is_some();
+        let has_pending_change = node.status().promotion.is_some() || self.may_change_members();
         is_settled && !has_pending_change && all_agree && current.is_member(id) && current.voters().len() >= 3
     }
 
     pub(super) fn replace_disk(&mut self, id: NodeId) {
         let Some(server) = self.servers.get_mut(id) else { return };
         server.replace_disk();
+        server.rejoins = chance(&mut self.timeout_rng, 500);
         self.oracle.wiped(id);
         self.operator.damaged = None;
         self.operator.replacing = Some((id, false));
-        self.queue.push(self.now + CHECK_INTERVAL, WorldEvent::Operator);
+        if !server.rejoins {
+            self.queue.push(self.now + CHECK_INTERVAL, WorldEvent::Operator);
+        }
         self.record(|| TraceEvent::Fault { words: format!("server {id} has an empty disk") });
+    }
+
+    pub(super) fn end_rejoin(&mut self, id: NodeId) -> Result<(), Failure> {
+        let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
+        let votes = |members: &Configuration| members.is_voter(id) && members.incarnation(id) == server.incarnation;
+        if !server.replica().is_some_and(|replica| votes(replica.node().configuration())) {
+            return Err(Failure::new(
+                "done is done",
+                format!("server {id} ends its rejoin, but its disk does not vote"),
+            ));
+        }
+        (server.rejoins, server.is_lost, self.operator.replacing) = (false, false, None);
+        *self.faults.entry("rejoin").or_default() += 1;
+        self.record(|| TraceEvent::Fault { words: format!("server {id} is a member again") });
+        Ok(())
     }
 
     /// Adds empty servers, one after the other.

@@ -2,7 +2,7 @@ use raft_core::{Config, NodeId, Replica, RequestId, StateMachine, Storage};
 
 use super::server::{ServerInput, ServerProcess, SimServer, config};
 use super::{ProcessEvent, World, WorldEvent};
-use crate::network::Outbox;
+use crate::network::{Outbox, address};
 use crate::plan::ClusterShape;
 use crate::report::Failure;
 use crate::time::{Rng, Time, between, chance, exponential};
@@ -18,7 +18,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         server.boot_id = server.boot_id.saturating_add(1);
         let boot_id = server.boot_id;
-        let config = Config { is_initial_member: server.is_initial_member, ..config(shape, id, seed, boot_id) };
+        let (is_initial_member, rejoin) = (server.is_initial_member, server.rejoins);
+        // The initial members may all be gone, so a server that rejoins needs the addresses of the others.
+        let addresses = shape.servers().filter(|_| rejoin).map(|id| (id, address(id))).collect();
+        let config = Config { is_initial_member, rejoin, addresses, ..config(shape, id, seed, boot_id) };
         let storage = server.open_storage(shape);
         if std::mem::take(&mut server.crashes_at_creation) {
             drop(storage);
@@ -149,7 +152,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 process.replica.tick();
                 // After the faults, a command that gets no reply must be noticed.
                 let is_overdue = |request| process.commands.get(&request).is_some_and(|(_, until)| *until <= self.now);
-                process.replica.cancel(|request| self.phase.has_faults() && is_overdue(request));
+                // A change may wait forever for a new voter, so the operator gives up at the end of the faults.
+                let has_faults = self.phase.has_faults();
+                let is_given_up = |request| {
+                    process.changes.get(&request).is_some_and(|open| open.cancel_at <= self.now || !has_faults)
+                };
+                process.replica.cancel(|request| (has_faults && is_overdue(request)) || is_given_up(request));
             }
             ServerInput::Message(message) => process.replica.receive(*message),
             ServerInput::MachineTaskDone => {

@@ -4,6 +4,7 @@ use raft_core::{
     Config, Configuration, Incarnation, LogIndex, MachineTask, Message, NodeId, Replica, RequestId, RoleName, Term,
 };
 
+use super::requests::OpenChange;
 use crate::network::Outbox;
 use crate::oracle::{WatchedMachine, WatchedStorage};
 use crate::plan::ClusterShape;
@@ -21,6 +22,8 @@ pub(super) struct SimServer<S, M> {
     pub(super) device: DiskWithStorage<S>,
     pub(super) incarnation: Incarnation,
     pub(super) is_initial_member: bool,
+    /// The server asks the cluster itself to remove it and to add it again.
+    pub(super) rejoins: bool,
     /// Events for an earlier process are ignored.
     pub(super) boot_id: u64,
     /// `None` while the server is down.
@@ -48,6 +51,7 @@ pub(super) struct ServerProcess<S, M> {
     pub(super) requests: BTreeMap<RequestId, Caller>,
     /// The requests that are commands, each with its tag and the time at which it is cancelled.
     pub(super) commands: BTreeMap<RequestId, (usize, Time)>,
+    pub(super) changes: BTreeMap<RequestId, OpenChange>,
     pub(super) last_request: u64,
     pub(super) crash_at: Option<CrashAt>,
     pub(super) snapshot_beyond: Option<LogIndex>,
@@ -103,6 +107,7 @@ impl<S, M> SimServer<S, M> {
             device: (simulation.disk)(format!("the disk of server {id}")),
             incarnation: Incarnation(u64::from(id.0)),
             is_initial_member,
+            rejoins: false,
             boot_id: 0,
             process: None,
             is_lost: false,
@@ -159,6 +164,7 @@ impl<S, M> ServerProcess<S, M> {
             is_poll_scheduled: false,
             requests: BTreeMap::new(),
             commands: BTreeMap::new(),
+            changes: BTreeMap::new(),
             last_request: 0,
             crash_at: None,
             snapshot_beyond: None,

@@ -267,6 +267,14 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A membership change starts while another is in progress: two configurations are uncommitted.")
             .in_file("raft-core/src/membership.rs")
             .replace("if current.is_joint() || self.configurations.index() > self.log.commit_index() {", "if false {"),
+        SeededBug::new("DoneWhenBegun", "M1")
+            .effect("A membership request is reported as done when it has begun: the change may never be committed.")
+            .in_file("raft-core/src/replica/members/origin.rs")
+            .replace("if self.has_taken_effect(from, response.verdict) {", "if self.has_taken_effect(from, response.verdict) || response.verdict == Verdict::Begun {"),
+        SeededBug::new("AnyRefusalRemoves", "M7")
+            .effect("A server without a leader takes any refusal for its removal: a member stops.")
+            .in_file("raft-core/src/replica/members/own.rs")
+            .replace("Verdict::Refused(Refusal::NoMember { .. }) if", "Verdict::Refused(_) if"),
         SeededBug::new("NewVoterRefuses", "M5")
             .effect("A server that does not know yet that it is a voter refuses its vote: if most voters are new, no leader is elected.")
             .in_file("raft-core/src/election.rs")

@@ -1,0 +1,131 @@
+//! The operator's [`ClusterRequest`]s on any server, and the checks of their replies and of removals.
+
+use std::collections::BTreeMap;
+
+use raft_core::{
+    Body, ClusterRequest, Configuration, HistoryId, LogIndex, Message, NodeId, Outcome, RequestId, RoleName,
+    StateMachine, Storage,
+};
+
+use super::server::SimServer;
+use super::{World, WorldEvent};
+use crate::plan::InjectedFault;
+use crate::report::Failure;
+use crate::time::{Time, exponential};
+use crate::trace::TraceEvent;
+use crate::workload::Workload;
+
+/// The committed configurations and the leaders that the servers have had after their steps.
+#[derive(Debug, Default)]
+pub(super) struct MembershipRecord {
+    /// Without joint configurations. A configuration is also recorded at the index of a snapshot that contains it.
+    configurations: BTreeMap<HistoryId, BTreeMap<LogIndex, Configuration>>,
+    /// The last time at which each server was a leader.
+    led_at: BTreeMap<NodeId, Time>,
+    has_requests: bool,
+}
+
+pub(super) struct OpenChange {
+    change: ClusterRequest,
+    started: Time,
+    /// The newest committed configuration at that time.
+    since: LogIndex,
+    pub(super) cancel_at: Time,
+}
+
+impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
+    /// Returns `false` if the request is skipped.
+    pub(super) fn request_change(&mut self, id: NodeId, change: &ClusterRequest) -> bool {
+        let is_transfer = matches!(change, ClusterRequest::TransferLeadership { .. });
+        let removes_voter = matches!(change, ClusterRequest::Remove { .. } | ClusterRequest::AddLearner { .. });
+        // An altered state is only noticed while there are other voters.
+        let alters_states =
+            self.plan.faults.iter().any(|timed| matches!(timed.fault, InjectedFault::AlteredState { .. }));
+        if (!is_transfer && self.servers.iter().any(|server| server.is_lost)) || (removes_voter && alters_states) {
+            return false;
+        }
+        let Some(process) = self.servers.process_mut(id) else { return false };
+        let recorded = self.membership.configurations.get(&process.replica.node().history());
+        let since = recorded.and_then(|recorded| recorded.keys().next_back().copied()).unwrap_or_default();
+        let cancel_at = exponential(&mut self.timeout_rng, self.now, Time::secs(3));
+        process.last_request = process.last_request.saturating_add(1);
+        let request = RequestId(process.last_request);
+        process.changes.insert(request, OpenChange { change: change.clone(), started: self.now, since, cancel_at });
+        process.replica.request(request, change.clone());
+        self.membership.has_requests = true;
+        true
+    }
+
+    /// Whether a request may still change the members. The copies of a cancelled one can arrive later.
+    pub(super) fn may_change_members(&self) -> bool {
+        let is_busy = |server: &SimServer<S, M>| {
+            let mut process = server.process.iter();
+            process.any(|it| !it.changes.is_empty() || it.held.is_some() || it.replica.status().is_changing)
+        };
+        let is_copy = |message: &Message| matches!(message.body, Body::Cluster(_));
+        self.membership.has_requests
+            && (self.servers.iter().any(is_busy)
+                || self.clogged.iter().any(|(_, message)| is_copy(message))
+                || self.queue.last(|event| matches!(event, WorldEvent::Message(_, sent) if is_copy(sent))).is_some())
+    }
+
+    pub(super) fn record_membership(&mut self, id: NodeId) {
+        let Some(process) = self.servers.process_mut(id) else { return };
+        let node = process.replica.node();
+        if node.role() == RoleName::Leader {
+            self.membership.led_at.insert(id, self.now);
+        }
+        if node.configuration_index() <= node.commit_index() && !node.configuration().is_joint() {
+            let recorded = self.membership.configurations.entry(node.history()).or_default();
+            recorded.entry(node.configuration_index()).or_insert_with(|| node.configuration().clone());
+        }
+    }
+
+    pub(super) fn check_change(&mut self, id: NodeId, open: &OpenChange, outcome: &Outcome) -> Result<(), Failure> {
+        let OpenChange { change, started, since, .. } = open;
+        self.record(|| TraceEvent::Server { server: id, words: format!("{change}: {outcome:?}") });
+        let has_led = |leader: &NodeId| self.membership.led_at.get(leader).is_some_and(|at| at >= started);
+        let has_happened = match change {
+            _ if *outcome != Outcome::Done => return Ok(()),
+            ClusterRequest::TransferLeadership { target } => target.iter().all(has_led),
+            ClusterRequest::AddVoter { id: voter, .. } | ClusterRequest::Promote { id: voter } => {
+                self.was_committed(*since, |members| members.is_voter(*voter))
+            }
+            ClusterRequest::AddLearner { id: learner, .. } => {
+                self.was_committed(*since, |members| members.learners().contains(learner))
+            }
+            ClusterRequest::Remove { id: removed } => {
+                self.was_committed(*since, |members| !members.is_member(*removed))
+            }
+        };
+        let what = || format!("server {id} reports \"{change}\" as done, which has not happened");
+        if has_happened { Ok(()) } else { Err(Failure::new("done is done", what())) }
+    }
+
+    /// A server may have been added again without having received that entry. So this only checks that it was removed after
+    /// its own configuration.
+    pub(super) fn check_removed(&self, id: NodeId) -> Result<(), Failure> {
+        let Some(node) = self.servers.get(id).and_then(SimServer::replica).map(|replica| replica.node()) else {
+            return Ok(());
+        };
+        let since = Some(node.configuration_index()).filter(|index| *index <= node.commit_index()).unwrap_or_default();
+        if self.was_committed(since, |members| !members.is_member(id)) {
+            return Ok(());
+        }
+        Err(Failure::new("members stay", format!("server {id} reports that it was removed, but it is a member")))
+    }
+
+    /// Searches all histories, because an empty server has none yet.
+    fn was_committed(&self, since: LogIndex, is_meant: impl Fn(&Configuration) -> bool) -> bool {
+        let histories = self.membership.configurations.values();
+        histories.flat_map(|recorded| recorded.range(since..)).any(|(_, members)| is_meant(members))
+    }
+
+    /// A removed server stops. It is started again later, because the plan may add it again.
+    pub(super) fn stop_if_removed(&mut self, id: NodeId) {
+        if self.phase.has_faults() && self.servers.process_mut(id).is_some_and(|process| process.replica.is_removed()) {
+            *self.faults.entry("stop after removal").or_default() += 1;
+            self.restart(id, Time::secs(2));
+        }
+    }
+}
