@@ -28,6 +28,7 @@ use crate::workload::{Call, Workload};
 
 mod broken;
 mod clients;
+mod damage;
 mod faults;
 mod healing;
 mod leases;
@@ -39,6 +40,7 @@ mod requests;
 mod server;
 
 use clients::ClientSchedule;
+use damage::DamagedServer;
 use faults::FaultEnd;
 use healing::RunPhase;
 use operator::Operator;
@@ -64,6 +66,7 @@ pub(crate) struct World<'a, M, S, W> {
     workload: W,
     operator: Operator,
     membership: MembershipRecord,
+    damaged: Option<DamagedServer>,
     disaster: Option<Disaster>,
     phase: RunPhase,
     messages: u64,
@@ -77,6 +80,8 @@ enum WorldEvent {
     /// Ignored unless the process with this boot id still runs.
     Process(NodeId, u64, ProcessEvent),
     Start(NodeId),
+    /// With the boot id of the failed start.
+    RepairTick(NodeId, u64),
     Message(u64, Box<Message>),
     WakeClient(u32),
     Call(NodeId, Caller, Call),
@@ -123,6 +128,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             workload: (simulation.workload)(&plan),
             operator: Operator::default(),
             membership: MembershipRecord::default(),
+            damaged: None,
             disaster: None,
             phase: RunPhase::Faults,
             messages: 0,
@@ -188,8 +194,12 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             WorldEvent::Process(id, _, ProcessEvent::MachineTaskDone) => self.give(id, ServerInput::MachineTaskDone)?,
             WorldEvent::Process(id, _, ProcessEvent::Resume) => self.resume(id)?,
             WorldEvent::Start(id) => self.start(id)?,
+            WorldEvent::RepairTick(id, boot_id) => self.tick_repair(id, boot_id)?,
             WorldEvent::Message(number, message) => {
                 self.record(|| TraceEvent::Delivered { message: number });
+                if self.is_repairing(message.to) {
+                    return self.receive_in_repair(*message);
+                }
                 self.give(message.to, ServerInput::Message(message))?;
             }
             WorldEvent::WakeClient(client) => self.wake(client),

@@ -14,7 +14,7 @@ use crate::workload::Workload;
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// The disk of this server is replaced if the server fails to start.
+    /// This server resets its disk if it fails to start (`damage.rs`).
     pub(super) damaged: Option<NodeId>,
     /// The server that has an empty disk, and whether it was removed from the cluster since.
     replacing: Option<(NodeId, bool)>,

@@ -11,6 +11,9 @@ use crate::workload::{Call, Workload};
 
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn start(&mut self, id: NodeId) -> Result<(), Failure> {
+        if self.is_repairing(id) {
+            return Ok(());
+        }
         let (now, shape, seed) = (self.now, &self.plan.shape, self.plan.seed);
         let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
         if server.process.is_some() || server.is_retired {
@@ -63,7 +66,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     fn handle_failed_start(&mut self, id: NodeId, error: String) -> Result<(), Failure> {
         let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
-        let may_halt = server.may_halt;
+        let (may_halt, boot_id) = (server.may_halt, server.boot_id);
         // The failed start may have written to the disk.
         server.device.disk.crash(&mut self.disk_rng);
         self.record(|| TraceEvent::Halted { server: id, why: error.clone() });
@@ -71,13 +74,14 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Err(Failure::new("starts", format!("server {id} does not start: {error}")));
         }
         if self.operator.damaged == Some(id) {
-            self.replace_disk(id);
+            return self.begin_repair(id, boot_id, error);
         }
         self.queue.push(self.now + Time::millis(500), WorldEvent::Start(id));
         Ok(())
     }
 
     pub(super) fn crash(&mut self, id: NodeId) {
+        self.damaged.take_if(|damaged| damaged.id == id);
         let Some(server) = self.servers.get_mut(id) else { return };
         if server.process.take().is_some() {
             server.device.disk.crash(&mut self.disk_rng);

@@ -544,6 +544,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "self.disk.durable().map_err(",
                 "self.disk.durable().or_else(|error| if matches!(error, DiskError::Full { .. }) { Ok(u64::MAX) } else { Err(error) }).map_err(",
             ),
+        SeededBug::new("ResetWithoutLeader", "D8")
+            .effect("A damaged server discards its log at once, although it may have the only copy of an entry.")
+            .in_file("raft-core/src/recovery/reset.rs")
+            .replace("self.await_leader(reason);", "self.reset(reason)?;"),
         SeededBug::new("ReadErrorEndsLog", "D9")
             .effect("Recovery takes a read error for the end of the log: durable entries are removed, or the log does not open.")
             .in_file("raft-kv/src/block_log/segment_reader.rs")

@@ -1,0 +1,95 @@
+//! A server that finds damage at its start runs the [`Recovery`] of a real server.
+//!
+//! Simulated storages cannot be repaired, so each recovery ends with a reset.
+
+use std::time::Duration;
+
+use raft_core::recovery::{DamagedStorage, Recovery, RecoveryPolicy, RecoveryStep};
+use raft_core::{Message, NodeId, StateMachine, Storage, StorageError};
+
+use super::server::config;
+use super::{World, WorldEvent};
+use crate::report::Failure;
+use crate::trace::TraceEvent;
+use crate::workload::Workload;
+
+/// Only one disk is damaged at a time.
+pub(super) struct DamagedServer {
+    pub(super) id: NodeId,
+    boot_id: u64,
+    recovery: Recovery,
+    /// Whether another server has led since the recovery began.
+    has_seen_leader: bool,
+}
+
+/// The world replaces the disk when the recovery has ended.
+struct DamagedDisk;
+
+impl DamagedStorage for DamagedDisk {
+    fn place(&self) -> String {
+        "the disk".into()
+    }
+
+    fn reset(&mut self) -> Result<String, StorageError> {
+        Ok("the old disk".into())
+    }
+}
+
+impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
+    pub(super) fn begin_repair(&mut self, id: NodeId, boot_id: u64, error: String) -> Result<(), Failure> {
+        let damage = StorageError::Damaged { place: format!("the disk of server {id}"), what: error };
+        let step = RecoveryPolicy::default().after_start_error(&damage.into());
+        if step != Some(RecoveryStep::Repair) {
+            return Err(Failure::new("recovery", format!("server {id} finds damage, and its next step is {step:?}")));
+        }
+        let shape = &self.plan.shape;
+        let (config, tick) = (config(shape, id, self.plan.seed, boot_id), shape.tick.as_secs_f64());
+        let peers = shape.servers().map(|peer| (peer, String::new())).collect();
+        let recovery = Recovery::new(config, Duration::from_secs_f64(tick), peers, Box::new(DamagedDisk));
+        self.damaged = Some(DamagedServer { id, boot_id, recovery, has_seen_leader: false });
+        self.tick_repair(id, boot_id)
+    }
+
+    pub(super) fn is_repairing(&self, id: NodeId) -> bool {
+        self.damaged.as_ref().is_some_and(|damaged| damaged.id == id)
+    }
+
+    pub(super) fn tick_repair(&mut self, id: NodeId, boot_id: u64) -> Result<(), Failure> {
+        if self.damaged.as_ref().is_none_or(|damaged| (damaged.id, damaged.boot_id) != (id, boot_id)) {
+            return Ok(());
+        }
+        self.queue.push(self.now + self.plan.shape.tick, WorldEvent::RepairTick(id, boot_id));
+        self.step_repair(Recovery::tick)
+    }
+
+    pub(super) fn receive_in_repair(&mut self, message: Message) -> Result<(), Failure> {
+        self.step_repair(|recovery| recovery.receive(message))
+    }
+
+    fn step_repair(&mut self, input: impl FnOnce(&mut Recovery)) -> Result<(), Failure> {
+        let Some(mut damaged) = self.damaged.take() else { return Ok(()) };
+        let id = damaged.id;
+        damaged.has_seen_leader |= self.leader().is_some();
+        input(&mut damaged.recovery);
+        while let Some(message) = damaged.recovery.next_message() {
+            self.send(message);
+        }
+        while let Some(words) = damaged.recovery.next_notice() {
+            self.record(|| TraceEvent::Server { server: id, words });
+        }
+        match damaged.recovery.take_outcome() {
+            None => self.damaged = Some(damaged),
+            Some(Err(error)) => return Err(Failure::new("recovery", format!("server {id} gives up: {error}"))),
+            Some(Ok(_)) if !damaged.has_seen_leader => {
+                let what = format!("server {id} discards its log, although the others have had no leader");
+                return Err(Failure::new("recovery", what));
+            }
+            Some(Ok(outcome)) => {
+                self.record(|| TraceEvent::Server { server: id, words: outcome.to_string() });
+                self.replace_disk(id);
+                self.queue.push(self.now, WorldEvent::Start(id));
+            }
+        }
+        Ok(())
+    }
+}
