@@ -6,11 +6,12 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use crate::error::ConfigError;
+use crate::recovery::FormerMembership;
 use crate::request::Limits;
 use crate::settings::SharedSettings;
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
-use crate::types::NodeId;
+use crate::types::{Digest, Entry, LogIndex, NodeId, Payload, Term};
 
 /// Configuration of one server. [`Config::new`] has defaults for a tick of 20 ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,10 +66,10 @@ pub struct Config {
     /// A [`Replica`](crate::Replica) records `false` in its empty storage, so later starts may use either value. It does not
     /// start with `true` and an empty storage whose initial members lack this server.
     pub is_initial_member: bool,
-    /// Whether a [`Replica`](crate::Replica) asks the cluster to remove it and to add it again, because its storage was
-    /// reset. Set it at each start until [`is_rejoining`](crate::Replica::is_rejoining) has become `false`. Such a server
+    /// After a reset of its storage, a [`Replica`](crate::Replica) asks the cluster to remove it and to add it again as
+    /// before. Set it at each start until [`is_rejoining`](crate::Replica::is_rejoining) has become `false`. Such a server
     /// is not an initial member.
-    pub rejoin: bool,
+    pub rejoin: Option<FormerMembership>,
     /// The addresses of the initial members and of this server, in the transport's format. Addresses in the replicated
     /// configuration take precedence. See [`Replica::peers`](crate::Replica::peers).
     pub addresses: BTreeMap<NodeId, String>,
@@ -121,7 +122,7 @@ impl Config {
             seed: u64::from(id.0),
             boot_id: None,
             is_initial_member: true,
-            rejoin: false,
+            rejoin: None,
             addresses: BTreeMap::new(),
             moved: BTreeMap::new(),
             discovery_ticks: 100,
@@ -162,12 +163,15 @@ impl Config {
     }
 
     /// The configuration with which a [`Replica`](crate::Replica) runs its node. `machine` is in its initial state.
-    #[must_use]
-    pub fn for_replica(mut self, limits: &Limits, machine: &impl StateMachine) -> Self {
+    pub(crate) fn for_replica(mut self, limits: &Limits, storage: &impl Storage, machine: &impl StateMachine) -> Self {
         self.tail_bytes = self.tail_bytes.min(limits.snapshot_every_bytes.unwrap_or(usize::MAX));
         self.shared_settings.set("initial state", machine.digest());
         if let Some(every) = limits.state_digest_every.filter(|every| *every > 0) {
             self.shared_settings.set("state digest interval", every);
+        }
+        let sample = Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop };
+        if let Some(digest) = storage.link(&Digest([0; 32]), &sample) {
+            self.shared_settings.set("hash chain of the storage", format_args!("on ({digest:.8})"));
         }
         self
     }

@@ -73,7 +73,7 @@ impl<S: Storage> Node<S> {
         self.peers.discovered(from);
         // A sender without data adopts this server's history when it is added.
         let has_data = history.is_known() && greeting.initial.is_none();
-        if has_data && history != self.history && !self.is_empty() {
+        if has_data && history != self.history && !self.may_change_history() {
             mark!(OtherHistoryRefused);
             return self.refuse(from, Mismatch::History { own: self.history, other: history });
         }

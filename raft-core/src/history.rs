@@ -21,7 +21,7 @@
 //! Invariants, for storages with incarnations:
 //!
 //! * The id is durable before the first command of the log. A server without an id therefore has no data to lose.
-//! * A server with an id and an entry never changes its id.
+//! * A server with an id and an entry never changes its id, not even after a reset.
 //! * A server with an id campaigns only if its log records disks. A quorum has such a log, so this prevents no
 //!   election. But servers that have lost their disks cannot begin the log again under the same id.
 
@@ -43,6 +43,11 @@ impl<S: Storage> Node<S> {
         }
     }
 
+    /// A server that was reset is empty too, but has acknowledged writes in its history.
+    pub(crate) fn may_change_history(&self) -> bool {
+        self.is_empty() && self.config.rejoin.is_none_or(|former| !former.history.is_known())
+    }
+
     /// Takes over the id of the sender, unless this server could lose data that way.
     pub(crate) fn adopt_history(&mut self, message: &Message) -> Result<(), StorageError> {
         if message.history == self.history || !message.history.is_known() {
@@ -55,8 +60,8 @@ impl<S: Storage> Node<S> {
         let provisional = self.configurations.current().history();
         if !self.awaits_history() {
             // An empty server may be added to another cluster, for example after a forced recovery.
-            let is_empty = self.is_empty() && self.incoming_snapshot.is_none();
-            if !is_empty || (self.history.is_known() && !message.body.is_from_leader()) {
+            let may_change = self.may_change_history() && self.incoming_snapshot.is_none();
+            if !may_change || (self.history.is_known() && !message.body.is_from_leader()) {
                 return Ok(());
             }
         } else if provisional.is_some_and(|provisional| provisional != message.history) {

@@ -115,13 +115,14 @@ impl<S: Storage> Node<S> {
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
         config.validate()?;
         let HardState { current_term, voted_for, history, has_joined } = storage.hard_state()?;
+        let history = config.rejoin.filter(|_| !history.is_known()).map_or(history, |former| former.history);
         let configurations = Configurations::open(&storage)?;
         let log = Log::open(&storage, TailSizes::new(config.tail_bytes))?;
         check_log(&log, current_term)?;
         let identity = DiskIdentity {
             id: config.id,
             incarnation: storage.incarnation(),
-            is_initial_member: config.is_initial_member && !config.rejoin && !has_joined,
+            is_initial_member: config.is_initial_member && config.rejoin.is_none() && !has_joined,
         };
         let mut node = Self {
             rng: ChaCha8Rng::seed_from_u64(config.seed),

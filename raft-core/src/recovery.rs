@@ -43,7 +43,7 @@ use message::Content;
 pub use message::RecoveryMessage;
 pub use policy::{RecoveryPolicy, RecoveryStep};
 use reset::LeaderWatch;
-pub use storage::{Damage, DamagedStorage, GapState};
+pub use storage::{Damage, DamagedStorage, FormerMembership, GapState};
 
 /// Repairs or resets a storage. It runs instead of a [`Replica`](crate::Replica), with the same ticks and messages.
 ///
@@ -111,6 +111,16 @@ pub enum RecoveryError {
     /// There is no other server.
     #[error("{what}, and there is no other server to repair it from: restore {place} from its latest backup")]
     NoPeers {
+        /// The damage.
+        what: String,
+        /// The storage.
+        place: String,
+    },
+    /// A reset must not undo the removal of this server.
+    #[error(
+        "{what}, and this server is no longer a member. To use it again, delete {place}, and let it join the cluster"
+    )]
+    Removed {
         /// The damage.
         what: String,
         /// The storage.
@@ -196,7 +206,7 @@ impl Recovery {
             }
             _ if run != self.run() => return,
             Content::Entries { first, entries } => self.on_entries(from, history, first, entries),
-            Content::Leading(clock) => self.on_leading(from, history, term, clock),
+            Content::Leading(leading) => self.on_leading(from, history, term, leading),
             Content::Following { leader, address } => return self.on_following(history, leader, address),
             Content::WhoLeads | Content::Closed => return,
         };
@@ -239,7 +249,7 @@ impl Recovery {
             }
             Damage::Unrepairable { what } => self.begin_reset(what),
             // That reset has already waited for a leader.
-            Damage::ResetInterrupted => self.reset("an earlier reset was interrupted".into()),
+            Damage::ResetInterrupted(former) => self.reset("an earlier reset was interrupted".into(), former),
         }
     }
 

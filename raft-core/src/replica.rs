@@ -144,7 +144,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// cannot decode the snapshot or an entry after it.
     pub fn new(config: Config, limits: Limits, storage: S, transport: T, machine: M) -> Result<Self, StartError> {
         let own_writes = OwnWrites::new(config.id, config.boot_id.ok_or(ConfigError::NoBootId)?);
-        let config = config.for_replica(&limits, &machine);
+        let config = config.for_replica(&limits, &storage, &machine);
         let applier = Applier::new(machine, &storage, limits.state_digest_every)?;
         decoding::check_log::<M>(&storage)?;
         let origins = storage.snapshot_meta()?.origins;

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use raft_core::recovery::DamagedStorage;
+use raft_core::recovery::{DamagedStorage, FormerMembership};
 use raft_core::{LogIndex, Storage as _, StorageError};
 use raft_kv::{BlockLog, ClusterId, DiskError, FileDisk, Genesis, LogOptions, OpenError, repair};
 use raft_runtime::{Cause, OpenStorage, StorageContext};
@@ -103,12 +103,12 @@ impl OpenStorage for BlockFiles {
         Ok(Some(Box::new(files.map_err(cause)?)))
     }
 
-    fn is_rejoining(&self, log: &Self::Storage) -> bool {
-        repair::is_rejoining(log.disk())
+    fn former_membership(&self, log: &Self::Storage) -> Option<FormerMembership> {
+        repair::former_membership(log.disk())
     }
 
-    fn rejoined(&mut self) -> Result<(), Cause> {
-        Ok(repair::rejoined(&self.dir)?)
+    fn rejoined(&mut self, former: FormerMembership) -> Result<(), Cause> {
+        Ok(repair::rejoined(&self.dir, former)?)
     }
 
     fn begin_restore(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {

@@ -61,7 +61,10 @@ fn expect_remark(cluster: &Cluster, id: u16, texts: &[&str]) {
 const REPAIRED: &[&str] = &["damage in 1 place", "from server"];
 
 fn wait_until_rejoined(cluster: &Cluster, id: u16) {
-    wait_until("the server to be a member again", || !cluster.server_dir(id).join("rejoining").exists());
+    let names = || std::fs::read_dir(cluster.server_dir(id)).unwrap().flatten().map(|file| file.file_name());
+    wait_until("the server to be a member again", || {
+        !names().any(|name| name.to_string_lossy().starts_with("rejoining"))
+    });
 }
 
 fn cluster_with_writes() -> Cluster {

@@ -5,7 +5,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::recovery::{Recovery, RecoveryOutcome, RecoveryPolicy, RecoveryStep};
+use raft_core::recovery::{FormerMembership, Recovery, RecoveryOutcome, RecoveryPolicy, RecoveryStep};
 use raft_core::{Config, Fault, NodeId, Replica, StateMachine, Status, Storage as _, StorageError, Transport as _};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
@@ -20,8 +20,8 @@ pub(crate) struct RecoveryDriver {
     shared: Arc<Shared>,
     transport: SharedTransport,
     policy: RecoveryPolicy,
-    /// Whether the storage still has the marker of a reset.
-    is_rejoining: bool,
+    /// `Some` while the storage has the marker of a reset.
+    former: Option<FormerMembership>,
     /// The status at the end of the last run that had one.
     last_status: Option<Status>,
     remarks: VecDeque<String>,
@@ -30,17 +30,14 @@ pub(crate) struct RecoveryDriver {
 impl RecoveryDriver {
     pub(crate) fn new(shared: Arc<Shared>, transport: SharedTransport) -> Self {
         let (policy, remarks) = (RecoveryPolicy::default(), VecDeque::new());
-        Self { shared, transport, policy, is_rejoining: false, last_status: None, remarks }
+        Self { shared, transport, policy, former: None, last_status: None, remarks }
     }
 
     /// Returns the configuration of a run with this storage.
     pub(crate) fn begin_run<S: OpenStorage>(&mut self, opener: &S, storage: &S::Storage) -> Config {
         self.policy.run_started(storage.last_index(), &self.shared.options.limits);
-        self.is_rejoining = opener.is_rejoining(storage);
-        let mut config = self.node_config();
-        config.is_initial_member &= !self.is_rejoining;
-        config.rejoin = self.is_rejoining;
-        config
+        self.former = opener.former_membership(storage);
+        Config { rejoin: self.former, ..self.node_config() }
     }
 
     /// Called after each iteration of the event loop. Returns a fault that a new run may overcome. After any other
@@ -52,14 +49,11 @@ impl RecoveryDriver {
         fault: Option<&Fault>,
     ) -> Option<Fault> {
         let node = replica.node();
-        if self.is_rejoining && !replica.is_rejoining() {
-            self.is_rejoining = false;
-            match opener.rejoined() {
-                Ok(()) => {}
-                Err(error) => warn!(
-                    "member of the cluster again, but this could not be stored and it will rejoin at the next start: {error}"
-                ),
-            }
+        if let Some(Err(error)) = self.former.take_if(|_| !replica.is_rejoining()).map(|former| opener.rejoined(former))
+        {
+            warn!(
+                "member of the cluster again, but this could not be stored and it will rejoin at the next start: {error}"
+            );
         }
         match opener.check(node.storage()) {
             Ok(None) => {}

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 use std::task::Waker;
 
-use raft_core::recovery::DamagedStorage;
+use raft_core::recovery::{DamagedStorage, FormerMembership};
 use raft_core::{Configuration, Incarnation, NodeId, Storage, StorageError};
 
 use crate::error::Cause;
@@ -43,14 +43,15 @@ pub trait OpenStorage: Send + 'static {
         Ok(None)
     }
 
-    /// Whether the storage was [reset](DamagedStorage::reset), and [`rejoined`](Self::rejoined) was not called since.
-    fn is_rejoining(&self, storage: &Self::Storage) -> bool {
+    /// The argument of the last [reset](DamagedStorage::reset), unless [`rejoined`](Self::rejoined) was called since.
+    fn former_membership(&self, storage: &Self::Storage) -> Option<FormerMembership> {
         let _ = storage;
-        false
+        None
     }
 
     /// Records durably that the server is a member again after a reset.
-    fn rejoined(&mut self) -> Result<(), Cause> {
+    fn rejoined(&mut self, former: FormerMembership) -> Result<(), Cause> {
+        let _ = former;
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! How a running server answers a server that recovers.
 
 use super::are_strangers;
-use super::message::{Content, Fetched, LeaderClock};
+use super::message::{Content, Fetched, Leading};
 use crate::action::Action;
 use crate::error::StorageError;
 use crate::message::{Body, Message};
@@ -19,7 +19,7 @@ impl<S: Storage> Node<S> {
             Content::Fetch { first, last } => {
                 Some(Content::Entries { first, entries: self.fetched(message.history, first, last) })
             }
-            Content::WhoLeads => self.leader().map(|leader| self.describe_leader(leader)),
+            Content::WhoLeads => self.leader().map(|leader| self.describe_leader(leader, message.from)),
             Content::Closed => {
                 self.on_peer_closed(message.from);
                 None
@@ -60,11 +60,12 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    fn describe_leader(&self, leader: NodeId) -> Content {
+    fn describe_leader(&self, leader: NodeId, to: NodeId) -> Content {
         if leader == self.config.id {
-            return Content::Leading(LeaderClock {
+            return Content::Leading(Leading {
                 now: self.now,
                 election_timeout: self.config.election_timeout_ticks,
+                is_voter: self.configuration().is_member(to).then(|| self.configuration().is_voter(to)),
             });
         }
         Content::Following { leader, address: self.configuration().address(leader).unwrap_or_default().into() }

@@ -28,7 +28,7 @@ pub(super) enum Content {
     /// Asks for the leader.
     WhoLeads,
     /// The response of the leader of the message's term.
-    Leading(LeaderClock),
+    Leading(Leading),
     /// The response of a follower.
     Following { leader: NodeId, address: String },
     /// The response to a greeting: the sender may have data, but cannot show it.
@@ -47,11 +47,13 @@ pub(super) enum Fetched {
     Unable,
 }
 
-/// In the ticks of the leader, which may have another length and another timeout than those of the receiver (fault N10).
+/// Times are in the ticks of the leader, which may have another length and another timeout than those of the receiver (fault N10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LeaderClock {
+pub(super) struct Leading {
     pub(super) now: u64,
     pub(super) election_timeout: u32,
+    /// Whether the receiver votes; `None` if it is not a member.
+    pub(super) is_voter: Option<bool>,
 }
 
 impl RecoveryMessage {
@@ -77,7 +79,7 @@ impl fmt::Display for RecoveryMessage {
             Content::Fetch { first, last } => write!(f, "fetch entries {first}-{last}"),
             Content::Entries { first, .. } => write!(f, "{} entries from {first} on", self.entries().len()),
             Content::WhoLeads => f.write_str("who leads?"),
-            Content::Leading(clock) => write!(f, "leading at tick {}", clock.now),
+            Content::Leading(leading) => write!(f, "leading at tick {}", leading.now),
             Content::Following { leader, .. } => write!(f, "following {leader}"),
             Content::Closed => f.write_str("the storage is closed"),
         }

@@ -14,8 +14,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::message::{Content, LeaderClock};
-use super::{Phase, Recovery, RecoveryError, RecoveryOutcome};
+use super::message::{Content, Leading};
+use super::{FormerMembership, Phase, Recovery, RecoveryError, RecoveryOutcome};
 use crate::types::{HistoryId, NodeId, Term};
 
 pub(super) struct LeaderWatch {
@@ -69,20 +69,23 @@ impl Recovery {
         peer: NodeId,
         history: HistoryId,
         term: Term,
-        clock: LeaderClock,
+        leading: Leading,
     ) -> Result<(), RecoveryError> {
         let is_trusted = self.is_own_history(history) && self.peers.contains_key(&peer);
         let (Phase::AwaitLeader(watch), true) = (&mut self.phase, is_trusted) else { return Ok(()) };
-        let seen = watch.leaders.entry(peer).or_insert((term, clock.now));
+        let seen = watch.leaders.entry(peer).or_insert((term, leading.now));
         if seen.0 < term {
-            *seen = (term, clock.now);
+            *seen = (term, leading.now);
         }
-        let has_led_long = clock.now.saturating_sub(seen.1) > u64::from(clock.election_timeout).saturating_mul(2);
+        let has_led_long = leading.now.saturating_sub(seen.1) > u64::from(leading.election_timeout).saturating_mul(2);
         if seen.0 != term || !has_led_long {
             return Ok(());
         }
         let reason = core::mem::take(&mut watch.reason);
-        self.reset(reason)
+        match leading.is_voter {
+            Some(was_voter) => self.reset(reason, FormerMembership { history, was_voter }),
+            None => Err(RecoveryError::Removed { what: reason, place: self.storage.place() }),
+        }
     }
 
     /// The members may have changed since this server last read its configuration.
@@ -97,8 +100,8 @@ impl Recovery {
         !self.history.is_known() || history == self.history
     }
 
-    pub(super) fn reset(&mut self, reason: String) -> Result<(), RecoveryError> {
-        let old_files = self.storage.reset()?;
+    pub(super) fn reset(&mut self, reason: String, former: FormerMembership) -> Result<(), RecoveryError> {
+        let old_files = self.storage.reset(former)?;
         let resets = ResetDelay::after(&self.storage.reset_ages()).resets;
         self.end(Ok(RecoveryOutcome::Reset { reason, old_files, resets }));
         Ok(())

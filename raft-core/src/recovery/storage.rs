@@ -18,9 +18,9 @@ pub trait DamagedStorage {
     /// The name of the storage in messages for the operator, such as its directory.
     fn place(&self) -> String;
 
-    /// Replaces the storage by an empty one with a new [incarnation](crate::Storage::incarnation), and records durably
-    /// that the server must rejoin the cluster. Returns where the old data is kept.
-    fn reset(&mut self) -> Result<String, StorageError>;
+    /// Replaces the storage by an empty one with a new [incarnation](crate::Storage::incarnation), and records `former`
+    /// durably for [`Config::rejoin`](crate::Config::rejoin). Returns where the old data is kept.
+    fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError>;
 
     /// The time since each earlier reset. Repeated resets are delayed. Default: there was none.
     fn reset_ages(&self) -> Vec<Duration> {
@@ -65,6 +65,15 @@ pub trait DamagedStorage {
     }
 }
 
+/// The membership of a server before its reset. It rejoins the same history in the same role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FormerMembership {
+    /// The history of its cluster (fault M13).
+    pub history: HistoryId,
+    /// `false` for a learner.
+    pub was_voter: bool,
+}
+
 /// The result of [`DamagedStorage::diagnose`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Damage {
@@ -79,7 +88,7 @@ pub enum Damage {
         what: String,
     },
     /// A crash has interrupted a reset, which must be repeated.
-    ResetInterrupted,
+    ResetInterrupted(FormerMembership),
 }
 
 /// The result of [`DamagedStorage::add_entries`].

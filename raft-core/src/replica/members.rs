@@ -77,7 +77,7 @@ impl Members {
             deferred: None,
             changes: 0,
             removal: Removal::new(election_timeout_ticks),
-            rejoin: rejoin.then(|| Rejoin::new(election_timeout_ticks, was_added_again)),
+            rejoin: rejoin.map(|_| Rejoin::new(election_timeout_ticks, was_added_again)),
             has_reported_lost_disk: false,
         }
     }
@@ -148,9 +148,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.on_cluster_message(message);
             return None;
         }
-        // While there is a leader, a non-member can only get a greeting or data for a repair (fault N6).
-        // Without a leader, this
-        // server's configuration may be outdated.
+        self.members.contacts.confirm(from, node.now);
+        // While there is a leader, a non-member can only get a greeting or data for a repair (fault N6). Without a leader,
+        // this server's configuration may be outdated.
         let is_admitted = node.leader().is_none_or(|leader| leader == from)
             || node.configuration().is_member(from)
             || matches!(message.body, Body::Greeting(_) | Body::Recovery(_))
@@ -165,7 +165,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return self.handle(Event::Message(message)); // The node reports it.
         }
         // An empty server has no data to protect, and may ask to be added to any history.
-        let has_same_history = message.history == node.history() || node.is_empty();
+        let has_same_history = message.history == node.history() || node.may_change_history();
         let is_request = matches!(body.content, Content::Request(_));
         let agrees = message.settings == node.settings_digest()
             && (has_same_history || (is_request && !message.history.is_known()));
@@ -252,7 +252,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Like a greeting, the message has no term and promises nothing, so it waits for no write.
     fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
-        let history = if self.node.is_empty() { HistoryId::UNKNOWN } else { self.node.history() };
+        let history = if self.node.may_change_history() { HistoryId::UNKNOWN } else { self.node.history() };
         let (from, settings) = (self.node.config.id, self.node.settings_digest());
         let body = Body::Cluster(Box::new(ClusterMessage { contact, content }));
         self.transport.send(Message { from, to, term: Term(0), history, settings, body });

@@ -58,9 +58,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// [`Config::tail_entries`](crate::Config::tail_entries). [`poll`](Self::poll) writes its chunks, one per
     /// tick, and a [notice](Self::next_notice) reports the result.
     pub fn create_snapshot(&mut self) {
-        if self.snapshot.is_some() {
-            self.notice(Notice::SnapshotRefused(Refusal::SnapshotInProgress));
-            return;
+        if self.is_halted() || self.snapshot.is_some() {
+            let refusal = if self.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
+            return self.notice(Notice::SnapshotRefused(refusal));
         }
         if self.is_machine_away() {
             self.is_snapshot_requested = true;

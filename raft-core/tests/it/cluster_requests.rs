@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use raft_core::recovery::FormerMembership;
 use raft_core::{
-    Body, ClusterRequest, Config, Configuration, Incarnation, Limits, MemStorage, MemberRole, Message, NodeId, Notice,
-    Outcome, PeerFault, Refusal, Replica, RequestId, RoleName, StartError, Storage as _, Term,
+    Body, ClusterRequest, Config, Configuration, HistoryId, Incarnation, Limits, MemStorage, MemberRole, Message,
+    NodeId, Notice, Outcome, PeerFault, Refusal, Replica, RequestId, RoleName, StartError, Storage as _, Term,
 };
 
 use crate::replica_cluster::Sum;
@@ -49,6 +50,11 @@ impl Servers {
 
     fn join(&mut self, id: u32) {
         self.start(id, None, |config| config.is_initial_member = false);
+    }
+
+    fn reset(&mut self, id: u32, was_voter: bool) {
+        let history = self.server(id).status().history;
+        self.start(id, None, |config| config.rejoin = Some(FormerMembership { history, was_voter }));
     }
 
     fn stop(&mut self, id: u32) -> MemStorage {
@@ -314,12 +320,43 @@ fn m10_a_server_rejoins_after_a_reset_and_finds_a_leader_that_is_not_in_its_list
     let mut servers = Servers::new();
     servers.join(4);
     assert_eq!([add(4), transfer(Some(4))].map(|change| servers.call(1, change)), [Outcome::Done, Outcome::Done]);
-    servers.start(3, None, |config| config.rejoin = true);
+    servers.reset(3, true);
     servers.run_until(|servers| !servers.running[&3].is_rejoining());
     let disk = servers.server(3).storage_mut().incarnation();
     assert_eq!(servers.server(4).node().configuration().incarnation(NodeId(3)), disk);
     assert_eq!((servers.role(4, 3), servers.count(3, &Notice::Rejoined)), (Some(MemberRole::Voter), 1));
     assert_eq!(servers.count(3, &Notice::DiskReplaced { id: NodeId(3) }), 0);
+}
+
+#[test]
+fn m10_a_learner_rejoins_as_a_learner() {
+    let mut servers = Servers::new();
+    assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(3), address: address(3) }), Outcome::Done);
+    servers.reset(3, false);
+    servers.run_until(|servers| !servers.running[&3].is_rejoining());
+    servers.run(50);
+    assert_eq!([1, 3].map(|on| servers.role(on, 3)), [Some(MemberRole::Learner); 2]);
+}
+
+#[test]
+fn m13_a_server_does_not_rejoin_another_history() {
+    let mut servers = Servers::new();
+    let (members, former) = (servers.members(1), FormerMembership { history: HistoryId(7), was_voter: true });
+    servers.start(3, None, |config| config.rejoin = Some(former));
+    servers.run(300);
+    let status = servers.server(3).status();
+    assert_eq!((status.history, status.last_index.0, status.refused.len()), (former.history, 0, 2));
+    assert_eq!((servers.members(1), servers.server(3).is_rejoining()), (members, true));
+}
+
+#[test]
+fn n10_a_server_whose_storage_has_another_hash_chain_is_refused() {
+    let mut servers = Servers::new();
+    let chained = empty_storage(9).with_hash_chain(|previous, _| *previous);
+    servers.start(3, Some(chained), |config| config.is_initial_member = false);
+    servers.run(20);
+    let (_, mismatch) = servers.server(3).status().refused.remove(0);
+    assert!(mismatch.to_string().contains("hash chain"), "{mismatch}");
 }
 
 #[test]

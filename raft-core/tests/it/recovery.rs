@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_core::recovery::{Damage, DamagedStorage, GapState, Recovery, RecoveryError, RecoveryOutcome};
+use raft_core::recovery::{
+    Damage, DamagedStorage, FormerMembership, GapState, Recovery, RecoveryError, RecoveryOutcome,
+};
 use raft_core::{
-    Body, Config, Configuration, Entry, HardState, HistoryId, Incarnation, Limits, LogIndex, MemStorage, Message,
-    NodeId, Notice, Payload, Replica, RoleName, StorageError, Term,
+    Body, ClusterRequest, Config, Configuration, Entry, HardState, HistoryId, Incarnation, Limits, LogIndex,
+    MemStorage, Message, NodeId, Notice, Payload, Replica, RequestId, RoleName, StorageError, Term,
 };
 
 use crate::cluster::storage;
@@ -35,9 +37,9 @@ impl DamagedStorage for Damaged {
     fn place(&self) -> String {
         "the directory".into()
     }
-    fn reset(&mut self) -> Result<String, StorageError> {
+    fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError> {
         self.0.borrow_mut().reset_ages.push(Duration::ZERO);
-        Ok("the attic".into())
+        Ok(if former.was_voter { "the attic" } else { "the attic of a learner" }.into())
     }
     fn reset_ages(&self) -> Vec<Duration> {
         self.0.borrow().reset_ages.clone()
@@ -49,7 +51,8 @@ impl DamagedStorage for Damaged {
             return Err(StorageError::Exhausted { what: "too many open files".into() });
         }
         let repairable = Damage::Repairable { findings: vec!["damage: a sector".into()] };
-        Ok(if files.is_reset_interrupted { Damage::ResetInterrupted } else { repairable })
+        let former = FormerMembership { history: HistoryId(7), was_voter: true };
+        Ok(if files.is_reset_interrupted { Damage::ResetInterrupted(former) } else { repairable })
     }
     fn missing(&self) -> Option<(LogIndex, LogIndex)> {
         let files = self.0.borrow();
@@ -275,6 +278,19 @@ fn m10_a_second_reset_within_a_day_is_delayed() {
     assert_eq!(network.run(500), None);
     assert_eq!(network.logged("waiting for 10 s, because this is reset 2 within a day"), 1);
     assert!(network.run(3 * T).unwrap().contains("2 resets within a day"));
+}
+
+#[test]
+fn d8_a_reset_keeps_the_role_and_does_not_undo_a_removal() {
+    let learner = ClusterRequest::AddLearner { id: NodeId(3), address: String::new() };
+    for (change, expected) in
+        [(learner, "the attic of a learner"), (ClusterRequest::Remove { id: NodeId(3) }, "no longer a member")]
+    {
+        let mut network = Network::with_leader(recovery(3, 3, Files::default()).with_reset("damage".into()));
+        network.running[0].request(RequestId(1), change);
+        let outcome = network.run(10 * T).unwrap();
+        assert!(outcome.contains(expected), "{outcome}");
+    }
 }
 
 #[test]

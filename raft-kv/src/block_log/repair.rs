@@ -36,7 +36,7 @@ use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation};
 mod reset;
 mod rewrite;
 
-pub use reset::{is_rejoining, is_reset_pending, rejoined, reset, reset_times};
+pub use reset::{former_membership, is_reset_pending, rejoined, reset, reset_times};
 use rewrite::LogRewrite;
 
 /// Directory for damaged files, which can be deleted at any time.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use raft_core::recovery::{Damage, DamagedStorage, GapState};
+use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState};
 use raft_core::{Entry, HistoryId, Incarnation, LogIndex, StorageError};
 use raft_kv::inspect::Inspection;
 use raft_kv::repair::{self, AddBlocksError, Diagnosis, Repair};
@@ -50,8 +50,8 @@ impl DamagedStorage for DamagedFiles {
         self.dir.display().to_string()
     }
 
-    fn reset(&mut self) -> Result<String, StorageError> {
-        let old_files = repair::reset(self.take_disk()?, &self.genesis, self.incarnation, self.options);
+    fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError> {
+        let old_files = repair::reset(self.take_disk()?, &self.genesis, self.incarnation, self.options, former);
         Ok(old_files.map_err(storage_error)?.display().to_string())
     }
 
@@ -66,8 +66,10 @@ impl DamagedStorage for DamagedFiles {
     fn diagnose(&mut self) -> Result<Damage, StorageError> {
         let disk = self.take_disk()?;
         if repair::is_reset_pending(&disk) {
+            let former = repair::former_membership(&disk);
             self.disk = Some(disk);
-            return Ok(Damage::ResetInterrupted);
+            return Ok(former
+                .map_or(Damage::Unrepairable { what: "a reset was interrupted".into() }, Damage::ResetInterrupted));
         }
         match Diagnosis::of(disk, &self.genesis).map_err(storage_error)? {
             Diagnosis::Repairable(repair) => {

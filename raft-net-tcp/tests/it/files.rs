@@ -165,7 +165,8 @@ async fn d8_a_server_that_has_lost_its_promises_is_reset() {
     cluster.wait_for_remark(3, "reset: the files of the log are gone").await;
     assert!(cluster.dir(3).join("aside-1/seal").exists());
     cluster.wait_for_lines().await;
-    wait_until("the rejoin", async || !cluster.dir(3).join("rejoining").exists()).await;
+    let names = || std::fs::read_dir(cluster.dir(3)).unwrap().flatten().map(|file| file.file_name());
+    wait_until("the rejoin", async || !names().any(|name| name.to_string_lossy().starts_with("rejoining"))).await;
 }
 
 #[tokio::test]

@@ -220,7 +220,7 @@ const OTHER_FAULTS: [(usize, DrawFault); 19] = [
     (2, |faults, rng| InjectedFault::FailedReads { target: faults.target(rng), lasts: lasts(rng) }),
     (1, |faults, rng| InjectedFault::FullDisk { target: faults.target(rng), lasts: lasts(rng) }),
     (2, |faults, rng| InjectedFault::BitRot { target: faults.target(rng), down: down(rng) }),
-    (2, |faults, rng| InjectedFault::LostFiles { target: faults.target(rng), down: down(rng), torn: chance(rng, 500) }),
+    (2, |faults, rng| InjectedFault::LostFiles { target: faults.target(rng), down: down(rng), torn: chance(rng, 850) }),
     (4, FaultMix::membership),
     (6, FaultMix::request),
     (3, |faults, rng| InjectedFault::Transfer { to: faults.server(rng) }),

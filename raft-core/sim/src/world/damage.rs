@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use raft_core::recovery::{DamagedStorage, Recovery, RecoveryPolicy, RecoveryStep};
+use raft_core::recovery::{DamagedStorage, FormerMembership, Recovery, RecoveryPolicy, RecoveryStep};
 use raft_core::{Message, NodeId, StateMachine, Storage, StorageError};
 
 use super::server::config;
@@ -30,7 +30,7 @@ impl DamagedStorage for DamagedDisk {
         "the disk".into()
     }
 
-    fn reset(&mut self) -> Result<String, StorageError> {
+    fn reset(&mut self, _: FormerMembership) -> Result<String, StorageError> {
         Ok("the old disk".into())
     }
 }

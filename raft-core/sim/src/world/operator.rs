@@ -4,6 +4,7 @@
 //! It replaces one disk at a time, and only while no membership change is in progress. A quorum therefore always has
 //! every acknowledged entry, and any loss is a bug.
 
+use raft_core::recovery::FormerMembership;
 use raft_core::{Configuration, MembershipChange, NodeId, StateMachine, Storage};
 
 use super::{ServerProcess, World, WorldEvent};
@@ -42,13 +43,16 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     }
 
     pub(super) fn replace_disk(&mut self, id: NodeId) {
+        let former = self
+            .leader_node()
+            .map(|node| FormerMembership { history: node.history(), was_voter: node.configuration().is_voter(id) });
         let Some(server) = self.servers.get_mut(id) else { return };
         server.replace_disk();
-        server.rejoins = chance(&mut self.timeout_rng, 500);
+        server.rejoins = former.filter(|_| chance(&mut self.timeout_rng, 500));
         self.oracle.wiped(id);
         self.operator.damaged = None;
         self.operator.replacing = Some((id, false));
-        if !server.rejoins {
+        if server.rejoins.is_none() {
             self.queue.push(self.now + CHECK_INTERVAL, WorldEvent::Operator);
         }
         self.record(|| TraceEvent::Fault { words: format!("server {id} has an empty disk") });
@@ -56,14 +60,17 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     pub(super) fn end_rejoin(&mut self, id: NodeId) -> Result<(), Failure> {
         let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
-        let votes = |members: &Configuration| members.is_voter(id) && members.incarnation(id) == server.incarnation;
-        if !server.replica().is_some_and(|replica| votes(replica.node().configuration())) {
+        let is_back = |members: &Configuration| match server.rejoins {
+            Some(FormerMembership { was_voter: false, .. }) => members.learners().contains(&id),
+            _ => members.is_voter(id) && members.incarnation(id) == server.incarnation,
+        };
+        if !server.replica().is_some_and(|replica| is_back(replica.node().configuration())) {
             return Err(Failure::new(
                 "done is done",
-                format!("server {id} ends its rejoin, but its disk does not vote"),
+                format!("server {id} ends its rejoin, but its disk does not have its former role"),
             ));
         }
-        (server.rejoins, server.is_lost, self.operator.replacing) = (false, false, None);
+        (server.rejoins, server.is_lost, self.operator.replacing) = (None, false, None);
         *self.faults.entry("rejoin").or_default() += 1;
         self.record(|| TraceEvent::Fault { words: format!("server {id} is a member again") });
         Ok(())

@@ -23,7 +23,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let boot_id = server.boot_id;
         let (is_initial_member, rejoin) = (server.is_initial_member, server.rejoins);
         // The initial members may all be gone, so a server that rejoins needs the addresses of the others.
-        let addresses = shape.servers().filter(|_| rejoin).map(|id| (id, address(id))).collect();
+        let addresses = shape.servers().filter(|_| rejoin.is_some()).map(|id| (id, address(id))).collect();
         let config = Config { is_initial_member, rejoin, addresses, ..config(shape, id, seed, boot_id) };
         let storage = server.open_storage(shape);
         if std::mem::take(&mut server.crashes_at_creation) {

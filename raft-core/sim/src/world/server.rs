@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use raft_core::recovery::FormerMembership;
 use raft_core::{
     Config, Configuration, Incarnation, LogIndex, MachineTask, Message, NodeId, Replica, RequestId, RoleName, Term,
 };
@@ -23,7 +24,7 @@ pub(super) struct SimServer<S, M> {
     pub(super) incarnation: Incarnation,
     pub(super) is_initial_member: bool,
     /// The server asks the cluster itself to remove it and to add it again.
-    pub(super) rejoins: bool,
+    pub(super) rejoins: Option<FormerMembership>,
     /// Events for an earlier process are ignored.
     pub(super) boot_id: u64,
     /// `None` while the server is down.
@@ -107,7 +108,7 @@ impl<S, M> SimServer<S, M> {
             device: (simulation.disk)(format!("the disk of server {id}")),
             incarnation: Incarnation(u64::from(id.0)),
             is_initial_member,
-            rejoins: false,
+            rejoins: None,
             boot_id: 0,
             process: None,
             is_lost: false,

@@ -106,11 +106,16 @@ impl Contacts {
         }
     }
 
-    fn tick(&mut self, leader: Option<NodeId>, now: u64, lifetime: u64) {
-        self.leader = leader;
-        if let Some((_, confirmed)) = leader.and_then(|leader| self.known.get_mut(&leader)) {
+    /// A server that sends messages still needs responses.
+    pub(super) fn confirm(&mut self, id: NodeId, now: u64) {
+        if let Some((_, confirmed)) = self.known.get_mut(&id) {
             *confirmed = now;
         }
+    }
+
+    fn tick(&mut self, leader: Option<NodeId>, now: u64, lifetime: u64) {
+        self.leader = leader;
+        leader.inspect(|leader| self.confirm(*leader, now));
         self.known.retain(|_, (_, confirmed)| now.saturating_sub(*confirmed) < lifetime);
     }
 }

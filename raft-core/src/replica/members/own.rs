@@ -20,7 +20,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.removal.is_removed()
     }
 
-    /// Whether this server was started with [`Config::rejoin`](crate::Config::rejoin), and does not vote again yet.
+    /// Whether this server was started with [`Config::rejoin`](crate::Config::rejoin), and does not have its role again yet.
     #[must_use]
     pub const fn is_rejoining(&self) -> bool {
         self.members.rejoin.is_some()
@@ -79,14 +79,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn tick_rejoin(&mut self) {
         let (id, now) = (self.node.config.id, self.node.now);
-        let votes = self.is_rejoining() && self.is_settled() && self.member_role(id) == Some(MemberRole::Voter);
-        let Some(step) = self.members.rejoin.as_mut().and_then(|rejoin| rejoin.tick(votes, now)) else { return };
+        let Some(former) = self.node.config.rejoin else { return };
+        let role = if former.was_voter { MemberRole::Voter } else { MemberRole::Learner };
+        let is_back = self.is_settled() && self.member_role(id) == Some(role);
+        let Some(step) = self.members.rejoin.as_mut().and_then(|rejoin| rejoin.tick(is_back, now)) else { return };
         self.members.requests.retain(|open| open.owner != Owner::Rejoin);
         match step {
             RejoinStep::Remove => self.open_request(Owner::Rejoin, ClusterRequest::Remove { id }),
             RejoinStep::Add => {
                 let address = self.node.config.addresses.get(&id).cloned().unwrap_or_default();
-                self.open_request(Owner::Rejoin, ClusterRequest::AddVoter { id, address });
+                let add = if former.was_voter {
+                    ClusterRequest::AddVoter { id, address }
+                } else {
+                    ClusterRequest::AddLearner { id, address }
+                };
+                self.open_request(Owner::Rejoin, add);
             }
             RejoinStep::Finish => {
                 self.members.rejoin = None;

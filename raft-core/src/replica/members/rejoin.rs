@@ -20,7 +20,7 @@ enum Phase {
     Adding {
         /// The tick at which the phase began.
         since: u64,
-        /// Whether the leader has confirmed that this server votes.
+        /// Whether the leader has confirmed that this server has its role again.
         is_confirmed: bool,
     },
 }
@@ -39,10 +39,10 @@ impl Rejoin {
         Self { election_timeout: election_timeout.into(), phase, removals: 0, next_request: Some(0), reported: None }
     }
 
-    /// `votes` is the server's own view. Each step replaces the open request.
-    pub(super) fn tick(&mut self, votes: bool, now: u64) -> Option<RejoinStep> {
+    /// `is_back` is the server's own view. Each step replaces the open request.
+    pub(super) fn tick(&mut self, is_back: bool, now: u64) -> Option<RejoinStep> {
         match self.phase {
-            Phase::Adding { is_confirmed: true, .. } if votes => return Some(RejoinStep::Finish),
+            Phase::Adding { is_confirmed: true, .. } if is_back => return Some(RejoinStep::Finish),
             Phase::Adding { since, .. } if now.saturating_sub(since) > self.catch_up_ticks() => {
                 (self.phase, self.next_request) = (Phase::Removing, Some(now));
             }

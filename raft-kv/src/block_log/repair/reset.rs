@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use raft_core::Incarnation;
+use raft_core::recovery::FormerMembership;
+use raft_core::{HistoryId, Incarnation};
 
 use super::super::segments::ARCHIVE;
 use super::super::{BlockLog, LogOptions, OpenError};
@@ -14,8 +15,9 @@ use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, create_dir};
 /// Marker file: a reset must be completed.
 const RESET_PENDING: &str = "starting-over";
 
-/// Marker file: the server has not been added to the cluster again after a reset.
-const REJOINING: &str = "rejoining";
+/// Marker file: the server has not been added to the cluster again after a reset. The name continues with its
+/// former role and history, as in `rejoining-voter-3fa9c2d1e0b47765`.
+const REJOINING: &str = "rejoining-";
 
 const ASIDE_PREFIX: &str = "aside-";
 
@@ -25,22 +27,32 @@ pub fn is_reset_pending(disk: &FileDisk) -> bool {
     disk.holds(RESET_PENDING)
 }
 
-/// Whether the server still has to be added to the cluster again after a reset.
+/// The former membership of a server that still has to be added to the cluster again after a reset.
 #[must_use]
-pub fn is_rejoining(disk: &FileDisk) -> bool {
-    disk.holds(REJOINING)
+pub fn former_membership(disk: &FileDisk) -> Option<FormerMembership> {
+    disk.files().iter().find_map(|name| {
+        let (role, history) = name.strip_prefix(REJOINING)?.split_once('-')?;
+        Some(FormerMembership {
+            history: HistoryId(u64::from_str_radix(history, 16).ok()?),
+            was_voter: role == "voter",
+        })
+    })
 }
 
 /// Call this when the cluster has accepted the server with its new log.
 ///
 /// # Errors
 /// The marker file could not be deleted.
-pub fn rejoined(dir: &Path) -> Result<(), DiskError> {
-    let path = dir.join(REJOINING);
+pub fn rejoined(dir: &Path, former: FormerMembership) -> Result<(), DiskError> {
+    let path = dir.join(marker(former));
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(DiskError::io("remove", &path, &error)),
         _ => Ok(()),
     }
+}
+
+fn marker(FormerMembership { history, was_voter }: FormerMembership) -> String {
+    format!("{REJOINING}{}-{:016x}", if was_voter { "voter" } else { "learner" }, history.0)
 }
 
 /// When this directory was reset, according to the modification times of the old files' directories.
@@ -61,9 +73,12 @@ pub fn reset(
     genesis: &Genesis,
     new: Incarnation,
     options: LogOptions,
+    former: FormerMembership,
 ) -> Result<PathBuf, OpenError> {
     let dir = disk.dir().to_owned();
-    for mark in [RESET_PENDING, REJOINING] {
+    // The membership comes first, because an interrupted reset is repeated with it.
+    let marks = [&marker(former), RESET_PENDING];
+    for mark in marks {
         if !disk.holds(mark) {
             disk.settle(&[FileOperation::Create { file: mark }])?;
         }
@@ -73,7 +88,7 @@ pub fn reset(
     let files = disk.files();
     let moved: Vec<(&String, String)> = files
         .iter()
-        .filter(|name| ![RESET_PENDING, REJOINING].contains(&name.as_str()))
+        .filter(|name| !marks.contains(&name.as_str()))
         .map(|name| (name, format!("{aside}/{name}")))
         .collect();
     let moves: Vec<FileOperation<'_>> = moved.iter().map(|(from, to)| FileOperation::Rename { from, to }).collect();

@@ -11,6 +11,9 @@ mod sectors;
 
 const OPTIONS: LogOptions = segments_of(900);
 
+const FORMER: raft_core::recovery::FormerMembership =
+    raft_core::recovery::FormerMembership { history: raft_core::HistoryId(0xfe), was_voter: false };
+
 /// Writes blocks 1 to 24 in three terms and a snapshot of block 9. Also returns all blocks, as another server has them.
 fn written() -> (TestDir, LogModel, Vec<Entry>) {
     let dir = TestDir::new(OPTIONS);
@@ -97,16 +100,16 @@ fn d2_a_damaged_log_is_repaired_from_peers_or_reset() {
                 }
                 Diagnosis::Unrepairable { disk, .. } => {
                     std::fs::create_dir(dir.join("archive")).unwrap();
-                    let aside = reset(disk, &genesis(), Incarnation(99), OPTIONS).unwrap();
-                    assert!(is_rejoining(&FileDisk::open(dir.path(), || ()).unwrap()));
+                    let aside = reset(disk, &genesis(), Incarnation(99), OPTIONS, FORMER).unwrap();
+                    assert_eq!(former_membership(&FileDisk::open(dir.path(), || ()).unwrap()), Some(FORMER));
                     assert!(!is_reset_pending(&FileDisk::open(dir.path(), || ()).unwrap()));
                     assert!(aside.join(&file).exists() && aside.join("archive").exists());
                     assert!(!dir.join("archive").exists());
                     let log = dir.open().unwrap();
                     assert_eq!((log.incarnation(), log.last_index()), (Incarnation(99), LogIndex(0)), "{place}");
                     drop(log);
-                    rejoined(dir.path()).unwrap();
-                    assert!(!is_rejoining(&FileDisk::open(dir.path(), || ()).unwrap()));
+                    rejoined(dir.path(), FORMER).unwrap();
+                    assert_eq!(former_membership(&FileDisk::open(dir.path(), || ()).unwrap()), None);
                     resets += 1;
                 }
             }
@@ -275,8 +278,8 @@ fn p2_an_interrupted_reset_is_repeated() {
             dir.open().unwrap().into_disk().shutdown().unwrap();
         }
         let disk = FileDisk::open(dir.path(), || ()).unwrap();
-        let aside = reset(disk, &genesis(), Incarnation(99), OPTIONS).unwrap();
-        assert!(aside.ends_with("aside-2") && is_rejoining(&FileDisk::open(dir.path(), || ()).unwrap()));
+        let aside = reset(disk, &genesis(), Incarnation(99), OPTIONS, FORMER).unwrap();
+        assert!(aside.ends_with("aside-2") && former_membership(&FileDisk::open(dir.path(), || ()).unwrap()).is_some());
         assert!(!is_reset_pending(&FileDisk::open(dir.path(), || ()).unwrap()));
         assert_eq!(reset_times(dir.path()).len(), 2);
         let log = dir.open().unwrap();

@@ -344,7 +344,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("HistoryWithDataAdopted", "M13")
             .effect("A server with data adopts the history of a leader, and discards acknowledged writes.")
             .in_file("raft-core/src/history.rs")
-            .replace("if !is_empty || (", "if (!is_empty && !self.history.is_known()) || ("),
+            .replace("if !may_change || (", "if (!may_change && !self.history.is_known()) || ("),
         SeededBug::new("OlderSnapshotInstalled", "S1")
             .effect("A snapshot is installed even if the log is ahead of it: the state goes back, or the server halts.")
             .in_file("raft-core/src/install_snapshot.rs")
@@ -547,7 +547,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("ResetWithoutLeader", "D8")
             .effect("A damaged server discards its log at once, although it may have the only copy of an entry.")
             .in_file("raft-core/src/recovery/reset.rs")
-            .replace("self.await_leader(reason);", "self.reset(reason)?;"),
+            .replace("self.await_leader(reason);", "self.reset(reason, FormerMembership { history: self.history, was_voter: true })?;"),
         SeededBug::new("ReadErrorEndsLog", "D9")
             .effect("Recovery takes a read error for the end of the log: durable entries are removed, or the log does not open.")
             .in_file("raft-kv/src/block_log/segment_reader.rs")
