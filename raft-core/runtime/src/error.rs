@@ -29,7 +29,7 @@ pub enum Error {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {
-    /// No leader could be reached in time.
+    /// No leader could be reached in time, or the state machine was busy.
     #[error("no leader in time, nothing was done: a majority of the servers must run and be connected")]
     Timeout,
     /// The server opens or repairs its storage.

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::{swap, take};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use raft_core::{
@@ -44,6 +45,8 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     replica: Replica<S, SharedTransport, SharedMachine<A::Machine>>,
     machine: Arc<MachineLock<A::Machine>>,
     machine_thread: Option<MachineThread<SharedMachine<A::Machine>>>,
+    /// `Some` while a task runs, with the number of applied commands at the last tick in that time.
+    task_progress: Option<Option<u64>>,
     callers: Callers,
     /// `Some` until the state machine has its initial state. Requests wait for that.
     initial_command: Option<Vec<u8>>,
@@ -87,6 +90,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             replica,
             machine: lock,
             machine_thread,
+            task_progress: None,
             callers: Callers::new(),
             initial_command,
             peers: BTreeMap::new(),
@@ -102,12 +106,14 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.replica.storage_mut()
     }
 
-    /// Runs until the server is stopped or removed, or `watch` returns a fault. Then it transfers
-    /// its leadership, and finishes its writes.
+    /// Runs until the server is stopped or removed, or `watch` returns a fault. Then it transfers its leadership, and finishes
+    /// its writes. `applied` is the last entry that any run has applied: callers must not read an older state.
     pub(crate) async fn run(
         &mut self,
+        applied: &mut LogIndex,
         mut watch: impl FnMut(&Replica<S, SharedTransport, SharedMachine<A::Machine>>, Option<&Fault>) -> Option<Fault>,
     ) -> ServerError {
+        self.ready_at = self.ready_at.max(Some(*applied));
         self.publish_status();
         if self.shared.options.join && self.replica.node().storage().last_index() == LogIndex(0) {
             self.log_waiting();
@@ -128,6 +134,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.replica.cancel(|_| true);
         self.send_replies(Some(&error));
         self.callers.fail_all(&error);
+        *applied = self.replica.node().last_applied().max(*applied);
         finished.err().unwrap_or(end)
     }
 
@@ -172,11 +179,23 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         } else {
             self.replica.tick()
         }
+        let applied = self.machine.applied.load(Relaxed);
+        if self
+            .task_progress
+            .as_mut()
+            .and_then(|progress| progress.replace(applied))
+            .is_some_and(|before| before != applied)
+        {
+            self.callers.last_progress = Instant::now();
+        }
         self.callers.tick(Instant::now(), self.replica.node().leader().is_some());
         self.callers.expire_queued(&mut self.shared.queues());
         if !self.callers.is_empty() {
             self.replica.cancel(|request| self.callers.has_given_up(request));
+            self.send_replies(None);
+            self.callers.abandon_overdue_writes();
         }
+        self.continue_snapshots();
         self.publish_status();
     }
 
@@ -189,6 +208,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     fn iterate(&mut self) -> Result<(), ServerError> {
         if let Some(task) = self.machine_thread.as_ref().map(MachineThread::finished).transpose()?.flatten() {
             self.count_lease_ticks();
+            self.task_progress = None;
             self.replica.finish_task(task);
         }
         self.take_inbox();
@@ -204,6 +224,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         if let Some(thread) = &self.machine_thread
             && let Some(task) = self.replica.take_task(|_| true)
         {
+            self.task_progress = Some(None);
             thread.run(task);
         }
         self.send_replies(None);
@@ -301,14 +322,18 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     fn handle_notices(&mut self) {
         let mut has_changed = false;
         while let Some(notice) = self.replica.next_notice() {
+            if notice == Notice::SnapshotRefused(Refusal::SnapshotInProgress) {
+                continue;
+            }
             has_changed = true;
             self.notices.push(&notice);
             match notice {
                 Notice::Halted(fault) => self.halt(fault),
                 Notice::ClusterFound { is_member: false, .. } => self.log_waiting(),
                 Notice::SnapshotInstalled { .. } => self.continue_snapshots(),
-                Notice::SnapshotRefused(Refusal::SnapshotInProgress) => {}
-                Notice::SnapshotRefused(refusal) => self.callers.fail_snapshots(&refusal.into()),
+                Notice::SnapshotRefused(refusal) => {
+                    self.callers.fail_snapshots(&self.error(&Outcome::Refused(refusal), None))
+                }
                 Notice::SnapshotDiscarded(what) => self.callers.fail_snapshots(&Rejection::Invalid { what }.into()),
                 _ => {}
             }
@@ -345,10 +370,11 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 
     /// `end` is the error for requests that were cancelled because the run ends.
     fn send_replies(&mut self, end: Option<&Error>) {
-        let mut has_progressed = false;
+        let (mut has_applied, mut has_answered) = (false, false);
         while let Some(Reply { request, outcome }) = self.replica.next_reply() {
             let Some(caller) = self.callers.remove(request) else { continue };
-            has_progressed |= matches!(outcome, Outcome::Applied { .. } | Outcome::Answered { .. });
+            has_applied |= matches!(outcome, Outcome::Applied { .. } | Outcome::ReplyLost);
+            has_answered |= matches!(outcome, Outcome::Answered { .. });
             match (caller, outcome) {
                 (Caller::Write(caller), Outcome::Applied { position, reply }) => caller.finish(Ok((position, reply))),
                 (Caller::Reads(callers), Outcome::Answered { index, .. }) => {
@@ -367,12 +393,14 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
                 }
             }
         }
-        if has_progressed {
+        if has_applied {
             self.callers.last_progress = Instant::now();
-            // The replica may have room again.
-            if !self.shared.queues().writes.is_empty() || !self.callers.unconfirmed.is_empty() {
-                self.shared.woken.notify_one();
-            }
+        }
+        // The replica may have room again.
+        if (has_applied || has_answered)
+            && (!self.shared.queues().writes.is_empty() || !self.callers.unconfirmed.is_empty())
+        {
+            self.shared.woken.notify_one();
         }
     }
 

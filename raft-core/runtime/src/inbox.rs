@@ -46,7 +46,9 @@ pub(crate) struct Shared {
 
 #[derive(Clone)]
 pub(crate) enum ServerState {
-    /// The server opens or repairs its storage, or applies its log.
+    /// The server opens its storage, or applies its log.
+    Starting,
+    /// The same after a fault, and the repair before it.
     Recovering,
     Running(Arc<MachineLock>),
     /// It does nothing but report its status.
@@ -174,12 +176,12 @@ impl Inbox {
     /// entry that the state includes, the digest of that entry, and the answer.
     pub async fn query(&self, query: &[u8]) -> Result<(LogIndex, Option<Digest>, Bytes), Error> {
         let ConfirmedState { machine, index, digest } = self.confirm().await?;
-        Ok((index, digest, machine.read(|machine| machine.query(query)).await?))
+        Ok((index, digest, machine.read(self.timeout, |machine| machine.query(query)).await?))
     }
 
     /// Like [`Raft::read_local`](crate::Raft::read_local), for a query of the [`StateMachine`](raft_core::StateMachine).
     pub async fn query_local(&self, query: &[u8]) -> Result<Bytes, Error> {
-        self.machine().await?.read(|machine| machine.query(query)).await
+        self.machine().await?.read(self.timeout, |machine| machine.query(query)).await
     }
 
     /// Runs `look` on the event loop, also that of a halted server. It delays heartbeats, so it must be fast.
@@ -214,7 +216,7 @@ impl Inbox {
             address: OnceLock::new(),
             queues: Mutex::default(),
             woken: Notify::new(),
-            state: watch::Sender::new(ServerState::Recovering),
+            state: watch::Sender::new(ServerState::Starting),
             status: watch::Sender::new(None),
             remarks: Mutex::default(),
             tasks,
@@ -234,11 +236,12 @@ impl Inbox {
         result.await.unwrap_or(Err(Error::OutcomeUnknown))
     }
 
-    /// Waits while the server applies its log, but not for a repair.
+    /// Waits while the server starts, but not while it recovers: that may need the other servers.
     pub(crate) async fn machine(&self) -> Result<Arc<MachineLock>, Error> {
         let current = |state: &ServerState| match state {
             ServerState::Running(machine) => Some(Ok(machine.clone())),
-            ServerState::Recovering => self.shared.queues().closed.clone().map(Err),
+            ServerState::Starting => None,
+            ServerState::Recovering => Some(Err(Rejection::Recovering.into())),
             ServerState::Halted(error) | ServerState::Stopped(error) => Some(Err(error.clone().into())),
         };
         let mut found = current(&self.shared.state.borrow());

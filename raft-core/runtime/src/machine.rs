@@ -1,13 +1,17 @@
 //! The state machine, which the server changes and callers read.
 //!
 //! A read runs on its caller's thread, under a read lock. So it needs no message to the event loop, and a panic in it
-//! harms nobody else. A caller never blocks on the lock: it waits asynchronously until a batch is applied.
+//! harms nobody else. A caller never blocks on the lock: it waits asynchronously until a batch is applied. The
+//! next batch then leaves it a moment, so that slow commands do not starve it.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::task::Waker;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use raft_core::{Bytes, DecodeError, Digest, MachineTask, Position, RestoreError, StateMachine};
@@ -22,6 +26,10 @@ impl<M: StateMachine + Any + Send + Sync> AnyMachine for M {}
 /// Each run of a server has a new one. A reader therefore never sees a state that is being rebuilt.
 pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     pub(crate) unlocked: Notify,
+    /// Set by a reader that has waited for long, and cleared by the next one that gets the lock.
+    is_starving: AtomicBool,
+    /// The number of applied commands, which shows the progress within a slow batch.
+    pub(crate) applied: AtomicU64,
     machine: RwLock<M>,
 }
 
@@ -30,6 +38,8 @@ pub(crate) struct SharedMachine<M> {
     pub(crate) lock: Arc<MachineLock<M>>,
     /// Whether a snapshot has further chunks. Otherwise the event loop need not wait for readers to ask for them.
     has_chunks: bool,
+    /// A snapshot has ended while a reader had the lock.
+    must_end_snapshot: bool,
     snapshot_digest: Option<Digest>,
 }
 
@@ -40,13 +50,26 @@ pub(crate) struct MachineThread<M> {
 }
 
 impl<M: ?Sized> MachineLock<M> {
-    pub(crate) async fn read<R>(&self, mut read: impl FnOnce(&M) -> R) -> Result<R, Error> {
+    /// The event loop wakes the waiting readers at each tick, so the timeout needs no timer.
+    pub(crate) async fn read<R>(&self, timeout: Option<Duration>, read: impl FnOnce(&M) -> R) -> Result<R, Error> {
+        let mut read = match self.try_read(read) {
+            Ok(result) => return result,
+            Err(unused) => unused,
+        };
+        let start = Instant::now();
         loop {
             let unlocked = self.unlocked.notified();
             match self.try_read(read) {
-                Ok(result) => return result,
+                Ok(result) => {
+                    self.is_starving.store(false, Relaxed);
+                    return result;
+                }
+                Err(_) if timeout.is_some_and(|timeout| start.elapsed() >= timeout) => {
+                    return Err(Rejection::Timeout.into());
+                }
                 Err(unused) => read = unused,
             }
+            self.is_starving.fetch_or(start.elapsed() > WAIT_MAX, Relaxed);
             unlocked.await;
         }
     }
@@ -61,10 +84,15 @@ impl<M: ?Sized> MachineLock<M> {
     }
 }
 
-impl<M> SharedMachine<M> {
+impl<M: StateMachine> SharedMachine<M> {
     pub(crate) fn new(machine: M) -> Self {
-        let lock = Arc::new(MachineLock { unlocked: Notify::new(), machine: RwLock::new(machine) });
-        Self { lock, has_chunks: false, snapshot_digest: None }
+        let lock = Arc::new(MachineLock {
+            unlocked: Notify::new(),
+            is_starving: false.into(),
+            applied: 0.into(),
+            machine: machine.into(),
+        });
+        Self { lock, has_chunks: false, must_end_snapshot: false, snapshot_digest: None }
     }
 
     // A panic under the lock ends the server, so these never find it poisoned.
@@ -72,13 +100,19 @@ impl<M> SharedMachine<M> {
         self.lock.machine.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, M> {
-        self.lock.machine.write().unwrap_or_else(PoisonError::into_inner)
+    fn write(&mut self) -> RwLockWriteGuard<'_, M> {
+        let mut machine = self.lock.machine.write().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::take(&mut self.must_end_snapshot) {
+            machine.end_snapshot();
+        }
+        machine
     }
 }
 
 impl<M: StateMachine> StateMachine for SharedMachine<M> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
+        // Only one thread at a time writes it.
+        self.lock.applied.store(self.lock.applied.load(Relaxed).wrapping_add(1), Relaxed);
         self.write().apply(at, command)
     }
 
@@ -96,21 +130,21 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
     }
 
     fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
-        let lock = self.lock.clone();
-        let mut machine = lock.machine.write().unwrap_or_else(PoisonError::into_inner);
-        let first = machine.begin_snapshot()?;
-        let more = machine.next_snapshot_chunk(1);
-        self.has_chunks = more.is_some();
-        let Some(more) = more else {
-            self.snapshot_digest = machine.snapshot_digest();
+        let mut machine = self.write();
+        let (first, more) = (machine.begin_snapshot()?, machine.next_snapshot_chunk(1));
+        let digest = machine.snapshot_digest();
+        if more.is_none() {
             machine.end_snapshot();
-            return Ok(first);
-        };
-        Ok([first, more].concat().into())
+        }
+        drop(machine);
+        (self.has_chunks, self.snapshot_digest) = (more.is_some(), digest);
+        Ok(more.map_or(first.clone(), |more| [first, more].concat().into()))
     }
 
+    /// The event loop calls this, and must not wait for a reader (fault P4). After an empty chunk it tries again.
     fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
-        if self.has_chunks { self.write().next_snapshot_chunk(bytes) } else { None }
+        let machine = self.has_chunks.then(|| self.lock.machine.try_write())?;
+        machine.map_or(Some(Bytes::new()), |mut machine| machine.next_snapshot_chunk(bytes))
     }
 
     fn snapshot_digest(&self) -> Option<Digest> {
@@ -119,7 +153,7 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
 
     fn end_snapshot(&mut self) {
         if std::mem::take(&mut self.has_chunks) {
-            self.write().end_snapshot();
+            self.must_end_snapshot = self.lock.machine.try_write().map(|mut machine| machine.end_snapshot()).is_err();
         }
     }
 
@@ -139,6 +173,9 @@ impl<M: StateMachine + Send + 'static> MachineThread<M> {
         let (results, finished) = mpsc::channel();
         thread::Builder::new().name(name).spawn(move || {
             for task in waiting {
+                if machine.is_starving.swap(false, Relaxed) {
+                    thread::sleep(READERS_PAUSE);
+                }
                 let finished = catch_unwind(AssertUnwindSafe(|| task.run()));
                 machine.unlocked.notify_waiters();
                 let continues = finished.is_ok_and(|task| results.send(task).is_ok());
@@ -169,3 +206,8 @@ fn panicked(panic: &(dyn Any + Send)) -> Error {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
     Rejection::Panicked { message: text.unwrap_or_default().into() }.into()
 }
+
+/// After this time, a reader is starving.
+const WAIT_MAX: Duration = Duration::from_millis(10);
+
+const READERS_PAUSE: Duration = Duration::from_millis(1);

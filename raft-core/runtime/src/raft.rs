@@ -26,7 +26,7 @@ use crate::supervisor::StopOnDrop;
 ///
 /// # Timeouts
 ///
-/// A write or a read fails after 5 s in which this server has completed no request. So a burst is slow, but does not
+/// A write or a read fails after 5 s in which this server has applied none of its writes. So a burst is slow, but does not
 /// fail. A change of the members fails after 60 s. [`with_timeout`](Self::with_timeout) sets a fixed limit instead.
 pub struct Raft<A> {
     pub(crate) inbox: Inbox,
@@ -57,7 +57,7 @@ impl<A: Replicated> Raft<A> {
     /// # Errors
     /// No majority responds in time, `read` panics, or the server has stopped.
     pub async fn read<R>(&self, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
-        Self::read_from(&self.inbox.confirm().await?.machine, read).await
+        self.read_from(&self.inbox.confirm().await?.machine, read).await
     }
 
     /// Reads the state of this server. It has all writes that this server has acknowledged since it started, but may lack
@@ -66,11 +66,13 @@ impl<A: Replicated> Raft<A> {
     /// # Errors
     /// `read` panics, or the server is being repaired or has stopped.
     pub async fn read_local<R>(&self, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
-        Self::read_from(&*self.inbox.machine().await?, read).await
+        self.read_from(&*self.inbox.machine().await?, read).await
     }
 
-    async fn read_from<R>(machine: &MachineLock, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
-        let found = machine.read(|machine| (machine as &dyn Any).downcast_ref().map(A::state).map(read)).await?;
+    async fn read_from<R>(&self, machine: &MachineLock, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
+        let found = machine
+            .read(self.inbox.timeout, |machine| (machine as &dyn Any).downcast_ref().map(A::state).map(read))
+            .await?;
         // The server was started with an `A`, so the types match.
         found.ok_or(ServerError::Panicked.into())
     }
@@ -167,7 +169,8 @@ impl<A> Raft<A> {
     /// Waits until the server has opened or repaired its storage, and has restored its state.
     pub async fn started(&self) -> Result<(), ServerError> {
         let mut state = self.inbox.shared.state.subscribe();
-        match state.wait_for(|state| !matches!(state, ServerState::Recovering)).await.as_deref() {
+        match state.wait_for(|state| !matches!(state, ServerState::Starting | ServerState::Recovering)).await.as_deref()
+        {
             Ok(ServerState::Stopped(error)) => Err(error.clone()),
             _ => Ok(()),
         }

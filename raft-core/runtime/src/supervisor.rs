@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
-use raft_core::{Message, NodeId, Transport};
+use raft_core::{LogIndex, Message, NodeId, Transport};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
@@ -109,6 +109,7 @@ async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, 
         shared.address.get_or_init(|| address);
     }
     let mut recovery = RecoveryDriver::new(shared.clone(), transport.clone());
+    let mut applied = LogIndex(0);
     let reason = loop {
         shared.open();
         let opened = storage.open(&storage_context(&shared)).map_err(|cause| ServerError::Storage(cause.into()));
@@ -118,7 +119,8 @@ async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, 
         });
         let end = match started {
             Ok(mut event_loop) => {
-                let end = event_loop.run(|replica, fault| recovery.watch(&mut storage, replica, fault)).await;
+                let end =
+                    event_loop.run(&mut applied, |replica, fault| recovery.watch(&mut storage, replica, fault)).await;
                 storage.close(event_loop.storage());
                 end
             }

@@ -21,7 +21,7 @@ pub(super) struct Callers {
     pub(super) snapshots: Vec<(LogIndex, Waiting<()>)>,
     /// Whether the initial state was submitted. After a failure, the next tick resets this.
     has_submitted_initial_state: bool,
-    /// When a request has last succeeded.
+    /// When a write was last applied. Reads do not count: they also succeed while no write can.
     pub(super) last_progress: Instant,
     /// The time and the situation at the last tick.
     now: Instant,
@@ -33,6 +33,8 @@ pub(super) enum Caller {
     Reads(Vec<Waiting<ConfirmedState>>),
     Change(Waiting<()>),
     InitialState,
+    /// The caller of a write has had its error.
+    Gone,
 }
 
 impl Callers {
@@ -85,7 +87,7 @@ impl Callers {
                     }
                 }
             }
-            Caller::InitialState => {}
+            Caller::InitialState | Caller::Gone => {}
         }
     }
 
@@ -143,6 +145,18 @@ impl Callers {
         }
     }
 
+    /// The replica cannot cancel the writes that the state machine is applying.
+    pub(super) fn abandon_overdue_writes(&mut self) {
+        let limits = self.limits();
+        for (_, caller) in &mut self.requests {
+            if matches!(caller, Caller::Write(write) if limits.are_exceeded(write))
+                && let Caller::Write(write) = std::mem::replace(caller, Caller::Gone)
+            {
+                write.finish(Err(Error::OutcomeUnknown));
+            }
+        }
+    }
+
     const fn limits(&self) -> TimeLimits {
         TimeLimits { now: self.now, last_progress: self.last_progress, has_leader: self.has_leader }
     }
@@ -171,5 +185,5 @@ fn expire<T>(caller: Waiting<T>) {
     caller.finish(Err(Rejection::Timeout.into()));
 }
 
-/// Without a timeout of its own, a request fails after this time in which no request has succeeded.
+/// Without a timeout of its own, a request fails after this time in which no write was applied.
 const STALL_MAX: Duration = Duration::from_secs(5);

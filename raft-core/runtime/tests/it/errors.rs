@@ -82,6 +82,17 @@ async fn a_stopped_server_refuses_all_requests() {
 }
 
 #[tokio::test]
+async fn a_timeout_holds_while_the_state_machine_is_busy() {
+    let cluster = TestCluster::start(1, Journal::default).await;
+    let raft = cluster.leader().await;
+    assert_eq!(journal(&raft).await, []);
+    let written = raft.with_timeout(SHORT * 10).write(Command::Sleep(SHORT * 40)).await;
+    assert!(matches!(written, Err(Error::OutcomeUnknown)), "{written:?}");
+    let read = raft.with_timeout(SHORT).read_local(|_| ()).await;
+    assert!(matches!(read, Err(Error::NotApplied(Rejection::Timeout))), "{read:?}");
+}
+
+#[tokio::test]
 async fn a_query_that_panics_fails_alone() {
     let (_cluster, _, follower) = three().await;
     let (failed, other) = tokio::join!(follower.read::<()>(|_| panic!("my query")), follower.read(|it| it.0.len()));

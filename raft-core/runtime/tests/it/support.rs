@@ -15,6 +15,7 @@ pub(crate) enum Command {
     Push(u64),
     /// The bytes only make the command large.
     PushPadded(u64, Bytes),
+    Sleep(Duration),
     Panic,
 }
 
@@ -26,6 +27,7 @@ impl Application for Journal {
     fn apply(&mut self, command: Command) -> usize {
         match command {
             Command::Push(number) | Command::PushPadded(number, _) => self.0.push(number),
+            Command::Sleep(time) => std::thread::sleep(time),
             Command::Panic => panic!("as the test has ordered"),
         }
         self.0.len()

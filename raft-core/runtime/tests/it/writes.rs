@@ -58,6 +58,18 @@ async fn a_burst_of_large_writes_is_slow_but_succeeds() {
     }
 }
 
+/// The batch takes longer than the default timeout, and the last write waits behind it.
+#[tokio::test]
+async fn a_slow_batch_counts_as_progress() {
+    let cluster = TestCluster::start(1, Journal::default).await;
+    let raft = cluster.leader().await;
+    let writes: Vec<_> = (0..60).map(|_| raft.write(Command::Sleep(Duration::from_millis(100)))).collect();
+    assert_eq!(raft.write(Command::Push(1)).await.unwrap(), 1);
+    for write in writes {
+        write.await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn cancelled_writes_without_a_leader_do_not_pile_up() {
     let (cluster, _, follower) = three().await;
