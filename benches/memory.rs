@@ -17,7 +17,8 @@ use raft_benches::figures::{bar, end, temporary_dir, write};
 use raft_benches::processes::{self, Processes};
 use raft_kv::literal::Literal;
 use raft_kv::{Key, Operation, OperationOutcome, Value};
-use raft_net_tcp::{ClientOptions, KvClient};
+use raft_net_kv::KvClient;
+use raft_net_tcp::ClientOptions;
 use serde_json::json;
 
 /// Measure the memory of servers when they are idle, and when they store many keys.
@@ -116,26 +117,27 @@ async fn run(args: &MemoryArgs) -> Result<()> {
 /// Returns the memory of each server before and after the keys are written.
 async fn measure(args: &MemoryArgs, count: u16) -> Result<(Vec<ProcessMemory>, Vec<ProcessMemory>)> {
     let options = ClientOptions { deadline: Duration::from_secs(30), ..ClientOptions::default() };
-    let client = |number| processes::client(count, args.base_port, number, options);
+    let client = || KvClient::new(processes::client(count, args.base_port, options.clone()));
     let memory = async |servers: &Processes| {
         tokio::time::sleep(Duration::from_secs(args.idle)).await;
         servers.pids().map(ProcessMemory::of).collect::<Result<Vec<_>>>()
     };
     let dir = temporary_dir(&args.dir)?;
     let commands = processes::commands(&args.server, count, args.base_port, dir.path());
-    let mut servers = Processes::start(commands, || check_idle(client(0))).await?;
+    let mut servers = Processes::start(commands, || check_idle(client())).await?;
     let idle = memory(&servers).await?;
 
     let bar = bar("writing keys", args.keys);
-    let writers = try_join_all((0..args.clients).map(|number| put_share(args, client(1 + number), number, &bar)));
+    let writers = try_join_all((0..args.clients).map(|number| put_share(args, client(), number, &bar)));
     let written = tokio::time::timeout(Duration::from_secs(args.at_most), writers).await;
     written.context("the keys were not written in time: increase --at-most, or reduce --keys")??;
-    servers.wait_until(|| check_idle(client(0))).await?;
+    servers.wait_until(|| check_idle(client())).await?;
     Ok((idle, memory(&servers).await?))
 }
 
 async fn check_idle(mut client: KvClient) -> Result<()> {
-    let statuses = client.status().await.into_iter().map(|(_, status)| status).collect::<Result<Vec<_>, _>>()?;
+    let statuses =
+        client.cluster().statuses().await.into_iter().map(|(_, status)| status).collect::<Result<Vec<_>, _>>()?;
     let last = statuses.iter().map(|status| status.last_index).max();
     ensure!(statuses.iter().any(|status| status.leader.is_some()), "there is no leader");
     ensure!(statuses.iter().all(|status| Some(status.last_applied) == last), "entries are not applied: {statuses:?}");

@@ -4,9 +4,9 @@ use raft_benches::group::NodeGroup;
 use raft_benches::material;
 use raft_core::{Body, Digest, LogIndex, Message, Term};
 use raft_kv::{KvReply, OperationOutcome};
-use raft_net_tcp::frame::{self, FrameKind, FrameReader};
-use raft_net_tcp::fuzzing::{self, read_body};
-use raft_net_tcp::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
+use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
+use raft_net_tcp::internals::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
+use raft_net_tcp::internals::{self, read_body};
 use std::hint::black_box;
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl WireMessage {
     pub(crate) fn put_response() -> Self {
         let hash = Some(Digest([7; 32]));
         let reply = KvReply::Done { outcome: OperationOutcome::Success, height: 1, hash }.encode().into();
-        let body = ResponseBody::Applied { index: LogIndex(1), term: Term(1), hash, number: 0, reply };
+        let body = ResponseBody::Applied { index: LogIndex(1), term: Term(1), hash, reply };
         Self::Response(Response { number: 1, body })
     }
 
@@ -53,7 +53,7 @@ impl WireMessage {
         Box::new(move || {
             frames.read_buffer().extend_from_slice(&bytes);
             let body = read_body(frames.next_frame().unwrap().unwrap()).unwrap();
-            assert!(!matches!(black_box(&body), fuzzing::WireBody::Other));
+            assert!(!matches!(black_box(&body), internals::WireBody::Other));
         })
     }
 

@@ -1,15 +1,11 @@
 //! Servers in processes of their own. Server N of ours listens on the base port plus N.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use raft_core::NodeId;
-use raft_kv::ClusterId;
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{ClientOptions, Identity, KvClient};
+use raft_net_tcp::{Client, ClientOptions};
 
 /// Dropping this kills the servers.
 #[derive(Debug)]
@@ -72,14 +68,9 @@ pub fn commands(program: &Path, servers: u16, base_port: u16, dir: &Path) -> Vec
 }
 
 /// A client of that cluster.
-pub fn client(servers: u16, base_port: u16, number: u64, options: ClientOptions) -> KvClient {
-    let address = |id: u16| (NodeId(id.into()), SocketAddr::from(([127, 0, 0, 1], base_port + id)));
-    KvClient::new((1..=servers).map(address), identity(number), options)
-}
-
-/// The identity of such a client.
-pub fn identity(number: u64) -> Identity {
-    Identity { cluster: ClusterId::from_name(CLUSTER).0, client: 1000 + number, role: Role::Client }
+pub fn client(servers: u16, base_port: u16, options: ClientOptions) -> Client {
+    let address = |id: u16| (u32::from(id), format!("127.0.0.1:{}", base_port + id));
+    Client::new((1..=servers).map(address), ClientOptions { cluster: CLUSTER.into(), ..options })
 }
 
 const CLUSTER: &str = "benchmark";

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use raft_kv::literal::Literal;
 use raft_kv::{Key, Value};
-use raft_net_tcp::{ClientOptions, ConnectionPool, KvClient, RequestError};
+use raft_net_kv::{KvClient, KvError};
+use raft_net_tcp::ClientOptions;
 
 use crate::execute::Exit;
 use crate::load_generator::{HEADING, LoadError, LoadGenerator, LoadTarget};
@@ -57,13 +58,13 @@ fn ratio(text: &str) -> Result<f64, String> {
 }
 
 impl LoadTarget for KvClient {
-    type Error = RequestError;
+    type Error = KvError;
 
-    async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), RequestError> {
+    async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
         Self::put(self, Key::of_bytes(key), Value::of_bytes(value)).await.map(drop)
     }
 
-    async fn get(&mut self, key: &[u8]) -> Result<(), RequestError> {
+    async fn get(&mut self, key: &[u8]) -> Result<(), KvError> {
         Self::get(self, Literal::key_of_bytes(key).into()).await.map(drop)
     }
 }
@@ -81,7 +82,7 @@ pub fn main(args: &BenchArgs) -> ExitCode {
     ExitCode::from(exit as u8)
 }
 
-fn run(args: &BenchArgs) -> Result<Exit, LoadError<RequestError>> {
+fn run(args: &BenchArgs) -> Result<Exit, LoadError<KvError>> {
     let runtime = crate::runtime().map_err(LoadError::Setup)?;
     if !args.json && !print_line(&heading(args)) {
         return Ok(Exit::Ok);
@@ -112,22 +113,18 @@ fn run(args: &BenchArgs) -> Result<Exit, LoadError<RequestError>> {
 
 /// The ids of the clients are above those that users give to `client`.
 fn create_clients(args: &BenchArgs, count: u16) -> Result<Vec<KvClient>, String> {
-    let identity = |number: u16| args.shared.identity(CLIENT_MAX + 1 + number);
-    let (addresses, tls) = (args.shared.addresses()?, args.tls.load()?);
-    let client =
-        |number| KvClient::new(addresses.clone(), identity(number), ClientOptions::default()).with_tls(tls.clone());
-    if args.share == 1 {
-        return Ok((0..count).map(client).collect());
+    let (options, mut clients) = (ClientOptions { tls: args.tls.load()?, ..ClientOptions::default() }, Vec::new());
+    for number in (0..count).step_by(args.share.into()) {
+        let mut first = args.shared.client(CLIENT_MAX + 1 + number, options.clone())?;
+        clients.extend((1..args.share.min(count - number)).map(|_| KvClient::new(first.share())));
+        clients.push(KvClient::new(first));
     }
-    let pool = |number| ConnectionPool::new(identity(number)).with_tls(tls.clone());
-    let pools: Vec<ConnectionPool> = (0..count.div_ceil(args.share)).map(pool).collect();
-    let pool_of_client = pools.iter().flat_map(|pool| std::iter::repeat_n(pool, args.share.into()));
-    Ok((0..count).zip(pool_of_client).map(|(number, pool)| client(number).with_pool(pool.clone())).collect())
+    Ok(clients)
 }
 
 fn heading(args: &BenchArgs) -> String {
     let BenchArgs { shared, size, keys, seconds, warm_up, share, .. } = args;
-    let addresses: Vec<String> = shared.addresses().unwrap_or_default().values().map(ToString::to_string).collect();
+    let addresses: Vec<String> = shared.addresses().unwrap_or_default().into_values().collect();
     let share = if *share == 1 { String::new() } else { format!(", {share} clients per connection") };
     format!(
         "cluster {}: {}; {keys} keys, values of {size} bytes{share}\n\

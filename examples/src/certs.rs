@@ -39,8 +39,8 @@ pub fn run(args: &CertsArgs) -> Result<(), String> {
     let issuer = authority(dir)?;
     for id in args.shared.members() {
         let address = args.shared.address(id)?;
-        // Redis clients check that the certificate is valid for the host to which they connect.
-        let host = address.as_str().rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
+        // Clients that know no id of a server check that the certificate is valid for the host to which they connect.
+        let host = address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
         if CertificateOwner::parse(host).is_some() {
             return Err(format!("{host} would name the owner of a certificate: use the full name of the host"));
         }

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use raft_kv::proof::ChainHead;
-use raft_net_tcp::{ClientOptions, KvClient};
+use raft_net_kv::KvClient;
+use raft_net_tcp::ClientOptions;
 use tokio::runtime::Runtime;
 
 use crate::client_command::{self, ClientCommand};
@@ -74,10 +75,9 @@ pub fn main(args: &ClientArgs) -> ExitCode {
 }
 
 fn run(args: &ClientArgs) -> Result<Exit, String> {
-    let check_history = args.head.is_some();
-    let options = ClientOptions { deadline: args.timeout, check_history, ..ClientOptions::default() };
-    let client = KvClient::new(args.shared.addresses()?, args.shared.identity(args.id), options);
-    let mut client = client.with_tls(args.tls.load()?);
+    let options = ClientOptions { deadline: args.timeout, tls: args.tls.load()?, ..ClientOptions::default() };
+    let client = KvClient::new(args.shared.client(args.id, options)?);
+    let mut client = if args.head.is_some() { client.checking_history() } else { client };
     if let Some(head) = args.head.as_deref().map(load_head).transpose()?.flatten() {
         client.trust_head(head);
     }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, RoleName};
-use raft_net_tcp::{ClientOptions, KvClient};
+use raft_net_kv::KvClient;
+use raft_net_tcp::ClientOptions;
 
 use crate::client_command::{self, ClientCommand};
 use crate::execute::{CommandOutput, Exit, execute, status_text, unreachable};
@@ -55,8 +56,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
             "this program starts all servers on this machine: use --servers and --base-port, not --peers".into()
         );
     }
-    let mut client =
-        KvClient::new(args.shared.addresses()?, args.shared.identity(CLIENT_MAX), ClientOptions::default());
+    let mut client = KvClient::new(args.shared.client(CLIENT_MAX, ClientOptions::default())?);
     let runtime = crate::runtime()?;
     let mut processes = ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port)?;
     let SharedArgs { servers, base_port, .. } = args.shared;
@@ -151,7 +151,7 @@ async fn print(
     let (what, id) = match arguments {
         [what, id] => (what, server_id(id, shared)?),
         [what] => {
-            let statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+            let statuses = client.cluster().statuses().await.into_iter().flat_map(|(_, status)| status);
             let newest = statuses.max_by_key(|status| (status.role == RoleName::Leader, status.commit_index));
             (what, shared.server_id(newest.ok_or("no server responds")?.id)?)
         }
@@ -192,7 +192,7 @@ async fn run_client_command(line: &str, client: &mut KvClient) -> Option<Exit> {
 }
 
 async fn server_list(client: &mut KvClient, processes: &SharedProcesses) -> String {
-    let statuses = client.status().await;
+    let statuses = client.cluster().statuses().await;
     let mut processes = processes.lock();
     let line = |(id, status): &(NodeId, Result<_, _>)| match (processes.state(*id), status) {
         (Some(state), _) => format!("server {id}: {state}"),
@@ -206,7 +206,7 @@ async fn wait_for_leader(client: &mut KvClient, processes: &mut ServerProcesses)
     let start = Instant::now();
     while start.elapsed() <= ELECTION_DEADLINE {
         processes.check()?;
-        let mut statuses = client.status().await.into_iter().flat_map(|(_, status)| status);
+        let mut statuses = client.cluster().statuses().await.into_iter().flat_map(|(_, status)| status);
         if let Some(leader) = statuses.find(|status| status.role == RoleName::Leader) {
             return Ok(format!("server {} leads in term {}", leader.id, leader.term));
         }

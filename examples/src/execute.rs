@@ -6,10 +6,8 @@ use std::path::Path;
 use raft_core::{Digest, LogIndex, MemberRole, MemberStatus, NodeId, Refusal, RoleName};
 use raft_kv::literal::Literal;
 use raft_kv::{OperationOutcome, Pair, Value};
-use raft_net_tcp::handshake::HandshakeRefusal;
-use raft_net_tcp::protocol::ServerStatus;
-
-use raft_net_tcp::{BackupError, ClientError, KvClient, KvResponse, MemberList, RequestError};
+use raft_net_kv::{KvClient, KvError};
+use raft_net_tcp::{BackupError, ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
 use serde_json::{Value as Json, json};
 
 use crate::client_command::{ClientCommand, UsageError};
@@ -32,7 +30,7 @@ pub struct CommandOutput {
     pub exit: Exit,
 }
 
-type CommandResult = Result<CommandOutput, RequestError>;
+type CommandResult = Result<CommandOutput, KvError>;
 
 /// Exit codes of `client`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,22 +47,25 @@ pub enum Exit {
     Unknown = 4,
 }
 
-impl From<&RequestError> for Exit {
-    fn from(error: &RequestError) -> Self {
+impl From<&KvError> for Exit {
+    fn from(error: &KvError) -> Self {
         match error {
             error if error.is_unknown() => Self::Unknown,
-            RequestError::Client(
+            KvError::Client(
                 ClientError::Refused(_)
                 | ClientError::Panicked { .. }
-                | ClientError::Unfinished(_)
+                | ClientError::LeaderChanged { .. }
+                | ClientError::ChangeReplaced
+                | ClientError::NotTakenOver { .. }
                 | ClientError::WrongAddress { .. }
-                | ClientError::History(_)
+                | ClientError::CheckFailed { .. }
+                | ClientError::Malformed { .. }
                 | ClientError::Rejected {
                     refusal: HandshakeRefusal::NotCertified | HandshakeRefusal::WrongVersion { .. },
                     ..
                 },
             )
-            | RequestError::Malformed { .. } => Self::Failed,
+            | KvError::History(_) => Self::Failed,
             _ => Self::Unreachable,
         }
     }
@@ -75,7 +76,7 @@ pub const MISSING: &str = "KEY_DOES_NOT_EXIST";
 
 /// Executes `command`. The caller handles `Help` and `Exit`.
 pub async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
-    let failed = |error: RequestError| CommandOutput::error(command.name(), &error.to_string(), Exit::from(&error));
+    let failed = |error: KvError| CommandOutput::error(command.name(), &error.to_string(), Exit::from(&error));
     try_execute(client, command).await.unwrap_or_else(failed)
 }
 
@@ -97,18 +98,22 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         ClientCommand::Verify => history::verify(client).await?,
         ClientCommand::Prove(key) => history::prove(client, key).await?,
         ClientCommand::Status => status(client).await,
-        ClientCommand::Members => members(client.members().await?),
-        ClientCommand::Add(id, address) => listed(name, &client.operator().add_member(*id, address).await?, true),
-        ClientCommand::AddLearner(id, at) => listed(name, &client.operator().add_learner(*id, at).await?, true),
+        ClientCommand::Members => members(client.cluster().members().await?),
+        ClientCommand::Add(id, address) => {
+            listed(name, &client.cluster().operator().add_member(*id, address).await?, true)
+        }
+        ClientCommand::AddLearner(id, at) => {
+            listed(name, &client.cluster().operator().add_learner(*id, at).await?, true)
+        }
         ClientCommand::Promote(id) => {
-            let member = client.members().await?.members.into_iter().find(|member| member.id == *id);
+            let member = client.cluster().members().await?.members.into_iter().find(|member| member.id == *id);
             let no_member = ClientError::Refused(Refusal::NoMember { id: *id });
             let address = member.and_then(|member| member.address).ok_or(no_member)?;
-            listed(name, &client.operator().add_member(*id, &address).await?, true)
+            listed(name, &client.cluster().operator().add_member(*id, &address).await?, true)
         }
-        ClientCommand::Remove(id) => listed(name, &client.operator().remove_member(*id).await?, true),
+        ClientCommand::Remove(id) => listed(name, &client.cluster().operator().remove_member(*id).await?, true),
         ClientCommand::Transfer(id) => {
-            client.operator().transfer_leadership(*id).await?;
+            client.cluster().operator().transfer_leadership(*id).await?;
             CommandOutput::ok(name, format!("server {id} leads"), json!({}))
         }
         ClientCommand::Snapshot => snapshot(client).await?,
@@ -135,8 +140,8 @@ impl CommandOutput {
         Self { json, text: String::new(), note: Some(format!("{name}: {error}")), origin: None, exit }
     }
 
-    fn with_origin<T>(mut self, answer: &KvResponse<T>) -> Self {
-        self.origin = Some((answer.server, answer.height));
+    fn with_origin<T>(mut self, answer: &ClientResponse<T>) -> Self {
+        self.origin = Some((answer.server, answer.index.0));
         self
     }
 }
@@ -145,7 +150,7 @@ fn value_text(value: Option<&Value>) -> String {
     value.map_or_else(|| MISSING.into(), |value| literal(&value.0))
 }
 
-fn written(name: &str, answer: &KvResponse<OperationOutcome>) -> CommandOutput {
+fn written(name: &str, answer: &ClientResponse<OperationOutcome>) -> CommandOutput {
     let failed = |error: String| CommandOutput::error(name, &error, Exit::Failed).with_origin(answer);
     let result = match &answer.value {
         OperationOutcome::Success | OperationOutcome::Swapped | OperationOutcome::Deleted { existed: true } => {
@@ -158,7 +163,7 @@ fn written(name: &str, answer: &KvResponse<OperationOutcome>) -> CommandOutput {
         // Only the operations of Redis clients have other outcomes.
         other => return failed(other.to_string()),
     };
-    let fields = json!({"result": result, "height": answer.height, "hash": hash(answer.hash)});
+    let fields = json!({"result": result, "height": answer.index.0, "hash": hash(answer.hash)});
     CommandOutput::ok(name, result.into(), fields).with_origin(answer)
 }
 
@@ -188,7 +193,7 @@ async fn scan(client: &mut KvClient, prefix: Option<&Literal>, limit: u32) -> Co
 }
 
 async fn status(client: &mut KvClient) -> CommandOutput {
-    let servers = client.status().await;
+    let servers = client.cluster().statuses().await;
     if let Some((_, Err(error))) = servers.first()
         && servers.iter().all(|(_, status)| status.is_err())
     {
@@ -231,8 +236,8 @@ async fn status(client: &mut KvClient) -> CommandOutput {
     output
 }
 
-async fn backup(client: &KvClient, path: &str) -> CommandResult {
-    match client.operator().backup(Path::new(path)).await {
+async fn backup(client: &mut KvClient, path: &str) -> CommandResult {
+    match client.cluster().operator().backup(Path::new(path)).await {
         Ok(last) => {
             let text = format!("saved all data up to block {last} in {path}");
             Ok(CommandOutput::ok("backup", text, json!({"height": last.0})))
@@ -245,7 +250,7 @@ async fn backup(client: &KvClient, path: &str) -> CommandResult {
 }
 
 /// Without a reachable leader, this shows the list of another server, and a remark.
-fn members(MemberList { members, server, leader }: MemberList) -> CommandOutput {
+fn members(ServerStatus { members, id: server, leader, .. }: ServerStatus) -> CommandOutput {
     let warning = match leader {
         Some(leader) if leader == server => String::new(),
         Some(leader) => format!("the leader, server {leader}, does not respond; according to server {server}:\n"),
@@ -258,15 +263,12 @@ fn members(MemberList { members, server, leader }: MemberList) -> CommandOutput 
 }
 
 async fn snapshot(client: &mut KvClient) -> CommandResult {
-    let members = client.members().await?.members;
-    let mut operator = client.operator();
+    let members = client.cluster().members().await?.members;
+    let mut operator = client.cluster().operator();
     let (mut lines, mut exit) = (Vec::new(), Exit::Ok);
     for server in members.iter().map(|member| member.id) {
         lines.push(match operator.create_snapshot(server).await {
             Ok(()) => format!("server {server}: snapshot started"),
-            Err(ClientError::Refused(Refusal::Unchanged)) => {
-                format!("server {server}: the last snapshot is up to date")
-            }
             Err(error) => {
                 exit = Exit::Failed;
                 format!("server {server}: {}", unreachable(&error))

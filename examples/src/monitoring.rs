@@ -16,8 +16,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use raft_core::{NodeId, RoleName, Status};
-use raft_net_tcp::Rejection;
-use raft_net_tcp::protocol::ServerStatus;
+use raft_net_tcp::{Rejection, ServerStatus};
 use tokio::time::sleep;
 
 use crate::execute::{lost_disks, status_json};
@@ -80,7 +79,6 @@ const DURATION_BUCKETS: [f64; 14] =
     [0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192];
 
 fn metrics(status: &ServerStatus, raft: Option<&Status>) -> String {
-    let activity = &status.activity;
     let mut text = String::new();
     let mut add = |name: &str, kind: &str, help: &str, values: Vec<(String, u64)>| {
         text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
@@ -94,7 +92,7 @@ fn metrics(status: &ServerStatus, raft: Option<&Status>) -> String {
     add("raft_server_term", "counter", "The current term.", one(status.term.0));
     add("raft_server_proposals_committed_total", "counter", "The last committed block.", one(status.commit_index.0));
     add("raft_server_proposals_applied_total", "counter", "The last applied block.", one(status.last_applied.0));
-    let commands = one(activity.applied_commands);
+    let commands = one(status.applied_commands);
     add("raft_server_commands_applied_total", "counter", "Applied commands since the start.", commands);
     if let Some(raft) = raft {
         add("raft_snapshot_index", "counter", "The last block of the snapshot.", one(raft.snapshot_index.0));
@@ -126,8 +124,8 @@ fn metrics(status: &ServerStatus, raft: Option<&Status>) -> String {
     let peers = status.members.iter().filter(|member| member.id != status.id);
     let active = peers.map(|member| (label(&member.id), status.connected.contains(&member.id).into()));
     add("raft_network_active_peers", "gauge", "1 if the member is connected.", active.collect());
-    let sent = activity.sent.iter().flat_map(|(id, sent)| {
-        sent.by_kind().map(|(kind, count)| (format!("{{peer=\"{id}\",kind=\"{kind}\"}}"), count))
+    let sent = status.sent.iter().flat_map(|(id, sent)| {
+        ServerStatus::MESSAGE_KINDS.map(|kind| format!("{{peer=\"{id}\",kind=\"{kind}\"}}")).into_iter().zip(*sent)
     });
     add("raft_network_peer_sent_messages_total", "counter", "Messages sent to a server.", sent.collect());
     text

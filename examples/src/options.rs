@@ -2,13 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use raft_core::NodeId;
-use raft_kv::ClusterId;
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{AddressError, Identity, ServerAddress, Tls};
+use raft_net_tcp::{Client, ClientOptions, Tls, port_of};
 
 /// Options that servers, clients and the demo share.
 #[derive(Clone, Debug, clap::Args)]
@@ -16,7 +13,7 @@ pub struct SharedArgs {
     /// The initial members of a cluster on several machines: 1=db1.example:8001,2=db2.example:8001. Replaces --servers
     /// and --base-port
     #[arg(long, visible_alias = "endpoints", value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = address_of_server)]
-    pub peers: Vec<(NodeId, ServerAddress)>,
+    pub peers: Vec<(NodeId, String)>,
     /// Number of servers when the cluster was created
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
     pub servers: u16,
@@ -26,7 +23,7 @@ pub struct SharedArgs {
     /// Address of a server that has moved, instead of the one that the cluster has stored. Give it to all servers and
     /// clients, once per server that has moved
     #[arg(long, value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = address_of_server)]
-    pub moved: Vec<(NodeId, ServerAddress)>,
+    pub moved: Vec<(NodeId, String)>,
     /// Name of the cluster. Servers refuse connections from servers and clients of another cluster
     #[arg(long, value_name = "NAME", default_value = "example")]
     pub cluster: String,
@@ -48,10 +45,14 @@ impl TlsArgs {
     }
 }
 
-fn address_of_server(text: &str) -> Result<(NodeId, ServerAddress), String> {
+fn address_of_server(text: &str) -> Result<(NodeId, String), String> {
     let (id, address) = text.trim().split_once('=').ok_or("write it as 4=127.0.0.1:9004")?;
     let id: u16 = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| format!("{id} is not a valid server id"))?;
-    Ok((NodeId(id.into()), address.parse().map_err(|error: AddressError| error.to_string())?))
+    Ok((NodeId(id.into()), host_and_port(address)?))
+}
+
+pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
+    port_of(text).map(|_| text.into()).map_err(|error| error.to_string())
 }
 
 /// The highest id of a client.
@@ -68,7 +69,7 @@ impl SharedArgs {
     }
 
     /// The addresses of the initial members, and of those that have moved. Fails if a port would be above 65535.
-    pub fn addresses(&self) -> Result<BTreeMap<NodeId, ServerAddress>, String> {
+    pub fn addresses(&self) -> Result<BTreeMap<NodeId, String>, String> {
         let mut seen = BTreeSet::new();
         if let Some((id, _)) = self.peers.iter().find(|(id, _)| !seen.insert(id)) {
             return Err(format!("--peers has server {id} twice"));
@@ -78,7 +79,7 @@ impl SharedArgs {
     }
 
     /// The address of a server. Fails if the port would be above 65535.
-    pub fn address(&self, id: NodeId) -> Result<ServerAddress, String> {
+    pub fn address(&self, id: NodeId) -> Result<String, String> {
         if let Some((_, address)) = self.moved.iter().rev().chain(&self.peers).find(|(known, _)| *known == id) {
             return Ok(address.clone());
         }
@@ -88,7 +89,7 @@ impl SharedArgs {
         let port = u16::try_from(id.0).ok().and_then(|id| self.base_port.checked_add(id)).ok_or_else(|| {
             format!("--base-port {} is too high: the port of server {id} would be above 65535", self.base_port)
         })?;
-        Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())
+        Ok(format!("127.0.0.1:{port}"))
     }
 
     /// Checks that the demo has a server with this id.
@@ -97,9 +98,11 @@ impl SharedArgs {
         known.ok_or_else(|| format!("no server {id}: the ids are 1 to {}", self.servers))
     }
 
-    /// The identity of a client of this cluster.
-    #[must_use]
-    pub fn identity(&self, client: u16) -> Identity {
-        Identity { cluster: ClusterId::from_name(&self.cluster).0, client: client.into(), role: Role::Client }
+    /// A client of this cluster with this id. Fails like [`addresses`](Self::addresses).
+    pub fn client(&self, id: u16, options: ClientOptions) -> Result<Client, String> {
+        Ok(Client::new(
+            self.addresses()?,
+            ClientOptions { cluster: self.cluster.clone(), id: Some(id.into()), ..options },
+        ))
     }
 }

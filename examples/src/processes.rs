@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser as _;
 use raft_core::NodeId;
+use raft_net_tcp::port_of;
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
 use crate::options::SharedArgs;
@@ -68,11 +69,11 @@ impl ServerProcesses {
         }
         // Without this check, the demo could find the leader of another cluster on these ports.
         for address in shared.addresses()?.values() {
-            TcpListener::bind(address.as_str()).map_err(|error| {
+            TcpListener::bind(address).map_err(|error| {
                 format!(
                     "port {} cannot be used: {error}. If another cluster is running, stop it or choose other ports with \
                      --base-port",
-                    address.port()
+                    port_of(address).unwrap_or_default()
                 )
             })?;
         }

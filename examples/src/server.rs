@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use raft_core::{Mismatch, NodeId, SharedSettings, StartError};
 use raft_kv::KvMachine;
-use raft_net_tcp::protocol::ServerStatus;
-use raft_net_tcp::{BackupError, Inbox, Options, Raft, Raw, ServerAddress, ServerError, Tcp, TcpError, serve_redis};
+use raft_net_kv::{serve_proofs, serve_redis};
+use raft_net_tcp::{BackupError, Inbox, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, port_of};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
@@ -21,7 +21,7 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFi
 use tracing_subscriber::registry::{LookupSpan, Scope};
 
 use crate::monitoring;
-use crate::options::{SharedArgs, TlsArgs};
+use crate::options::{SharedArgs, TlsArgs, host_and_port};
 use crate::terminal::print_line;
 
 mod commands;
@@ -45,8 +45,8 @@ pub struct ServerArgs {
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) listen: Option<SocketAddr>,
     /// The other servers and the clients reach this server at this address [default: the one in --peers]
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) advertise: Option<ServerAddress>,
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
+    pub(crate) advertise: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     /// Allow connections from other machines without --tls. They are neither encrypted nor authenticated: everybody who reaches the port
@@ -212,6 +212,7 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     let (opened, resp_port, password) = (tcp.clone(), args.resp_port, args.resp_password.clone());
     let transport = move |inbox: Inbox| {
         let transport = opened.open(inbox.clone())?;
+        serve_proofs(&opened, &inbox);
         if let (Some(port), Some(own)) = (resp_port, opened.local_address()) {
             serve_redis(&opened, &inbox, SocketAddr::new(own.ip(), port), password.as_deref())?;
         }
@@ -297,9 +298,9 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     let delay = Duration::from_millis(args.delay_ms);
 
     let Options { raft, files, tcp, .. } = &mut options;
-    (raft.join, raft.address) = (args.join, Some(own_address.to_string()));
+    (raft.join, raft.address) = (args.join, Some(own_address.clone()));
     raft.cluster.clone_from(&shared.cluster);
-    raft.moved = shared.moved.iter().map(|(id, address)| (*id, address.to_string())).collect();
+    raft.moved = shared.moved.iter().cloned().collect();
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));
     raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
@@ -308,15 +309,17 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     (files.log.archive, files.scrub_mib_per_second) = (args.archive, args.scrub_mib_s);
 
     (tcp.tls, tcp.insecure) = (args.tls.load()?, args.insecure);
-    (tcp.listen, tcp.delay, tcp.proofs) = (Some(listen_address(args, &own_address)?), delay, true);
+    (tcp.listen, tcp.delay) = (Some(listen_address(args, &own_address)?), delay);
     raise_open_files_max();
-    (tcp.connections.clients_max, tcp.connections.redis_clients_max) = (CLIENTS_MAX, CLIENTS_MAX);
+    (tcp.connections.clients_max, tcp.connections.port_clients_max) = (CLIENTS_MAX, CLIENTS_MAX);
     Ok(options)
 }
 
-fn listen_address(args: &ServerArgs, own: &ServerAddress) -> Result<SocketAddr, String> {
-    let listen = args.listen.or_else(|| own.as_str().parse().ok());
-    listen.ok_or_else(|| format!("{own} has a host name: also give --listen 0.0.0.0:{}", own.port()))
+fn listen_address(args: &ServerArgs, own: &str) -> Result<SocketAddr, String> {
+    let listen = args.listen.or_else(|| own.parse().ok());
+    listen.ok_or_else(|| {
+        format!("{own} has a host name: also give --listen 0.0.0.0:{}", port_of(own).unwrap_or_default())
+    })
 }
 
 /// Raises this process's limit of open files as far as the system allows.

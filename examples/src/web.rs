@@ -20,7 +20,8 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::stream::unfold;
-use raft_net_tcp::{ClientOptions, KvClient};
+use raft_net_kv::KvClient;
+use raft_net_tcp::ClientOptions;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -153,7 +154,9 @@ impl WebPage {
     async fn execute(&self, line: &str) -> Result<Value, String> {
         let start = Instant::now();
         let Some(command) = ClientCommand::parse(line).map_err(|error| error.0)? else { return Ok(json!({})) };
-        let mut client = lock(&self.idle_clients).pop().unwrap_or_else(|| self.new_client());
+        let options = ClientOptions { deadline: Duration::from_secs(10), ..ClientOptions::default() };
+        let idle = lock(&self.idle_clients).pop();
+        let mut client = idle.map_or_else(|| self.shared.client(CLIENT_MAX, options).map(KvClient::new), Ok)?;
         let output = execute(&mut client, &command).await;
         lock(&self.idle_clients).push(client);
         if let Some(error) = output.note {
@@ -166,11 +169,5 @@ impl WebPage {
         }
         let value = Some(output.text).filter(|text| !is_put && text != MISSING);
         Ok(json!({ "block": output.origin.map(|(_, block)| block), "ms": ms, "value": value }))
-    }
-
-    fn new_client(&self) -> KvClient {
-        let options = ClientOptions { deadline: Duration::from_secs(10), ..ClientOptions::default() };
-        // `start` has checked the addresses.
-        KvClient::new(self.shared.addresses().unwrap_or_default(), self.shared.identity(CLIENT_MAX), options)
     }
 }

@@ -4,13 +4,12 @@
 
 use bytes::BytesMut;
 use raft_core::{Action, Config, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Storage};
-use raft_kv::proof::{NoProof, Tree};
-use raft_kv::{ClusterId, Genesis, codec};
-use raft_net_tcp::frame::{
+use raft_kv::codec;
+use raft_net_tcp::internals::frame::{
     BufferUse, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, WireFrame, encode_into,
 };
-use raft_net_tcp::fuzzing::{WireBody, read_body};
-use raft_net_tcp::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
+use raft_net_tcp::internals::{WireBody, read_body};
+use raft_net_tcp::internals::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
 
 use crate::input::FuzzInput;
 use crate::log::members;
@@ -106,14 +105,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
         RequestBody::Status,
         RequestBody::Submit(b"a command"),
         RequestBody::Query(b"a query"),
-        RequestBody::Head,
-        RequestBody::ProveBlock { height: LogIndex(0), head: LogIndex(1) },
-        RequestBody::ProvePrefix { older: LogIndex(0), newer: LogIndex(1) },
+        RequestBody::Extension(b"a request"),
+        RequestBody::Blocks { first: LogIndex(1), last: LogIndex(2) },
     ];
     for (body, number) in requests.into_iter().zip(1..) {
         assert!(encode_into(FrameKind::Request, &ClientRequest { number, body }, 1 << 20, &mut stream));
     }
-    for (body, number) in proofs().into_iter().zip(4..) {
+    let answered = ResponseBody::Answered { index: LogIndex(1), hash: Some(Digest([1; 32])), reply: "a reply".into() };
+    let responses = [answered, ResponseBody::Extension("a response".into()), ResponseBody::Compacted(LogIndex(2))];
+    for (body, number) in responses.into_iter().zip(4..) {
         assert!(encode_into(FrameKind::Response, &Response { number, body }, 1 << 20, &mut stream));
     }
     for message in messages() {
@@ -122,21 +122,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut plain = stream.clone();
     plain[..2].copy_from_slice(&[0, 0]);
     vec![stream, plain]
-}
-
-fn proofs() -> Vec<ResponseBody> {
-    let block = Genesis { cluster: ClusterId([7; 16]), configuration: members() }.block();
-    let mut tree = Tree::keeping_nodes();
-    tree.push(&block.hash);
-    let older = tree.head().expect("a head");
-    tree.push(&Digest([1; 32]));
-    let newer = tree.head().expect("a head");
-    vec![
-        ResponseBody::Head(newer),
-        ResponseBody::BlockProof(tree.prove_block(&block, &newer).expect("a proof").into()),
-        ResponseBody::PrefixProof(tree.prove_prefix(&older, &newer).expect("a proof").into()),
-        ResponseBody::NoProof(NoProof::Gone { height: LogIndex(1) }),
-    ]
 }
 
 fn messages() -> Vec<Message> {

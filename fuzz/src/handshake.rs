@@ -1,9 +1,9 @@
 //! Target: the first bytes that a server receives from a client, and a client from a server.
 
 use raft_core::NodeId;
-use raft_net_tcp::frame::{FrameKind, HANDSHAKE_FRAME_BYTES_MAX, encode_into};
-use raft_net_tcp::fuzzing::{admit, dial};
-use raft_net_tcp::handshake::{HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
+use raft_net_tcp::internals::frame::{FrameKind, HANDSHAKE_FRAME_BYTES_MAX, encode_into};
+use raft_net_tcp::internals::{admit, dial};
+use raft_net_tcp::internals::handshake::{HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
 
 use crate::input::FuzzInput;
 

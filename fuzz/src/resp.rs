@@ -2,7 +2,7 @@
 //! split into reads, and must be the same when they are encoded as arrays.
 
 use bytes::Bytes;
-use raft_net_tcp::fuzzing::read_resp;
+use raft_net_kv::internals::read_resp;
 
 use crate::input::FuzzInput;
 

@@ -7,118 +7,148 @@
 //! If the response to a command is lost, the command may have been committed:
 //!
 //! * [`Client::submit`] does not send the command again, and reports that the outcome is unknown.
-//! * [`Client::submit_idempotent`] retries. The state machine must apply only the first copy, as the key-value machine
-//!   does (fault C1).
+//! * [`Client::write`] retries. It numbers its commands in a session, and the state machine applies only the first copy
+//!   (fault C1).
 //!
 //! A refusal means that this copy of the request will never take effect, so every request can be retried after one.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{Digest, LogIndex, NodeId, Term};
-use raft_kv::proof::ChainHead;
+use raft_core::session::{AppliedWrite, SessionWriter};
+use raft_core::{Digest, Entry, LogIndex, NodeId};
+use raft_kv::ClusterId;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use crate::address::ServerAddress;
-use crate::client_connection::{ClientConnection, Identity};
-use crate::handshake::{HandshakeError, HandshakeRefusal};
-use crate::pool::ConnectionPool;
-use crate::protocol::{FetchedBlocks, RequestBody, ResponseBody, ServerStatus};
-use crate::tls::Tls;
+use crate::tls::{CertificateOwner, Tls};
+use crate::wire::handshake::{HandshakeError, HandshakeRefusal, Role};
+use crate::wire::protocol::{RequestBody, ResponseBody};
+use crate::wire::status::ServerStatus;
 
 mod backup;
 mod cached_connection;
+pub(crate) mod connection;
 mod error;
-mod history;
 mod leader_search;
 mod members;
 mod options;
+mod pool;
+mod typed;
 
 use cached_connection::{CachedConnection, ConnectionKind};
-pub use error::{ClientError, HistoryError, RequestError, RewrittenHistory, UnfinishedChange};
-pub use history::VerifiedHead;
+use connection::{ClientConnection, Identity};
+pub use error::ClientError;
 use leader_search::LeaderSearch;
-pub use members::MemberList;
 pub use options::ClientOptions;
+use pool::ConnectionPool;
+pub use typed::RaftClient;
 
-/// A client of a cluster.
+/// A client that sends encoded requests, one at a time. For an [`Application`](crate::Application), use [`RaftClient`].
 #[derive(Debug)]
 pub struct Client {
     identity: Identity,
-    servers: BTreeMap<NodeId, ServerAddress>,
-    pub(crate) options: ClientOptions,
+    servers: BTreeMap<NodeId, String>,
+    options: ClientOptions,
     connections: BTreeMap<NodeId, CachedConnection>,
-    tls: Option<Tls>,
     pool: Option<ConnectionPool>,
+    check: Option<Arc<dyn ServerCheck>>,
     /// The server for the next request.
     target: Option<NodeId>,
-    /// The newest block that this client has verified. With [`ClientOptions::check_history`], each server must prove that
-    /// its chain contains this block.
-    trusted_head: Option<ChainHead>,
+    session: SessionWriter,
 }
 
-/// A reply of the state machine.
+/// A reply of the state machine, and its origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientResponse {
+pub struct ClientResponse<T = Bytes> {
     /// The server that responded.
     pub server: NodeId,
     /// The entry of the command, or the last entry applied before the query.
     pub index: LogIndex,
-    /// The term of that entry; `None` for a query.
-    pub term: Option<Term>,
     /// The hash of that entry, if entries are chained.
     pub hash: Option<Digest>,
-    /// The encoded reply.
-    pub reply: Bytes,
-    /// Whether an earlier copy may have been applied too.
-    pub repeated: bool,
+    /// The reply.
+    pub value: T,
+}
+
+/// Examines a server on each new connection, before the client sends a request to it.
+pub trait ServerCheck: Debug + Send + Sync {
+    /// A request for the server's [extension](crate::Tcp::extend).
+    fn request(&self) -> Vec<u8>;
+
+    /// Examines the response.
+    ///
+    /// # Errors
+    /// The reason why the client must not use this server.
+    fn check(&self, server: NodeId, response: &[u8]) -> Result<(), String>;
+
+    /// Whether the last failure ends the request. Otherwise the client tries the next server.
+    fn is_final(&self) -> bool;
 }
 
 enum AttemptError {
     NotSent(HandshakeError),
-    HistoryRejected(HistoryError),
+    CheckFailed(String),
     NoResponse,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Delivery {
+enum Delivery {
     AtMostOnce,
     AtLeastOnce,
 }
 
 impl Client {
-    /// Creates a client.
-    #[must_use]
-    pub fn new(
-        servers: impl IntoIterator<Item = (NodeId, impl Into<ServerAddress>)>,
-        identity: Identity,
-        options: ClientOptions,
-    ) -> Self {
-        let servers = servers.into_iter().map(|(id, address)| (id, address.into())).collect();
-        let connections = BTreeMap::new();
-        Self { identity, servers, options, connections, tls: None, pool: None, target: None, trusted_head: None }
+    /// Stands for the id of a server that is only known by its address, such as that of a load balancer. It forwards
+    /// writes to the leader. The client uses the other members only if it fails.
+    pub const ANY_SERVER: NodeId = NodeId(0);
+
+    /// Creates a client of these servers, whose addresses are `HOST:PORT`. It learns further members from them.
+    pub fn new(servers: impl IntoIterator<Item = (impl Into<NodeId>, impl ToString)>, options: ClientOptions) -> Self {
+        let client = match (options.id, options.tls.as_ref().map(Tls::owner)) {
+            (Some(id), _) | (None, Some(CertificateOwner::Client(id))) => id,
+            _ => rand::random::<u32>().into(),
+        };
+        let (cluster, tls) = (ClusterId::from_name(&options.cluster).0, options.tls.clone());
+        let identity = Identity { cluster, client, role: Role::Client, tls };
+        let servers = servers.into_iter().map(|(id, address)| (id.into(), address.to_string())).collect();
+        let ((connections, pool, check, target), session) =
+            (Default::default(), SessionWriter::new(client, rand::random()));
+        Self { identity, servers, options, connections, pool, check, target, session }
     }
 
-    /// Encrypts and authenticates the connections, except those of a [pool](Self::with_pool), which has its own certificate.
+    /// Returns another client that shares its connections with this one, so that concurrent requests share a system call.
+    /// Together they may have [`requests_max`](crate::ConnectionLimits::requests_max) pending requests.
     #[must_use]
-    pub fn with_tls(mut self, tls: impl Into<Option<Tls>>) -> Self {
-        self.tls = tls.into();
-        self
+    pub fn share(&mut self) -> Self {
+        Self { pool: Some(self.pool.get_or_insert_default().clone()), ..self.unconnected() }
     }
 
-    /// Uses the connections of a pool, and its certificate. All clients of a connection together may have
-    /// [`requests_max`](crate::ConnectionLimits::requests_max) pending requests.
+    /// Returns another client that uses only servers which pass `check`.
     #[must_use]
-    pub fn with_pool(mut self, pool: ConnectionPool) -> Self {
-        self.tls = pool.tls.clone();
-        self.pool = Some(pool);
-        self
+    pub fn with_check(&self, check: Arc<dyn ServerCheck>) -> Self {
+        Self { check: Some(check), ..self.unconnected() }
     }
 
-    /// The client's id.
+    /// Returns another client that may change the members and read the log.
     #[must_use]
-    pub const fn id(&self) -> u64 {
-        self.identity.client
+    pub fn operator(&self) -> Self {
+        Self { identity: Identity { role: Role::Admin, ..self.identity.clone() }, ..self.unconnected() }
+    }
+
+    fn unconnected(&self) -> Self {
+        let options = ClientOptions { id: Some(self.identity.client), ..self.options.clone() };
+        let (identity, check) = (self.identity.clone(), self.check.clone());
+        Self { identity, check, target: self.target, ..Self::new(self.servers.clone(), options) }
+    }
+
+    /// Changes the [deadline](ClientOptions::deadline) of later requests, and the [limit](ClientOptions::attempt_max) of their
+    /// attempts.
+    pub const fn set_timeouts(&mut self, deadline: Duration, attempt_max: Duration) {
+        (self.options.deadline, self.options.attempt_max) = (deadline, attempt_max);
     }
 
     /// The known servers.
@@ -126,40 +156,70 @@ impl Client {
         self.servers.keys().copied()
     }
 
+    /// Applies an operation exactly once. The state machine must have [sessions](raft_core::session), whose operations are
+    /// `O` and whose outcomes are `R`.
+    ///
+    /// # Errors
+    /// The operation was not applied. If [`ClientError::is_unknown`] holds, it may have been, or may still be until this
+    /// client's next write.
+    pub async fn write<O: Serialize, R: DeserializeOwned>(
+        &mut self,
+        operation: &O,
+    ) -> Result<ClientResponse<R>, ClientError> {
+        let deadline = self.deadline();
+        loop {
+            let (is_opening, mut search) = (self.session.is_opening(), self.search(deadline));
+            let command = self.session.next_command(operation);
+            let response = match self.send(RequestBody::Submit(&command), Delivery::AtLeastOnce, &mut search).await {
+                // The session may have been opened, but the operation was never sent.
+                Err(ClientError::Timeout { .. }) if is_opening => return Err(ClientError::Timeout { unknown: false }),
+                response => response?,
+            };
+            if let Some(AppliedWrite { outcome, height, hash }) =
+                self.session.on_reply(&response.value, search.outcome_unknown)?
+            {
+                return Ok(ClientResponse { server: response.server, index: LogIndex(height), hash, value: outcome });
+            }
+        }
+    }
+
     /// Replicates and applies a command, at most once.
     ///
     /// # Errors
     /// The command was not applied, unless [`ClientError::is_unknown`] holds.
     pub async fn submit(&mut self, command: &[u8]) -> Result<ClientResponse, ClientError> {
-        self.send(RequestBody::Submit(command), Delivery::AtMostOnce, self.deadline()).await
-    }
-
-    /// Replicates and applies a command, with retries until `deadline`. The state machine must apply only one copy.
-    pub async fn submit_idempotent(
-        &mut self,
-        command: &[u8],
-        deadline: Instant,
-    ) -> Result<ClientResponse, ClientError> {
-        self.send(RequestBody::Submit(command), Delivery::AtLeastOnce, deadline).await
+        let mut search = self.search(self.deadline());
+        // Without a retry, a shorter timeout would only make the outcome unknown.
+        search.attempt_timeout = Duration::MAX;
+        self.send(RequestBody::Submit(command), Delivery::AtMostOnce, &mut search).await
     }
 
     /// Sends a linearizable query.
     pub async fn query(&mut self, query: &[u8]) -> Result<ClientResponse, ClientError> {
-        self.send(RequestBody::Query(query), Delivery::AtLeastOnce, self.deadline()).await
+        self.send(RequestBody::Query(query), Delivery::AtLeastOnce, &mut self.search(self.deadline())).await
     }
 
-    pub(crate) async fn send(
+    async fn send(
         &mut self,
         body: RequestBody<'_>,
         delivery: Delivery,
-        deadline: Instant,
+        search: &mut LeaderSearch,
     ) -> Result<ClientResponse, ClientError> {
-        let mut search = self.search(deadline);
-        if delivery == Delivery::AtMostOnce {
-            // Without a retry, a shorter timeout would only make the outcome unknown.
-            search.attempt_timeout = Duration::MAX;
+        match self.send_with_retries(body, delivery, search).await.map_err(|error| search.unless_unknown(error))? {
+            (
+                server,
+                ResponseBody::Applied { index, hash, reply, .. } | ResponseBody::Answered { index, hash, reply },
+            ) => Ok(ClientResponse { server, index, hash, value: reply }),
+            _ => Err(ClientError::UnexpectedReply),
         }
-        self.send_with_retries(body, delivery, &mut search).await.map_err(|error| search.unless_unknown(error))
+    }
+
+    /// Sends a request to the [extension](crate::Tcp::extend) of one server, and returns the response.
+    pub async fn ask(&mut self, server: NodeId, request: &[u8]) -> Result<Bytes, ClientError> {
+        match self.ask_server(server, RequestBody::Extension(request), self.deadline()).await? {
+            ResponseBody::Extension(response) => Ok(response),
+            _ => Err(ClientError::UnexpectedReply),
+        }
     }
 
     /// Returns the status of one server.
@@ -178,54 +238,61 @@ impl Client {
         }
     }
 
-    /// Reads as many of these entries as fit into one response, committed or not. Requires an
-    /// [`operator`](Self::operator).
+    /// Reads the entries from `first` to `last`, committed or not, as far as the server has them and they fit into one
+    /// response. Also returns the hash of the entry before them, if there is one. Requires an [`operator`](Self::operator).
     pub async fn blocks(
         &mut self,
         server: NodeId,
         first: LogIndex,
         last: LogIndex,
-    ) -> Result<FetchedBlocks, ClientError> {
+    ) -> Result<(Option<Digest>, Vec<Entry>), ClientError> {
         match self.ask_server(server, RequestBody::Blocks { first, last }, self.deadline()).await? {
-            ResponseBody::Blocks(blocks) => Ok(blocks),
-            _ => Err(ClientError::Timeout { unknown: false }),
+            ResponseBody::Blocks(previous, entries) => Ok((previous, entries)),
+            ResponseBody::Compacted(first) => Err(ClientError::Compacted { first }),
+            _ => Err(ClientError::Unreadable { server }),
         }
     }
 
     async fn status_before(&mut self, server: NodeId, deadline: Instant) -> Result<ServerStatus, ClientError> {
-        match self.ask_server(server, RequestBody::Status, deadline).await? {
+        match self
+            .ask_server(server, RequestBody::Status, deadline.min(deadline_after(self.options.attempt_max)))
+            .await?
+        {
             ResponseBody::Status(status) => {
                 self.discover_servers(&status.members);
                 Ok(*status)
             }
-            _ => Err(ClientError::Timeout { unknown: false }),
+            _ => Err(ClientError::UnexpectedReply),
         }
     }
 
     /// For requests that can be repeated without harm.
-    pub(crate) async fn ask_server(
+    async fn ask_server(
         &mut self,
         server: NodeId,
         body: RequestBody<'_>,
         deadline: Instant,
     ) -> Result<ResponseBody, ClientError> {
-        self.attempt(server, body, self.options.attempt_max, deadline).await.map_err(|error| match error {
-            AttemptError::NotSent(
+        match self.attempt(server, body, Duration::MAX, deadline).await {
+            Ok(ResponseBody::Refused(refusal)) => Err(ClientError::Refused(refusal)),
+            Ok(response) => Ok(response),
+            Err(AttemptError::NotSent(
                 HandshakeError::Refused(refusal)
                 | HandshakeError::Refusing(refusal @ HandshakeRefusal::WrongVersion { .. }),
-            ) => ClientError::Rejected { server, refusal },
-            error => error.into(),
-        })
+            )) => Err(ClientError::Rejected { server, refusal }),
+            Err(AttemptError::NotSent(error)) => Err(ClientError::Unreachable { reason: error.to_string() }),
+            Err(AttemptError::CheckFailed(reason)) => Err(ClientError::CheckFailed { reason }),
+            Err(AttemptError::NoResponse) => Err(ClientError::Timeout { unknown: false }),
+        }
     }
 
     /// The deadline of a request that begins now.
-    #[must_use]
-    pub fn deadline(&self) -> Instant {
+    fn deadline(&self) -> Instant {
         deadline_after(self.options.deadline)
     }
 
     fn search(&self, deadline: Instant) -> LeaderSearch {
-        LeaderSearch::new(&self.options, deadline)
+        LeaderSearch::new(self.options.attempt_max, deadline)
     }
 
     async fn attempt(
@@ -235,58 +302,48 @@ impl Client {
         timeout: Duration,
         deadline: Instant,
     ) -> Result<ResponseBody, AttemptError> {
-        let until = |now: Instant| now.checked_add(timeout).map_or(deadline, |until| until.min(deadline));
-        let now = Instant::now();
-        let (connection, now) = self.connection(server, now, until(now)).await?;
-        let response = connection.request(body, now, until(now)).await;
+        let mut now = Instant::now();
+        let is_open = match self.connections.get_mut(&server) {
+            Some(connection) => connection.is_open(now).await,
+            None => false,
+        };
+        if !is_open {
+            self.connections.remove(&server);
+            let connection = self.connect(server, deadline.saturating_duration_since(now)).await?;
+            self.connections.insert(server, connection);
+            now = Instant::now();
+        }
+        let connection = self.connections.get_mut(&server).ok_or(AttemptError::NoResponse)?;
+        let until = now.checked_add(timeout).map_or(deadline, |until| until.min(deadline));
+        let response = connection.request(body, now, until).await;
         if response.is_none() {
             self.connections.remove(&server);
         }
         response.ok_or(AttemptError::NoResponse)
     }
 
-    /// Also returns the current time, which is later than `now` if it had to connect.
-    async fn connection(
-        &mut self,
-        server: NodeId,
-        mut now: Instant,
-        deadline: Instant,
-    ) -> Result<(&mut CachedConnection, Instant), AttemptError> {
-        let is_open = match self.connections.get_mut(&server) {
-            Some(connection) => connection.is_open(now).await,
-            None => false,
+    async fn connect(&self, server: NodeId, time_left: Duration) -> Result<CachedConnection, AttemptError> {
+        let unknown = HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id: server.0.into() });
+        let address = self.servers.get(&server).ok_or(AttemptError::NotSent(unknown))?;
+        let (id, limit) =
+            (Some(server).filter(|id| *id != Self::ANY_SERVER), time_left.min(self.options.attempt_max / 2));
+        let kind = match &self.pool {
+            None => ClientConnection::connect(address, id, &self.identity, limit).await.map(ConnectionKind::Exclusive),
+            Some(pool) => pool.get_or_connect(address, id, &self.identity, limit).await.map(ConnectionKind::Shared),
         };
-        let refusal = HandshakeRefusal::UnknownServer { id: u64::from(server.0) };
-        let unknown_server = || AttemptError::NotSent(HandshakeError::Refusing(refusal));
-        if !is_open {
-            self.connections.remove(&server);
-            let address = self.servers.get(&server).cloned().ok_or_else(unknown_server)?;
-            let connect_max = self.options.connect_max.min(deadline.saturating_duration_since(now));
-            let kind = match &self.pool {
-                None => ClientConnection::open(&address, Some(server), self.identity, self.tls.as_ref(), connect_max)
-                    .await
-                    .map(ConnectionKind::Exclusive),
-                Some(pool) => pool.get_or_connect(server, &address, connect_max).await.map(ConnectionKind::Shared),
-            };
-            let mut connection = CachedConnection::new(kind.map_err(AttemptError::NotSent)?);
-            if self.options.check_history {
-                let checked = history::check(server, &mut connection, self.trusted_head, None, connect_max).await;
-                self.trusted_head = Some(checked.map_err(AttemptError::HistoryRejected)?);
+        let mut connection = CachedConnection::new(kind.map_err(AttemptError::NotSent)?);
+        if let Some(check) = &self.check {
+            match connection
+                .request(RequestBody::Extension(&check.request()), Instant::now(), deadline_after(limit))
+                .await
+            {
+                Some(ResponseBody::Extension(response)) => {
+                    check.check(server, &response).map_err(AttemptError::CheckFailed)?
+                }
+                _ => return Err(AttemptError::NotSent(HandshakeError::Deadline)),
             }
-            self.connections.insert(server, connection);
-            now = Instant::now();
         }
-        self.connections.get_mut(&server).map(|connection| (connection, now)).ok_or_else(unknown_server)
-    }
-}
-
-impl From<AttemptError> for ClientError {
-    fn from(error: AttemptError) -> Self {
-        match error {
-            AttemptError::NotSent(error) => Self::Unreachable { reason: error.to_string() },
-            AttemptError::HistoryRejected(error) => error.into(),
-            AttemptError::NoResponse => Self::Timeout { unknown: false },
-        }
+        Ok(connection)
     }
 }
 

@@ -2,11 +2,10 @@
 //!
 //! * [`start`] replicates a Rust type, an [`Application`], within your program. Start there.
 //! * [`Tcp`] and [`BlockFiles`] are its two parts. [`Raft::builder`] combines each of them with a part of your own.
-//! * [`Client`] and [`KvClient`] send requests from other processes.
+//! * [`RaftClient`] writes and reads from another process. [`Client`] sends encoded requests, and administers a cluster.
 //!
 //! This crate exports all of `raft-runtime`, so it is the only one that a program needs. To follow a request from `accept`
-//! to its reply, start with the comment at the top of `server.rs`. `docs/FAULTS.md` in the repository explains ids such as
-//! "fault N7".
+//! to its reply, start with the comment at the top of `server.rs`.
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -17,51 +16,34 @@
 //! one process share them.
 //!
 //! * `raft_server_commit_duration_seconds` and `raft_disk_wal_fsync_duration_seconds`: histograms
-//! * `raft_network_client_connections` and `raft_network_redis_connections`: gauges
+//! * `raft_network_client_connections`: a gauge
 //!
 //! # Features
 //!
-//! * `kv` (default): [`KvClient`], and the Redis port [`serve_redis`]. Without it, neither the key-value machine nor
-//!   Python literals are compiled.
 //! * `tls`: connections with certificates, see [`Tls`].
+
+#![cfg_attr(not(feature = "internals"), allow(unreachable_pub, reason = "that feature exports the wire formats"))]
 
 mod address;
 mod backoff;
 mod buffer_budget;
 mod client;
-mod client_connection;
 mod files;
-pub mod frame;
-#[cfg(feature = "fuzzing")]
-pub mod fuzzing;
-pub mod handshake;
-#[cfg(feature = "kv")]
-mod kv_client;
-mod message;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod internals;
 mod options;
-mod pool;
-pub mod protocol;
-#[cfg(feature = "kv")]
-mod resp;
 mod server;
 mod tls;
+mod wire;
 
-pub use address::{AddressError, ServerAddress};
-pub use client::{
-    Client, ClientError, ClientOptions, ClientResponse, HistoryError, MemberList, RequestError, RewrittenHistory,
-    UnfinishedChange, VerifiedHead,
-};
-pub use client_connection::{ClientConnection, ConnectionError, Identity};
+pub use address::port_of;
+pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient, ServerCheck};
 pub use files::BlockFiles;
-#[cfg(feature = "kv")]
-pub use kv_client::{KvClient, KvResponse, ScanPage};
 pub use options::{Options, start};
-pub use pool::ConnectionPool;
 use raft_core::codec;
 pub use raft_runtime::*;
-#[cfg(feature = "kv")]
-pub use resp::serve_redis;
-pub use server::{ConnectionLimits, Link, LinkError, Tcp, TcpError, TcpOptions};
-#[cfg(feature = "tls")]
-pub use tls::TlsError;
+pub use server::{AcceptedSocket, ConnectionLimits, Link, Tcp, TcpError, TcpOptions};
 pub use tls::{CertificateOwner, Tls};
+pub use wire::handshake::HandshakeRefusal;
+pub use wire::status::ServerStatus;

@@ -11,8 +11,7 @@
 //! Every wait has a deadline, and every queue has a budget: see [`ConnectionLimits`].
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
-use std::io;
+use std::future::{poll_fn, ready};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -22,36 +21,38 @@ use std::time::{Duration, Instant};
 use raft_core::{Message, NodeId, Status, Transport};
 use raft_kv::ClusterId;
 use raft_runtime::{Cause, Error, Inbox};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 use tracing::info;
 
 use crate::buffer_budget::BufferBudget;
-use crate::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
-use crate::handshake::{self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, PeerIdentity};
-use crate::protocol::{CloseReason, ServerStatus};
 use crate::tls::{CertificateOwner, Socket};
+use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
+use crate::wire::handshake::{self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, PeerIdentity};
+use crate::wire::protocol::CloseReason;
+use crate::wire::status::ServerStatus;
 
+mod accepted_socket;
 mod clients;
 mod connection;
 mod dialing;
+mod error;
 mod links;
 mod listener;
 mod options;
 mod output;
 mod peers;
-mod proofs;
 mod requests;
 
-#[cfg(feature = "kv")]
-pub(crate) use clients::IDLE_MIN;
+pub use accepted_socket::AcceptedSocket;
 use clients::OpenClients;
-pub use links::{Link, LinkError};
-pub(crate) use listener::{LINGER, Listener, discard};
+pub use error::TcpError;
+pub use links::Link;
+use listener::{Listener, discard};
 pub use options::{ConnectionLimits, TcpOptions};
 use peers::Peers;
-use proofs::Proofs;
+use requests::Extension;
 
 /// The TCP side of one server. Clones refer to the same one.
 ///
@@ -69,84 +70,16 @@ use proofs::Proofs;
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Tcp(pub(crate) Arc<TcpState>);
+pub struct Tcp(Arc<TcpState>);
 
 #[derive(Debug)]
-pub(crate) struct TcpState {
-    pub(crate) options: TcpOptions,
-    pub(crate) buffers: Arc<BufferBudget>,
+struct TcpState {
+    options: TcpOptions,
+    buffers: Arc<BufferBudget>,
     address: OnceLock<SocketAddr>,
     peers: Mutex<Peers>,
     clients: Mutex<OpenClients>,
-    proofs: Proofs,
-}
-
-/// Why a port cannot be opened, or a cluster must not be replaced.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum TcpError {
-    /// The options have no address for this server.
-    #[error("server {id} is not an initial member: add it to the list on all servers, or let it join with its address")]
-    NoAddress {
-        /// This server.
-        id: NodeId,
-    },
-    /// An address is not `HOST:PORT`.
-    #[error(transparent)]
-    Address(#[from] crate::AddressError),
-    /// The address is in use.
-    #[error("port {} is in use: is this server already running? (address {address})", address.port())]
-    AddressInUse {
-        /// The address.
-        address: SocketAddr,
-    },
-    /// The operating system refuses the address.
-    #[error("cannot listen on {address}: {source}")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The reason.
-        source: io::Error,
-    },
-    /// Other machines could connect without TLS (fault N11). See [`TcpOptions::insecure`].
-    #[error(
-        "{address} can be reached from other machines. Without TLS, everybody who reaches the port can read and erase all \
-         data. Listen on a loopback address, use TLS, or allow an insecure server if only trusted machines can reach it"
-    )]
-    Exposed {
-        /// The address.
-        address: SocketAddr,
-    },
-    /// The certificate is not that of this server.
-    #[error("the certificate belongs to {owner}: use that of server {id}")]
-    OtherCertificate {
-        /// Its owner.
-        owner: CertificateOwner,
-        /// This server.
-        id: NodeId,
-    },
-    /// A forced recovery and a restore are only for a cluster that is lost.
-    #[error(
-        "server {id} responds, so the cluster is not lost. If that server has lost its files, or you want to \
-         give up its cluster, stop it first"
-    )]
-    OtherServerRuns {
-        /// The other server.
-        id: NodeId,
-    },
-    /// It is unknown whether another server runs.
-    #[error(
-        "server {id} cannot be reached at {address} ({cause}), so it may still run. Make sure that it is shut down or \
-         locked out, then assume that it is stopped"
-    )]
-    OtherServerMayRun {
-        /// The other server.
-        id: NodeId,
-        /// Its address.
-        address: String,
-        /// Why it cannot be reached.
-        cause: io::Error,
-    },
+    extension: OnceLock<Extension>,
 }
 
 /// The TCP side together with its server.
@@ -175,7 +108,7 @@ impl Tcp {
             address: OnceLock::new(),
             peers: Mutex::new(Peers::new(options.connections)),
             clients: Mutex::default(),
-            proofs: Proofs::default(),
+            extension: OnceLock::new(),
             options,
         }))
     }
@@ -186,16 +119,13 @@ impl Tcp {
     /// A [`TcpError`].
     pub fn open(&self, inbox: Inbox) -> Result<impl Transport + use<>, Cause> {
         let options = inbox.options();
-        let listener = self.listen(self.0.options.listen_address(options)?)?;
+        let listener = self.bind(self.0.options.listen_address(options)?)?;
         let address = *self.0.address.get_or_init(|| listener.address);
         let policy = HandshakePolicy { cluster: ClusterId::from_name(&options.cluster).0, this: options.id };
         let endpoint = Endpoint { tcp: self.0.clone(), status: inbox.status(), inbox, policy };
         spawn_local(endpoint.clone().maintain_peers());
-        if self.0.options.proofs {
-            spawn_local(endpoint.clone().follow_chain());
-        }
-        let (accepted, handshakes_max) = (endpoint.clone(), self.0.options.connections.handshakes_max);
-        let accepting = listener.accept(handshakes_max, move |socket, owner| accepted.clone().identify(socket, owner));
+        let accepted = endpoint.clone();
+        let accepting = listener.accept(move |socket, owner| accepted.clone().identify(socket, owner));
         // The task first runs after the storage is open, so a start that fails logs only its error.
         let accepting = spawn_local(async move {
             info!("listens on {address}");
@@ -210,14 +140,52 @@ impl Tcp {
         self.0.address.get().copied()
     }
 
-    /// Cuts a link, as a network that loses all packets does. For demonstrations and tests.
-    pub fn cut(&self, link: Link) -> Result<(), LinkError> {
+    /// The limits of connections, reduced to the open files that this process may have.
+    #[must_use]
+    pub fn limits(&self) -> ConnectionLimits {
+        self.0.options.connections
+    }
+
+    /// Opens a further port, for another protocol. It has the certificate and the budgets of this server, and closes when
+    /// the server stops. Call it in [`Builder::transport`](crate::Builder::transport).
+    ///
+    /// # Errors
+    /// The address is in use, or [exposed](TcpOptions::check_exposure).
+    pub fn listen(
+        &self,
+        inbox: &Inbox,
+        address: SocketAddr,
+    ) -> Result<mpsc::UnboundedReceiver<AcceptedSocket>, TcpError> {
+        let (listener, buffers, (sender, sockets)) =
+            (self.bind(address)?, self.0.buffers.clone(), mpsc::unbounded_channel());
+        inbox.spawn(move || {
+            listener.accept(move |socket, _| {
+                // Without a receiver, the connection closes.
+                drop(sender.send(AcceptedSocket { socket, buffers: buffers.share() }));
+                ready(Ok(()))
+            })
+        });
+        Ok(sockets)
+    }
+
+    /// Lets `respond` answer [requests to this one server](crate::Client::ask), which any client may send. It runs on the
+    /// thread of the server. Only the first call has an effect; before it, each response is empty.
+    pub fn extend<F>(&self, respond: impl Fn(&[u8]) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = Result<Vec<u8>, Error>> + 'static,
+    {
+        self.0.extension.get_or_init(|| Extension(Box::new(move |request| Box::pin(respond(request)))));
+    }
+
+    /// Cuts a link, as a network that loses all packets does. For demonstrations and tests. Returns `false` if it was cut
+    /// already.
+    pub fn cut(&self, link: Link) -> bool {
         lock(&self.0.peers).cut(link)
     }
 
-    /// Restores a link.
-    pub fn restore(&self, link: Link) -> Result<(), LinkError> {
-        lock(&self.0.peers).links.restore(link)
+    /// Restores a link. Returns `false` if it was not cut.
+    pub fn restore(&self, link: Link) -> bool {
+        lock(&self.0.peers).cut_links.remove(&link)
     }
 
     /// The status that remote clients get from the server with this inbox.
@@ -225,9 +193,9 @@ impl Tcp {
         self.0.status(inbox).await
     }
 
-    pub(crate) fn listen(&self, address: SocketAddr) -> Result<Listener, TcpError> {
+    fn bind(&self, address: SocketAddr) -> Result<Listener, TcpError> {
         self.0.options.check_exposure(address)?;
-        Listener::bind(address, self.0.options.tls.clone(), self.0.options.connections.handshake_deadline)
+        Listener::bind(address, self.0.options.tls.clone(), self.limits())
     }
 }
 

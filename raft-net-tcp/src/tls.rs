@@ -9,7 +9,7 @@
 //! | `client-7` | client 7 |
 //!
 //! The dialer of server 3 requires a certificate for `server-3`, wherever the server runs. Other names in a certificate are for
-//! Redis clients, which check the host.
+//! clients that know no id, and check the host.
 //!
 //! One authority signs all certificates of a cluster. It must sign none for another cluster.
 
@@ -19,13 +19,13 @@ use raft_core::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use crate::handshake::{Hello, Role};
+use crate::wire::handshake::{Hello, Role};
 
 #[cfg(feature = "tls")]
 mod certificate;
 
 #[cfg(feature = "tls")]
-pub use certificate::{Tls, TlsError};
+pub use certificate::Tls;
 
 /// A certificate. It needs the feature `tls`.
 #[cfg(not(feature = "tls"))]
@@ -58,13 +58,12 @@ pub(crate) async fn accept(tls: Option<&Tls>, socket: TcpStream) -> io::Result<(
     }
 }
 
-/// With TLS, `server` is required.
 pub(crate) async fn connect(tls: Option<&Tls>, address: &str, server: Option<NodeId>) -> io::Result<Socket> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
     match tls {
         None => Ok(Box::new(socket)),
-        Some(tls) => tls.connect(socket, server).await,
+        Some(tls) => tls.connect(socket, address, server).await,
     }
 }
 
@@ -110,7 +109,7 @@ impl Tls {
         match *self {}
     }
 
-    async fn connect(&self, _: TcpStream, _: Option<NodeId>) -> io::Result<Socket> {
+    async fn connect(&self, _: TcpStream, _: &str, _: Option<NodeId>) -> io::Result<Socket> {
         match *self {}
     }
 }

@@ -6,8 +6,8 @@ use raft_core::{
     Action, Batch, Commands, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Notice,
     Payload, RoleName, SnapshotChunk, Storage, WriteId,
 };
-use raft_net_tcp::frame::{self, FrameReader};
-use raft_net_tcp::fuzzing::{WireBody, read_body};
+use raft_net_tcp::internals::frame::{self, FrameReader};
+use raft_net_tcp::internals::{WireBody, read_body};
 
 use crate::cluster::{Applied, BenchCluster, COMPACT_EVERY, Cell, KEPT};
 use crate::network::{Network, NetworkMessage, RoundCluster, RoundReplica};

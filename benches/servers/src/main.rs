@@ -12,9 +12,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Parser as _;
 use raft_benches::figures::{end, median, temporary_dir, write};
-use raft_benches::processes::{self, Processes, identity};
+use raft_benches::processes::{self, Processes};
 use raft_examples::load_generator::{LoadGenerator, LoadRound, LoadSummary, LoadTarget};
-use raft_net_tcp::{ClientOptions, ConnectionPool, KvClient};
+use raft_net_kv::KvClient;
+use raft_net_tcp::ClientOptions;
 use serde_json::json;
 
 mod etcd;
@@ -101,12 +102,10 @@ impl System {
     }
 
     fn ours(self, clients: usize) -> Vec<KvClient> {
-        let pools = (0..).flat_map(|number| vec![ConnectionPool::new(identity(number)); CLIENTS_PER_CONNECTION]);
-        let client = |(number, pool)| {
-            let client = processes::client(3, self.base_port(), number, ClientOptions::default());
-            if self == Self::Shared { client.with_pool(pool) } else { client }
-        };
-        (0..clients as u64).zip(pools).map(client).collect()
+        let new = || processes::client(3, self.base_port(), ClientOptions::default());
+        let sharing = |mut first: raft_net_tcp::Client| (0..CLIENTS_PER_CONNECTION).map(move |_| first.share());
+        let (own, shared) = (std::iter::repeat_with(new), std::iter::repeat_with(new).flat_map(sharing));
+        if self == Self::Shared { shared.take(clients).map(KvClient::new).collect() } else { own.take(clients).map(KvClient::new).collect() }
     }
 
     /// Returns the variant of our servers whose clients connect in the same way.

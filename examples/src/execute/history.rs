@@ -4,7 +4,7 @@ use raft_core::Commands;
 use raft_kv::literal::Literal;
 use raft_kv::proof::{ChainHead, Proof};
 use raft_kv::{Block, KvCommand};
-use raft_net_tcp::{KvClient, VerifiedHead};
+use raft_net_kv::{KvClient, VerifiedHead};
 use serde_json::json;
 
 use super::{CommandOutput, CommandResult, Exit, MISSING, hash};

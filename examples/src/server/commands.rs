@@ -5,7 +5,7 @@ use std::io::BufRead as _;
 
 use raft_core::{Entry, LogIndex, MemberStatus, NodeId, Payload};
 use raft_kv::{BlockLog, FileDisk};
-use raft_net_tcp::{Link, ServerView};
+use raft_net_tcp::{Link, ServerView, port_of};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::{Server, ServerArgs};
@@ -87,14 +87,19 @@ async fn change_link(args: &ServerArgs, server: &Server, port: u16, cut: bool) -
         let clients = ports(args.client_base_port, CLIENT_MAX);
         return Ok(format!("no link for port {port}: other servers have ports {servers}, clients {clients}"));
     };
-    if cut { server.tcp.cut(link) } else { server.tcp.restore(link) }?;
-    Ok(format!("the link to {link} is {}", if cut { "cut" } else { "restored" }))
+    let state = match (cut, if cut { server.tcp.cut(link) } else { server.tcp.restore(link) }) {
+        (true, true) => "cut",
+        (true, false) => "already broken",
+        (false, true) => "restored",
+        (false, false) => "not broken",
+    };
+    Ok(format!("the link to {link} is {state}"))
 }
 
 /// Several servers of `--peers` may have the same port, on different machines. No link is meant then.
 fn link_of_port(args: &ServerArgs, members: &[MemberStatus], port: u16) -> Option<Link> {
     let others = args.shared.peers.iter().filter(|(id, _)| id.0 != u32::from(args.id));
-    let mut named = others.filter(|(_, address)| address.port() == port);
+    let mut named = others.filter(|(_, address)| port_of(address).is_ok_and(|its| its == port));
     if let (Some((id, _)), None) = (named.next(), named.next()) {
         return Some(Link::Server(*id));
     }

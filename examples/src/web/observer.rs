@@ -7,9 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::future::join_all;
 use raft_core::{Digest, Entry, LogIndex, NodeId, Payload, RoleName};
 use raft_kv::link;
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::protocol::{FetchedBlocks, ServerStatus};
-use raft_net_tcp::{Client, ClientOptions, Identity};
+use raft_net_tcp::{Client, ClientOptions, ServerStatus};
 use serde_json::{Value, json};
 
 use super::{SharedProcesses, lock};
@@ -47,16 +45,12 @@ impl Observer {
         latencies: Arc<Mutex<Vec<f64>>>,
     ) -> Result<Self, String> {
         // A server that does not answer must not delay the display for long.
-        let short = Duration::from_millis(300);
-        let options =
-            ClientOptions { deadline: short, attempt_max: short, connect_max: short, ..ClientOptions::default() };
-        let identity = Identity { role: Role::Admin, ..shared.identity(CLIENT_MAX) };
-        let addresses = shared.addresses()?;
-        let client = |id: NodeId| (id, Client::new(addresses.clone(), identity, options));
+        let options = ClientOptions { deadline: Duration::from_millis(300), ..ClientOptions::default() };
+        let client = shared.client(CLIENT_MAX, options)?;
         Ok(Self {
             cluster: shared.cluster.clone(),
             processes,
-            clients: addresses.keys().copied().map(client).collect(),
+            clients: client.servers().map(|id| (id, client.operator())).collect(),
             servers: BTreeMap::new(),
             cut: BTreeSet::new(),
             blocks: Vec::new(),
@@ -117,15 +111,14 @@ impl Observer {
         let matching = known.map_or(status.last_index, |known| {
             known.unwrap_or_default().max(status.commit_index).min(status.last_index)
         });
-        let activity = &status.activity;
         json!({
             "id": status.id.0,
             "up": is_up,
             "term": status.term.0,
             "role": status.role.to_string(),
-            "votes": activity.votes,
-            "silent_ms": (status.role != RoleName::Leader).then_some(activity.silence.as_millis()),
-            "timeout_ms": activity.election_timeout.as_millis(),
+            "votes": status.votes,
+            "silent_ms": (status.role != RoleName::Leader).then_some(status.silence.as_millis()),
+            "timeout_ms": status.election_timeout.as_millis(),
             "last": status.last_index.0,
             "match": matching.0,
             "no_response": known == Some(None),
@@ -149,7 +142,7 @@ impl Observer {
         if let Some(before) = &before {
             messages.extend(sent_between(before, &status));
             if before.role == RoleName::Leader && status.role == RoleName::Leader {
-                let applied = status.activity.applied_commands.saturating_sub(before.activity.applied_commands);
+                let applied = status.applied_commands.saturating_sub(before.applied_commands);
                 self.writes = self.writes.saturating_add(applied);
             }
         }
@@ -169,7 +162,7 @@ impl Observer {
             role if role == role_before && !(is_new_term && role == RoleName::Leader) => {}
             RoleName::PreCandidate => {
                 // The silence began with the last message of a leader, and lasted for the election timeout.
-                let silence = before.map_or(Duration::ZERO, |before| before.activity.election_timeout);
+                let silence = before.map_or(Duration::ZERO, |before| before.election_timeout);
                 self.report("prevote", json!({ "server": server, "term": term, "silent_ms": silence.as_millis() }));
             }
             RoleName::Candidate => self.report("candidate", json!({ "server": server, "term": term })),
@@ -211,7 +204,7 @@ impl Observer {
         let Some((source, last)) = source.map(|status| (status.id, status.last_index)) else { return };
         let Some(client) = self.clients.get_mut(&source) else { return };
         let first = LogIndex(last.0.saturating_sub(BLOCKS.saturating_sub(1)).max(1));
-        if let Ok(FetchedBlocks::Held { entries, previous, .. }) = client.blocks(source, first, last).await {
+        if let Ok((previous, entries)) = client.blocks(source, first, last).await {
             let mut previous = previous.unwrap_or(Digest([0; 32]));
             self.blocks.clear();
             for entry in &entries {
@@ -253,11 +246,11 @@ fn block(entry: &Entry, previous: &str, hash: &str) -> Value {
 /// One message for each kind and receiver of which the server has sent more since the last poll.
 fn sent_between(before: &ServerStatus, now: &ServerStatus) -> impl Iterator<Item = Value> {
     let from = now.id.0;
-    now.activity.sent.iter().flat_map(move |(to, sent)| {
-        let before = before.activity.sent.iter().find(|(id, _)| id == to).map(|(_, sent)| *sent).unwrap_or_default();
+    now.sent.iter().flat_map(move |(to, sent)| {
+        let before = before.sent.iter().find(|(id, _)| id == to).map(|(_, sent)| *sent).unwrap_or_default();
         let names = ["heartbeat", "block", "ask", "vote", "ack"];
-        let counts = sent.by_kind().into_iter().zip(before.by_kind()).zip(names);
-        let increased = counts.filter(|(((_, now), (_, before)), _)| now > before);
+        let counts = (*sent).into_iter().zip(before).zip(names);
+        let increased = counts.filter(|((now, before), _)| now > before);
         increased.map(move |(_, kind)| json!({ "from": from, "to": to.0, "kind": kind }))
     })
 }

@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use raft_kv::literal::Literal;
-use raft_kv::{ClusterId, Key, Value};
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{ClientOptions, Identity, KvClient};
+use raft_kv::{Key, Value};
+use raft_net_kv::KvClient;
+use raft_net_tcp::{Client, ClientOptions};
 use rustix::process::Signal;
 
 use crate::support::{Cluster, Process, random_below};
@@ -82,10 +82,11 @@ impl Drop for SmallDisk {
 
 fn client(base_port: u16, number: usize) -> KvClient {
     let address = |id: u16| (NodeId(id.into()), SocketAddr::from(([127, 0, 0, 1], base_port + id)));
-    let cluster = ClusterId::from_name("example").0;
-    let identity = Identity { cluster, client: number as u64 + 1, role: Role::Client };
-    let options = ClientOptions { deadline: Duration::from_secs(20), ..ClientOptions::default() };
-    KvClient::new((1..=SERVERS).map(address), identity, options)
+    let (cluster, id, deadline) = ("example".into(), Some(number as u64 + 1), Duration::from_secs(20));
+    KvClient::new(Client::new(
+        (1..=SERVERS).map(address),
+        ClientOptions { cluster, id, deadline, ..ClientOptions::default() },
+    ))
 }
 
 fn literal(number: u64) -> Literal {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use raft_core::session::OperationId;
 use raft_core::{LogIndex, NodeId};
 use raft_kv::{ClusterId, Key, KvCommand, Operation};
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::{Client, ClientError, ClientOptions, Identity, Tls};
+use raft_net_tcp::internals::handshake::Role;
+use raft_net_tcp::internals::{ClientConnection, Identity};
+use raft_net_tcp::{Client, ClientError, ClientOptions, Tls};
 
 use crate::support::{Cluster, program, run_program};
 
@@ -21,14 +22,19 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// A client that claims to be somebody, with the certificate of `owner`.
-fn client(cluster: &Cluster, owner: Option<&str>, client: u64, role: Role) -> Client {
-    let address = format!("127.0.0.1:{}", cluster.base_port + 1).parse::<std::net::SocketAddr>().unwrap();
-    let identity = Identity { cluster: ClusterId::from_name("example").0, client, role };
-    let options = ClientOptions { deadline: Duration::from_secs(2), ..ClientOptions::default() };
-    let path = |owner: &str| cluster.certificates().join(format!("{owner}.pem"));
-    let tls = owner.map(|owner| Tls::from_files(&path(owner)).unwrap());
-    Client::new([(NodeId(1), address)], identity, options).with_tls(tls)
+fn tls(cluster: &Cluster, owner: &str) -> Tls {
+    Tls::from_files(&cluster.certificates().join(format!("{owner}.pem"))).unwrap()
+}
+
+fn address(cluster: &Cluster) -> String {
+    format!("127.0.0.1:{}", cluster.base_port + 1)
+}
+
+/// It takes its id from the certificate of `owner`, and knows no id of a server.
+fn client(cluster: &Cluster, owner: &str) -> Client {
+    let options =
+        ClientOptions { cluster: "example".into(), tls: Some(tls(cluster, owner)), ..ClientOptions::default() };
+    Client::new([(Client::ANY_SERVER, address(cluster))], options)
 }
 
 #[test]
@@ -47,8 +53,10 @@ fn n9_a_certificate_decides_who_may_do_what() {
         (Some("client-1"), 1, Role::Admin, "does not permit"),
         (Some("client-1"), 2, Role::Client, "does not permit"),
     ] {
-        let mut client = client(&cluster, owner, id, role);
-        let error = runtime.block_on(client.status(NodeId(1))).unwrap_err().to_string();
+        let (address, tls) = (address(&cluster), owner.map(|owner| tls(&cluster, owner)));
+        let identity = Identity { cluster: ClusterId::from_name("example").0, client: id, role, tls };
+        let connecting = ClientConnection::connect(&address, Some(NodeId(1)), &identity, Duration::from_secs(10));
+        let error = runtime.block_on(connecting).unwrap_err().to_string();
         assert!(error.contains(reason), "{owner:?} as {id} {role:?}: {error}");
     }
 
@@ -56,11 +64,11 @@ fn n9_a_certificate_decides_who_may_do_what() {
     let request = OperationId { client: 2, session: 1, number: 1 };
     let operation = Operation::Delete { key: Key::of_bytes(b"k") };
     let forged = KvCommand::Write { request, acknowledged: 0, operation }.encode();
-    let mut thief = client(&cluster, Some("client-1"), 1, Role::Client);
+    let mut thief = client(&cluster, "client-1");
     let error = runtime.block_on(thief.submit(&forged)).unwrap_err();
     assert!(matches!(error, ClientError::Timeout { unknown: true }), "{error}");
-    let mut operator = client(&cluster, Some("operator"), 9, Role::Admin);
-    runtime.block_on(operator.blocks(NodeId(1), LogIndex(1), LogIndex(1))).unwrap();
+    let mut operator = client(&cluster, "operator").operator();
+    runtime.block_on(operator.blocks(Client::ANY_SERVER, LogIndex(1), LogIndex(1))).unwrap();
 
     let members = |owner| cluster.client(1, &[&cluster.tls_option(owner), "members"]).ok()["result"].clone();
     assert_eq!(members("client-1"), members("operator"));

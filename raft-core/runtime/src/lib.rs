@@ -75,7 +75,7 @@ pub use error::{Cause, Error, Rejection, ServerError};
 pub use inbox::Inbox;
 pub use options::RaftOptions;
 pub use raft::Raft;
-pub use raft_core::typed::Application;
+pub use raft_core::typed::{Application, Queries, Query};
 pub use replicated::{Raw, Replicated};
 pub use server_view::ServerView;
 pub use storage::{OpenStorage, StorageContext};

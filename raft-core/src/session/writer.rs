@@ -22,7 +22,6 @@ pub struct SessionWriter {
     client: u64,
     nonce: u64,
     session: Option<OpenSession>,
-    command: Vec<u8>,
 }
 
 /// A write that was applied.
@@ -63,7 +62,7 @@ impl SessionWriter {
     /// `nonce` must be a new random number for each writer (fault C6).
     #[must_use]
     pub const fn new(client: u64, nonce: u64) -> Self {
-        Self { client, nonce, session: None, command: Vec::new() }
+        Self { client, nonce, session: None }
     }
 
     /// Whether the next command opens a session, instead of containing the operation.
@@ -73,7 +72,7 @@ impl SessionWriter {
     }
 
     /// Encodes a new command. To retry it, send the same bytes again.
-    pub fn next_command<O: Serialize>(&mut self, operation: &O) -> &[u8] {
+    pub fn next_command<O: Serialize>(&mut self, operation: &O) -> Vec<u8> {
         let client = self.client;
         let command = match &mut self.session {
             None => {
@@ -87,10 +86,7 @@ impl SessionWriter {
                 SessionCommand::Write { request, acknowledged, operation }
             }
         };
-        self.command.clear();
-        self.command.shrink_to(KEPT_BYTES_MAX);
-        codec::encode_into(&command, &mut self.command);
-        &self.command
+        codec::encode(&command)
     }
 
     /// Returns `None` if another command must follow. `repeated` tells whether an earlier copy may have been applied.
@@ -118,8 +114,6 @@ impl SessionWriter {
     }
 }
 
-const KEPT_BYTES_MAX: usize = 64 << 10;
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,7 +121,7 @@ mod tests {
     #[test]
     fn c6_each_session_has_another_nonce() {
         let mut writer = SessionWriter::new(7, 1);
-        let first = writer.next_command(&()).to_vec();
+        let first = writer.next_command(&());
         assert_ne!(first, SessionWriter::new(7, 9).next_command(&()));
         assert_ne!(first, writer.next_command(&()));
     }
@@ -135,7 +129,7 @@ mod tests {
     #[test]
     fn operations_are_numbered_in_a_session() {
         let mut writer = SessionWriter::new(7, 0);
-        let open = SessionCommand::<u8>::decode(writer.next_command(&9_u8));
+        let open = SessionCommand::<u8>::decode(&writer.next_command(&9_u8));
         assert!(matches!(open, Ok(SessionCommand::OpenSession { client: 7, .. })), "{open:?}");
         let opened = SessionReply::<()>::SessionOpened { session: 5 }.encode();
         assert!(writer.on_reply::<()>(&opened, false).unwrap().is_none());

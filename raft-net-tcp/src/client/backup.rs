@@ -6,7 +6,7 @@ use raft_core::{Digest, Entry, LogIndex, NodeId, SnapshotChunk};
 use raft_runtime::{BackupError, BackupSource};
 
 use super::{Client, ClientError, ClientResponse};
-use crate::protocol::{FetchedBlocks, RequestBody, ResponseBody};
+use crate::wire::protocol::{RequestBody, ResponseBody};
 
 struct RemoteSource {
     client: Client,
@@ -21,9 +21,7 @@ impl Client {
     /// Only the owner can read the file. It gets its name after it has been read back and verified. The cause of
     /// [`BackupError::Request`] is a [`ClientError`].
     pub async fn backup(&self, path: &Path) -> Result<LogIndex, BackupError> {
-        let mut client = self.operator();
-        client.options.attempt_max = client.options.deadline;
-        RemoteSource { client, server: NodeId(0) }.save(path).await
+        RemoteSource { client: self.operator(), server: NodeId(0) }.save(path).await
     }
 }
 
@@ -44,14 +42,14 @@ impl BackupSource for RemoteSource {
     }
 
     async fn entries(&mut self, first: LogIndex, last: LogIndex) -> Result<(Option<Digest>, Vec<Entry>), BackupError> {
-        match self.client.blocks(self.server, first, last).await.map_err(failed)? {
-            FetchedBlocks::Held { entries, previous, .. } => Ok((previous, entries)),
-            FetchedBlocks::Compacted { .. } => Err(BackupError::Interrupted),
-            _ => Err(BackupError::Unreadable { server: self.server }),
-        }
+        self.client.blocks(self.server, first, last).await.map_err(failed)
     }
 }
 
 fn failed(error: ClientError) -> BackupError {
-    BackupError::Request(error.into())
+    match error {
+        ClientError::Compacted { .. } => BackupError::Interrupted,
+        ClientError::Unreadable { server } => BackupError::Unreadable { server },
+        error => BackupError::Request(error.into()),
+    }
 }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{Sleep, sleep};
 
-use crate::client_connection::{ClientConnection, ConnectionError, too_large_response};
-use crate::pool::SharedConnection;
-use crate::protocol::{RequestBody, ResponseBody};
+use crate::client::connection::{ClientConnection, ConnectionError, too_large_response};
+use crate::client::pool::SharedConnection;
+use crate::wire::protocol::{RequestBody, ResponseBody};
 
 #[derive(Debug)]
 pub(super) struct CachedConnection {

@@ -2,11 +2,10 @@
 
 use raft_core::session::SessionError;
 use raft_core::{LogIndex, NodeId, Refusal};
-use raft_kv::proof::{ChainHead, NoProof, ProofError};
 
-use crate::handshake::HandshakeRefusal;
+use crate::wire::handshake::HandshakeRefusal;
 
-/// Why a request failed.
+/// Why a request failed. It had no effect, unless [`is_unknown`](Self::is_unknown) holds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -56,9 +55,23 @@ pub enum ClientError {
         /// The reason.
         reason: String,
     },
-    /// A change was abandoned.
-    #[error("the change was not finished, because {0}: check the members, and try again")]
-    Unfinished(UnfinishedChange),
+    /// A new leader has abandoned a change of the members.
+    #[error("the change was not finished, because server {leader} became the leader: check the members, and try again")]
+    LeaderChanged {
+        /// The new leader.
+        leader: NodeId,
+    },
+    /// The leader has begun another change of the members.
+    #[error("the change was not finished, because another change replaced it: check the members, and try again")]
+    ChangeReplaced,
+    /// The target of a leadership transfer has not taken over.
+    #[error(
+        "the change was not finished, because server {id} has not become the leader: check the members, and try again"
+    )]
+    NotTakenOver {
+        /// The target.
+        id: NodeId,
+    },
     /// The cluster refuses the request.
     #[error("{0}")]
     Refused(Refusal),
@@ -70,27 +83,25 @@ pub enum ClientError {
         /// Its reason.
         refusal: HandshakeRefusal,
     },
-    /// See [`HistoryError`].
-    #[error("{0}")]
-    History(#[from] HistoryError),
-}
-
-impl ClientError {
-    /// Whether the request may have taken effect, or may still.
-    #[must_use]
-    pub const fn is_unknown(&self) -> bool {
-        matches!(self, Self::Timeout { unknown: true } | Self::Waiting { .. })
-    }
-}
-
-/// Why a read or write failed. Nothing was changed, unless [`is_unknown`](Self::is_unknown) holds.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum RequestError {
-    /// The cluster did not execute the request.
-    #[error("{0}")]
-    Client(#[from] ClientError),
-    /// The state machine refused the operation.
+    /// The server has not passed the [check](crate::ServerCheck).
+    #[error("{reason}")]
+    CheckFailed {
+        /// The result of the check.
+        reason: String,
+    },
+    /// A snapshot has replaced the requested entries.
+    #[error("the server has compacted its log, which now begins with entry {first}")]
+    Compacted {
+        /// The first remaining entry.
+        first: LogIndex,
+    },
+    /// The server cannot read its storage, or has halted.
+    #[error("server {server} cannot read its files: see its log")]
+    Unreadable {
+        /// The server.
+        server: NodeId,
+    },
+    /// The command or the query is invalid.
     #[error("refused: {what}")]
     Malformed {
         /// The reason.
@@ -102,103 +113,33 @@ pub enum RequestError {
          the same version"
     )]
     UnexpectedReply,
+    /// The write was applied, but its reply is too large or has another type.
+    #[error("the command was applied, but its reply is lost: {what}")]
+    ReplyLost {
+        /// The reason.
+        what: String,
+    },
 }
 
-impl From<SessionError> for RequestError {
+impl ClientError {
+    /// Whether the request may have taken effect, or may still.
+    #[must_use]
+    pub const fn is_unknown(&self) -> bool {
+        matches!(
+            self,
+            Self::Timeout { unknown: true } | Self::Waiting { .. } | Self::UnexpectedReply | Self::ReplyLost { .. }
+        )
+    }
+}
+
+impl From<SessionError> for ClientError {
     fn from(error: SessionError) -> Self {
         match error {
-            SessionError::UnknownOutcome => ClientError::Timeout { unknown: true }.into(),
+            SessionError::UnknownOutcome => Self::Timeout { unknown: true },
             SessionError::Malformed { what } => Self::Malformed { what },
             SessionError::UnexpectedReply => Self::UnexpectedReply,
         }
     }
-}
-
-impl RequestError {
-    /// Whether a write may have been applied, or may still be.
-    #[must_use]
-    pub const fn is_unknown(&self) -> bool {
-        match self {
-            Self::Client(error) => error.is_unknown(),
-            Self::Malformed { .. } => false,
-            Self::UnexpectedReply => true,
-        }
-    }
-}
-
-/// Why a server's history could not be verified.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum HistoryError {
-    /// The history was rewritten.
-    #[error("{0}")]
-    Rewritten(Box<RewrittenHistory>),
-    /// The server's chain is too short to tell.
-    #[error(
-        "server {server} has the chain up to block {found}, and block {needed} was seen already: try again, or another \
-         server; if all of them stay behind, the cluster was put back to an earlier state"
-    )]
-    Behind {
-        /// The server.
-        server: NodeId,
-        /// The height of its head.
-        found: LogIndex,
-        /// The height that it should have.
-        needed: LogIndex,
-    },
-    /// The server has no proof.
-    #[error("server {server}: {reason}")]
-    ProofUnavailable {
-        /// The server.
-        server: NodeId,
-        /// Its reason.
-        reason: NoProof,
-    },
-    /// The server sent an invalid proof.
-    #[error("server {server} sent an invalid proof: {error}; try another server")]
-    InvalidProof {
-        /// The server.
-        server: NodeId,
-        /// The error.
-        error: ProofError,
-    },
-    /// The server did not respond.
-    #[error("server {server} did not respond to a question about its chain: try again, or another server")]
-    NoResponse {
-        /// The server.
-        server: NodeId,
-    },
-}
-
-/// A history that contradicts the trusted head.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the history was rewritten: at block {} the head was {}, and server {server} has {} at block {}. Do not trust this \
-     cluster; keep your head and the servers' directories, and check each directory with chain verify",
-    .trusted.height, .trusted.id(), .found.id(), .found.height
-)]
-pub struct RewrittenHistory {
-    /// The server with that history.
-    pub server: NodeId,
-    /// The trusted head.
-    pub trusted: ChainHead,
-    /// The server's head at that height, or at the end of a shorter chain.
-    pub found: ChainHead,
-}
-
-/// Why a membership change was not finished.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum UnfinishedChange {
-    /// A new leader was elected.
-    #[error("server {0} became the leader")]
-    OtherLeader(NodeId),
-    /// The leader has begun another change.
-    #[error("another change replaced it")]
-    OtherChange,
-    /// The server has not become the leader.
-    #[error("server {0} has not become the leader")]
-    NotTakenOver(NodeId),
 }
 
 const fn timeout_text(unknown: bool) -> &'static str {

@@ -7,14 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use raft_core::{NodeId, Refusal};
 use tokio::time::sleep;
 
-use super::{AttemptError, Client, ClientError, ClientOptions, ClientResponse, Delivery, HistoryError};
+use super::{AttemptError, Client, ClientError, Delivery};
 use crate::backoff::Backoff;
-use crate::handshake::{HandshakeError, HandshakeRefusal};
-use crate::protocol::{RequestBody, ResponseBody};
+use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
+use crate::wire::protocol::{RequestBody, ResponseBody};
 
 pub(super) struct LeaderSearch {
     pub(super) deadline: Instant,
@@ -29,27 +28,36 @@ pub(super) struct LeaderSearch {
 }
 
 impl Client {
+    /// Returns the server that has executed the request, and its response.
     pub(super) async fn send_with_retries(
         &mut self,
         body: RequestBody<'_>,
         delivery: Delivery,
         search: &mut LeaderSearch,
-    ) -> Result<ClientResponse, ClientError> {
+    ) -> Result<(NodeId, ResponseBody), ClientError> {
         loop {
+            if self.servers.len() == 1 && self.servers.contains_key(&Self::ANY_SERVER) {
+                // The status contains the addresses of the members.
+                drop(self.status_before(Self::ANY_SERVER, search.deadline).await);
+            }
             let is_over = Instant::now() >= search.deadline;
             self.target = self.target.or_else(|| self.servers.keys().next().copied());
             let Some(server) = self.target.filter(|_| !is_over) else { return Err(search.final_error()) };
             search.start_at(server);
+            let body = match body {
+                RequestBody::Submit(command) if server == Self::ANY_SERVER => RequestBody::Forward(command),
+                body => body,
+            };
             let result = self.attempt(server, body, search.attempt_timeout, search.deadline).await;
             search.record(server, result.is_ok());
-            let repeated = search.outcome_unknown;
-            let done = |index, term, hash, reply| Ok(ClientResponse { server, index, term, hash, reply, repeated });
             match result {
-                Ok(ResponseBody::Applied { index, term, hash, reply, .. }) => {
-                    return done(index, Some(term), hash, reply);
+                Ok(
+                    done @ (ResponseBody::Applied { .. }
+                    | ResponseBody::Answered { .. }
+                    | ResponseBody::ChangeBegun { .. }),
+                ) => {
+                    return Ok((server, done));
                 }
-                Ok(ResponseBody::Answered { index, hash, reply }) => return done(index, None, hash, reply),
-                Ok(ResponseBody::ChangeBegun { index, term }) => return done(index, Some(term), None, Bytes::new()),
                 Ok(ResponseBody::Panicked(message)) => return Err(ClientError::Panicked { message }),
                 Ok(ResponseBody::Refused(refusal)) => {
                     self.on_refusal(server, refusal, search).await?;
@@ -57,18 +65,19 @@ impl Client {
                 }
                 Ok(_) | Err(AttemptError::NoResponse) => {
                     search.attempt_timeout = search.attempt_timeout.saturating_mul(2);
-                    search.outcome_unknown |=
-                        !matches!(body, RequestBody::Query(_) | RequestBody::Status | RequestBody::Blocks { .. });
+                    search.outcome_unknown |= !matches!(body, RequestBody::Query(_));
                     search.last_error = ClientError::Timeout { unknown: false };
                     if search.outcome_unknown && delivery == Delivery::AtMostOnce {
                         return Err(search.final_error());
                     }
                 }
                 Err(AttemptError::NotSent(error)) => search.on_not_sent(server, &error)?,
-                Err(AttemptError::HistoryRejected(error @ HistoryError::Rewritten(_))) if !repeated => {
-                    return Err(error.into());
+                Err(AttemptError::CheckFailed(reason)) => {
+                    search.last_error = ClientError::CheckFailed { reason };
+                    if !search.outcome_unknown && self.check.as_ref().is_some_and(|check| check.is_final()) {
+                        return Err(search.final_error());
+                    }
                 }
-                Err(AttemptError::HistoryRejected(error)) => search.last_error = error.into(),
             }
             self.target = search.next_server(&self.servers);
             search.pause().await;
@@ -126,20 +135,20 @@ impl Client {
 }
 
 impl LeaderSearch {
-    pub(super) fn new(options: &ClientOptions, deadline: Instant) -> Self {
+    pub(super) fn new(attempt_timeout: Duration, deadline: Instant) -> Self {
         Self {
             deadline,
-            backoff: Backoff::new(options.pause_min, options.pause_max),
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             outcome_unknown: false,
             last_error: ClientError::Unreachable { reason: "no server is known, or the time is too short".into() },
-            attempt_timeout: options.attempt_max,
+            attempt_timeout,
             last_in_order: None,
             followed_hints: BTreeSet::new(),
             failed: BTreeSet::new(),
         }
     }
 
-    pub(super) fn start_at(&mut self, server: NodeId) {
+    fn start_at(&mut self, server: NodeId) {
         self.last_in_order = self.last_in_order.or(Some(server));
     }
 
@@ -174,7 +183,7 @@ impl LeaderSearch {
         !self.failed.contains(&leader) && self.followed_hints.insert(leader)
     }
 
-    pub(super) fn next_server<A>(&mut self, servers: &BTreeMap<NodeId, A>) -> Option<NodeId> {
+    fn next_server<A>(&mut self, servers: &BTreeMap<NodeId, A>) -> Option<NodeId> {
         let next = self.last_in_order.and_then(|last| servers.keys().find(|id| **id > last));
         if next.is_none() {
             self.followed_hints.clear();
@@ -207,3 +216,7 @@ impl LeaderSearch {
         if self.outcome_unknown { ClientError::Timeout { unknown: true } } else { error }
     }
 }
+
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+
+const PAUSE_MAX: Duration = Duration::from_millis(200);

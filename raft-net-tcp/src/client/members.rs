@@ -8,44 +8,23 @@ use std::time::Instant;
 use raft_core::{MemberRole, MemberStatus, NodeId, Refusal, RoleName};
 
 use super::leader_search::LeaderSearch;
-use super::{Client, ClientError, Delivery, UnfinishedChange, deadline_after};
-use crate::address::{AddressError, ServerAddress};
-use crate::client_connection::{ClientConnection, Identity};
-use crate::handshake::Role;
-use crate::protocol::{RequestBody, ResponseBody, ServerStatus};
-
-/// The members of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberList {
-    /// The members.
-    pub members: Vec<MemberStatus>,
-    /// The server that reports them: the leader, if there is one.
-    pub server: NodeId,
-    /// The leader, if known.
-    pub leader: Option<NodeId>,
-}
+use super::{Client, ClientError, Delivery, deadline_after};
+use crate::address::port_of;
+use crate::client::connection::ClientConnection;
+use crate::wire::protocol::{RequestBody, ResponseBody};
+use crate::wire::status::ServerStatus;
 
 impl Client {
-    /// Creates a client that may change the members.
-    #[must_use]
-    pub fn operator(&self) -> Self {
-        let identity = Identity { role: Role::Admin, ..self.identity };
-        Self {
-            trusted_head: self.trusted_head,
-            tls: self.tls.clone(),
-            ..Self::new(self.servers.clone(), identity, self.options)
-        }
-    }
-
-    /// Lists the members.
-    pub async fn members(&mut self) -> Result<MemberList, ClientError> {
+    /// Returns the status of the leader, which lists the members. If no leader responds, returns that of the server with
+    /// the newest log; its list also shows the lost disks that the others report.
+    pub async fn members(&mut self) -> Result<ServerStatus, ClientError> {
         let timeout = self.options.attempt_max.saturating_mul(2).min(self.options.deadline);
         let mut search = self.search(deadline_after(timeout));
         let mut responses: BTreeMap<NodeId, ServerStatus> = BTreeMap::new();
         loop {
             let statuses = self.poll_statuses(&mut search).await;
             if let Some(leader) = newest_leader(&statuses) {
-                return Ok(MemberList { members: leader.members.clone(), server: leader.id, leader: Some(leader.id) });
+                return Ok(leader.clone());
             }
             responses.extend(statuses.into_iter().map(|status| (status.id, status)));
             if search.remaining().is_zero() {
@@ -62,7 +41,7 @@ impl Client {
     /// The change may continue if [`ClientError::is_unknown`] holds.
     pub async fn add_member(&mut self, id: NodeId, address: &str) -> Result<Vec<MemberStatus>, ClientError> {
         let deadline = self.deadline();
-        let MemberList { members, server, leader } = self.members().await?;
+        let ServerStatus { members, id: server, leader, .. } = self.members().await?;
         let is_address_change = match members.iter().find(|member| member.id == id) {
             Some(member) => member.address.as_deref() != Some(address),
             // The list of a follower may lack a member (fault C7).
@@ -81,14 +60,12 @@ impl Client {
         if !members.iter().any(|member| member.id == id && member.address.as_deref() == Some(address)) {
             self.check_new_address(id, address).await?;
         }
-        self.find_leader().await?;
         self.change_members(RequestBody::AddLearner { id, address }, id, Some(MemberRole::Learner), self.deadline())
             .await
     }
 
     /// Transfers the leadership to this server, and waits until it leads. Requires an [`operator`](Self::operator).
     pub async fn transfer_leadership(&mut self, target: NodeId) -> Result<(), ClientError> {
-        self.find_leader().await?;
         let mut search = self.search(self.deadline());
         let body = RequestBody::TransferLeadership { target };
         match self.send_with_retries(body, Delivery::AtLeastOnce, &mut search).await {
@@ -103,29 +80,19 @@ impl Client {
             }
             search.pause().await;
         }
-        Err(ClientError::Unfinished(UnfinishedChange::NotTakenOver(target)))
-    }
-
-    /// Directs the next request to the leader, because a follower of an older release may not support it.
-    async fn find_leader(&mut self) -> Result<(), ClientError> {
-        self.target = self.members().await?.leader.or(self.target);
-        Ok(())
+        Err(ClientError::NotTakenOver { id: target })
     }
 
     /// Begins a snapshot on this server, which then compacts its log. Requires an [`operator`](Self::operator).
     pub async fn create_snapshot(&mut self, server: NodeId) -> Result<(), ClientError> {
-        match self.ask_server(server, RequestBody::CreateSnapshot, self.deadline()).await? {
-            ResponseBody::Refused(refusal) => Err(ClientError::Refused(refusal)),
-            _ => Ok(()),
-        }
+        self.ask_server(server, RequestBody::CreateSnapshot, self.deadline()).await.map(drop)
     }
 
     /// The other members could not reach a server whose new address is wrong (fault M11).
     async fn check_new_address(&self, id: NodeId, address: &str) -> Result<(), ClientError> {
         let failed = |reason: String| ClientError::WrongAddress { id, address: address.into(), reason };
-        let found: ServerAddress = address.parse().map_err(|error: AddressError| failed(error.to_string()))?;
-        let connected =
-            ClientConnection::open(&found, Some(id), self.identity, self.tls.as_ref(), self.options.attempt_max).await;
+        port_of(address).map_err(|error| failed(error.to_string()))?;
+        let connected = ClientConnection::connect(address, Some(id), &self.identity, self.options.attempt_max).await;
         connected.map(|_| ()).map_err(|error| failed(error.to_string()))
     }
 
@@ -144,7 +111,8 @@ impl Client {
     ) -> Result<Vec<MemberStatus>, ClientError> {
         let mut search = self.search(deadline);
         let term = match self.send_with_retries(body, Delivery::AtLeastOnce, &mut search).await {
-            Ok(response) => response.term,
+            Ok((_, ResponseBody::ChangeBegun { term, .. })) => Some(term),
+            Ok(_) => return Err(ClientError::UnexpectedReply),
             // An earlier copy of the request has made the change.
             Err(error) if search.outcome_unknown && is_already_done(&error) => None,
             Err(error) => return Err(search.unless_unknown(error)),
@@ -157,10 +125,10 @@ impl Client {
             match newest.as_ref().filter(|leader| leader.is_settled()) {
                 Some(leader) if leader.member_role(id) == role => return Ok(leader.members.clone()),
                 Some(leader) if leader.member_role(id) != Some(MemberRole::CatchingUp) => {
-                    return Err(ClientError::Unfinished(match term {
-                        Some(term) if leader.term > term => UnfinishedChange::OtherLeader(leader.id),
-                        _ => UnfinishedChange::OtherChange,
-                    }));
+                    return Err(match term {
+                        Some(term) if leader.term > term => ClientError::LeaderChanged { leader: leader.id },
+                        _ => ClientError::ChangeReplaced,
+                    });
                 }
                 _ => search.pause().await,
             }
@@ -185,13 +153,9 @@ impl Client {
         statuses
     }
 
-    pub(crate) fn discover_servers(&mut self, members: &[MemberStatus]) {
-        for MemberStatus { id, address, .. } in members {
-            if !self.servers.contains_key(id)
-                && let Some(Ok(address)) = address.as_deref().map(str::parse)
-            {
-                self.servers.insert(*id, address);
-            }
+    pub(super) fn discover_servers(&mut self, members: &[MemberStatus]) {
+        for (id, address) in members.iter().filter_map(|member| Some((member.id, member.address.as_ref()?))) {
+            self.servers.entry(id).or_insert_with(|| address.clone());
         }
     }
 }
@@ -200,7 +164,7 @@ fn newest_leader(statuses: &[ServerStatus]) -> Option<&ServerStatus> {
     statuses.iter().filter(|status| status.role == RoleName::Leader).max_by_key(|status| status.term)
 }
 
-fn members_without_leader(responses: &BTreeMap<NodeId, ServerStatus>) -> Option<MemberList> {
+fn members_without_leader(responses: &BTreeMap<NodeId, ServerStatus>) -> Option<ServerStatus> {
     let has_lost_disk =
         |id| responses.get(&id).is_some_and(|status| status.member_role(id) == Some(MemberRole::Replaced));
     let source =
@@ -210,7 +174,7 @@ fn members_without_leader(responses: &BTreeMap<NodeId, ServerStatus>) -> Option<
         MemberStatus { role: standing, ..member.clone() }
     };
     let leader = source.leader.filter(|leader| !responses.contains_key(leader));
-    Some(MemberList { members: source.members.iter().map(merged).collect(), server: source.id, leader })
+    Some(ServerStatus { members: source.members.iter().map(merged).collect(), leader, ..source.clone() })
 }
 
 fn waiting_error(leader: &ServerStatus, added: NodeId) -> Option<ClientError> {

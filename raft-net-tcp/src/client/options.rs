@@ -2,33 +2,27 @@
 
 use std::time::Duration;
 
+use crate::tls::Tls;
+
 /// Options of a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// Time limit of a request, including all retries.
+    /// The [name of the cluster](crate::RaftOptions::cluster).
+    pub cluster: String,
+    /// The id of the client. Several clients may have the same one. Default: that in the certificate, or a random one.
+    pub id: Option<u64>,
+    /// Encrypts and authenticates the connections.
+    pub tls: Option<Tls>,
+    /// Time limit of a request, including all retries. Default: 5 s.
     pub deadline: Duration,
-    /// Time limit for the response of one server. It doubles after each attempt without a response.
+    /// Time limit for the response of one server; half of it is the limit for opening a connection. The limit for the
+    /// response doubles after each attempt without one. Default: 1 s.
     pub attempt_max: Duration,
-    /// Time limit for opening a connection, and for the [check](Self::check_history) after that.
-    pub connect_max: Duration,
-    /// The first pause between two attempts. Pauses double, with jitter.
-    pub pause_min: Duration,
-    /// The longest pause.
-    pub pause_max: Duration,
-    /// Whether each new connection must prove that the server's history continues the trusted head. Requires servers
-    /// that keep every block.
-    pub check_history: bool,
 }
 
 impl Default for ClientOptions {
     fn default() -> Self {
-        Self {
-            deadline: Duration::from_secs(5),
-            attempt_max: Duration::from_secs(1),
-            connect_max: Duration::from_millis(500),
-            pause_min: Duration::from_millis(10),
-            pause_max: Duration::from_millis(200),
-            check_history: false,
-        }
+        let (deadline, attempt_max) = (Duration::from_secs(5), Duration::from_secs(1));
+        Self { cluster: "raft".into(), id: None, tls: None, deadline, attempt_max }
     }
 }

@@ -13,20 +13,20 @@ use metrics::gauge;
 use raft_core::Refusal;
 use tokio::io::{AsyncReadExt as _, ReadHalf, split};
 use tokio::task::coop::unconstrained;
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{Sleep, sleep};
 use tracing::info;
 
 use super::connection::{AfterFlush, OpenConnection};
 use super::options::ConnectionLimits;
 use super::output::SendQueue;
 use super::requests::PendingResponse;
-use super::{Endpoint, LINGER, Link, discard, lock, malformed};
+use super::{Endpoint, Link, discard, lock, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::codec;
-use crate::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
-use crate::handshake::{ClientIdentity, HandshakeRefusal};
-use crate::protocol::{ClientRequest, CloseReason, Response, ResponseBody};
 use crate::tls::Socket;
+use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
+use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
+use crate::wire::protocol::{ClientRequest, CloseReason, Response, ResponseBody};
 
 /// The open connections, by a number that is never reused.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl OpenClients {
         limits: &ConnectionLimits,
         now: Instant,
     ) -> Result<(), HandshakeRefusal> {
-        let max = if new.is_admin { limits.admins_max } else { limits.clients_max };
+        let max = if new.is_admin { ADMINS_MAX } else { limits.clients_max };
         if max == 0 {
             return Err(HandshakeRefusal::RoleNotAllowed);
         }
@@ -168,7 +168,7 @@ impl ClientTask {
         if let Some(reason) = ended {
             info!("closed the connection of client {}: {reason}", client.id);
         } else if is_closing {
-            drop(timeout(LINGER, discard(input)).await);
+            discard(input).await;
         }
     }
 
@@ -257,7 +257,7 @@ impl ClientTask {
     }
 
     fn is_cut(&self) -> bool {
-        lock(&self.endpoint.tcp.peers).links.is_cut(Link::Client(self.client.id))
+        lock(&self.endpoint.tcp.peers).cut_links.contains(&Link::Client(self.client.id))
     }
 
     fn update_usage(&mut self, context: &Context<'_>, received: Option<Instant>) -> Result<(), Option<CloseReason>> {
@@ -300,6 +300,9 @@ impl ClientTask {
     }
 }
 
+/// Operators have a budget of their own, so that they reach a server that is full of clients.
+const ADMINS_MAX: usize = 8;
+
 /// More responses wait for the next turn of the task, so that they do not delay heartbeats (fault P4).
 const RESPONSE_BYTES_PER_TURN: usize = 256 << 10;
 
@@ -307,7 +310,7 @@ const RESPONSE_BYTES_PER_TURN: usize = 256 << 10;
 const SAMPLE_MAX: usize = 256;
 
 /// A connection that is used more often than this is not closed for a new one.
-pub(crate) const IDLE_MIN: Duration = Duration::from_secs(1);
+const IDLE_MIN: Duration = Duration::from_secs(1);
 
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -10,9 +10,9 @@ use serde::Serialize;
 use tokio::io::{AsyncWrite as _, WriteHalf};
 
 use super::output::SendQueue;
-use crate::frame::FrameKind;
-use crate::protocol::CloseReason;
 use crate::tls::Socket;
+use crate::wire::frame::FrameKind;
+use crate::wire::protocol::CloseReason;
 
 /// The sending half of a connection.
 #[derive(Debug)]

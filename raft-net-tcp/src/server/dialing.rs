@@ -14,13 +14,14 @@ use tracing::info;
 
 use super::connection::OpenConnection;
 use super::output::SendQueue;
-use super::{Endpoint, LINGER, Link, discard, lock, malformed};
+use super::{Endpoint, Link, discard, lock, malformed};
 use crate::backoff::Backoff;
-use crate::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
-use crate::handshake::{self, HandshakeError, HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
-use crate::protocol::CloseReason;
+use crate::codec;
 use crate::tls::Socket;
-use crate::{codec, message};
+use crate::wire::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
+use crate::wire::handshake::{self, HandshakeError, HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
+use crate::wire::message;
+use crate::wire::protocol::CloseReason;
 
 impl Endpoint {
     pub(super) async fn dial(self, peer: NodeId, address: String) {
@@ -75,8 +76,7 @@ impl Endpoint {
             // Handle frames before the first read: the handshake may have read more than the hello.
             if let Err(reason) = self.receive_frames(peer, &mut frames) {
                 lock(&self.tcp.peers).close_one(peer, &reason);
-                drop(timeout(LINGER, discard(socket)).await);
-                return;
+                return discard(socket).await;
             }
             match socket.read_buf(frames.read_buffer()).await {
                 Ok(0) => break "by the other side".into(),
@@ -93,7 +93,7 @@ impl Endpoint {
         let is_cut = {
             let mut peers = lock(&self.tcp.peers);
             peers.mark_received(peer, Instant::now());
-            peers.links.is_cut(Link::Server(peer))
+            peers.cut_links.contains(&Link::Server(peer))
         };
         while let Some(frame) = frames.next_frame().map_err(malformed)? {
             match frame.kind {

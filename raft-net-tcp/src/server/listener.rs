@@ -13,16 +13,16 @@ use tokio::task::{JoinHandle, spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::TcpError;
-use crate::handshake::HandshakeError;
+use super::{ConnectionLimits, TcpError};
 use crate::tls::{self, CertificateOwner, Socket, Tls};
+use crate::wire::handshake::HandshakeError;
 
 #[derive(Debug)]
-pub(crate) struct Listener {
-    pub(crate) address: SocketAddr,
+pub(super) struct Listener {
+    pub(super) address: SocketAddr,
     socket: TcpListener,
     tls: Option<Tls>,
-    handshake_deadline: Duration,
+    limits: ConnectionLimits,
 }
 
 /// Logs only a few refused connections per second (fault N7).
@@ -34,13 +34,13 @@ struct RefusalLimit {
 }
 
 impl Listener {
-    pub(super) fn bind(address: SocketAddr, tls: Option<Tls>, handshake_deadline: Duration) -> Result<Self, TcpError> {
+    pub(super) fn bind(address: SocketAddr, tls: Option<Tls>, limits: ConnectionLimits) -> Result<Self, TcpError> {
         let bind = || {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             let socket = socket.listen(BACKLOG)?;
-            Ok(Self { address: socket.local_addr()?, socket, tls, handshake_deadline })
+            Ok(Self { address: socket.local_addr()?, socket, tls, limits })
         };
         bind().map_err(|source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => TcpError::AddressInUse { address },
@@ -50,12 +50,12 @@ impl Listener {
 
     /// Runs the TLS handshake and then `handshake` for each connection, in a task of its own. If too many handshakes are
     /// pending, the oldest one is aborted, so that a flood of connections cannot lock out others (fault N7).
-    pub(crate) async fn accept<H: Future<Output = Result<(), HandshakeError>>>(
+    pub(super) async fn accept<H: Future<Output = Result<(), HandshakeError>>>(
         self,
-        handshakes_max: usize,
         handshake: impl Fn(Socket, Option<CertificateOwner>) -> H + 'static,
     ) {
-        let Self { socket: listener, tls, handshake_deadline, .. } = self;
+        let Self { socket: listener, tls, limits: ConnectionLimits { handshakes_max, handshake_deadline, .. }, .. } =
+            self;
         let shared = Rc::new((tls, handshake, RefCell::new(RefusalLimit::default())));
         let mut handshakes: VecDeque<JoinHandle<()>> = VecDeque::new();
         loop {
@@ -123,14 +123,14 @@ impl RefusalLimit {
 
 /// If a socket is closed with unread input, the operating system resets the connection, and the other side may not
 /// receive our last message.
-pub(crate) async fn discard(mut socket: impl AsyncRead + Unpin) {
+pub(super) async fn discard(mut socket: impl AsyncRead + Unpin) {
     let mut scratch = vec![0; 4096];
-    while socket.read(&mut scratch).await.is_ok_and(|count| count > 0) {}
+    drop(timeout(LINGER, async { while socket.read(&mut scratch).await.is_ok_and(|count| count > 0) {} }).await);
 }
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-pub(crate) const LINGER: Duration = Duration::from_secs(1);
+pub(super) const LINGER: Duration = Duration::from_secs(1);
 
 /// Connections that wait to be accepted. Clients beyond this number retry after a second, and the default is only 128.
 const BACKLOG: u32 = 4096;

@@ -8,9 +8,9 @@ use raft_runtime::RaftOptions;
 use rustix::process::{Resource, getrlimit};
 
 use super::TcpError;
-use crate::address::ServerAddress;
-
+use crate::address::port_of;
 use crate::tls::{CertificateOwner, Tls};
+use crate::wire::frame::PEER_FRAME_BYTES_MAX;
 
 /// Options of [`Tcp`](crate::Tcp).
 #[derive(Clone, Debug)]
@@ -27,9 +27,6 @@ pub struct TcpOptions {
     /// Returns the client to which a command belongs. A client with a certificate may submit only its own commands. The
     /// default reads the client of a session: replace it if the state machine has no sessions.
     pub command_owner: fn(&[u8]) -> Option<u64>,
-    /// Serve proofs about the block chain. This needs every block since the first, so log compaction must keep them in the
-    /// archive.
-    pub proofs: bool,
     /// Artificial latency of every message and response.
     pub delay: Duration,
     /// Budgets and deadlines of connections.
@@ -47,10 +44,8 @@ pub struct ConnectionLimits {
     pub handshakes_max: usize,
     /// Connections of clients; 0 refuses all. Beyond this number, the client with the most connections loses an idle one.
     pub clients_max: usize,
-    /// Connections of Redis clients; 0 refuses all. Beyond this number, the one that is idle for longest is closed.
-    pub redis_clients_max: usize,
-    /// Connections of operators' tools; 0 refuses all.
-    pub admins_max: usize,
+    /// Connections on a [further port](crate::Tcp::listen), such as that for Redis clients. Its server enforces this.
+    pub port_clients_max: usize,
     /// Pending requests per connection.
     pub requests_max: usize,
     /// Size of the send queue per client, in bytes. A query whose response does not fit is refused. For other
@@ -79,15 +74,18 @@ impl TcpOptions {
         if let Some(owner) = self.tls.as_ref().map(Tls::owner).filter(|owner| *owner != CertificateOwner::Server(id)) {
             return Err(TcpError::OtherCertificate { owner, id });
         }
+        if raft.limits.max_command_bytes.max(raft.limits.max_batch_bytes) > ENTRY_BYTES_MAX {
+            return Err(TcpError::EntriesTooLarge { limit: ENTRY_BYTES_MAX });
+        }
         for address in raft.members.iter().map(|(_, address)| address).chain(raft.moved.values()).chain(&raft.address) {
-            address.parse::<ServerAddress>()?;
+            port_of(address)?;
         }
         let address = match (self.listen, raft.own_address()) {
             (Some(address), _) => address,
             (None, Some(own)) => {
                 let is_local = own.to_ascii_lowercase().starts_with("localhost:");
                 let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
-                own.parse().unwrap_or((ip, own.parse::<ServerAddress>()?.port()).into())
+                own.parse().unwrap_or((ip, port_of(own)?).into())
             }
             (None, None) => return Err(TcpError::NoAddress { id }),
         };
@@ -111,7 +109,6 @@ impl Default for TcpOptions {
             tls: None,
             insecure: false,
             command_owner: session_client,
-            proofs: false,
             delay: Duration::ZERO,
             connections: ConnectionLimits::default(),
         }
@@ -119,14 +116,14 @@ impl Default for TcpOptions {
 }
 
 impl ConnectionLimits {
-    /// Leaves file descriptors for the log and the other servers. Beyond a minimum for other clients, Redis clients get the spare
-    /// ones first, because each of them needs a connection of its own.
+    /// Leaves file descriptors for the log and the other servers. Beyond a minimum for our clients, a further port gets the spare
+    /// ones first, because each Redis client needs a connection of its own.
     pub(crate) fn within_open_files(self, files_max: usize) -> Self {
         let spare = files_max.saturating_sub(OTHER_FILES_MAX).max(files_max / 4);
         let reserved = self.clients_max.min(CLIENTS_RESERVED).min(spare / 2);
-        let redis_clients_max = self.redis_clients_max.min(spare - reserved);
-        let clients_max = self.clients_max.min(spare - redis_clients_max);
-        Self { clients_max, redis_clients_max, handshakes_max: self.handshakes_max.min(files_max / 4), ..self }
+        let port_clients_max = self.port_clients_max.min(spare - reserved);
+        let clients_max = self.clients_max.min(spare - port_clients_max);
+        Self { clients_max, port_clients_max, handshakes_max: self.handshakes_max.min(files_max / 4), ..self }
     }
 }
 
@@ -135,8 +132,7 @@ impl Default for ConnectionLimits {
         Self {
             handshakes_max: 256,
             clients_max: 256,
-            redis_clients_max: 512,
-            admins_max: 8,
+            port_clients_max: 512,
             requests_max: 1024,
             client_queue_bytes_max: 8 << 20,
             client_buffers_bytes_max: 256 << 20,
@@ -152,6 +148,9 @@ pub(super) fn open_files_max() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
+/// The rest of a frame is for the entries that precede the largest one in its message.
+const ENTRY_BYTES_MAX: usize = PEER_FRAME_BYTES_MAX - (2 << 20);
+
 /// Files of the log, and connections of servers and operators.
 const OTHER_FILES_MAX: usize = 256;
 
@@ -165,12 +164,12 @@ mod tests {
     fn n11_connections_stay_below_the_limit_of_open_files() {
         let default = ConnectionLimits::default();
         assert_eq!(default.within_open_files(1024), default);
-        let many = ConnectionLimits { clients_max: 10_000, redis_clients_max: 10_000, ..default };
+        let many = ConnectionLimits { clients_max: 10_000, port_clients_max: 10_000, ..default };
         for (files_max, expected) in
             [(256, (32, 32)), (1024, (256, 512)), (11_000, (744, 10_000)), (usize::MAX, (10_000, 10_000))]
         {
             let limits = many.within_open_files(files_max);
-            assert_eq!((limits.clients_max, limits.redis_clients_max), expected, "{files_max}");
+            assert_eq!((limits.clients_max, limits.port_clients_max), expected, "{files_max}");
         }
     }
 }

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::buffer_budget::IDLE_CAPACITY_MAX;
 use crate::client::deadline_after;
-use crate::frame::{self, FrameKind};
+use crate::wire::frame::{self, FrameKind};
 
 #[derive(Debug)]
 pub(super) struct SendQueue {
@@ -124,7 +124,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::frame::FrameReader;
+    use crate::wire::frame::FrameReader;
 
     const HEADER: usize = 8 + 5 + 8;
 

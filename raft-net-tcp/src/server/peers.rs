@@ -16,14 +16,15 @@ use tokio::task::AbortHandle;
 use tracing::info;
 
 use super::connection::{AfterFlush, OpenConnection};
-use super::links::{Link, LinkError, LinkFaults};
+use super::links::Link;
 use super::options::ConnectionLimits;
-use crate::frame::FrameKind;
-use crate::protocol::{CloseReason, SentMessages};
+use crate::wire::frame::FrameKind;
+use crate::wire::protocol::CloseReason;
+use crate::wire::status::{SentMessages, count_sent};
 
 #[derive(Debug)]
 pub(super) struct Peers {
-    pub(super) links: LinkFaults,
+    pub(super) cut_links: BTreeSet<Link>,
     /// Wakes the task that continues a flush.
     pub(super) waker: Waker,
     /// The wanted servers, and others while they are connected.
@@ -43,14 +44,14 @@ struct Peer {
 
 impl Peers {
     pub(super) fn new(limits: ConnectionLimits) -> Self {
-        let (links, peers, wanted) = Default::default();
-        Self { links, waker: Waker::noop().clone(), peers, wanted, limits, last_check: Instant::now() }
+        let (cut_links, peers, wanted) = Default::default();
+        Self { cut_links, waker: Waker::noop().clone(), peers, wanted, limits, last_check: Instant::now() }
     }
 
     pub(super) fn send(&mut self, message: &Message) {
         let Some(peer) = self.peers.get_mut(&message.to) else { return };
-        peer.sent.count(&message.body);
-        if !self.links.is_cut(Link::Server(message.to)) {
+        count_sent(&mut peer.sent, &message.body);
+        if !self.cut_links.contains(&Link::Server(message.to)) {
             peer.has_lost_messages |= peer.open().is_none_or(|connection| !connection.push_message(message));
         }
     }
@@ -102,13 +103,13 @@ impl Peers {
     }
 
     /// Also drops the messages that are queued for the link.
-    pub(super) fn cut(&mut self, link: Link) -> Result<(), LinkError> {
+    pub(super) fn cut(&mut self, link: Link) -> bool {
         if let Link::Server(id) = link
             && let Some(connection) = self.peers.get_mut(&id).and_then(Peer::open)
         {
             connection.discard_unsent();
         }
-        self.links.cut(link)
+        self.cut_links.insert(link)
     }
 
     /// Returns the time at which a delayed message is due.
@@ -190,9 +191,9 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::frame::PEER_FRAME_BYTES_MAX;
     use crate::server::output::SendQueue;
     use crate::tls::Socket;
+    use crate::wire::frame::PEER_FRAME_BYTES_MAX;
 
     const PEER: NodeId = NodeId(2);
     const BUDGET: usize = 1 << 20;
@@ -256,7 +257,7 @@ mod tests {
     async fn queued_messages_are_discarded_when_a_link_is_cut() {
         let (mut peers, _far) = connected().await;
         peers.send(&message(10));
-        peers.cut(Link::Server(PEER)).unwrap();
+        assert!(peers.cut(Link::Server(PEER)));
         peers.send(&message(10));
         assert_eq!(queued_bytes(&mut peers), 0);
         assert_eq!(peers.next_lost(), None, "the Raft node must not notice a cut link");

@@ -1,5 +1,6 @@
 //! Translates the requests of clients for the inbox.
 
+use std::fmt;
 use std::future::ready;
 
 use futures_util::FutureExt as _;
@@ -7,12 +8,17 @@ use futures_util::future::LocalBoxFuture;
 use raft_core::{ClusterRequest, LogIndex, Refusal, SnapshotChunk, StorageError};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
-use super::proofs::ProofRequest;
 use super::{Endpoint, TcpState, lock};
-use crate::handshake::ClientIdentity;
-use crate::protocol::{FetchedBlocks, RequestBody, Response, ResponseBody, ServerActivity, ServerStatus};
+use crate::wire::handshake::ClientIdentity;
+use crate::wire::protocol::{RequestBody, Response, ResponseBody};
+use crate::wire::status::ServerStatus;
 
 pub(super) type PendingResponse = LocalBoxFuture<'static, Response>;
+
+/// See [`Tcp::extend`](crate::Tcp::extend).
+pub(super) struct Extension(pub(super) Box<Respond>);
+
+type Respond = dyn Fn(&[u8]) -> LocalBoxFuture<'static, Result<Vec<u8>, Error>> + Send + Sync;
 
 impl Endpoint {
     pub(super) fn permits(&self, client: ClientIdentity, body: RequestBody<'_>) -> bool {
@@ -30,7 +36,6 @@ impl Endpoint {
             let begun = |(index, term)| ResponseBody::ChangeBegun { index, term };
             self.inspect(number, move |server| server.start_change(&change).map_or_else(ResponseBody::Refused, begun))
         };
-        let prove = |request| pending(number, self.clone().prove(request));
         match body {
             RequestBody::Submit(command) | RequestBody::Forward(command) => match self.redirection(body) {
                 Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
@@ -45,15 +50,15 @@ impl Endpoint {
                 let Self { tcp, inbox, .. } = self.clone();
                 pending(number, async move { Ok(ResponseBody::Status(tcp.status(&inbox).await?.into())) })
             }
-            RequestBody::Head => prove(ProofRequest::Head),
-            RequestBody::ProveBlock { height, head } => prove(ProofRequest::Block { height, head }),
-            RequestBody::ProvePrefix { older, newer } => prove(ProofRequest::Prefix { older, newer }),
-            RequestBody::Blocks { first, last } => {
-                self.inspect(number, move |server| ResponseBody::Blocks(read_blocks(server, first, last)))
+            RequestBody::Extension(request) => {
+                let response =
+                    self.tcp.extension.get().map_or_else(|| ready(Ok(Vec::new())).boxed_local(), |it| it.0(request));
+                pending(number, async { Ok(ResponseBody::Extension(response.await?.into())) })
             }
-            RequestBody::SnapshotChunk { offset } => self.inspect(number, move |server| {
-                read_snapshot(server, offset).unwrap_or(ResponseBody::Blocks(FetchedBlocks::Unable))
-            }),
+            RequestBody::Blocks { first, last } => self.inspect(number, move |server| read_blocks(server, first, last)),
+            RequestBody::SnapshotChunk { offset } => {
+                self.inspect(number, move |server| read_snapshot(server, offset).unwrap_or(ResponseBody::Unreadable))
+            }
             RequestBody::CreateSnapshot => self.inspect(number, |server| {
                 server.start_snapshot();
                 ResponseBody::Done
@@ -80,7 +85,7 @@ impl Endpoint {
     fn write(&self, command: &[u8]) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
         self.inbox.write(command.to_vec()).map(|applied| {
             let (at, reply) = applied?;
-            Ok(ResponseBody::Applied { index: at.index, term: at.term, hash: at.digest, number: at.number, reply })
+            Ok(ResponseBody::Applied { index: at.index, term: at.term, hash: at.digest, reply })
         })
     }
 
@@ -115,20 +120,24 @@ impl TcpState {
             head: status.head,
             followers: status.followers.iter().map(|(id, progress)| (*id, progress.known_match_index())).collect(),
             connected: peers.connected().collect(),
-            cut: peers.links.iter().collect(),
+            cut: peers.cut_links.iter().copied().collect(),
             has_free_space: status.has_free_space,
             remarks: inbox.remarks(),
             history: status.history,
             refused: status.refused,
             fault: status.fault,
-            activity: ServerActivity {
-                silence,
-                election_timeout,
-                votes,
-                applied_commands,
-                sent: peers.sent().collect(),
-            },
+            silence,
+            election_timeout,
+            votes,
+            applied_commands,
+            sent: peers.sent().collect(),
         })
+    }
+}
+
+impl fmt::Debug for Extension {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Extension")
     }
 }
 
@@ -148,17 +157,14 @@ fn failure(error: Error) -> ResponseBody {
 }
 
 /// Blocks may be uncommitted, because the requester checks them by hash.
-fn read_blocks(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> FetchedBlocks {
-    let (storage, status) = (server.storage(), server.status());
-    let end = storage.last_index();
-    match storage.entries(first, last.min(end), RESPONSE_BYTES) {
-        _ if status.fault.is_some() => FetchedBlocks::Unable,
-        _ if first > end => FetchedBlocks::Behind { last: end },
-        Ok(entries) => {
-            FetchedBlocks::Held { entries, previous: server.digest(first.prev()), commit_index: status.commit_index }
-        }
-        Err(StorageError::Compacted { first, .. }) => FetchedBlocks::Compacted { first },
-        Err(_) => FetchedBlocks::Unable,
+fn read_blocks(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> ResponseBody {
+    let end = server.storage().last_index();
+    match server.storage().entries(first, last.min(end), RESPONSE_BYTES) {
+        _ if server.status().fault.is_some() => ResponseBody::Unreadable,
+        _ if first > end => ResponseBody::Blocks(None, Vec::new()),
+        Ok(entries) => ResponseBody::Blocks(server.digest(first.prev()), entries),
+        Err(StorageError::Compacted { first, .. }) => ResponseBody::Compacted(first),
+        Err(_) => ResponseBody::Unreadable,
     }
 }
 

@@ -1,21 +1,23 @@
 //! Reads certificates, and connects with them.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
 use raft_core::NodeId;
+use raft_runtime::Cause;
 use rustls::RootCertStore;
 use rustls::client::ClientConnection;
 use rustls::crypto::ring;
-use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{CertificateOwner, Socket};
+use crate::server::TcpError;
 
 /// The certificate of a server or client, and the authority that it trusts.
 #[derive(Clone)]
@@ -25,47 +27,30 @@ pub struct Tls {
     connector: TlsConnector,
 }
 
-/// Why a certificate cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum TlsError {
-    /// A file cannot be read, or is not in PEM format.
-    #[error("{}: {source}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        source: pem::Error,
-    },
-    /// The names in the certificate do not state one owner.
-    #[error("{}: this is not a certificate with one of the DNS names server-N, operator and client-N", path.display())]
-    NoOwner {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The key does not belong to the certificate, or one of them is invalid.
-    #[error(transparent)]
-    Invalid(#[from] rustls::Error),
-    /// The authority is invalid.
-    #[error("the certificate of the authority is invalid: {0}")]
-    Authority(#[from] VerifierBuilderError),
-}
-
 impl Tls {
     /// Reads a certificate in PEM format, the private key beside it, in the file with the extension `.key`, and the authority
     /// `ca.pem` in the same directory.
-    pub fn from_files(certificate: &Path) -> Result<Self, TlsError> {
+    pub fn from_files(certificate: &Path) -> Result<Self, TcpError> {
+        let (key_path, authority_path) = (certificate.with_extension("key"), certificate.with_file_name("ca.pem"));
         let chain = certificates(certificate)?;
-        let owner = chain.first().and_then(owner).ok_or_else(|| TlsError::NoOwner { path: certificate.into() })?;
-        let key_path = certificate.with_extension("key");
-        let key =
-            PrivateKeyDer::from_pem_file(&key_path).map_err(|source| TlsError::File { path: key_path, source })?;
+        let no_owner = "this is not a certificate with one of the DNS names server-N, operator and client-N";
+        let owner = chain.first().and_then(owner).ok_or(no_owner).map_err(invalid(certificate))?;
+        let key = PrivateKeyDer::from_pem_file(&key_path).map_err(invalid(&key_path))?;
         let mut roots = RootCertStore::empty();
-        for authority in certificates(&certificate.with_file_name("ca.pem"))? {
-            roots.add(authority)?;
+        for authority in certificates(&authority_path)? {
+            roots.add(authority).map_err(invalid(&authority_path))?;
         }
+        Self::new(owner, chain, key, roots.into()).map_err(invalid(certificate))
+    }
+
+    fn new(
+        owner: CertificateOwner,
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+        roots: Arc<RootCertStore>,
+    ) -> Result<Self, Cause> {
         #[allow(deprecated, reason = "`ring` has no post-quantum key exchange: see docs/SECURITY.md")]
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let provider = Arc::new(ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
         let server = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
@@ -92,12 +77,16 @@ impl Tls {
         Ok((Box::new(socket), owner))
     }
 
-    pub(super) async fn connect(&self, socket: TcpStream, server: Option<NodeId>) -> io::Result<Socket> {
-        // Without an id, the empty name is an error.
-        let name = server.map(|id| format!("server-{id}")).unwrap_or_default();
-        let name = ServerName::try_from(name).map_err(io::Error::other)?;
+    /// Without an id, the certificate must be that of any server on this host.
+    pub(super) async fn connect(&self, socket: TcpStream, address: &str, server: Option<NodeId>) -> io::Result<Socket> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let name = ServerName::try_from(server.map_or_else(|| host.into(), |id| format!("server-{id}")));
         let limited = |tls: &mut ClientConnection| tls.set_buffer_limit(BUFFER_BYTES_MAX);
-        Ok(Box::new(self.connector.connect_with(name, socket, limited).await?))
+        let socket = self.connector.connect_with(name.map_err(io::Error::other)?, socket, limited).await?;
+        match socket.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(owner) {
+            Some(CertificateOwner::Server(_)) => Ok(Box::new(socket)),
+            _ => Err(io::Error::other("the certificate of the other side names no server")),
+        }
     }
 }
 
@@ -110,9 +99,12 @@ impl fmt::Debug for Tls {
 /// Encrypted data that the socket does not accept. The budgets of connections do not include it.
 const BUFFER_BYTES_MAX: Option<usize> = Some(16 << 10);
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    read.map_err(|source| TlsError::File { path: path.into(), source })
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TcpError> {
+    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(invalid(path))
+}
+
+fn invalid<E: Into<Cause>>(path: &Path) -> impl FnOnce(E) -> TcpError {
+    move |source| TcpError::Certificate { path: path.into(), source: source.into() }
 }
 
 fn owner(certificate: &CertificateDer<'_>) -> Option<CertificateOwner> {

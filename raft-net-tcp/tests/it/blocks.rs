@@ -1,11 +1,9 @@
 //! An operator reads the blocks of a server.
 
 use raft_core::LogIndex;
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::protocol::FetchedBlocks;
-use raft_net_tcp::{Client, ClientOptions, Identity};
+use raft_net_tcp::ClientError;
 
-use crate::cluster::{Cluster, identity, key, value, wait_for};
+use crate::cluster::{Cluster, key, value, wait_for};
 
 #[tokio::test]
 async fn a_server_provides_uncommitted_blocks_and_reports_compacted_ones() {
@@ -22,20 +20,19 @@ async fn a_server_provides_uncommitted_blocks_and_reports_compacted_ones() {
 
     // A single server of three does not know which of its entries are committed.
     cluster.restart(ids[0]);
-    let identity = Identity { role: Role::Admin, ..identity(3) };
-    let mut fetcher = Client::new(cluster.addresses.clone(), identity, ClientOptions::default());
-    let last = cluster.status(ids[0]).await.last_index;
-    let blocks = fetcher.blocks(ids[0], LogIndex(2), last).await.unwrap();
-    let FetchedBlocks::Held { entries, commit_index, .. } = blocks else { panic!("{blocks:?}") };
+    let mut fetcher = client.cluster().operator();
+    let status = cluster.status(ids[0]).await;
+    let (last, commit_index) = (status.last_index, status.commit_index);
+    let (_, entries) = fetcher.blocks(ids[0], LogIndex(2), last).await.unwrap();
     assert!(entries.len() as u64 == last.0 - 1 && commit_index < LogIndex(2), "{entries:?}, {commit_index}");
-    assert_eq!(fetcher.blocks(ids[0], last.next(), last.next()).await, Ok(FetchedBlocks::Behind { last }));
+    assert_eq!(fetcher.blocks(ids[0], last.next(), last.next()).await, Ok((None, Vec::new())));
 
     ids[1..].iter().for_each(|id| cluster.restart(*id));
     for _ in 0..40 {
         client.put(key("a"), value(&"long".repeat(100))).await.unwrap();
     }
     let fetch = async || fetcher.blocks(ids[0], LogIndex(2), last).await;
-    wait_for("compaction", fetch, |it| matches!(it, Ok(FetchedBlocks::Compacted { first }) if *first > last))
+    wait_for("compaction", fetch, |it| matches!(it, Err(ClientError::Compacted { first }) if *first > last))
         .await
-        .unwrap();
+        .unwrap_err();
 }

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::{NodeId, RoleName};
 use raft_kv::{ClusterId, Key, KvMachine, LogOptions, Value};
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::protocol::{RequestBody, ServerStatus};
-use raft_net_tcp::{
-    ClientConnection, ClientOptions, Identity, KvClient, Link, OpenStorage, Options, Raft, Raw, ServerView, Tcp,
-};
+use raft_net_kv::{KvClient, serve_proofs};
+use raft_net_tcp::internals::handshake::{HandshakeError, Role};
+use raft_net_tcp::internals::protocol::RequestBody;
+use raft_net_tcp::internals::{ClientConnection, Identity};
+use raft_net_tcp::{Client, ClientOptions, Link, OpenStorage, Options, Raft, Raw, ServerStatus, ServerView, Tcp};
 use tokio::net::TcpSocket;
 
 use crate::disk::Disk;
@@ -67,8 +67,9 @@ impl Cluster {
         let create: CreateServer = Box::new(move |mut options, log| {
             tune(&mut options);
             (options.files.dir, options.files.log) = (dir.join(options.raft.id.to_string()), log_options);
-            options.tcp.proofs = true;
-            Running::start(options.clone(), options.files, log)
+            let running = Running::start(options.clone(), options.files, log);
+            serve_proofs(&running.tcp, running.raft.inbox());
+            running
         });
         Self::of(1..=3, create)
     }
@@ -146,11 +147,11 @@ impl Cluster {
     }
 
     pub(crate) fn cut(&self, id: NodeId, link: Link) {
-        self.running[&id].tcp.cut(link).unwrap();
+        assert!(self.running[&id].tcp.cut(link));
     }
 
     pub(crate) fn restore(&self, id: NodeId, link: Link) {
-        self.running[&id].tcp.restore(link).unwrap();
+        assert!(self.running[&id].tcp.restore(link));
     }
 
     /// Waits for a leader that has committed an entry of its term.
@@ -184,11 +185,21 @@ impl Cluster {
     }
 
     pub(crate) fn client_with(&self, id: u64, options: ClientOptions) -> KvClient {
-        KvClient::new(self.addresses.clone(), identity(id), options)
+        KvClient::new(Client::new(self.addresses.clone(), ClientOptions { id: Some(id), ..options }))
     }
 
     pub(crate) async fn connect(&self, server: NodeId, client: u64) -> ClientConnection {
-        ClientConnection::connect(self.addresses[&server], Some(server), identity(client), PATIENCE).await.unwrap()
+        self.connect_as(server, Some(server), identity(client)).await.unwrap()
+    }
+
+    /// `expected` is the server that the handshake names.
+    pub(crate) async fn connect_as(
+        &self,
+        server: NodeId,
+        expected: Option<NodeId>,
+        identity: Identity,
+    ) -> Result<ClientConnection, HandshakeError> {
+        ClientConnection::connect(&self.addresses[&server].to_string(), expected, &identity, PATIENCE).await
     }
 }
 
@@ -284,11 +295,11 @@ pub(crate) async fn send(connection: &mut ClientConnection, requests: &[RequestB
 }
 
 pub(crate) fn within(deadline: Duration) -> ClientOptions {
-    ClientOptions { deadline, ..ClientOptions::default() }
+    ClientOptions { id: Some(7001), deadline, ..ClientOptions::default() }
 }
 
 pub(crate) fn identity(client: u64) -> Identity {
-    Identity { cluster: cluster_id(), client, role: Role::Client }
+    Identity { cluster: cluster_id(), client, role: Role::Client, tls: None }
 }
 
 pub(crate) fn key(name: &str) -> Key {

@@ -1,23 +1,21 @@
 //! Clients that share connections.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, Term};
+use raft_core::{LogIndex, Term};
 use raft_kv::OperationOutcome;
-use raft_net_tcp::protocol::{RequestBody, ResponseBody};
-use raft_net_tcp::{Client, ClientError, ClientOptions, ConnectionPool};
+use raft_net_kv::KvClient;
+use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
+use raft_net_tcp::{Client, ClientError, ClientOptions};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, PATIENCE, identity, key, value, within};
+use crate::cluster::{Cluster, PATIENCE, key, value, within};
 use crate::fake_server::FakeServer;
 
-const POOL: u64 = 7000;
-
 async fn accept(listener: &TcpListener) -> FakeServer {
-    FakeServer::accept(listener, 1, POOL).await
+    FakeServer::accept(listener, 1, 7001).await
 }
 
 async fn reply(server: &mut FakeServer, number: u64, reply: Bytes) {
@@ -27,12 +25,11 @@ async fn reply(server: &mut FakeServer, number: u64, reply: Bytes) {
 /// The port of a server, and clients that share their connection to it.
 async fn clients<const N: usize>(options: [ClientOptions; N]) -> (TcpListener, [Client; N]) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let servers = BTreeMap::from([(NodeId(1), listener.local_addr().unwrap())]);
-    let pool = ConnectionPool::new(identity(POOL));
-    let mut id = POOL;
-    let clients = options.map(|options| {
-        id += 1;
-        Client::new(servers.clone(), identity(id), options).with_pool(pool.clone())
+    let mut first = Client::new([(1, listener.local_addr().unwrap())], within(PATIENCE));
+    let clients = options.map(|ClientOptions { deadline, attempt_max, .. }| {
+        let mut client = first.share();
+        client.set_timeouts(deadline, attempt_max);
+        client
     });
     (listener, clients)
 }
@@ -45,11 +42,11 @@ fn encoded(query: &[u8]) -> Bytes {
 async fn each_client_gets_the_response_to_its_own_request() {
     const COUNT: usize = 40;
     let options = ClientOptions { attempt_max: PATIENCE, ..ClientOptions::default() };
-    let (listener, clients) = clients([options; COUNT]).await;
+    let (listener, clients) = clients([&options; COUNT].map(Clone::clone)).await;
     let queries = clients.map(|mut client| {
         tokio::spawn(async move {
-            let query = client.id().to_le_bytes();
-            (encoded(&query), client.query(&query).await.unwrap().reply)
+            let query = rand::random::<u64>().to_le_bytes();
+            (encoded(&query), client.query(&query).await.unwrap().value)
         })
     });
     let mut server = accept(&listener).await;
@@ -88,13 +85,13 @@ async fn a_timeout_on_a_working_connection_affects_only_one_client() {
     assert_eq!(times_out.await.unwrap(), Err(ClientError::Timeout { unknown: false }));
     reply(&mut server, unanswered, Bytes::new()).await;
     reply(&mut server, number, query.clone()).await;
-    assert_eq!(waits.await.unwrap().unwrap().reply, query);
+    assert_eq!(waits.await.unwrap().unwrap().value, query);
 }
 
 #[tokio::test]
 async fn a_connection_without_responses_is_replaced() {
     let options = ClientOptions { attempt_max: Duration::from_millis(100), ..within(PATIENCE) };
-    let (listener, clients) = clients([options; 3]).await;
+    let (listener, clients) = clients([&options; 3].map(Clone::clone)).await;
     let queries = clients.map(|mut client| tokio::spawn(async move { client.query(b"?").await }));
     let mut silent = accept(&listener).await;
     for _ in 0..3 {
@@ -106,7 +103,7 @@ async fn a_connection_without_responses_is_replaced() {
         reply(&mut responding, number, query).await;
     }
     for query in queries {
-        assert_eq!(query.await.unwrap().unwrap().reply, encoded(b"?"));
+        assert_eq!(query.await.unwrap().unwrap().value, encoded(b"?"));
     }
 }
 
@@ -114,11 +111,11 @@ async fn a_connection_without_responses_is_replaced() {
 async fn c1_clients_of_a_pool_lose_and_repeat_no_write_when_the_leader_stops() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().await;
-    let pool = ConnectionPool::new(identity(POOL));
+    let mut first = cluster.client(7001);
     let (sender, mut halfway) = tokio::sync::mpsc::unbounded_channel();
     let mut counters = JoinSet::new();
     for id in 7001..7011 {
-        let (mut client, halfway) = (cluster.client(id).with_pool(pool.clone()), sender.clone());
+        let (mut client, halfway) = (KvClient::new(first.cluster().share()), sender.clone());
         counters.spawn(async move {
             let name = id.to_string();
             client.put(key(&name), value("0")).await.unwrap();
@@ -135,7 +132,7 @@ async fn c1_clients_of_a_pool_lose_and_repeat_no_write_when_the_leader_stops() {
     halfway.recv().await.unwrap();
     cluster.stop(leader);
     counters.join_all().await;
-    let mut reader = cluster.client(7011).with_pool(pool);
+    let mut reader = first;
     for id in 7001..7011 {
         let found = reader.get(key(&id.to_string()).canonical).await.unwrap().value;
         assert_eq!(found, Some(value("20")));
@@ -151,16 +148,15 @@ async fn pending_requests_can_complete_on_a_replaced_connection() {
     assert_eq!(short.query(b"first").await, Err(ClientError::Timeout { unknown: false }));
     slow.next_request().await.unwrap();
     let reply_bytes = Bytes::from_static(b"done");
-    let applied =
-        ResponseBody::Applied { index: LogIndex(1), term: Term(1), hash: None, number: 0, reply: reply_bytes.clone() };
+    let applied = ResponseBody::Applied { index: LogIndex(1), term: Term(1), hash: None, reply: reply_bytes.clone() };
     slow.respond(number, applied).await;
     let (response, mut long) = waits.await.unwrap();
-    assert_eq!(response.unwrap().reply, reply_bytes);
+    assert_eq!(response.unwrap().value, reply_bytes);
     let third = tokio::spawn(async move { long.query(b"third").await });
     let mut new = accept(&listener).await;
     let (number, query) = new.next_request().await.unwrap();
     reply(&mut new, number, query.clone()).await;
-    assert_eq!(third.await.unwrap().unwrap().reply, query);
+    assert_eq!(third.await.unwrap().unwrap().value, query);
     assert_eq!(slow.next_request().await, None);
 }
 
@@ -169,12 +165,11 @@ async fn n4_waiting_for_another_clients_handshake_counts_towards_the_deadline() 
     // The operating system accepts connections to the listener, but no handshake follows.
     let options = |millis| {
         let time = Duration::from_millis(millis);
-        ClientOptions { deadline: time, attempt_max: time, connect_max: time, ..ClientOptions::default() }
+        ClientOptions { deadline: time, attempt_max: 2 * time, ..ClientOptions::default() }
     };
     let (listener, [mut first, mut second]) = clients([800, 1000].map(options)).await;
     // This client has its own connection, and only measures time.
-    let servers = BTreeMap::from([(NodeId(1), listener.local_addr().unwrap())]);
-    let mut clock = Client::new(servers, identity(7003), options(1600));
+    let mut clock = Client::new([(1, listener.local_addr().unwrap())], options(1600));
     tokio::select! {
         responses = async { tokio::join!(first.query(b"first"), second.query(b"second")) } => {
             assert!(responses.0.is_err() && responses.1.is_err());
@@ -188,9 +183,9 @@ async fn large_responses_reach_all_clients_of_a_connection() {
     let cluster = Cluster::new(1);
     let large = value(&"v".repeat(1_000_000));
     cluster.client(7100).put(key("k"), large.clone()).await.unwrap();
-    let pool = ConnectionPool::new(identity(POOL));
+    let mut first = cluster.client(7001);
     let mut reads = JoinSet::new();
-    for mut client in (7001..7065).map(|id| cluster.client(id).with_pool(pool.clone())) {
+    for mut client in (7001..7065).map(|_| KvClient::new(first.cluster().share())) {
         reads.spawn(async move { client.get(key("k").canonical).await.unwrap().value });
     }
     assert_eq!(reads.join_all().await, vec![Some(large); 64]);
@@ -204,7 +199,7 @@ async fn n4_a_silent_connection_is_replaced_even_if_all_requests_are_cancelled()
     let query = tokio::spawn(async move {
         loop {
             if let Ok(Ok(response)) = tokio::time::timeout(Duration::from_millis(100), client.query(b"?")).await {
-                return response.reply;
+                return response.value;
             }
         }
     });

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raft_core::{RoleName, Status};
-use raft_net_tcp::{Application, Error, Options, Raft, ServerError};
+use raft_net_tcp::{Application, ClientError, Error, Options, Queries, Query, Raft, RaftClient, ServerError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::cluster::PATIENCE;
+use crate::cluster::{PATIENCE, within};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter {
@@ -28,6 +28,8 @@ impl Application for Counter {
     type Command = CounterCommand;
     type Reply = u64;
 
+    const QUERIES: Queries<Self> = Queries::of::<DividedBy>();
+
     fn apply(&mut self, command: CounterCommand) -> u64 {
         match command {
             CounterCommand::Add(amount) => self.count += amount,
@@ -41,6 +43,17 @@ impl Application for Counter {
             CounterCommand::Panic => panic!("a bug in the application"),
         }
         self.count
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct DividedBy(u64);
+
+impl Query<Counter> for DividedBy {
+    type Answer = u64;
+
+    fn answer(self, counter: &Counter) -> u64 {
+        counter.count / self.0
     }
 }
 
@@ -178,4 +191,22 @@ async fn errors_of_the_start_say_what_to_do() {
     drop(raft);
     // The server stops when its last handle is dropped.
     start(&options[0]).await;
+}
+
+#[tokio::test]
+async fn c1_a_remote_client_with_one_address_writes_exactly_once_while_that_server_stops() {
+    let dir = tempfile::tempdir().unwrap();
+    let servers = futures_util::future::join_all(options(40, &[1, 2, 3], &dir).iter().map(start)).await;
+    let leader = wait_for_status(&servers[0], |status| status.leader.is_some()).await.leader;
+    let follower = servers.iter().find(|server| Some(server.id()) != leader).unwrap();
+    let mut counter = RaftClient::<Counter>::new(follower.address().unwrap(), within(PATIENCE));
+    assert_eq!(counter.write(&CounterCommand::Add(1)).await, Ok(1));
+    let writes = async {
+        for count in 2..=100 {
+            assert_eq!(counter.write(&CounterCommand::Add(1)).await, Ok(count));
+        }
+    };
+    tokio::join!(writes, follower.shutdown()).1.unwrap();
+    assert!(matches!(counter.read(&DividedBy(0)).await, Err(ClientError::Panicked { .. })));
+    assert_eq!(counter.read(&DividedBy(4)).await, Ok(25));
 }

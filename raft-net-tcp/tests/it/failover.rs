@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::session::OperationId;
 use raft_kv::{KvCommand, KvReply, Operation, OperationOutcome};
-use raft_net_tcp::protocol::{RequestBody, ResponseBody};
-use raft_net_tcp::{Client, ClientError, ClientOptions, Link, LinkError, RequestError};
+use raft_net_kv::KvError;
+use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
+use raft_net_tcp::{Client, ClientError, ClientOptions, Link};
 
-use crate::cluster::{Cluster, PATIENCE, identity, key, send, value, within};
+use crate::cluster::{Cluster, PATIENCE, key, send, value, within};
 
 #[tokio::test]
 async fn a_cluster_elects_a_leader_and_serves_all_operations() {
@@ -19,7 +20,7 @@ async fn a_cluster_elects_a_leader_and_serves_all_operations() {
     assert_eq!(put.server, cluster.leader().await);
     let read = client.get(Bytes::from("k")).await.unwrap();
     assert_eq!(read.value, Some(value("v")));
-    assert!(read.height >= put.height);
+    assert!(read.index.0 >= put.index.0);
 
     let swapped = client.compare_and_swap(key("k"), value("v"), value("w")).await.unwrap();
     assert_eq!(swapped.value, OperationOutcome::Swapped);
@@ -33,10 +34,10 @@ async fn a_cluster_elects_a_leader_and_serves_all_operations() {
     assert_eq!(client.get(Bytes::from("k")).await.unwrap().value, None);
 
     cluster.wait_until_equal().await;
-    for (server, status) in client.status().await {
+    for (server, status) in client.cluster().statuses().await {
         let status = status.unwrap();
         assert_eq!((status.id, status.connected.len(), status.members.len()), (server, 2, 3));
-        assert!(status.last_applied.0 >= put.height);
+        assert!(status.last_applied.0 >= put.index.0);
     }
 }
 
@@ -51,7 +52,7 @@ async fn an_isolated_leader_is_replaced_and_follows_after_its_links_are_restored
         cluster.cut(old, Link::Server(*other));
     }
     let link = Link::Server(others[0]);
-    assert_eq!(cluster.running[&old].tcp.cut(link), Err(LinkError::AlreadyBroken(link)));
+    assert!(!cluster.running[&old].tcp.cut(link) && !cluster.running[&others[0]].tcp.restore(Link::Server(old)));
 
     let new = cluster.leader_among(&others).await;
     let put = client.put(key("k"), value("2")).await.unwrap();
@@ -93,9 +94,9 @@ async fn a_write_without_a_response_has_an_unknown_outcome() {
         cluster.cut(id, Link::Client(7001));
     }
     let lost = client.put(key("k"), value("2")).await.unwrap_err();
-    assert_eq!(lost, RequestError::Client(ClientError::Timeout { unknown: true }));
+    assert_eq!(lost, KvError::Client(ClientError::Timeout { unknown: true }));
     let unread = client.get(Bytes::from("k")).await.unwrap_err();
-    assert_eq!(unread, RequestError::Client(ClientError::Timeout { unknown: false }));
+    assert_eq!(unread, KvError::Client(ClientError::Timeout { unknown: false }));
     let other = cluster.client(7002).get(Bytes::from("k")).await.unwrap();
     assert_eq!(other.value, Some(value("1")), "the links of other clients work");
     for id in cluster.ids() {
@@ -108,9 +109,9 @@ async fn a_write_without_a_response_has_an_unknown_outcome() {
 async fn c1_a_retry_after_the_leader_crashed_is_applied_once() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().await;
-    let mut client = Client::new(cluster.addresses.clone(), identity(7001), within(PATIENCE));
+    let mut client = Client::new(cluster.addresses.clone(), within(PATIENCE));
     let opened = client.submit(&KvCommand::OpenSession { client: 7001, nonce: 0 }.encode()).await.unwrap();
-    let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened.reply) else { panic!("{opened:?}") };
+    let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened.value) else { panic!("{opened:?}") };
     let write = |number, operation| {
         let request = OperationId { client: 7001, session, number };
         KvCommand::Write { request, acknowledged: number - 1, operation }.encode()
@@ -124,10 +125,11 @@ async fn c1_a_retry_after_the_leader_crashed_is_applied_once() {
     let response = connection.receive().await.unwrap();
     let ResponseBody::Applied { index, .. } = response.body else { panic!("{response:?}") };
     cluster.stop(leader);
+    cluster.leader().await;
 
-    let retried = client.submit_idempotent(&swap, Instant::now() + PATIENCE).await.unwrap();
+    let retried = Client::new(cluster.addresses.clone(), within(PATIENCE)).submit(&swap).await.unwrap();
     assert_ne!(retried.server, leader);
-    let reply = KvReply::decode(&retried.reply).unwrap();
+    let reply = KvReply::decode(&retried.value).unwrap();
     assert_eq!(
         reply,
         KvReply::Done { outcome: OperationOutcome::Swapped, height: index.0, hash: None },
@@ -198,7 +200,7 @@ async fn without_a_majority_a_write_fails_and_the_client_reports_that_nothing_wa
     cluster.stop(leader);
     cluster.stop(followers[0]);
     let short = within(Duration::from_millis(300));
-    let mut client = cluster.client_with(7001, short);
+    let mut client = cluster.client_with(7001, short.clone());
     let error = client.put(key("k"), value("v")).await.unwrap_err();
     assert!(!error.is_unknown(), "{error}");
     cluster.stop(followers[1]);
@@ -206,7 +208,7 @@ async fn without_a_majority_a_write_fails_and_the_client_reports_that_nothing_wa
     assert!(!error.is_unknown(), "{error}");
     let mut client = cluster.client_with(7002, short);
     let error = client.put(key("k"), value("v")).await.unwrap_err();
-    assert!(matches!(error, RequestError::Client(ClientError::Unreachable { .. })), "{error}");
+    assert!(matches!(error, KvError::Client(ClientError::Unreachable { .. })), "{error}");
 }
 
 #[tokio::test]

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use raft_kv::codec;
-use raft_net_tcp::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
-use raft_net_tcp::handshake::{Hello, PROTOCOL_VERSION, Role};
-use raft_net_tcp::protocol::{RequestBody, Response, ResponseBody};
+use raft_net_tcp::internals::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
+use raft_net_tcp::internals::handshake::{Hello, PROTOCOL_VERSION, Role};
+use raft_net_tcp::internals::protocol::{RequestBody, Response, ResponseBody};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;

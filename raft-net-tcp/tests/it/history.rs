@@ -1,16 +1,15 @@
 //! Servers with a block log in real files, and clients that verify the chain of blocks.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId};
+use raft_core::{LogIndex, NodeId, codec};
 use raft_kv::proof::NoProof;
 use raft_kv::{KvCommand, LogOptions};
-use raft_net_tcp::protocol::{RequestBody, ResponseBody};
-use raft_net_tcp::{
-    ClientError, ClientOptions, HistoryError, KvClient, Link, RequestError, RewrittenHistory, VerifiedHead,
-};
+use raft_net_kv::internals::{ProofRequest, ProofResponse};
+use raft_net_kv::{HistoryError, KvClient, KvError, RewrittenHistory, VerifiedHead};
+use raft_net_tcp::Link;
+use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 
 use crate::cluster::{Cluster, PATIENCE, key, send, value, wait_for, within};
 
@@ -20,21 +19,17 @@ fn start() -> (tempfile::TempDir, Cluster) {
     (dir, cluster)
 }
 
-fn with_checks(deadline: Duration) -> ClientOptions {
-    ClientOptions { check_history: true, ..within(deadline) }
-}
-
 async fn put(client: &mut KvClient, count: u32) -> u64 {
     let mut last = 0;
     for n in 0..count {
-        last = client.put(key("k"), value(&n.to_string())).await.unwrap().height;
+        last = client.put(key("k"), value(&n.to_string())).await.unwrap().index.0;
     }
     last
 }
 
-fn history_error<T: std::fmt::Debug>(result: Result<T, RequestError>) -> HistoryError {
+fn history_error<T: std::fmt::Debug>(result: Result<T, KvError>) -> HistoryError {
     match result {
-        Err(RequestError::Client(ClientError::History(error))) => error,
+        Err(KvError::History(error)) => error,
         other => panic!("{other:?}"),
     }
 }
@@ -49,9 +44,9 @@ async fn acknowledged_writes_survive_a_restart_of_all_servers() {
     cluster.restart_all(|| {});
     let got = client.get(Bytes::from("k")).await.unwrap();
     assert_eq!(got.value, Some(value("v")));
-    assert!(got.height > put.height && got.hash.is_some());
+    assert!(got.index.0 > put.index.0 && got.hash.is_some());
     for id in cluster.ids() {
-        let hash = cluster.with(id, move |server| server.digest(LogIndex(put.height))).await;
+        let hash = cluster.with(id, move |server| server.digest(LogIndex(put.index.0))).await;
         assert_eq!(hash, put.hash, "the hash in the reply to the client");
     }
     // The session is part of the log, so the client can continue it.
@@ -69,14 +64,14 @@ async fn a_trusted_head_can_be_passed_to_another_client() {
     assert!(old.height >= LogIndex(300), "the head covers everything that a read returns: {}", old.height);
 
     cluster.restart_all(|| {});
-    let mut second = cluster.client_with(7001, with_checks(PATIENCE));
+    let mut second = cluster.client_with(7001, within(PATIENCE)).checking_history();
     second.trust_head(old);
     put(&mut second, 20).await;
     let VerifiedHead { head, since, .. } = second.verify().await.unwrap();
     assert!(since.is_some_and(|since| since.height >= old.height) && head.height > old.height);
     let written = second.last_write(key("a").canonical).await.unwrap().value;
-    assert_eq!(written, Some(LogIndex(early.height)));
-    let proof = second.prove_block(LogIndex(early.height)).await.unwrap();
+    assert_eq!(written, Some(LogIndex(early.index.0)));
+    let proof = second.prove_block(LogIndex(early.index.0)).await.unwrap();
     assert_eq!(Some(proof.block.hash), early.hash, "the block that the write returned");
     assert_eq!(proof.verify_for(&second.trusted_head().unwrap().id()), Ok(()));
     let beyond = history_error(second.prove_block(LogIndex(1 << 40)).await);
@@ -93,9 +88,9 @@ async fn a_rewritten_or_shortened_history_is_reported_with_both_heads() {
 
     // A new cluster with the same id and addresses.
     cluster.restart_all(|| std::fs::remove_dir_all(&dir).unwrap());
-    let mut checking = cluster.client_with(7001, with_checks(PATIENCE));
+    let mut checking = cluster.client_with(7001, within(PATIENCE)).checking_history();
     checking.trust_head(trusted);
-    let mut hasty = cluster.client_with(7002, with_checks(Duration::from_millis(500)));
+    let mut hasty = cluster.client_with(7002, within(Duration::from_millis(500))).checking_history();
     hasty.trust_head(trusted);
     let mut writer = cluster.client(7001);
     put(&mut writer, 1).await;
@@ -114,7 +109,7 @@ async fn a_rewritten_or_shortened_history_is_reported_with_both_heads() {
     let HistoryError::Rewritten(found) = history_error(first.verify().await) else { panic!() };
     let text = found.to_string();
     assert!(text.contains(&trusted.id().to_string()) && text.contains(&found.found.id().to_string()), "{text}");
-    let height = writer.put(key("k"), value("w")).await.unwrap().height;
+    let height = writer.put(key("k"), value("w")).await.unwrap().index.0;
     assert!(matches!(history_error(first.prove_block(LogIndex(height)).await), HistoryError::Rewritten(_)));
 }
 
@@ -132,7 +127,7 @@ async fn archived_blocks_can_be_proved_and_deleted_blocks_cannot() {
             cluster.restart_all(|| {});
             let verified = client.verify().await;
             if archive {
-                let proof = client.prove_block(LogIndex(early.height)).await.unwrap();
+                let proof = client.prove_block(LogIndex(early.index.0)).await.unwrap();
                 assert_eq!((Some(proof.block.hash), proof.verify()), (early.hash, Ok(())));
             } else {
                 let error = history_error(verified);
@@ -171,19 +166,13 @@ async fn a_head_covers_only_committed_blocks() {
     let open = KvCommand::OpenSession { client: 7002, nonce: 0 }.encode();
     send(&mut connection, &[RequestBody::Submit(&open)]).await;
     let status = wait_for("the block", || cluster.status(leader), |it| it.persisted_index > it.commit_index).await;
-    let head = connection.enqueue(RequestBody::Head).unwrap();
-    let uncommitted = RequestBody::ProvePrefix { older: LogIndex(1), newer: status.persisted_index };
-    let uncommitted = connection.enqueue(uncommitted).unwrap();
-    connection.flush().await.unwrap();
-    let mut responses = BTreeMap::new();
-    while !(responses.contains_key(&head) && responses.contains_key(&uncommitted)) {
-        let response = connection.receive().await.unwrap();
-        responses.insert(response.number, response.body);
-    }
-    let ResponseBody::Head(head) = &responses[&head] else { panic!("{responses:?}") };
-    assert_eq!(head.height, status.commit_index);
-    let last = Some(status.commit_index);
-    assert_eq!(responses[&uncommitted], ResponseBody::NoProof(NoProof::NotYet { last }));
+    let mut ask =
+        async |request| ProofResponse::decode(&writer.cluster().ask(leader, &codec::encode(&request)).await.unwrap());
+    let head = ask(ProofRequest::Head { since: None }).await;
+    assert!(matches!(head, ProofResponse::Head(head, None) if head.height == status.commit_index), "{head:?}");
+    let refused = ask(ProofRequest::Block { height: LogIndex(1), head: status.persisted_index }).await;
+    let not_yet = NoProof::NotYet { last: Some(status.commit_index) };
+    assert!(matches!(&refused, ProofResponse::NoProof(reason) if *reason == not_yet), "{refused:?}");
 }
 
 /// The server creates one proof per iteration of its event loop.
@@ -194,12 +183,15 @@ async fn proofs_do_not_block_other_requests() {
     let height = LogIndex(put(&mut writer, 5).await);
     let head = writer.verify().await.unwrap();
     let mut connection = cluster.connect(head.server, 7002).await;
-    send(&mut connection, &[RequestBody::ProveBlock { height, head: height }; 1100]).await;
+    let request = codec::encode(&ProofRequest::Block { height, head: height });
+    send(&mut connection, &[RequestBody::Extension(&request); 1100]).await;
     put(&mut writer, 2).await;
     let (mut proofs, mut refused) = (0, 0);
     while proofs + refused < 1100 {
         match connection.receive().await.unwrap().body {
-            ResponseBody::BlockProof(proof) => proofs += u32::from(proof.verify().is_ok()),
+            ResponseBody::Extension(response) if let ProofResponse::Block(proof) = ProofResponse::decode(&response) => {
+                proofs += u32::from(proof.verify().is_ok())
+            }
             ResponseBody::Refused(raft_core::Refusal::Overloaded) => refused += 1,
             other => panic!("{other:?}"),
         }

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, Refusal};
-use raft_net_tcp::protocol::ResponseBody;
-use raft_net_tcp::{Client, ClientOptions};
+use raft_core::session::SessionReply;
+use raft_core::{LogIndex, NodeId, Refusal, Term};
+use raft_net_tcp::Client;
+use raft_net_tcp::internals::protocol::ResponseBody;
 use tokio::net::TcpListener;
 
-use crate::cluster::{PATIENCE, identity, within};
+use crate::cluster::{PATIENCE, within};
 use crate::fake_server::FakeServer;
 
 const REPLY: ResponseBody =
@@ -29,7 +30,7 @@ async fn stopped() -> SocketAddr {
 }
 
 async fn replying_server(servers: [SocketAddr; 4]) -> NodeId {
-    let mut client = Client::new((1..).map(NodeId).zip(servers), identity(7001), within(PATIENCE));
+    let mut client = Client::new((1..).map(NodeId).zip(servers), within(PATIENCE));
     let query = client.query(b"?");
     tokio::time::timeout(Duration::from_secs(5), query).await.expect("the client finds the leader").unwrap().server
 }
@@ -71,14 +72,16 @@ async fn a_hint_leads_to_the_leader_past_stopped_servers() {
 #[tokio::test]
 async fn a_refused_retry_leaves_the_outcome_unknown() {
     let too_large = ResponseBody::Refused(Refusal::TooLarge { limit: 1 });
-    let servers = [(NodeId(1), server(1, ResponseBody::Unknown).await), (NodeId(2), server(2, too_large).await)];
-    let mut client = Client::new(servers, identity(7001), ClientOptions::default());
-    let error = client.submit_idempotent(b"command", client.deadline()).await.unwrap_err();
+    let reply = SessionReply::<()>::SessionOpened { session: 1 }.encode();
+    let mut opened = Some(ResponseBody::Applied { index: LogIndex(1), term: Term(1), hash: None, reply: reply.into() });
+    let first = FakeServer::spawn(1, 7001, move |_| opened.take().unwrap_or(ResponseBody::Unknown)).await;
+    let mut client = Client::new([(1, first), (2, server(2, too_large).await)], within(PATIENCE));
+    let error = client.write::<_, ()>(&()).await.unwrap_err();
     assert!(error.is_unknown(), "{error}");
 }
 
 #[tokio::test]
 async fn a_request_without_a_time_limit_is_sent() {
-    let mut client = Client::new([(NodeId(1), server(1, REPLY).await)], identity(7001), within(Duration::MAX));
-    assert_eq!(client.query(b"?").await.unwrap().reply, "reply");
+    let mut client = Client::new([(NodeId(1), server(1, REPLY).await)], within(Duration::MAX));
+    assert_eq!(client.query(b"?").await.unwrap().value, "reply");
 }

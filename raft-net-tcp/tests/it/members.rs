@@ -3,11 +3,10 @@
 use std::time::{Duration, Instant};
 
 use raft_core::{LogIndex, MemberRole, NodeId, Refusal};
-use raft_net_tcp::handshake::Role;
-use raft_net_tcp::protocol::{CloseReason, RequestBody, ResponseBody, ServerStatus};
-use raft_net_tcp::{
-    ClientConnection, ClientError, ClientOptions, ConnectionError, Identity, ServerError, UnfinishedChange,
-};
+use raft_net_tcp::internals::handshake::Role;
+use raft_net_tcp::internals::protocol::{CloseReason, RequestBody, ResponseBody};
+use raft_net_tcp::internals::{ConnectionError, Identity};
+use raft_net_tcp::{ClientError, ClientOptions, ServerError, ServerStatus};
 
 use crate::cluster::{Cluster, PATIENCE, identity, key, send, value, wait_for, within};
 
@@ -33,7 +32,7 @@ async fn all_initial_members_can_be_replaced_one_after_the_other() {
     let mut cluster = Cluster::in_memory(2..=3, |_| {});
     let mut client = cluster.client(7001);
     client.put(key("k"), value("1")).await.unwrap();
-    let mut operator = client.operator();
+    let mut operator = client.cluster().operator();
     for (new, old) in [(9, 2), (1, 3)] {
         let address = cluster.join(NodeId(new));
         let members = operator.add_member(NodeId(new), &address).await.unwrap();
@@ -59,7 +58,7 @@ async fn a_restarted_member_accepts_a_leader_that_it_does_not_know() {
     client.put(key("k"), value("1")).await.unwrap();
     cluster.wait_until_equal().await;
     cluster.stop(NodeId(1));
-    let mut operator = client.operator();
+    let mut operator = client.cluster().operator();
     for new in [4, 5] {
         operator.add_member(NodeId(new), &cluster.join(NodeId(new))).await.unwrap();
     }
@@ -80,7 +79,7 @@ async fn a_removed_server_stops_and_does_not_disturb_the_others() {
     let leader = cluster.leader().await;
     cluster.wait_until_equal().await;
     let removed = cluster.others(leader)[0];
-    cluster.client(7001).operator().remove_member(removed).await.unwrap();
+    cluster.client(7001).cluster().operator().remove_member(removed).await.unwrap();
     let stopped = tokio::time::timeout(3 * PATIENCE, cluster.running[&removed].raft.stopped()).await.unwrap();
     assert!(matches!(stopped, ServerError::Removed), "{stopped}");
     cluster.stop(removed);
@@ -90,7 +89,7 @@ async fn a_removed_server_stops_and_does_not_disturb_the_others() {
 #[tokio::test]
 async fn an_impossible_change_is_refused_with_a_reason() {
     let (cluster, _) = Cluster::settled(3).await;
-    let mut operator = cluster.client(7001).operator();
+    let mut operator = cluster.client(7001).cluster().operator();
     let not_a_member = ClientError::Refused(Refusal::NoMember { id: NodeId(9) });
     assert_eq!(operator.remove_member(NodeId(9)).await, Err(not_a_member));
     for (address, holder) in &cluster.addresses.iter().map(|(id, at)| (at.to_string(), *id)).collect::<Vec<_>>() {
@@ -124,26 +123,26 @@ async fn n6_a_client_cannot_change_the_members() {
 #[tokio::test]
 async fn an_unreachable_new_server_does_not_vote_and_can_be_removed_again() {
     let (cluster, leader) = Cluster::settled(2).await;
-    let mut operator = cluster.client_with(7001, within(Duration::from_millis(300))).operator();
+    let mut operator = cluster.client_with(7001, within(Duration::from_millis(300))).cluster().operator();
     let timeout = operator.add_member(NodeId(3), UNREACHABLE).await.unwrap_err();
     assert!(timeout.is_unknown() && timeout.to_string().contains("server 3 at 127.0.0.1:1"), "{timeout}");
     let status = cluster.status(leader).await;
     let new = status.members.iter().find(|member| member.id == NodeId(3)).unwrap();
     assert_eq!((new.role, status.is_changing), (MemberRole::CatchingUp, true));
     cluster.log.wait_for("cannot connect to server 3").await;
-    let members = cluster.client(7001).operator().remove_member(NodeId(3)).await.unwrap();
+    let members = cluster.client(7001).cluster().operator().remove_member(NodeId(3)).await.unwrap();
     assert_eq!(members.len(), 2);
 }
 
 #[tokio::test]
 async fn other_changes_do_not_cancel_the_addition_of_a_server() {
     let (mut cluster, leader) = Cluster::settled(3).await;
-    let mut operator = cluster.client_with(7001, short_deadline()).operator();
+    let mut operator = cluster.client_with(7001, short_deadline()).cluster().operator();
     assert!(operator.add_member(NodeId(4), UNREACHABLE).await.unwrap_err().is_unknown());
     let is_catching_up = |status: &ServerStatus, id| status.member_role(NodeId(id)) == Some(MemberRole::CatchingUp);
 
     let removed = cluster.others(leader)[0];
-    cluster.client(7002).operator().remove_member(removed).await.unwrap();
+    cluster.client(7002).cluster().operator().remove_member(removed).await.unwrap();
     cluster.stop(removed);
     assert!(is_catching_up(&cluster.status(leader).await, 4));
 
@@ -153,7 +152,7 @@ async fn other_changes_do_not_cancel_the_addition_of_a_server() {
     let status = cluster.status(leader).await;
     assert!(is_catching_up(&status, 4) && is_catching_up(&status, 5), "{status:?}");
     let address = cluster.join(NodeId(4));
-    cluster.client(7003).operator().add_member(NodeId(4), &address).await.unwrap();
+    cluster.client(7003).cluster().operator().add_member(NodeId(4), &address).await.unwrap();
     let expected: Vec<u32> = [1, 2, 3].into_iter().filter(|id| *id != removed.0).chain([4, 5]).collect();
     assert_eq!(voters(&cluster.status(leader).await), expected);
 }
@@ -162,9 +161,9 @@ async fn other_changes_do_not_cancel_the_addition_of_a_server() {
 #[tokio::test]
 async fn the_leader_is_not_removed_while_a_new_server_catches_up() {
     let (cluster, leader) = Cluster::settled(3).await;
-    let mut impatient = cluster.client_with(7001, short_deadline()).operator();
+    let mut impatient = cluster.client_with(7001, short_deadline()).cluster().operator();
     assert!(impatient.add_member(NodeId(4), UNREACHABLE).await.unwrap_err().is_unknown());
-    let mut operator = cluster.client(7001).operator();
+    let mut operator = cluster.client(7001).cluster().operator();
     let pending = ClientError::Refused(Refusal::PendingVoter { id: NodeId(4) });
     assert_eq!(operator.remove_member(leader).await, Err(pending));
     operator.remove_member(NodeId(4)).await.unwrap();
@@ -174,13 +173,14 @@ async fn the_leader_is_not_removed_while_a_new_server_catches_up() {
 #[tokio::test]
 async fn an_operator_learns_why_a_change_was_not_completed() {
     let (mut cluster, leader) = Cluster::settled(3).await;
-    let (mut first, mut second) = (cluster.client(7001).operator(), cluster.client(7002).operator());
+    let (mut first, mut second) =
+        (cluster.client(7001).cluster().operator(), cluster.client(7002).cluster().operator());
     let cancel = async {
         wait_until_catching_up(&cluster, leader, NodeId(4)).await;
         second.remove_member(NodeId(4)).await
     };
     let (added, removed) = tokio::join!(first.add_member(NodeId(4), UNREACHABLE), cancel);
-    assert_eq!((added, removed.unwrap().len()), (Err(ClientError::Unfinished(UnfinishedChange::OtherChange)), 3));
+    assert_eq!((added, removed.unwrap().len()), (Err(ClientError::ChangeReplaced), 3));
 
     let stop_leader = async {
         wait_until_catching_up(&cluster, leader, NodeId(5)).await;
@@ -189,7 +189,7 @@ async fn an_operator_learns_why_a_change_was_not_completed() {
     };
     let (added, ()) = tokio::join!(first.add_member(NodeId(5), UNREACHABLE), stop_leader);
     let unfinished = added.unwrap_err();
-    assert!(matches!(unfinished, ClientError::Unfinished(UnfinishedChange::OtherLeader(_))), "{unfinished}");
+    assert!(matches!(unfinished, ClientError::LeaderChanged { .. }), "{unfinished}");
     let members = first.members().await.unwrap().members;
     assert_eq!(members.iter().find(|member| member.id == NodeId(5)).unwrap().role, MemberRole::Learner);
 }
@@ -199,8 +199,7 @@ async fn a_follower_redirects_an_operator_without_a_notice() {
     let (cluster, leader) = Cluster::settled(3).await;
     let follower = cluster.others(leader)[0];
     let operator = Identity { role: Role::Admin, ..identity(7001) };
-    let address = cluster.addresses[&follower];
-    let mut connection = ClientConnection::connect(address, Some(follower), operator, PATIENCE).await.unwrap();
+    let mut connection = cluster.connect_as(follower, Some(follower), operator).await.unwrap();
     send(&mut connection, &[RequestBody::RemoveMember { id: NodeId(3) }]).await;
     let refused = ResponseBody::Refused(Refusal::NotLeader { leader: Some(leader) });
     assert_eq!(connection.receive().await.unwrap().body, refused);
@@ -211,7 +210,7 @@ async fn a_follower_redirects_an_operator_without_a_notice() {
 async fn m11_a_member_moves_only_to_an_address_where_it_responds() {
     let cluster = Cluster::new(3);
     cluster.leader().await;
-    let mut operator = cluster.client(7001).operator();
+    let mut operator = cluster.client(7001).cluster().operator();
     let before = operator.members().await.unwrap().members;
     let other = cluster.addresses[&NodeId(3)].to_string();
     for address in [UNREACHABLE, &other] {
@@ -231,7 +230,7 @@ async fn an_operators_deadline_holds_if_servers_accept_connections_but_never_res
         cluster.addresses.insert(NodeId(id), listener.local_addr().unwrap());
         silent.push(listener);
     }
-    let mut operator = cluster.client_with(7001, short_deadline()).operator();
+    let mut operator = cluster.client_with(7001, short_deadline()).cluster().operator();
     let started = Instant::now();
     assert!(operator.add_member(NodeId(4), UNREACHABLE).await.is_err());
     operator.statuses().await;

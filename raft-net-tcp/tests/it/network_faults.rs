@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Body, Heartbeat, LogIndex, Message, NodeId, Term};
 use raft_kv::{KvMachine, Query};
-use raft_net_tcp::frame::{self, FrameKind, FrameReader};
-use raft_net_tcp::handshake::{HandshakeError, HandshakeRefusal, Role};
-use raft_net_tcp::protocol::{RequestBody, ResponseBody};
-use raft_net_tcp::{
-    ClientConnection, ClientError, ConnectionError, Identity, Options, Raw, RequestError, ServerError, TcpError,
-};
+use raft_net_kv::KvError;
+use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
+use raft_net_tcp::internals::handshake::{HandshakeError, HandshakeRefusal, Role};
+use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
+use raft_net_tcp::internals::{ConnectionError, Identity};
+use raft_net_tcp::{ClientError, Options, Raw, ServerError, TcpError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -39,8 +39,7 @@ async fn kinds_until_closed(mut socket: TcpStream) -> Vec<FrameKind> {
 }
 
 async fn refusal(cluster: &Cluster, identity: Identity, server: NodeId) -> HandshakeRefusal {
-    let address = cluster.addresses[&NodeId(1)];
-    match ClientConnection::connect(address, Some(server), identity, PATIENCE).await {
+    match cluster.connect_as(NodeId(1), Some(server), identity).await {
         Err(HandshakeError::Refused(refusal)) => refusal,
         other => panic!("{other:?}"),
     }
@@ -168,8 +167,7 @@ async fn n6_n7_each_role_has_its_own_budget_of_connections() {
         silent.push(TcpStream::connect(cluster.addresses[&NodeId(1)]).await.unwrap());
     }
     let admin = Identity { role: Role::Admin, ..identity(1) };
-    let address = cluster.addresses[&NodeId(1)];
-    ClientConnection::connect(address, None, admin, PATIENCE).await.unwrap();
+    cluster.connect_as(NodeId(1), None, admin).await.unwrap();
 }
 
 #[tokio::test]
@@ -192,8 +190,7 @@ async fn n7_idle_connections_of_one_client_do_not_lock_out_others() {
     let cluster = Cluster::tuned(1, |options| options.tcp.connections.clients_max = 3);
     let mut other = cluster.connect(NodeId(1), 7001).await;
     let (mut first, _second) = (cluster.connect(NodeId(1), 7002).await, cluster.connect(NodeId(1), 7002).await);
-    let address = cluster.addresses[&NodeId(1)];
-    let connect = || ClientConnection::connect(address, None, identity(7003), PATIENCE);
+    let connect = || cluster.connect_as(NodeId(1), None, identity(7003));
     wait_for("a free connection", connect, Result::is_ok).await.unwrap();
     let closed = tokio::time::timeout(PATIENCE, first.receive()).await.unwrap();
     assert!(matches!(closed, Err(ConnectionError::Io(_))));
@@ -208,7 +205,7 @@ async fn n7_a_client_beyond_the_limit_learns_the_reason() {
     let error =
         cluster.client_with(7002, within(Duration::from_millis(700))).put(key("k"), value("v")).await.unwrap_err();
     let refusal = HandshakeRefusal::TooManyConnections;
-    assert_eq!(error, RequestError::Client(ClientError::Rejected { server: leader, refusal }));
+    assert_eq!(error, KvError::Client(ClientError::Rejected { server: leader, refusal }));
 }
 
 #[tokio::test]

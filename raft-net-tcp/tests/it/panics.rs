@@ -6,7 +6,7 @@ use raft_core::{Bytes, Digest, NodeId, Position, RestoreError, StateMachine};
 use raft_net_tcp::{Client, ClientError, Raft, RaftOptions, Raw, ServerError, Tcp, TcpOptions};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::cluster::{Log, identity, within};
+use crate::cluster::{Log, within};
 use crate::disk::Disk;
 
 #[derive(Clone)]
@@ -46,7 +46,7 @@ async fn faulty_server(log: &Log) -> (Raft<Raw<Faulty>>, Client) {
     let raft = log.capture(|| builder.spawn(Raw(Faulty))).unwrap();
     raft.started().await.unwrap();
     let address: std::net::SocketAddr = raft.address().unwrap().parse().unwrap();
-    (raft, Client::new([(NodeId(1), address)], identity(7001), within(Duration::from_secs(2))))
+    (raft, Client::new([(NodeId(1), address)], within(Duration::from_secs(2))))
 }
 
 #[tokio::test]

@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use raft_kv::KvCommand;
-use raft_net_tcp::{Application, Options, Raft, ServerError, Tcp, TcpError, TcpOptions, serve_redis, start};
+use raft_net_kv::serve_redis;
+use raft_net_tcp::{Application, Options, Raft, ServerError, Tcp, TcpError, TcpOptions, start};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -43,7 +44,10 @@ async fn n11_unsafe_options_are_refused_before_a_file_is_created() {
     let options = |id: u32, members: &[(u32, &str)]| Options::new(id, members.iter().copied(), &dir);
     let mut long_drift = options(1, &[(1, "127.0.0.1:0")]);
     long_drift.raft.lease_drift = Some(Duration::from_secs(20));
+    let mut large_commands = options(1, &[(1, "127.0.0.1:0")]);
+    large_commands.raft.limits.max_command_bytes = 16 << 20;
     for (options, expected) in [
+        (large_commands, "max_command_bytes"),
         (options(1, &[(1, "db1.example:8001")]), "can be reached from other machines"),
         (options(1, &[(1, "localhost.example:8001")]), "can be reached from other machines"),
         (options(1, &[(1, "[::]:8001")]), "can be reached from other machines"),

@@ -17,8 +17,8 @@ use raft_core::{
     NodeId, Term,
 };
 use raft_net_tcp::Options;
-use raft_net_tcp::frame::{self, FrameKind, FrameReader};
-use raft_net_tcp::handshake::Role;
+use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
+use raft_net_tcp::internals::handshake::Role;
 
 use crate::cluster::{Log, PATIENCE, Running};
 use crate::disk::Disk;

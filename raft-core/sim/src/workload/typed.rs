@@ -104,7 +104,7 @@ impl<A: Application<Command: Debug, Reply: Debug>> TypedWorkload<A> {
 
 impl TypedClient {
     fn begin_call(&mut self, operation: Bytes, io: &mut ClientContext<'_>) {
-        let command = Bytes::copy_from_slice(self.session.next_command(&operation));
+        let command = Bytes::from(self.session.next_command(&operation));
         self.call += 1;
         self.open = Some(OpenWrite { operation, command });
         self.send(io);

@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::codec;
-use crate::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::tls::{self, CertificateOwner, Socket, Stream, Tls};
+use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 13;
+pub const PROTOCOL_VERSION: u32 = 14;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -211,10 +211,9 @@ pub(crate) struct ServerConnection {
     pub(crate) socket: Socket,
     /// May contain bytes that follow the server's hello.
     pub(crate) frames: FrameReader,
-    pub(crate) response: Hello,
 }
 
-/// Connects to a server. With TLS, `server` is required.
+/// Connects to a server.
 pub(crate) async fn connect(
     address: &str,
     server: Option<NodeId>,
@@ -223,8 +222,8 @@ pub(crate) async fn connect(
 ) -> Result<ServerConnection, HandshakeError> {
     let mut socket = tls::connect(tls, address, server).await?;
     let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
-    let response = dial(&mut socket, &mut frames, &hello).await?;
-    Ok(ServerConnection { socket, frames, response })
+    dial(&mut socket, &mut frames, &hello).await?;
+    Ok(ServerConnection { socket, frames })
 }
 
 pub(crate) async fn dial(

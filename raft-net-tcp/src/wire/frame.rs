@@ -16,7 +16,8 @@ use raft_core::Message;
 use serde::Serialize;
 
 use crate::buffer_budget::shrink;
-use crate::{codec, message};
+use crate::codec;
+use crate::wire::message;
 
 /// A complete frame with a valid checksum.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,19 +44,19 @@ pub enum BufferUse<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
-    /// [`Hello`](crate::handshake::Hello): the first frame each way.
+    /// [`Hello`](crate::wire::handshake::Hello): the first frame each way.
     Hello = 1,
-    /// [`HandshakeRefusal`](crate::handshake::HandshakeRefusal): sent instead of a hello.
+    /// [`HandshakeRefusal`](crate::wire::handshake::HandshakeRefusal): sent instead of a hello.
     Refusal = 2,
     /// A Raft [`Message`] between servers.
     Message = 3,
-    /// A [`ClientRequest`](crate::protocol::ClientRequest).
+    /// A [`ClientRequest`](crate::wire::protocol::ClientRequest).
     Request = 4,
-    /// A [`Response`](crate::protocol::Response).
+    /// A [`Response`](crate::wire::protocol::Response).
     Response = 5,
     /// Keeps an idle connection alive.
     Ping = 6,
-    /// [`CloseReason`](crate::protocol::CloseReason): sent before the connection closes.
+    /// [`CloseReason`](crate::wire::protocol::CloseReason): sent before the connection closes.
     Goodbye = 7,
 }
 
@@ -94,18 +95,6 @@ pub enum FrameError {
 }
 
 /// Extracts frames from a stream that arrives in pieces of any size.
-///
-/// ```
-/// use raft_net_tcp::frame::{self, FrameKind, FrameReader};
-///
-/// let mut stream = Vec::new();
-/// assert!(frame::encode_into(FrameKind::Ping, &(), frame::PEER_FRAME_BYTES_MAX, &mut stream));
-/// let mut frames = FrameReader::new(frame::PEER_FRAME_BYTES_MAX);
-/// frames.read_buffer().extend_from_slice(&stream);
-/// assert_eq!(frames.next_frame()?.map(|frame| frame.kind), Some(FrameKind::Ping));
-/// assert_eq!(frames.next_frame()?, None);
-/// # Ok::<(), raft_net_tcp::frame::FrameError>(())
-/// ```
 #[derive(Debug)]
 pub struct FrameReader {
     buffer: BytesMut,

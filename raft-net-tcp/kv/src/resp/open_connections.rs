@@ -5,12 +5,10 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use metrics::gauge;
 use tokio::task::AbortHandle;
-
-use crate::server::IDLE_MIN;
 
 #[derive(Debug, Default)]
 pub(super) struct OpenConnections {
@@ -69,6 +67,9 @@ impl OpenConnections {
         gauge!("raft_network_redis_connections").set(u32::try_from(self.len()).unwrap_or(u32::MAX));
     }
 }
+
+/// A connection that is used more often than this is not closed for a new one.
+const IDLE_MIN: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

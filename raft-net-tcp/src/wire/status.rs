@@ -51,11 +51,24 @@ pub struct ServerStatus {
     pub refused: Vec<(NodeId, Mismatch)>,
     /// Why the server has halted.
     pub fault: Option<Fault>,
-    /// Current activity.
-    pub activity: ServerActivity,
+    /// Time since the server last received a message from a leader, granted a vote or asked for votes.
+    pub silence: Duration,
+    /// It asks for votes after this time.
+    pub election_timeout: Duration,
+    /// The number of votes that a candidate has, or of pre-votes.
+    pub votes: usize,
+    /// The number of commands applied since the start.
+    pub applied_commands: u64,
+    /// The number of messages sent to each server since the start, for each of the [kinds](Self::MESSAGE_KINDS).
+    pub sent: Vec<(NodeId, SentMessages)>,
 }
 
+pub(crate) type SentMessages = [u64; 5];
+
 impl ServerStatus {
+    /// The kinds of messages in [`sent`](Self::sent). Snapshots count as entries, and pre-votes as votes.
+    pub const MESSAGE_KINDS: [&str; 5] = ["heartbeat", "entries", "vote_request", "vote", "response"];
+
     /// Returns whether the configuration is committed and no second step of a joint change follows.
     pub(crate) fn is_settled(&self) -> bool {
         let is_leaving = |member: &MemberStatus| member.role == MemberRole::Leaving;
@@ -69,57 +82,16 @@ impl ServerStatus {
     }
 }
 
-/// Current activity of a server, for live displays.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServerActivity {
-    /// Time since the server last received a message from a leader, granted a vote or asked for votes.
-    pub silence: Duration,
-    /// It asks for votes after this time.
-    pub election_timeout: Duration,
-    /// The number of votes that a candidate has, or of pre-votes.
-    pub votes: usize,
-    /// The number of commands applied since the start.
-    pub applied_commands: u64,
-    /// The number of messages sent to each server since the start.
-    pub sent: Vec<(NodeId, SentMessages)>,
-}
-
-/// The number of messages sent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SentMessages {
-    /// Heartbeats.
-    pub heartbeats: u64,
-    /// Entries and snapshots.
-    pub entries: u64,
-    /// Requests for votes and pre-votes.
-    pub vote_requests: u64,
-    /// Votes and pre-votes.
-    pub votes: u64,
-    /// All others, most of them responses.
-    pub responses: u64,
-}
-
-impl SentMessages {
-    /// The numbers with the names of their kinds.
-    #[must_use]
-    pub const fn by_kind(&self) -> [(&'static str, u64); 5] {
-        [
-            ("heartbeat", self.heartbeats),
-            ("entries", self.entries),
-            ("vote_request", self.vote_requests),
-            ("vote", self.votes),
-            ("response", self.responses),
-        ]
-    }
-
-    pub(crate) const fn count(&mut self, message: &Body) {
-        let counter = match message {
-            Body::Heartbeat(_) => &mut self.heartbeats,
-            Body::AppendEntries(_) | Body::InstallSnapshot(_) => &mut self.entries,
-            Body::PreVote(_) | Body::RequestVote(_) => &mut self.vote_requests,
-            Body::PreVoteResponse(..) | Body::RequestVoteResponse(..) => &mut self.votes,
-            _ => &mut self.responses,
-        };
-        *counter = counter.saturating_add(1);
-    }
+pub(crate) const fn count_sent(
+    [heartbeats, entries, vote_requests, votes, responses]: &mut SentMessages,
+    message: &Body,
+) {
+    let counter = match message {
+        Body::Heartbeat(_) => heartbeats,
+        Body::AppendEntries(_) | Body::InstallSnapshot(_) => entries,
+        Body::PreVote(_) | Body::RequestVote(_) => vote_requests,
+        Body::PreVoteResponse(..) | Body::RequestVoteResponse(..) => votes,
+        _ => responses,
+    };
+    *counter = counter.saturating_add(1);
 }

@@ -11,12 +11,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use crate::address::ServerAddress;
 use crate::codec::{self, CodecError};
-use crate::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
-use crate::handshake::{self, HandshakeError, Hello, PROTOCOL_VERSION, Role, ServerConnection};
-use crate::protocol::{ClientRequest, CloseReason, RequestBody, Response, ResponseBody};
 use crate::tls::{Socket, Tls};
+use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
+use crate::wire::handshake::{self, HandshakeError, Hello, PROTOCOL_VERSION, Role, ServerConnection};
+use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, Response, ResponseBody};
 
 /// A connection to one server, with any number of requests in flight.
 ///
@@ -25,7 +24,6 @@ use crate::tls::{Socket, Tls};
 pub struct ClientConnection {
     socket: Socket,
     frames: FrameReader,
-    server: NodeId,
     requests: RequestBuffer,
     sent: usize,
 }
@@ -37,7 +35,7 @@ pub(crate) struct RequestBuffer {
 }
 
 /// How a client identifies itself to servers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Identity {
     /// The id of the cluster.
     pub cluster: [u8; 16],
@@ -45,6 +43,8 @@ pub struct Identity {
     pub client: u64,
     /// [`Role::Client`] or [`Role::Admin`].
     pub role: Role,
+    /// The certificate.
+    pub tls: Option<Tls>,
 }
 
 /// Why a connection has failed. Requests without a response may have taken effect.
@@ -67,19 +67,9 @@ pub enum ConnectionError {
 impl ClientConnection {
     /// Connects to the server at `address`, and checks its id if `server` is given.
     pub async fn connect(
-        address: impl Into<ServerAddress>,
+        address: &str,
         server: Option<NodeId>,
-        identity: Identity,
-        deadline: Duration,
-    ) -> Result<Self, HandshakeError> {
-        Self::open(&address.into(), server, identity, None, deadline).await
-    }
-
-    pub(crate) async fn open(
-        address: &ServerAddress,
-        server: Option<NodeId>,
-        identity: Identity,
-        tls: Option<&Tls>,
+        identity: &Identity,
         deadline: Duration,
     ) -> Result<Self, HandshakeError> {
         let hello = Hello {
@@ -89,17 +79,10 @@ impl ClientConnection {
             receiver: server.map(|id| u64::from(id.0)),
             role: identity.role,
         };
-        let connected = timeout(deadline, handshake::connect(address.as_str(), server, tls, hello)).await;
-        let ServerConnection { socket, mut frames, response } = connected.unwrap_or(Err(HandshakeError::Deadline))?;
+        let connected = timeout(deadline, handshake::connect(address, server, identity.tls.as_ref(), hello)).await;
+        let ServerConnection { socket, mut frames } = connected.unwrap_or(Err(HandshakeError::Deadline))?;
         frames.set_cap(CLIENT_FRAME_BYTES_MAX);
-        let server = NodeId(u32::try_from(response.sender).unwrap_or(u32::MAX));
-        Ok(Self { socket, frames, server, requests: RequestBuffer::default(), sent: 0 })
-    }
-
-    /// The server's id.
-    #[must_use]
-    pub const fn server(&self) -> NodeId {
-        self.server
+        Ok(Self { socket, frames, requests: RequestBuffer::default(), sent: 0 })
     }
 
     /// Adds a request to the next flush. Returns its number, or `None` if it is too large.

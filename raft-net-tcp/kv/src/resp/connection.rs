@@ -11,7 +11,8 @@ use std::task::Poll;
 use std::time::Instant;
 
 use raft_kv::{QUERIES_MAX, SingleOperation, SingleQuery, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use raft_net_tcp::{AcceptedSocket, ConnectionLimits};
+use tokio::io::AsyncReadExt as _;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
@@ -24,16 +25,12 @@ use super::read_ahead::ReadAhead;
 use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::transaction::{RedisTransaction, TransactionCommand};
-use crate::buffer_budget::BufferShare;
-use crate::server::{ConnectionLimits, LINGER, discard};
-use crate::tls::Socket;
 
 pub(super) struct RedisConnection {
     server: Rc<RedisServer>,
     id: u64,
     usage: Rc<ConnectionUsage>,
-    socket: Socket,
-    buffers: BufferShare,
+    socket: AcceptedSocket,
     read_ahead: ReadAhead,
     parser: RespParser,
     next_command: Option<RedisCommand>,
@@ -50,17 +47,15 @@ pub(super) struct RedisConnection {
 pub(super) struct ConnectionClosed;
 
 impl RedisConnection {
-    pub(super) fn new(server: Rc<RedisServer>, socket: Socket, id: u64) -> Self {
+    pub(super) fn new(server: Rc<RedisServer>, socket: AcceptedSocket, id: u64) -> Self {
         let usage = server.open.insert(id);
-        let buffers = server.tcp.0.buffers.share();
-        let limits = server.tcp.0.options.connections;
+        let limits = server.limits;
         let password = server.password.clone();
         Self {
             server,
             id,
             usage,
             socket,
-            buffers,
             read_ahead: ReadAhead::default(),
             parser: RespParser::default(),
             next_command: None,
@@ -157,7 +152,7 @@ impl RedisConnection {
 
     async fn check_memory(&mut self) -> Result<(), ConnectionClosed> {
         let input = self.read_ahead.len() + self.parser.unparsed_bytes() + self.transaction.bytes();
-        if self.buffers.resize(input + self.replies.unwritten().len()) {
+        if self.socket.count_buffers(input + self.replies.unwritten().len()) {
             return Ok(());
         }
         self.replies.error("ERR the server has no memory for this command: try again later");
@@ -167,8 +162,7 @@ impl RedisConnection {
     /// Sends the remaining replies. Always returns the error, which ends the connection.
     async fn close(&mut self) -> Result<(), ConnectionClosed> {
         self.write_until(0).await?;
-        drop(timeout(self.limits.stall_max, self.socket.shutdown()).await);
-        drop(timeout(LINGER, discard(&mut self.socket)).await);
+        self.socket.close().await;
         Err(ConnectionClosed)
     }
 

@@ -6,11 +6,10 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use raft_net_tcp::AcceptedSocket;
 use tokio::io::AsyncWrite as _;
 
 use super::connection::ConnectionClosed;
-use crate::buffer_budget::IDLE_CAPACITY_MAX;
-use crate::tls::Socket;
 
 #[derive(Debug, Default)]
 pub(super) struct ReplyBuffer {
@@ -75,7 +74,7 @@ impl ReplyBuffer {
     /// Writes what the socket accepts. Returns [`Poll::Pending`] if it accepts nothing, or if there is nothing to write.
     pub(super) fn poll_write_to(
         &mut self,
-        socket: &mut Socket,
+        socket: &mut AcceptedSocket,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), ConnectionClosed>> {
         let before = self.unwritten().len();
@@ -93,7 +92,7 @@ impl ReplyBuffer {
         let has_written = self.unwritten().len() < before;
         if self.unwritten().is_empty() {
             self.bytes.clear();
-            self.bytes.shrink_to(IDLE_CAPACITY_MAX);
+            self.bytes.shrink_to(AcceptedSocket::IDLE_CAPACITY_MAX);
             self.written = 0;
         } else if self.written > self.unwritten().len() {
             self.bytes.drain(..self.written);

@@ -14,27 +14,21 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::timeout;
 
-use crate::address::ServerAddress;
-use crate::client_connection::{ClientConnection, ConnectionError, Identity, RequestBuffer, too_large_response};
-use crate::handshake::HandshakeError;
-use crate::protocol::{RequestBody, Response, ResponseBody};
+use crate::client::connection::{ClientConnection, ConnectionError, Identity, RequestBuffer, too_large_response};
 use crate::server::lock;
-use crate::tls::Tls;
+use crate::wire::handshake::HandshakeError;
+use crate::wire::protocol::{RequestBody, Response, ResponseBody};
 
 /// Connections that clients share. Clones use the same connections. Their tasks run on the Tokio runtime of the client
 /// that opens them.
-#[derive(Clone, Debug)]
-pub struct ConnectionPool {
-    identity: Identity,
-    pub(crate) tls: Option<Tls>,
-    connections: Arc<Mutex<BTreeMap<NodeId, ConnectionSlot>>>,
-}
+#[derive(Clone, Debug, Default)]
+pub(super) struct ConnectionPool(Arc<Mutex<BTreeMap<Option<NodeId>, ConnectionSlot>>>);
 
 /// Locked during the handshake, so that only one client opens a connection.
 type ConnectionSlot = Arc<tokio::sync::Mutex<Option<SharedConnection>>>;
 
 #[derive(Clone, Debug)]
-pub(crate) struct SharedConnection(Arc<ConnectionTask>);
+pub(super) struct SharedConnection(Arc<ConnectionTask>);
 
 #[derive(Debug)]
 struct ConnectionTask {
@@ -58,33 +52,21 @@ struct SharedRequestsState {
 }
 
 impl ConnectionPool {
-    /// Creates an empty pool.
-    #[must_use]
-    pub fn new(identity: Identity) -> Self {
-        Self { identity, tls: None, connections: Arc::default() }
-    }
-
-    /// Encrypts and authenticates the connections. With the certificate of a client, all clients of the pool need its id.
-    #[must_use]
-    pub fn with_tls(self, tls: impl Into<Option<Tls>>) -> Self {
-        Self { tls: tls.into(), ..self }
-    }
-
     /// `deadline` also limits the wait for another client that is opening the connection.
-    pub(crate) async fn get_or_connect(
+    pub(super) async fn get_or_connect(
         &self,
-        server: NodeId,
-        address: &ServerAddress,
+        address: &str,
+        server: Option<NodeId>,
+        identity: &Identity,
         deadline: Duration,
     ) -> Result<SharedConnection, HandshakeError> {
-        let slot = lock(&self.connections).entry(server).or_default().clone();
+        let slot = lock(&self.0).entry(server).or_default().clone();
         let found = async {
             let mut slot = slot.lock().await;
             if let Some(connection) = slot.as_ref().filter(|connection| connection.is_open()) {
                 return Ok(connection.clone());
             }
-            let connection =
-                ClientConnection::open(address, Some(server), self.identity, self.tls.as_ref(), deadline).await?;
+            let connection = ClientConnection::connect(address, server, identity, deadline).await?;
             Ok(slot.insert(SharedConnection::new(connection)).clone())
         };
         timeout(deadline, found).await.unwrap_or(Err(HandshakeError::Deadline))
@@ -106,14 +88,14 @@ impl SharedConnection {
     }
 
     /// Returns `false` after [`SILENCE_MAX`] without a response, even if every client gives up sooner (fault N4).
-    pub(crate) fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.0.update(|state| {
             state.is_open &= state.silent_since.is_none_or(|since| since.elapsed() < SILENCE_MAX);
             state.is_open
         })
     }
 
-    pub(crate) async fn request(&self, body: RequestBody<'_>) -> Option<ResponseBody> {
+    pub(super) async fn request(&self, body: RequestBody<'_>) -> Option<ResponseBody> {
         let requests = &*self.0.requests;
         let (sender, response) = oneshot::channel();
         let number = {
@@ -132,7 +114,7 @@ impl SharedConnection {
     }
 
     /// If no response has arrived since `sent`, the connection accepts no new requests.
-    pub(crate) fn report_timeout(&self, sent: Instant) {
+    pub(super) fn report_timeout(&self, sent: Instant) {
         self.0.update(|state| state.is_open &= state.last_response >= sent);
     }
 }

@@ -5,12 +5,9 @@
 
 use bytes::Bytes;
 use raft_core::{Digest, Entry, LogIndex, NodeId, Refusal, SnapshotChunk, Term};
-use raft_kv::proof::{BlockProof, ChainHead, NoProof, PrefixProof};
 use serde::{Deserialize, Serialize};
 
-mod status;
-
-pub use status::{SentMessages, ServerActivity, ServerStatus};
+use super::status::ServerStatus;
 
 /// A client's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +19,7 @@ pub struct ClientRequest<'a> {
     pub body: RequestBody<'a>,
 }
 
-/// The kinds of requests.
+/// The kinds of requests. Most need the role of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestBody<'a> {
     /// Replicate and apply this command. A follower refuses it, and names the leader.
@@ -31,60 +28,40 @@ pub enum RequestBody<'a> {
     Query(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Return the [`ServerStatus`].
     Status,
-    /// Return these blocks, committed or not: [`ResponseBody::Blocks`]. Requires
-    /// [`Role::Admin`](crate::handshake::Role::Admin).
+    /// Return these blocks, committed or not: [`ResponseBody::Blocks`].
     Blocks {
         /// The first height.
         first: LogIndex,
         /// The last height.
         last: LogIndex,
     },
-    /// Add a server to the cluster, or change its address. Requires
-    /// [`Role::Admin`](crate::handshake::Role::Admin).
+    /// Add a server to the cluster, or change its address.
     AddMember {
         /// The server.
         id: NodeId,
         /// Its host and port.
         address: &'a str,
     },
-    /// Remove a server from the cluster. Requires [`Role::Admin`](crate::handshake::Role::Admin).
+    /// Remove a server from the cluster.
     RemoveMember {
         /// The server.
         id: NodeId,
     },
-    /// Return the head of the chain: [`ResponseBody::Head`].
-    Head,
-    /// Prove that a block belongs to a chain: [`ResponseBody::BlockProof`].
-    ProveBlock {
-        /// The height of the block.
-        height: LogIndex,
-        /// The height of the head, at most that of the server's own.
-        head: LogIndex,
-    },
-    /// Prove that one chain is a prefix of another: [`ResponseBody::PrefixProof`].
-    ProvePrefix {
-        /// The height of the shorter chain.
-        older: LogIndex,
-        /// The height of the longer chain, at most that of the server's own.
-        newer: LogIndex,
-    },
-    /// Return a part of the newest snapshot: [`ResponseBody::SnapshotChunk`]. Requires
-    /// [`Role::Admin`](crate::handshake::Role::Admin).
+    /// Pass this request to the [extension](crate::Tcp::extend) of the server.
+    Extension(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Return a part of the newest snapshot: [`ResponseBody::SnapshotChunk`].
     SnapshotChunk {
         /// Position in the snapshot, in bytes.
         offset: u64,
     },
-    /// Begin to transfer the leadership to this server. Requires
-    /// [`Role::Admin`](crate::handshake::Role::Admin).
+    /// Begin to transfer the leadership to this server.
     TransferLeadership {
         /// The next leader.
         target: NodeId,
     },
-    /// Begin a snapshot on this server, which compacts its log. Requires
-    /// [`Role::Admin`](crate::handshake::Role::Admin).
+    /// Begin a snapshot on this server, which compacts its log.
     CreateSnapshot,
-    /// Add a server that receives the log but does not vote, or make a voter such a server. Requires
-    /// [`Role::Admin`](crate::handshake::Role::Admin).
+    /// Add a server that receives the log but does not vote, or make a voter such a server.
     AddLearner {
         /// The server.
         id: NodeId,
@@ -96,10 +73,9 @@ pub enum RequestBody<'a> {
 }
 
 impl RequestBody<'_> {
-    /// Whether this request is allowed without [`Role::Admin`](crate::handshake::Role::Admin).
+    /// Whether this request is allowed without [`Role::Admin`](crate::wire::handshake::Role::Admin).
     pub(crate) const fn is_for_clients(&self) -> bool {
-        let is_proof = matches!(self, Self::Head | Self::ProveBlock { .. } | Self::ProvePrefix { .. });
-        is_proof || matches!(self, Self::Submit(_) | Self::Forward(_) | Self::Query(_) | Self::Status)
+        matches!(self, Self::Submit(_) | Self::Forward(_) | Self::Query(_) | Self::Status | Self::Extension(_))
     }
 }
 
@@ -122,10 +98,8 @@ pub enum ResponseBody {
         /// Its term.
         term: Term,
         /// The hash of its block, if the storage keeps a chain.
-        #[serde(with = "raft_kv::codec::digest")]
+        #[serde(with = "raft_core::codec::digest")]
         hash: Option<Digest>,
-        /// The position of the command in that entry, from 0.
-        number: u32,
         /// The encoded reply.
         reply: Bytes,
     },
@@ -134,7 +108,7 @@ pub enum ResponseBody {
         /// The last entry applied before the query.
         index: LogIndex,
         /// The hash of its block, if the server has it.
-        #[serde(with = "raft_kv::codec::digest")]
+        #[serde(with = "raft_core::codec::digest")]
         hash: Option<Digest>,
         /// The encoded reply.
         reply: Bytes,
@@ -146,9 +120,12 @@ pub enum ResponseBody {
     /// The current status.
     #[serde(serialize_with = "rare")]
     Status(Box<ServerStatus>),
-    /// The requested blocks.
-    #[serde(serialize_with = "rare")]
-    Blocks(FetchedBlocks),
+    /// The hash of the entry before the first requested one, and as many of the entries as the server has and can send.
+    Blocks(Option<Digest>, #[serde(serialize_with = "rare")] Vec<Entry>),
+    /// A snapshot has replaced the entries before this one.
+    Compacted(LogIndex),
+    /// The server cannot read its storage, or has halted.
+    Unreadable,
     /// The membership change is in the log. It is complete when [`ServerStatus::is_changing`] is `false`.
     ChangeBegun {
         /// Its first log entry.
@@ -156,16 +133,8 @@ pub enum ResponseBody {
         /// The term of that entry.
         term: Term,
     },
-    /// The head of the chain up to the last applied block.
-    Head(ChainHead),
-    /// The proof for a block.
-    #[serde(serialize_with = "rare")]
-    BlockProof(Box<BlockProof>),
-    /// The proof for a prefix, with both heads.
-    #[serde(serialize_with = "rare")]
-    PrefixProof(Box<PrefixProof>),
-    /// The server cannot provide the head or proof.
-    NoProof(NoProof),
+    /// The response of the extension.
+    Extension(Bytes),
     /// A part of the newest snapshot. `None` if there is no snapshot.
     #[serde(serialize_with = "rare")]
     SnapshotChunk(Option<Box<SnapshotChunk>>),
@@ -179,32 +148,6 @@ pub enum ResponseBody {
 #[cold]
 fn rare<S: serde::Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
     value.serialize(serializer)
-}
-
-/// The requested blocks that a server has.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FetchedBlocks {
-    /// The first requested blocks, up to a size limit.
-    Held {
-        /// At least one entry, in order.
-        entries: Vec<Entry>,
-        /// The hash of the entry before the first one, if the storage keeps a chain and still has that entry.
-        previous: Option<Digest>,
-        /// The server's commit index. Entries after it may still be replaced.
-        commit_index: LogIndex,
-    },
-    /// A snapshot has replaced the first requested block.
-    Compacted {
-        /// The first remaining block.
-        first: LogIndex,
-    },
-    /// The server does not have the first requested block yet.
-    Behind {
-        /// The last block of the server.
-        last: LogIndex,
-    },
-    /// The server cannot read the block, or its own log may be damaged.
-    Unable,
 }
 
 /// Reasons for closing a connection after the handshake.

@@ -12,10 +12,10 @@ use std::ops::Range;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use raft_kv::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use raft_net_tcp::AcceptedSocket;
 use smallvec::SmallVec;
 
 use super::inline;
-use crate::buffer_budget::shrink;
 
 /// Append received bytes to [`read_buffer`](Self::read_buffer), then call [`next`](Self::next) until it returns `None`.
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ pub(crate) enum ProtocolError {
 
 impl RespParser {
     pub(crate) fn read_buffer(&mut self) -> &mut BytesMut {
-        shrink(&mut self.bytes);
+        AcceptedSocket::shrink(&mut self.bytes);
         self.words.shrink_to(KEPT_WORDS_MAX);
         self.bytes.reserve(READ_BYTES);
         &mut self.bytes

@@ -8,12 +8,11 @@ use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use raft_net_tcp::AcceptedSocket;
 use tokio::io::AsyncReadExt as _;
 
 use super::connection::ConnectionClosed;
 use super::parser::{READ_BYTES, RespParser};
-use crate::buffer_budget::shrink;
-use crate::tls::Socket;
 
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
@@ -29,7 +28,7 @@ impl ReadAhead {
     /// Never becomes ready if the buffer is full or the input has ended.
     pub(super) fn poll_read_from(
         &mut self,
-        socket: &mut Socket,
+        socket: &mut AcceptedSocket,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), ConnectionClosed>> {
         if self.has_ended || self.len() >= BYTES_MAX {
@@ -47,7 +46,7 @@ impl ReadAhead {
             return false;
         }
         parser.read_buffer().extend_from_slice(&self.bytes.split_to(self.len().min(READ_BYTES)));
-        shrink(&mut self.bytes);
+        AcceptedSocket::shrink(&mut self.bytes);
         true
     }
 }

@@ -26,7 +26,7 @@ use raft_core::{
 };
 
 use crate::codec::{self, CodecError};
-use crate::frame::{BufferUse, WireFrame};
+use crate::wire::frame::{BufferUse, WireFrame};
 
 /// Returns `false` if the message has no encoding.
 pub(crate) fn write(message: &Message, buffer: &mut Vec<u8>) -> bool {
@@ -182,7 +182,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::frame::FrameKind;
+    use crate::wire::frame::FrameKind;
 
     fn encode(message: &Message) -> Vec<u8> {
         let mut bytes = Vec::new();

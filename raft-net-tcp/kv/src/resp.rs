@@ -24,26 +24,23 @@
 //!   this connection has read the key in between.
 //! * There are no databases, expiration, users, or types other than strings.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
 use raft_core::session::DIRECT_PREFIX;
-use raft_core::{Bytes, Refusal};
+use raft_core::{Bytes, Refusal, codec};
 use raft_kv::{
     KvReply, Operation, OperationOutcome, Query, QueryReply, SingleOperation, SingleOutcome, SingleQuery, SingleReply,
 };
-use raft_runtime::{Error, Inbox, Rejection};
+use raft_net_tcp::{AcceptedSocket, ConnectionLimits, Error, Inbox, Rejection, ServerError, Tcp, TcpError};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::spawn_local;
+use tokio::time::timeout;
 use tracing::info;
-
-use crate::codec;
-use crate::server::{Tcp, TcpError};
-use crate::tls::Socket;
 
 mod command;
 mod command_table;
@@ -65,42 +62,43 @@ use open_connections::OpenConnections;
 use server_commands::ServerInfo;
 
 struct RedisServer {
-    tcp: Tcp,
+    limits: ConnectionLimits,
     inbox: Inbox,
     password: Option<Arc<str>>,
     cursors: RefCell<ScanCursors>,
     open: OpenConnections,
-    last_connection: Cell<u64>,
 }
 
 /// Serves Redis clients on `address`, for the server with this inbox, whose state machine must be a
-/// [`KvMachine`](raft_kv::KvMachine). Call it after [`Tcp::open`], whose certificate and limits it uses. Clients must send
+/// [`KvMachine`](raft_kv::KvMachine). The port has the protections of [`Tcp::listen`]. Clients must send
 /// `password` with `AUTH`, and can then read and write all keys.
 ///
 /// # Errors
-/// The address is in use, or [exposed](crate::TcpOptions::check_exposure). A password does not replace TLS.
+/// The address is in use, or [exposed](raft_net_tcp::TcpOptions::check_exposure). A password does not replace TLS.
 pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr, password: Option<&str>) -> Result<(), TcpError> {
-    let listener = tcp.listen(address)?;
+    let mut sockets = tcp.listen(inbox, address)?;
     info!("listens on {address} for Redis clients");
-    let (tcp, server, password) = (tcp.clone(), inbox.clone(), password.map(Arc::from));
-    inbox.spawn(move || {
-        let (cursors, (open, last_connection)) = (RefCell::new(ScanCursors::new(rand::random())), Default::default());
-        let server = Rc::new(RedisServer { tcp, inbox: server, password, cursors, open, last_connection });
-        listener.accept(HANDSHAKES_MAX, move |socket, _| server.clone().accept_client(socket))
+    let (limits, server, password) = (tcp.limits(), inbox.clone(), password.map(Arc::from));
+    inbox.spawn(async move || {
+        let (cursors, open) = (RefCell::new(ScanCursors::new(rand::random())), OpenConnections::default());
+        let server = Rc::new(RedisServer { limits, inbox: server, password, cursors, open });
+        for id in 1.. {
+            let Some(socket) = sockets.recv().await else { return };
+            server.accept(socket, id);
+        }
     });
     Ok(())
 }
 
 impl RedisServer {
-    async fn accept_client(self: Rc<Self>, mut socket: Socket) -> Result<(), crate::handshake::HandshakeError> {
-        if !self.open.make_room(self.tcp.0.options.connections.redis_clients_max, Instant::now()) {
-            return Ok(socket.write_all(b"-ERR max number of clients reached\r\n").await?);
+    fn accept(self: &Rc<Self>, mut socket: AcceptedSocket, id: u64) {
+        if self.open.make_room(self.limits.port_clients_max, Instant::now()) {
+            let task = spawn_local(RedisConnection::new(self.clone(), socket, id).serve());
+            self.open.set_task(id, task.abort_handle());
+        } else {
+            let refusal = async move { socket.write_all(b"-ERR max number of clients reached\r\n").await };
+            spawn_local(timeout(self.limits.handshake_deadline, refusal));
         }
-        let id = self.last_connection.get().saturating_add(1);
-        self.last_connection.set(id);
-        let task = spawn_local(RedisConnection::new(self.clone(), socket, id).serve());
-        self.open.set_task(id, task.abort_handle());
-        Ok(())
     }
 
     async fn info(&self) -> Result<ServerInfo, String> {
@@ -151,13 +149,10 @@ fn error_reply(error: Error) -> String {
         Error::NotApplied(
             Rejection::Refused(Refusal::TooLarge { .. } | Refusal::Undecodable) | Rejection::Panicked { .. },
         )
-        | Error::Stopped(raft_runtime::ServerError::Halted(_)) => format!("ERR {error}"),
+        | Error::Stopped(ServerError::Halted(_)) => format!("ERR {error}"),
         error => format!("TRYAGAIN {error}"),
     }
 }
-
-/// Redis clients often reconnect all at once.
-const HANDSHAKES_MAX: usize = 512;
 
 /// The encoding of an operation needs about this many bytes besides its key and its value.
 const OPERATION_BYTES: usize = 48;

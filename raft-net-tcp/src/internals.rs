@@ -1,18 +1,18 @@
-//! Entry points for fuzz targets and benchmarks (feature `fuzzing`).
+//! The wire formats, for the tests, fuzz targets and benchmarks of this repository (feature `internals`). Not an API.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
 use raft_core::{Message, NodeId};
 use tokio::io::{join, sink};
 
+pub use crate::client::connection::{ClientConnection, ConnectionError, Identity};
 use crate::codec;
-use crate::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX, WireFrame};
-use crate::handshake::{self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello};
-use crate::message;
-use crate::protocol::{ClientRequest, CloseReason, Response};
-use crate::resp::parser::{RespParser, copy_words};
+use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX, WireFrame};
+use crate::wire::handshake::{HandshakeError, HandshakePolicy, HandshakeRefusal, Hello};
+use crate::wire::message;
+use crate::wire::protocol::{ClientRequest, CloseReason, Response};
+pub use crate::wire::{frame, handshake, protocol};
 
 /// The decoded body of a frame.
 #[derive(Debug)]
@@ -39,22 +39,6 @@ pub fn read_body(frame: WireFrame<'_>) -> Result<WireBody<'_>, codec::CodecError
         FrameKind::Goodbye => WireBody::Goodbye(codec::decode(body)?),
         FrameKind::Hello | FrameKind::Refusal | FrameKind::Ping => WireBody::Other,
     })
-}
-
-/// Parses Redis commands until the first error.
-pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Bytes>>, Option<String>) {
-    let (mut parser, mut commands) = (RespParser::default(), Vec::new());
-    for piece in pieces {
-        parser.read_buffer().extend_from_slice(piece);
-        loop {
-            match parser.next(copy_words) {
-                Ok(Some(words)) => commands.push(words),
-                Ok(None) => break,
-                Err(error) => return (commands, Some(error.to_string())),
-            }
-        }
-    }
-    (commands, None)
 }
 
 /// Runs the acceptor's side of a handshake on these bytes.

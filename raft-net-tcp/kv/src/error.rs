@@ -1,0 +1,78 @@
+//! Errors of the key-value client.
+
+use raft_core::{LogIndex, NodeId};
+use raft_kv::proof::{ChainHead, NoProof, ProofError};
+use raft_net_tcp::ClientError;
+
+/// Why a request failed. Nothing was changed, unless [`is_unknown`](Self::is_unknown) holds.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KvError {
+    /// The cluster did not execute the request.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The history of a server could not be verified.
+    #[error(transparent)]
+    History(#[from] HistoryError),
+}
+
+impl KvError {
+    /// Whether a write may have been applied, or may still be.
+    #[must_use]
+    pub const fn is_unknown(&self) -> bool {
+        matches!(self, Self::Client(error) if error.is_unknown())
+    }
+}
+
+/// Why a server's history could not be verified.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum HistoryError {
+    /// The history was rewritten.
+    #[error("{0}")]
+    Rewritten(Box<RewrittenHistory>),
+    /// The server's chain is too short to tell.
+    #[error(
+        "server {server} has the chain up to block {found}, and block {needed} was seen already: try again, or another \
+         server; if all of them stay behind, the cluster was put back to an earlier state"
+    )]
+    Behind {
+        /// The server.
+        server: NodeId,
+        /// The height of its head.
+        found: LogIndex,
+        /// The height that it should have.
+        needed: LogIndex,
+    },
+    /// The server has no proof.
+    #[error("server {server}: {reason}")]
+    ProofUnavailable {
+        /// The server.
+        server: NodeId,
+        /// Its reason.
+        reason: NoProof,
+    },
+    /// The server sent an invalid proof.
+    #[error("server {server} sent an invalid proof: {error}; try another server")]
+    InvalidProof {
+        /// The server.
+        server: NodeId,
+        /// The error.
+        error: ProofError,
+    },
+}
+
+/// A history that contradicts the trusted head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the history was rewritten: at block {} the head was {}, and server {server} has {} at block {}. Do not trust this \
+     cluster; keep your head and the servers' directories, and check each directory with chain verify",
+    .trusted.height, .trusted.id(), .found.id(), .found.height
+)]
+pub struct RewrittenHistory {
+    /// The server with that history.
+    pub server: NodeId,
+    /// The trusted head.
+    pub trusted: ChainHead,
+    /// The server's head at that height, or at the end of a shorter chain.
+    pub found: ChainHead,
+}

@@ -1,0 +1,26 @@
+//! The front ends of the replicated key-value store, [`raft_kv::KvMachine`]. They use only the public API of `raft-net-tcp`,
+//! so they also show how to add a client or a protocol to a server.
+//!
+//! * [`KvClient`] reads and writes keys, and verifies the history of the cluster.
+//! * [`serve_proofs`] lets a server answer these verifications.
+//! * [`serve_redis`] opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
+//!
+//! Comments cite known faults of consensus systems by an id, such as "fault N7". `docs/FAULTS.md` in the repository
+//! explains each id.
+
+#![cfg_attr(not(feature = "internals"), allow(unreachable_pub, reason = "that feature exports the wire formats"))]
+
+mod client;
+mod error;
+mod history;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod internals;
+#[allow(missing_docs, reason = "its types are private without the feature `internals`")]
+mod proofs;
+mod resp;
+
+pub use client::{KvClient, ScanPage, VerifiedHead};
+pub use error::{HistoryError, KvError, RewrittenHistory};
+pub use proofs::serve_proofs;
+pub use resp::serve_redis;

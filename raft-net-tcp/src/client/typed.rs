@@ -1,0 +1,63 @@
+//! The client of an application with Rust types.
+
+use std::marker::PhantomData;
+
+use raft_core::typed::{self, TypedError};
+use raft_runtime::{Application, Query};
+use serde_bytes::ByteBuf;
+
+use super::{Client, ClientError, ClientOptions};
+
+/// Writes to and reads from the servers of an [`Application`] in other processes.
+///
+/// ```no_run
+/// # use raft_net_tcp::{Application, ClientError, ClientOptions, Query, RaftClient};
+/// # async fn example<Jobs: Application, Count: Query<Jobs>>(push: Jobs::Command, count: Count) -> Result<(), ClientError> {
+/// let mut jobs = RaftClient::<Jobs>::new("127.0.0.1:8001", ClientOptions::default());
+/// let id = jobs.write(&push).await?;
+/// let waiting = jobs.read(&count).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// To begin with several addresses, convert a [`Client`].
+#[derive(Debug)]
+pub struct RaftClient<A> {
+    client: Client,
+    application: PhantomData<fn() -> A>,
+}
+
+impl<A: Application> RaftClient<A> {
+    /// Creates a client from the address of any server, `HOST:PORT`. It learns the other members from that server.
+    pub fn new(address: impl ToString, options: ClientOptions) -> Self {
+        Client::new([(Client::ANY_SERVER, address)], options).into()
+    }
+
+    /// Applies a command exactly once, also if the leader changes, and returns its reply.
+    ///
+    /// # Errors
+    /// The command was not applied. If [`ClientError::is_unknown`] holds, it may have been, or may still be until this
+    /// client's next write.
+    pub async fn write(&mut self, command: &A::Command) -> Result<A::Reply, ClientError> {
+        let command = ByteBuf::from(typed::encode(command).map_err(malformed)?);
+        let reply: ByteBuf = self.client.write(&command).await?.value;
+        typed::decode(&reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
+    }
+
+    /// Answers a query from a state that has every write which was complete when the read began. `Q` must be the type in
+    /// [`Application::QUERIES`].
+    pub async fn read<Q: Query<A>>(&mut self, query: &Q) -> Result<Q::Answer, ClientError> {
+        let answer = self.client.query(&typed::encode(query).map_err(malformed)?).await?;
+        typed::decode(&answer.value).map_err(malformed)
+    }
+}
+
+impl<A> From<Client> for RaftClient<A> {
+    fn from(client: Client) -> Self {
+        Self { client, application: PhantomData }
+    }
+}
+
+fn malformed(error: TypedError) -> ClientError {
+    ClientError::Malformed { what: error.to_string() }
+}

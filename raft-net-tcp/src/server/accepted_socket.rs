@@ -1,0 +1,67 @@
+//! A connection on a further port of a server.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::time::timeout;
+
+use super::listener::{LINGER, discard};
+use crate::buffer_budget::{self, BufferShare};
+use crate::tls::Socket;
+
+/// A connection from [`Tcp::listen`](crate::Tcp::listen), after the TLS handshake if there is one.
+#[derive(Debug)]
+pub struct AcceptedSocket {
+    pub(super) socket: Socket,
+    pub(super) buffers: BufferShare,
+}
+
+impl AcceptedSocket {
+    /// An empty buffer may keep this capacity without [counting](Self::count_buffers) it.
+    pub const IDLE_CAPACITY_MAX: usize = buffer_budget::IDLE_CAPACITY_MAX;
+
+    /// Records the size of this connection's buffers in [the budget](crate::ConnectionLimits::client_buffers_bytes_max) of
+    /// all clients. Returns `false` if they have grown too large: close the connection then.
+    #[must_use]
+    pub fn count_buffers(&mut self, bytes: usize) -> bool {
+        self.buffers.resize(bytes)
+    }
+
+    /// Moves unread input out of a much larger allocation, so that its length is a fair measure of its memory.
+    pub fn shrink(input: &mut BytesMut) {
+        buffer_budget::shrink(input);
+    }
+
+    /// Ends the output, and waits a short time for the other side to receive it.
+    pub async fn close(&mut self) {
+        drop(timeout(LINGER, self.socket.shutdown()).await);
+        discard(&mut self.socket).await;
+    }
+}
+
+impl AsyncRead for AcceptedSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for AcceptedSocket {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.socket).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,95 @@
+//! Errors of the TCP side of a server.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use raft_core::NodeId;
+use raft_runtime::Cause;
+
+use crate::tls::CertificateOwner;
+
+/// Why a port cannot be opened, or a cluster must not be replaced.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TcpError {
+    /// The options have no address for this server.
+    #[error("server {id} is not an initial member: add it to the list on all servers, or let it join with its address")]
+    NoAddress {
+        /// This server.
+        id: NodeId,
+    },
+    /// An address is not `HOST:PORT`.
+    #[error("{address} is not a valid address: write it as HOST:PORT, for example db1.example:8001 or [::1]:8001")]
+    Address {
+        /// The text.
+        address: String,
+    },
+    /// A certificate or a key cannot be read, or is invalid.
+    #[error("{}: {source}", path.display())]
+    Certificate {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        source: Cause,
+    },
+    /// The leader could append an entry that it can never send.
+    #[error("max_command_bytes and max_batch_bytes must not exceed {limit} with this transport")]
+    EntriesTooLarge {
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// The address is in use.
+    #[error("port {} is in use: is this server already running? (address {address})", address.port())]
+    AddressInUse {
+        /// The address.
+        address: SocketAddr,
+    },
+    /// The operating system refuses the address.
+    #[error("cannot listen on {address}: {source}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The reason.
+        source: io::Error,
+    },
+    /// Other machines could connect without TLS (fault N11). See [`TcpOptions::insecure`](crate::TcpOptions::insecure).
+    #[error(
+        "{address} can be reached from other machines. Without TLS, everybody who reaches the port can read and erase all \
+         data. Listen on a loopback address, use TLS, or allow an insecure server if only trusted machines can reach it"
+    )]
+    Exposed {
+        /// The address.
+        address: SocketAddr,
+    },
+    /// The certificate is not that of this server.
+    #[error("the certificate belongs to {owner}: use that of server {id}")]
+    OtherCertificate {
+        /// Its owner.
+        owner: CertificateOwner,
+        /// This server.
+        id: NodeId,
+    },
+    /// A forced recovery and a restore are only for a cluster that is lost.
+    #[error(
+        "server {id} responds, so the cluster is not lost. If that server has lost its files, or you want to \
+         give up its cluster, stop it first"
+    )]
+    OtherServerRuns {
+        /// The other server.
+        id: NodeId,
+    },
+    /// It is unknown whether another server runs.
+    #[error(
+        "server {id} cannot be reached at {address} ({cause}), so it may still run. Make sure that it is shut down or \
+         locked out, then assume that it is stopped"
+    )]
+    OtherServerMayRun {
+        /// The other server.
+        id: NodeId,
+        /// Its address.
+        address: String,
+        /// Why it cannot be reached.
+        cause: io::Error,
+    },
+}
