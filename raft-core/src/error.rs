@@ -344,6 +344,15 @@ pub enum Fault {
         /// The entry.
         index: LogIndex,
     },
+    /// No two voters had the same state after an entry.
+    #[error(
+        "all servers have different states or replies after entry {index}, so the state machine is not deterministic. \
+         Make sure that `apply` uses no clock, no random numbers and no order of a `HashMap`, and restart all servers"
+    )]
+    NotDeterministic {
+        /// The entry.
+        index: LogIndex,
+    },
     /// The state changed in memory while a snapshot was written.
     #[error(
         "the state after entry {index} changed in memory: restart this server; if this happens again, test its memory"

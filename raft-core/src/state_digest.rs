@@ -2,8 +2,9 @@
 //!
 //! Every server regularly reports a digest of its state to the leader. If a majority has the same digest as the leader,
 //! the leader appends it to the log, and a server that had another state halts when it applies this entry. If a
-//! majority agrees on another state than the leader's, the leader halts. Without a majority, for example with two
-//! voters, the leader only reports the difference.
+//! majority agrees on another state than the leader's, the leader halts. It also halts if three or more voters all have
+//! different states, so that a state machine that is not deterministic is noticed. In other cases without a majority, for
+//! example with two voters, the leader only reports the difference.
 //!
 //! # Restored states
 //!
@@ -16,6 +17,7 @@
 //! as independent.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 
 use crate::action::Action;
 use crate::error::Fault;
@@ -81,6 +83,11 @@ impl<S: Storage> Node<S> {
             digests.at(index).iter().map(|(_, report)| report.digest.state).filter(|state| *state != own);
         if other_states.any(has_majority) {
             return Err(Fault::StateDiverged { index });
+        }
+        let states: BTreeSet<_> =
+            members.voters().iter().filter_map(|voter| Some(digests.state_of(index, *voter)?.0)).collect();
+        if states.len() == members.voters().len().max(3) {
+            return Err(Fault::NotDeterministic { index });
         }
         // The log must not grow during a leadership transfer (fault E13).
         if !is_decided || leader.transfer.is_some() {

@@ -304,6 +304,13 @@ fn i12_a_leader_decides_once_and_only_after_it_has_its_own_digest() {
 }
 
 #[test]
+fn i12_the_leader_halts_if_all_voters_have_different_states() {
+    let mut node = leader_after([report(1, 2, 7), report(2, 2, 8)]);
+    assert!(!node.is_halted());
+    assert!(node.step(report(3, 2, 9)).contains(&Action::Halt(Fault::NotDeterministic { index: LogIndex(2) })));
+}
+
+#[test]
 fn i12_restored_states_do_not_count_for_a_majority_but_for_agreement_of_all_voters() {
     let mut node = leader_after([report(1, 2, 7)]);
     assert_eq!(node.step(restored_report(2, 2, 7)), [], "one independent state, and a copy of it");
