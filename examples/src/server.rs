@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use raft_core::{Mismatch, NodeId, SharedSettings, StartError};
 use raft_kv::KvMachine;
-use raft_net_kv::{serve_proofs, serve_redis};
-use raft_net_tcp::{BackupError, Inbox, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, port_of};
+use raft_net_tcp::{BackupError, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, port_of};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
@@ -208,18 +207,8 @@ async fn restore(args: &ServerArgs, options: Options, path: &Path, assume_stoppe
 async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     // Registered first, so that a signal during the start stops the server cleanly.
     let stop = stop_signal();
-    let tcp = Tcp::new(options.tcp);
-    let (opened, resp_port, password) = (tcp.clone(), args.resp_port, args.resp_password.clone());
-    let transport = move |inbox: Inbox| {
-        let transport = opened.open(inbox.clone())?;
-        serve_proofs(&opened, &inbox);
-        if let (Some(port), Some(own)) = (resp_port, opened.local_address()) {
-            serve_redis(&opened, &inbox, SocketAddr::new(own.ip(), port), password.as_deref())?;
-        }
-        Ok(transport)
-    };
-    let builder = Raft::builder(options.raft).storage(options.files).transport(transport);
-    let server = Server { raft: builder.spawn(KvStore::default()).map_err(|error| explain(args, &error))?, tcp };
+    let spawned = raft_net_kv::spawn(options, args.resp_port, args.resp_password.clone());
+    let server = spawned.map(|(raft, tcp)| Server { raft, tcp }).map_err(|error| explain(args, &error))?;
     if let Some(address) = args.http {
         // It creates a runtime of its own, which must not happen within this one.
         let monitored = server.clone();
@@ -304,7 +293,6 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));
     raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
-    raft.apply_on_event_loop = true;
 
     (files.log.archive, files.scrub_mib_per_second) = (args.archive, args.scrub_mib_s);
 

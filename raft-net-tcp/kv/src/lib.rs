@@ -1,6 +1,7 @@
 //! The front ends of the replicated key-value store, [`raft_kv::KvMachine`]. They use only the public API of `raft-net-tcp`,
 //! so they also show how to add a client or a protocol to a server.
 //!
+//! * [`spawn`] starts a server with all of them.
 //! * [`KvClient`] reads and writes keys, and verifies the history of the cluster.
 //! * [`serve_proofs`] lets a server answer these verifications.
 //! * [`serve_redis`] opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
@@ -19,8 +20,10 @@ pub mod internals;
 #[allow(missing_docs, reason = "its types are private without the feature `internals`")]
 mod proofs;
 mod resp;
+mod server;
 
 pub use client::{KvClient, ScanPage, VerifiedHead};
 pub use error::{HistoryError, KvError, RewrittenHistory};
 pub use proofs::serve_proofs;
 pub use resp::serve_redis;
+pub use server::spawn;

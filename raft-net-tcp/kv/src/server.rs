@@ -1,0 +1,31 @@
+//! A server of the key-value store.
+
+use std::net::SocketAddr;
+
+use raft_kv::KvMachine;
+use raft_net_tcp::{Inbox, Options, Raft, Raw, ServerError, Tcp};
+
+use crate::{serve_proofs, serve_redis};
+
+/// Starts a server with the block log that [proves its history](serve_proofs), and returns at once, as
+/// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does. With `redis_port`, it also [serves Redis clients](serve_redis) on
+/// that port of its own IP address.
+pub fn spawn(
+    mut options: Options,
+    redis_port: Option<u16>,
+    password: Option<String>,
+) -> Result<(Raft<Raw<KvMachine>>, Tcp), ServerError> {
+    // The commands of this state machine are short.
+    options.raft.apply_on_event_loop = true;
+    let tcp = Tcp::new(options.tcp);
+    let opened = tcp.clone();
+    let transport = move |inbox: Inbox| {
+        let transport = opened.open(inbox.clone())?;
+        serve_proofs(&opened, &inbox);
+        if let (Some(port), Some(own)) = (redis_port, opened.local_address()) {
+            serve_redis(&opened, &inbox, SocketAddr::new(own.ip(), port), password.as_deref())?;
+        }
+        Ok(transport)
+    };
+    Ok((Raft::builder(options.raft).storage(options.files).transport(transport).spawn(Raw::default())?, tcp))
+}
