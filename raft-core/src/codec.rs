@@ -9,8 +9,11 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
+use bincode::de::read::{BorrowReader, Reader};
+use bincode::de::{BorrowDecode as _, Decoder as _, DecoderImpl};
 use bincode::enc::write::Writer;
-use bincode::error::EncodeError;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::serde::BorrowCompat;
 use bytes::{Bytes, TryGetError};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -26,7 +29,7 @@ pub const ENCODED_BYTES_MAX: usize = 64 << 20;
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     // Encoding a short value costs less than measuring it.
     let mut short = [0; 64];
-    let encoded = bincode::serde::encode_into_slice(value, &mut short, configuration::<ENCODED_BYTES_MAX>());
+    let encoded = bincode::serde::encode_into_slice(value, &mut short, CONFIGURATION);
     encoded.ok().and_then(|len| short.get(..len)).map_or_else(|| encode_long(value), <[u8]>::to_vec)
 }
 
@@ -34,7 +37,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut counter = ByteCounter(0);
     // `encode_into` reports a type without an encoding.
-    _ = bincode::serde::encode_into_writer(value, &mut counter, configuration::<ENCODED_BYTES_MAX>());
+    _ = bincode::serde::encode_into_writer(value, &mut counter, CONFIGURATION);
     let mut buffer = Vec::with_capacity(counter.0);
     encode_into(value, &mut buffer);
     buffer
@@ -43,7 +46,7 @@ fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 /// Appends the encoding of `value` to `buffer`. Returns `false`, and appends nothing, if `value` has none.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> bool {
     let start = buffer.len();
-    let encoded = bincode::serde::encode_into_writer(value, Appender(buffer), configuration::<ENCODED_BYTES_MAX>());
+    let encoded = bincode::serde::encode_into_writer(value, Appender(buffer), CONFIGURATION);
     debug_assert!(encoded.is_ok(), "a type without an encoding: {encoded:?}");
     if encoded.is_err() {
         buffer.truncate(start);
@@ -53,7 +56,7 @@ pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> bo
 
 /// Decodes a value from all of `bytes`.
 ///
-/// A claimed length allocates at most 4 KiB, 128 KiB or 64 MiB, depending on the length of `bytes` (fault N1).
+/// A byte string that claims more than the length of `bytes` is refused before it is allocated (fault N1).
 /// Sequences of empty elements, like `Vec<()>`, are not limited.
 pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, CodecError> {
     if bytes.len() > ENCODED_BYTES_MAX {
@@ -66,18 +69,19 @@ pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, CodecErro
 
 /// Decodes the value at the front of `bytes`, and advances `bytes` past it unless there is an error.
 pub fn decode_next<'de, T: Deserialize<'de>>(bytes: &mut &'de [u8]) -> Result<T, CodecError> {
-    let input = *bytes;
-    // bincode allocates what a length claims, up to its limit, before it looks for the bytes. The limit is a constant.
-    let (value, used) = if input.len() <= SHORT_BYTES_MAX {
-        bincode::serde::borrow_decode_from_slice(input, configuration::<SHORT_BYTES_MAX>())
-    } else if input.len() <= MIDDLE_BYTES_MAX {
-        bincode::serde::borrow_decode_from_slice(input, configuration::<MIDDLE_BYTES_MAX>())
-    } else {
-        bincode::serde::borrow_decode_from_slice(input, configuration::<ENCODED_BYTES_MAX>())
-    }
-    .map_err(|error| CodecError::Malformed { what: error.to_string() })?;
-    *bytes = input.get(used..).unwrap_or_default();
+    let mut decoder = DecoderImpl::new(Unread(bytes), CONFIGURATION, ());
+    // bincode allocates what a length claims, up to its limit, before it looks for the bytes. The limit is a constant, so
+    // this uses up the part that exceeds the input.
+    let decoded = decoder.claim_bytes_read(ENCODED_BYTES_MAX.saturating_sub(bytes.len()));
+    let BorrowCompat(value) = decoded.and_then(|()| BorrowCompat::borrow_decode(&mut decoder)).map_err(malformed)?;
+    *bytes = decoder.reader().0;
     Ok(value)
+}
+
+#[cold]
+fn malformed(error: DecodeError) -> CodecError {
+    let is_short = matches!(error, DecodeError::LimitExceeded);
+    CodecError::Malformed { what: if is_short { "the bytes end early".into() } else { error.to_string() } }
 }
 
 /// A decoded byte string: owned ([`Bytes`]) or borrowed from the input (`&[u8]`).
@@ -154,11 +158,23 @@ impl From<TryGetError> for CodecError {
     }
 }
 
-const SHORT_BYTES_MAX: usize = 4 << 10;
-const MIDDLE_BYTES_MAX: usize = 128 << 10;
+const CONFIGURATION: Configuration<LittleEndian, Fixint, Limit<ENCODED_BYTES_MAX>> =
+    bincode::config::legacy().with_limit();
 
-const fn configuration<const BYTES_MAX: usize>() -> Configuration<LittleEndian, Fixint, Limit<BYTES_MAX>> {
-    bincode::config::legacy().with_limit::<BYTES_MAX>()
+struct Unread<'de>(&'de [u8]);
+
+impl Reader for Unread<'_> {
+    #[inline]
+    fn read(&mut self, bytes: &mut [u8]) -> Result<(), DecodeError> {
+        self.take_bytes(bytes.len()).map(|taken| bytes.copy_from_slice(taken))
+    }
+}
+
+impl<'de> BorrowReader<'de> for Unread<'de> {
+    #[inline]
+    fn take_bytes(&mut self, length: usize) -> Result<&'de [u8], DecodeError> {
+        self.0.split_off(..length).ok_or(DecodeError::LimitExceeded)
+    }
 }
 
 struct Appender<'a>(&'a mut Vec<u8>);
@@ -234,17 +250,17 @@ mod tests {
 
     #[test]
     fn n1_a_claimed_length_is_refused_before_it_is_allocated() {
-        for claimed in [SHORT_BYTES_MAX as u64 + 1, 0xFFFF_FFFF, u64::MAX] {
+        for claimed in [1, 0xFFFF_FFFF, u64::MAX] {
             let error = decode::<Bytes>(&encode(&claimed)).unwrap_err();
-            assert_eq!(error, CodecError::Malformed { what: "LimitExceeded".into() }, "{claimed}");
+            assert_eq!(error, CodecError::Malformed { what: "the bytes end early".into() }, "{claimed}");
             assert!(decode::<String>(&encode(&claimed)).is_err());
             assert!(decode::<Vec<u64>>(&encode(&claimed)).is_err());
         }
     }
 
     #[test]
-    fn byte_strings_around_every_limit_are_decoded() {
-        for limit in [SHORT_BYTES_MAX, MIDDLE_BYTES_MAX, ENCODED_BYTES_MAX] {
+    fn byte_strings_around_the_limit_are_decoded() {
+        for limit in [4096, ENCODED_BYTES_MAX] {
             for len in [limit - 9, limit - 8, limit - 7, limit, limit + 1] {
                 let bytes = Bytes::from(vec![7; len]);
                 if len + 8 <= ENCODED_BYTES_MAX {

@@ -215,20 +215,31 @@ impl fmt::Display for LogIndex {
     }
 }
 
-/// Lower-case hexadecimal. `{:.8}` prints the first 8 digits.
 #[cfg(feature = "typed")]
 impl Digest {
     /// The digest of the entry that follows the one with this digest, in the hash chain that backups verify:
     /// `SHA-256(self || index || term || kind || payload)`. Index and term have 8 bytes each, little-endian.
     #[must_use]
     pub fn link(&self, index: LogIndex, term: Term, kind: u8, payload: &[u8]) -> Self {
-        use sha2::{Digest as _, Sha256};
         let numbers = u128::from(index.0) | u128::from(term.0) << 64;
-        let fields = Sha256::new().chain_update(self.0).chain_update(numbers.to_le_bytes()).chain_update([kind]);
-        Self(fields.chain_update(payload).finalize().into())
+        Self(sha256([&self.0, &numbers.to_le_bytes(), &[kind], payload]))
     }
 }
 
+#[cfg(all(feature = "typed", not(feature = "ring")))]
+fn sha256(parts: [&[u8]; 4]) -> [u8; 32] {
+    use sha2::{Digest as _, Sha256};
+    parts.into_iter().fold(Sha256::new(), Sha256::chain_update).finalize().into()
+}
+
+#[cfg(feature = "ring")]
+fn sha256(parts: [&[u8]; 4]) -> [u8; 32] {
+    let mut context = ring::digest::Context::new(&ring::digest::SHA256);
+    parts.into_iter().for_each(|part| context.update(part));
+    context.finish().as_ref().try_into().unwrap_or_default()
+}
+
+/// Lower-case hexadecimal. `{:.8}` prints the first 8 digits.
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digits = f.precision().unwrap_or(64);
