@@ -8,8 +8,8 @@ use raft_kv::codec;
 use raft_net_tcp::internals::frame::{
     BufferUse, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, WireFrame, encode_into,
 };
-use raft_net_tcp::internals::{WireBody, read_body};
 use raft_net_tcp::internals::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
+use raft_net_tcp::internals::{WireBody, read_body};
 
 use crate::input::FuzzInput;
 use crate::log::members;

@@ -2,8 +2,8 @@
 
 use raft_core::NodeId;
 use raft_net_tcp::internals::frame::{FrameKind, HANDSHAKE_FRAME_BYTES_MAX, encode_into};
-use raft_net_tcp::internals::{admit, dial};
 use raft_net_tcp::internals::handshake::{HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
+use raft_net_tcp::internals::{admit, dial};
 
 use crate::input::FuzzInput;
 

@@ -105,7 +105,11 @@ impl System {
         let new = || processes::client(3, self.base_port(), ClientOptions::default());
         let sharing = |mut first: raft_net_tcp::Client| (0..CLIENTS_PER_CONNECTION).map(move |_| first.share());
         let (own, shared) = (std::iter::repeat_with(new), std::iter::repeat_with(new).flat_map(sharing));
-        if self == Self::Shared { shared.take(clients).map(KvClient::new).collect() } else { own.take(clients).map(KvClient::new).collect() }
+        if self == Self::Shared {
+            shared.take(clients).map(KvClient::new).collect()
+        } else {
+            own.take(clients).map(KvClient::new).collect()
+        }
     }
 
     /// Returns the variant of our servers whose clients connect in the same way.
