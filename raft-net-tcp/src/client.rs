@@ -130,7 +130,7 @@ impl Client {
     /// Returns another client that uses only servers which pass `check`.
     #[must_use]
     pub fn with_check(&self, check: Arc<dyn ServerCheck>) -> Self {
-        Self { check: Some(check), ..self.unconnected() }
+        Self { check: Some(check), pool: self.pool.clone(), ..self.unconnected() }
     }
 
     /// Returns another client that may change the members and read the log.

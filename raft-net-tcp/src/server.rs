@@ -156,8 +156,10 @@ impl Tcp {
         inbox: &Inbox,
         address: SocketAddr,
     ) -> Result<mpsc::UnboundedReceiver<AcceptedSocket>, TcpError> {
-        let (listener, buffers, (sender, sockets)) =
+        let (mut listener, buffers, (sender, sockets)) =
             (self.bind(address)?, self.0.buffers.clone(), mpsc::unbounded_channel());
+        // The clients of other protocols often reconnect all at once.
+        listener.limits.handshakes_max = listener.limits.handshakes_max.saturating_mul(2);
         inbox.spawn(move || {
             listener.accept(move |socket, _| {
                 // Without a receiver, the connection closes.
@@ -169,7 +171,7 @@ impl Tcp {
     }
 
     /// Lets `respond` answer [requests to this one server](crate::Client::ask), which any client may send. It runs on the
-    /// thread of the server. Only the first call has an effect; before it, each response is empty.
+    /// thread of the server, and must change nothing. Only the first call has an effect; before it, each response is empty.
     pub fn extend<F>(&self, respond: impl Fn(&[u8]) -> F + Send + Sync + 'static)
     where
         F: Future<Output = Result<Vec<u8>, Error>> + 'static,

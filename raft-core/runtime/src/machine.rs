@@ -28,6 +28,8 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     pub(crate) unlocked: Notify,
     /// Set by a reader that has waited for long, and cleared by the next one that gets the lock.
     is_starving: AtomicBool,
+    /// Keeps new readers out while the event loop waits for the lock.
+    is_requested: AtomicBool,
     /// The number of applied commands, which shows the progress within a slow batch.
     pub(crate) applied: AtomicU64,
     machine: RwLock<M>,
@@ -74,8 +76,20 @@ impl<M: ?Sized> MachineLock<M> {
         }
     }
 
+    /// For the event loop, which must not wait for a slow reader (fault P4). It wakes the readers after its iteration.
+    fn write_soon(&self) -> Option<RwLockWriteGuard<'_, M>> {
+        self.is_requested.store(true, Relaxed);
+        let machine =
+            (0..10).find_map(|_| self.machine.try_write().inspect_err(|_| thread::sleep(READERS_PAUSE / 10)).ok());
+        self.is_requested.store(false, Relaxed);
+        machine
+    }
+
     /// Returns the closure if the state machine is being changed.
     pub(crate) fn try_read<R, F: FnOnce(&M) -> R>(&self, read: F) -> Result<Result<R, Error>, F> {
+        if self.is_requested.load(Relaxed) {
+            return Err(read);
+        }
         match self.machine.try_read() {
             Ok(machine) => Ok(catch_unwind(AssertUnwindSafe(|| read(&machine))).map_err(|panic| panicked(&*panic))),
             Err(TryLockError::Poisoned(_)) => Ok(Err(ServerError::Panicked.into())),
@@ -89,6 +103,7 @@ impl<M: StateMachine> SharedMachine<M> {
         let lock = Arc::new(MachineLock {
             unlocked: Notify::new(),
             is_starving: false.into(),
+            is_requested: false.into(),
             applied: 0.into(),
             machine: machine.into(),
         });
@@ -141,9 +156,9 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         Ok(more.map_or(first.clone(), |more| [first, more].concat().into()))
     }
 
-    /// The event loop calls this, and must not wait for a reader (fault P4). After an empty chunk it tries again.
+    /// After an empty chunk, the replica tries again at its next tick.
     fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
-        let machine = self.has_chunks.then(|| self.lock.machine.try_write())?;
+        let machine = self.has_chunks.then(|| self.lock.write_soon())?;
         machine.map_or(Some(Bytes::new()), |mut machine| machine.next_snapshot_chunk(bytes))
     }
 
@@ -153,7 +168,7 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
 
     fn end_snapshot(&mut self) {
         if std::mem::take(&mut self.has_chunks) {
-            self.must_end_snapshot = self.lock.machine.try_write().map(|mut machine| machine.end_snapshot()).is_err();
+            self.must_end_snapshot = self.lock.write_soon().map(|mut machine| machine.end_snapshot()).is_none();
         }
     }
 

@@ -82,7 +82,8 @@ impl Recovery {
             return Ok(());
         }
         let reason = core::mem::take(&mut watch.reason);
-        match leading.is_voter {
+        // While a voter rejoins, the leader has it as a learner, or not at all.
+        match self.storage.former_membership().map(|former| former.was_voter).or(leading.is_voter) {
             Some(was_voter) => self.reset(reason, FormerMembership { history, was_voter }),
             None => Err(RecoveryError::Removed { what: reason, place: self.storage.place() }),
         }

@@ -22,6 +22,11 @@ pub trait DamagedStorage {
     /// durably for [`Config::rejoin`](crate::Config::rejoin). Returns where the old data is kept.
     fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError>;
 
+    /// The argument of the last reset, if the server has not rejoined since. Default: `None`.
+    fn former_membership(&self) -> Option<FormerMembership> {
+        None
+    }
+
     /// The time since each earlier reset. Repeated resets are delayed. Default: there was none.
     fn reset_ages(&self) -> Vec<Duration> {
         Vec::new()

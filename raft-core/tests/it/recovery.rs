@@ -29,6 +29,7 @@ struct Files {
     /// This number of diagnoses fail for lack of resources.
     shortages: u32,
     is_reset_interrupted: bool,
+    former: Option<FormerMembership>,
 }
 
 struct Damaged(Rc<RefCell<Files>>);
@@ -40,6 +41,9 @@ impl DamagedStorage for Damaged {
     fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError> {
         self.0.borrow_mut().reset_ages.push(Duration::ZERO);
         Ok(if former.was_voter { "the attic" } else { "the attic of a learner" }.into())
+    }
+    fn former_membership(&self) -> Option<FormerMembership> {
+        self.0.borrow().former
     }
     fn reset_ages(&self) -> Vec<Duration> {
         self.0.borrow().reset_ages.clone()
@@ -291,6 +295,15 @@ fn d8_a_reset_keeps_the_role_and_does_not_undo_a_removal() {
         let outcome = network.run(10 * T).unwrap();
         assert!(outcome.contains(expected), "{outcome}");
     }
+}
+
+#[test]
+fn d8_a_voter_that_is_reset_again_while_it_rejoins_stays_a_voter() {
+    let former = Some(FormerMembership { history: HistoryId::UNKNOWN, was_voter: true });
+    let mut network =
+        Network::with_leader(recovery(3, 3, Files { former, ..Files::default() }).with_reset("damage".into()));
+    network.running[0].request(RequestId(1), ClusterRequest::Remove { id: NodeId(3) });
+    assert_eq!(network.run(10 * T).unwrap(), "reset: damage; the old files are in the attic");
 }
 
 #[test]

@@ -24,6 +24,7 @@ pub(crate) struct History(Arc<Mutex<Findings>>);
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) trusted_head: Option<ChainHead>,
+    /// A rewritten history stays here, and fails all checks, until it is reported.
     last_error: Option<HistoryError>,
 }
 
@@ -32,7 +33,7 @@ pub(crate) struct HistoryCheck {
     history: History,
     /// An index that a linearizable read has returned: every complete history reaches it.
     floor: Option<LogIndex>,
-    /// The servers that may have a proof. The search ends when none is left.
+    /// The servers that may have a proof. With a `floor`, the search ends when none is left.
     candidates: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -47,10 +48,8 @@ impl History {
 
     /// Replaces the text of a failed check by its error.
     pub(crate) fn explain(&self, error: ClientError) -> KvError {
-        match (error, self.lock().last_error.take()) {
-            (ClientError::CheckFailed { .. }, Some(error)) => error.into(),
-            (error, _) => error.into(),
-        }
+        let found = self.lock().last_error.take_if(|_| matches!(error, ClientError::CheckFailed { .. }));
+        found.map_or(error.into(), KvError::from)
     }
 }
 
@@ -61,6 +60,9 @@ impl ServerCheck for HistoryCheck {
 
     fn check(&self, server: NodeId, response: &[u8]) -> Result<(), String> {
         let mut findings = self.history.lock();
+        if let Some(error @ HistoryError::Rewritten(_)) = &findings.last_error {
+            return Err(error.to_string());
+        }
         match verify(server, ProofResponse::decode(response), findings.trusted_head, self.floor) {
             Ok(head) => findings.trusted_head = Some(head),
             Err(error) => {
@@ -75,7 +77,8 @@ impl ServerCheck for HistoryCheck {
     }
 
     fn is_final(&self) -> bool {
-        matches!(self.history.lock().last_error, Some(HistoryError::Rewritten(_))) || lock(&self.candidates).is_empty()
+        matches!(self.history.lock().last_error, Some(HistoryError::Rewritten(_)))
+            || (self.floor.is_some() && lock(&self.candidates).is_empty())
     }
 }
 

@@ -5,7 +5,8 @@ use raft_core::{LogIndex, NodeId, Refusal};
 
 use crate::wire::handshake::HandshakeRefusal;
 
-/// Why a request failed. It had no effect, unless [`is_unknown`](Self::is_unknown) holds.
+/// Why a request failed. A write had no effect, unless [`is_unknown`](Self::is_unknown) holds. After a change of the members
+/// or the leader that was not finished, check the members: its first steps may remain.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {

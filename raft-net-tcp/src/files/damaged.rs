@@ -16,6 +16,7 @@ pub(super) struct DamagedFiles {
     /// For the log after a reset.
     incarnation: Incarnation,
     options: LogOptions,
+    former: Option<FormerMembership>,
     disk: Option<FileDisk>,
     repair: Option<Box<Repair>>,
     /// Read at the first request of another damaged server.
@@ -30,7 +31,8 @@ impl DamagedFiles {
         options: LogOptions,
     ) -> Result<Self, OpenError> {
         let disk = Some(FileDisk::open(&dir, || ()).map_err(OpenError::Disk)?);
-        Ok(Self { dir, genesis, incarnation, options, disk, repair: None, intact: None })
+        let former = disk.as_ref().and_then(repair::former_membership);
+        Ok(Self { dir, genesis, incarnation, options, former, disk, repair: None, intact: None })
     }
 
     fn take_disk(&mut self) -> Result<FileDisk, StorageError> {
@@ -53,6 +55,10 @@ impl DamagedStorage for DamagedFiles {
     fn reset(&mut self, former: FormerMembership) -> Result<String, StorageError> {
         let old_files = repair::reset(self.take_disk()?, &self.genesis, self.incarnation, self.options, former);
         Ok(old_files.map_err(storage_error)?.display().to_string())
+    }
+
+    fn former_membership(&self) -> Option<FormerMembership> {
+        self.former
     }
 
     fn reset_ages(&self) -> Vec<Duration> {

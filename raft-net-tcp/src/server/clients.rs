@@ -76,7 +76,7 @@ impl OpenClients {
         limits: &ConnectionLimits,
         now: Instant,
     ) -> Result<(), HandshakeRefusal> {
-        let max = if new.is_admin { ADMINS_MAX } else { limits.clients_max };
+        let max = if new.is_admin { limits.admins_max } else { limits.clients_max };
         if max == 0 {
             return Err(HandshakeRefusal::RoleNotAllowed);
         }
@@ -299,9 +299,6 @@ impl ClientTask {
         Ok(())
     }
 }
-
-/// Operators have a budget of their own, so that they reach a server that is full of clients.
-const ADMINS_MAX: usize = 8;
 
 /// More responses wait for the next turn of the task, so that they do not delay heartbeats (fault P4).
 const RESPONSE_BYTES_PER_TURN: usize = 256 << 10;

@@ -22,7 +22,7 @@ pub(super) struct Listener {
     pub(super) address: SocketAddr,
     socket: TcpListener,
     tls: Option<Tls>,
-    limits: ConnectionLimits,
+    pub(super) limits: ConnectionLimits,
 }
 
 /// Logs only a few refused connections per second (fault N7).

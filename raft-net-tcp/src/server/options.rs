@@ -40,12 +40,14 @@ pub struct TcpOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionLimits {
-    /// Pending handshakes. Beyond this number the oldest one is aborted.
+    /// Pending handshakes; a further port has twice as many. Beyond this number the oldest one is aborted.
     pub handshakes_max: usize,
     /// Connections of clients; 0 refuses all. Beyond this number, the client with the most connections loses an idle one.
     pub clients_max: usize,
     /// Connections on a [further port](crate::Tcp::listen), such as that for Redis clients. Its server enforces this.
     pub port_clients_max: usize,
+    /// Connections of operators' tools; 0 refuses all.
+    pub admins_max: usize,
     /// Pending requests per connection.
     pub requests_max: usize,
     /// Size of the send queue per client, in bytes. A query whose response does not fit is refused. For other
@@ -133,6 +135,7 @@ impl Default for ConnectionLimits {
             handshakes_max: 256,
             clients_max: 256,
             port_clients_max: 512,
+            admins_max: 8,
             requests_max: 1024,
             client_queue_bytes_max: 8 << 20,
             client_buffers_bytes_max: 256 << 20,
