@@ -96,7 +96,7 @@ impl<S: Storage> Node<S> {
     }
 
     fn refuse(&mut self, peer: NodeId, mismatch: Mismatch) {
-        if self.peers.refuse(peer, &mismatch) {
+        if self.peers.refuse(peer, &mismatch, self.configurations.current().incarnation(peer)) {
             self.notify(Notice::PeerRefused { peer, mismatch: Box::new(mismatch) });
         }
     }

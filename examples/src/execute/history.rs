@@ -18,7 +18,7 @@ pub(super) async fn verify(client: &mut KvClient) -> CommandResult {
             since.id()
         ),
         None => {
-            "nothing to compare with: this is the first head that this client has seen. client --head FILE keeps it"
+            "nothing to compare with: this is the first head that this client has seen. Only client --head FILE keeps it"
                 .into()
         }
     };

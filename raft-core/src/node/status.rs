@@ -128,7 +128,7 @@ impl<S: Storage> Node<S> {
             incarnation: self.identity.incarnation,
             is_replaced: self.is_replaced(),
             history: self.history,
-            refused: self.peers.refused(),
+            refused: self.peers.refused(self.configurations.current()),
             role: self.role.name(),
             term: self.current_term,
             leader: self.leader(),

@@ -4,7 +4,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::error::Mismatch;
-use crate::types::NodeId;
+use crate::quorum::Configuration;
+use crate::types::{Incarnation, NodeId};
 
 #[derive(Clone, Debug)]
 pub(crate) struct KnownPeers {
@@ -14,7 +15,8 @@ pub(crate) struct KnownPeers {
     discovery_end: u64,
     has_found_cluster: bool,
     has_found_repair: bool,
-    refused: BTreeMap<NodeId, Mismatch>,
+    /// Each with the disk that the configuration recorded for it at that time.
+    refused: BTreeMap<NodeId, (Mismatch, Incarnation)>,
 }
 
 impl KnownPeers {
@@ -57,8 +59,11 @@ impl KnownPeers {
         !core::mem::replace(&mut self.has_found_repair, true)
     }
 
-    pub(crate) fn refused(&self) -> Vec<(NodeId, Mismatch)> {
-        self.refused.clone().into_iter().collect()
+    /// Omits a peer that a leader has added with a new disk since. Followers send each other nothing that would show this.
+    pub(crate) fn refused(&self, current: &Configuration) -> Vec<(NodeId, Mismatch)> {
+        let is_replaced = |peer, disk| current.incarnation(peer).is_known() && current.incarnation(peer) != disk;
+        let refused = self.refused.iter().filter(|(peer, (_, disk))| !is_replaced(**peer, *disk));
+        refused.map(|(peer, (mismatch, _))| (*peer, mismatch.clone())).collect()
     }
 
     pub(crate) fn refuses_any(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
@@ -66,11 +71,11 @@ impl KnownPeers {
     }
 
     /// Returns `false` if the peer is already refused for this reason.
-    pub(crate) fn refuse(&mut self, peer: NodeId, mismatch: &Mismatch) -> bool {
+    pub(crate) fn refuse(&mut self, peer: NodeId, mismatch: &Mismatch, disk: Incarnation) -> bool {
         if self.refused.len() >= Self::REFUSED_MAX {
             self.refused.clear();
         }
-        self.refused.insert(peer, mismatch.clone()).as_ref() != Some(mismatch)
+        self.refused.insert(peer, (mismatch.clone(), disk)).is_none_or(|(before, _)| before != *mismatch)
     }
 
     #[inline]

@@ -360,6 +360,21 @@ fn n10_a_server_whose_storage_has_another_hash_chain_is_refused() {
 }
 
 #[test]
+fn n10_a_follower_no_longer_reports_a_refused_server_after_it_was_added_again() {
+    let mut servers = Servers::new();
+    servers.start(3, None, |config| config.shared_settings.set("colour", "red"));
+    servers.run(20);
+    assert_eq!(servers.server(2).status().refused.len(), 1);
+    servers.stop(3);
+    assert_eq!(servers.call(1, remove(3)), Outcome::Done);
+    servers.start(3, None, |config| {
+        (config.is_initial_member, config.addresses) = (false, [(NodeId(3), address(3))].into())
+    });
+    assert_eq!(servers.call(2, add(3)), Outcome::Done);
+    assert_eq!(servers.server(2).status().refused, []);
+}
+
+#[test]
 fn m10_a_server_reports_its_lost_disk_only_if_the_leader_confirms_it() {
     let lost = |id| Notice::DiskReplaced { id: NodeId(id) };
     let mut servers = Servers::new();
