@@ -333,9 +333,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                         NodeFault::Storage(_) => may_halt,
                         NodeFault::Diverged { .. } | NodeFault::CommittedEntryLost { .. } => false,
                         NodeFault::StateDiverged { .. } | NodeFault::StateCorrupted { .. } => is_altered,
-                        NodeFault::Unreadable(_)
-                        | NodeFault::NotDeterministic { .. }
-                        | NodeFault::SnapshotChangedState => false,
+                        // Three different states need two alterations.
+                        NodeFault::NotDeterministic { .. } => self.faults.get("altered state") >= Some(&2),
+                        NodeFault::Unreadable(_) | NodeFault::SnapshotChangedState => false,
                     };
                     if !is_expected {
                         let what = format!("server {id} halts: {fault}");
