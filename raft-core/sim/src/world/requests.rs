@@ -109,7 +109,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Ok(());
         };
         let since = Some(node.configuration_index()).filter(|index| *index <= node.commit_index()).unwrap_or_default();
-        if self.was_committed(since, |members| !members.is_member(id)) {
+        // An outsider of a cluster that never had a history adopts the survivor's, in which it is no member.
+        if self.is_outsider(id) || self.was_committed(since, |members| !members.is_member(id)) {
             return Ok(());
         }
         Err(Failure::new("members stay", format!("server {id} reports that it was removed, but it is a member")))
