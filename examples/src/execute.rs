@@ -193,7 +193,11 @@ async fn scan(client: &mut KvClient, prefix: Option<&Literal>, limit: u32) -> Co
 }
 
 async fn status(client: &mut KvClient) -> CommandOutput {
-    let servers = client.cluster().statuses().await;
+    let mut servers = client.cluster().statuses().await;
+    // The client's own list may have servers that were removed since.
+    let leaders = servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
+    let members: BTreeSet<_> = leaders.flat_map(|leader| &leader.members).map(|member| member.id).collect();
+    servers.retain(|(id, status)| status.is_ok() || members.is_empty() || members.contains(id));
     if let Some((_, Err(error))) = servers.first()
         && servers.iter().all(|(_, status)| status.is_err())
     {
@@ -206,8 +210,7 @@ async fn status(client: &mut KvClient) -> CommandOutput {
             Err(error) => (format!("server {id}: {error}"), json!({"server": id.0, "error": error})),
         };
     let (text, result): (Vec<String>, Vec<Json>) = servers.iter().map(describe).unzip();
-    let leaders = || servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
-    let has_leader = leaders().next().is_some();
+    let has_leader = !members.is_empty();
     // An empty server takes over another history without a loss.
     let with_data = servers.iter().flat_map(|(_, status)| status).filter(|status| status.last_index.0 > 0);
     let histories: BTreeSet<_> = with_data.map(|status| status.history).filter(|history| history.is_known()).collect();

@@ -36,7 +36,7 @@ pub enum Refusal {
     #[error("a cluster needs at least one voter")]
     EmptyVoters,
     /// The server is not a voter.
-    #[error("server {id} is not a voter")]
+    #[error("server {id} is not a voter: add or promote it first")]
     NotVoter {
         /// The server.
         id: NodeId,

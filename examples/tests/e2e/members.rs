@@ -118,6 +118,8 @@ fn a_learner_becomes_a_voter_then_the_leader_and_stops_once_it_is_removed() {
     remove(&cluster, 4).ok();
     cluster.server(4).wait_for_log("was removed from the cluster");
     assert!(cluster.wait_for_exit(4).success(), "a service manager must not start it again");
+    let status = cluster.client(9, &["status"]).ok();
+    assert_eq!(status["result"].as_array().unwrap().len(), 3, "{status}");
     // It still has its files.
     cluster.start_server(4);
     assert!(cluster.wait_for_exit(4).success());
