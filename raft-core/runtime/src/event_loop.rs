@@ -14,16 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use raft_core::{
-    Bytes, Config, Fault, LogIndex, Message, NodeId, Notice, Outcome, Refusal, Replica, Reply, Storage, Transport as _,
-};
+use raft_core::{Bytes, Config, Fault, LogIndex, Message, NodeId, Replica, Storage, Transport as _};
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
-use tracing::info;
 
 use crate::backup::check_not_restoring;
-use crate::error::{Error, Rejection, ServerError};
-use crate::inbox::{ConfirmedState, Job, ServerState, Shared, Write};
+use crate::error::{Rejection, ServerError};
+use crate::inbox::{Job, ServerState, Shared, Write};
 use crate::machine::{MachineLock, MachineThread, SharedMachine};
 use crate::replicated::Replicated;
 use crate::supervisor::SharedTransport;
@@ -33,6 +30,7 @@ mod clock;
 mod commit_timer;
 mod notice_log;
 mod open_batch;
+mod outputs;
 
 use callers::{Caller, Callers};
 use clock::{BusyWarning, LeaseClock};
@@ -47,6 +45,7 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     machine_thread: Option<MachineThread<SharedMachine<A::Machine>>>,
     /// `Some` while a task runs, with the number of applied commands at the last tick in that time.
     task_progress: Option<Option<u64>>,
+    last_task: Instant,
     callers: Callers,
     /// `Some` until the state machine has its initial state. Requests wait for that.
     initial_command: Option<Vec<u8>>,
@@ -91,6 +90,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             machine: lock,
             machine_thread,
             task_progress: None,
+            last_task: Instant::now(),
             callers: Callers::new(),
             initial_command,
             peers: BTreeMap::new(),
@@ -222,9 +222,10 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         // Messages leave first: the other servers work while this one applies entries and sends replies.
         self.replica.transport_mut().flush();
         if let Some(thread) = &self.machine_thread
+            && (!self.callers.is_empty() || self.ready_at.is_some() || self.last_task.elapsed() >= TASK_INTERVAL)
             && let Some(task) = self.replica.take_task(|_| true)
         {
-            self.task_progress = Some(None);
+            (self.task_progress, self.last_task) = (Some(None), Instant::now());
             thread.run(task);
         }
         self.send_replies(None);
@@ -318,102 +319,11 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             self.replica.create_snapshot();
         }
     }
-
-    fn handle_notices(&mut self) {
-        let mut has_changed = false;
-        while let Some(notice) = self.replica.next_notice() {
-            if notice == Notice::SnapshotRefused(Refusal::SnapshotInProgress) {
-                continue;
-            }
-            has_changed = true;
-            self.notices.push(&notice);
-            match notice {
-                Notice::Halted(fault) => self.halt(fault),
-                Notice::ClusterFound { is_member: false, .. } => self.log_waiting(),
-                Notice::SnapshotInstalled { .. } => self.continue_snapshots(),
-                Notice::SnapshotRefused(refusal) => {
-                    self.callers.fail_snapshots(&self.error(&Outcome::Refused(refusal), None))
-                }
-                Notice::SnapshotDiscarded(what) => self.callers.fail_snapshots(&Rejection::Invalid { what }.into()),
-                _ => {}
-            }
-        }
-        if has_changed {
-            self.publish_status();
-        }
-    }
-
-    fn halt(&mut self, fault: Fault) {
-        let error = ServerError::Halted(fault.clone());
-        self.callers.fail_snapshots(&error.clone().into());
-        (self.fault, self.ready_at) = (Some(fault), None);
-        self.publish_status();
-        self.shared.state.send_replace(ServerState::Halted(error));
-    }
-
-    fn log_waiting(&self) {
-        let (id, address) = (self.shared.options.id, self.shared.address.get().map_or("ADDRESS", String::as_str));
-        info!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
-    }
-
-    fn publish_status(&mut self) {
-        let peers = self.replica.peers();
-        if peers != self.peers {
-            self.replica.transport_mut().set_peers(&peers);
-            self.peers = peers;
-        }
-        let status = Some(self.replica.status());
-        if *self.shared.status.borrow() != status {
-            self.shared.status.send_replace(status);
-        }
-    }
-
-    /// `end` is the error for requests that were cancelled because the run ends.
-    fn send_replies(&mut self, end: Option<&Error>) {
-        let (mut has_applied, mut has_answered) = (false, false);
-        while let Some(Reply { request, outcome }) = self.replica.next_reply() {
-            let Some(caller) = self.callers.remove(request) else { continue };
-            has_applied |= matches!(outcome, Outcome::Applied { .. } | Outcome::ReplyLost);
-            has_answered |= matches!(outcome, Outcome::Answered { .. });
-            match (caller, outcome) {
-                (Caller::Write(caller), Outcome::Applied { position, reply }) => caller.finish(Ok((position, reply))),
-                (Caller::Reads(callers), Outcome::Answered { index, .. }) => {
-                    let digest = self.replica.node().digest(index).ok().flatten();
-                    let state = ConfirmedState { machine: self.machine.clone(), index, digest };
-                    callers.into_iter().for_each(|caller| caller.finish(Ok(state.clone())));
-                }
-                (Caller::Change(caller), Outcome::Done) => {
-                    self.publish_status();
-                    caller.finish(Ok(()));
-                }
-                (Caller::InitialState, Outcome::Applied { .. } | Outcome::ReplyLost) => {}
-                (caller, outcome) => {
-                    let error = self.error(&outcome, end);
-                    self.callers.fail(caller, error);
-                }
-            }
-        }
-        if has_applied {
-            self.callers.last_progress = Instant::now();
-        }
-        // The replica may have room again.
-        if (has_applied || has_answered)
-            && (!self.shared.queues().writes.is_empty() || !self.callers.unconfirmed.is_empty())
-        {
-            self.shared.woken.notify_one();
-        }
-    }
-
-    fn error(&self, outcome: &Outcome, end: Option<&Error>) -> Error {
-        match (outcome, &self.fault, end) {
-            (Outcome::Refused(Refusal::Halted), Some(fault), _) => ServerError::Halted(fault.clone()).into(),
-            (Outcome::Refused(Refusal::Cancelled), _, Some(end)) => end.clone(),
-            (Outcome::Refused(refusal), ..) => (*refusal).into(),
-            (Outcome::ReplyLost, ..) => Error::ReplyLost,
-            _ => Error::OutcomeUnknown,
-        }
-    }
 }
+
+/// A task costs two context switches. While no caller waits for it, a server collects entries for this time, or until its
+/// next tick.
+const TASK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An election takes a few milliseconds if another server is available.
 const TRANSFER_MAX: Duration = Duration::from_millis(300);

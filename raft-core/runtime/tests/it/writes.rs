@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_core::Bytes;
 use raft_runtime::TestCluster;
 
-use crate::support::{Command, Journal, isolate, journal, next, three, wait_until};
+use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, three, wait_until};
 
 #[tokio::test]
 async fn writes_apply_in_the_order_of_their_calls() {
@@ -83,4 +83,25 @@ async fn cancelled_writes_without_a_leader_do_not_pile_up() {
     wait_until("the writes are taken back", async || queued().await == 0).await;
     cluster.heal();
     assert_eq!(follower.write(Command::Push(300)).await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn a_reader_does_not_starve_behind_slow_commands() {
+    let cluster = TestCluster::start(1, Journal::default).await;
+    let raft = cluster.leader().await.with_timeout(PATIENCE);
+    assert_eq!(journal(&raft).await, []);
+    // The two writers take turns, so that a batch is always waiting.
+    let write = async || loop {
+        raft.write(Command::Sleep(SHORT / 5)).await.unwrap();
+    };
+    let read = async {
+        for _ in 0..10 {
+            tokio::time::sleep(SHORT / 3).await;
+            raft.read_local(|_| ()).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = read => {}
+        _ = async { tokio::join!(write(), write()) } => unreachable!(),
+    }
 }
