@@ -77,7 +77,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("VoteNotWritten", "E2")
             .effect("The vote is not written with the term: after a crash a server votes twice in a term.")
             .in_file("raft-core/src/node/output.rs")
-            .replace("HardState { current_term, voted_for,", "HardState { current_term, voted_for: voted_for.and(None),"),
+            .replace("HardState { current_term, voted_for,", "HardState { current_term, voted_for: None,"),
         SeededBug::new("OldVotesCount", "E3")
             .effect("A vote of an older term counts in the current one: a leader without a quorum.")
             .in_file("raft-core/src/term.rs")
