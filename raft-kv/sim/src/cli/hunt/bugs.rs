@@ -368,9 +368,11 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("let index = self.log.last_applied();", "let index = self.log.commit_index();")
             .replace("if index > self.log.last_applied() {", "if false {"),
         SeededBug::new("SnapshotReadTooSoon", "S5")
-            .effect("A snapshot is sent before it is durable: the leader cannot read it, and halts.")
+            .effect("A snapshot is sent before it is durable: a storage need not be able to read it yet.")
             .in_file("raft-core/src/install_snapshot.rs")
-            .replace("if !self.gate.is_persisted(self.last_install) {", "if false {"),
+            .replace("if !self.gate.is_persisted(self.last_install) {", "if false {")
+            // The block log can read it, because its chunks were durable before.
+            .noticed_by("scenarios::snapshots::s5_a_snapshot_is_not_sent_before_the_disk_has_it"),
         SeededBug::new("RestoreMerges", "S6")
             .effect("Restoring a snapshot keeps the keys that existed before: deleted keys return, and the digest differs from that of the snapshot.")
             .in_file("raft-kv/src/machine.rs")
