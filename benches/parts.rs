@@ -86,24 +86,15 @@ fn machine(criterion: &mut Criterion) {
 }
 
 fn snapshot(criterion: &mut Criterion) {
-    const CHUNK_BYTES: usize = 256 << 10;
     let mut group = criterion.benchmark_group("snapshot of 100,000 keys");
-    let mut machine = BenchMachine::new(KEYS, VALUE_BYTES).machine;
-    let snapshot = machine.snapshot();
+    let machine = BenchMachine::new(KEYS, VALUE_BYTES).machine;
+    let snapshot = machine.snapshot().into_bytes().unwrap();
     group.sample_size(10).throughput(Throughput::Bytes(snapshot.len() as u64));
-    group.bench_function("create in chunks of 256 KiB", |bencher| {
-        bencher.iter(|| {
-            black_box(machine.begin_snapshot().unwrap());
-            while let Some(chunk) = machine.next_snapshot_chunk(CHUNK_BYTES) {
-                black_box(chunk);
-            }
-            machine.end_snapshot();
-        });
-    });
+    group.bench_function("create", |bencher| bencher.iter(|| machine.snapshot().into_bytes().unwrap()));
     group.bench_function("restore", |bencher| {
         bencher.iter_batched_ref(
             KvMachine::default,
-            |machine| machine.restore(black_box(&snapshot)).unwrap(),
+            |machine| machine.restore(&mut black_box(&snapshot[..]).into()).unwrap(),
             BatchSize::PerIteration,
         );
     });

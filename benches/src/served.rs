@@ -1,12 +1,13 @@
 //! A cluster of one server on a real disk, without network: a `Replica` with a `BlockLog` on files.
 
 use std::path::Path;
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use raft_core::{
     Bytes, Config, Configuration, Entry, Incarnation, Limits, LogIndex, Message, NodeId, Outcome, Payload, Replica,
-    RequestId, Storage as _, Term, Write, WriteOp,
+    RequestId, SnapshotRequest, SnapshotTask, Storage as _, StorageError, Term, Write, WriteOp,
 };
 use raft_kv::{BlockLog, ClusterId, FileDisk, KvCommand, KvMachine, KvReply, LogOptions};
 
@@ -50,15 +51,32 @@ pub struct DiskServer {
     /// The server.
     pub replica: Replica<BlockLog<FileDisk>, Vec<Message>, KvMachine>,
     next_tick: Instant,
+    snapshot: Option<SnapshotThread>,
+}
+
+/// Runs a snapshot task, as the runtime does.
+#[derive(Debug)]
+struct SnapshotThread {
+    events: Receiver<TaskEvent>,
+    responses: Sender<Result<Bytes, StorageError>>,
+    /// An event for which the replica was not ready.
+    waiting: Option<TaskEvent>,
+}
+
+#[derive(Debug)]
+enum TaskEvent {
+    Request(SnapshotRequest),
+    Finished(SnapshotTask),
 }
 
 impl DiskServer {
     /// Creates a server in an empty directory. It is the leader once a session is open.
     pub fn new(dir: &Path, config: Config, limits: Limits) -> Result<Self> {
         let config = Config { boot_id: Some(1), ..config };
-        let mut replica = Replica::new(config, limits, create_log(dir)?, Vec::new(), KvMachine::default())?;
+        let replica = Replica::new(config, limits, create_log(dir)?, Vec::new(), KvMachine::default())?;
+        let mut replica = replica.with_tasks(KvMachine::default()).applying_itself();
         replica.campaign();
-        Ok(Self { replica, next_tick: Instant::now() + TICK })
+        Ok(Self { replica, next_tick: Instant::now() + TICK, snapshot: None })
     }
 
     /// Opens a session for this client.
@@ -98,11 +116,46 @@ impl DiskServer {
             self.next_tick = Instant::now() + TICK;
             self.replica.tick();
         }
+        self.continue_snapshot();
         self.replica.poll();
+        if let Some(task) = self.replica.take_snapshot_task() {
+            self.snapshot = Some(SnapshotThread::spawn(task));
+        }
     }
 
-    /// Waits until the disk has completed a write, or until the next tick.
+    fn continue_snapshot(&mut self) {
+        let Some(thread) = &mut self.snapshot else { return };
+        match thread.waiting.take().or_else(|| thread.events.try_recv().ok()) {
+            Some(TaskEvent::Request(request)) if self.replica.is_ready_for(&request) => {
+                assert!(thread.responses.send(self.replica.serve(request)).is_ok(), "the snapshot task has panicked");
+            }
+            Some(TaskEvent::Finished(task)) => self.replica.finish_snapshot_task(task),
+            event => thread.waiting = event,
+        }
+    }
+
+    /// Waits until the disk has completed a write, until a snapshot task has an event, or until the next tick.
     pub fn wait(&self) {
         std::thread::park_timeout(self.next_tick.saturating_duration_since(Instant::now()));
+    }
+}
+
+impl SnapshotThread {
+    fn spawn(task: SnapshotTask) -> Self {
+        let ((event_sender, events), (responses, response_receiver)) = (channel(), channel());
+        let event_loop = std::thread::current();
+        std::thread::spawn(move || {
+            // Errors mean that the server was dropped.
+            let send = |event| {
+                drop(event_sender.send(event));
+                event_loop.unpark();
+            };
+            let task = task.run(&mut |request| {
+                send(TaskEvent::Request(request));
+                response_receiver.recv().unwrap_or(Err(StorageError::NoSnapshot { index: LogIndex(0), offset: 0 }))
+            });
+            send(TaskEvent::Finished(task));
+        });
+        Self { events, responses, waiting: None }
     }
 }

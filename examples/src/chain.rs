@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use raft_core::{Entry, LogIndex, Origins, Payload, SnapshotMeta, StateMachine as _};
+use raft_core::{ApplyState, Entry, LogIndex, Payload, SnapshotMeta, StateMachine as _};
 use raft_kv::KvMachine;
 use raft_kv::inspect::{FoundBlock, Inspection};
 use serde_json::json;
@@ -164,14 +164,14 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
 
 /// The blocks whose commands no server applies. Between a gap and the snapshot this is unknown, and none is returned.
 fn skipped_blocks(snapshot: Option<&SnapshotMeta>, blocks: impl Iterator<Item = FoundBlock>) -> BTreeSet<LogIndex> {
-    let (mut origins, mut next, mut skipped) = (Origins::new(), LogIndex(1), BTreeSet::new());
+    let (mut apply_state, mut next, mut skipped) = (ApplyState::new(), LogIndex(1), BTreeSet::new());
     for FoundBlock { height: index, term, kind, payload, .. } in blocks {
         if let Some(snapshot) = snapshot.filter(|snapshot| snapshot.last_included_index.next() == index) {
-            (origins, next) = (snapshot.origins.clone(), index);
+            (apply_state, next) = (snapshot.apply_state.clone(), index);
         }
         if index == next {
             next = index.next();
-            if kind == 1 && !origins.admit(&Entry { index, term, payload: Payload::Command(payload) }) {
+            if kind == 1 && !apply_state.admit(&Entry { index, term, payload: Payload::Command(payload) }) {
                 skipped.insert(index);
             }
         }
@@ -193,7 +193,9 @@ fn print_gap(
     let index = meta.last_included_index;
     let mut machine = KvMachine::default();
     let state = inspection.snapshot_state().map_err(|error| error.to_string());
-    if let Err(error) = state.and_then(|state| machine.restore(&state).map_err(|error| error.to_string())) {
+    if let Err(error) =
+        state.and_then(|state| machine.restore(&mut state.as_slice().into()).map_err(|error| error.to_string()))
+    {
         print_note(&format!("the snapshot of block {index} cannot be read: {error}"));
         return Ok(false);
     }
@@ -238,7 +240,7 @@ mod tests {
     #[test]
     fn a_copy_of_a_batch_is_skipped_also_after_a_snapshot() {
         // The first batch of server 1, as docs/FORMAT.md describes it.
-        let payload = [&1_u32.to_le_bytes()[..], &[7, 0, 1, 1].map(u64::to_le_bytes).concat()].concat();
+        let payload = [&1_u32.to_le_bytes()[..], &[7, 0, 1, 1].map(u64::to_le_bytes).concat(), &[0; 21]].concat();
         let copy = |height| FoundBlock {
             height: LogIndex(height),
             term: Term(1),
@@ -250,7 +252,7 @@ mod tests {
         assert_eq!(skipped_blocks(None, (1..=2).map(copy)), [LogIndex(2)].into());
         let mut snapshot = SnapshotMeta::genesis(Configuration::new([]));
         snapshot.last_included_index = LogIndex(5);
-        snapshot.origins.admit(&Entry {
+        snapshot.apply_state.admit(&Entry {
             index: LogIndex(1),
             term: Term(1),
             payload: Payload::Command(copy(1).payload),

@@ -39,6 +39,8 @@ pub enum ClientCommand {
     Remove(NodeId),
     /// `transfer <id>`
     Transfer(NodeId),
+    /// `activate <version>`
+    Activate(u32),
     /// `snapshot`
     Snapshot,
     /// `backup <file>`
@@ -55,9 +57,9 @@ pub enum ClientCommand {
 pub struct UsageError(pub String);
 
 /// The names of all commands, for tab completion.
-pub const NAMES: [&str; 17] = [
+pub const NAMES: [&str; 18] = [
     "get", "put", "del", "cas", "scan", "verify", "prove", "status", "members", "add", "promote", "remove", "transfer",
-    "snapshot", "backup", "help", "exit",
+    "activate", "snapshot", "backup", "help", "exit",
 ];
 
 /// Output of `help`.
@@ -76,6 +78,7 @@ add <id> <host:port>        add a server to the cluster; start it first with `se
 promote <id>                make a learner a voter
 remove <id>                 remove a server from the cluster; it stops by itself
 transfer <id>               make a server the leader
+activate <version>          finish an upgrade of all servers; status shows the version
 snapshot                    take a snapshot on every server, which shortens the logs
 backup <file>               save all data in a new file; `server <id> --restore <file>` reads it
 help                        show this help
@@ -108,6 +111,13 @@ impl ClientCommand {
             "promote" => one_id(rest, "promote").map(Self::Promote),
             "remove" => one_id(rest, "remove").map(Self::Remove),
             "transfer" => one_id(rest, "transfer").map(Self::Transfer),
+            "activate" => rest
+                .trim()
+                .parse()
+                .ok()
+                .filter(|version| *version > 0)
+                .map(Self::Activate)
+                .ok_or_else(|| UsageError("usage: activate <version>, for example: activate 2".into())),
             "snapshot" => without_arguments(rest, Self::Snapshot),
             "backup" if rest.is_empty() => {
                 Err(UsageError("usage: backup <file>, for example: backup monday.backup".into()))
@@ -146,6 +156,7 @@ impl ClientCommand {
             Self::Promote(_) => "promote",
             Self::Remove(_) => "remove",
             Self::Transfer(_) => "transfer",
+            Self::Activate(_) => "activate",
             Self::Snapshot => "snapshot",
             Self::Backup(_) => "backup",
             Self::Help => "help",
@@ -273,6 +284,7 @@ mod tests {
         assert_eq!(error("frobnicate 1"), "unknown command: frobnicate; type help for a list of commands");
         assert_eq!(error("status now"), "status takes no arguments");
         assert_eq!(error("verify 'a'"), "verify takes no arguments");
+        assert_eq!(error("activate 0"), "usage: activate <version>, for example: activate 2");
         assert_eq!(error("prove"), "usage: prove <key>");
     }
 

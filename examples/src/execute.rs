@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use raft_core::{Digest, LogIndex, MemberRole, MemberStatus, NodeId, Refusal, RoleName};
+use raft_core::{Digest, LogIndex, MemberRole, MemberStatus, NodeId, PendingUpgrade, Refusal, RoleName};
 use raft_kv::literal::Literal;
 use raft_kv::{OperationOutcome, Pair, Value};
 use raft_net_kv::{KvClient, KvError};
@@ -115,6 +115,10 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         ClientCommand::Transfer(id) => {
             client.cluster().operator().transfer_leadership(*id).await?;
             CommandOutput::ok(name, format!("server {id} leads"), json!({}))
+        }
+        ClientCommand::Activate(version) => {
+            client.cluster().operator().activate(*version).await?;
+            CommandOutput::ok(name, format!("version {version} is active"), json!({}))
         }
         ClientCommand::Snapshot => snapshot(client).await?,
         ClientCommand::Backup(path) => backup(client, path).await?,
@@ -329,7 +333,9 @@ pub fn status_text(status: &ServerStatus) -> String {
             None => format!("\n  follower {id}: no response"),
         });
     }
-    for remark in &status.remarks {
+    let (progress, upgrade) =
+        (status.snapshot_progress.map(|it| it.to_string()), status.upgrade.as_ref().map(ToString::to_string));
+    for remark in status.remarks.iter().chain(&progress).chain(&upgrade) {
         text.push_str(&format!("\n  {remark}"));
     }
     for (id, mismatch) in &status.refused {
@@ -356,6 +362,7 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
     let follower = |(id, match_index): &(NodeId, Option<LogIndex>)| json!({"server": id.0, "responded": match_index.is_some(), "match": match_index.map(|index| index.0)});
     let refused =
         |(id, mismatch): &(NodeId, raft_core::Mismatch)| json!({"server": id.0, "reason": mismatch.to_string()});
+    let upgrade = |PendingUpgrade { version, blocked_by }: &PendingUpgrade| json!({"version": version, "blocked_by": blocked_by.iter().map(|id| id.0).collect::<Vec<u32>>()});
     json!({
         "server": status.id.0,
         "role": status.role.to_string(),
@@ -370,6 +377,9 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
         "remarks": status.remarks,
         "history": status.history.is_known().then(|| status.history.to_string()),
         "refused": status.refused.iter().map(refused).collect::<Vec<Json>>(),
+        "snapshot_progress": status.snapshot_progress.map(|progress| progress.to_string()),
+        "version": status.version,
+        "upgrade": status.upgrade.as_ref().map(upgrade),
         "disk_full": !status.has_free_space,
         "disks_lost": lost_disks(status).map(|id| id.0).collect::<Vec<u32>>(),
         "fault": status.fault.as_ref().map(ToString::to_string),

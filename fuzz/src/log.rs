@@ -102,7 +102,7 @@ pub fn valid() -> Vec<Files> {
         digest: log.digest(LogIndex(9)).expect("a block"),
         configuration: members(),
         state: Some(Digest([5; 32])),
-        origins: raft_core::Origins::new(),
+        apply_state: raft_core::ApplyState::new(),
     };
     for (offset, data, done) in [(0, &b"the state, "[..], false), (11, b"in two chunks", true)] {
         let chunk = SnapshotChunk { meta: meta.clone(), offset, data: Bytes::from_static(data), done };

@@ -8,6 +8,8 @@ use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, Query, QueryReply, 
 
 use crate::input::{FuzzInput, sized};
 
+use crate::snapshot::encode;
+
 fn machine() -> KvMachine {
     KvMachine::new(SessionLimits { sessions_max: 3, reply_bytes_max: 300 }, Value::same_literal)
 }
@@ -33,10 +35,10 @@ pub fn run(input: &[u8]) {
         KvReply::decode(&reply).expect("a valid reply");
     }
     assert_eq!(one.digest(), other.digest());
-    let snapshot = one.snapshot();
+    let snapshot = encode(&one);
     let mut restored = machine();
-    restored.restore(&snapshot).expect("a valid snapshot");
-    assert_eq!((restored.snapshot(), restored.digest()), (snapshot, one.digest()));
+    restored.restore(&mut snapshot[..].into()).expect("a valid snapshot");
+    assert_eq!((encode(&restored), restored.digest()), (snapshot, one.digest()));
 }
 
 fn query(machine: &KvMachine, bytes: &[u8]) {

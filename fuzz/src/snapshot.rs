@@ -3,7 +3,9 @@
 use std::sync::LazyLock;
 
 use raft_core::session::OperationId;
-use raft_core::{Digest, LogIndex, Position, StateMachine as _, Storage as _, StorageError, Term};
+use raft_core::{
+    Bytes, Digest, LogIndex, Position, SnapshotReader, StateMachine as _, Storage as _, StorageError, Term,
+};
 use raft_kv::literal::Literal;
 use raft_kv::{Key, KvCommand, KvMachine, Operation, Value};
 
@@ -48,9 +50,15 @@ fn open(bytes: Vec<u8>) {
 /// A state that can be restored must equal the next snapshot.
 fn restore(bytes: &[u8]) {
     let mut machine = KvMachine::default();
-    if machine.restore(bytes).is_ok() {
-        assert_eq!(machine.snapshot(), bytes);
+    // Short chunks, so that records span several of them.
+    let mut chunks = bytes.chunks(61).map(Bytes::copy_from_slice);
+    if machine.restore(&mut SnapshotReader::new(|| Ok(chunks.next().unwrap_or_default()))).is_ok() {
+        assert_eq!(encode(&machine), bytes);
     }
+}
+
+pub(crate) fn encode(machine: &KvMachine) -> Vec<u8> {
+    machine.snapshot().into_bytes().expect("an intact state").into()
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
@@ -62,7 +70,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let operation = Operation::Put { key: Key::from(&key), value: Value::from(&value) };
     let request = OperationId { client: 7, session, number: 1 };
     machine.apply(&at(2), &KvCommand::Write { request, acknowledged: 0, operation }.encode());
-    [(0, file.clone()), (1, file.clone()), (2, machine.snapshot())]
+    [(0, file.clone()), (1, file.clone()), (2, encode(&machine))]
         .map(|(kind, bytes)| [&[kind][..], &bytes[..]].concat())
         .into()
 }

@@ -7,8 +7,8 @@
 #![allow(clippy::indexing_slicing, reason = "every index is that of a server")]
 
 use raft_core::{
-    Bytes, Config, Configuration, Digest, Limits, MemStorage, Message, NodeId, Outcome, Position, Replica, RequestId,
-    RestoreError, RoleName, StateMachine,
+    Bytes, Config, Configuration, Digest, FrozenState, Limits, MemStorage, Message, NodeId, Outcome, Position, Replica,
+    RequestId, RestoreError, RoleName, SnapshotReader, StateMachine,
 };
 
 #[derive(Default)]
@@ -22,11 +22,11 @@ impl StateMachine for Counter {
     fn query(&self, _query: &[u8]) -> Bytes {
         self.0.to_string().into()
     }
-    fn snapshot(&self) -> Vec<u8> {
-        self.0.to_le_bytes().to_vec()
+    fn snapshot(&self) -> FrozenState {
+        self.0.to_le_bytes().to_vec().into()
     }
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let bytes = snapshot.try_into().map_err(|_| RestoreError { what: "not 8 bytes".into() })?;
+    fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
+        let bytes = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "not 8 bytes".into() })?;
         self.0 = u64::from_le_bytes(bytes);
         Ok(())
     }

@@ -1,15 +1,16 @@
 //! Several commands in one log entry, so that the costs per entry are paid once per batch.
 //!
-//! A payload begins with a [`BatchHeader`]. Each command follows as its length in bytes (`u32`) and its bytes. All numbers
-//! are little-endian.
+//! A payload begins with the origin's [`BatchHeader`] and the leader's [`Stamp`]. Each command follows as its length in bytes
+//! (`u32`) and its bytes. If the highest bit of the length is set, a [`Condition`] is between the two. All numbers are
+//! little-endian.
 
 use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::types::{Entry, LogIndex, NodeId, Payload};
+use crate::types::{Entry, LogIndex, NodeId, Payload, Term};
 
-/// Encodes the commands of one log entry. The entry has no [origin](crate::Origins), so it always applies.
+/// Encodes the commands of one log entry. The entry has no origin, so it always applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch(Vec<u8>);
 
@@ -35,18 +36,55 @@ pub(crate) struct BatchHeader {
     pub(crate) floor: u64,
 }
 
+/// The leader's part of a batch (`apply_state.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    /// Nanoseconds on the leader's monotonic clock since its election.
+    pub(crate) since_election: u64,
+    /// Nanoseconds since 1970 on its wall clock.
+    pub(crate) unix: u64,
+    /// Becomes the active version if this is the first batch of the cluster, or if the batch `activates` it.
+    pub(crate) version: u32,
+    pub(crate) activates: bool,
+}
+
+/// Every server skips a command whose condition does not hold at its entry, without decoding it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Condition {
+    /// This version or a later one must be active.
+    pub(crate) version: u32,
+    /// The entry must have this term (fencing).
+    pub(crate) term: Option<Term>,
+}
+
 impl Default for Batch {
     fn default() -> Self {
-        Self(alloc::vec![0; BatchHeader::LEN])
+        Self(alloc::vec![0; Self::HEADER_LEN])
     }
 }
 
 impl Batch {
-    /// Adds a command. Returns `false` if it is longer than `u32::MAX` bytes.
+    /// The size of a payload without commands.
+    pub(crate) const HEADER_LEN: usize = BatchHeader::LEN + Stamp::LEN;
+
+    pub(crate) const COMMAND_BYTES_MAX: u32 = HAS_CONDITION - 1;
+
+    /// Adds a command. Returns `false` if it has 2 GiB or more.
     pub fn push(&mut self, command: &[u8]) -> bool {
-        let Ok(length) = u32::try_from(command.len()) else { return false };
+        self.push_with(None, command)
+    }
+
+    pub(crate) fn push_with(&mut self, condition: Option<Condition>, command: &[u8]) -> bool {
+        let Ok(length @ ..=Self::COMMAND_BYTES_MAX) = u32::try_from(command.len()) else { return false };
         self.0.reserve(Self::cost(command));
-        self.0.extend_from_slice(&length.to_le_bytes());
+        match condition {
+            None => self.0.extend_from_slice(&length.to_le_bytes()),
+            Some(Condition { version, term }) => {
+                self.0.put_u32_le(length | HAS_CONDITION);
+                self.0.put_u32_le(version);
+                self.0.put_u64_le(term.unwrap_or_default().0);
+            }
+        }
         self.0.extend_from_slice(command);
         true
     }
@@ -60,7 +98,7 @@ impl Batch {
     /// Encoded size of the commands, in bytes.
     #[must_use]
     pub const fn len(&self) -> usize {
-        self.0.len().saturating_sub(BatchHeader::LEN)
+        self.0.len().saturating_sub(Self::HEADER_LEN)
     }
 
     /// Whether there are no commands.
@@ -81,14 +119,15 @@ impl Batch {
         self.0.into()
     }
 
-    pub(crate) fn into_numbered_payload(mut self, header: &BatchHeader) -> Bytes {
+    pub(crate) fn into_numbered_payload(mut self, header: &BatchHeader, stamp: &Stamp) -> Bytes {
         header.write(&mut self.0);
+        stamp.write(&mut self.0);
         self.into_payload()
     }
 }
 
 impl BatchHeader {
-    pub(crate) const LEN: usize = 36;
+    const LEN: usize = 36;
 
     /// `None` if the batch has no origin.
     pub(crate) fn of(mut payload: &[u8]) -> Option<Self> {
@@ -103,10 +142,10 @@ impl BatchHeader {
         Self::of(payload)
     }
 
-    /// Copies the payload only if it has another header.
-    pub(crate) fn replace_in(&self, payload: &mut Bytes) {
-        if Self::of(payload) != Some(*self) {
-            *payload = Batch(payload.to_vec()).into_numbered_payload(self);
+    /// Copies the payload only if it has another header or another stamp.
+    pub(crate) fn replace_in(&self, payload: &mut Bytes, stamp: &Stamp) {
+        if (Self::of(payload), Stamp::of(payload)) != (Some(*self), *stamp) {
+            *payload = Batch(payload.to_vec()).into_numbered_payload(self, stamp);
         }
     }
 
@@ -119,11 +158,37 @@ impl BatchHeader {
     }
 }
 
+impl Stamp {
+    const LEN: usize = 21;
+
+    /// All zeros if the payload is too short.
+    pub(crate) fn of(payload: &[u8]) -> Self {
+        let Some(mut stamp) = payload.get(BatchHeader::LEN..Batch::HEADER_LEN) else { return Self::default() };
+        let (since_election, unix) = (stamp.get_u64_le(), stamp.get_u64_le());
+        Self { since_election, unix, version: stamp.get_u32_le(), activates: stamp.get_u8() != 0 }
+    }
+
+    /// Copies the payload only if it is shared.
+    pub(crate) fn put_on(&self, payload: Bytes) -> Bytes {
+        let mut payload = Vec::from(payload);
+        self.write(&mut payload);
+        payload.into()
+    }
+
+    fn write(&self, payload: &mut [u8]) {
+        let Some(mut stamp) = payload.get_mut(BatchHeader::LEN..Batch::HEADER_LEN) else { return };
+        stamp.put_u64_le(self.since_election);
+        stamp.put_u64_le(self.unix);
+        stamp.put_u32_le(self.version);
+        stamp.put_u8(self.activates.into());
+    }
+}
+
 impl<'a> Commands<'a> {
     /// Decodes the payload of a log entry.
     #[must_use]
     pub const fn of(payload: &'a [u8]) -> Self {
-        match payload.split_at_checked(BatchHeader::LEN) {
+        match payload.split_at_checked(Batch::HEADER_LEN) {
             Some((_, rest)) => Self { rest, has_header: true },
             None => Self { rest: payload, has_header: false },
         }
@@ -134,19 +199,35 @@ impl<'a> Commands<'a> {
     pub const fn remainder(&self) -> &'a [u8] {
         self.rest
     }
+
+    #[inline]
+    pub(crate) fn next_with_condition(&mut self) -> Option<(Option<Condition>, &'a [u8])> {
+        let (length, mut rest) = self.rest.split_first_chunk().filter(|_| self.has_header)?;
+        let (length, mut condition) = (u32::from_le_bytes(*length), None);
+        if length & HAS_CONDITION != 0 {
+            let (version, term) = (rest.try_get_u32_le().ok()?, rest.try_get_u64_le().ok()?);
+            condition = Some(Condition { version, term: (term > 0).then_some(Term(term)) });
+        }
+        let (command, rest) = rest.split_at_checked(usize::try_from(length & !HAS_CONDITION).ok()?)?;
+        self.rest = rest;
+        Some((condition, command))
+    }
+
+    pub(crate) fn with_conditions(&mut self) -> impl Iterator<Item = (Option<Condition>, &'a [u8])> {
+        core::iter::from_fn(|| self.next_with_condition())
+    }
 }
 
+/// Also returns the commands that the servers have skipped, because their version was not active or their leader was deposed.
 impl<'a> Iterator for Commands<'a> {
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {
-        let (length, rest) = self.rest.split_first_chunk().filter(|_| self.has_header)?;
-        let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-        let (command, rest) = rest.split_at_checked(length)?;
-        self.rest = rest;
-        Some(command)
+        self.next_with_condition().map(|(_, command)| command)
     }
 }
+
+const HAS_CONDITION: u32 = 1 << 31;
 
 #[cfg(test)]
 mod tests {
@@ -175,6 +256,18 @@ mod tests {
             let total: usize = Commands::of(&bytes).take(bytes.len() + 1).map(Batch::cost).sum();
             prop_assert!(total <= bytes.len());
         }
+    }
+
+    #[test]
+    fn conditions_and_the_stamp_are_decoded_unchanged() {
+        let conditions = [(2, None), (0, Some(Term(7)))].map(|(version, term)| Some(Condition { version, term }));
+        let commands = [(conditions[0], &b"one"[..]), (None, b"two"), (conditions[1], b"")];
+        let mut batch = Batch::default();
+        assert!(commands.iter().all(|(condition, command)| batch.push_with(*condition, command)));
+        let stamp = Stamp { since_election: 1, unix: 2, version: 3, activates: true };
+        let payload = stamp.put_on(batch.into_payload());
+        assert!(Commands::of(&payload).with_conditions().eq(commands));
+        assert_eq!(Stamp::of(&payload), stamp);
     }
 
     #[test]

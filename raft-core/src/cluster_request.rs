@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Refusal;
 use crate::types::{LogIndex, NodeId, Term};
+use crate::version::Versions;
 
-/// A change of the members or of the leader: see [`Replica::request`](crate::Replica::request).
+/// A change of the members, the leader or the version: see [`Replica::request`](crate::Replica::request).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterRequest {
     /// Adds a server, which votes once it has caught up. For a voter, this only changes its address.
@@ -40,6 +41,12 @@ pub enum ClusterRequest {
         /// The next leader. `None`: any other voter.
         target: Option<NodeId>,
     },
+    /// Activates a [version](crate::StateMachine::versions) of the state machine, once all members support it. This cannot be
+    /// undone.
+    Activate {
+        /// The version.
+        version: u32,
+    },
 }
 
 /// A message about the members of the cluster, from one [`Replica`](crate::Replica) to another.
@@ -47,6 +54,8 @@ pub enum ClusterRequest {
 pub struct ClusterMessage {
     /// The sender's address, or the leader's in response to a request that a follower has received.
     pub(crate) contact: Option<Contact>,
+    /// The versions of the state machine that the sender supports.
+    pub(crate) versions: Versions,
     pub(crate) content: Content,
 }
 
@@ -60,10 +69,12 @@ pub(crate) struct Contact {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Content {
-    /// The message only carries its contact.
+    /// The message only carries its contact and its versions.
     Address,
     Request(Attempt),
     Response(Response),
+    /// Asks for an `Address`.
+    AskVersions,
 }
 
 /// One attempt of a request. All its copies are equal.
@@ -120,7 +131,7 @@ impl ClusterRequest {
             Self::AddVoter { id, .. } | Self::AddLearner { id, .. } | Self::Promote { id } | Self::Remove { id } => {
                 Some(*id)
             }
-            Self::TransferLeadership { .. } => None,
+            Self::TransferLeadership { .. } | Self::Activate { .. } => None,
         }
     }
 
@@ -128,7 +139,7 @@ impl ClusterRequest {
     pub(crate) fn address(&self) -> &str {
         match self {
             Self::AddVoter { address, .. } | Self::AddLearner { address, .. } => address,
-            Self::Promote { .. } | Self::Remove { .. } | Self::TransferLeadership { .. } => "",
+            Self::Promote { .. } | Self::Remove { .. } | Self::TransferLeadership { .. } | Self::Activate { .. } => "",
         }
     }
 }
@@ -143,6 +154,7 @@ impl fmt::Display for ClusterRequest {
             Self::Remove { id } => write!(f, "remove {id}"),
             Self::TransferLeadership { target: Some(target) } => write!(f, "transfer leadership to {target}"),
             Self::TransferLeadership { target: None } => f.write_str("transfer leadership"),
+            Self::Activate { version } => write!(f, "activate version {version}"),
         }
     }
 }
@@ -150,6 +162,7 @@ impl fmt::Display for ClusterRequest {
 impl fmt::Display for ClusterMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.content {
+            Content::AskVersions => f.write_str("which versions?"),
             Content::Address => f.write_str("address"),
             Content::Request(Attempt { token, change, version }) => {
                 write!(f, "request {}: {}{change}", token.sequence, if version.is_some() { "" } else { "check " })

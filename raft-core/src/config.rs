@@ -40,7 +40,7 @@ pub struct Config {
     /// Size of the in-memory cache of durable, applied entries, in bytes. Older entries are read from the storage.
     pub cache_bytes: usize,
     /// Size of the snapshot chunks that are sent to followers, in bytes. Chunks of a snapshot that is created here have
-    /// the same limit, and at most 64 KiB.
+    /// the same limit.
     pub max_chunk_bytes: usize,
     /// Number of entries that log compaction keeps before the snapshot's end. A follower that lags by fewer entries
     /// needs no snapshot.

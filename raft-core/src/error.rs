@@ -5,8 +5,9 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state_machine::RestoreError;
+use crate::state_machine::{DatabaseError, RestoreError};
 use crate::types::{HistoryId, LogIndex, NodeId};
+use crate::version::Versions;
 
 /// Why a request was refused. It had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -118,6 +119,26 @@ pub enum Refusal {
     /// No other server could take over the leadership.
     #[error("there is no other voter to transfer the leadership to")]
     NoOtherVoter,
+    /// The command needs a version of the state machine that is not active (fault V2).
+    #[error("the command needs version {version}, which is not active: upgrade all servers, then activate it")]
+    InactiveVersion {
+        /// The version.
+        version: u32,
+    },
+    /// A server does not support the version that is active, or that is to be activated.
+    #[error("server {id} does not support version {version}: start a release there that does")]
+    UnsupportedVersion {
+        /// The first such server.
+        id: NodeId,
+        /// The version.
+        version: u32,
+    },
+    /// The leader has not received the versions that a server supports.
+    #[error("server {id} does not respond, so it is unknown which versions it supports: start it")]
+    UnknownVersions {
+        /// The first such server.
+        id: NodeId,
+    },
 }
 
 fn leader_hint(leader: Option<NodeId>) -> String {
@@ -156,6 +177,9 @@ pub enum ConfigError {
     /// A [`Replica`](crate::Replica) has no boot id.
     #[error("boot_id is missing: set it to a number that differs at each start, for example a random one")]
     NoBootId,
+    /// The range of [`StateMachine::versions`](crate::StateMachine::versions) is empty, or begins at 0.
+    #[error("the oldest supported version must be at least 1, and at most the newest one")]
+    Versions,
 }
 
 /// Why a [`Node`](crate::Node) or [`Replica`](crate::Replica) cannot start.
@@ -179,6 +203,29 @@ pub enum StartError {
     /// The log contains an entry that this program cannot decode.
     #[error(transparent)]
     Unreadable(#[from] UnreadableEntry),
+    /// The log or the snapshot needs another release.
+    #[error(transparent)]
+    Version(#[from] UnsupportedVersion),
+    /// The database of the state machine cannot be opened.
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
+    /// The database of the state machine was written together with another log (fault S12).
+    #[error(
+        "the database does not belong to this log. Both are unchanged: use the right paths, or delete both and let this \
+         server join the cluster"
+    )]
+    ForeignDatabase,
+    /// The database of the state machine lacks entries that the log no longer has (fault S12).
+    #[error(
+        "the database ends at entry {applied}, but the log was compacted up to entry {compacted}: use the right path of \
+         the database, or delete both and let this server join the cluster"
+    )]
+    DatabaseBehind {
+        /// The last entry in the database.
+        applied: LogIndex,
+        /// The last entry that it must have.
+        compacted: LogIndex,
+    },
     /// The server neither is an initial member nor joins a cluster.
     #[error("server {id} is not an initial member: add it to the list on all servers, or let it join the cluster")]
     NoMember {
@@ -198,6 +245,21 @@ pub struct UnreadableEntry {
     pub index: LogIndex,
     /// The reason.
     pub what: String,
+}
+
+/// A version of the state machine that is active, but that this program does not support.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error(
+    "entry {index} needs version {version} of the state machine, but this program supports {supported}. This server stops, \
+     and keeps its files: start a release that supports version {version}"
+)]
+pub struct UnsupportedVersion {
+    /// An entry at which the version is active.
+    pub index: LogIndex,
+    /// The version.
+    pub version: u32,
+    /// The versions of this program.
+    pub supported: Versions,
 }
 
 /// Errors of a [`Storage`](crate::Storage). A missing or damaged entry is an error, never a default value (faults L7,
@@ -337,8 +399,8 @@ pub enum Fault {
     },
     /// A majority had another state after the same entry.
     #[error(
-        "the state differs from the majority's after entry {index}: restart this server; if this happens again, \
-         replace it with an empty directory"
+        "the state differs from the majority's after entry {index}: if this server runs a new release, start the \
+         previous one. Otherwise restart it; if this happens again, replace it with an empty directory"
     )]
     StateDiverged {
         /// The entry.
@@ -370,4 +432,19 @@ pub enum Fault {
          `restore`, and start this server again"
     )]
     SnapshotChangedState,
+    /// A committed entry or a received snapshot needs another release.
+    #[error(transparent)]
+    Version(UnsupportedVersion),
+    /// The database of the state machine has failed (fault S12). The other servers continue.
+    #[error("{0}. Correct the cause, and start this server again")]
+    Database(DatabaseError),
+    /// This program computes another digest for a received snapshot than its sender (fault V3).
+    #[error(
+        "the snapshot of entry {index} has another digest here than on the leader. This server stops, and keeps its files: \
+         start the release that the leader runs"
+    )]
+    SnapshotDigest {
+        /// The last entry that the snapshot covers.
+        index: LogIndex,
+    },
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
-use crate::error::{Refusal, StorageError, UnreadableEntry};
+use crate::error::{Fault, Refusal, StorageError};
 use crate::message::{Message, SnapshotChunk, StateReport};
 use crate::notice::Notice;
 use crate::quorum::Configuration;
@@ -59,20 +59,14 @@ pub enum Event {
     Unreachable(NodeId),
     /// This server's digest of its state after an entry.
     StateDigested(StateReport),
-    /// A majority had another state after this entry. The node halts.
-    StateDiverged(LogIndex),
-    /// The state after this entry changed in memory while a snapshot was written. The node halts.
-    StateCorrupted(LogIndex),
+    /// The state machine cannot continue, for example because a majority had another state. The node halts.
+    MachineFailed(Box<Fault>),
     /// The disk has no space for the unfinished snapshot (fault D6). The same step returns
     /// [`SnapshotRefused`](crate::Notice::SnapshotRefused).
     SnapshotOutOfSpace,
     /// This server's unfinished snapshot cannot be read back or restored, for this reason (fault S11). The same step
     /// returns [`SnapshotDiscarded`](crate::Notice::SnapshotDiscarded).
     SnapshotUnreadable(String),
-    /// The trial restore of this server's snapshot has changed the state. The node halts.
-    SnapshotChangedState,
-    /// A committed entry cannot be decoded. The node halts.
-    EntryUnreadable(UnreadableEntry),
     /// The transport has reached a member that may have data but cannot respond, for example because of its version.
     /// An empty server waits for another [`discovery_ticks`](crate::Config::discovery_ticks) (fault M12).
     PeerCannotGreet,
@@ -120,6 +114,12 @@ impl Event {
             }
             _ => None,
         }
+    }
+}
+
+impl From<Fault> for Event {
+    fn from(fault: Fault) -> Self {
+        Self::MachineFailed(fault.into())
     }
 }
 

@@ -45,6 +45,11 @@ impl<S: Storage> Node<S> {
             mark!(SnapshotWaitsForDisk);
             return Ok(());
         }
+        let meta = self.storage.snapshot_meta()?;
+        if meta.state.is_none() {
+            // The state is in a database. The replica creates a snapshot of it (`replica/compaction.rs`).
+            return Ok(());
+        }
         let offset = progress.snapshot_offset();
         let data = match self.storage.snapshot_chunk(index, offset, self.config.max_chunk_bytes) {
             // The follower claims to have more bytes than the snapshot has: start again.
@@ -57,7 +62,7 @@ impl<S: Storage> Node<S> {
         let offset = progress.snapshot_offset();
         let done = data.len() < self.config.max_chunk_bytes;
         progress.chunk_sent(now, done);
-        let chunk = SnapshotChunk { meta: self.storage.snapshot_meta()?, offset, data, done };
+        let chunk = SnapshotChunk { meta, offset, data, done };
         self.send(to, Body::InstallSnapshot(Box::new(chunk)));
         Ok(())
     }
@@ -147,7 +152,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Receiver 2 to 4 (Figure 13): Create new snapshot file if first chunk, write data into it at given offset, reply
-    /// and wait for more data chunks. Returns the number of bytes received, and the write that makes them durable.
+    /// and wait for more data chunks. Returns the number of bytes received, and the write that the response waits for.
     fn receive_chunk(&mut self, from: NodeId, chunk: Box<SnapshotChunk>) -> (u64, Option<WriteId>) {
         let term = self.current_term;
         let is_same =
@@ -175,7 +180,7 @@ impl<S: Storage> Node<S> {
         let write = self.persist(WriteOp::SnapshotChunk(chunk));
         let phase = if is_last { ReceivePhase::Writing(write) } else { ReceivePhase::Receiving };
         self.incoming_snapshot = Some(IncomingSnapshot { from, term, meta, next_offset, phase }.into());
-        (next_offset, Some(write))
+        (next_offset, (is_last || waits_for_disk(expected, next_offset)).then_some(write))
     }
 
     pub(crate) fn incoming_progress(&self) -> Option<(LogIndex, u64)> {
@@ -250,4 +255,12 @@ impl<S: Storage> Node<S> {
             self.send(incoming.from, Body::AppendEntriesResponse(self.identity.incarnation, response));
         }
     }
+}
+
+/// Whether the response to the chunk from `offset` to `end` waits until it is durable. The response promises nothing, because
+/// a restart discards an incomplete snapshot. Waiting only limits the bytes in memory, so a large snapshot waits once per
+/// window. Otherwise each chunk would cost a sync.
+const fn waits_for_disk(offset: u64, end: u64) -> bool {
+    const WINDOW_BYTES: u64 = 4 << 20;
+    offset < WINDOW_BYTES || offset / WINDOW_BYTES != end / WINDOW_BYTES
 }

@@ -72,6 +72,8 @@
 //! | not in the paper: servers of another history, or with other settings | `history.rs`, `greeting.rs`, `settings.rs` |
 //! | not in the paper: repair and reset of a damaged storage | `recovery.rs` |
 //! | not in the paper: comparison of the replicas' states | `state_digest.rs` |
+//! | not in the paper: versions of the state machine, and time | `version.rs`, `apply_state.rs`, `replica/timers.rs` |
+//! | dissertation §5.2, disk-based state machines | `replica/database.rs`, `replica/compaction.rs` |
 //! | Figure 3, safety properties | `invariants.rs` |
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
@@ -93,6 +95,7 @@ extern crate std;
 mod mark;
 
 mod action;
+mod apply_state;
 mod batch;
 mod cluster_request;
 #[cfg(feature = "typed")]
@@ -132,6 +135,7 @@ mod role;
 pub mod session;
 mod settings;
 mod snapshot;
+mod snapshot_stream;
 mod state;
 mod state_digest;
 mod state_machine;
@@ -144,13 +148,17 @@ mod transport;
 #[cfg(feature = "typed")]
 pub mod typed;
 mod types;
+mod version;
 
 pub use action::{Action, HardState, ReadKind, RoleName, Write, WriteOp};
+pub use apply_state::ApplyState;
 pub use batch::{Batch, Commands};
 pub use bytes::Bytes;
 pub use cluster_request::{ClusterMessage, ClusterRequest};
 pub use config::{Config, Lease};
-pub use error::{ConfigError, Fault, Mismatch, PeerFault, Refusal, StartError, StorageError, UnreadableEntry};
+pub use error::{
+    ConfigError, Fault, Mismatch, PeerFault, Refusal, StartError, StorageError, UnreadableEntry, UnsupportedVersion,
+};
 pub use event::{Event, MembershipChange};
 pub use message::{
     AppendEntries, AppendEntriesResponse, Body, Forward, ForwardResponse, Greeting, Heartbeat, HeartbeatResponse,
@@ -159,15 +167,16 @@ pub use message::{
 };
 pub use new_cluster::force_new_cluster;
 pub use node::Node;
-pub use node::status::{MemberRole, MemberStatus, Status};
+pub use node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
 pub use notice::{Notice, Severity};
-pub use origins::Origins;
 pub use progress::{Progress, ProgressState};
 pub use quorum::{Configuration, Member, VoteResult};
-pub use replica::{MachineTask, Replica, check_entry};
+pub use replica::{MachineTask, Replica, SnapshotRequest, SnapshotTask, check_entry};
 pub use request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
 pub use settings::SharedSettings;
-pub use state_machine::{DecodeError, Position, RestoreError, StateMachine};
+pub use snapshot_stream::{FrozenState, SnapshotError, SnapshotReader, SnapshotWriter};
+pub use state_machine::{DatabaseError, DecodeError, DurableState, LogTime, Position, RestoreError, StateMachine};
 pub use storage::{MemStorage, Snapshot, Storage};
 pub use transport::Transport;
 pub use types::{Digest, Entries, Entry, HistoryId, Incarnation, LogIndex, NodeId, Payload, ReadId, Term, WriteId};
+pub use version::{PendingUpgrade, Versions};

@@ -132,6 +132,13 @@ marks! {
     CopyConfirmed "A leader receives a copy of a batch in its log, and confirms it again."
     ReplyLost "A received snapshot covers a batch of this server (S7)."
     UnknownOutcome "A client receives an unknown outcome, because its command was cancelled after it was sent."
+    Migrated "A state machine migrates its state to a new version."
+    VersionRefused "A command in the log is skipped, because its version is not active (V2)."
+    WriteFenced "A command in the log is skipped, because its origin no longer leads."
+    TimerEntry "A leader appends an entry without commands, for a timer."
+    DatabaseCompacted "The log is compacted up to a flushed database, without a snapshot (S12)."
+    DatabaseSnapshot "A snapshot of a database begins, because a follower or a backup needs it."
+    DatabaseHasEntries "Committed entries are not applied, because the database already has them (S12)."
 
     SessionExpired "A write of an unknown or expired session is refused."
     SessionEvicted "The oldest session is removed to open a new one (C2)."

@@ -10,8 +10,8 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::apply_state::ApplyState;
 use crate::cluster_request::ClusterMessage;
-use crate::origins::Origins;
 use crate::quorum::Configuration;
 use crate::recovery::RecoveryMessage;
 use crate::settings::SharedSettings;
@@ -287,7 +287,7 @@ pub struct Forward {
 pub struct ForwardResponse {
     /// The boot id in the batch.
     pub boot_id: u64,
-    /// The index in the batch that orders the starts of its origin: see [`Origins`].
+    /// The index in the batch that orders the starts of its origin (`origins.rs`).
     pub since: LogIndex,
     /// The number of the batch.
     pub number: u64,
@@ -305,10 +305,11 @@ pub struct SnapshotMeta {
     /// The configuration at that entry, not a later one (faults M8, M9).
     pub configuration: Configuration,
     /// [`StateMachine::digest`](crate::StateMachine::digest) of the state, checked after the state is restored (fault
-    /// S5). `None` for the initial state.
+    /// S5). `None` if the snapshot has no bytes: for the initial state, and for a state that is in a
+    /// [database](crate::DurableState).
     pub state: Option<Digest>,
-    /// The last batch of each server up to that entry.
-    pub origins: Origins,
+    /// The library's part of the state at that entry.
+    pub apply_state: ApplyState,
 }
 
 impl SnapshotMeta {
@@ -321,7 +322,7 @@ impl SnapshotMeta {
             digest: None,
             configuration,
             state: None,
-            origins: Origins::new(),
+            apply_state: ApplyState::new(),
         }
     }
 

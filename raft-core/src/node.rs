@@ -256,15 +256,12 @@ impl<S: Storage> Node<S> {
             Event::SnapshotChunk(chunk) => self.on_own_snapshot_chunk(chunk)?,
             Event::SnapshotOutOfSpace => self.on_snapshot_out_of_space(),
             Event::SnapshotUnreadable(reason) => self.on_snapshot_unreadable(reason),
-            Event::SnapshotChangedState => return Err(Fault::SnapshotChangedState),
-            Event::EntryUnreadable(entry) => return Err(Fault::Unreadable(entry)),
             Event::Restored(index) => self.on_restored(index)?,
             Event::RestoreFailed(index) => self.on_restore_failed(index),
             Event::Unreachable(peer) => self.on_unreachable(peer),
             Event::PeerCannotGreet => self.prolong_discovery(),
             Event::StateDigested(report) => self.on_own_state_report(report)?,
-            Event::StateDiverged(index) => return Err(Fault::StateDiverged { index }),
-            Event::StateCorrupted(index) => return Err(Fault::StateCorrupted { index }),
+            Event::MachineFailed(fault) => return Err(*fault),
         }
         Ok(())
     }

@@ -132,6 +132,11 @@ pub enum Notice {
     RejoinDelayed(Refusal),
     /// This server votes again after a reset.
     Rejoined,
+    /// This leader has appended the entry that activates a version of the state machine.
+    Activating {
+        /// The version.
+        version: u32,
+    },
 }
 
 /// The level at which to log a [`Notice`].
@@ -191,10 +196,9 @@ impl fmt::Display for Notice {
                 write!(f, "the snapshot was aborted because the disk is full: free some space")
             }
             Self::SnapshotRefused(reason) => write!(f, "no snapshot was created: {reason}"),
-            Self::SnapshotDiscarded(reason) => write!(
-                f,
-                "the snapshot was discarded because it cannot be restored, and the log keeps growing: {reason}"
-            ),
+            Self::SnapshotDiscarded(reason) => {
+                write!(f, "the snapshot was discarded because it cannot be restored, so the log grows: {reason}")
+            }
             Self::SnapshotRejected { peer, index } => write!(
                 f,
                 "server {peer} cannot restore the snapshot of entry {index}: run the same program version on both. The \
@@ -229,6 +233,7 @@ impl fmt::Display for Notice {
             Self::Removed => f.write_str("was removed from the cluster, and stops soon unless it is added again"),
             Self::RejoinDelayed(reason) => write!(f, "waiting to rejoin the cluster: {reason}"),
             Self::Rejoined => f.write_str("member of the cluster again"),
+            Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
             Self::Halted(fault) => write!(f, "halted: {fault}"),
         }
     }

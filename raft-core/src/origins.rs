@@ -16,14 +16,11 @@ use bytes::Buf;
 use serde::{Deserialize, Serialize};
 
 use crate::batch::BatchHeader;
-use crate::types::{Entry, LogIndex, NodeId};
+use crate::types::{LogIndex, NodeId};
 
-/// The last applied batch of each server. It is replicated state, and part of each [snapshot](crate::SnapshotMeta).
-///
-/// A [`Replica`](crate::Replica) maintains it. A program that replays a log itself begins with the value in the snapshot,
-/// and passes each later entry to [`admit`](Self::admit).
+/// The last applied batch of each server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origins(BTreeMap<NodeId, OriginRecord>);
+pub(crate) struct Origins(BTreeMap<NodeId, OriginRecord>);
 
 /// The latest start of a server that has written anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,18 +33,12 @@ pub(crate) struct OriginRecord {
 }
 
 impl Origins {
-    /// The value before the first entry.
-    #[must_use]
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self(BTreeMap::new())
     }
 
-    /// Records the next entry of the log. Returns `false` if its commands must be skipped.
-    pub fn admit(&mut self, entry: &Entry) -> bool {
-        BatchHeader::of_entry(entry).is_none_or(|batch| self.admit_batch(entry.index, &batch))
-    }
-
-    pub(crate) fn admit_batch(&mut self, index: LogIndex, batch: &BatchHeader) -> bool {
+    /// Records the batch in the entry at `index`. Returns `false` if its commands must be skipped.
+    pub(crate) fn admit(&mut self, index: LogIndex, batch: &BatchHeader) -> bool {
         let (opened, next) = match self.record(batch.origin) {
             Some(record) if record.boot_id == batch.boot_id => (record.opened, record.last.saturating_add(1)),
             Some(record) if batch.since < record.opened => return false,
@@ -64,21 +55,14 @@ impl Origins {
         self.0.get(&origin).copied()
     }
 
-    /// For each server, by ascending id: the id (4 bytes), its boot id, the index of its first batch and the number of its
-    /// last one (8 bytes each). All are little-endian.
-    #[must_use]
-    pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
+    pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
         for (origin, record) in &self.0 {
             bytes.extend(origin.0.to_le_bytes());
             bytes.extend([record.boot_id, record.opened.0, record.last].into_iter().flat_map(u64::to_le_bytes));
         }
-        bytes
     }
 
-    /// Decodes the result of [`to_bytes`](Self::to_bytes).
-    #[must_use]
-    pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut origins = Self::new();
         while !bytes.is_empty() {
             let origin = NodeId(bytes.try_get_u32_le().ok()?);
@@ -92,8 +76,6 @@ impl Origins {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::Batch;
-    use crate::types::{Payload, Term};
 
     /// Each batch is (boot id, since, number, floor). The first one is entry 1.
     fn admitted<const N: usize>(origins: &mut Origins, batches: [(u64, u64, u64, u64); N]) -> [bool; N] {
@@ -101,8 +83,7 @@ mod tests {
         batches.map(|(boot_id, since, number, floor)| {
             index = index.next();
             let header = BatchHeader { origin: NodeId(0), boot_id, since: LogIndex(since), number, floor };
-            let payload = Payload::Command(Batch::default().into_numbered_payload(&header));
-            origins.admit(&Entry { index, term: Term(1), payload })
+            origins.admit(index, &header)
         })
     }
 
@@ -128,21 +109,5 @@ mod tests {
     fn a_start_applies_only_after_it_has_seen_the_previous_one() {
         let batches = [(7, 0, 1, 1), (3, 0, 1, 1), (3, 1, 1, 1)];
         assert_eq!(admitted(&mut Origins::new(), batches), [true, false, true]);
-    }
-
-    #[test]
-    fn batches_without_a_number_always_apply() {
-        let mut origins = Origins::new();
-        assert_eq!(admitted(&mut origins, [(0, 0, 0, 0); 2]), [true; 2]);
-        assert_eq!(origins, Origins::new());
-    }
-
-    #[test]
-    fn the_encoding_is_decoded_unchanged() {
-        let mut origins = Origins::new();
-        admitted(&mut origins, [(7, 0, 4, 4)]);
-        let bytes = origins.to_bytes();
-        assert_eq!((bytes.len(), Origins::from_bytes(&bytes)), (28, Some(origins)));
-        assert_eq!(Origins::from_bytes(&bytes[..27]), None);
     }
 }

@@ -328,8 +328,9 @@ impl Progress {
         now < self.snapshot_retry
     }
 
-    /// Offset of the next chunk, in bytes.
-    pub(crate) const fn snapshot_offset(&self) -> u64 {
+    /// The number of bytes of the snapshot that the follower has, while it receives one.
+    #[must_use]
+    pub const fn snapshot_offset(&self) -> u64 {
         self.snapshot_offset
     }
 

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::action::Action;
+use crate::apply_state::ApplyState;
 use crate::config::Config;
 use crate::error::{ConfigError, Refusal, StartError};
 use crate::event::{Event, MembershipChange};
@@ -13,14 +14,15 @@ use crate::message::Message;
 use crate::node::Node;
 use crate::node::status::Status;
 use crate::notice::Notice;
-use crate::origins::Origins;
 use crate::request::{Limits, Outcome, Reply, RequestId};
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
 use crate::transport::Transport;
-use crate::types::{LogIndex, NodeId, WriteId};
+use crate::types::{LogIndex, NodeId, Term, WriteId};
 
 mod applier;
+mod compaction;
+mod database;
 mod decoding;
 mod digests;
 mod event_loop;
@@ -29,13 +31,17 @@ mod free_space;
 mod machine_task;
 mod members;
 mod own_writes;
+mod pace;
 mod queries;
 mod seal_timer;
 mod send_window;
 mod snapshot;
+mod snapshot_task;
+mod timers;
 mod writes;
 
 use applier::Applier;
+use compaction::Compaction;
 pub use decoding::check_entry;
 use forwarded_writes::ForwardedWrites;
 pub use machine_task::MachineTask;
@@ -44,7 +50,9 @@ use members::Members;
 use own_writes::OwnWrites;
 use queries::{ConfirmedQuery, Queries};
 use seal_timer::SealTimer;
-use snapshot::SnapshotWriter;
+use snapshot::NewSnapshot;
+pub use snapshot_task::{SnapshotRequest, SnapshotTask};
+use timers::LeaderClock;
 use writes::CatchUp;
 
 /// A complete server without network and clock. It connects a [`Node`] with a [`Storage`], a [`Transport`] and a
@@ -56,7 +64,7 @@ use writes::CatchUp;
 /// loop {
 ///     wait until the next tick, a message, a request, or the end of a disk write
 ///     call the matching input:  tick(), receive(message), submit(id, command), query(id, query)
-///     call poll()
+///     call set_time(monotonic, unix) and poll()
 ///     send each next_reply() to its client, and log each next_notice()
 /// }
 /// ```
@@ -65,14 +73,14 @@ use writes::CatchUp;
 ///
 /// ```
 /// use raft_core::{Config, Configuration, Limits, MemStorage, NodeId, Outcome, Replica, RequestId};
-/// # use raft_core::{Bytes, Digest, Position, RestoreError, StateMachine};
+/// # use raft_core::{Bytes, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine};
 /// # #[derive(Default)]
 /// # struct Counter(u64);
 /// # impl StateMachine for Counter {
 /// #     fn apply(&mut self, _: &Position, _: &[u8]) -> Bytes { self.0 += 1; self.0.to_string().into() }
 /// #     fn query(&self, _: &[u8]) -> Bytes { self.0.to_string().into() }
-/// #     fn snapshot(&self) -> Vec<u8> { Vec::new() }
-/// #     fn restore(&mut self, _: &[u8]) -> Result<(), RestoreError> { Ok(()) }
+/// #     fn snapshot(&self) -> FrozenState { Vec::new().into() }
+/// #     fn restore(&mut self, _: &mut SnapshotReader) -> Result<(), RestoreError> { Ok(()) }
 /// #     fn digest(&self) -> Digest { Digest([0; 32]) }
 /// # }
 ///
@@ -112,7 +120,10 @@ pub struct Replica<S, T, M> {
     tasks: Option<TaskQueue<M>>,
     limits: Limits,
     /// As of the last entry that was passed to the applier or to a task.
-    origins: Origins,
+    apply_state: ApplyState,
+    /// The last entry that the state had at the start, with its term. A database may be ahead of the snapshot.
+    stored: (LogIndex, Term),
+    clock: LeaderClock,
     own_writes: OwnWrites,
     forwarded_writes: ForwardedWrites,
     catch_up: CatchUp,
@@ -126,35 +137,44 @@ pub struct Replica<S, T, M> {
     replies: VecDeque<Reply>,
     notices: VecDeque<Notice>,
     transferred_when_full: bool,
-    /// The last snapshot that was cancelled because the disk was full: its index, and the free space that it needs.
-    cancelled_snapshot: (LogIndex, u64),
-    snapshot: Option<SnapshotWriter>,
-    /// A snapshot was requested while a [`MachineTask`] had the state machine.
+    compaction: Compaction,
+    snapshot: Option<NewSnapshot>,
+    snapshot_attempts: u64,
+    /// A snapshot was requested while it could not begin.
     is_snapshot_requested: bool,
+    /// The progress of the current restore.
+    restored_bytes: u64,
     seal: SealTimer,
 }
 
 // Inputs.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Starts a server from the content of its storage. `machine` must be empty: the server restores its snapshot into
-    /// it, and applies the later log entries again.
+    /// it, or opens its [database](crate::DurableState), and applies the later log entries again.
     ///
     /// # Errors
-    /// The configuration is invalid or has no [`boot_id`](Config::boot_id), the storage cannot be read, or this program
-    /// cannot decode the snapshot or an entry after it.
+    /// The configuration is invalid or has no [`boot_id`](Config::boot_id), the storage cannot be read, the database does not
+    /// fit the log, or this program cannot apply the snapshot or an entry after it.
     pub fn new(config: Config, limits: Limits, storage: S, transport: T, machine: M) -> Result<Self, StartError> {
         let own_writes = OwnWrites::new(config.id, config.boot_id.ok_or(ConfigError::NoBootId)?);
-        let config = config.for_replica(&limits, &storage, &machine);
-        let applier = Applier::new(machine, &storage, limits.state_digest_every)?;
-        decoding::check_log::<M>(&storage)?;
-        let origins = storage.snapshot_meta()?.origins;
-        let mut node = Node::new(config, storage)?;
+        let versions = machine.versions();
+        if !(1..=versions.newest).contains(&versions.oldest) {
+            return Err(ConfigError::Versions.into());
+        }
+        decoding::check_configurations::<M>(&storage, versions)?;
+        let mut node = Node::new(config.for_replica(&limits, &storage, &machine), storage)?;
+        let mut applier = Applier::new(machine, limits.state_digest_every);
+        let (stored, snapshot_bytes) = database::load_state(&node, &mut applier)?;
+        decoding::check_log::<M>(node.storage(), stored.index, stored.apply_state.clone(), versions)?;
         let must_record_join = members::is_joining(&node)?;
         node.has_joined |= must_record_join;
         // The first step of the node writes it.
         node.hard_state_changed |= must_record_join;
         Ok(Self {
-            origins,
+            stored: (stored.index, stored.term),
+            apply_state: stored.apply_state,
+            clock: LeaderClock::default(),
+            compaction: Compaction::new(&node.storage().snapshot_meta()?, snapshot_bytes, stored.applied_bytes),
             members: Members::new(&node),
             node,
             transport,
@@ -172,8 +192,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             replies: VecDeque::new(),
             notices: VecDeque::new(),
             transferred_when_full: false,
-            cancelled_snapshot: (LogIndex(0), 0),
             snapshot: None,
+            snapshot_attempts: 0,
+            restored_bytes: 0,
             is_snapshot_requested: false,
             seal: SealTimer::default(),
         })
@@ -182,9 +203,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Advances time by one tick, the unit of all timeouts in [`Config`].
     pub fn tick(&mut self) {
         if let Some(snapshot) = &mut self.snapshot {
-            snapshot.tick_passed = true;
+            snapshot.pace.tick();
         }
+        self.clock.has_ticked = true;
         self.tick_writes();
+        self.commit_stored();
         self.handle(Event::Tick);
         self.tick_members();
         let is_writing = self.durable != self.begun || self.proposal_bytes() > 0;
@@ -264,8 +287,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.start_catch_up();
             if self.due_bytes() > 0 {
                 self.send_batches();
-            } else if self.is_chunk_due() {
-                self.write_chunk();
+            } else if self.may_continue_snapshot() {
+                self.continue_snapshot();
             } else {
                 return self.check_free_space();
             }
@@ -276,8 +299,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// the size in bytes of the commands that are ready to be sent. The caller may send replies and submit more
     /// commands before it calls `poll`, for a larger batch. If the result is 0, call `poll` at once.
     pub fn poll_writes(&mut self) -> usize {
-        // A chunk must not wait: the next task would take the state machine away.
-        if self.check_writes() && !self.is_chunk_due() { self.due_bytes() } else { 0 }
+        if self.check_writes() { self.due_bytes() } else { 0 }
     }
 
     /// Returns `false` if the storage has failed.
@@ -316,7 +338,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(reply) = self.replies.pop_front() {
             return Some(reply);
         }
-        if self.tasks.is_some() && !self.is_halted() {
+        if !self.applies_itself() && !self.is_halted() {
             return None; // A `MachineTask` answers the queries.
         }
         let ConfirmedQuery { request, query, kind } = self.queries.pop_confirmed()?;
@@ -339,7 +361,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The status, for operators and metrics.
     #[must_use]
     pub fn status(&self) -> Status {
-        Status { members: self.member_statuses(), is_changing: self.is_changing(), ..self.node.status() }
+        Status {
+            members: self.member_statuses(),
+            is_changing: self.is_changing(),
+            snapshot_progress: self.snapshot_progress(),
+            version: self.apply_state.version(),
+            upgrade: self.pending_upgrade(),
+            ..self.node.status()
+        }
     }
 
     /// The protocol state and the log.
@@ -363,7 +392,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The number of commands applied since the start, without those of a running [`MachineTask`].
     #[must_use]
     pub const fn applied_commands(&self) -> u64 {
-        self.applier.commands
+        self.applier.facts.commands
     }
 
     /// The transport.

@@ -35,7 +35,6 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
-use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -62,7 +61,7 @@ pub use sum::SessionSum;
 use sum::SummedParts;
 pub use writer::{AppliedWrite, SessionError, SessionWriter};
 
-use crate::Position;
+use crate::{Position, RestoreError, SnapshotReader};
 
 /// Limits on the memory of sessions. They are part of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +96,10 @@ pub struct Session {
 
 /// The index of the log entry, and the number of the command in this entry.
 type CommandPosition = (u64, u32);
+
+/// Differs after each change of a session: its last use, and the size of its replies.
+#[cfg(feature = "typed")]
+pub(crate) type SessionChange = (CommandPosition, usize);
 
 /// The open sessions. A state machine contains this table if it decodes its [`SessionCommand`]s itself; all others use
 /// [`Sessions`].
@@ -144,6 +147,11 @@ impl Session {
     /// Appends the record of this session to a snapshot. [`SessionTable::decode`] reads it.
     pub fn encode_into(&self, id: u64, snapshot: &mut Vec<u8>) {
         codec::encode_into(&SessionRecord::of(id, self), snapshot);
+    }
+
+    #[cfg(feature = "typed")]
+    pub(crate) fn last_change(&self) -> SessionChange {
+        (self.last_used, self.reply_bytes)
     }
 
     #[inline]
@@ -335,20 +343,31 @@ impl SessionTable {
     }
 
     /// Decodes `count` sessions from the front of a snapshot, and checks their invariants.
-    pub fn decode(limits: SessionLimits, opened: u64, count: u64, rest: &mut &[u8]) -> Result<Self, String> {
+    pub fn decode(
+        limits: SessionLimits,
+        opened: u64,
+        count: u64,
+        snapshot: &mut SnapshotReader<'_>,
+    ) -> Result<Self, RestoreError> {
+        let failed = |what| RestoreError { what };
         let mut sessions = Self { opened, ..Self::new(limits) };
         for _ in 0..count {
-            let record: SessionRecord = codec::decode_next(rest).map_err(|error| error.to_string())?;
+            let record: SessionRecord = snapshot.record(|bytes| codec::decode_next(bytes))?;
             if sessions.open.last_key_value().is_some_and(|(previous, _)| record.id <= *previous) {
-                return Err(format!("session {} is not in order", record.id));
+                return Err(failed(format!("session {} is not in order", record.id)));
             }
-            sessions.insert(record.id, Session::from_record(limits, record)?);
+            sessions.insert(record.id, Session::from_record(limits, record).map_err(failed)?);
         }
         if sessions.open.len() > sessions_max(limits) || count > opened {
-            return Err("more sessions than were opened, or than its limit allows".into());
+            return Err(failed("more sessions than were opened, or than its limit allows".into()));
         }
         sessions.complete_sum();
         Ok(sessions)
+    }
+
+    #[cfg(feature = "typed")]
+    pub(crate) fn contains(&self, id: u64) -> bool {
+        self.open.contains_key(&id)
     }
 
     fn insert(&mut self, id: u64, session: Session) {

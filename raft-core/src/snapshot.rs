@@ -11,14 +11,14 @@ use alloc::boxed::Box;
 use alloc::string::String;
 
 use crate::action::WriteOp;
+use crate::apply_state::ApplyState;
 use crate::error::{Fault, Refusal, StorageError};
 use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::node::Node;
 use crate::notice::Notice;
-use crate::origins::Origins;
 use crate::state::snapshot_transfer::{IncomingSnapshot, OwnSnapshot, ReceivePhase};
 use crate::storage::Storage;
-use crate::types::{Digest, EntryMeta};
+use crate::types::{Digest, EntryMeta, LogIndex};
 
 impl<S: Storage> Node<S> {
     /// Describes a snapshot of the state machine's current state, whose digest is `state`.
@@ -35,7 +35,7 @@ impl<S: Storage> Node<S> {
             digest,
             configuration,
             state: Some(state),
-            origins: Origins::new(),
+            apply_state: ApplyState::new(),
         })
     }
 
@@ -58,10 +58,12 @@ impl<S: Storage> Node<S> {
             return Ok(());
         };
         let (index, is_last) = (chunk.meta.last_included_index, chunk.done);
+        // A new server may lack the version with which the log began, so it must get a snapshot instead (fault V1).
+        let removed_min = LogIndex((chunk.meta.apply_state.version() > 1).into());
         own.next_offset = chunk.end();
         self.persist(WriteOp::SnapshotChunk(chunk));
         if is_last {
-            self.compact_log(index, self.log.last_removed(index, self.config.tail_entries).next());
+            self.compact_log(index, self.log.last_removed(index, self.config.tail_entries).max(removed_min).next());
         } else {
             self.own_snapshot = Some(own);
         }
@@ -69,12 +71,9 @@ impl<S: Storage> Node<S> {
     }
 
     fn snapshot_refusal(&mut self, meta: &SnapshotMeta) -> Result<Option<Refusal>, StorageError> {
-        let (term, commit) = (self.current_term, self.log.commit_index());
-        // Its leader was replaced, or the log has caught up meanwhile.
-        let is_outdated = |incoming: &mut Box<IncomingSnapshot>| {
-            incoming.phase != ReceivePhase::Restoring && (incoming.term != term || incoming.index() <= commit)
-        };
-        self.incoming_snapshot.take_if(is_outdated);
+        if self.active_incoming_snapshot().is_none() {
+            self.incoming_snapshot = None;
+        }
         if meta.last_included_index <= self.log.snapshot_index() {
             return Ok(Some(Refusal::Unchanged));
         }
@@ -86,6 +85,14 @@ impl<S: Storage> Node<S> {
             self.notify(Notice::SnapshotRefused(Refusal::Halted));
         }
         Ok((!is_applied?).then_some(Refusal::NotApplied))
+    }
+
+    /// The snapshot that a leader is sending, unless that leader was replaced, or the log has caught up meanwhile.
+    pub(crate) fn active_incoming_snapshot(&self) -> Option<&IncomingSnapshot> {
+        self.incoming_snapshot.as_deref().filter(|incoming| {
+            let is_needed = incoming.term == self.current_term && incoming.index() > self.log.commit_index();
+            is_needed || incoming.phase == ReceivePhase::Restoring
+        })
     }
 
     fn is_applied(&self, meta: &SnapshotMeta) -> Result<bool, StorageError> {

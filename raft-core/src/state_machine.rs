@@ -1,10 +1,13 @@
 //! The part of a replicated application that you write.
 
-use alloc::vec::Vec;
+use alloc::string::String;
+use core::time::Duration;
 
 use bytes::Bytes;
 
+use crate::snapshot_stream::{FrozenState, SnapshotReader};
 use crate::types::{Digest, LogIndex, Term};
+use crate::version::Versions;
 
 /// A deterministic state machine (§2). Raft applies the same commands in the same order on every server, so all servers
 /// have the same state and return the same replies.
@@ -12,7 +15,7 @@ use crate::types::{Digest, LogIndex, Term};
 /// This one counts its commands:
 ///
 /// ```
-/// use raft_core::{Bytes, Digest, Position, RestoreError, StateMachine};
+/// use raft_core::{Bytes, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine};
 ///
 /// #[derive(Default)]
 /// struct Counter(u64);
@@ -27,12 +30,12 @@ use crate::types::{Digest, LogIndex, Term};
 ///         self.0.to_string().into()
 ///     }
 ///
-///     fn snapshot(&self) -> Vec<u8> {
-///         self.0.to_le_bytes().to_vec()
+///     fn snapshot(&self) -> FrozenState {
+///         self.0.to_le_bytes().to_vec().into()
 ///     }
 ///
-///     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-///         let count = snapshot.try_into().map_err(|_| RestoreError { what: "expected 8 bytes".into() })?;
+///     fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
+///         let count = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "expected 8 bytes".into() })?;
 ///         self.0 = u64::from_le_bytes(count);
 ///         Ok(())
 ///     }
@@ -53,89 +56,126 @@ use crate::types::{Digest, LogIndex, Term};
 ///    that it cannot decode must fail [`check_command`](Self::check_command), and never reaches `apply`.
 /// 3. `query` does not change the state.
 /// 4. `restore` replaces the state by the one that `snapshot` returned. It never merges them.
-/// 5. Equal states have equal digests, on every server and in every version of the program.
+/// 5. Equal states have equal digests, on every server.
+/// 6. While a [version](Self::versions) is active, all releases that support it have the same replies and digests, and
+///    can restore each other's snapshots.
 ///
-/// # Large states
-///
-/// No command is applied while `snapshot` runs. If that takes longer than a few milliseconds, implement
-/// [`begin_snapshot`](Self::begin_snapshot) and [`next_snapshot_chunk`](Self::next_snapshot_chunk), which produce the same bytes
-/// in chunks, while new commands are applied in between.
+/// A state machine that wraps another one must forward all methods, also those that have a default.
 pub trait StateMachine {
     /// Applies a committed command and returns the reply to its client.
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes;
 
-    /// Checks that this program can decode all of a command. The leader refuses a command that fails. If a command in
-    /// the log fails, another program has written it, and the server stops instead of skipping it (fault V1).
-    ///
-    /// A state machine that wraps another one must forward this call. Default: accepts all bytes.
-    ///
-    /// # Errors
-    /// `apply` would not understand the command, or only a part of it.
-    fn check_command(command: &[u8]) -> Result<(), DecodeError>
-    where
-        Self: Sized,
-    {
-        let _ = command;
-        Ok(())
-    }
-
     /// Answers a query from the current state.
     fn query(&self, query: &[u8]) -> Bytes;
 
-    /// Serializes the whole state.
-    fn snapshot(&self) -> Vec<u8>;
-
-    /// Begins a snapshot of the current state and returns its first bytes.
-    /// [`next_snapshot_chunk`](Self::next_snapshot_chunk) returns the rest. Together they equal the result of
-    /// [`snapshot`](Self::snapshot) at this moment, whatever is applied in the meantime.
+    /// Captures the current state for a snapshot. No command is applied meanwhile, so a large state should return a
+    /// [stream](FrozenState::stream).
     ///
-    /// The snapshot replaces the log, so it must be verified (fault S11). Default: returns the whole snapshot, after it
-    /// has restored it as a trial. A field that the snapshot omits keeps its value in that trial, so it takes a
-    /// [second instance](crate::Replica::with_trial_machine) to reveal it. A state machine that returns chunks
-    /// implements [`snapshot_digest`](Self::snapshot_digest) instead.
-    ///
-    /// A new snapshot, [`end_snapshot`](Self::end_snapshot) and [`restore`](Self::restore) end an unfinished one.
-    ///
-    /// # Errors
-    /// The snapshot could not be restored. The server keeps its log, and tries again when the next snapshot is due.
-    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
-        let snapshot = self.snapshot();
-        self.restore(&snapshot)?;
-        Ok(snapshot.into())
-    }
-
-    /// The next bytes of the snapshot, about `bytes` of them. Returns `None` once the snapshot is complete, and an
-    /// empty result if the caller must ask again later. Default: `None`.
-    fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
-        let _ = bytes;
-        None
-    }
-
-    /// Digest of the state that the complete snapshot contains, computed from the returned bytes. If it differs from
-    /// [`digest`](Self::digest) at the beginning of the snapshot, memory is damaged and the server halts. Default:
-    /// `None`, which disables this check.
-    fn snapshot_digest(&self) -> Option<Digest> {
-        None
-    }
-
-    /// The snapshot is complete or cancelled. Default: does nothing.
-    fn end_snapshot(&mut self) {}
+    /// The snapshot replaces the log, so it is verified first (fault S11). One that consists of bytes is restored as a trial.
+    /// A field that it omits keeps its value in that trial, so it takes a
+    /// [second instance](crate::Replica::with_trial_machine) to reveal it. A stream brings its own verification.
+    fn snapshot(&self) -> FrozenState;
 
     /// Replaces the state by one that [`snapshot`](Self::snapshot) returned.
     ///
     /// # Errors
-    /// The bytes are not a snapshot of this state machine. The state must then be unchanged.
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
+    /// The bytes are not a snapshot of this state machine, or cannot be read. The state must then be unchanged.
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError>;
 
     /// Digest of the state, which must cover everything that affects replies. Servers compare it to detect replicas
     /// that have diverged.
     ///
     /// It is called for every snapshot and every [`state_digest_every`](crate::Limits::state_digest_every) entries.
     /// Maintain it incrementally if the state is large.
-    ///
-    /// The log contains digests, and a server whose digest differs halts. A new version of the program must therefore
-    /// compute the same digest as the old one.
     fn digest(&self) -> Digest;
+
+    /// Checks that this program can decode all of a command, and returns the version that introduced it. The command is
+    /// refused if it fails, or while that version is not active (fault V2). If a command in the log fails, another program
+    /// has written it, and the server stops instead of skipping it (fault V1). Default: all bytes are a command of version 1.
+    ///
+    /// # Errors
+    /// `apply` would not understand the command, or only a part of it.
+    fn check_command(command: &[u8]) -> Result<u32, DecodeError>
+    where
+        Self: Sized,
+    {
+        let _ = command;
+        Ok(1)
+    }
+
+    /// The versions that this program supports. A new cluster begins with the newest one. Later, the active version changes
+    /// only on [request](crate::ClusterRequest::Activate). Default: only version 1.
+    fn versions(&self) -> Versions {
+        Versions::FIRST
+    }
+
+    /// Converts the state from the previous version to this one, at the same entry on every server. A new cluster migrates its
+    /// initial state too, from version 1 on. Default: does nothing.
+    fn migrate(&mut self, version: u32) {
+        let _ = version;
+    }
+
+    /// Reports the time of the entry at `index`, before its commands are applied. Timers fire here. Default: does nothing.
+    fn advance(&mut self, index: LogIndex, time: LogTime) {
+        let _ = (index, time);
+    }
+
+    /// The [log time](LogTime::now) of the next timer. The leader then appends an entry, even if there is no command.
+    /// Default: there is no timer.
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns `Some` if the state is in a database that survives a restart. Default: it is in memory.
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        None
+    }
+}
+
+/// A [`StateMachine`] that keeps its state in its own database (fault S12). `typed::Database` is an easier way to get one.
+///
+/// The database also stores a *position*: a few hundred bytes that name the last applied entry. After a restart, the server
+/// applies only later entries. It creates a snapshot only if a follower or a backup needs one.
+///
+/// # Contract
+///
+/// 1. All changes since the last [`commit`](Self::commit) are one transaction, which includes the position.
+/// 2. A crash may undo the last transactions, but none before the last [`flush`](Self::flush).
+/// 3. [`restore`](StateMachine::restore) is a transaction too. It stores [`SnapshotReader::position`].
+/// 4. An I/O error is never a reply. Any method of the state machine records it as the [`failure`](Self::failure).
+pub trait DurableState {
+    /// Opens the database, and returns its position; `None` if it has none. Called before all other methods that use the
+    /// database.
+    fn open(&mut self) -> Result<Option<Bytes>, DatabaseError>;
+
+    /// Commits the changes together with this position. It need not wait for the disk.
+    fn commit(&mut self, position: &[u8]) -> Result<(), DatabaseError>;
+
+    /// Waits until all commits are durable. The log is then compacted.
+    fn flush(&mut self) -> Result<(), DatabaseError>;
+
+    /// Returns to the initial state without a position, atomically. Called after a reset of the server.
+    fn clear(&mut self) -> Result<(), DatabaseError>;
+
+    /// The first I/O error, after which the replies and the digest are meaningless. The server then halts.
+    fn failure(&self) -> Option<DatabaseError>;
+}
+
+/// The time of an entry, the same on every server.
+///
+/// # Bounds
+///
+/// * **Timers are never early.** Between two entries, `now` advances by at most the time that the monotonic clocks of the
+///   leaders have measured. A clock that runs 1 % too fast therefore shortens a timer by 1 %. Wall clocks have no effect.
+/// * **With a stable leader**, a timer fires at most one tick and one commit late.
+/// * **Each failover** adds the time without a leader, and the time since the last entry. While a timer is pending, that is at
+///   most one second, or a sixteenth of its remaining time if that is longer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogTime {
+    /// The time for which the cluster has had a leader. It never goes back and never jumps. Use it for timers.
+    pub now: Duration,
+    /// The leader's wall clock, since 1970. It may be wrong, and may go back. Use it only for dates.
+    pub unix: Duration,
 }
 
 /// Position of a command in the log, the same on every server.
@@ -156,7 +196,7 @@ pub struct Position {
 #[error("not a command of this state machine: {what}")]
 pub struct DecodeError {
     /// The reason.
-    pub what: alloc::string::String,
+    pub what: String,
 }
 
 /// The bytes are not a snapshot of this state machine.
@@ -164,5 +204,13 @@ pub struct DecodeError {
 #[error("not a snapshot of this state machine: {what}")]
 pub struct RestoreError {
     /// The reason.
-    pub what: alloc::string::String,
+    pub what: String,
+}
+
+/// The database of a [`DurableState`] has failed, for example because its disk is full.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
+#[error("the database has failed: {what}")]
+pub struct DatabaseError {
+    /// The reason.
+    pub what: String,
 }

@@ -1,5 +1,5 @@
-//! Tools for tests: conformance suites for implementations of [`Storage`](crate::Storage) and
-//! [`Transport`](crate::Transport), and a [`Cluster`] in memory.
+//! Tools for tests: conformance suites for implementations of [`Storage`](crate::Storage),
+//! [`Transport`](crate::Transport) and `typed::Database`, and a [`Cluster`] in memory.
 //!
 //! Enable the feature `suite` in your tests, and pass a function that creates an empty storage:
 //!
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! To check crashes, slow disks and failing disks as well, implement [`StorageHarness`]: each of its methods enables
-//! further checks. [`TransportHarness`] connects several transports.
+//! further checks. [`TransportHarness`] connects several transports. `DatabaseHarness` also needs the feature `typed`.
 //!
 //! The first broken [rule](Clause) is reported as a [`Violation`]. All tests are deterministic if the implementation
 //! is.
@@ -21,6 +21,8 @@ use core::fmt::Display;
 mod buffered;
 mod cluster;
 mod crash;
+#[cfg(feature = "typed")]
+mod database;
 mod model;
 mod run;
 mod snapshot;
@@ -31,6 +33,8 @@ pub use buffered::{BufferedStorage, short_hash};
 pub use cluster::{
     Cluster, ClusterStep, ClusterStorage, StepObserver, all_entries, entries_between, snapshot_chunks, state_digest,
 };
+#[cfg(feature = "typed")]
+pub use database::{DatabaseHarness, check_database};
 pub use storage::{StorageHarness, check_storage};
 pub use transport::{TransportHarness, check_transport, sample_message};
 
@@ -50,6 +54,15 @@ pub fn transport(harness: impl TransportHarness) {
     assert_conforms(check_transport(harness));
 }
 
+/// Checks a database against the contract of [`Database`](crate::typed::Database).
+///
+/// # Panics
+/// If the database breaks a rule. [`check_database`] returns the [`Violation`] instead.
+#[cfg(feature = "typed")]
+pub fn database(harness: impl DatabaseHarness) {
+    assert_conforms(check_database(harness));
+}
+
 #[allow(clippy::panic, reason = "tests fail by panicking, and only tests call this")]
 fn assert_conforms(result: Result<(), Violation>) {
     if let Err(violation) = result {
@@ -57,7 +70,7 @@ fn assert_conforms(result: Result<(), Violation>) {
     }
 }
 
-/// A rule of the contract of [`Storage`](crate::Storage) or [`Transport`](crate::Transport).
+/// A rule of the contract of [`Storage`](crate::Storage), [`Transport`](crate::Transport) or `typed::Database`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Clause {
     /// A new storage is empty.
@@ -92,6 +105,24 @@ pub enum Clause {
     Identified,
     /// Messages arrive if they are sent repeatedly.
     Delivery,
+    /// Each batch of the harness changes the content of a database.
+    Workload,
+    /// Database contracts 1 and 4: replies and content depend only on the commands.
+    Deterministic,
+    /// Database contract 2: data and position are one transaction.
+    Transaction,
+    /// A database returns the records that it was given.
+    Records,
+    /// Flushed transactions are durable.
+    Flush,
+    /// A snapshot is a frozen view.
+    Frozen,
+    /// A restore replaces the data.
+    Replace,
+    /// A restore is atomic.
+    AtomicRestore,
+    /// A cleared database equals a new one.
+    Clear,
 }
 
 /// A broken rule.
@@ -153,6 +184,25 @@ impl Clause {
             Self::Addressed => "transport contract 2: a message reaches only the server in its `to` field",
             Self::Identified => "transport contract 3: `from` is the authenticated peer",
             Self::Delivery => "the transport contract: a message that is sent repeatedly over a healthy link arrives",
+            Self::Workload => {
+                "`DatabaseHarness`: each batch of commands succeeds, and leads to a content that was not seen before"
+            }
+            Self::Deterministic => {
+                "database contract 1: replies and content are deterministic, and depend only on the database"
+            }
+            Self::Transaction => {
+                "database contract 2: the data and the records with its position are in the same transaction"
+            }
+            Self::Records => {
+                "`Database::records`: each key has the value that was stored last, and a new database has none"
+            }
+            Self::Flush => "`Database::flush`: a flushed transaction survives a crash and a power failure",
+            Self::Frozen => "`Database::snapshot`: the view is frozen at the call, and does not block later changes",
+            Self::Replace => "`Database::restore`: the snapshot replaces all data, and is not merged with it",
+            Self::AtomicRestore => {
+                "`Database::restore`: it is atomic, so a crash or an error keeps all old or all new data and records"
+            }
+            Self::Clear => "`Database::clear`: no data, record or migration remains",
         }
     }
 }

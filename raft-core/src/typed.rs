@@ -5,7 +5,7 @@
 //! use raft_core::typed::{Application, Typed, decode, encode};
 //! use serde::{Deserialize, Serialize};
 //!
-//! #[derive(Default, Serialize, Deserialize)]
+//! #[derive(Clone, Default, Serialize, Deserialize)]
 //! struct Counter {
 //!     count: u64,
 //! }
@@ -35,9 +35,11 @@
 //! Everything is encoded as MessagePack with the names of fields and variants. So a new version of a program reads the
 //! log and the snapshots of the old one:
 //!
-//! * You may add variants, and fields that have `#[serde(default)]`. To remove a field, keep it with
-//!   `#[serde(default, skip_serializing)]`.
-//! * Send a new variant or field only when all servers run the new version; `skip_serializing_if` omits an unused field.
+//! * You may add variants, and fields that have `#[serde(default)]`. To remove a field, make it an `Option` with `default`
+//!   and `skip_serializing_if`, and clear it in [`Application::migrate`]. Until then, the old release still needs it.
+//! * Raise [`Application::VERSION`], and name the commands that need the new version in [`Application::version_of`]. The
+//!   cluster refuses them until all servers are upgraded and that version is activated.
+//! * A new field of an old command needs `skip_serializing_if`, so that old servers can read it while it is unused.
 //!
 //! A server never skips a command or a field that it cannot decode. It stops, names the entry, and keeps its files. One
 //! exception: serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have
@@ -52,37 +54,56 @@
 //!
 //! The order of the elements in a reply is not compared, so a reply may contain a `HashMap` or a `HashSet`.
 //!
-//! A new version must give the same replies as the old one to the commands that the old one accepts. Otherwise it has
-//! another digest, and halts. A new field of a reply is therefore an `Option`, which is `None` for these commands: fields
-//! that are `None` are not compared.
+//! Until its version is active, a new release must give the same replies as the old one. Otherwise it has another digest, and
+//! halts. A new field of a reply is therefore an `Option`, which is `None` until then: fields that are `None` are not compared.
 
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::time::Duration;
+use std::io::Write;
 
 use bytes::Bytes;
 use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use twox_hash::XxHash3_128;
 
-use crate::{DecodeError, Digest, Position, RestoreError, StateMachine};
+use crate::{
+    DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader, StateMachine,
+    Versions, codec,
+};
 
+mod database;
+mod history;
 mod query;
-mod reply_hash;
+mod replicated;
+pub(crate) mod reply_hash;
+mod state;
 mod strict;
 
+pub use database::{Cause, Database, OnDisk, Record};
+use history::CommandHistory;
 pub use query::{Queries, Query};
+pub use replicated::{Raw, Replicated};
 
 /// A replicated type.
 ///
 /// `apply` must be deterministic: it uses no clock, no random numbers, and no iteration order of a `HashMap`. If it panics,
 /// the server stops, and panics again when it applies the same command after a restart.
-pub trait Application: Serialize + DeserializeOwned {
+///
+/// A snapshot begins with a `clone`, during which no command is applied. To make it cheap for a large state, use persistent
+/// collections, such as those of the crate `imbl`. A state that outgrows the memory is a [`Database`].
+pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A change.
     type Command: Serialize + DeserializeOwned;
     /// The result of a change. If a change can fail, this is a `Result`.
     type Reply: Serialize + DeserializeOwned;
+
+    /// The newest version that this release supports. Raise it for a new command or field, or for another effect, reply or
+    /// checksum. A new cluster begins with it; an existing one keeps its version until you activate this one. Default: 1.
+    const VERSION: u32 = 1;
+
+    /// The oldest version that this release supports. It refuses to start on older entries or snapshots. Default: 1.
+    const OLDEST_VERSION: u32 = 1;
 
     /// The queries that remote clients can send. Default: none. Callers in the server's process need no queries, because
     /// they read the state with a closure.
@@ -91,30 +112,54 @@ pub trait Application: Serialize + DeserializeOwned {
     /// Applies a committed command.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
-    /// A number that depends on the state, and that all versions of the program compute alike. The servers compare it now
-    /// and then, and a server that disagrees with a majority restores its state. Default: 0, so that only the applied
+    /// The version that a command needs. The cluster refuses the command until that version is active. Default:
+    /// [`VERSION`](Self::VERSION), so an upgraded server refuses all commands until the activation.
+    fn version_of(command: &Self::Command) -> u32 {
+        let _ = command;
+        Self::VERSION
+    }
+
+    /// Converts the state from the previous version to this one. Every server calls it at the same entry. A new cluster calls it
+    /// for each version from 2 on, so write the initial state as for version 1. Default: does nothing.
+    fn migrate(&mut self, version: u32) {
+        let _ = version;
+    }
+
+    /// Reports the time of the log, before the commands of each entry. Store it if `apply` needs it, and fire the timers that
+    /// are due. Default: does nothing.
+    fn advance(&mut self, time: LogTime) {
+        let _ = time;
+    }
+
+    /// The [log time](LogTime::now) of the next timer, at which [`advance`](Self::advance) is called even without a command.
+    /// Default: there is no timer.
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    /// A number that depends on the state. All releases must compute it alike for the same active `version`. The servers compare
+    /// it now and then, and a server that disagrees with a majority restores its state. Default: 0, so that only the applied
     /// commands and their replies are compared.
-    fn checksum(&self) -> u64 {
+    fn checksum(&self, version: u32) -> u64 {
+        let _ = version;
         0
     }
 }
 
 /// The state machine of an [`Application`].
 ///
-/// A snapshot replaces the log only if it decodes to a state with the same encoding and [checksum](Application::checksum).
-/// Commands and queries wait for this trial. If it takes longer than some milliseconds,
-/// implement [`StateMachine`] and its chunked snapshots instead.
+/// Another thread encodes a snapshot from a clone of the state. It replaces the log only if it decodes to a state with the same
+/// encoding and [checksum](Application::checksum).
 #[derive(Clone, Debug)]
 pub struct Typed<A> {
     application: A,
-    /// A hash chain over all commands and their replies. It detects accidents, but not attackers.
-    history: u128,
+    history: CommandHistory,
     /// Whether the first command must be an [initial state](encode_initial_state).
     needs_initial_state: bool,
-    /// Digest of the copy that the last snapshot was decoded to.
-    snapshot_digest: Option<Digest>,
-    /// Reused to encode replies.
-    buffer: Vec<u8>,
+    /// The active version.
+    version: u32,
+    /// The time of the last entry, for an initial state in it.
+    time: LogTime,
 }
 
 /// A value that cannot be encoded or decoded.
@@ -153,7 +198,7 @@ pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Re
     let start = buffer.len();
     let reason = match serialize(value, buffer) {
         Ok(()) if buffer.len().saturating_sub(start) <= ENCODED_BYTES_MAX => return Ok(()),
-        Ok(()) => "it is larger than 2 MiB".into(),
+        Ok(()) => TOO_LARGE.into(),
         Err(reason) => reason,
     };
     buffer.truncate(start);
@@ -163,8 +208,12 @@ pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Re
 /// Encodes the command that gives a machine from [`Typed::without_initial_state`] its state. Only the first such command
 /// in the log has an effect. The state must not be larger than 2 MiB.
 pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedError> {
-    let encoded = encode(state)?;
-    check_copy(state, &encoded).map_err(TypedError::Encode)?;
+    let mut encoded = Vec::new();
+    state::write(state, &mut encoded).map_err(TypedError::Encode)?;
+    if encoded.len() > ENCODED_BYTES_MAX {
+        return Err(TypedError::Encode(TOO_LARGE.into()));
+    }
+    state::check_copy::<A>(&mut &encoded[..], 1, state.checksum(1)).map_err(TypedError::Encode)?;
     Ok([&[INITIAL_STATE], &encoded[..]].concat())
 }
 
@@ -183,19 +232,16 @@ impl<A: Application> Typed<A> {
     /// Replicates this state. It must be the same on every server and at every start, as in a test. If the log begins
     /// with an [initial state](encode_initial_state), that one replaces it.
     pub const fn new(application: A) -> Self {
-        Self { application, history: NO_HISTORY, needs_initial_state: false, snapshot_digest: None, buffer: Vec::new() }
+        let time = LogTime { now: Duration::ZERO, unix: Duration::ZERO };
+        Self { application, history: CommandHistory::new(), needs_initial_state: false, version: 1, time }
     }
 
     /// Takes the [initial state](encode_initial_state) from the log, so that it is the same on every server and at every
     /// start (fault N10). Until then, each reply is [`TypedError::NoInitialState`]. `placeholder` has no effect.
     pub const fn without_initial_state(placeholder: A) -> Self {
-        Self {
-            application: placeholder,
-            history: NO_HISTORY,
-            needs_initial_state: true,
-            snapshot_digest: None,
-            buffer: Vec::new(),
-        }
+        let mut machine = Self::new(placeholder);
+        machine.needs_initial_state = true;
+        machine
     }
 
     /// The current state.
@@ -206,70 +252,44 @@ impl<A: Application> Typed<A> {
     /// Whether the [initial state](Self::without_initial_state) is still missing. [`application`](Self::application)
     /// then returns the placeholder.
     pub fn lacks_initial_state(&self) -> bool {
-        self.needs_initial_state && self.history == NO_HISTORY
+        self.needs_initial_state && self.history.hash == 0
     }
 
-    fn record(&mut self, command: &[u8], reply: &[u8]) {
-        let step = XxHash3_128::oneshot(command) ^ u128::from(reply_hash::of(reply));
-        self.history = XxHash3_128::oneshot(&concatenate(self.history, step));
-    }
-
-    /// A reply of one byte, such as `()`, `None` or a small number, needs no allocation.
-    fn encode_reply(&mut self, reply: &A::Reply) -> Bytes {
-        self.buffer.clear();
-        if encode_into(reply, &mut self.buffer).is_err() {
-            self.buffer = Vec::new();
-            return Bytes::from_static(NO_REPLY);
-        }
-        if let [byte] = *self.buffer
-            && let Some(byte) = SINGLE_BYTES.get(usize::from(byte))
+    /// The initial state has missed the migrations and the time of this entry.
+    fn apply_initial_state(&mut self, command: &[u8], mut state: &[u8]) {
+        if self.history.hash == 0
+            && let Ok(application) = state::read(&mut state)
         {
-            return Bytes::from_static(core::slice::from_ref(byte));
+            self.application = application;
+            (2..=self.version).for_each(|version| self.application.migrate(version));
+            self.application.advance(self.time);
+            self.history.record(command, &[]);
         }
-        if self.buffer.len() > COPIED_BYTES_MAX {
-            return core::mem::take(&mut self.buffer).into();
-        }
-        Bytes::copy_from_slice(&self.buffer)
     }
 
-    /// The history, followed by the state.
-    fn encode_snapshot(&self) -> Result<Vec<u8>, String> {
-        let mut snapshot = self.history.to_le_bytes().to_vec();
-        serialize(&self.application, &mut snapshot)?;
-        Ok(snapshot)
+    fn checksum(&self) -> u64 {
+        if self.lacks_initial_state() { 0 } else { self.application.checksum(self.version) }
     }
 }
 
 impl<A: Application> StateMachine for Typed<A> {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
         if let [INITIAL_STATE, state @ ..] = command {
-            if self.history == NO_HISTORY
-                && let Ok(application) = strict::decode(state)
-            {
-                self.application = application;
-                self.record(command, &[]);
-            }
+            self.apply_initial_state(command, state);
             return Bytes::new();
         }
         if self.lacks_initial_state() {
             return Bytes::from_static(NO_INITIAL_STATE);
         }
-        let Ok(known) = strict::decode(command) else {
-            self.record(UNKNOWN, UNKNOWN);
-            return Bytes::from_static(UNKNOWN);
-        };
-        let reply = self.application.apply(known);
-        let reply = self.encode_reply(&reply);
-        self.record(command, &reply);
-        reply
+        self.history.apply(command, |command| self.application.apply(command))
     }
 
-    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
-        let decoded = match command {
-            [INITIAL_STATE, state @ ..] => strict::decode::<A>(state).map(drop),
-            _ => strict::decode::<A::Command>(command).map(drop),
+    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
+        let version = match command {
+            [INITIAL_STATE, state @ ..] => state::read::<A>(&mut &*state).map(|_| 1),
+            _ => strict::decode(command).map(|command| A::version_of(&command)),
         };
-        decoded.map_err(|what| DecodeError { what })
+        version.map_err(|what| DecodeError { what })
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -279,34 +299,38 @@ impl<A: Application> StateMachine for Typed<A> {
         A::QUERIES.answer(&self.application, query)
     }
 
-    fn snapshot(&self) -> Vec<u8> {
-        self.encode_snapshot().unwrap_or_default()
+    fn snapshot(&self) -> FrozenState {
+        let frozen = state::freeze(self.application.clone(), self.version, self.application.checksum(self.version));
+        frozen.with_prefix(codec::encode(&(self.history.hash, self.version)))
     }
 
-    /// The trial restores a copy, so that the state survives a failure.
-    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
-        let snapshot = self.encode_snapshot().map_err(|what| RestoreError { what })?;
-        let state = snapshot.get(size_of::<u128>()..).unwrap_or_default();
-        check_copy(&self.application, state).map_err(|what| RestoreError { what })?;
-        self.snapshot_digest = Some(self.digest());
-        Ok(snapshot.into())
-    }
-
-    fn snapshot_digest(&self) -> Option<Digest> {
-        self.snapshot_digest
-    }
-
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let (history, state) = snapshot.split_first_chunk().ok_or(RestoreError { what: "it is too short".into() })?;
-        self.application = strict::decode(state).map_err(|what| RestoreError { what })?;
-        self.history = u128::from_le_bytes(*history);
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
+        let (history, version) = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        self.application = state::read(snapshot).map_err(|what| RestoreError { what })?;
+        (self.history.hash, self.version) = (history, version);
         Ok(())
     }
 
     fn digest(&self) -> Digest {
-        let checksum = if self.lacks_initial_state() { 0 } else { self.application.checksum() };
-        // A change of the checksum also changes the first bytes, which messages show.
-        Digest(concatenate(self.history ^ u128::from(checksum), u128::from(checksum)))
+        self.history.digest(self.checksum())
+    }
+
+    fn versions(&self) -> Versions {
+        Versions { oldest: A::OLDEST_VERSION, newest: A::VERSION }
+    }
+
+    fn migrate(&mut self, version: u32) {
+        self.version = version;
+        self.application.migrate(version);
+    }
+
+    fn advance(&mut self, _index: LogIndex, time: LogTime) {
+        self.time = time;
+        self.application.advance(time);
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.application.next_deadline().filter(|_| !self.lacks_initial_state())
     }
 }
 
@@ -315,55 +339,16 @@ fn serialize<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Result<(
     let start = buffer.len();
     let mut write = |mode| {
         buffer.truncate(start);
-        value.serialize(&mut rmp_serde::Serializer::new(&mut *buffer).with_struct_map().with_bytes(mode))
+        write_value(value, &mut *buffer, mode)
     };
     // The first mode fails on a sequence that only begins with a `u8`, as one of an untagged enum can.
-    write(BytesMode::ForceIterables).or_else(|_| write(BytesMode::Normal)).map_err(|error| error.to_string())
+    write(BytesMode::ForceIterables).or_else(|_| write(BytesMode::Normal))
 }
 
-#[inline]
-fn concatenate(first: u128, second: u128) -> [u8; 32] {
-    let mut bytes = [0; 32];
-    bytes.as_chunks_mut().0.copy_from_slice(&[first.to_le_bytes(), second.to_le_bytes()]);
-    bytes
+fn write_value<T: Serialize + ?Sized>(value: &T, out: impl Write, mode: BytesMode) -> Result<(), String> {
+    let mut serializer = rmp_serde::Serializer::new(out).with_struct_map().with_bytes(mode);
+    value.serialize(&mut serializer).map_err(|error| error.to_string())
 }
-
-/// Checks that `encoded` decodes to `state` (fault S11). Returns the reason as the error.
-fn check_copy<A: Application>(state: &A, encoded: &[u8]) -> Result<(), String> {
-    let copy: A = strict::decode(encoded).map_err(|what| format!("the state cannot be decoded again: {what}"))?;
-    let mut encoded_again = Vec::with_capacity(encoded.len());
-    serialize(&copy, &mut encoded_again)?;
-    if copy.checksum() == state.checksum() && byte_counts(&encoded_again) == byte_counts(encoded) {
-        return Ok(());
-    }
-    Err("the state is decoded to another state: check the serde attributes of its types".into())
-}
-
-/// How often each byte occurs. Unlike the bytes, this does not depend on the order of a `HashMap`.
-fn byte_counts(bytes: &[u8]) -> [usize; 256] {
-    let mut counts = [0_usize; 256];
-    for byte in bytes {
-        if let Some(count) = counts.get_mut(usize::from(*byte)) {
-            *count = count.saturating_add(1);
-        }
-    }
-    counts
-}
-
-const NO_HISTORY: u128 = 0;
-
-/// Each byte value at its own index.
-static SINGLE_BYTES: [u8; 256] = {
-    let (mut bytes, mut byte) = ([0; 256], 0);
-    let mut rest: &mut [u8] = &mut bytes;
-    while let [first, others @ ..] = rest {
-        (*first, byte, rest) = (byte, u8::wrapping_add(byte, 1), others);
-    }
-    bytes
-};
-
-/// A longer reply takes over the buffer instead of being copied from it.
-const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// The first byte of the command that contains the initial state. MessagePack never uses this byte.
 const INITIAL_STATE: u8 = 0xc1;
@@ -383,13 +368,15 @@ const NO_QUERIES: &[u8] = &[0xc1, 0xc1, 0xc1, 0xc1];
 /// A reply must fit into a network frame.
 const ENCODED_BYTES_MAX: usize = 2 << 20;
 
+const TOO_LARGE: &str = "it is larger than 2 MiB";
+
 #[cfg(test)]
 mod tests {
     use alloc::vec;
 
     use std::collections::{BTreeMap, HashMap};
 
-    use crate::{LogIndex, Term};
+    use crate::{SnapshotError, Term};
     use serde::Deserialize;
 
     use super::*;
@@ -436,7 +423,7 @@ mod tests {
     }
 
     /// The next version of [`Jobs`].
-    #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
     struct JobsWithOwner {
         #[serde(default)]
         owners: HashMap<u64, String>,
@@ -477,6 +464,14 @@ mod tests {
         Position { index: LogIndex(index), term: Term(1), number: 0, digest: None }
     }
 
+    fn snapshot(machine: &impl StateMachine) -> Bytes {
+        machine.snapshot().into_bytes().unwrap()
+    }
+
+    fn restore(machine: &mut impl StateMachine, from: &impl StateMachine) -> Result<(), RestoreError> {
+        machine.restore(&mut snapshot(from)[..].into())
+    }
+
     fn commands() -> Vec<Vec<u8>> {
         let push = |name: &str| JobCommand::Push { name: name.into() };
         [push("mail"), push("backup"), JobCommand::Pop].iter().map(|command| encode(command).unwrap()).collect()
@@ -490,7 +485,7 @@ mod tests {
         }
         assert_eq!(old.digest(), new.digest());
         let mut restored = Typed::new(JobsWithOwner::default());
-        restored.restore(&old.snapshot()).unwrap();
+        restore(&mut restored, &old).unwrap();
         assert_eq!((restored.application(), restored.digest()), (new.application(), old.digest()));
         assert_eq!(restored.application().queue, BTreeMap::from([(2, "backup".into())]));
     }
@@ -515,12 +510,12 @@ mod tests {
             machine.digest()
         };
         assert_eq!(digest("mail"), digest("mail"));
-        assert_ne!(digest("mail"), digest(&"x".repeat(COPIED_BYTES_MAX)));
+        assert_ne!(digest("mail"), digest(&"x".repeat(history::COPIED_BYTES_MAX)));
     }
 
     #[test]
     fn i12_the_checksum_distinguishes_states() {
-        #[derive(Serialize, Deserialize)]
+        #[derive(Clone, Serialize, Deserialize)]
         struct Random(u64);
         impl Application for Random {
             type Command = ();
@@ -528,7 +523,7 @@ mod tests {
             fn apply(&mut self, (): ()) -> Vec<u8> {
                 vec![0; ENCODED_BYTES_MAX]
             }
-            fn checksum(&self) -> u64 {
+            fn checksum(&self, _version: u32) -> u64 {
                 self.0
             }
         }
@@ -541,7 +536,7 @@ mod tests {
 
     #[test]
     fn s11_a_state_without_an_encoding_has_no_snapshot() {
-        #[derive(Debug, Deserialize)]
+        #[derive(Clone, Debug, Deserialize)]
         struct Unencodable;
         impl Serialize for Unencodable {
             fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
@@ -553,10 +548,10 @@ mod tests {
             type Reply = ();
             fn apply(&mut self, (): ()) {}
         }
-        assert_eq!(Typed::new(Unencodable).begin_snapshot(), Err(RestoreError { what: "no".into() }));
+        assert_eq!(Typed::new(Unencodable).snapshot().into_bytes(), Err(SnapshotError::Failed { what: "no".into() }));
     }
 
-    #[derive(Default, Serialize, Deserialize)]
+    #[derive(Clone, Default, Serialize, Deserialize)]
     struct Lossy {
         unordered: HashMap<u64, f64>,
         /// `Some(None)` is decoded to `None`, which is not encoded.
@@ -570,7 +565,7 @@ mod tests {
         type Command = ();
         type Reply = ();
         fn apply(&mut self, (): ()) {}
-        fn checksum(&self) -> u64 {
+        fn checksum(&self, _version: u32) -> u64 {
             self.skipped
         }
     }
@@ -579,14 +574,10 @@ mod tests {
     fn s11_a_state_that_is_decoded_to_another_one_has_no_snapshot() {
         for state in [Lossy { nested: Some(None), ..Lossy::default() }, Lossy { skipped: 1, ..Lossy::default() }] {
             assert!(encode_initial_state(&state).is_err());
-            let mut machine = Typed::new(state);
-            let before = (machine.snapshot(), machine.digest());
-            assert!(machine.begin_snapshot().unwrap_err().what.contains("another state"));
-            assert_eq!((machine.snapshot(), machine.digest()), before, "the trial does not change the state");
+            assert!(Typed::new(state).snapshot().into_bytes().unwrap_err().to_string().contains("another state"));
         }
         let unordered = (0..1000).map(|key| (key, f64::NAN)).collect();
-        let mut machine = Typed::new(Lossy { unordered, ..Lossy::default() });
-        assert_eq!(machine.begin_snapshot().unwrap(), machine.snapshot());
+        assert!(Typed::new(Lossy { unordered, ..Lossy::default() }).snapshot().into_bytes().is_ok());
     }
 
     #[test]
@@ -595,10 +586,10 @@ mod tests {
         for command in [JobCommandWithOwner::Clear, owned] {
             let (request, operation) = (OperationId { client: 7, session: 1, number: 1 }, encode(&command).unwrap());
             let write = codec::encode(&SessionCommand::Write { request, acknowledged: 0, operation });
-            assert_eq!(Sessions::<Typed<JobsWithOwner>>::check_command(&write), Ok(()));
+            assert_eq!(Sessions::<Typed<JobsWithOwner>>::check_command(&write), Ok(1));
             assert!(Sessions::<Typed<Jobs>>::check_command(&write).is_err(), "{command:?}");
         }
-        assert!(Typed::new(Jobs::default()).restore(&Typed::new(JobsWithOwner::default()).snapshot()).is_err());
+        assert!(restore(&mut Typed::new(Jobs::default()), &Typed::new(JobsWithOwner::default())).is_err());
     }
 
     #[test]
@@ -607,7 +598,7 @@ mod tests {
         let (pop, query) = (encode(&JobCommand::Pop).unwrap(), encode(&()).unwrap());
         let mut machine = Typed::without_initial_state(jobs(1));
         assert_eq!(decode::<()>(&machine.apply(&at(1), &pop)), Err(TypedError::NoInitialState));
-        machine.restore(&Typed::without_initial_state(jobs(2)).snapshot()).unwrap();
+        restore(&mut machine, &Typed::without_initial_state(jobs(2))).unwrap();
         assert_eq!(decode::<usize>(&machine.query(&query)), Err(TypedError::NoInitialState));
         for count in [3, 4] {
             machine.apply(&at(count), &encode_initial_state(&jobs(count)).unwrap());
@@ -640,7 +631,7 @@ mod tests {
         assert!(encode_into(&"x".repeat(ENCODED_BYTES_MAX), &mut command).is_err());
         assert!(Sessions::<Typed<Jobs>>::check_command(&command).is_err());
         encode_into(&JobCommand::Push { name: "mail".into() }, &mut command).unwrap();
-        assert_eq!(Sessions::<Typed<Jobs>>::check_command(&command), Ok(()));
+        assert_eq!(Sessions::<Typed<Jobs>>::check_command(&command), Ok(1));
         for id in 1..3 {
             assert_eq!(decode(&machine.apply(&at(id), &command)), Ok(Some((id, String::from("mail")))));
         }
@@ -667,9 +658,8 @@ mod tests {
         assert_eq!(done(&first), Some((1, "mail".into())));
 
         let mut restored = Sessions::new(Typed::new(Jobs::default()), SessionLimits::default());
-        restored.restore(&machine.begin_snapshot().unwrap()).unwrap();
-        assert_eq!((restored.digest(), restored.snapshot()), (machine.digest(), machine.snapshot()));
-        assert_eq!(machine.snapshot_digest(), Some(restored.digest()));
+        restore(&mut restored, &machine).unwrap();
+        assert_eq!((restored.digest(), snapshot(&restored)), (machine.digest(), snapshot(&machine)));
         assert_eq!(restored.apply(&at(4), &write(1, &commands[0])), first);
         assert_eq!(done(&restored.apply(&at(5), &write(2, &commands[2]))), Some((1, "mail".into())));
         assert_ne!(restored.digest(), machine.digest());

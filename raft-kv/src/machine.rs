@@ -5,21 +5,20 @@
 
 use bytes::Bytes;
 use raft_core::session::{OperationId, Session, SessionCommand, SessionLimits, SessionTable, malformed};
-use raft_core::{DecodeError, Digest, Position, RestoreError, StateMachine};
+use raft_core::{DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine, Versions};
 
 use crate::codec;
 use crate::command::{KvReply, Operation, Pair, Query, QueryReply, Value};
 
 mod canonical_key;
-mod chunked_snapshot;
+mod pair_map;
 mod pair_sum;
 mod queries;
 mod snapshot;
 
 mod store;
 
-use chunked_snapshot::ChunkedSnapshot;
-use snapshot::{FORMAT, SnapshotHeader, StateHeader, parse};
+use snapshot::StateHeader;
 use store::{ApplyContext, Store, StoredValue};
 
 /// A replicated key-value store whose writes are applied exactly once.
@@ -79,7 +78,7 @@ impl KvMachine {
     /// Whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.store.pairs.is_empty()
+        self.len() == 0
     }
 
     /// All pairs, in the order of the canonical keys.
@@ -126,15 +125,6 @@ impl KvMachine {
             pairs: count(self.len()),
         }
     }
-
-    fn encoded_snapshot_header(&self) -> Vec<u8> {
-        codec::encode(&SnapshotHeader { format: FORMAT, state: self.state_header() })
-    }
-
-    /// Equal states have equal snapshots.
-    fn chunked_snapshot(&self) -> ChunkedSnapshot {
-        ChunkedSnapshot::new(self.state_header(), self.sessions.shared())
-    }
 }
 
 impl Default for KvMachine {
@@ -157,9 +147,13 @@ impl StateMachine for KvMachine {
         }
     }
 
-    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
+    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
         codec::decode::<SessionCommand<Operation<&[u8]>>>(command)?;
-        Ok(())
+        Ok(1)
+    }
+
+    fn versions(&self) -> Versions {
+        Versions { oldest: 1, newest: VERSION }
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -171,34 +165,13 @@ impl StateMachine for KvMachine {
         reply.into()
     }
 
-    fn snapshot(&self) -> Vec<u8> {
-        let mut snapshot = self.encoded_snapshot_header();
-        self.chunked_snapshot().write(&self.store.pairs, usize::MAX, &mut snapshot);
-        snapshot
+    /// Equal states have equal snapshots.
+    fn snapshot(&self) -> FrozenState {
+        snapshot::freeze(self)
     }
 
-    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
-        self.store.snapshot = Some(self.chunked_snapshot());
-        Ok(self.encoded_snapshot_header().into())
-    }
-
-    fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
-        let snapshot = self.store.snapshot.as_mut().filter(|snapshot| !snapshot.is_done())?;
-        let mut chunk = Vec::new();
-        snapshot.write(&self.store.pairs, bytes.max(1), &mut chunk);
-        Some(chunk.into())
-    }
-
-    fn snapshot_digest(&self) -> Option<Digest> {
-        self.store.snapshot.as_ref().map(ChunkedSnapshot::digest)
-    }
-
-    fn end_snapshot(&mut self) {
-        self.store.snapshot = None;
-    }
-
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let (store, sessions) = parse(snapshot).map_err(|what| RestoreError { what })?;
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
+        let (store, sessions) = snapshot::read(snapshot)?;
         raft_core::mark!(StateRestored);
         self.store = store;
         self.sessions = sessions;
@@ -214,6 +187,9 @@ impl StateMachine for KvMachine {
 fn count(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
+
+/// The newest version of the commands, replies and snapshots.
+const VERSION: u32 = 1;
 
 #[cfg(test)]
 mod model;

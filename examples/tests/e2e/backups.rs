@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use raft_core::{Bytes, DecodeError, Digest, Position, RestoreError, StateMachine};
+use raft_core::{Bytes, DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine};
 use raft_net_tcp::{BackupError, Options, Raw};
 
 use crate::support::{Cluster, ProgramOutput, run_program, wait_until};
@@ -88,7 +88,7 @@ impl StateMachine for OtherMachine {
         Bytes::new()
     }
 
-    fn check_command(_: &[u8]) -> Result<(), DecodeError> {
+    fn check_command(_: &[u8]) -> Result<u32, DecodeError> {
         Err(DecodeError { what: "another format".into() })
     }
 
@@ -96,11 +96,11 @@ impl StateMachine for OtherMachine {
         Bytes::new()
     }
 
-    fn snapshot(&self) -> Vec<u8> {
-        Vec::new()
+    fn snapshot(&self) -> FrozenState {
+        Vec::new().into()
     }
 
-    fn restore(&mut self, _: &[u8]) -> Result<(), RestoreError> {
+    fn restore(&mut self, _: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         if self.accepts_snapshots { Ok(()) } else { Err(RestoreError { what: "another format".into() }) }
     }
 

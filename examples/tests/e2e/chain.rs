@@ -48,7 +48,7 @@ fn log_directory(archive: bool) -> tempfile::TempDir {
         digest,
         configuration,
         state,
-        origins: Default::default(),
+        apply_state: Default::default(),
     };
     let chunk = SnapshotChunk { meta, offset: 0, data: b"the state".as_slice().into(), done: true };
     write(&mut log, WriteOp::SnapshotChunk(chunk.into()));

@@ -241,9 +241,9 @@ fn alter_state(cluster: &Cluster, id: u16) {
         digest: Some(last.hash),
         configuration: log.snapshot_meta().unwrap().configuration,
         state: Some(machine.digest()),
-        origins: raft_core::Origins::new(),
+        apply_state: raft_core::ApplyState::new(),
     };
-    let chunk = SnapshotChunk { meta, offset: 0, data: machine.snapshot().into(), done: true };
+    let chunk = SnapshotChunk { meta, offset: 0, data: machine.snapshot().into_bytes().unwrap(), done: true };
     let install = WriteOp::InstallSnapshot { index: last.height, keep_from: Some(last.height.next()) };
     for (id, op) in [(1, WriteOp::SnapshotChunk(chunk.into())), (2, install)] {
         log.write(Write { id: WriteId(id), op }).unwrap();

@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::support::{Process, http, run_program, wait_for};
+use crate::support::{Process, http, run_program, wait_for, wait_until};
 
-/// `cargo test` builds the examples next to the programs.
+mod sqlite;
+
+/// Cargo builds the examples next to the programs. `cargo test` leaves out those that have tests of their own.
 fn example(name: &str) -> PathBuf {
     let path = PathBuf::from(env!("CARGO_BIN_EXE_server")).with_file_name("examples").join(name);
     assert!(path.exists(), "{} is missing: run cargo build --examples", path.display());
@@ -25,30 +27,36 @@ fn the_counter_is_the_same_on_three_servers() {
 }
 
 /// Returns the body of the response to a successful request.
-fn request(server: u16, request: &str, body: &str) -> Option<String> {
-    let response = http(7300 + server, request, "", body).and_then(std::io::read_to_string).ok()?;
+fn request(port: u16, request: &str, body: &str) -> Option<String> {
+    let response = http(port, request, "", body).and_then(std::io::read_to_string).ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;
     head.starts_with("HTTP/1.1 200").then(|| body.into())
 }
 
 #[test]
+#[ignore = "needs cargo build --examples"]
 fn the_job_queue_survives_the_loss_of_a_server() {
     let dir = tempfile::tempdir().unwrap();
     let mut servers = start_three("job_queue", &dir);
-    let jobs = |server| wait_for("the job queue", || request(server, "GET /jobs", ""));
-    for server in 1..=3 {
-        assert_eq!(jobs(server), "[]");
+    let jobs = |port| wait_for("the job queue", || request(port, "GET /jobs/video", ""));
+    let [cut, encode] = [r#"{"id":1,"queue":"video","task":"cut"}"#, r#"{"id":2,"queue":"video","task":"encode"}"#];
+    for port in 7301..=7303 {
+        assert_eq!(jobs(port), "[]");
     }
-    assert_eq!(request(1, "POST /jobs", "mail").unwrap(), r#"{"id":1,"task":"mail"}"#);
-    assert_eq!(request(2, "POST /jobs", "backup").unwrap(), r#"{"id":2,"task":"backup"}"#);
+    assert_eq!(request(7301, "POST /jobs/video", "cut").unwrap(), cut);
+    assert_eq!(request(7302, "POST /jobs/video", "encode").unwrap(), encode);
     servers[0].child.kill().unwrap();
-    assert_eq!(jobs(3), r#"[{"id":1,"task":"mail"},{"id":2,"task":"backup"}]"#);
-    assert_eq!(request(2, "POST /jobs/take", "").unwrap(), r#"{"id":1,"task":"mail"}"#);
-    assert_eq!(jobs(3), r#"[{"id":2,"task":"backup"}]"#);
+    assert_eq!(jobs(7303), format!("[{cut},{encode}]"));
+    assert_eq!(request(7302, "POST /jobs/video/take", "").unwrap(), cut);
+    assert_eq!(jobs(7303), format!("[{encode}]"));
+    assert_eq!(request(7303, "DELETE /taken/1", "").unwrap(), cut);
+    request(7302, "POST /jobs/mail", "the newsletter").unwrap();
+    let has_sent = |server: &Process| server.output().iter().any(|line| line.ends_with("sending the newsletter"));
+    wait_until("the dispatcher", || servers.iter().any(has_sent));
 }
 
 #[test]
-#[ignore = "needs cargo build --examples: cargo test builds these two only with their tests"]
+#[ignore = "needs cargo build --examples"]
 fn the_examples_with_their_own_storage_and_transport_count() {
     let dir = tempfile::tempdir().unwrap();
     for (name, count) in [("http_transport", 3), ("redb_storage", 3), ("redb_storage", 6)] {

@@ -33,6 +33,7 @@ pub struct Cluster {
 }
 
 /// A program in the background, and its output so far. Dropping this kills it.
+#[derive(Debug)]
 pub struct Process {
     pub child: Child,
     stdout: Lines,
@@ -162,6 +163,8 @@ impl Cluster {
 
     /// Does not wait until the server has repaired its files.
     pub fn start_damaged_server(&mut self, id: u16) {
+        // A process that still runs must release its port first.
+        self.running.remove(&id);
         self.running.insert(id, Process::start(&mut self.server_command(id)));
     }
 

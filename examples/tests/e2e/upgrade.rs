@@ -1,35 +1,84 @@
-//! The last release with another protocol version: its files and servers are refused, and stay untouched.
+//! Upgrades of the key-value store.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::support::{Cluster, built_programs, run_program};
+use serde_json::{Value, json};
+
+use crate::support::{Cluster, run_program, wait_for, wait_until};
 
 #[test]
-#[ignore = "needs the programs of that release: run .ci/upgrade"]
-fn files_and_servers_of_the_previous_release_are_refused() {
-    let previous = PathBuf::from(std::env::var_os("PREVIOUS_PROGRAMS").expect("set by .ci/upgrade"));
+#[ignore = "needs the programs of two releases: run .ci/upgrade"]
+fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_activation() {
+    let programs = |name| PathBuf::from(std::env::var_os(name).expect("set by .ci/upgrade"));
+    let (old, new) = (programs("OLD_PROGRAMS"), programs("NEW_PROGRAMS"));
     let mut cluster = Cluster::new(3);
-    cluster.programs = previous.clone();
+    cluster.programs = old.clone();
     cluster.start_all();
-    cluster.client(1, &["put", "'a'", "1"]).ok();
-    cluster.kill(1);
+    cluster.client(1, &["put", "0", "0"]).ok();
+    let (mut put, is_done) = (cluster.client_command(2), AtomicBool::new(false));
+    put.arg("--timeout=60s");
 
-    cluster.programs = built_programs();
-    let before = contents(&cluster.server_dir(1));
+    let written = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let numbers = (1..10_000).take_while(|_| !is_done.load(Ordering::Relaxed));
+            numbers.map(|n: u32| run_program(&mut put, format!("put {n} {n}\n")).code(0).lines()).count()
+        });
+        let version = restart(&mut cluster, 1, &new)["upgrade"]["version"].to_string();
+        wait_until("the status to name the old servers", || {
+            status(&cluster, 1)["upgrade"]["blocked_by"] == json!([2, 3])
+        });
+        cluster.client(1, &["activate", &version]).code(1).prints("does not support version");
+
+        cluster.client(1, &["snapshot"]).ok();
+        cluster.server(1).wait_for_log("snapshot");
+        restart(&mut cluster, 1, &old);
+
+        (1..=3).for_each(|id| drop(restart(&mut cluster, id, &new)));
+        cluster.client(1, &["--timeout=60s", "activate", &version]).ok();
+        is_done.store(true, Ordering::Relaxed);
+        let written = writer.join().unwrap();
+        assert_eq!(cluster.converged()["version"].to_string(), version);
+        written
+    });
+    assert!(written > 0);
+    cluster.assert_stored("--timeout=30s", (0..=written).map(|n| (n, n)));
+
+    cluster.kill(1);
+    cluster.programs = old;
+    run_program(&mut cluster.server_command(1), "").code(1).logs("start a release that supports version");
+    restart(&mut cluster, 1, &new);
+    cluster.converged();
+}
+
+#[test]
+fn files_of_a_release_without_versions_are_refused() {
+    let cluster = Cluster::new(3);
+    let (golden, dir) =
+        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-kv/tests/golden/v7"), cluster.server_dir(1));
+    std::fs::create_dir_all(&dir).unwrap();
+    let before = contents(&golden);
+    before.iter().for_each(|(name, bytes)| std::fs::write(dir.join(name), bytes).unwrap());
     run_program(&mut cluster.server_command(1), "").code(1).logs("use the release that wrote it");
-    assert!(contents(&cluster.server_dir(1)) == before, "the files have changed");
-    cluster.client(1, &["--timeout=5s", "get", "'a'"]).prints("upgrade the older side");
-    cluster.delete_files(1);
-    cluster.start_server(1);
-    cluster.server(1).wait_for_log("upgrade the older side");
-    cluster.kill(1);
+    assert!(contents(&dir) == before, "the files have changed");
+}
 
-    cluster.programs = previous;
-    assert_eq!(cluster.client(1, &["--timeout=30s", "get", "'a'"]).ok()["result"], "1");
+/// Kills a server if it runs, and starts it with these programs. Returns its status once it has caught up.
+fn restart(cluster: &mut Cluster, id: u16, programs: &Path) -> Value {
+    let committed = cluster.statuses().iter().filter_map(|status| status["commit"].as_u64()).max();
+    cluster.programs = programs.into();
+    cluster.start_server(id);
+    wait_for("the server to catch up", || {
+        Some(status(cluster, id)).filter(|status| status["applied"].as_u64() >= committed)
+    })
+}
+
+fn status(cluster: &Cluster, id: u16) -> Value {
+    cluster.statuses().into_iter().find(|status| status["server"] == id).unwrap_or_default()
 }
 
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(|path| !path.ends_with("LOCK"));
-    paths.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
+    paths.map(|path| (path.file_name().unwrap().into(), std::fs::read(path).unwrap())).collect()
 }

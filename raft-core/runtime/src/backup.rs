@@ -31,7 +31,8 @@ pub trait BackupSource: Send + Sized + 'static {
     /// chains its entries by [`Digest::link`]. The other methods then read from the same server.
     fn begin(&mut self) -> impl Future<Output = Result<(LogIndex, Option<Digest>), BackupError>>;
 
-    /// A chunk of the installed snapshot, or `None` if there is no snapshot.
+    /// A chunk of the installed snapshot, or `None` if there is no snapshot. It is empty and not `done` while the server
+    /// still writes the snapshot.
     fn snapshot_chunk(&mut self, offset: u64) -> impl Future<Output = Result<Option<SnapshotChunk>, BackupError>>;
 
     /// The hash of the entry before `first`, and at least one of these entries.
@@ -170,7 +171,13 @@ async fn copy_snapshot(
     source: &mut impl BackupSource,
     out: &mut BackupWriter<BufWriter<&File>>,
 ) -> Result<Option<SnapshotMeta>, BackupError> {
-    let Some(mut chunk) = source.snapshot_chunk(0).await? else { return Ok(None) };
+    let mut chunk = loop {
+        match source.snapshot_chunk(0).await? {
+            None => return Ok(None),
+            Some(chunk) if chunk.done || !chunk.data.is_empty() => break chunk,
+            Some(_) => tokio::time::sleep(SNAPSHOT_PAUSE).await,
+        }
+    };
     let meta = chunk.meta.clone();
     loop {
         let (end, done) = (chunk.offset.saturating_add(chunk.data.len() as u64), chunk.done);
@@ -220,3 +227,6 @@ impl Drop for IncompleteFile {
 const ATTEMPTS_MAX: u32 = 3;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The time between two requests while the server writes a snapshot.
+const SNAPSHOT_PAUSE: Duration = Duration::from_millis(50);

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use raft_core::Transport;
 
+use crate::Replicated;
 use crate::error::{Cause, ServerError};
 use crate::inbox::Inbox;
 use crate::options::RaftOptions;
 use crate::raft::Raft;
-use crate::replicated::Replicated;
 use crate::storage::OpenStorage;
 use crate::supervisor::{self, Parts};
 

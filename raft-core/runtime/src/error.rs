@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
+pub(crate) use raft_core::typed::Cause;
 use raft_core::{Fault, NodeId, Refusal, StartError};
-
-/// An error of a storage or a transport. `downcast_ref` returns the original type.
-pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why a request has failed.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -9,21 +9,26 @@
 //! 4. The thread of the state machine applies the batch. The next iteration passes the replies to the callers.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::mem::{swap, take};
+use std::mem::{replace, swap, take};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use raft_core::{Bytes, Config, Fault, LogIndex, Message, NodeId, Replica, Storage, Transport as _};
+use raft_core::recovery::RecoveryPolicy;
+use raft_core::{
+    Bytes, Config, Fault, LogIndex, MachineTask, Message, NodeId, Replica, SnapshotTask, Status, Storage,
+    Transport as _,
+};
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::Replicated;
 use crate::backup::check_not_restoring;
 use crate::error::{Rejection, ServerError};
 use crate::inbox::{Job, ServerState, Shared, Write};
-use crate::machine::{MachineLock, MachineThread, SharedMachine};
-use crate::replicated::Replicated;
+use crate::machine::{MachineLock, SharedMachine};
 use crate::supervisor::SharedTransport;
+use crate::workers::Worker;
 
 mod callers;
 mod clock;
@@ -42,10 +47,15 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     shared: Arc<Shared>,
     replica: Replica<S, SharedTransport, SharedMachine<A::Machine>>,
     machine: Arc<MachineLock<A::Machine>>,
-    machine_thread: Option<MachineThread<SharedMachine<A::Machine>>>,
+    pub(crate) has_database: bool,
+    machine_thread: Worker<MachineTask<SharedMachine<A::Machine>>>,
+    snapshot_thread: Worker<SnapshotTask>,
     /// `Some` while a task runs, with the number of applied commands at the last tick in that time.
     task_progress: Option<Option<u64>>,
     last_task: Instant,
+    start: Instant,
+    /// The last entry that the watchers know of.
+    announced: LogIndex,
     callers: Callers,
     /// `Some` until the state machine has its initial state. Requests wait for that.
     initial_command: Option<Vec<u8>>,
@@ -53,6 +63,8 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     ready_at: Option<LogIndex>,
     peers: BTreeMap<NodeId, String>,
     fault: Option<Fault>,
+    /// Decides whether a fault ends the run.
+    policy: RecoveryPolicy,
     /// Empty between iterations. They are swapped with the queues of the inbox, to reuse their memory.
     buffers: (Vec<Message>, VecDeque<Write>),
     batch: OpenBatch,
@@ -73,28 +85,33 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         check_not_restoring(&storage)?;
         let (options, new_machine) = (&shared.options, || SharedMachine::new(initial.machine()));
         let machine = new_machine();
-        let lock = machine.lock.clone();
-        let mut replica =
-            Replica::new(config, options.limits, storage, transport, machine)?.with_trial_machine(new_machine());
-        let mut machine_thread = None;
-        if !options.apply_on_event_loop {
-            replica = replica.with_tasks(new_machine());
-            let name = format!("raft-{}-machine", options.id);
-            machine_thread = Some(MachineThread::start(name, shared.waker(), lock.clone())?);
-        }
+        let (lock, has_database) = (machine.lock.clone(), machine.is_durable);
+        let replica = Replica::new(config, options.limits, storage, transport, machine)?;
+        let replica = replica.with_trial_machine(new_machine()).with_tasks(new_machine());
+        let replica = if options.apply_on_event_loop { replica.applying_itself() } else { replica };
+        let (name, readers) = (|role| format!("raft-{}-{role}", options.id), lock.clone());
+        let machine_thread = Worker::start(name("machine"), shared.waker(), move |task: MachineTask<_>, serve| {
+            readers.between_reads(|| task.run(serve))
+        })?;
+        let snapshot_thread = Worker::start(name("snapshot"), shared.waker(), SnapshotTask::run)?;
         Ok(Self {
             ready_at: Some(replica.node().commit_index()),
             lease_clock: LeaseClock::new(options),
             shared,
             replica,
             machine: lock,
+            has_database,
             machine_thread,
+            snapshot_thread,
             task_progress: None,
             last_task: Instant::now(),
+            start: Instant::now(),
+            announced: LogIndex(0),
             callers: Callers::new(),
             initial_command,
             peers: BTreeMap::new(),
             fault: None,
+            policy: RecoveryPolicy::default(),
             buffers: Default::default(),
             batch: OpenBatch::default(),
             commit_timer: CommitTimer::default(),
@@ -106,13 +123,29 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.replica.storage_mut()
     }
 
-    /// Runs until the server is stopped or removed, or `watch` returns a fault. Then it transfers its leadership, and finishes
-    /// its writes. `applied` is the last entry that any run has applied: callers must not read an older state.
+    pub(crate) fn status(&self) -> Status {
+        self.replica.status()
+    }
+
+    /// Waits until the database of the state machine is closed, if it has one. A state in memory is dropped by its last user.
+    pub(crate) fn close(self, initial: &A) {
+        if self.has_database {
+            self.snapshot_thread.join();
+            self.machine_thread.join();
+            self.machine.close(initial.machine());
+        }
+    }
+
+    /// Runs until the server is stopped or removed, `check` returns a fault, or `policy` has a remedy for a fault. Then it transfers
+    /// its leadership, and finishes its writes. `applied` is the last entry that any run has applied: callers must not read an older
+    /// state.
     pub(crate) async fn run(
         &mut self,
         applied: &mut LogIndex,
-        mut watch: impl FnMut(&Replica<S, SharedTransport, SharedMachine<A::Machine>>, Option<&Fault>) -> Option<Fault>,
+        policy: RecoveryPolicy,
+        mut check: impl FnMut(&Replica<S, SharedTransport, SharedMachine<A::Machine>>) -> Option<Fault>,
     ) -> ServerError {
+        self.policy = policy;
         self.ready_at = self.ready_at.max(Some(*applied));
         self.publish_status();
         if self.shared.options.join && self.replica.node().storage().last_index() == LogIndex(0) {
@@ -121,7 +154,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         let reason = |this: &Self| match &this.fault {
             _ if this.shared.queues().is_stopping => Some(ServerError::ShutDown),
             _ if this.replica.is_removed() => Some(ServerError::Removed),
-            fault => watch(&this.replica, fault.as_ref()).map(ServerError::Halted),
+            fault => {
+                check(&this.replica).or_else(|| fault.clone().filter(|it| this.has_remedy(it))).map(ServerError::Halted)
+            }
         };
         let end = match self.run_until(reason).await {
             Ok(end) => end,
@@ -136,6 +171,10 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.callers.fail_all(&error);
         *applied = self.replica.node().last_applied().max(*applied);
         finished.err().unwrap_or(end)
+    }
+
+    fn has_remedy(&self, fault: &Fault) -> bool {
+        self.policy.clone().after_fault(fault).is_some()
     }
 
     async fn finish(&mut self) -> Result<(), ServerError> {
@@ -206,13 +245,12 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn iterate(&mut self) -> Result<(), ServerError> {
-        if let Some(task) = self.machine_thread.as_ref().map(MachineThread::finished).transpose()?.flatten() {
-            self.count_lease_ticks();
-            self.task_progress = None;
-            self.replica.finish_task(task);
-        }
+        self.finish_tasks()?;
         self.take_inbox();
-        if self.batch.stays_open(self.replica.poll_writes(), Instant::now()) {
+        // After the commands have arrived, so that their timers are never early.
+        let now = Instant::now();
+        self.replica.set_time(now - self.start, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+        if self.batch.stays_open(self.replica.poll_writes(), now) {
             self.shared.woken.notify_one();
         } else {
             self.replica.poll();
@@ -221,20 +259,46 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.handle_notices();
         // Messages leave first: the other servers work while this one applies entries and sends replies.
         self.replica.transport_mut().flush();
-        if let Some(thread) = &self.machine_thread
-            && (!self.callers.is_empty() || self.ready_at.is_some() || self.last_task.elapsed() >= TASK_INTERVAL)
-            && let Some(task) = self.replica.take_task(|_| true)
-        {
-            (self.task_progress, self.last_task) = (Some(None), Instant::now());
-            thread.run(task);
-        }
+        self.start_tasks();
         self.send_replies(None);
         self.machine.unlocked.notify_waiters();
         if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
             self.publish_status();
             self.shared.state.send_replace(ServerState::Running(self.machine.clone()));
         }
+        if replace(&mut self.announced, self.replica.node().last_applied()) != self.announced {
+            // Fails if there is no watcher.
+            let _ = self.shared.applied.send(());
+        }
         Ok(())
+    }
+
+    fn finish_tasks(&mut self) -> Result<(), ServerError> {
+        if let Some(task) = self.machine_thread.finished()? {
+            self.count_lease_ticks();
+            self.task_progress = None;
+            self.replica.finish_task(task);
+        }
+        while let Some(task) = self.snapshot_thread.finished()? {
+            self.replica.finish_snapshot_task(task);
+        }
+        Ok(())
+    }
+
+    fn start_tasks(&mut self) {
+        let is_awaited = !self.callers.is_empty() || self.ready_at.is_some() || !self.shared.applied.is_closed();
+        if (is_awaited || self.last_task.elapsed() >= TASK_INTERVAL)
+            && let Some(task) = self.replica.take_task(|_| true)
+        {
+            (self.task_progress, self.last_task) = (Some(None), Instant::now());
+            self.machine_thread.run(task);
+        }
+        if let Some(task) = self.replica.take_snapshot_task() {
+            self.snapshot_thread.run(task);
+        }
+        if self.machine_thread.serve(&mut self.replica) | self.snapshot_thread.serve(&mut self.replica) {
+            self.shared.woken.notify_one();
+        }
     }
 
     fn take_inbox(&mut self) {
@@ -266,11 +330,15 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 
     /// Leaves the writes for which the replica has no room.
     fn submit(&mut self, writes: &mut VecDeque<Write>) {
-        while let Some(Write { command, caller, .. }) =
+        while let Some(Write { command, term, caller, .. }) =
             writes.pop_front_if(|it| self.replica.has_room(it.command.len()))
         {
             if !caller.sender.is_closed() {
-                self.replica.submit(self.callers.insert(Caller::Write(caller)), &command);
+                let request = self.callers.insert(Caller::Write(caller));
+                match term {
+                    None => self.replica.submit(request, &command),
+                    Some(term) => self.replica.submit_as_leader(request, &command, term),
+                }
             }
         }
     }
@@ -321,7 +389,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 }
 
-/// A task costs two context switches. While no caller waits for it, a server collects entries for this time, or until its
+/// A task costs two context switches. While no caller or watcher waits for it, a server collects entries for this time, or until its
 /// next tick.
 const TASK_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use raft_core::{Bytes, ClusterRequest, Digest, LogIndex, Message, NodeId, Position, Status};
+use raft_core::{Bytes, ClusterRequest, Digest, LogIndex, Message, NodeId, Position, Status, Term};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::spawn_local;
 
@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     pub(crate) woken: Notify,
     pub(crate) state: watch::Sender<ServerState>,
     pub(crate) status: watch::Sender<Option<Status>>,
+    /// Changes whenever entries were applied, or a snapshot was restored.
+    pub(crate) applied: watch::Sender<()>,
     pub(crate) remarks: Mutex<Vec<String>>,
     tasks: mpsc::UnboundedSender<StartTask>,
 }
@@ -73,6 +75,8 @@ pub(crate) struct Queues {
 pub(crate) struct Write {
     number: u64,
     pub(crate) command: Vec<u8>,
+    /// The only term in which the command may apply.
+    pub(crate) term: Option<Term>,
     pub(crate) caller: Waiting<(Position, Bytes)>,
 }
 
@@ -106,7 +110,7 @@ pub(crate) struct ConfirmedState {
 pub(crate) type StartTask = Box<dyn FnOnce() + Send>;
 
 /// Takes its command back if it is dropped.
-struct WriteFuture {
+pub(crate) struct WriteFuture {
     /// `None` once the write is complete.
     shared: Option<Arc<Shared>>,
     number: u64,
@@ -160,16 +164,7 @@ impl Inbox {
     /// Like [`Raft::write`](crate::Raft::write), for a command of the [`StateMachine`](raft_core::StateMachine). Returns
     /// its position in the log, and its reply.
     pub fn write(&self, command: Vec<u8>) -> impl Future<Output = Result<(Position, Bytes), Error>> + Unpin + use<> {
-        let (caller, result) = self.waiting(self.timeout);
-        let number = self.shared.push(|queues| {
-            queues.last_write = queues.last_write.saturating_add(1);
-            match &queues.closed {
-                None => queues.writes.push_back(Write { number: queues.last_write, command, caller }),
-                Some(error) => caller.finish(Err(error.clone())),
-            }
-            queues.last_write
-        });
-        WriteFuture { shared: Some(self.shared.clone()), number, result }
+        self.write_in(None, command)
     }
 
     /// Like [`Raft::read`](crate::Raft::read), for a query of the [`StateMachine`](raft_core::StateMachine). Returns an
@@ -218,10 +213,24 @@ impl Inbox {
             woken: Notify::new(),
             state: watch::Sender::new(ServerState::Starting),
             status: watch::Sender::new(None),
+            applied: watch::Sender::new(()),
             remarks: Mutex::default(),
             tasks,
         };
         (Self { shared: Arc::new(shared), timeout: None, needs_leader: false }, started)
+    }
+
+    pub(crate) fn write_in(&self, term: Option<Term>, command: Vec<u8>) -> WriteFuture {
+        let (caller, result) = self.waiting(self.timeout);
+        let number = self.shared.push(|queues| {
+            queues.last_write = queues.last_write.saturating_add(1);
+            match &queues.closed {
+                None => queues.writes.push_back(Write { number: queues.last_write, command, term, caller }),
+                Some(error) => caller.finish(Err(error.clone())),
+            }
+            queues.last_write
+        });
+        WriteFuture { shared: Some(self.shared.clone()), number, result }
     }
 
     pub(crate) async fn confirm(&self) -> Result<ConfirmedState, Error> {

@@ -1,7 +1,7 @@
 //! An async handle for a Raft server, with any storage and any transport.
 //!
-//! [`Raft`] replicates an [`Application`]. `raft-net-tcp` starts it with a durable log and TCP; [`Raft::builder`] takes
-//! your own parts:
+//! [`Raft`] replicates an [`Application`] in memory, or a [`Database`] on disk. `raft-net-tcp` starts it with a durable log and
+//! TCP; [`Raft::builder`] takes your own parts:
 //!
 //! ```
 //! use raft_core::MemStorage;
@@ -43,7 +43,7 @@
 //!   callers (any thread) ──> inbox ──> event loop ──> Replica ──> transport, storage
 //!   transport ─────────────────┘           │ committed entries
 //!                                          v
-//!   callers read ──> state machine <── its thread
+//!   callers read ──> state machine <── its thread ── frozen state ──> the thread for snapshots
 //! ```
 //!
 //! To follow a write, read `raft.rs`, `inbox.rs` and `event_loop.rs`. `supervisor.rs` owns the server's thread, and
@@ -58,25 +58,29 @@ mod builder;
 mod error;
 mod event_loop;
 mod inbox;
+mod leadership;
 mod machine;
 mod options;
 mod raft;
 mod recovery;
-mod replicated;
 mod server_view;
 mod storage;
 mod supervisor;
 mod test_cluster;
+mod watch;
+mod workers;
 
 pub use backup::{BackupError, BackupSource, configuration_in_backup};
 pub use blocking::{BackendChange, BlockingBackend, BlockingStorage};
 pub use builder::Builder;
-pub use error::{Cause, Error, Rejection, ServerError};
+pub use error::{Error, Rejection, ServerError};
 pub use inbox::Inbox;
+pub use leadership::Leadership;
 pub use options::RaftOptions;
 pub use raft::Raft;
-pub use raft_core::typed::{Application, Queries, Query};
-pub use replicated::{Raw, Replicated};
+pub use raft_core::LogTime;
+pub use raft_core::typed::{Application, Cause, Database, OnDisk, Queries, Query, Raw, Record, Replicated};
 pub use server_view::ServerView;
 pub use storage::{OpenStorage, StorageContext};
 pub use test_cluster::TestCluster;
+pub use watch::Watch;

@@ -5,16 +5,17 @@
 //! next batch then leaves it a moment, so that slow commands do not starve it.
 
 use std::any::Any;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
-use std::task::Waker;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
-use raft_core::{Bytes, DecodeError, Digest, MachineTask, Position, RestoreError, StateMachine};
+use raft_core::{
+    Bytes, DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position, RestoreError,
+    SnapshotReader, StateMachine, Versions,
+};
 use tokio::sync::Notify;
 
 use crate::error::{Error, Rejection, ServerError};
@@ -28,8 +29,8 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     pub(crate) unlocked: Notify,
     /// Set by a reader that has waited for long, and cleared by the next one that gets the lock.
     is_starving: AtomicBool,
-    /// Keeps new readers out while the event loop waits for the lock.
-    is_requested: AtomicBool,
+    /// Set under the write lock, when the run has ended and its database is closed.
+    is_closed: AtomicBool,
     /// The number of applied commands, which shows the progress within a slow batch.
     pub(crate) applied: AtomicU64,
     machine: RwLock<M>,
@@ -38,17 +39,7 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
 /// The state machine of the replica. Each call takes the lock.
 pub(crate) struct SharedMachine<M> {
     pub(crate) lock: Arc<MachineLock<M>>,
-    /// Whether a snapshot has further chunks. Otherwise the event loop need not wait for readers to ask for them.
-    has_chunks: bool,
-    /// A snapshot has ended while a reader had the lock.
-    must_end_snapshot: bool,
-    snapshot_digest: Option<Digest>,
-}
-
-/// Runs the tasks of a replica, so that slow commands do not delay heartbeats (fault P4). Ends when it is dropped.
-pub(crate) struct MachineThread<M> {
-    tasks: Sender<MachineTask<M>>,
-    finished: Receiver<MachineTask<M>>,
+    pub(crate) is_durable: bool,
 }
 
 impl<M: ?Sized> MachineLock<M> {
@@ -76,21 +67,20 @@ impl<M: ?Sized> MachineLock<M> {
         }
     }
 
-    /// For the event loop, which must not wait for a slow reader (fault P4). It wakes the readers after its iteration.
-    fn write_soon(&self) -> Option<RwLockWriteGuard<'_, M>> {
-        self.is_requested.store(true, Relaxed);
-        let machine =
-            (0..10).find_map(|_| self.machine.try_write().inspect_err(|_| thread::sleep(READERS_PAUSE / 10)).ok());
-        self.is_requested.store(false, Relaxed);
-        machine
+    /// Runs a task of the state machine, and wakes the readers afterwards.
+    pub(crate) fn between_reads<R>(&self, task: impl FnOnce() -> R) -> R {
+        if self.is_starving.swap(false, Relaxed) {
+            thread::sleep(READERS_PAUSE);
+        }
+        let result = catch_unwind(AssertUnwindSafe(task));
+        self.unlocked.notify_waiters();
+        result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Returns the closure if the state machine is being changed.
     pub(crate) fn try_read<R, F: FnOnce(&M) -> R>(&self, read: F) -> Result<Result<R, Error>, F> {
-        if self.is_requested.load(Relaxed) {
-            return Err(read);
-        }
         match self.machine.try_read() {
+            Ok(_) if self.is_closed.load(Relaxed) => Ok(Err(Rejection::Recovering.into())),
             Ok(machine) => Ok(catch_unwind(AssertUnwindSafe(|| read(&machine))).map_err(|panic| panicked(&*panic))),
             Err(TryLockError::Poisoned(_)) => Ok(Err(ServerError::Panicked.into())),
             Err(TryLockError::WouldBlock) => Err(read),
@@ -98,16 +88,28 @@ impl<M: ?Sized> MachineLock<M> {
     }
 }
 
+impl<M> MachineLock<M> {
+    /// Drops the state machine, although readers may still have this lock. The next run can then open its database.
+    pub(crate) fn close(&self, unopened: M) {
+        let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
+        self.is_closed.store(true, Relaxed);
+        *machine = unopened;
+        drop(machine);
+        self.unlocked.notify_waiters();
+    }
+}
+
 impl<M: StateMachine> SharedMachine<M> {
-    pub(crate) fn new(machine: M) -> Self {
+    pub(crate) fn new(mut machine: M) -> Self {
+        let is_durable = machine.durable().is_some();
         let lock = Arc::new(MachineLock {
             unlocked: Notify::new(),
             is_starving: false.into(),
-            is_requested: false.into(),
+            is_closed: false.into(),
             applied: 0.into(),
             machine: machine.into(),
         });
-        Self { lock, has_chunks: false, must_end_snapshot: false, snapshot_digest: None }
+        Self { lock, is_durable }
     }
 
     // A panic under the lock ends the server, so these never find it poisoned.
@@ -115,12 +117,8 @@ impl<M: StateMachine> SharedMachine<M> {
         self.lock.machine.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&mut self) -> RwLockWriteGuard<'_, M> {
-        let mut machine = self.lock.machine.write().unwrap_or_else(PoisonError::into_inner);
-        if std::mem::take(&mut self.must_end_snapshot) {
-            machine.end_snapshot();
-        }
-        machine
+    fn write(&self) -> RwLockWriteGuard<'_, M> {
+        self.lock.machine.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -131,89 +129,67 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         self.write().apply(at, command)
     }
 
-    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
-        M::check_command(command)
-    }
-
     /// The replica only confirms reads. Their callers run them.
     fn query(&self, _query: &[u8]) -> Bytes {
         Bytes::new()
     }
 
-    fn snapshot(&self) -> Vec<u8> {
+    fn snapshot(&self) -> FrozenState {
         self.read().snapshot()
     }
 
-    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
-        let mut machine = self.write();
-        let (first, more) = (machine.begin_snapshot()?, machine.next_snapshot_chunk(1));
-        let digest = machine.snapshot_digest();
-        if more.is_none() {
-            machine.end_snapshot();
-        }
-        drop(machine);
-        (self.has_chunks, self.snapshot_digest) = (more.is_some(), digest);
-        Ok(more.map_or(first.clone(), |more| [first, more].concat().into()))
-    }
-
-    /// After an empty chunk, the replica tries again at its next tick.
-    fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
-        let machine = self.has_chunks.then(|| self.lock.write_soon())?;
-        machine.map_or(Some(Bytes::new()), |mut machine| machine.next_snapshot_chunk(bytes))
-    }
-
-    fn snapshot_digest(&self) -> Option<Digest> {
-        if self.has_chunks { self.read().snapshot_digest() } else { self.snapshot_digest }
-    }
-
-    fn end_snapshot(&mut self) {
-        if std::mem::take(&mut self.has_chunks) {
-            self.must_end_snapshot = self.lock.write_soon().map(|mut machine| machine.end_snapshot()).is_none();
-        }
-    }
-
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         self.write().restore(snapshot)
     }
 
     fn digest(&self) -> Digest {
         self.read().digest()
     }
+
+    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
+        M::check_command(command)
+    }
+
+    fn versions(&self) -> Versions {
+        self.read().versions()
+    }
+
+    fn migrate(&mut self, version: u32) {
+        self.write().migrate(version);
+    }
+
+    fn advance(&mut self, index: LogIndex, time: LogTime) {
+        self.write().advance(index, time);
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.read().next_deadline()
+    }
+
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        if self.is_durable { Some(self) } else { None }
+    }
 }
 
-impl<M: StateMachine + Send + 'static> MachineThread<M> {
-    /// Wakes `waker` and the readers of `machine` after each task, also if it panics.
-    pub(crate) fn start(name: String, waker: Waker, machine: Arc<MachineLock>) -> io::Result<Self> {
-        let (tasks, waiting) = mpsc::channel::<MachineTask<M>>();
-        let (results, finished) = mpsc::channel();
-        thread::Builder::new().name(name).spawn(move || {
-            for task in waiting {
-                if machine.is_starving.swap(false, Relaxed) {
-                    thread::sleep(READERS_PAUSE);
-                }
-                let finished = catch_unwind(AssertUnwindSafe(|| task.run()));
-                machine.unlocked.notify_waiters();
-                let continues = finished.is_ok_and(|task| results.send(task).is_ok());
-                waker.wake_by_ref();
-                if !continues {
-                    return;
-                }
-            }
-        })?;
-        Ok(Self { tasks, finished })
+impl<M: StateMachine> DurableState for SharedMachine<M> {
+    fn open(&mut self) -> Result<Option<Bytes>, DatabaseError> {
+        self.write().durable().map_or(Ok(None), DurableState::open)
     }
 
-    pub(crate) fn run(&self, task: MachineTask<M>) {
-        // `finished` reports a thread that has ended.
-        drop(self.tasks.send(task));
+    fn commit(&mut self, position: &[u8]) -> Result<(), DatabaseError> {
+        self.write().durable().map_or(Ok(()), |database| database.commit(position))
     }
 
-    pub(crate) fn finished(&self) -> Result<Option<MachineTask<M>>, ServerError> {
-        match self.finished.try_recv() {
-            Ok(task) => Ok(Some(task)),
-            Err(TryRecvError::Empty) => Ok(None),
-            Err(TryRecvError::Disconnected) => Err(ServerError::Panicked),
-        }
+    fn flush(&mut self) -> Result<(), DatabaseError> {
+        self.write().durable().map_or(Ok(()), DurableState::flush)
+    }
+
+    fn clear(&mut self) -> Result<(), DatabaseError> {
+        self.write().durable().map_or(Ok(()), DurableState::clear)
+    }
+
+    fn failure(&self) -> Option<DatabaseError> {
+        self.write().durable()?.failure()
     }
 }
 

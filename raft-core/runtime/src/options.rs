@@ -34,7 +34,7 @@ pub struct RaftOptions {
     /// Sizes of commands and queues, and the intervals of snapshots and of comparisons of the states.
     pub limits: Limits,
     /// Apply commands on the thread of the event loop, which saves about 50 µs per batch. Only for a state machine whose
-    /// commands, snapshots and reads never take more than a few milliseconds: they delay heartbeats (fault P4).
+    /// commands and reads never take more than a few milliseconds: they delay heartbeats (fault P4).
     pub apply_on_event_loop: bool,
 }
 

@@ -6,18 +6,18 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{ClusterRequest, NodeId, Status};
+use raft_core::{ClusterRequest, NodeId, Status, Term};
 use tokio::sync::watch;
 
+use crate::Replicated;
 use crate::builder::Builder;
 use crate::error::{Error, Rejection, ServerError};
 use crate::inbox::{Inbox, Job, ServerState};
 use crate::machine::MachineLock;
 use crate::options::RaftOptions;
-use crate::replicated::Replicated;
 use crate::supervisor::StopOnDrop;
 
-/// A server in this process that replicates an [`Application`](crate::Application).
+/// A server in this process that replicates an [`Application`](crate::Application) or a [`Database`](crate::Database).
 ///
 /// Every method works on every server, whether it leads or not, and returns when its effect has happened.
 ///
@@ -43,7 +43,15 @@ impl<A: Replicated> Raft<A> {
     /// # Errors
     /// Each kind of [`Error`] says whether the command was applied.
     pub fn write(&self, command: A::Command) -> impl Future<Output = Result<A::Reply, Error>> + Send + use<A> {
-        let written = A::encode(command).map(|command| self.inbox.write(command));
+        self.write_in(None, command)
+    }
+
+    pub(crate) fn write_in(
+        &self,
+        term: Option<Term>,
+        command: A::Command,
+    ) -> impl Future<Output = Result<A::Reply, Error>> + Send + use<A> {
+        let written = A::encode(command).map(|command| self.inbox.write_in(term, command));
         async move {
             let (_, reply) = written.map_err(|error| Rejection::Invalid { what: error.to_string() })?.await?;
             A::decode(reply).map_err(|_| Error::ReplyLost)
@@ -70,11 +78,13 @@ impl<A: Replicated> Raft<A> {
     }
 
     async fn read_from<R>(&self, machine: &MachineLock, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
-        let found = machine
-            .read(self.inbox.timeout, |machine| (machine as &dyn Any).downcast_ref().map(A::state).map(read))
-            .await?;
-        // The server was started with an `A`, so the types match.
-        found.ok_or(ServerError::Panicked.into())
+        let read = machine.read(self.inbox.timeout, |machine| {
+            // Only a `TestCluster` has handles of another type.
+            let other_type = || Rejection::Invalid { what: "the server runs another release: use its handle".into() };
+            let machine = (machine as &dyn Any).downcast_ref().ok_or_else(other_type)?;
+            A::state(machine).map(read).ok_or(Rejection::Recovering)
+        });
+        Ok(read.await??)
     }
 }
 
@@ -87,6 +97,11 @@ impl<A> Raft<A> {
 
     pub(crate) fn new(inbox: Inbox) -> Self {
         Self { running: Arc::new(StopOnDrop(inbox.shared.clone())), inbox, application: PhantomData }
+    }
+
+    /// A handle of the same server, for another release of the application.
+    pub(crate) fn cast<B>(&self) -> Raft<B> {
+        Raft { inbox: self.inbox.clone(), running: self.running.clone(), application: PhantomData }
     }
 
     /// Returns a handle of the same server whose requests fail after this time, which is checked 15 times per election
@@ -144,6 +159,15 @@ impl<A> Raft<A> {
         self.change(ClusterRequest::TransferLeadership { target }).await
     }
 
+    /// Activates a [version](crate::Application::VERSION) after all members were upgraded. From then on, its commands are accepted,
+    /// and older releases cannot run. [`Status::upgrade`] shows beforehand which members block it.
+    ///
+    /// # Errors
+    /// A member does not support the version, or does not respond, until the timeout (default: 3 s). The error names it.
+    pub async fn activate(&self, version: u32) -> Result<(), Error> {
+        self.inbox.request(ACTIVATION_TIMEOUT, |caller| Job::Change(ClusterRequest::Activate { version }, caller)).await
+    }
+
     async fn change(&self, change: ClusterRequest) -> Result<(), Error> {
         self.inbox.request(CHANGE_TIMEOUT, |caller| Job::Change(change, caller)).await
     }
@@ -190,7 +214,7 @@ impl<A> Raft<A> {
 
 impl<A> Clone for Raft<A> {
     fn clone(&self) -> Self {
-        Self { inbox: self.inbox.clone(), running: self.running.clone(), application: PhantomData }
+        self.cast()
     }
 }
 
@@ -201,3 +225,5 @@ impl<A> fmt::Debug for Raft<A> {
 }
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(3);

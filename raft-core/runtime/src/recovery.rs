@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::recovery::{FormerMembership, Recovery, RecoveryOutcome, RecoveryPolicy, RecoveryStep};
-use raft_core::{Config, Fault, NodeId, Replica, StateMachine, Status, Storage as _, StorageError, Transport as _};
+use raft_core::{Config, Fault, NodeId, Replica, StateMachine, Status, StorageError, Transport as _};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
@@ -35,18 +35,21 @@ impl RecoveryDriver {
 
     /// Returns the configuration of a run with this storage.
     pub(crate) fn begin_run<S: OpenStorage>(&mut self, opener: &S, storage: &S::Storage) -> Config {
-        self.policy.run_started(storage.last_index(), &self.shared.options.limits);
         self.former = opener.former_membership(storage);
         Config { rejoin: self.former, ..self.node_config() }
     }
 
-    /// Called after each iteration of the event loop. Returns a fault that a new run may overcome. After any other
-    /// `fault`, the server stays halted.
-    pub(crate) fn watch<S: OpenStorage>(
+    /// Returns the policy for a run that has started with this status.
+    pub(crate) fn run_started(&mut self, status: &Status, has_database: bool) -> RecoveryPolicy {
+        self.policy.run_started(status, &self.shared.options.limits, has_database);
+        self.policy.clone()
+    }
+
+    /// Called after each iteration of the event loop. Returns the fault that a check of the storage has found.
+    pub(crate) fn check<S: OpenStorage>(
         &mut self,
         opener: &mut S,
         replica: &Replica<S::Storage, SharedTransport, impl StateMachine>,
-        fault: Option<&Fault>,
     ) -> Option<Fault> {
         let node = replica.node();
         if let Some(Err(error)) = self.former.take_if(|_| !replica.is_rejoining()).map(|former| opener.rejoined(former))
@@ -60,7 +63,7 @@ impl RecoveryDriver {
             Ok(Some(remark)) => self.publish_remarks(Some(remark)),
             Err(error) => return Some(error.into()),
         }
-        fault.filter(|fault| self.policy.clone().after_fault(fault).is_some()).cloned()
+        None
     }
 
     /// The step after a run that has ended for this reason; `None` if the server stops.

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use raft_core::{
-    ClusterRequest, Digest, Entry, LogIndex, Refusal, Replica, StateMachine, Status, Storage, StorageError, Term,
-    Transport,
+    ClusterRequest, Digest, Entry, LogIndex, Refusal, Replica, SnapshotChunk, StateMachine, Status, Storage,
+    StorageError, Term, Transport,
 };
 
 /// A running server, within [`Inbox::inspect`](crate::Inbox::inspect).
@@ -19,6 +19,9 @@ pub trait ServerView {
 
     /// The digest of an entry, if the storage computes digests and has the entry.
     fn digest(&self, index: LogIndex) -> Option<Digest>;
+
+    /// A chunk of at most 1 MiB for a backup: see [`Replica::snapshot_chunk`].
+    fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, StorageError>;
 
     /// The storage.
     fn storage(&self) -> &dyn Storage;
@@ -54,6 +57,10 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
 
     fn digest(&self, index: LogIndex) -> Option<Digest> {
         self.node().digest(index).ok().flatten()
+    }
+
+    fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, StorageError> {
+        self.snapshot_chunk(offset, 1 << 20)
     }
 
     fn storage(&self) -> &dyn Storage {

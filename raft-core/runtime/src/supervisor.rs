@@ -25,11 +25,11 @@ use tokio::time::sleep;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher, info_span};
 
+use crate::Replicated;
 use crate::error::{Cause, Rejection, ServerError};
 use crate::event_loop::EventLoop;
 use crate::inbox::{Inbox, ServerState, Shared, StartTask, lock};
 use crate::recovery::RecoveryDriver;
-use crate::replicated::Replicated;
 use crate::storage::{OpenStorage, StorageContext};
 
 pub(crate) struct Parts<A, S> {
@@ -119,9 +119,10 @@ async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, 
         });
         let end = match started {
             Ok(mut event_loop) => {
-                let end =
-                    event_loop.run(&mut applied, |replica, fault| recovery.watch(&mut storage, replica, fault)).await;
+                let policy = recovery.run_started(&event_loop.status(), event_loop.has_database);
+                let end = event_loop.run(&mut applied, policy, |replica| recovery.check(&mut storage, replica)).await;
                 storage.close(event_loop.storage());
+                event_loop.close(&initial);
                 end
             }
             Err(error) => error,

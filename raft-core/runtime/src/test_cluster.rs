@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Bytes, Message, NodeId, RoleName, Transport};
 
+use crate::Replicated;
 use crate::blocking::{BackendChange, BlockingBackend, BlockingStorage};
 use crate::inbox::{Inbox, lock};
 use crate::options::RaftOptions;
 use crate::raft::Raft;
-use crate::replicated::Replicated;
 use crate::storage::StorageContext;
 
 /// Servers with the ids 1, 2, 3, … that need no ports and no files. They run in real time, with the code of real servers.
@@ -43,7 +43,7 @@ pub struct TestCluster<A> {
     network: MemoryTransport,
     /// Those of server 1.
     options: RaftOptions,
-    initial: Box<dyn Fn() -> A + Send + Sync>,
+    initial: Box<dyn Fn(NodeId) -> A + Send + Sync>,
 }
 
 #[derive(Clone, Default)]
@@ -64,13 +64,14 @@ struct MemoryBackend(Arc<Mutex<BTreeMap<Vec<u8>, Bytes>>>);
 impl<A: Replicated> TestCluster<A> {
     /// Starts this many servers. `initial` returns the state before the first command.
     pub async fn start(servers: u32, initial: impl Fn() -> A + Send + Sync + 'static) -> Self {
-        Self::start_with(servers, initial, |_| ()).await
+        Self::start_with(servers, move |_| initial(), |_| ()).await
     }
 
-    /// Like [`start`](Self::start), but `configure` changes the options of all servers, such as timeouts and limits.
+    /// Like [`start`](Self::start), but `initial` receives the id of the server, as the path of a database needs it.
+    /// `configure` changes the options of all servers, such as timeouts and limits.
     pub async fn start_with(
         servers: u32,
-        initial: impl Fn() -> A + Send + Sync + 'static,
+        initial: impl Fn(NodeId) -> A + Send + Sync + 'static,
         configure: impl FnOnce(&mut RaftOptions),
     ) -> Self {
         let ids = (1..=servers).map(NodeId);
@@ -79,7 +80,7 @@ impl<A: Replicated> TestCluster<A> {
         let (servers, network) = (BTreeMap::new(), MemoryTransport::default());
         let mut cluster = Self { servers, network, options, initial: Box::new(initial) };
         for id in ids {
-            cluster.start_server(id, false, MemoryBackend::default()).await;
+            cluster.start_server(id, false, MemoryBackend::default(), (cluster.initial)(id)).await;
         }
         cluster
     }
@@ -134,8 +135,15 @@ impl<A: Replicated> TestCluster<A> {
     /// Stops a server if it runs, and starts it again with its data.
     pub async fn restart(&mut self, id: impl Into<NodeId>) -> Raft<A> {
         let id = id.into();
+        self.restart_as(id, (self.initial)(id)).await
+    }
+
+    /// Like [`restart`](Self::restart), but with another release of the application, to test an upgrade. Only the returned handle
+    /// can read its state; that from [`server`](Self::server) still sends the commands of `A`.
+    pub async fn restart_as<B: Replicated>(&mut self, id: impl Into<NodeId>, initial: B) -> Raft<B> {
+        let id = id.into();
         self.stop(id).await;
-        self.start_server(id, false, self.find(id).1.clone()).await
+        self.start_server(id, false, self.find(id).1.clone(), initial).await
     }
 
     /// Starts a server with the next id, and waits until it votes.
@@ -150,10 +158,16 @@ impl<A: Replicated> TestCluster<A> {
     /// Starts a server with the next id, which waits for [`Raft::add_member`] or [`Raft::add_learner`].
     pub async fn start_joining(&mut self) -> Raft<A> {
         let id = NodeId(self.servers.keys().last().map_or(1, |last| last.0.saturating_add(1)));
-        self.start_server(id, true, MemoryBackend::default()).await
+        self.start_server(id, true, MemoryBackend::default(), (self.initial)(id)).await
     }
 
-    async fn start_server(&mut self, id: NodeId, join: bool, backend: MemoryBackend) -> Raft<A> {
+    async fn start_server<B: Replicated>(
+        &mut self,
+        id: NodeId,
+        join: bool,
+        backend: MemoryBackend,
+        initial: B,
+    ) -> Raft<B> {
         let options = RaftOptions { id, join, address: Some(address(id)), ..self.options.clone() };
         let (data, transport) = (backend.clone(), self.network.clone());
         let builder = Raft::builder(options)
@@ -162,9 +176,9 @@ impl<A: Replicated> TestCluster<A> {
                 lock(&transport.0).inboxes.insert(id, inbox);
                 Ok(transport)
             });
-        let started = builder.start((self.initial)()).await;
+        let started = builder.start(initial).await;
         let raft = started.unwrap_or_else(|error| panic!("server {id} cannot start: {error}"));
-        self.servers.insert(id, (raft.clone(), backend));
+        self.servers.insert(id, (raft.cast(), backend));
         raft
     }
 

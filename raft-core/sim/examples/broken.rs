@@ -11,7 +11,7 @@ use raft_core_sim::{Report, Simulation, minimize, trace};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Broken {
     total: u64,
     #[serde(skip)]

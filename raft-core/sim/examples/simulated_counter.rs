@@ -7,7 +7,7 @@ use raft_core_sim::Simulation;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter {
     total: u64,
 }

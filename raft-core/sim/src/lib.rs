@@ -12,7 +12,8 @@
 //! # Example
 //!
 //! [`Simulation::typed`] takes an [`Application`](raft_core::typed::Application) as it is, and a function that draws its
-//! commands. For any other state machine, implement its clients as a [`Workload`]. This is `examples/simulated_counter.rs`:
+//! commands. [`Simulation::database`] does the same for a state on disk, and [`Simulation::old_release`] adds a rolling upgrade.
+//! For any other state machine, implement its clients as a [`Workload`]. This is `examples/simulated_counter.rs`:
 //!
 //! ```
 #![doc = include_str!("../examples/simulated_counter.rs")]
@@ -30,7 +31,9 @@
 //! | cluster | 1 to 7 initial voters, servers that join later, learners; small and large limits of every kind |
 //! | links | latency, loss, duplication, reordering, limited capacity, messages that are seconds late; one-way and two-way cuts, partitions, congestion |
 //! | processes | crashes and quick restarts, also before and after a disk write; pauses (SIGSTOP) |
-//! | clocks | drift, jumps |
+//! | clocks | drift, jumps; wrong wall clocks; another origin after each start |
+//! | releases | upgrades, rollbacks, activations at any time; old servers that join |
+//! | databases | commits that a power failure undoes; I/O errors; a database that outlives a reset |
 //! | memory | flipped bits in a state, if servers compare their states |
 //! | disks | slow, stalled and failing writes, failing reads, a full disk; partial writes after a crash; bit rot and bad sectors; lost files |
 //! | operator | membership changes, leadership transfers, snapshots, replacement of lost and damaged disks |
@@ -44,7 +47,7 @@
 //!
 //! # Checks
 //!
-//! The [`Oracle`] checks twenty invariants after every input of every server. While a leader has a lease, no other server
+//! The [`Oracle`] checks the invariants after every input of every server. While a leader has a lease, no other server
 //! may lead or be electable. The replies to clients must be [linearizable](linearizability).
 //!
 //! # Storages

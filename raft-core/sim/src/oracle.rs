@@ -24,7 +24,9 @@
 //! | 17 | recovery | When all faults have ended, the servers become equal and idle ([`settled`](Oracle::settled)). |
 //! | 18 | one history | A message from another history changes no server with data. An empty server that has reached one with data creates no cluster. |
 //! | 19 | acknowledged writes stay | An acknowledged write remains on every disk that had it, until the operator erases the disk. |
-//! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. |
+//! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. A fenced command applies only in its term. |
+//! | 21 | log time | An entry has the same time and version on all servers. Log time never goes back, and never advances faster than the fastest clock. When all faults have ended, timers fire. |
+//! | 22 | versions | A leader activates a version only if all members have run a release that supports it. Until then, no server stops because of its release. |
 //!
 //! Three cases are not violations. A server whose disk was replaced ([`wiped`](Oracle::wiped)) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader
@@ -41,6 +43,7 @@ mod submissions;
 mod tap;
 #[cfg(test)]
 mod tests;
+mod times;
 mod watched;
 
 use std::cell::RefCell;
@@ -60,6 +63,7 @@ use recovery::DiskOrigin;
 use shadow::{EntryMark, ShadowLog};
 pub(crate) use submissions::{Submissions, split_tag};
 use tap::{StepChanges, Tap};
+pub(crate) use times::{AppliedBatch, LogTimes};
 pub use watched::{WatchedMachine, WatchedStorage};
 
 /// Checks the invariants of one run.
@@ -212,6 +216,11 @@ impl Oracle {
     /// Returns the commands that a server has applied since the last call. Call this after every input.
     pub fn take_applied(&mut self, server: NodeId) -> Vec<AppliedCommand> {
         self.servers.get(&server).map_or_else(Vec::new, |server| std::mem::take(&mut server.tap.borrow_mut().applied))
+    }
+
+    /// Returns the batches that a server has begun to apply since the last call.
+    pub(crate) fn take_batches(&mut self, server: NodeId) -> Vec<AppliedBatch> {
+        self.servers.get(&server).map_or_else(Vec::new, |server| std::mem::take(&mut server.tap.borrow_mut().batches))
     }
 
     /// Returns the highest committed index.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
 
+mod applications;
 mod calm;
 mod draw;
 mod scenarios;
@@ -35,6 +36,9 @@ pub struct ScheduledFault {
 /// The cluster of a run and its environment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterShape {
+    /// For a program that simulates several applications: the one that this plan is for. The simulator ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<String>,
     /// The number of initial voters, with the ids from 1 on.
     pub voters: u32,
     /// Servers that run from the beginning but are not members.
@@ -57,6 +61,10 @@ pub struct ClusterShape {
     /// How long a task of a slow state machine takes, which runs on another thread ([`raft_core::MachineTask`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine_task: Option<Time>,
+    /// How long it takes another thread to write, verify or restore a snapshot ([`raft_core::SnapshotTask`]). Without this and
+    /// `machine_task`, a server has no other threads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_task: Option<Time>,
     /// The configuration of the servers.
     pub limits: ServerLimits,
     /// The number of clients.
@@ -176,11 +184,21 @@ pub enum InjectedFault {
         permille: u32,
         lasts: Time,
     },
-    /// The clock jumps forward by this number of ticks.
+    /// The server gets this number of ticks at once, and its wall clock jumps to any other time.
     Jump { target: FaultTarget, ticks: u32 },
     /// A bit flips in the memory of the state machine, until the server restarts or installs a snapshot. Responses stay
     /// correct. The server must never be the only voter, because its state would then be that of the majority.
     AlteredState { target: FaultTarget },
+    /// The server restarts with the new release. Skipped without an [old one](crate::Simulation::old_release).
+    Upgrade { target: FaultTarget, down: Time },
+    /// The server restarts with the old release. Skipped once a leader has begun to activate the new version.
+    Rollback { target: FaultTarget, down: Time },
+    /// The database of the state machine has an I/O error. The server halts until a supervisor restarts it.
+    FailedDatabase {
+        target: FaultTarget,
+        /// The number of calls that succeed before.
+        calls: u32,
+    },
     /// Only servers of the same side can communicate. A server on no side is isolated.
     Partition {
         /// A server may be on several sides and connect them.
@@ -256,7 +274,7 @@ pub enum InjectedFault {
     Transfer { to: u32 },
     /// The leader prepares to stop and transfers leadership to a server of its choice.
     HandOver,
-    /// The operator asks any server to change the members or the leader.
+    /// The operator asks any server to change the members, the leader or the version.
     Request { target: FaultTarget, change: ClusterRequest },
     /// The operator requests a snapshot.
     Snapshot { target: FaultTarget },
@@ -291,6 +309,9 @@ impl InjectedFault {
             Self::Drift { .. } => "clock drift",
             Self::Jump { .. } => "clock jump",
             Self::AlteredState { .. } => "altered state",
+            Self::Upgrade { .. } => "upgrade",
+            Self::Rollback { .. } => "rollback",
+            Self::FailedDatabase { .. } => "failed database",
             Self::Partition { .. } => "partition",
             Self::Isolate { .. } => "isolation",
             Self::OneWay { .. } => "one-way cut",
@@ -311,6 +332,7 @@ impl InjectedFault {
             Self::Membership { .. } => "membership change",
             Self::Transfer { .. } => "leadership transfer",
             Self::HandOver => "handover",
+            Self::Request { change: ClusterRequest::Activate { .. }, .. } => "activation request",
             Self::Request { .. } => "cluster request",
             Self::Snapshot { .. } | Self::NextSnapshot { .. } => "snapshot",
         }
@@ -329,6 +351,8 @@ impl InjectedFault {
         match self {
             Self::Crash { down: lasts, .. }
             | Self::CrashAtWrite { down: lasts, .. }
+            | Self::Upgrade { down: lasts, .. }
+            | Self::Rollback { down: lasts, .. }
             | Self::FailedWrite { down: lasts, .. }
             | Self::BitRot { down: lasts, .. }
             | Self::LostFiles { down: lasts, .. }
@@ -349,6 +373,7 @@ impl InjectedFault {
             | Self::LackingResources { lasts, .. }
             | Self::FullDisk { lasts, .. } => Some(lasts),
             Self::Jump { .. }
+            | Self::FailedDatabase { .. }
             | Self::AlteredState { .. }
             | Self::Membership { .. }
             | Self::Transfer { .. }
@@ -366,6 +391,9 @@ impl InjectedFault {
             | Self::Pause { .. }
             | Self::Drift { .. }
             | Self::Jump { .. }
+            | Self::Upgrade { .. }
+            | Self::Rollback { .. }
+            | Self::FailedDatabase { .. }
             | Self::AlteredState { .. } => FaultCategory::Process,
             Self::Partition { .. }
             | Self::Isolate { .. }
@@ -399,6 +427,9 @@ impl InjectedFault {
             | Self::Drift { target, .. }
             | Self::Jump { target, .. }
             | Self::AlteredState { target }
+            | Self::Upgrade { target, .. }
+            | Self::Rollback { target, .. }
+            | Self::FailedDatabase { target, .. }
             | Self::Isolate { target, .. }
             | Self::OneWay { target, .. }
             | Self::SlowDisk { target, .. }

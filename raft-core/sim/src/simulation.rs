@@ -1,11 +1,14 @@
 //! Configures a simulation.
 
 use std::fmt::Debug;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use raft_core::session::{SessionLimits, Sessions};
-use raft_core::typed::{Application, Typed};
+use raft_core::typed::{Application, Cause, Database, OnDisk, Typed};
 use raft_core::{Configuration, Incarnation, NodeId, StateMachine, Storage};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::plan::RunPlan;
 use crate::report::Report;
@@ -18,11 +21,15 @@ use crate::world::World;
 ///
 /// The storage is a [`SimStorage`] unless [`storage`](Self::storage) sets another.
 pub struct Simulation<M, S, W> {
-    pub(crate) machine: Box<dyn Fn() -> M + Send + Sync>,
+    pub(crate) machine: Box<NewMachine>,
+    pub(crate) old_machine: Option<Box<NewMachine>>,
     pub(crate) disk: Box<dyn Fn(String) -> DiskWithStorage<S> + Send + Sync>,
     pub(crate) workload: Box<dyn Fn(&RunPlan) -> W + Send + Sync>,
     has_faults: bool,
+    newest: PhantomData<fn() -> M>,
 }
+
+pub(crate) type NewMachine = dyn Fn() -> Box<dyn StateMachine> + Send + Sync;
 
 pub(crate) struct DiskWithStorage<S> {
     pub(crate) disk: Box<dyn SimulatedDisk>,
@@ -44,9 +51,7 @@ pub struct StorageConfig {
     pub segment_bytes: u64,
 }
 
-impl<A: Application<Command: Debug, Reply: Debug> + 'static>
-    Simulation<Sessions<Typed<A>>, SimStorage, TypedWorkload<A>>
-{
+impl<A: Application<Command: Debug, Reply: Debug>> Simulation<Sessions<Typed<A>>, SimStorage, TypedWorkload> {
     /// Creates a simulation of a typed application. `initial` returns its first state, and `draw` a random command.
     ///
     /// Replies are compared byte by byte, so they must not contain a `HashMap` or a `HashSet`.
@@ -55,17 +60,30 @@ impl<A: Application<Command: Debug, Reply: Debug> + 'static>
         initial: impl Fn() -> A + Send + Sync + 'static,
         draw: impl Fn(&mut Rng) -> A::Command + Send + Sync + 'static,
     ) -> Self {
-        let (initial, draw) = (Arc::new(initial), Arc::new(draw));
-        let for_servers = Arc::clone(&initial);
-        Self::new(
-            move || Sessions::new(Typed::new(for_servers()), SessionLimits::default()),
-            move |plan| TypedWorkload::new(&*initial, draw.clone(), plan.shape.clients),
-        )
+        let machine = move || Sessions::new(Typed::new(initial()), SessionLimits::default());
+        with_typed_workload::<_, _, A::Reply>(machine, draw)
     }
 }
 
-impl<M: StateMachine, W: Workload> Simulation<M, SimStorage, W> {
-    /// Creates a simulation in which `machine` creates the state machines and `workload` the clients.
+impl<D: Database<Command: Debug, Reply: Debug>> Simulation<OnDisk<D>, SimStorage, TypedWorkload> {
+    /// Creates a simulation of a state on disk. `create` returns a new and empty database at each call, best one in memory.
+    /// `draw` returns a random command.
+    ///
+    /// After a crash, the simulator repeats the transactions that have survived on a new database. So it tests the application
+    /// and the library, but not whether the database keeps its promises: `raft_core::suite::database` does that.
+    #[must_use]
+    pub fn database(
+        create: impl Fn() -> Result<D, Cause> + Send + Sync + 'static,
+        draw: impl Fn(&mut Rng) -> D::Command + Send + Sync + 'static,
+    ) -> Self {
+        let machine = OnDisk::new(create);
+        with_typed_workload::<_, _, D::Reply>(move || machine.unopened(), draw)
+    }
+}
+
+impl<M: StateMachine + 'static, W: Workload> Simulation<M, SimStorage, W> {
+    /// Creates a simulation in which `machine` creates the state machines and `workload` the clients. A state machine with a
+    /// [database](raft_core::DurableState) must be empty, and must read its position again if it is opened twice.
     #[must_use]
     pub fn new(
         machine: impl Fn() -> M + Send + Sync + 'static,
@@ -73,19 +91,30 @@ impl<M: StateMachine, W: Workload> Simulation<M, SimStorage, W> {
     ) -> Self {
         let open =
             |disk: SimStorage, config: &StorageConfig| disk.open(config.configuration.clone(), config.incarnation);
-        Self { machine: Box::new(machine), disk: with_storage(open), workload: Box::new(workload), has_faults: true }
+        let (machine, disk, workload) = (boxed(machine), with_storage(open), Box::new(workload));
+        Self { machine, old_machine: None, disk, workload, has_faults: true, newest: PhantomData }
     }
 }
 
 impl<M: StateMachine, S: Storage, W: Workload> Simulation<M, S, W> {
     /// Replaces the state machine.
     #[must_use]
-    pub fn state_machine<N: StateMachine>(
+    pub fn state_machine<N: StateMachine + 'static>(
         self,
         machine: impl Fn() -> N + Send + Sync + 'static,
     ) -> Simulation<N, S, W> {
-        let Self { disk, workload, has_faults, .. } = self;
-        Simulation { machine: Box::new(machine), disk, workload, has_faults }
+        let Self { old_machine, disk, workload, has_faults, .. } = self;
+        Simulation { machine: boxed(machine), old_machine, disk, workload, has_faults, newest: PhantomData }
+    }
+
+    /// All servers begin with the state machine of an older release. Seeds then upgrade them one by one, roll some back, and
+    /// activate the new version.
+    ///
+    /// The new release decides which version a command needs, also for the old one. The machine of an [`Application`] is
+    /// `Sessions::new(Typed::new(initial), SessionLimits::default())`, and that of a [`Database`] is `OnDisk::new(create)`.
+    #[must_use]
+    pub fn old_release<O: StateMachine + 'static>(self, machine: impl Fn() -> O + Send + Sync + 'static) -> Self {
+        Self { old_machine: Some(boxed(machine)), ..self }
     }
 
     /// Replaces the storage. `open` runs at each start of a server with a handle to the server's disk, which is empty
@@ -95,8 +124,8 @@ impl<M: StateMachine, S: Storage, W: Workload> Simulation<M, S, W> {
         self,
         open: impl Fn(D, &StorageConfig) -> Result<T, String> + Send + Sync + 'static,
     ) -> Simulation<M, T, W> {
-        let Self { machine, workload, has_faults, .. } = self;
-        Simulation { machine, disk: with_storage(open), workload, has_faults }
+        let Self { machine, old_machine, workload, has_faults, newest, .. } = self;
+        Simulation { machine, old_machine, disk: with_storage(open), workload, has_faults, newest }
     }
 
     /// Replaces the clients.
@@ -105,8 +134,8 @@ impl<M: StateMachine, S: Storage, W: Workload> Simulation<M, S, W> {
         self,
         workload: impl Fn(&RunPlan) -> V + Send + Sync + 'static,
     ) -> Simulation<M, S, V> {
-        let Self { machine, disk, has_faults, .. } = self;
-        Simulation { machine, disk, workload: Box::new(workload), has_faults }
+        let Self { machine, old_machine, disk, has_faults, newest, .. } = self;
+        Simulation { machine, old_machine, disk, workload: Box::new(workload), has_faults, newest }
     }
 
     /// With `false`, seeds draw no faults: only the links and disks of a seed's world are imperfect.
@@ -124,7 +153,13 @@ impl<M: StateMachine, S: Storage, W: Workload> Simulation<M, S, W> {
     /// Draws the plan of this seed.
     #[must_use]
     pub fn plan(&self, seed: u64) -> RunPlan {
-        let mut plan = RunPlan::draw(seed);
+        let (mut plan, mut machine) = (RunPlan::draw(seed), (self.machine)());
+        if self.old_machine.is_some() {
+            plan.add_upgrade(machine.versions().newest);
+        }
+        if machine.durable().is_some() {
+            plan.add_database_errors();
+        }
         if !self.has_faults {
             plan.faults.clear();
         }
@@ -136,6 +171,26 @@ impl<M: StateMachine, S: Storage, W: Workload> Simulation<M, S, W> {
     pub fn run_plan(&self, plan: RunPlan, with_trace: bool) -> Report {
         World::new(self, plan, with_trace).run()
     }
+}
+
+fn with_typed_workload<
+    M: StateMachine + 'static,
+    C: Serialize + DeserializeOwned + Debug,
+    R: DeserializeOwned + Debug,
+>(
+    machine: impl Fn() -> M + Send + Sync + 'static,
+    draw: impl Fn(&mut Rng) -> C + Send + Sync + 'static,
+) -> Simulation<M, SimStorage, TypedWorkload> {
+    let (machine, draw) = (Arc::new(machine), Arc::new(draw));
+    let for_servers = Arc::clone(&machine);
+    Simulation::new(
+        move || for_servers(),
+        move |plan| TypedWorkload::new::<M, C, R>(&*machine, Arc::clone(&draw), plan.shape.clients),
+    )
+}
+
+fn boxed<M: StateMachine + 'static>(machine: impl Fn() -> M + Send + Sync + 'static) -> Box<NewMachine> {
+    Box::new(move || Box::new(machine()))
 }
 
 fn with_storage<D: SimulatedDisk + Clone + 'static, S>(

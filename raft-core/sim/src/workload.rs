@@ -3,7 +3,7 @@
 mod typed;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, Outcome, Position, StateMachine};
+use raft_core::{LogIndex, LogTime, NodeId, Outcome, Position, StateMachine};
 
 use crate::time::{Rng, Time};
 pub use typed::TypedWorkload;
@@ -13,7 +13,7 @@ pub use typed::TypedWorkload;
 /// A response may never arrive, because the network delays, duplicates and loses messages.
 pub trait Workload {
     /// Whether the checks allow for writes that an operator discards. Otherwise the simulation skips wiped majorities,
-    /// forced recoveries and restores.
+    /// forced recoveries and restores. Such a workload must send no commands that are fenced or need an upgrade.
     const SURVIVES_RECOVERY: bool = false;
 
     /// Wakes a client: at the beginning of the run, and at each time in [`ClientContext::wake_at`].
@@ -28,6 +28,12 @@ pub trait Workload {
         outcome: Outcome,
         io: &mut ClientContext<'_>,
     );
+
+    /// Reports the time of an entry, and the version that it activates. Called once per entry, before its commands are
+    /// [`applied`](Self::applied).
+    fn advanced(&mut self, index: LogIndex, time: LogTime, migrated_to: Option<u32>) {
+        let _ = (index, time, migrated_to);
+    }
 
     /// Reports a command that the state machine of a server has applied, with its reply. The order is that of the log.
     /// After a restart, the server may report commands again.
@@ -98,6 +104,9 @@ impl ClientContext<'_> {
 pub enum Call {
     /// A command for the log.
     Command(Bytes),
+    /// A command that applies only in the server's current term, which it must lead
+    /// ([`Replica::submit_as_leader`](raft_core::Replica::submit_as_leader)).
+    FencedCommand(Bytes),
     /// A query of the current state.
     Query(Bytes),
 }

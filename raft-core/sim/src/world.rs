@@ -14,11 +14,12 @@
 //! one fault less gives a similar run.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft_core::{Fault as NodeFault, Message, Node, NodeId, Notice, Outcome, RoleName, StateMachine, Storage};
 
 use crate::network::{Network, wire_bytes};
-use crate::oracle::{Oracle, Submissions, WatchedStorage};
+use crate::oracle::{AppliedBatch, LogTimes, Oracle, Submissions, WatchedStorage};
 use crate::plan::{FaultTarget, RunPlan};
 use crate::report::{Failure, Report};
 use crate::simulation::Simulation;
@@ -28,14 +29,17 @@ use crate::workload::{Call, Workload};
 
 mod broken;
 mod clients;
+mod clocks;
 mod damage;
 mod faults;
 mod healing;
 mod leases;
+mod machine;
 mod operator;
 mod process;
 mod queue;
 mod recovery;
+mod releases;
 mod requests;
 mod server;
 
@@ -60,6 +64,12 @@ pub(crate) struct World<'a, M, S, W> {
     disk_rng: Rng,
     fault_rng: Rng,
     timeout_rng: Rng,
+    clock_rng: Rng,
+    /// See `oracle/times.rs`.
+    fastest_clock: Duration,
+    log_times: LogTimes,
+    /// Whether a log may have an entry of a version that the old release does not support.
+    may_need_new_release: bool,
     clients: ClientSchedule,
     oracle: Oracle,
     submissions: Submissions,
@@ -99,6 +109,7 @@ enum ProcessEvent {
     Poll,
     Synced,
     MachineTaskDone,
+    SnapshotTaskDone,
     Resume,
 }
 
@@ -122,6 +133,10 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             disk_rng: rng(seed, "disks"),
             fault_rng: rng(seed, "faults"),
             timeout_rng: rng(seed, "timeouts"),
+            clock_rng: rng(seed, "clocks"),
+            fastest_clock: Duration::ZERO,
+            log_times: LogTimes::default(),
+            may_need_new_release: false,
             submissions: Submissions::default(),
             clients: ClientSchedule { rng: rng(seed, "clients"), wakes: vec![None; shape.clients as usize] },
             oracle: Oracle::new(&shape.limits),
@@ -176,7 +191,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
     fn run_events(&mut self) -> Result<(), Failure> {
         while self.phase != RunPhase::Ended {
             let Some((at, event)) = self.queue.pop() else { break };
-            self.now = at;
+            self.advance_clocks(at);
             self.handle(event)?;
             if self.steps > STEPS_MAX {
                 return Err(Failure::new("traffic", format!("the run has not ended after {STEPS_MAX} steps")));
@@ -192,6 +207,9 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             WorldEvent::Process(id, _, ProcessEvent::Poll) => self.poll(id)?,
             WorldEvent::Process(id, _, ProcessEvent::Synced) => self.synced(id),
             WorldEvent::Process(id, _, ProcessEvent::MachineTaskDone) => self.give(id, ServerInput::MachineTaskDone)?,
+            WorldEvent::Process(id, _, ProcessEvent::SnapshotTaskDone) => {
+                self.give(id, ServerInput::SnapshotTaskDone)?
+            }
             WorldEvent::Process(id, _, ProcessEvent::Resume) => self.resume(id)?,
             WorldEvent::Start(id) => self.start(id)?,
             WorldEvent::RepairTick(id, boot_id) => self.tick_repair(id, boot_id)?,
@@ -259,19 +277,16 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     fn after_input(&mut self, id: NodeId) -> Result<(), Failure> {
         self.steps = self.steps.saturating_add(1);
-        self.begin_machine_task(id);
-        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
-        if process.snapshot_beyond.take_if(|beyond| process.replica.node().last_applied() > *beyond).is_some() {
+        if let Some(process) = self.servers.process_mut(id)
+            && process.snapshot_beyond.take_if(|beyond| process.replica.node().last_applied() > *beyond).is_some()
+        {
             process.replica.create_snapshot();
         }
+        self.begin_tasks(id);
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         self.oracle.stepped(id, &process.replica)?;
-        let is_outsider = self.disaster.as_ref().is_some_and(|disaster| disaster.survivor != id);
-        for applied in self.oracle.take_applied(id).into_iter().filter(|_| !is_outsider) {
-            applied.tag.map_or(Ok(()), |tag| self.submissions.applied(tag, &applied.position))?;
-            self.workload
-                .applied(id, &applied.position, &applied.command, &applied.reply)
-                .map_err(|what| Failure::new("exactly once", what))?;
-        }
+        self.check_applied(id)?;
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         let mut outbox = std::mem::take(process.replica.transport_mut().messages_mut());
         let node = process.replica.node();
         let seen = [self.now.0, u64::from(id.0), node.current_term().0, node.commit_index().0, outbox.len() as u64];
@@ -294,6 +309,37 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.crash_at_write(id, false);
         self.stop_if_removed(id);
         Ok(())
+    }
+
+    /// Passes the batches and commands that a server has applied to the checks, in the order of the log.
+    fn check_applied(&mut self, id: NodeId) -> Result<(), Failure> {
+        let (batches, commands) = (self.oracle.take_batches(id), self.oracle.take_applied(id));
+        if self.is_outsider(id) {
+            return Ok(());
+        }
+        let mut commands = commands.into_iter().peekable();
+        for batch @ AppliedBatch { index, time, migrated_to } in batches {
+            if self.log_times.record(id, batch, self.fastest_clock)? {
+                self.workload.advanced(index, time, migrated_to);
+            }
+            while let Some(applied) = commands.next_if(|applied| applied.position.index == index) {
+                if let Some((tag, submitted)) =
+                    applied.tag.zip(applied.tag.and_then(|tag| self.submissions.submitted(tag)))
+                {
+                    self.submissions.applied(tag, &applied.position)?;
+                    self.log_times.record_command(index, submitted);
+                }
+                self.workload
+                    .applied(id, &applied.position, &applied.command, &applied.reply)
+                    .map_err(|what| Failure::new("exactly once", what))?;
+            }
+        }
+        commands.next().map_or(Ok(()), |applied| {
+            Err(Failure::new(
+                "log time",
+                format!("server {id} applies entry {} without its time", applied.position.index),
+            ))
+        })
     }
 
     fn send_replies(&mut self, id: NodeId) -> Result<(), Failure> {
@@ -327,6 +373,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             match &notice {
                 Notice::Removed => self.check_removed(id)?,
                 Notice::Rejoined => self.end_rejoin(id)?,
+                Notice::Activating { version } => {
+                    self.record(|| TraceEvent::Server { server: id, words: format!("activates version {version}") });
+                    self.check_activation(id)?;
+                }
                 Notice::Halted(fault) => {
                     process.halted = true;
                     let is_expected = match fault {
@@ -335,7 +385,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                         NodeFault::StateDiverged { .. } | NodeFault::StateCorrupted { .. } => is_altered,
                         // Three different states need two alterations.
                         NodeFault::NotDeterministic { .. } => self.faults.get("altered state") >= Some(&2),
-                        NodeFault::Unreadable(_) | NodeFault::SnapshotChangedState => false,
+                        NodeFault::Database(_) => process.has_failing_database,
+                        NodeFault::Version(_) => self.upgrade_if_too_old(id),
+                        NodeFault::Unreadable(_)
+                        | NodeFault::SnapshotChangedState
+                        | NodeFault::SnapshotDigest { .. } => false,
                     };
                     if !is_expected {
                         let what = format!("server {id} halts: {fault}");

@@ -22,7 +22,7 @@ fn a_snapshot_that_omits_a_field_is_found() {
 }
 
 /// A command adds a job, or takes one: the smallest if `IS_ORDERED`, otherwise any.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Jobs<const IS_ORDERED: bool>(HashSet<u8>);
 
 impl<const IS_ORDERED: bool> Application for Jobs<IS_ORDERED> {

@@ -15,6 +15,7 @@ use crate::quorum::Configuration;
 use crate::role::Role;
 use crate::storage::Storage;
 use crate::types::{Digest, HistoryId, Incarnation, LogIndex, NodeId, Term};
+use crate::version::PendingUpgrade;
 
 /// Status of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +51,12 @@ pub struct Status {
     pub first_index: LogIndex,
     /// The snapshot that a leader is sending: its last entry, and the number of bytes received.
     pub receiving: Option<(LogIndex, u64)>,
+    /// The progress of a snapshot that this server writes, receives or restores. `None` in the status of a [`Node`].
+    pub snapshot_progress: Option<SnapshotProgress>,
+    /// The active version of the state machine. 0 before the first command, and in the status of a [`Node`].
+    pub version: u32,
+    /// A newer version that this server supports, and the members that block its activation.
+    pub upgrade: Option<PendingUpgrade>,
     /// Last entry in the log.
     pub last_index: LogIndex,
     /// Last durable entry.
@@ -102,6 +109,31 @@ pub enum MemberRole {
     Replaced,
 }
 
+/// How far a server is with a snapshot. All numbers are bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "`done` is the progress, and `total` the size of the snapshot")]
+pub enum SnapshotProgress {
+    /// The server writes a snapshot of its own state.
+    Writing { done: u64 },
+    /// It reads that snapshot back.
+    Verifying { done: u64, total: u64 },
+    /// It receives a snapshot from the leader.
+    Receiving { done: u64 },
+    /// Its state machine restores that snapshot.
+    Restoring { done: u64, total: u64 },
+}
+
+impl fmt::Display for SnapshotProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Writing { done } => write!(f, "writing a snapshot: {} MiB", done >> 20),
+            Self::Verifying { done, total } => write!(f, "verifying a snapshot: {} of {} MiB", done >> 20, total >> 20),
+            Self::Receiving { done } => write!(f, "receiving a snapshot: {} MiB", done >> 20),
+            Self::Restoring { done, total } => write!(f, "restoring a snapshot: {} of {} MiB", done >> 20, total >> 20),
+        }
+    }
+}
+
 /// Programs may parse these texts.
 impl fmt::Display for MemberRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -139,6 +171,9 @@ impl<S: Storage> Node<S> {
             snapshot_index: self.log.snapshot_index(),
             first_index: self.log.compacted_index().next(),
             receiving: self.incoming_snapshot.as_ref().map(|incoming| (incoming.index(), incoming.next_offset)),
+            snapshot_progress: None,
+            version: 0,
+            upgrade: None,
             last_index: self.log.last().index,
             persisted_index: self.log.persisted_index(),
             commit_index: self.log.commit_index(),

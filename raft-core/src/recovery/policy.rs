@@ -5,6 +5,7 @@ use alloc::string::String;
 
 use super::RecoveryOutcome;
 use crate::error::{Fault, StartError, StorageError};
+use crate::node::status::Status;
 use crate::request::Limits;
 use crate::types::LogIndex;
 
@@ -15,11 +16,20 @@ use crate::types::LogIndex;
 /// | damaged storage | repair it | reset the server: discard its log and rejoin the cluster |
 /// | the system lacks a resource, such as file descriptors | try again after a pause | the same |
 /// | state differs from that of a majority | rebuild the state from the storage | reset the server |
+/// | the same in a database, which cannot be rebuilt | reset the server | the same |
+///
+/// A new release that computes other replies or digests also differs from the majority, but its files are intact (fault V3). So
+/// the server is only reset if its snapshot or database can be the cause, and the program is unlikely to be.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveryPolicy {
     previous: PreviousStep,
     /// After this entry, the servers have compared their states at least once since the start of the run.
     first_comparison: LogIndex,
+    /// The end of the log at the first run. Another program may have applied the entries up to it.
+    inherited: Option<LogIndex>,
+    /// Whether a reset could correct a wrong state of this run.
+    may_reset: bool,
+    has_database: bool,
 }
 
 /// What a server does after a fault.
@@ -47,9 +57,12 @@ enum PreviousStep {
 }
 
 impl RecoveryPolicy {
-    /// Records that a run has started with a log that ends at `last_index`.
-    pub fn run_started(&mut self, last_index: LogIndex, limits: &Limits) {
-        self.first_comparison = LogIndex(last_index.0.saturating_add(limits.state_digest_every.unwrap_or(0)));
+    /// Records the status with which a run has started. `has_database` is whether its state machine keeps its own files.
+    pub fn run_started(&mut self, status: &Status, limits: &Limits, has_database: bool) {
+        self.first_comparison = LogIndex(status.last_index.0.saturating_add(limits.state_digest_every.unwrap_or(0)));
+        self.inherited.get_or_insert(status.last_index);
+        self.has_database = has_database;
+        self.may_reset = (has_database || status.snapshot_index > LogIndex(0)) && status.upgrade.is_none();
     }
 
     /// The step after a halt, or after a storage has reported an error. `None` if only an operator can help.
@@ -67,11 +80,18 @@ impl RecoveryPolicy {
             (Fault::Storage(StorageError::Exhausted { what }), _) => {
                 RecoveryStep::Retry(format!("{what}; trying again"))
             }
+            (Fault::StateDiverged { index }, _) if Some(*index) <= self.inherited => return None,
+            (Fault::StateDiverged { index } | Fault::StateCorrupted { index }, _) if self.has_database => {
+                return self
+                    .may_reset
+                    .then(|| RecoveryStep::Reset(format!("the database was wrong after block {index}")));
+            }
             // No comparison has shown that the rebuilt state was ever right, so the storage may be the cause.
             (Fault::StateDiverged { index } | Fault::StateCorrupted { index }, PreviousStep::StateRebuilt)
                 if *index <= self.first_comparison =>
             {
-                RecoveryStep::Reset(format!("the state rebuilt from its files was also wrong after block {index}"))
+                let reason = format!("the state rebuilt from its files was also wrong after block {index}");
+                return self.may_reset.then_some(RecoveryStep::Reset(reason));
             }
             (Fault::StateDiverged { index } | Fault::StateCorrupted { index }, _) => {
                 self.previous = PreviousStep::StateRebuilt;
@@ -103,6 +123,7 @@ mod tests {
     use alloc::collections::BTreeMap;
 
     use super::*;
+    use crate::{Config, Configuration, MemStorage, Node, NodeId, PendingUpgrade};
 
     fn damaged(place: &str) -> StorageError {
         StorageError::Damaged { place: place.into(), what: "wrong checksum".into() }
@@ -115,6 +136,11 @@ mod tests {
             policy.recovered(&RecoveryOutcome::Repaired { places, fetched: BTreeMap::new() });
         }
         step
+    }
+
+    fn status(last_index: u64) -> Status {
+        let node = Node::new(Config::new(NodeId(1)), MemStorage::new(Configuration::new([NodeId(1)])));
+        Status { last_index: LogIndex(last_index), ..node.unwrap().status() }
     }
 
     fn is_reset(step: Option<RecoveryStep>) -> bool {
@@ -143,7 +169,8 @@ mod tests {
     fn i12_a_wrong_state_is_rebuilt_and_leads_to_a_reset_if_it_is_wrong_again() {
         let mut policy = RecoveryPolicy::default();
         let diverges = |policy: &mut RecoveryPolicy, start, index| {
-            policy.run_started(LogIndex(start), &Limits { state_digest_every: Some(1024), ..Limits::default() });
+            let status = Status { snapshot_index: LogIndex(1), ..status(start) };
+            policy.run_started(&status, &Limits { state_digest_every: Some(1024), ..Limits::default() }, false);
             policy.after_fault(&Fault::StateDiverged { index: LogIndex(index) })
         };
         let is_rebuild = |step| matches!(step, Some(RecoveryStep::RebuildState(_)));
@@ -153,6 +180,30 @@ mod tests {
         assert!(is_rebuild(diverges(&mut policy, 4100, 9216)), "the rebuilt state was right for a while");
         assert_eq!(after_damage(&mut policy, "segment 3 at byte 7", 1), Some(RecoveryStep::Repair));
         assert!(is_rebuild(diverges(&mut policy, 9220, 9216)), "the files were repaired meanwhile");
+    }
+
+    #[test]
+    fn s12_a_wrong_database_is_not_opened_again() {
+        let mut policy = RecoveryPolicy::default();
+        policy.run_started(&status(0), &Limits::default(), true);
+        assert!(is_reset(policy.after_fault(&Fault::StateDiverged { index: LogIndex(1024) })));
+    }
+
+    #[test]
+    fn v3_a_state_that_a_new_release_may_have_computed_leads_to_no_reset() {
+        let steps = |status: Status, index| {
+            let mut policy = RecoveryPolicy::default();
+            [(); 2].map(|()| {
+                policy.run_started(&status, &Limits::default(), false);
+                policy.after_fault(&Fault::StateDiverged { index: LogIndex(index) }).is_some()
+            })
+        };
+        let with_snapshot = Status { snapshot_index: LogIndex(500), ..status(2000) };
+        let upgrade = Some(PendingUpgrade { version: 2, blocked_by: [].into() });
+        assert_eq!(steps(with_snapshot.clone(), 2048), [true, true]);
+        assert_eq!(steps(with_snapshot.clone(), 1024), [false, false], "an earlier process has applied this entry");
+        assert_eq!(steps(Status { upgrade, ..with_snapshot }, 2048), [true, false]);
+        assert_eq!(steps(status(2000), 2048), [true, false], "the state comes from the log alone");
     }
 
     #[test]

@@ -1,24 +1,23 @@
 //! The state machine, and the digests of its recent states.
 
 use alloc::collections::VecDeque;
-use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
-use core::ops::ControlFlow;
+use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::decoding::check_entry;
+use super::decoding::{check_entry, check_version};
 use super::digests::DigestHistory;
 use super::own_writes::Requests;
+use crate::apply_state::AdmittedBatch;
 use crate::batch::Commands;
-use crate::error::{StartError, StorageError};
+use crate::error::{Fault, StorageError};
 use crate::event::Event;
 use crate::message::SnapshotMeta;
 use crate::request::{Outcome, Reply};
+use crate::snapshot_stream::{Frozen, SnapshotReader};
 use crate::state_machine::{Position, RestoreError, StateMachine};
-use crate::storage::Storage;
 use crate::types::{Digest, Entry, LogIndex, Payload};
+use crate::version::Versions;
 
 #[derive(Debug)]
 pub(super) struct Applier<M> {
@@ -26,10 +25,15 @@ pub(super) struct Applier<M> {
     /// A second instance that applies no commands, see [`Replica::with_trial_machine`](super::Replica::with_trial_machine).
     pub(super) trial_machine: Option<M>,
     digests: DigestHistory,
-    /// Size of the entries applied since the last snapshot has begun.
-    pub(super) applied_bytes: usize,
-    /// Size of the last snapshot in bytes.
-    pub(super) snapshot_bytes: usize,
+    /// These values are also valid while a task has the state machine.
+    pub(super) facts: MachineFacts,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MachineFacts {
+    pub(super) versions: Versions,
+    pub(super) is_durable: bool,
+    pub(super) next_deadline: Option<Duration>,
     /// Number of commands applied since the start.
     pub(super) commands: u64,
 }
@@ -38,144 +42,190 @@ pub(super) struct Applier<M> {
 pub(super) struct CommittedEntry {
     pub(super) entry: Entry,
     pub(super) digest: Option<Digest>,
-    /// `None` if the commands are skipped (`origins.rs`). Empty if no request on this server waits for them.
-    pub(super) requests: Option<Requests>,
+    /// `None` if the entry is no batch, or if its commands are skipped (`origins.rs`).
+    pub(super) batch: Option<AdmittedBatch>,
+    /// Empty if no request on this server waits for the commands.
+    pub(super) requests: Requests,
+}
+
+/// Follows the entries of one [`Apply`](crate::Action::Apply) action.
+#[derive(Debug)]
+pub(super) struct Commit {
+    pub(super) last: LogIndex,
+    /// For a database.
+    pub(super) position: Bytes,
+    pub(super) must_flush: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum RestoreFault {
+    /// The state is unchanged.
+    Rejected(RestoreError),
+    /// The server must stop.
+    Fatal(Fault),
 }
 
 impl<M: StateMachine> Applier<M> {
-    /// Begins with the snapshot in the storage, if there is one.
-    pub(super) fn new(mut machine: M, storage: &impl Storage, digest_every: Option<u64>) -> Result<Self, StartError> {
-        let snapshot_bytes = restore_installed(storage, &mut machine)?;
-        Ok(Self { digests: DigestHistory::new(digest_every), snapshot_bytes, ..Self::placeholder(machine) })
+    pub(super) fn new(mut machine: M, digest_every: Option<u64>) -> Self {
+        let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
+        let facts = MachineFacts { versions, is_durable, next_deadline: None, commands: 0 };
+        Self { machine, trial_machine: None, digests: DigestHistory::new(digest_every), facts }
     }
 
-    pub(super) const fn placeholder(machine: M) -> Self {
-        let digests = DigestHistory::new(None);
-        Self { machine, trial_machine: None, digests, applied_bytes: 0, snapshot_bytes: 0, commands: 0 }
-    }
-
-    /// Applies a committed entry. Returns `Break` without applying anything if the entry cannot be decoded, or shows that
-    /// a majority had another state. The next event then halts the node.
+    /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.
     pub(super) fn apply(
         &mut self,
-        committed: CommittedEntry,
+        committed: &mut CommittedEntry,
         replies: &mut VecDeque<Reply>,
         events: &mut VecDeque<Event>,
-    ) -> ControlFlow<()> {
-        let CommittedEntry { ref entry, digest, requests } = committed;
+    ) -> Result<(), Fault> {
+        let CommittedEntry { ref entry, digest, batch, ref mut requests } = *committed;
+        if let Some(batch) = batch {
+            check_version(entry.index, batch.version, self.facts.versions).map_err(Fault::Version)?;
+        }
         // This server has checked its own commands when they were submitted.
-        if requests.as_ref().is_none_or(Vec::is_empty)
-            && let Err(unreadable) = check_entry::<M>(entry)
-        {
-            events.push_front(Event::EntryUnreadable(unreadable));
-            return ControlFlow::Break(());
+        if requests.is_empty() {
+            check_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?;
         }
         if let Some(index) = self.digests.contradicted_by(entry) {
-            events.push_front(Event::StateDiverged(index));
-            return ControlFlow::Break(());
+            return Err(Fault::StateDiverged { index });
         }
-        self.applied_bytes = self.applied_bytes.saturating_add(entry.cost());
-        if let (Payload::Command(payload), Some(requests)) = (&entry.payload, requests) {
-            let mut requests = requests.into_iter();
-            for (command, number) in Commands::of(payload).zip(0..) {
-                let position = Position { index: entry.index, term: entry.term, number, digest };
-                let reply = self.machine.apply(&position, command);
-                self.commands = self.commands.saturating_add(1);
+        if let (Payload::Command(payload), Some(batch)) = (&entry.payload, batch) {
+            batch.begin(entry.index, &mut self.machine);
+            let mut requests = requests.drain(..);
+            for ((condition, command), number) in Commands::of(payload).with_conditions().zip(0..) {
+                let outcome = if let Some(refusal) = condition.and_then(|it| batch.refusal(it, entry.term)) {
+                    Outcome::Refused(refusal)
+                } else {
+                    let position = Position { index: entry.index, term: entry.term, number, digest };
+                    self.facts.commands = self.facts.commands.saturating_add(1);
+                    Outcome::Applied { position, reply: self.machine.apply(&position, command) }
+                };
                 if let Some(request) = requests.next().flatten() {
-                    replies.push_back(Reply { request, outcome: Outcome::Applied { position, reply } });
+                    replies.push_back(Reply { request, outcome });
                 }
             }
+            self.check_database()?;
         }
         let report = self.digests.applied(entry, || self.machine.digest());
         events.extend(report.map(Event::StateDigested));
-        ControlFlow::Continue(())
+        Ok(())
     }
 
-    /// Returns the digest of the state and the first bytes of its snapshot, or the event that reports a failed trial
-    /// restore.
-    pub(super) fn begin_snapshot(&mut self) -> Result<(Digest, Bytes), Event> {
-        let state = self.machine.digest();
-        match self.machine.begin_snapshot().and_then(|bytes| self.try_restore(bytes, state)) {
-            _ if self.machine.digest() != state => Err(Event::SnapshotChangedState),
-            Ok(bytes) => Ok((state, bytes)),
+    /// Ends a run of [`apply`](Self::apply) that had this `result`, and produced the `replies` from `first_reply` on. Returns
+    /// the event for the node.
+    pub(super) fn commit(
+        &mut self,
+        result: Result<Commit, Fault>,
+        replies: &mut VecDeque<Reply>,
+        first_reply: usize,
+    ) -> Event {
+        match result.and_then(|commit| self.commit_database(&commit).map(|()| commit.last)) {
+            Ok(last) => {
+                self.facts.next_deadline = self.machine.next_deadline();
+                Event::Applied(last)
+            }
+            Err(fault) => {
+                // The database lacks these commands, and an I/O error may have changed their replies.
+                for reply in replies.iter_mut().skip(first_reply).filter(|_| self.facts.is_durable) {
+                    reply.outcome = Outcome::Unknown;
+                }
+                fault.into()
+            }
+        }
+    }
+
+    fn commit_database(&mut self, commit: &Commit) -> Result<(), Fault> {
+        let Some(database) = self.machine.durable() else { return Ok(()) };
+        database.commit(&commit.position).map_err(Fault::Database)?;
+        if commit.must_flush { database.flush().map_err(Fault::Database) } else { Ok(()) }
+    }
+
+    fn check_database(&mut self) -> Result<(), Fault> {
+        self.machine
+            .durable()
+            .and_then(|database| database.failure())
+            .map_or(Ok(()), |error| Err(Fault::Database(error)))
+    }
+
+    /// Returns the digest of the state and its frozen view, or the event that reports a failed trial restore.
+    pub(super) fn freeze(&mut self) -> Result<(Digest, Frozen), Event> {
+        let (state, frozen) = (self.machine.digest(), self.machine.snapshot().0);
+        let Frozen::Bytes(bytes) = &frozen else { return Ok((state, frozen)) };
+        // The log is not needed to rebuild a database, and a trial would replace its position.
+        let tried = if self.facts.is_durable { Ok(()) } else { self.try_restore(bytes, state) };
+        match tried {
+            _ if self.machine.digest() != state => Err(Fault::SnapshotChangedState.into()),
+            Ok(()) => Ok((state, frozen)),
             Err(error) => Err(Event::SnapshotUnreadable(error.what)),
         }
     }
 
-    /// Restores a whole snapshot into the trial machine, unless the state machine verifies it by a digest. Returns the
-    /// first bytes of the snapshot.
-    fn try_restore(&mut self, bytes: Bytes, state: Digest) -> Result<Bytes, RestoreError> {
-        let Some(trial) = self.trial_machine.as_mut().filter(|_| self.machine.snapshot_digest().is_none()) else {
-            return Ok(bytes);
-        };
-        if let Some(more) = self.machine.next_snapshot_chunk(1) {
-            return Ok([bytes, more].concat().into());
-        }
-        trial.restore(&bytes)?;
+    fn try_restore(&mut self, bytes: &[u8], state: Digest) -> Result<(), RestoreError> {
+        self.machine.restore(&mut bytes.into())?;
+        let Some(trial) = &mut self.trial_machine else { return Ok(()) };
+        trial.restore(&mut bytes.into())?;
         if trial.digest() == state {
-            return Ok(bytes);
+            return Ok(());
         }
         Err(RestoreError {
             what: "it lacks a part of the state: `snapshot` and `restore` must cover all that `digest` covers".into(),
         })
     }
 
-    /// Replaces the state by the one in a received snapshot.
-    pub(super) fn restore(&mut self, meta: &SnapshotMeta, state: &[u8]) -> Event {
-        let index = meta.last_included_index;
-        match restore(&mut self.machine, meta, state) {
+    /// Replaces the state by the one in a received snapshot. Returns the event for the node.
+    pub(super) fn restore_received(&mut self, meta: &SnapshotMeta, position: &[u8], read: ReadChunk<'_>) -> Event {
+        match self.restore(meta, position, read) {
             Ok(()) => {
                 self.digests.restored();
-                (self.applied_bytes, self.snapshot_bytes) = (0, state.len());
-                Event::Restored(index)
+                Event::Restored(meta.last_included_index)
             }
-            Err(RestoreFault::Rejected(_)) => Event::RestoreFailed(index),
-            Err(RestoreFault::Fatal(error)) => Event::WriteFailed(error),
+            Err(RestoreFault::Rejected(_)) => Event::RestoreFailed(meta.last_included_index),
+            Err(RestoreFault::Fatal(fault)) => fault.into(),
+        }
+    }
+
+    pub(super) fn restore(
+        &mut self,
+        meta: &SnapshotMeta,
+        position: &[u8],
+        read: ReadChunk<'_>,
+    ) -> Result<(), RestoreFault> {
+        let (index, version) = (meta.last_included_index, meta.apply_state.version());
+        check_version(index, version, self.facts.versions)
+            .map_err(|error| RestoreFault::Fatal(Fault::Version(error)))?;
+        let restored = read_snapshot(read, position, |snapshot| self.machine.restore(snapshot))
+            .map_err(|error| RestoreFault::Fatal(error.into()))?;
+        self.check_database().map_err(RestoreFault::Fatal)?;
+        restored.map_err(RestoreFault::Rejected)?;
+        self.facts.next_deadline = self.machine.next_deadline();
+        // The storage has verified its checksums, so a difference is no damage. Either the snapshot has the wrong index (fault
+        // S5), or this release computes other digests (fault V3).
+        if meta.state == Some(self.machine.digest()) {
+            Ok(())
+        } else {
+            Err(RestoreFault::Fatal(Fault::SnapshotDigest { index }))
         }
     }
 }
 
-/// Returns the size of the snapshot in bytes.
-fn restore_installed<M: StateMachine>(storage: &impl Storage, machine: &mut M) -> Result<usize, StartError> {
-    let meta = storage.snapshot_meta()?;
-    let index = meta.last_included_index;
-    if index == LogIndex(0) {
-        return Ok(0);
-    }
-    let state = read_snapshot(storage, index)?;
-    match restore(machine, &meta, &state) {
-        Ok(()) => Ok(state.len()),
-        Err(RestoreFault::Rejected(error)) => Err(StartError::Snapshot { index, error }),
-        Err(RestoreFault::Fatal(error)) => Err(error.into()),
-    }
-}
+/// Returns the bytes of a snapshot from an offset on; none at its end.
+pub(super) type ReadChunk<'a> = &'a mut dyn FnMut(u64) -> Result<Bytes, StorageError>;
 
-enum RestoreFault {
-    /// The state is unchanged.
-    Rejected(RestoreError),
-    /// The state has changed, so the server must stop.
-    Fatal(StorageError),
-}
-
-fn restore<M: StateMachine>(machine: &mut M, meta: &SnapshotMeta, state: &[u8]) -> Result<(), RestoreFault> {
-    machine.restore(state).map_err(RestoreFault::Rejected)?;
-    // Detects a snapshot with the wrong index (fault S5), and damage that the snapshot's format does not reveal.
-    if meta.state == Some(machine.digest()) {
-        return Ok(());
-    }
-    let what = String::from("the restored state does not have the digest that the snapshot specifies");
-    let place = format!("the snapshot of entry {}", meta.last_included_index);
-    Err(RestoreFault::Fatal(StorageError::Damaged { place, what }))
-}
-
-pub(super) fn read_snapshot(storage: &impl Storage, index: LogIndex) -> Result<Vec<u8>, StorageError> {
-    const READ_BYTES: usize = 1_048_576;
-    let mut state = Vec::new();
-    loop {
-        let chunk = storage.snapshot_chunk(index, u64::try_from(state.len()).unwrap_or(u64::MAX), READ_BYTES)?;
-        state.extend_from_slice(&chunk);
-        if chunk.len() < READ_BYTES {
-            return Ok(state);
+/// Passes a snapshot to `consume`. An error of the storage has precedence over its result.
+pub(super) fn read_snapshot(
+    read: ReadChunk<'_>,
+    position: &[u8],
+    consume: impl FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError>,
+) -> Result<Result<(), RestoreError>, StorageError> {
+    let (mut offset, mut failure) = (0_u64, None);
+    let next_chunk = || match read(offset) {
+        Ok(chunk) => {
+            offset = offset.saturating_add(super::free_space::length_of(chunk.len()));
+            Ok(chunk)
         }
-    }
+        Err(error) => Err(RestoreError { what: alloc::string::ToString::to_string(failure.insert(error)) }),
+    };
+    let result = consume(&mut SnapshotReader::new(next_chunk).with_position(position));
+    failure.map_or(Ok(result), Err)
 }

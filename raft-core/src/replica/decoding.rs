@@ -7,32 +7,63 @@
 use alloc::format;
 use alloc::string::String;
 
+use crate::apply_state::ApplyState;
 use crate::batch::Commands;
-use crate::error::{StartError, StorageError, UnreadableEntry};
+use crate::error::{StartError, StorageError, UnreadableEntry, UnsupportedVersion};
 use crate::message::StateDigest;
 use crate::quorum::Configuration;
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
-use crate::types::{Entry, Payload};
+use crate::types::{Entry, LogIndex, Payload};
+use crate::version::Versions;
 
-/// Checks the entries after the snapshot, before the server votes, leads or writes anything.
-pub(super) fn check_log<M: StateMachine>(storage: &impl Storage) -> Result<(), StartError> {
-    let (mut next, last) = (storage.snapshot_meta()?.last_included_index.next(), storage.last_index());
+/// The storage reports a configuration that cannot be decoded as damage, which would lead to a reset.
+pub(super) fn check_configurations<M: StateMachine>(
+    storage: &impl Storage,
+    versions: Versions,
+) -> Result<(), StartError> {
+    let Err(error) = storage.configurations() else { return Ok(()) };
+    let meta = storage.snapshot_meta()?;
+    check_log::<M>(storage, meta.last_included_index, meta.apply_state, versions).and(Err(error.into()))
+}
+
+/// Checks the entries after the one at `applied`, before the server votes, leads or writes anything.
+pub(super) fn check_log<M: StateMachine>(
+    storage: &impl Storage,
+    applied: LogIndex,
+    mut state: ApplyState,
+    versions: Versions,
+) -> Result<(), StartError> {
+    let (mut next, last) = (applied.next(), storage.last_index());
     while next <= last {
         let entries = storage.entries(next, last, READ_BYTES)?;
-        entries.iter().try_for_each(check_entry::<M>)?;
+        for entry in &entries {
+            if state.admit(entry) {
+                check_version(entry.index, state.version(), versions)?;
+            }
+            check_entry::<M>(entry, versions)?;
+        }
         next = entries.last().ok_or(StorageError::OutOfRange { index: next, last })?.index.next();
     }
     Ok(())
 }
 
-/// Checks that a server with the state machine `M` can decode an entry.
+/// `version` is active at the entry `index`. It is 0 before the first batch.
+pub(super) fn check_version(index: LogIndex, version: u32, supported: Versions) -> Result<(), UnsupportedVersion> {
+    if version == 0 || supported.contains(version) {
+        Ok(())
+    } else {
+        Err(UnsupportedVersion { index, version, supported })
+    }
+}
+
+/// Checks that a server with the state machine `M`, which supports these versions, can decode an entry.
 ///
 /// # Errors
 /// A server with this entry in its log would not start.
-pub fn check_entry<M: StateMachine>(entry: &Entry) -> Result<(), UnreadableEntry> {
+pub fn check_entry<M: StateMachine>(entry: &Entry, versions: Versions) -> Result<(), UnreadableEntry> {
     let checked = match &entry.payload {
-        Payload::Command(payload) => check_batch::<M>(payload),
+        Payload::Command(payload) => check_batch::<M>(payload, versions),
         Payload::Configuration(bytes) if Configuration::from_bytes(bytes).is_none() => {
             Err("not a configuration".into())
         }
@@ -42,10 +73,13 @@ pub fn check_entry<M: StateMachine>(entry: &Entry) -> Result<(), UnreadableEntry
     checked.map_err(|what| UnreadableEntry { index: entry.index, what })
 }
 
-pub(super) fn check_batch<M: StateMachine>(payload: &[u8]) -> Result<(), String> {
+pub(super) fn check_batch<M: StateMachine>(payload: &[u8], versions: Versions) -> Result<(), String> {
     let mut commands = Commands::of(payload);
-    for (number, command) in commands.by_ref().enumerate() {
-        M::check_command(command).map_err(|error| format!("command {number}: {}", error.what))?;
+    for (number, (condition, command)) in commands.with_conditions().enumerate() {
+        // A command of a later version is skipped: this server stops before that version becomes active.
+        if condition.is_none_or(|condition| condition.version <= versions.newest) {
+            M::check_command(command).map_err(|error| format!("command {number}: {}", error.what))?;
+        }
     }
     match commands.remainder().len() {
         0 => Ok(()),

@@ -4,21 +4,25 @@
 //! step are performed. Every storage error, also that of a read, becomes `WriteFailed`, which halts the node. The remaining
 //! messages of the step are still safe to send, because the node releases a message only after its write is durable.
 
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use core::ops::ControlFlow;
 
 use super::Replica;
-use super::applier::read_snapshot;
-use super::machine_task::WaitingWork;
-use super::writes::{CATCH_UP_READ, CatchUp, visit_committed};
+use super::applier::{Applier, Commit, CommittedEntry};
+use super::machine_task::{WaitingWork, split_marker, unknown_outcomes};
+use super::writes::{CATCH_UP_READ, CatchUp};
 use crate::action::Action;
+use crate::error::{Fault, StorageError};
 use crate::event::Event;
 use crate::message::SnapshotMeta;
 use crate::notice::Notice;
 use crate::request::{Outcome, Reply, RequestId};
+use crate::snapshot_stream::CHUNK_BYTES;
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
 use crate::transport::Transport;
-use crate::types::LogIndex;
+use crate::types::{LogIndex, Term};
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn handle(&mut self, event: Event) {
@@ -27,12 +31,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn run(&mut self) {
-        while let Some(event) = self.events.pop_front() {
+        while let Some(event) = self.events.pop_front().or_else(|| self.take_marker()) {
             if let Event::Restored(_) = event
                 && let Some(snapshot) = &self.node.incoming_snapshot
             {
-                self.origins.clone_from(&snapshot.meta.origins);
-                self.own_writes.restored(&self.origins, &mut self.replies);
+                self.apply_state.clone_from(&snapshot.meta.apply_state);
+                self.own_writes.restored(&self.apply_state.origins, &mut self.replies);
+                (self.compaction.applied_bytes, self.compaction.snapshot_bytes) = (0, snapshot.next_offset);
+                self.stored = Default::default();
             }
             let mut actions = core::mem::take(&mut self.actions);
             self.node.step_into(event, &mut actions);
@@ -41,7 +47,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             self.actions = actions;
         }
-        if self.is_snapshot_due() {
+        if self.is_snapshot_requested || self.is_snapshot_due() {
             self.create_snapshot();
         }
     }
@@ -55,17 +61,15 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     self.events.push_back(Event::WriteFailed(error));
                 }
             }
-            // With `tasks`, the caller runs the state machine, usually on another thread.
-            Action::Apply { first, last } => match &mut self.tasks {
-                Some(tasks) => tasks.waiting.push_back(WaitingWork::Apply { first, last }),
-                None => self.apply(first, last),
+            Action::Apply { first, last } => match self.skip_stored(first, last) {
+                Ok(Some(first)) => self.begin_work(WaitingWork::Apply { first, last }),
+                Ok(None) => self.events.push_back(Event::Applied(last)),
+                Err(fault) => self.events.push_front(fault.into()),
             },
             Action::Restore(meta) => {
                 self.notice(Notice::SnapshotReceived { index: meta.last_included_index });
-                match &mut self.tasks {
-                    Some(tasks) => tasks.waiting.push_back(WaitingWork::Restore(meta)),
-                    None => self.restore(&meta),
-                }
+                self.restored_bytes = 0;
+                self.begin_work(WaitingWork::Restore(meta));
             }
             Action::Halt(fault) => self.notice(Notice::Halted(fault)),
             Action::ReadReady { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Done,
@@ -80,34 +84,86 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
             Action::Notice(Notice::DiskReplaced { id }) if id == self.node.config.id => self.on_own_disk_replaced(),
             Action::Notice(notice) => {
-                if let Notice::SnapshotInstalled { .. } | Notice::SnapshotRefused(_) | Notice::SnapshotDiscarded(_) =
-                    notice
-                {
-                    self.end_snapshot();
+                match notice {
+                    Notice::SnapshotInstalled { .. } => self.end_snapshot(false),
+                    Notice::SnapshotRefused(_) | Notice::SnapshotDiscarded(_) => self.end_snapshot(true),
+                    _ => {}
                 }
                 self.notice(notice);
             }
         }
     }
 
+    /// With `tasks`, the caller runs the state machine, usually on another thread.
+    fn begin_work(&mut self, work: WaitingWork) {
+        match work {
+            WaitingWork::Apply { first, last } if self.applies_itself() => self.apply(first, last),
+            WaitingWork::Restore(meta) if self.tasks.is_none() => self.restore(&meta),
+            work => self.queue_work(work),
+        }
+    }
+
     fn apply(&mut self, first: LogIndex, last: LogIndex) {
-        let applied = visit_committed(&self.node, (first, last), &mut self.origins, &mut self.own_writes, |entry| {
-            self.applier.apply(entry, &mut self.replies, &mut self.events)
+        let first_reply = self.replies.len();
+        let admitted = self.admit_entries(first, last, |applier, mut entry, replies, events| {
+            let applied = applier.apply(&mut entry, replies, events);
+            replies.extend(unknown_outcomes([entry]));
+            applied.map(ControlFlow::Continue)
         });
-        match applied {
-            Ok(ControlFlow::Continue(())) => self.events.push_back(Event::Applied(last)),
-            // The applier has queued an event that halts the node.
-            Ok(ControlFlow::Break(())) => {}
-            Err(error) => self.events.push_back(Event::WriteFailed(error)),
+        let (commit, marker) = split_marker(admitted);
+        let event = self.applier.commit(commit, &mut self.replies, first_reply);
+        self.finish_apply(event, marker);
+    }
+
+    /// Passes the committed entries from `first` to `last` to `visit`, until it returns `Break`. The entries are recorded in
+    /// the apply state, so `visit` must apply them. Returns their commit, and the marker to install after it.
+    pub(super) fn admit_entries(
+        &mut self,
+        first: LogIndex,
+        last: LogIndex,
+        mut visit: impl FnMut(
+            &mut Applier<M>,
+            CommittedEntry,
+            &mut VecDeque<Reply>,
+            &mut VecDeque<Event>,
+        ) -> Result<ControlFlow<()>, Fault>,
+    ) -> Result<(Commit, Option<Box<SnapshotMeta>>), Fault> {
+        let marker = self.next_marker()?.map(Box::new);
+        let (mut end, mut term) = (first.prev(), Term(0));
+        'entries: while end < last {
+            let entries = self.node.entries(end.next(), last)?;
+            entries.first().ok_or(StorageError::OutOfRange { index: end.next(), last: end })?;
+            for entry in entries.iter() {
+                let digest = self.node.digest(entry.index)?;
+                let (batch, requests) = self.own_writes.admit(&mut self.apply_state, entry);
+                // A snapshot follows an upgrade, so that a later release need not support the previous version.
+                let cost = if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.cost() };
+                self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(cost);
+                (end, term) = (entry.index, entry.term);
+                let committed = CommittedEntry { entry: entry.clone(), digest, batch, requests };
+                if visit(&mut self.applier, committed, &mut self.replies, &mut self.events)?.is_break() {
+                    break 'entries;
+                }
+            }
+        }
+        Ok((Commit { last: end, position: self.position_after(end, term), must_flush: marker.is_some() }, marker))
+    }
+
+    /// Queues the result of [`Applier::commit`]. A fault comes first, so that the node appends no report of a wrong state.
+    pub(super) fn finish_apply(&mut self, event: Event, marker: Option<Box<SnapshotMeta>>) {
+        if !matches!(event, Event::Applied(_)) {
+            return self.events.push_front(event);
+        }
+        self.events.push_back(event);
+        if marker.is_some() {
+            self.compaction.flushed = marker;
         }
     }
 
     fn restore(&mut self, meta: &SnapshotMeta) {
-        let event = match read_snapshot(self.node.storage(), meta.last_included_index) {
-            Ok(state) => self.applier.restore(meta, &state),
-            Err(error) => Event::WriteFailed(error),
-        };
-        self.events.push_back(event);
+        let position = self.position_of_snapshot(meta);
+        let mut read = |offset| self.node.storage().snapshot_chunk(meta.last_included_index, offset, CHUNK_BYTES);
+        self.events.push_back(self.applier.restore_received(meta, &position, &mut read));
     }
 
     /// Queues a notice. If it reports a halt, all waiting commands get their reply.
@@ -116,6 +172,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match &notice {
             Notice::RoleChanged { .. } => self.on_leader_changed(),
             Notice::Halted(_) => {
+                self.snapshot = None;
                 self.own_writes.halt(&mut self.replies);
                 self.abort_cluster_requests();
             }

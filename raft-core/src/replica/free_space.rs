@@ -41,7 +41,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     || !append.entries.iter().any(is_command)
             }
             Body::InstallSnapshot(chunk) => {
-                let (cancelled, needed) = self.cancelled_snapshot;
+                let (cancelled, needed) = self.compaction.cancelled;
                 let begins_again = chunk.offset == 0 && chunk.meta.last_included_index == cancelled;
                 let bytes = length_of(chunk.data.len()).max(if begins_again { needed } else { 0 });
                 self.node.storage().has_space_for_snapshot(bytes)
@@ -55,7 +55,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn drop_for_space(&mut self, message: &Message) {
         let Body::InstallSnapshot(chunk) = &message.body else { return };
         if let Some((index, bytes)) = self.node.incoming_progress() {
-            self.cancelled_snapshot = (index, bytes.saturating_add(length_of(chunk.data.len())));
+            self.compaction.cancelled = (index, bytes.saturating_add(length_of(chunk.data.len())));
             self.handle(Event::SnapshotOutOfSpace);
         }
     }

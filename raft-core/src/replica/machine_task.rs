@@ -6,7 +6,7 @@
 //!
 //! At most one task exists at a time, because it owns the state machine. A task
 //!
-//! 1. begins a snapshot, if one is due: the replica has already recorded which entry it covers;
+//! 1. freezes the state for a snapshot, if one is due: the replica has already recorded which entry it covers;
 //! 2. answers the confirmed queries, which need no later entries;
 //! 3. applies committed entries, or restores a received snapshot.
 
@@ -18,13 +18,15 @@ use core::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::Replica;
-use super::applier::{Applier, CommittedEntry, read_snapshot};
+use super::applier::{Applier, Commit, CommittedEntry};
 use super::queries::{ConfirmedQuery, query_cost};
-use super::writes::visit_committed;
-use crate::error::StorageError;
+use super::snapshot::Phase;
+use super::snapshot_task::{SnapshotId, SnapshotRequest};
+use crate::error::{Fault, StorageError};
 use crate::event::Event;
 use crate::message::SnapshotMeta;
 use crate::request::{Outcome, Reply, RequestId};
+use crate::snapshot_stream::FrozenState;
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
 use crate::transport::Transport;
@@ -35,37 +37,38 @@ use crate::types::{Digest, LogIndex};
 #[derive(Debug)]
 pub struct MachineTask<M> {
     applier: Applier<M>,
-    snapshot: SnapshotStep,
+    /// The snapshot for which the task freezes the state, and the result.
+    snapshot: Option<SnapshotId>,
+    frozen: Option<(Digest, FrozenState)>,
     queries: VecDeque<ConfirmedQuery>,
     /// Cost of the queries that have been answered.
     answered_bytes: usize,
     last_applied: LogIndex,
     work: TaskWork,
+    /// To install if the work succeeds.
+    marker: Option<Box<SnapshotMeta>>,
     replies: VecDeque<Reply>,
     events: VecDeque<Event>,
 }
 
 #[derive(Debug)]
-enum SnapshotStep {
-    None,
-    Begin,
-    /// With the digest of the state, and the first bytes.
-    Begun(Digest, Bytes),
-}
-
-#[derive(Debug)]
 enum TaskWork {
     None,
-    Apply(Vec<CommittedEntry>, LogIndex),
-    Restore(Box<SnapshotMeta>, Vec<u8>),
+    Apply(Vec<CommittedEntry>, Result<Commit, Fault>),
+    /// With the event for the node.
+    Applied(Event),
+    /// With the position for a database.
+    Restore(Box<SnapshotMeta>, Bytes),
 }
 
 #[derive(Debug)]
 pub(super) struct TaskQueue<M> {
     /// For the next task.
-    pub(super) waiting: VecDeque<WaitingWork>,
+    waiting: VecDeque<WaitingWork>,
     /// Replaces the state machine while a task has it. `None` meanwhile.
     placeholder: Option<Applier<M>>,
+    /// See [`Replica::applying_itself`].
+    only_snapshots: bool,
 }
 
 impl<M> TaskQueue<M> {
@@ -82,13 +85,14 @@ pub(super) enum WaitingWork {
 }
 
 impl<M: StateMachine> MachineTask<M> {
-    /// Does the work.
+    /// Does the work. A restore reads its snapshot through `serve`, which passes a request to [`Replica::serve`], and returns
+    /// its result.
     #[must_use]
-    pub fn run(mut self) -> Self {
-        if matches!(self.snapshot, SnapshotStep::Begin) {
-            match self.applier.begin_snapshot() {
-                Ok((state, bytes)) => self.snapshot = SnapshotStep::Begun(state, bytes),
-                Err(event @ Event::SnapshotChangedState) => return self.abort(event),
+    pub fn run(mut self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
+        if self.snapshot.is_some() {
+            match self.applier.freeze() {
+                Ok((state, frozen)) => self.frozen = Some((state, FrozenState(frozen))),
+                Err(event @ Event::MachineFailed(_)) => return self.abort(event),
                 Err(event) => self.events.push_back(event),
             }
         }
@@ -103,9 +107,12 @@ impl<M: StateMachine> MachineTask<M> {
             self.replies.push_back(Reply { request, outcome });
         }
         match core::mem::replace(&mut self.work, TaskWork::None) {
-            TaskWork::None => {}
-            TaskWork::Apply(entries, last) => self.apply(entries, last),
-            TaskWork::Restore(meta, state) => self.events.push_back(self.applier.restore(&meta, &state)),
+            TaskWork::None | TaskWork::Applied(_) => {}
+            TaskWork::Apply(entries, commit) => self.work = TaskWork::Applied(self.apply(entries, commit)),
+            TaskWork::Restore(meta, position) => {
+                let mut read = |offset| serve(SnapshotRequest::read((meta.last_included_index, 0), offset));
+                self.events.push_back(self.applier.restore_received(&meta, &position, &mut read));
+            }
         }
         self
     }
@@ -119,51 +126,63 @@ impl<M: StateMachine> MachineTask<M> {
         self
     }
 
-    fn apply(&mut self, entries: Vec<CommittedEntry>, last: LogIndex) {
-        let mut entries = entries.into_iter();
-        for entry in entries.by_ref() {
-            if self.applier.apply(entry, &mut self.replies, &mut self.events).is_break() {
-                self.replies.extend(unknown_outcomes(entries));
-                return;
-            }
-        }
-        self.events.push_back(Event::Applied(last));
+    fn apply(&mut self, mut entries: Vec<CommittedEntry>, commit: Result<Commit, Fault>) -> Event {
+        let first_reply = self.replies.len();
+        let result = commit.and_then(|commit| {
+            let apply = |entry| self.applier.apply(entry, &mut self.replies, &mut self.events);
+            entries.iter_mut().try_for_each(apply).map(|()| commit)
+        });
+        self.replies.extend(unknown_outcomes(entries));
+        self.applier.commit(result, &mut self.replies, first_reply)
     }
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Hands out the work of the state machine as [`MachineTask`]s. Use it for a state machine that may take longer than
-    /// a fraction of the election timeout. [`machine`](Self::machine) returns `placeholder` while a task runs.
+    /// Hands out the work of the state machine as [`MachineTask`]s, and that on snapshots as
+    /// [`SnapshotTask`](super::SnapshotTask)s. Use it for a state machine that may take longer than a fraction of the election
+    /// timeout. [`machine`](Self::machine) returns `placeholder` while a task has the state machine.
     #[must_use]
     pub fn with_tasks(mut self, placeholder: M) -> Self {
-        let placeholder = Some(Applier::placeholder(placeholder));
-        self.tasks = Some(TaskQueue { waiting: VecDeque::new(), placeholder });
+        let placeholder = Some(Applier::new(placeholder, None));
+        self.tasks = Some(TaskQueue { waiting: VecDeque::new(), placeholder, only_snapshots: false });
         self
+    }
+
+    /// After [`with_tasks`](Self::with_tasks): applies commands and answers queries without tasks, which saves two context
+    /// switches per batch. Use it for a large state whose commands are fast.
+    #[must_use]
+    pub fn applying_itself(mut self) -> Self {
+        self.tasks.iter_mut().for_each(|tasks| tasks.only_snapshots = true);
+        self
+    }
+
+    /// Whether the replica calls the state machine now, instead of leaving that to a task.
+    pub(super) fn applies_itself(&self) -> bool {
+        self.tasks.as_ref().is_none_or(|tasks| tasks.only_snapshots && tasks.is_idle()) && !self.must_freeze()
+    }
+
+    pub(super) fn queue_work(&mut self, work: WaitingWork) {
+        if let Some(tasks) = &mut self.tasks {
+            tasks.waiting.push_back(work);
+        }
     }
 
     pub(super) fn is_machine_away(&self) -> bool {
         self.tasks.as_ref().is_some_and(|tasks| tasks.placeholder.is_none())
     }
 
-    fn return_machine(&mut self, applier: Applier<M>) {
-        let placeholder = core::mem::replace(&mut self.applier, applier);
-        if let Some(tasks) = &mut self.tasks {
-            tasks.placeholder = Some(placeholder);
-        }
-    }
-
     /// Whether [`take_task`](Self::take_task) returns a task.
     #[must_use]
     pub fn has_task(&self) -> bool {
+        let has_queries = self.queries.has_confirmed() && !self.applies_itself();
         let has_work = |tasks: &TaskQueue<M>| {
-            tasks.placeholder.is_some()
-                && (!tasks.waiting.is_empty() || self.queries.has_confirmed() || self.begins_snapshot())
+            tasks.placeholder.is_some() && (!tasks.waiting.is_empty() || has_queries || self.must_freeze())
         };
         !self.is_halted() && self.tasks.as_ref().is_some_and(has_work)
     }
 
-    fn begins_snapshot(&self) -> bool {
-        self.snapshot.as_ref().is_some_and(|snapshot| !snapshot.has_begun)
+    fn must_freeze(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.phase == Phase::Freezing)
     }
 
     /// The next work of the state machine. Returns `None` if there is none, or if another task is not finished. Call it
@@ -179,89 +198,78 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.queries.release(query_cost(&query));
             self.reply(request, Outcome::Unknown);
         }
-        let snapshot = if self.begins_snapshot() { SnapshotStep::Begin } else { SnapshotStep::None };
-        let tasks = self.tasks.as_mut()?;
-        let mut placeholder = tasks.placeholder.take()?;
-        placeholder.commands = self.applier.commands;
-        let applier = core::mem::replace(&mut self.applier, placeholder);
-        let work = match tasks.waiting.pop_front() {
-            None => Ok(TaskWork::None),
-            Some(WaitingWork::Apply { first, last }) => {
-                self.committed_entries(first, last).map(|(entries, last)| TaskWork::Apply(entries, last))
-            }
+        let (work, marker) = match self.tasks.as_mut()?.waiting.pop_front() {
+            None => (TaskWork::None, None),
+            Some(WaitingWork::Apply { first, last }) => self.committed_entries(first, last),
             Some(WaitingWork::Restore(meta)) => {
-                read_snapshot(self.node.storage(), meta.last_included_index).map(|state| TaskWork::Restore(meta, state))
+                let position = self.position_of_snapshot(&meta);
+                (TaskWork::Restore(meta, position), None)
             }
         };
-        match work {
-            Ok(work) => Some(MachineTask {
-                applier,
-                snapshot,
-                queries,
-                answered_bytes: 0,
-                last_applied: self.node.last_applied(),
-                work,
-                replies: VecDeque::new(),
-                events: VecDeque::new(),
-            }),
-            Err(error) => {
-                self.return_machine(applier);
-                self.queries.put_back(queries);
-                self.handle(Event::WriteFailed(error));
-                None
-            }
-        }
+        let mut placeholder = self.tasks.as_mut()?.placeholder.take()?;
+        placeholder.facts = self.applier.facts;
+        Some(MachineTask {
+            applier: core::mem::replace(&mut self.applier, placeholder),
+            snapshot: self.snapshot.as_ref().filter(|_| self.must_freeze()).map(|snapshot| snapshot.id),
+            frozen: None,
+            queries,
+            answered_bytes: 0,
+            last_applied: self.node.last_applied(),
+            work,
+            marker,
+            replies: VecDeque::new(),
+            events: VecDeque::new(),
+        })
     }
 
-    /// Also returns the last of these entries. If there are too many for one task, the others wait for the next one.
-    fn committed_entries(
-        &mut self,
-        first: LogIndex,
-        last: LogIndex,
-    ) -> Result<(Vec<CommittedEntry>, LogIndex), StorageError> {
-        let (mut committed, mut end, mut bytes) = (Vec::new(), first, 0_usize);
-        let visited = visit_committed(&self.node, (first, last), &mut self.origins, &mut self.own_writes, |next| {
-            (end, bytes) = (next.entry.index, bytes.saturating_add(next.entry.cost()));
+    /// If there are too many entries for one task, the others wait for the next one.
+    fn committed_entries(&mut self, first: LogIndex, last: LogIndex) -> (TaskWork, Option<Box<SnapshotMeta>>) {
+        let (mut committed, mut bytes) = (Vec::new(), 0_usize);
+        let (commit, marker) = split_marker(self.admit_entries(first, last, |_, next, _, _| {
+            bytes = bytes.saturating_add(next.entry.cost());
             committed.push(next);
-            if bytes < ENTRY_BYTES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        match visited {
-            Ok(_) => {
-                if let Some(tasks) = self.tasks.as_mut().filter(|_| end < last) {
-                    tasks.waiting.push_front(WaitingWork::Apply { first: end.next(), last });
-                }
-                Ok((committed, end))
-            }
-            Err(error) => {
-                self.replies.extend(unknown_outcomes(committed));
-                Err(error)
-            }
+            Ok(if bytes < ENTRY_BYTES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        }));
+        if let (Some(tasks), Ok(commit)) = (&mut self.tasks, &commit)
+            && commit.last < last
+        {
+            tasks.waiting.push_front(WaitingWork::Apply { first: commit.last.next(), last });
         }
+        (TaskWork::Apply(committed, commit), marker)
     }
 
     /// Takes back the state machine, and the results of its work.
     pub fn finish_task(&mut self, task: MachineTask<M>) {
-        let MachineTask { mut applier, snapshot, queries, answered_bytes, replies, events, .. } = task;
-        match snapshot {
-            // A snapshot may have been cancelled meanwhile.
-            _ if self.snapshot.is_none() => applier.machine.end_snapshot(),
-            SnapshotStep::Begun(state, bytes) => self.snapshot_begun(state, bytes),
-            SnapshotStep::None | SnapshotStep::Begin => {}
+        let MachineTask { applier, snapshot, frozen, queries, answered_bytes, work, marker, replies, events, .. } =
+            task;
+        let placeholder = core::mem::replace(&mut self.applier, applier);
+        if let Some(tasks) = &mut self.tasks {
+            tasks.placeholder = Some(placeholder);
         }
-        self.return_machine(applier);
         self.queries.release(answered_bytes);
         self.queries.put_back(queries);
         self.replies.extend(replies);
         self.events.extend(events);
-        self.run();
-        if core::mem::take(&mut self.is_snapshot_requested) {
-            self.create_snapshot();
+        if let TaskWork::Applied(event) = work {
+            self.finish_apply(event, marker);
         }
+        // The snapshot may have been cancelled meanwhile.
+        if let Some((state, frozen)) = frozen.filter(|_| self.snapshot.as_ref().map(|own| own.id) == snapshot) {
+            self.snapshot_frozen(state, frozen.0);
+        }
+        self.run();
     }
 }
 
-fn unknown_outcomes(entries: impl IntoIterator<Item = CommittedEntry>) -> impl Iterator<Item = Reply> {
-    let requests = entries.into_iter().filter_map(|entry| entry.requests).flatten().flatten();
+pub(super) fn split_marker(
+    admitted: Result<(Commit, Option<Box<SnapshotMeta>>), Fault>,
+) -> (Result<Commit, Fault>, Option<Box<SnapshotMeta>>) {
+    admitted.map_or_else(|fault| (Err(fault), None), |(commit, marker)| (Ok(commit), marker))
+}
+
+/// The replies to the requests whose commands were not applied.
+pub(super) fn unknown_outcomes(entries: impl IntoIterator<Item = CommittedEntry>) -> impl Iterator<Item = Reply> {
+    let requests = entries.into_iter().flat_map(|entry| entry.requests).flatten();
     requests.map(|request| Reply { request, outcome: Outcome::Unknown })
 }
 

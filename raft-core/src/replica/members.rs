@@ -1,4 +1,4 @@
-//! Membership requests and leadership transfers, on any server.
+//! Membership requests, leadership transfers and activations of versions, on any server.
 //!
 //! The server that has a request is its *origin*. It repeats an [`Attempt`] until the leader's response ends the request:
 //!
@@ -44,11 +44,13 @@ mod origin;
 mod own;
 mod rejoin;
 mod removal;
+mod versions;
 
 use addresses::Contacts;
 use origin::{Next, OpenRequest, Owner};
 use rejoin::Rejoin;
 use removal::Removal;
+use versions::VersionReports;
 
 #[derive(Debug)]
 pub(super) struct Members {
@@ -56,6 +58,7 @@ pub(super) struct Members {
     requests: Vec<OpenRequest>,
     last_token: Token,
     contacts: Contacts,
+    versions: VersionReports,
     /// Leader only: a change to repeat as soon as the current one is committed, and the term in which it was deferred.
     deferred: Option<(Term, MembershipChange)>,
     /// The number of changes that this server has begun as a leader.
@@ -74,6 +77,7 @@ impl Members {
             requests: Vec::new(),
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             contacts: Contacts::default(),
+            versions: VersionReports::default(),
             deferred: None,
             changes: 0,
             removal: Removal::new(election_timeout_ticks),
@@ -89,7 +93,7 @@ impl Members {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Changes the members or the leader, from any server. The request gets one [reply](Self::next_reply):
+    /// Changes the members, the leader or the version, from any server. The request gets one [reply](Self::next_reply):
     ///
     /// * [`Outcome::Done`] when the change is committed, or the target leads. A member waits a few election timeouts
     ///   longer if its own status does not show this yet.
@@ -97,8 +101,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// * [`Outcome::Unknown`] if the change may have begun, and cannot continue: another change has cancelled it, the
     ///   target of a transfer has not taken over in time, or this server has halted.
     ///
-    /// The request waits while there is no leader, another change is in progress, or a new voter catches up. It has no
-    /// timeout: use [`cancel`](Self::cancel).
+    /// The request waits while there is no leader, another change is in progress, a new voter catches up, or a member blocks
+    /// an activation. It has no timeout: use [`cancel`](Self::cancel).
     pub fn request(&mut self, request: RequestId, change: ClusterRequest) {
         if self.is_halted() {
             self.reply(request, Outcome::Refused(Refusal::Halted));
@@ -125,6 +129,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.resume_deferred_change();
         self.tick_addresses();
+        self.tick_versions();
         self.tick_removal();
         self.tick_rejoin();
         if self.members.requests.is_empty() {
@@ -172,8 +177,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(contact) = &body.contact {
             self.members.contacts.insert(contact, contact.id == from && has_same_history, node.now);
         }
+        self.record_versions(from, body.versions);
         match &body.content {
             Content::Address => {}
+            Content::AskVersions => self.send_cluster_message(from, None, Content::Address),
             // The node responds with a greeting.
             _ if !agrees => self.handle(Event::Message(message)),
             _ if self.is_halted() => {}
@@ -219,7 +226,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn end_confirmed_requests(&mut self) {
         let (now, commit_index) = (self.node.now, self.node.commit_index());
         let led_term = self.node.leader().map(|_| self.node.current_term());
-        self.end_requests(|open| open.is_done(led_term, commit_index, now).then_some(Outcome::Done));
+        let version = self.active_version();
+        self.end_requests(|open| open.is_done(led_term, commit_index, version, now).then_some(Outcome::Done));
     }
 
     /// Ends each request for which `outcome` returns one.
@@ -254,7 +262,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
         let history = if self.node.may_change_history() { HistoryId::UNKNOWN } else { self.node.history() };
         let (from, settings) = (self.node.config.id, self.node.settings_digest());
-        let body = Body::Cluster(Box::new(ClusterMessage { contact, content }));
+        let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.applier.facts.versions, content }));
         self.transport.send(Message { from, to, term: Term(0), history, settings, body });
     }
 
@@ -263,7 +271,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// This number of election timeouts, in ticks.
-    fn election_timeouts(&self, count: u64) -> u64 {
+    pub(super) fn election_timeouts(&self, count: u64) -> u64 {
         count.saturating_mul(self.node.config.election_timeout_ticks.into())
     }
 }

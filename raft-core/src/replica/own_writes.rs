@@ -13,7 +13,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::send_window::SendWindow;
-use crate::batch::{Batch, BatchHeader};
+use crate::apply_state::{AdmittedBatch, ApplyState};
+use crate::batch::{Batch, BatchHeader, Commands, Condition, Stamp};
 use crate::error::Refusal;
 use crate::message::ForwardResponse;
 use crate::origins::Origins;
@@ -53,15 +54,22 @@ impl OwnWrites {
         self.unsent.iter().flat_map(|(batch, _)| batch.commands())
     }
 
-    pub(super) fn push(&mut self, request: RequestId, command: &[u8], max_batch_bytes: usize) {
+    pub(super) fn push(
+        &mut self,
+        request: RequestId,
+        condition: Option<Condition>,
+        command: &[u8],
+        max_batch_bytes: usize,
+    ) {
         let cost = Batch::cost(command);
         if self.unsent.back().is_none_or(|(batch, _)| batch.len().saturating_add(cost) > max_batch_bytes) {
             self.unsent.push_back((Batch::default(), Vec::new()));
         }
         if let Some((batch, requests)) = self.unsent.back_mut() {
-            batch.push(command);
+            let before = batch.len();
+            batch.push_with(condition, command);
             requests.push(Some(request));
-            self.bytes = self.bytes.saturating_add(cost);
+            self.bytes = self.bytes.saturating_add(batch.len().saturating_sub(before));
         }
     }
 
@@ -69,7 +77,7 @@ impl OwnWrites {
     pub(super) fn due_sizes(&self) -> impl Iterator<Item = usize> {
         let position = self.window.next().map(|number| self.position(number));
         position.into_iter().flat_map(|position| {
-            let unsent = self.unsent.iter().map(|(batch, _)| batch.len().saturating_add(BatchHeader::LEN));
+            let unsent = self.unsent.iter().map(|(batch, _)| batch.len().saturating_add(Batch::HEADER_LEN));
             self.sent.iter().skip(position).map(|(payload, _)| payload.len()).chain(unsent)
         })
     }
@@ -90,17 +98,17 @@ impl OwnWrites {
     }
 
     /// The next batch for the leader: one that must be sent again, or else the oldest unsent one.
-    pub(super) fn next_payload(&mut self, commit_index: LogIndex) -> Option<Bytes> {
+    pub(super) fn next_payload(&mut self, commit_index: LogIndex, stamp: &Stamp) -> Option<Bytes> {
         let number = self.window.next()?;
         let (position, since) = (self.position(number), self.since.unwrap_or(commit_index));
         let header = BatchHeader { origin: self.id, boot_id: self.boot_id, since, number, floor: self.floor };
         let payload = if let Some((payload, _)) = self.sent.get_mut(position) {
             mark!(BatchResent);
-            header.replace_in(payload);
+            header.replace_in(payload, stamp);
             payload.clone()
         } else {
             let (batch, requests) = self.unsent.pop_front()?;
-            let payload = batch.into_numbered_payload(&header);
+            let payload = batch.into_numbered_payload(&header, stamp);
             self.sent.push_back((payload.clone(), requests));
             payload
         };
@@ -125,20 +133,19 @@ impl OwnWrites {
         self.window = SendWindow::starting_at(self.floor);
     }
 
-    /// Records a committed entry in `origins`. Returns `None` if its commands must be skipped, and otherwise the requests
-    /// that wait for them.
-    pub(super) fn admit(&mut self, origins: &mut Origins, entry: &Entry) -> Option<Requests> {
-        let Some(batch) = BatchHeader::of_entry(entry) else { return Some(Vec::new()) };
-        if !origins.admit_batch(entry.index, &batch) {
-            return None;
+    /// Records a committed entry in `state`. Returns its batch if that applies, and the requests that wait for its commands.
+    pub(super) fn admit(&mut self, state: &mut ApplyState, entry: &Entry) -> (Option<AdmittedBatch>, Requests) {
+        let admitted = state.admit_batch(entry);
+        if let Some(batch) = BatchHeader::of_entry(entry).filter(|batch| admitted.is_some() && batch.origin == self.id)
+        {
+            if (batch.boot_id, batch.number) == (self.boot_id, self.floor) {
+                return (admitted, self.pop_sent().map(|(_, requests)| requests).unwrap_or_default());
+            }
+            if self.supersede_other_start(&state.origins) {
+                self.send_all_again();
+            }
         }
-        if (batch.origin, batch.boot_id, batch.number) == (self.id, self.boot_id, self.floor) {
-            return Some(self.pop_sent().unwrap_or_default());
-        }
-        if batch.origin == self.id && self.supersede_other_start(origins) {
-            self.send_all_again();
-        }
-        Some(Vec::new())
+        (admitted, Vec::new())
     }
 
     /// A snapshot with these origins has replaced entries that this server has not applied.
@@ -191,8 +198,11 @@ impl OwnWrites {
             replies.extend(refused.map(|request| Reply { request, outcome: Outcome::Refused(refusal) }));
             if requests.contains(&None) {
                 let mut kept = Batch::default();
-                for (command, _) in batch.commands().zip(&*requests).filter(|(_, request)| request.is_some()) {
-                    kept.push(command);
+                let mut commands = batch.commands();
+                for ((condition, command), _) in
+                    commands.with_conditions().zip(&*requests).filter(|(_, it)| it.is_some())
+                {
+                    kept.push_with(condition, command);
                 }
                 self.bytes = self.bytes.saturating_sub(batch.len().saturating_sub(kept.len()));
                 *batch = kept;
@@ -211,18 +221,22 @@ impl OwnWrites {
     /// Replies to the requests of the sent batches up to the number `last`.
     fn end_sent(&mut self, last: u64, outcome: &Outcome, replies: &mut VecDeque<Reply>) {
         while self.floor <= last
-            && let Some(requests) = self.pop_sent()
+            && let Some((payload, requests)) = self.pop_sent()
         {
-            replies.extend(requests.into_iter().flatten().map(|request| Reply { request, outcome: outcome.clone() }));
+            for (request, (condition, _)) in requests.into_iter().zip(Commands::of(&payload).with_conditions()) {
+                // A batch may apply without a command that has a condition.
+                let outcome = if condition.is_some() { Outcome::Unknown } else { outcome.clone() };
+                replies.extend(request.map(|request| Reply { request, outcome }));
+            }
         }
     }
 
-    fn pop_sent(&mut self) -> Option<Requests> {
+    fn pop_sent(&mut self) -> Option<(Bytes, Requests)> {
         self.window.confirm(self.floor, self.last_number());
         let (payload, requests) = self.sent.pop_front()?;
         self.floor = self.floor.saturating_add(1);
-        self.bytes = self.bytes.saturating_sub(payload.len().saturating_sub(BatchHeader::LEN));
-        Some(requests)
+        self.bytes = self.bytes.saturating_sub(payload.len().saturating_sub(Batch::HEADER_LEN));
+        Some((payload, requests))
     }
 
     fn last_number(&self) -> u64 {
@@ -238,19 +252,24 @@ impl OwnWrites {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::Commands;
     use crate::types::{Payload, Term};
 
     /// Request `n` has the command `[n]`, and a batch has two commands.
     fn writes(boot_id: u64, requests: u8) -> OwnWrites {
         let mut writes = OwnWrites::new(NodeId(1), boot_id);
-        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), &[n], 10));
+        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), None, &[n], 10));
         writes
     }
 
     fn next_entry(writes: &mut OwnWrites, index: u64) -> Entry {
-        let payload = Payload::Command(writes.next_payload(LogIndex(0)).unwrap());
+        let payload = Payload::Command(writes.next_payload(LogIndex(0), &Stamp::default()).unwrap());
         Entry { index: LogIndex(index), term: Term(1), payload }
+    }
+
+    /// `None` if the batch is skipped.
+    fn admit(writes: &mut OwnWrites, state: &mut ApplyState, entry: &Entry) -> Option<Requests> {
+        let (batch, requests) = writes.admit(state, entry);
+        batch.map(|_| requests)
     }
 
     fn outcomes(replies: VecDeque<Reply>) -> Vec<(u64, Outcome)> {
@@ -266,32 +285,32 @@ mod tests {
         assert_eq!(outcomes(replies), [(1, Outcome::Unknown), (2, Outcome::Unknown), (3, cancelled)]);
         let entry = next_entry(&mut writes, 1);
         assert!(Commands::of(entry.payload.bytes()).eq([[4]]));
-        assert_eq!(writes.admit(&mut Origins::new(), &entry), Some([Some(RequestId(4))].into()));
+        assert_eq!(admit(&mut writes, &mut ApplyState::new(), &entry), Some([Some(RequestId(4))].into()));
         assert_eq!(writes.bytes(), 0);
     }
 
     #[test]
     fn a_delayed_batch_of_an_earlier_start_makes_this_one_send_again() {
-        let (mut earlier, mut writes, mut origins) = (writes(7, 1), writes(8, 1), Origins::new());
+        let (mut earlier, mut writes, mut state) = (writes(7, 1), writes(8, 1), ApplyState::new());
         let skipped = next_entry(&mut writes, 2);
         writes.confirm_all();
-        assert_eq!(writes.admit(&mut origins, &next_entry(&mut earlier, 1)), Some(Vec::new()));
-        assert_eq!(writes.admit(&mut origins, &skipped), None);
+        assert_eq!(admit(&mut writes, &mut state, &next_entry(&mut earlier, 1)), Some(Vec::new()));
+        assert_eq!(admit(&mut writes, &mut state, &skipped), None);
         writes.confirm(&ForwardResponse { boot_id: 8, since: LogIndex(0), number: 1 });
         let again = next_entry(&mut writes, 3);
-        assert_eq!(writes.admit(&mut origins, &again), Some([Some(RequestId(1))].into()));
+        assert_eq!(admit(&mut writes, &mut state, &again), Some([Some(RequestId(1))].into()));
     }
 
     #[test]
     fn a_snapshot_ends_the_batches_that_it_may_cover() {
-        let (mut other, mut writes, mut origins) = (writes(7, 1), writes(8, 3), Origins::new());
+        let (mut other, mut writes, mut state) = (writes(7, 1), writes(8, 3), ApplyState::new());
         let (first, _) = (next_entry(&mut writes, 1), next_entry(&mut writes, 2));
         let mut replies = VecDeque::new();
-        assert!(origins.admit(&first));
-        writes.restored(&origins, &mut replies);
+        assert!(state.admit(&first));
+        writes.restored(&state.origins, &mut replies);
         other.since = Some(LogIndex(1));
-        assert!(origins.admit(&next_entry(&mut other, 3)));
-        writes.restored(&origins, &mut replies);
+        assert!(state.admit(&next_entry(&mut other, 3)));
+        writes.restored(&state.origins, &mut replies);
         assert_eq!(outcomes(replies), [(1, Outcome::ReplyLost), (2, Outcome::ReplyLost), (3, Outcome::Unknown)]);
     }
 
@@ -301,6 +320,6 @@ mod tests {
             let mut writes = writes(7, requests);
             core::iter::from_fn(|| writes.may_forward(max_bytes).then(|| next_entry(&mut writes, 1))).count()
         };
-        assert_eq!([forwarded(3, 999), forwarded(5, 999), forwarded(9, 999), forwarded(9, 100)], [2, 2, 4, 3]);
+        assert_eq!([forwarded(3, 999), forwarded(5, 999), forwarded(9, 999), forwarded(9, 150)], [2, 2, 4, 3]);
     }
 }

@@ -1,53 +1,61 @@
-//! Snapshots of the state machine (§7).
+//! Creates a snapshot of the state machine (§7), while it continues to apply commands.
 //!
-//! A snapshot is written in small chunks while the state machine continues to apply commands. The delay for clients
-//! therefore does not depend on the size of the state.
+//! ```text
+//!   Freezing ─────────────> Producing ───────────> Writing ──────────> Verifying ─────────────> installed
+//!   the state machine       a task encodes the     the last chunks     a task reads all bytes
+//!   captures its state      state; chunks go to    become durable      back from the storage
+//!                           the storage
+//! ```
 //!
-//! A snapshot replaces the log, so it is verified first (fault S11): the state machine checks the bytes that it returns,
-//! and the replica reads them back from the storage, which checks their checksums. Only then does an empty last chunk
-//! install the snapshot.
+//! A snapshot replaces the log, so it is verified first (fault S11). Only then does an empty last chunk install it.
 
-use alloc::string::ToString;
+use alloc::collections::VecDeque;
+use core::fmt;
 
 use bytes::Bytes;
 
 use super::Replica;
 use super::free_space::length_of;
-use crate::error::{Refusal, StorageError};
+use super::pace::Pace;
+use super::snapshot_task::{SnapshotId, SnapshotStep, SnapshotTask};
+use crate::error::Refusal;
 use crate::event::Event;
 use crate::message::{SnapshotChunk, SnapshotMeta};
+use crate::node::status::SnapshotProgress;
 use crate::notice::Notice;
+use crate::snapshot_stream::{Frozen, VerifyState};
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::types::{Digest, WriteId};
 
-/// Small, because clients wait while a chunk is produced and written.
-const CHUNK_BYTES_MAX: usize = 64 << 10;
-
-/// Read back per tick. Takes about a millisecond.
-const READ_BACK_BYTES: usize = 1 << 20;
-
-#[derive(Debug)]
-pub(super) struct SnapshotWriter {
+pub(super) struct NewSnapshot {
+    pub(super) id: SnapshotId,
     meta: SnapshotMeta,
-    /// `false` until a [`MachineTask`](super::MachineTask) has begun the snapshot.
-    pub(super) has_begun: bool,
-    /// Position of `unwritten` in the serialized state, in bytes.
-    offset: u64,
-    unwritten: Bytes,
-    /// The number of bytes that were read back. `None` until all are written.
-    read_back: Option<u64>,
+    pub(super) phase: Phase,
+    /// Waits for [`Replica::take_snapshot_task`].
+    pub(super) task: Option<SnapshotTask>,
+    verify: Option<VerifyState>,
+    pub(super) unwritten: VecDeque<Bytes>,
+    written_bytes: u64,
+    pub(super) verified_bytes: u64,
     /// The write of the last chunk.
-    write: WriteId,
-    pub(super) tick_passed: bool,
-    is_waiting: bool,
+    write: Option<WriteId>,
+    pub(super) pace: Pace,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Freezing,
+    Producing,
+    Writing,
+    Verifying,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Restores each snapshot into `fresh`, a state machine in its initial state, and compares the digests (fault S11).
     /// Only this reveals a field that [`StateMachine::snapshot`] and [`StateMachine::restore`] both omit. `fresh` keeps
-    /// a copy of the state. It is not used for snapshots that have chunks or a [digest](StateMachine::snapshot_digest).
+    /// a copy of the state. It is not used for [streams](crate::FrozenState::stream).
     #[must_use]
     pub fn with_trial_machine(mut self, fresh: M) -> Self {
         self.applier.trial_machine = Some(fresh);
@@ -55,152 +63,194 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Begins a snapshot of the current state, which then compacts the log except for
-    /// [`Config::tail_entries`](crate::Config::tail_entries). [`poll`](Self::poll) writes its chunks, one per
-    /// tick, and a [notice](Self::next_notice) reports the result.
+    /// [`Config::tail_entries`](crate::Config::tail_entries). [`poll`](Self::poll) writes its chunks, and a
+    /// [notice](Self::next_notice) reports the result.
+    ///
+    /// Without [tasks](Self::with_tasks), this call encodes the whole state in memory.
     pub fn create_snapshot(&mut self) {
+        self.is_snapshot_requested = false;
         if self.is_halted() || self.snapshot.is_some() {
             let refusal = if self.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
             return self.notice(Notice::SnapshotRefused(refusal));
         }
-        if self.is_machine_away() {
-            self.is_snapshot_requested = true;
+        // A database may be ahead of the entry that the snapshot would name.
+        self.is_snapshot_requested = self.is_machine_away() || self.node.last_applied() < self.stored.0;
+        if self.is_snapshot_requested {
             return;
         }
-        self.applier.applied_bytes = 0;
-        // `snapshot_begun` sets the digest.
-        match self.node.describe_snapshot(Digest([0; 32])) {
-            Ok(meta) => {
-                self.snapshot = Some(SnapshotWriter {
-                    meta: SnapshotMeta { origins: self.origins.clone(), ..meta },
-                    has_begun: false,
-                    offset: 0,
-                    unwritten: Bytes::new(),
-                    read_back: None,
-                    write: WriteId(0),
-                    tick_passed: true,
-                    is_waiting: false,
-                });
-                if self.tasks.is_none() {
-                    self.begin_snapshot();
-                }
+        self.compaction.applied_bytes = 0;
+        if self.node.last_applied() <= self.node.log.snapshot_index() {
+            return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));
+        }
+        // `snapshot_frozen` sets the digest.
+        let meta = match self.describe_state() {
+            Ok(meta) => meta,
+            Err(error) => return self.handle(Event::WriteFailed(error)),
+        };
+        if self.applier.facts.is_durable {
+            mark!(DatabaseSnapshot);
+        }
+        self.snapshot_attempts = self.snapshot_attempts.saturating_add(1);
+        let freezes_now = self.applies_itself();
+        self.snapshot = Some(NewSnapshot::new(meta, self.snapshot_attempts));
+        if freezes_now {
+            match self.applier.freeze() {
+                Ok((state, frozen)) => self.snapshot_frozen(state, frozen),
+                Err(event) => self.handle(event),
             }
-            Err(error) => self.handle(Event::WriteFailed(error)),
         }
     }
 
-    fn begin_snapshot(&mut self) {
-        match self.applier.begin_snapshot() {
-            Ok((state, unwritten)) => {
-                self.snapshot_begun(state, unwritten);
-                self.write_chunk();
+    /// The state machine has captured the state with this digest.
+    pub(super) fn snapshot_frozen(&mut self, state: Digest, frozen: Frozen) {
+        let Some(snapshot) = &mut self.snapshot else { return };
+        snapshot.meta.state = Some(state);
+        match frozen {
+            Frozen::Bytes(bytes) => (snapshot.phase, snapshot.unwritten) = (Phase::Writing, [bytes].into()),
+            Frozen::Stream(write, verify) => {
+                (snapshot.phase, snapshot.verify) = (Phase::Producing, verify);
+                self.begin_snapshot_task(SnapshotStep::Write(write));
             }
-            Err(event) => self.handle(event),
         }
     }
 
-    /// The state machine has begun a snapshot of the state with this digest, and returned its first bytes.
-    pub(super) fn snapshot_begun(&mut self, state: Digest, bytes: Bytes) {
-        if let Some(snapshot) = &mut self.snapshot {
-            (snapshot.has_begun, snapshot.meta.state, snapshot.unwritten) = (true, Some(state), bytes);
+    fn begin_snapshot_task(&mut self, step: SnapshotStep) {
+        let Some(snapshot) = &mut self.snapshot else { return };
+        let task = SnapshotTask { snapshot: snapshot.id, step };
+        if self.tasks.is_some() {
+            snapshot.task = Some(task);
+        } else {
+            let task = task.run(&mut |request| self.serve(request));
+            self.finish_snapshot_task(task);
         }
     }
 
-    /// A new snapshot must not replace one that a follower is receiving.
-    pub(super) fn is_snapshot_due(&self) -> bool {
-        !self.is_halted() && self.snapshot.is_none() && !self.node.must_delay_compaction() && self.needs_compaction()
+    /// Takes back a task that has run. Call [`poll`](Self::poll) afterwards.
+    pub fn finish_snapshot_task(&mut self, task: SnapshotTask) {
+        let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == task.snapshot) else { return };
+        match task.step {
+            SnapshotStep::Write(_) | SnapshotStep::Verify(..) => snapshot.task = Some(task),
+            SnapshotStep::Failed(event) => self.handle(event),
+            SnapshotStep::Done if snapshot.phase == Phase::Producing => snapshot.phase = Phase::Writing,
+            SnapshotStep::Done => {
+                self.compaction.snapshot_bytes = snapshot.written_bytes;
+                self.write_chunk(Bytes::new(), true);
+            }
+        }
     }
 
-    /// The interval grows with the state. Otherwise a large state would be written again and again for a few commands.
-    fn needs_compaction(&self) -> bool {
-        let interval = |every: usize| every.max(self.applier.snapshot_bytes).max(1);
-        self.limits.snapshot_every_bytes.is_some_and(|every| self.applier.applied_bytes >= interval(every))
-    }
-
-    /// One chunk per tick. If the log is already due for another snapshot, the next chunk does not wait for the tick.
-    /// Otherwise the log could grow faster than its snapshot is written.
-    pub(super) fn is_chunk_due(&self) -> bool {
-        let Some(snapshot) =
-            self.snapshot.as_ref().filter(|snapshot| snapshot.has_begun && snapshot.write <= self.durable)
-        else {
+    /// Whether [`continue_snapshot`](Self::continue_snapshot) has work.
+    pub(super) fn may_continue_snapshot(&self) -> bool {
+        let Some(snapshot) = self.snapshot.as_ref().filter(|snapshot| snapshot.write <= Some(self.durable)) else {
             return false;
         };
-        !self.is_machine_away() && (snapshot.tick_passed || (!snapshot.is_waiting && self.needs_compaction()))
+        if snapshot.unwritten.is_empty() {
+            return snapshot.phase == Phase::Writing;
+        }
+        snapshot.pace.is_due(self.node.log.last().index, self.is_snapshot_urgent())
     }
 
-    pub(super) fn write_chunk(&mut self) {
-        let (Some(snapshot), applier) = (&mut self.snapshot, &mut self.applier) else { return };
-        if let Some(offset) = snapshot.read_back {
-            return self.read_back(offset);
+    pub(super) fn continue_snapshot(&mut self) {
+        let is_urgent = self.is_snapshot_urgent();
+        let Some(snapshot) = &mut self.snapshot else { return };
+        if !snapshot.unwritten.is_empty() {
+            let unit = self.node.max_chunk_bytes().min(Pace::UNIT_BYTES_MAX);
+            let bytes = snapshot.pace.next_round(self.node.log.last().index, is_urgent).saturating_mul(unit);
+            self.write_round(bytes);
+        } else if snapshot.write.is_none() {
+            // The storage has no snapshot before its first chunk.
+            self.write_chunk(Bytes::new(), false);
+        } else {
+            snapshot.phase = Phase::Verifying;
+            let step = SnapshotStep::Verify(snapshot.verify.take(), snapshot.written_bytes);
+            self.begin_snapshot_task(step);
         }
-        let bytes = self.node.max_chunk_bytes().min(CHUNK_BYTES_MAX);
-        (snapshot.tick_passed, snapshot.is_waiting) = (false, false);
-        // Reads more than one chunk, to know whether this chunk is the last.
-        while snapshot.unwritten.len() <= bytes {
-            let Some(more) = applier.machine.next_snapshot_chunk(bytes) else {
-                if applier.machine.snapshot_digest().is_some_and(|state| Some(state) != snapshot.meta.state) {
-                    let index = snapshot.meta.last_included_index;
-                    self.end_snapshot();
-                    self.handle(Event::StateCorrupted(index));
-                    return;
-                }
-                break;
-            };
-            if more.is_empty() {
-                snapshot.is_waiting = true;
-                return;
+    }
+
+    fn write_round(&mut self, mut bytes: usize) {
+        let id = self.snapshot.as_ref().map(|snapshot| snapshot.id);
+        while let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| bytes > 0 && Some(snapshot.id) == id)
+            && let Some(next) = snapshot.unwritten.front_mut()
+        {
+            let data = next.split_to(next.len().min(bytes).min(self.node.max_chunk_bytes()));
+            snapshot.unwritten.pop_front_if(|rest| rest.is_empty());
+            bytes = bytes.saturating_sub(data.len());
+            if !self.node.storage().has_space_for_snapshot(length_of(data.len())) {
+                // Try again after half of the usual interval.
+                self.compaction.applied_bytes = self.limits.snapshot_every_bytes.unwrap_or(0) / 2;
+                return self.handle(Event::SnapshotOutOfSpace);
             }
-            snapshot.unwritten =
-                if snapshot.unwritten.is_empty() { more } else { [&snapshot.unwritten[..], &more].concat().into() };
+            self.write_chunk(data, false);
         }
-        let data = snapshot.unwritten.split_to(snapshot.unwritten.len().min(bytes));
-        if !self.node.storage().has_space_for_snapshot(length_of(data.len())) {
-            // Try again after half of the usual interval.
-            applier.applied_bytes = self.limits.snapshot_every_bytes.unwrap_or(0) / 2;
-            self.handle(Event::SnapshotOutOfSpace);
+    }
+
+    fn write_chunk(&mut self, data: Bytes, done: bool) {
+        let Some(snapshot) = &mut self.snapshot else { return };
+        let (id, chunk) =
+            (snapshot.id, SnapshotChunk { meta: snapshot.meta.clone(), offset: snapshot.written_bytes, data, done });
+        snapshot.written_bytes = chunk.end();
+        self.handle(Event::SnapshotChunk(chunk.into()));
+        if let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == id) {
+            snapshot.write = Some(self.begun);
+        }
+    }
+
+    /// The snapshot is installed, or has failed.
+    pub(super) fn end_snapshot(&mut self, has_failed: bool) {
+        if self.snapshot.take().is_none() {
             return;
         }
-        let (meta, offset) = (snapshot.meta.clone(), snapshot.offset);
-        snapshot.offset = offset.saturating_add(length_of(data.len()));
-        if snapshot.unwritten.is_empty() {
-            (snapshot.read_back, snapshot.tick_passed) = (Some(0), true);
-            applier.snapshot_bytes = usize::try_from(snapshot.offset).unwrap_or(usize::MAX);
-        }
-        self.handle(Event::SnapshotChunk(SnapshotChunk { meta, offset, data, done: false }.into()));
-        if let Some(snapshot) = &mut self.snapshot {
-            snapshot.write = self.begun;
+        if has_failed {
+            self.compaction.retry_at = self.node.now.saturating_add(self.election_timeouts(RETRY_TIMEOUTS));
+        } else if self.applier.facts.is_durable {
+            // A marker may be due at once, but the transfer begins only with the follower's next response.
+            self.pin_snapshot(1);
         }
     }
 
-    /// Reads the next part of the written snapshot, and installs the snapshot after the last part.
-    fn read_back(&mut self, offset: u64) {
-        let Some(snapshot) = &mut self.snapshot else { return };
-        // Reading causes no write to wait for, so the next part always waits for a tick.
-        (snapshot.tick_passed, snapshot.is_waiting) = (false, true);
-        let (index, end) = (snapshot.meta.last_included_index, snapshot.offset);
-        let event = match self.node.storage().snapshot_chunk(index, offset, READ_BACK_BYTES) {
-            Ok(data) => {
-                let next = offset.saturating_add(length_of(data.len()));
-                if next == end {
-                    let meta = snapshot.meta.clone();
-                    Event::SnapshotChunk(SnapshotChunk { meta, offset: end, data: Bytes::new(), done: true }.into())
-                } else if data.len() == READ_BACK_BYTES {
-                    snapshot.read_back = Some(next);
-                    return;
-                } else {
-                    Event::SnapshotUnreadable(alloc::format!("the storage returns {next} of its {end} bytes"))
-                }
+    pub(super) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
+        if let Some(incoming) = self.node.active_incoming_snapshot() {
+            let (done, total) = (self.restored_bytes, incoming.next_offset);
+            let is_restoring = self.node.is_restoring();
+            return Some(if is_restoring {
+                SnapshotProgress::Restoring { done, total }
+            } else {
+                SnapshotProgress::Receiving { done: total }
+            });
+        }
+        self.snapshot.as_ref().map(|snapshot| match snapshot.phase {
+            Phase::Verifying => {
+                SnapshotProgress::Verifying { done: snapshot.verified_bytes, total: snapshot.written_bytes }
             }
-            Err(error @ (StorageError::Damaged { .. } | StorageError::NoSnapshot { .. })) => {
-                Event::SnapshotUnreadable(error.to_string())
+            Phase::Freezing | Phase::Producing | Phase::Writing => {
+                SnapshotProgress::Writing { done: snapshot.written_bytes }
             }
-            Err(error) => Event::WriteFailed(error),
-        };
-        self.handle(event);
+        })
     }
+}
 
-    pub(super) fn end_snapshot(&mut self) {
-        if self.snapshot.take().is_some() {
-            self.applier.machine.end_snapshot();
+impl NewSnapshot {
+    const fn new(meta: SnapshotMeta, attempt: u64) -> Self {
+        Self {
+            id: (meta.last_included_index, attempt),
+            meta,
+            phase: Phase::Freezing,
+            task: None,
+            verify: None,
+            unwritten: VecDeque::new(),
+            written_bytes: 0,
+            verified_bytes: 0,
+            write: None,
+            pace: Pace::new(),
         }
     }
 }
+
+impl fmt::Debug for NewSnapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NewSnapshot").field("meta", &self.meta).field("phase", &self.phase).finish_non_exhaustive()
+    }
+}
+
+/// The pause after a failed snapshot of a database, in election timeouts.
+const RETRY_TIMEOUTS: u64 = 8;

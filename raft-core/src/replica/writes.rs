@@ -10,25 +10,25 @@
 //! table that skips copies (`origins.rs`) with the node.
 
 use alloc::boxed::Box;
-use core::ops::ControlFlow;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
 
 use super::Replica;
-use super::applier::CommittedEntry;
 use super::decoding::check_batch;
 use super::forwarded_writes::ForwardedWrites;
-use super::own_writes::OwnWrites;
+use super::free_space::length_of;
 use crate::action::RoleName;
-use crate::batch::{Batch, BatchHeader};
-use crate::error::{Refusal, StorageError};
+use crate::batch::{Batch, BatchHeader, Condition, Stamp};
+use crate::error::Refusal;
 use crate::event::Event;
 use crate::message::{Body, Forward};
 use crate::node::Node;
-use crate::origins::Origins;
 use crate::request::{Outcome, RequestId};
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
 use crate::transport::Transport;
-use crate::types::{Entry, LogIndex, NodeId, ReadId};
+use crate::types::{Entry, NodeId, ReadId, Term};
 
 /// Whether a follower has applied what was committed when it began to follow its leader. Until then it forwards nothing:
 /// its batches may already be in the log, and a snapshot would probably replace new ones, with their replies.
@@ -49,22 +49,47 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Submits a command, on any server. A later [`poll`](Self::poll) proposes it, or forwards it to the leader. It waits
     /// while there is no leader, until it is [cancelled](Self::cancel).
     pub fn submit(&mut self, request: RequestId, command: &[u8]) {
-        // A batch cannot contain commands above `u32::MAX` bytes.
-        let largest = u64::try_from(self.limits.max_command_bytes).unwrap_or(u64::MAX).min(u64::from(u32::MAX));
-        let refusal = if self.is_halted() {
-            Refusal::Halted
-        } else if u64::try_from(command.len()).unwrap_or(u64::MAX) > largest {
-            Refusal::TooLarge { limit: largest }
-        } else if !self.has_free_space() {
-            Refusal::DiskFull
-        } else if !self.has_room(command.len()) {
-            Refusal::Overloaded
-        } else if M::check_command(command).is_err() {
-            Refusal::Undecodable
+        self.submit_with(request, command, None);
+    }
+
+    /// Like [`submit`](Self::submit), but the command applies only in an entry of `term`, which this server must lead. Otherwise
+    /// it is refused as [`LeadershipLost`](Refusal::LeadershipLost). So it never applies after a write through a later leader
+    /// (fencing).
+    pub fn submit_as_leader(&mut self, request: RequestId, command: &[u8], term: Term) {
+        if self.is_halted() || (self.node.role(), self.node.current_term()) == (RoleName::Leader, term) {
+            self.submit_with(request, command, Some(term));
         } else {
-            return self.own_writes.push(request, command, self.limits.max_batch_bytes);
-        };
-        self.reply(request, Outcome::Refused(refusal));
+            self.reply(request, Outcome::Refused(Refusal::LeadershipLost));
+        }
+    }
+
+    fn submit_with(&mut self, request: RequestId, command: &[u8], term: Option<Term>) {
+        match self.check_submission(command) {
+            Ok(version) => {
+                // This server may not have applied an activation yet. So the log decides, in the order of the calls.
+                let is_conditional = version > self.active_version() || term.is_some();
+                let condition = is_conditional.then_some(Condition { version, term });
+                self.own_writes.push(request, condition, command, self.limits.max_batch_bytes);
+            }
+            Err(refusal) => self.reply(request, Outcome::Refused(refusal)),
+        }
+    }
+
+    /// Returns the version that the command needs.
+    fn check_submission(&self, command: &[u8]) -> Result<u32, Refusal> {
+        let largest = length_of(self.limits.max_command_bytes).min(Batch::COMMAND_BYTES_MAX.into());
+        if self.is_halted() {
+            Err(Refusal::Halted)
+        } else if length_of(command.len()) > largest {
+            Err(Refusal::TooLarge { limit: largest })
+        } else if !self.has_free_space() {
+            Err(Refusal::DiskFull)
+        } else if !self.has_room(command.len()) {
+            Err(Refusal::Overloaded)
+        } else {
+            let version = M::check_command(command).ok();
+            version.filter(|version| *version <= self.applier.facts.versions.newest).ok_or(Refusal::Undecodable)
+        }
     }
 
     /// Whether a command of this size fits into [`Limits::max_queued_bytes`](crate::Limits::max_queued_bytes). Otherwise
@@ -110,25 +135,39 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return 0;
         }
         let sizes = self.own_writes.due_sizes().chain(self.forwarded_writes.sizes());
-        sizes.map(|size| size.saturating_add(Entry::cost_of(&[]))).sum()
+        match sizes.map(|size| size.saturating_add(Entry::cost_of(&[]))).sum() {
+            0 if self.is_timer_due() => Entry::cost_of(&[0; Batch::HEADER_LEN]),
+            bytes => bytes,
+        }
     }
 
     /// Proposes all batches that are due, or forwards the next one.
     pub(super) fn send_batches(&mut self) {
         let commit_index = self.node.commit_index();
         if self.node.role() == RoleName::Leader {
-            let (mut payloads, responses) = self.forwarded_writes.take(self.node.log.last().index.next());
-            payloads.extend(core::iter::from_fn(|| self.own_writes.next_payload(commit_index)));
+            let (stamp, first) = (self.stamp(), self.node.log.last().index.next());
+            let (forwarded, responses) = self.forwarded_writes.take(first);
+            let mut payloads: Vec<Bytes> = forwarded.into_iter().map(|payload| stamp.put_on(payload)).collect();
+            payloads.extend(core::iter::from_fn(|| self.own_writes.next_payload(commit_index, &stamp)));
+            if payloads.is_empty() {
+                mark!(TimerEntry);
+                payloads.push(stamp.put_on(Batch::default().into_payload()));
+            }
             self.own_writes.confirm_all();
-            self.handle(Event::Propose(payloads));
+            self.propose(payloads);
             for (origin, response) in responses {
                 self.send(|node| node.send(origin, Body::ForwardResponse(Box::new(response))));
             }
         } else if let Some(leader) = self.node.leader()
-            && let Some(payload) = self.own_writes.next_payload(commit_index)
+            && let Some(payload) = self.own_writes.next_payload(commit_index, &Stamp::default())
         {
             self.send(|node| node.send(leader, Body::Forward(Box::new(Forward { payload }))));
         }
+    }
+
+    pub(super) fn propose(&mut self, stamped: Vec<Bytes>) {
+        self.handle(Event::Propose(stamped));
+        (self.clock.last_entry, self.clock.has_ticked) = (self.node.log.last().index, false);
     }
 
     /// A follower with writes checks that it is not far behind.
@@ -159,6 +198,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.own_writes.send_all_again();
         self.forwarded_writes = ForwardedWrites::default();
         self.catch_up = CatchUp::Unknown;
+        self.restart_clock();
+        self.forget_activation();
     }
 
     /// Handles a message that has passed the node's checks of history, settings and term.
@@ -174,7 +215,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn on_forward(&mut self, from: NodeId, Forward { payload }: Forward) {
         let may_accept = self.node.role() == RoleName::Leader && self.node.configuration().is_member(from);
         if let Some(batch) = BatchHeader::of(&payload).filter(|batch| may_accept && batch.origin == from)
-            && check_batch::<M>(&payload).is_ok()
+            && check_batch::<M>(&payload, self.applier.facts.versions).is_ok()
             && let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes)
         {
             mark!(CopyConfirmed);
@@ -191,31 +232,4 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.perform(action);
         }
     }
-}
-
-/// Passes the committed entries from `first` to `last` to `visit`, until it returns `Break`. The entries are recorded in
-/// `origins`, so `visit` must apply them.
-pub(super) fn visit_committed<S: Storage>(
-    node: &Node<S>,
-    (first, last): (LogIndex, LogIndex),
-    origins: &mut Origins,
-    own_writes: &mut OwnWrites,
-    mut visit: impl FnMut(CommittedEntry) -> ControlFlow<()>,
-) -> Result<ControlFlow<()>, StorageError> {
-    let mut next = first;
-    while next <= last {
-        let entries = node.entries(next, last)?;
-        let Some(end) = entries.last().map(|entry| entry.index) else {
-            return Err(StorageError::OutOfRange { index: next, last: next.prev() });
-        };
-        for entry in entries.iter() {
-            let digest = node.digest(entry.index)?;
-            let requests = own_writes.admit(origins, entry);
-            if visit(CommittedEntry { entry: entry.clone(), digest, requests }).is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
-        }
-        next = end.next();
-    }
-    Ok(ControlFlow::Continue(()))
 }

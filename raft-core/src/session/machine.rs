@@ -1,7 +1,7 @@
 //! Client sessions for any state machine.
 
-use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,18 +9,20 @@ use sha2::{Digest as _, Sha256};
 
 use super::{DIRECT_PREFIX, SessionCommand, SessionLimits, SessionTable, malformed};
 use crate::codec;
-use crate::{DecodeError, Digest, Position, RestoreError, StateMachine};
+use crate::{
+    DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader, StateMachine, Versions,
+};
 
 /// Applies each command of a state machine exactly once.
 ///
 /// Its commands are [`SessionCommand`]s, whose operations are the commands of `M`. Queries are those of `M`. The replies of
 /// `M` should not be larger than 2 MiB, because they are stored until the client acknowledges them.
+///
+/// The sessions are in memory, so `M` must be in memory too. `typed::OnDisk` stores its sessions in its database.
 #[derive(Clone, Debug)]
 pub struct Sessions<M> {
     sessions: SessionTable,
     machine: M,
-    /// The number of opened sessions when the last snapshot began.
-    opened_at_snapshot: u64,
 }
 
 /// Precedes the sessions in a snapshot. The snapshot of `M` follows them.
@@ -36,91 +38,109 @@ struct Header {
 impl<M: StateMachine> Sessions<M> {
     /// Wraps a state machine. The limits must be the same on every server.
     pub fn new(machine: M, limits: SessionLimits) -> Self {
-        Self { sessions: SessionTable::new(limits), machine, opened_at_snapshot: 0 }
+        Self { sessions: SessionTable::new(limits), machine }
     }
 
     /// The wrapped state machine.
     pub const fn machine(&self) -> &M {
         &self.machine
     }
-
-    fn encoded_sessions(&self) -> Vec<u8> {
-        let sessions = u64::try_from(self.sessions.count()).unwrap_or(u64::MAX);
-        let (limits, opened) = (self.sessions.limits(), self.sessions.opened());
-        let mut snapshot = codec::encode(&Header { format: FORMAT, limits, opened, sessions });
-        for (id, session) in self.sessions.iter() {
-            session.encode_into(id, &mut snapshot);
-        }
-        snapshot
-    }
-
-    fn digest_with(&self, opened: u64, machine: Digest) -> Digest {
-        let sessions = codec::encode(&(self.sessions.limits(), opened));
-        Digest(Sha256::new().chain_update(sessions).chain_update(machine.0).finalize().into())
-    }
 }
 
 impl<M: StateMachine> StateMachine for Sessions<M> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
-        match decode_command(command) {
-            Ok(SessionCommand::OpenSession { client, nonce }) => self.sessions.open(at, client, nonce),
-            Ok(SessionCommand::Write { request, acknowledged, operation }) => {
-                let apply = || serde_bytes::ByteBuf::from(self.machine.apply(at, operation));
-                self.sessions.apply_once(at, &request, acknowledged, apply)
-            }
-            Ok(SessionCommand::Direct { operation }) => self.machine.apply(at, operation),
-            // The decoder's message may differ between versions of this program.
-            Err(_) => malformed("not a command"),
-        }
-    }
-
-    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
-        match decode_command(command)? {
-            SessionCommand::OpenSession { .. } => Ok(()),
-            SessionCommand::Write { operation, .. } | SessionCommand::Direct { operation } => {
-                M::check_command(operation)
-            }
-        }
+        self.sessions.apply(at, command, |operation| self.machine.apply(at, operation))
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
         self.machine.query(query)
     }
 
-    fn snapshot(&self) -> Vec<u8> {
-        [self.encoded_sessions(), self.machine.snapshot()].concat()
+    fn snapshot(&self) -> FrozenState {
+        self.machine.snapshot().with_prefix(self.sessions.to_bytes())
     }
 
-    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
-        self.opened_at_snapshot = self.sessions.opened();
-        let sessions = self.encoded_sessions();
-        decode_sessions(&mut sessions.as_slice())?;
-        Ok([sessions.as_slice(), &self.machine.begin_snapshot()?].concat().into())
-    }
-
-    fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
-        self.machine.next_snapshot_chunk(bytes)
-    }
-
-    fn snapshot_digest(&self) -> Option<Digest> {
-        Some(self.digest_with(self.opened_at_snapshot, self.machine.snapshot_digest()?))
-    }
-
-    fn end_snapshot(&mut self) {
-        self.machine.end_snapshot();
-    }
-
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let mut rest = snapshot;
-        let sessions = decode_sessions(&mut rest)?;
-        self.machine.restore(rest)?;
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
+        let sessions = SessionTable::read(snapshot)?;
+        self.machine.restore(snapshot)?;
         self.sessions = sessions;
         Ok(())
     }
 
     /// Does not cover the stored replies: their encoding may differ between versions of the program.
     fn digest(&self) -> Digest {
-        self.digest_with(self.sessions.opened(), self.machine.digest())
+        let sessions = codec::encode(&(self.sessions.limits(), self.sessions.opened()));
+        Digest(Sha256::new().chain_update(sessions).chain_update(self.machine.digest().0).finalize().into())
+    }
+
+    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
+        SessionTable::check_command(command, M::check_command)
+    }
+
+    fn versions(&self) -> Versions {
+        self.machine.versions()
+    }
+
+    fn migrate(&mut self, version: u32) {
+        self.machine.migrate(version);
+    }
+
+    fn advance(&mut self, index: LogIndex, time: LogTime) {
+        self.machine.advance(index, time);
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.machine.next_deadline()
+    }
+}
+
+impl SessionTable {
+    /// Applies a [`SessionCommand`]. `apply` receives its operation, unless it is a copy.
+    #[inline]
+    pub(crate) fn apply(&mut self, at: &Position, command: &[u8], apply: impl FnOnce(&[u8]) -> Bytes) -> Bytes {
+        match decode_command(command) {
+            Ok(SessionCommand::OpenSession { client, nonce }) => self.open(at, client, nonce),
+            Ok(SessionCommand::Write { request, acknowledged, operation }) => {
+                self.apply_once(at, &request, acknowledged, || serde_bytes::ByteBuf::from(apply(operation)))
+            }
+            Ok(SessionCommand::Direct { operation }) => apply(operation),
+            // The decoder's message may differ between versions of this program.
+            Err(_) => malformed("not a command"),
+        }
+    }
+
+    /// Returns the version that a [`SessionCommand`] needs.
+    pub(crate) fn check_command(
+        command: &[u8],
+        check_operation: impl FnOnce(&[u8]) -> Result<u32, DecodeError>,
+    ) -> Result<u32, DecodeError> {
+        match decode_command(command)? {
+            SessionCommand::OpenSession { .. } => Ok(1),
+            SessionCommand::Write { operation, .. } | SessionCommand::Direct { operation } => {
+                check_operation(operation)
+            }
+        }
+    }
+
+    /// The beginning of a snapshot.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let sessions = u64::try_from(self.count()).unwrap_or(u64::MAX);
+        let mut snapshot =
+            codec::encode(&Header { format: FORMAT, limits: self.limits, opened: self.opened, sessions });
+        for (id, session) in self.iter() {
+            session.encode_into(id, &mut snapshot);
+        }
+        snapshot
+    }
+
+    /// Reads the result of [`to_bytes`](Self::to_bytes).
+    pub(crate) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Self, RestoreError> {
+        let Header { format, limits, opened, sessions } = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        if format != FORMAT {
+            let what = "it is not a snapshot of a state machine with sessions, in this version".into();
+            return Err(RestoreError { what });
+        }
+        Self::decode(limits, opened, sessions, snapshot)
     }
 }
 
@@ -132,16 +152,5 @@ fn decode_command(command: &[u8]) -> Result<SessionCommand<&[u8]>, codec::CodecE
     }
 }
 
-/// Decodes the sessions at the front of a snapshot.
-fn decode_sessions(rest: &mut &[u8]) -> Result<SessionTable, RestoreError> {
-    let failed = |what| RestoreError { what };
-    let next_error = |error: codec::CodecError| failed(error.to_string());
-    let Header { format, limits, opened, sessions } = codec::decode_next(rest).map_err(next_error)?;
-    if format != FORMAT {
-        return Err(failed("it is not a snapshot of a state machine with sessions, in this version".into()));
-    }
-    SessionTable::decode(limits, opened, sessions, rest).map_err(failed)
-}
-
 /// "session" and, in the highest byte, the version of the format.
-const FORMAT: u64 = u64::from_le_bytes(*b"session\x02");
+const FORMAT: u64 = u64::from_le_bytes(*b"session\x03");

@@ -219,8 +219,8 @@ impl WriteGenerator {
         let foreign = (state.hard_state.current_term, has_chain.then(|| self.digest()));
         let (last_included_term, digest) = in_log.unwrap_or(foreign);
         let (configuration, state) = (self.configuration(), Some(self.digest()));
-        let origins = crate::Origins::from_bytes(&[7; 56]).unwrap_or_default();
-        SnapshotMeta { last_included_index: index, last_included_term, digest, configuration, state, origins }
+        let apply_state = crate::ApplyState::from_bytes(&[7; 56]).unwrap_or_default();
+        SnapshotMeta { last_included_index: index, last_included_term, digest, configuration, state, apply_state }
     }
 
     /// A snapshot write that a storage must refuse, and the reason. `None` if this state has none of this kind.

@@ -12,7 +12,7 @@ use super::{NO_QUERIES, NO_REPLY, UNKNOWN, encode, strict};
 /// use raft_core::typed::{Application, Queries, Query};
 /// use serde::{Deserialize, Serialize};
 ///
-/// #[derive(Serialize, Deserialize)]
+/// #[derive(Clone, Serialize, Deserialize)]
 /// struct Names(Vec<String>);
 ///
 /// #[derive(Serialize, Deserialize)]

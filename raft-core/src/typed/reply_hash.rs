@@ -14,7 +14,7 @@ use twox_hash::XxHash3_128;
 use crate::types::mix;
 
 /// Hashes an encoded reply. All errors, and all replies that are nested too deeply, have the same hash.
-pub(super) fn of(reply: &[u8]) -> u64 {
+pub(crate) fn of(reply: &[u8]) -> u64 {
     let mut decoder = rmp_serde::Deserializer::from_read_ref(reply);
     decoder.set_max_depth(u8::MAX.into());
     ValueHash::deserialize(&mut decoder).map_or(u64::MAX, |hash| hash.0)

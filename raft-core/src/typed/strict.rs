@@ -11,9 +11,10 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
-use std::panic::catch_unwind;
+use std::io::Read;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use rmp_serde::decode::Error as MessagePackError;
+use rmp_serde::decode::{Error as MessagePackError, ReadSlice};
 use serde::Deserialize;
 use serde::de::value::SeqDeserializer;
 use serde::de::{
@@ -32,24 +33,32 @@ struct Rules {
 
 /// Returns the reason as the error.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    decode_with(bytes, Rules { levels: DEPTH_MAX, skips_unknown_fields: false })
+    decode_with(rmp_serde::Deserializer::from_read_ref(bytes), false)
 }
 
 /// Like [`decode`], but skips unknown fields, so that a client can read the replies of newer servers.
 pub(super) fn decode_known_fields<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    decode_with(bytes, Rules { levels: DEPTH_MAX, skips_unknown_fields: true })
+    decode_with(rmp_serde::Deserializer::from_read_ref(bytes), true)
 }
 
-fn decode_with<T: DeserializeOwned>(bytes: &[u8], rules: Rules) -> Result<T, String> {
-    let decoded = catch_unwind(|| {
-        let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
+/// Decodes all of a stream.
+pub(super) fn read<T: DeserializeOwned>(stream: &mut dyn Read, skips_unknown_fields: bool) -> Result<T, String> {
+    decode_with(rmp_serde::Deserializer::new(stream), skips_unknown_fields)
+}
+
+fn decode_with<'de, T: DeserializeOwned>(
+    mut decoder: rmp_serde::Deserializer<impl ReadSlice<'de>>,
+    skips_unknown_fields: bool,
+) -> Result<T, String> {
+    let rules = Rules { levels: DEPTH_MAX, skips_unknown_fields };
+    let decoded = catch_unwind(AssertUnwindSafe(|| {
         let value = T::deserialize(strict(&mut decoder, rules)).map_err(|error| error.to_string())?;
         // The decoder does not reveal its position. At the end, it cannot read the first byte of another value.
         match bool::deserialize(&mut decoder) {
             Err(MessagePackError::InvalidMarkerRead(_)) => Ok(value),
             _ => Err("unexpected bytes follow the value".into()),
         }
-    });
+    }));
     decoded.unwrap_or_else(|_| Err("the type has panicked while it was decoded".into()))
 }
 
@@ -127,7 +136,11 @@ impl<'de, V: Visitor<'de>, const ANY: bool> Visitor<'de> for Strict<V, ANY> {
         visit_i8(value: i8) visit_i16(value: i16) visit_i32(value: i32) visit_i64(value: i64) visit_i128(value: i128)
         visit_u8(value: u8) visit_u16(value: u16) visit_u32(value: u32) visit_u64(value: u64) visit_u128(value: u128)
         visit_str(value: &str) visit_borrowed_str(value: &'de str) visit_string(value: String)
-        visit_bytes(value: &[u8]) visit_byte_buf(value: Vec<u8>)
+        visit_byte_buf(value: Vec<u8>)
+    }
+
+    fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<V::Value, E> {
+        if ANY { self.visit_seq(SeqDeserializer::new(bytes.iter().copied())) } else { self.0.visit_bytes(bytes) }
     }
 
     fn visit_borrowed_bytes<E: Error>(self, bytes: &'de [u8]) -> Result<V::Value, E> {

@@ -1,164 +1,13 @@
-//! Membership requests, removal and rejoin, over a transport that only reaches the addresses in `Replica::peers`.
-
-use std::collections::{BTreeMap, VecDeque};
+//! Membership requests, removal and rejoin.
 
 use raft_core::recovery::FormerMembership;
 use raft_core::{
-    Body, ClusterRequest, Config, Configuration, HistoryId, Incarnation, Limits, MemStorage, MemberRole, Message,
-    NodeId, Notice, Outcome, PeerFault, Refusal, Replica, RequestId, RoleName, StartError, Storage as _, Term,
+    Body, ClusterRequest, Config, HistoryId, Limits, MemberRole, Message, NodeId, Notice, Outcome, PeerFault, Refusal,
+    Replica, RoleName, StartError, Storage as _, Term,
 };
 
 use crate::replica_cluster::Sum;
-
-type Server = Replica<MemStorage, Vec<Message>, Sum>;
-
-/// Servers 1, 2 and 3 are the initial members.
-#[derive(Default)]
-struct Servers {
-    running: BTreeMap<u32, Server>,
-    /// These servers receive no responses to their requests.
-    deaf: Vec<u32>,
-    /// If set, each third `Body::Cluster` message is lost, and the others arrive twice.
-    is_unreliable: bool,
-    /// All `Body::Cluster` messages that were sent.
-    sent: Vec<Message>,
-    outcomes: BTreeMap<RequestId, Outcome>,
-    notices: Vec<(u32, Notice)>,
-    counter: u64,
-}
-
-impl Servers {
-    /// Server 1 leads.
-    fn new() -> Self {
-        let mut servers = Self::default();
-        (1..=3).for_each(|id| servers.start(id, None, |_| ()));
-        servers.run(2);
-        servers.server(1).campaign();
-        servers.run(6);
-        assert_eq!(servers.leader(), 1);
-        servers
-    }
-
-    fn start(&mut self, id: u32, storage: Option<MemStorage>, change: impl Fn(&mut Config)) {
-        self.counter += 1;
-        let addresses = [1, 2, 3, id].map(|id| (NodeId(id), address(id))).into();
-        let mut config = Config { boot_id: Some(self.counter), addresses, ..Config::new(NodeId(id)) };
-        change(&mut config);
-        let storage = storage.unwrap_or_else(|| empty_storage(self.counter));
-        self.running.insert(id, Replica::new(config, Limits::default(), storage, Vec::new(), Sum::default()).unwrap());
-    }
-
-    fn join(&mut self, id: u32) {
-        self.start(id, None, |config| config.is_initial_member = false);
-    }
-
-    fn reset(&mut self, id: u32, was_voter: bool) {
-        let history = self.server(id).status().history;
-        self.start(id, None, |config| config.rejoin = Some(FormerMembership { history, was_voter }));
-    }
-
-    fn stop(&mut self, id: u32) -> MemStorage {
-        self.running.remove(&id).unwrap().storage_mut().clone().reopen()
-    }
-
-    fn server(&mut self, id: u32) -> &mut Server {
-        self.running.get_mut(&id).unwrap()
-    }
-
-    fn leader(&self) -> u32 {
-        *self.running.iter().find(|(_, server)| server.node().role() == RoleName::Leader).unwrap().0
-    }
-
-    fn members(&self, id: u32) -> String {
-        self.running[&id].node().configuration().to_string()
-    }
-
-    fn role(&self, on: u32, id: u32) -> Option<MemberRole> {
-        self.running[&on].status().members.iter().find(|member| member.id.0 == id).map(|member| member.role)
-    }
-
-    fn request(&mut self, on: u32, change: ClusterRequest) -> RequestId {
-        self.counter += 1;
-        let request = RequestId(self.counter);
-        self.server(on).request(request, change);
-        request
-    }
-
-    fn outcome(&mut self, request: RequestId) -> Outcome {
-        self.run_until(|servers| servers.outcomes.contains_key(&request));
-        self.outcomes[&request].clone()
-    }
-
-    fn call(&mut self, on: u32, change: ClusterRequest) -> Outcome {
-        let request = self.request(on, change);
-        self.outcome(request)
-    }
-
-    #[track_caller]
-    fn run_until(&mut self, is_reached: impl Fn(&Self) -> bool) {
-        for _ in 0..1000 {
-            if is_reached(self) {
-                return;
-            }
-            self.run(1);
-        }
-        panic!("not reached: {:#?}", self.notices);
-    }
-
-    fn run(&mut self, ticks: u32) {
-        for _ in 0..ticks {
-            self.running.values_mut().for_each(Replica::tick);
-            self.settle();
-        }
-    }
-
-    fn settle(&mut self) {
-        let mut network = VecDeque::new();
-        loop {
-            for (id, server) in &mut self.running {
-                server.poll();
-                let sent = std::mem::take(server.transport_mut());
-                network
-                    .extend(sent.into_iter().filter(|sent| server.peers().get(&sent.to) == Some(&address(sent.to.0))));
-                self.notices.extend(std::iter::from_fn(|| server.next_notice()).map(|notice| (*id, notice)));
-                while let Some(reply) = server.next_reply() {
-                    assert_eq!(self.outcomes.insert(reply.request, reply.outcome), None, "a second reply");
-                }
-            }
-            let Some(message) = network.pop_front() else { return };
-            let mut copies = 1;
-            if let Body::Cluster(_) = message.body {
-                self.sent.push(message.clone());
-                let is_lost = self.is_unreliable && self.sent.len().is_multiple_of(3);
-                copies =
-                    if is_lost || self.deaf.contains(&message.to.0) { 0 } else { 1 + usize::from(self.is_unreliable) };
-            }
-            (0..copies).for_each(|_| self.deliver(message.clone()));
-        }
-    }
-
-    fn deliver(&mut self, message: Message) {
-        if let Some(server) = self.running.get_mut(&message.to.0) {
-            server.receive(message);
-        }
-    }
-
-    fn count(&self, id: u32, notice: &Notice) -> usize {
-        self.notices.iter().filter(|(by, seen)| *by == id && seen == notice).count()
-    }
-}
-
-fn empty_storage(incarnation: u64) -> MemStorage {
-    MemStorage::new(Configuration::new([1, 2, 3].map(NodeId))).with_incarnation(Incarnation(incarnation))
-}
-
-fn address(id: u32) -> String {
-    format!("host{id}:1")
-}
-
-fn add(id: u32) -> ClusterRequest {
-    ClusterRequest::AddVoter { id: NodeId(id), address: address(id) }
-}
+use crate::servers::{Servers, add, address, empty_storage};
 
 fn add_learner(id: u32) -> ClusterRequest {
     ClusterRequest::AddLearner { id: NodeId(id), address: address(id) }
@@ -391,7 +240,7 @@ fn a_server_remembers_that_it_has_joined() {
     let config = Config { boot_id: Some(1), ..Config::new(NodeId(4)) };
     let refused = Replica::new(config, Limits::default(), empty_storage(1), Vec::new(), Sum::default());
     assert_eq!(refused.err(), Some(StartError::NoMember { id: NodeId(4) }));
-    let mut servers = Servers::default();
+    let mut servers = Servers::stopped(|_| Sum::default());
     for id in [3, 4] {
         servers.join(id);
         servers.run(1);

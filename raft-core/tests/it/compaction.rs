@@ -1,9 +1,9 @@
 //! Log compaction by replicas: automatically, on request, and with a snapshot of the leader.
 
 use raft_core::{
-    Body, Bytes, Config, Digest, Fault, Limits, LogIndex, MemStorage, Message, NodeId, Notice, Outcome, PeerFault,
-    Position, Replica, RequestId, RestoreError, RoleName, Snapshot, SnapshotChunk, SnapshotMeta, StartError,
-    StateMachine, Storage as _, StorageError, Term, force_new_cluster,
+    Body, Bytes, Config, Digest, Fault, FrozenState, Limits, LogIndex, MemStorage, Message, NodeId, Notice, Outcome,
+    PeerFault, Position, Replica, RequestId, RestoreError, RoleName, Snapshot, SnapshotChunk, SnapshotMeta,
+    SnapshotReader, StartError, StateMachine, Storage as _, Term, force_new_cluster,
 };
 
 use crate::cluster::digest;
@@ -165,9 +165,7 @@ fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_serve
     // The state 7 with the digest of the state 0.
     receive(&mut cluster.servers[2], forged(&[7, 0, 0, 0, 0, 0, 0, 0], Sum::default().digest()));
     cluster.servers[2].poll();
-    let place = "the snapshot of entry 50".into();
-    let what = "the restored state does not have the digest that the snapshot specifies".into();
-    let fault = Fault::Storage(StorageError::Damaged { place, what });
+    let fault = Fault::SnapshotDigest { index: LogIndex(50) };
     assert_eq!(notices(&mut cluster.servers[2]).pop(), Some(Notice::Halted(fault)));
     // The snapshot was not installed, so a restart restores the previous state.
     let again = cluster.restart(3, Limits::default());
@@ -181,9 +179,8 @@ fn a_server_does_not_start_from_a_snapshot_that_cannot_be_restored() {
     };
     let error = RestoreError { what: "not eight bytes".into() };
     assert_eq!(start(b"short"), Some(StartError::Snapshot { index: LogIndex(50), error }));
-    let place = "the snapshot of entry 50".into();
-    let what = "the restored state does not have the digest that the snapshot specifies".into();
-    assert_eq!(start(&[7, 0, 0, 0, 0, 0, 0, 0]), Some(StartError::Storage(StorageError::Damaged { place, what })));
+    let error = RestoreError { what: "the restored state has another digest".into() };
+    assert_eq!(start(&[7, 0, 0, 0, 0, 0, 0, 0]), Some(StartError::Snapshot { index: LogIndex(50), error }));
 }
 
 /// Its state consists of this number of zero bytes, and its digest contains the number.
@@ -196,11 +193,11 @@ impl StateMachine for LargeMachine {
     fn query(&self, _: &[u8]) -> Bytes {
         Bytes::new()
     }
-    fn snapshot(&self) -> Vec<u8> {
-        vec![0; self.0]
+    fn snapshot(&self) -> FrozenState {
+        vec![0; self.0].into()
     }
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.0 = snapshot.len();
+    fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
+        self.0 = snapshot.remaining()?.len();
         Ok(())
     }
     fn digest(&self) -> Digest {
@@ -212,7 +209,7 @@ impl StateMachine for LargeMachine {
 fn a_large_state_is_read_completely() {
     // The replica reads it in chunks of one MiB.
     for bytes in [(1 << 20) - 1, 1 << 20, (1 << 20) + 1, 2 << 20] {
-        let storage = with_snapshot(&LargeMachine(bytes).snapshot(), LargeMachine(bytes).digest());
+        let storage = with_snapshot(&vec![0; bytes], LargeMachine(bytes).digest());
         let replica = Replica::new(
             crate::replica_cluster::booted(Config::new(NodeId(3))),
             Limits::default(),

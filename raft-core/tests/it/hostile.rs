@@ -83,7 +83,7 @@ fn chunk() -> impl Strategy<Value = Body> {
                 digest,
                 configuration,
                 state,
-                origins: Default::default(),
+                apply_state: Default::default(),
             };
             Body::InstallSnapshot(SnapshotChunk { meta, offset, data: data.into(), done }.into())
         },

@@ -21,7 +21,15 @@ fn begin_tasks(cluster: &mut ReplicaCluster) -> Tasks {
 fn finish_tasks(cluster: &mut ReplicaCluster, tasks: Tasks) {
     for (server, task) in cluster.servers.iter_mut().zip(tasks) {
         if let Some(task) = task {
-            server.finish_task(task.run());
+            let task = task.run(&mut |request| server.serve(request));
+            server.finish_task(task);
+        }
+    }
+    cluster.settle();
+    for server in &mut cluster.servers {
+        if let Some(task) = server.take_snapshot_task() {
+            let task = task.run(&mut |request| server.serve(request));
+            server.finish_snapshot_task(task);
         }
     }
     cluster.settle();

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_core::{
-    Action, Bytes, Config, DecodeError, Digest, Entry, Event, HardState, Limits, LogIndex, MemStorage, Message, NodeId,
-    Notice, Outcome, Position, Replica, RequestId, RestoreError, RoleName, SnapshotMeta, StartError, StateMachine,
-    Storage, StorageError, Term, Write, WriteId,
+    Action, Bytes, Config, DecodeError, Digest, Entry, Event, FrozenState, HardState, Limits, LogIndex, MemStorage,
+    Message, NodeId, Notice, Outcome, Position, Replica, RequestId, RestoreError, RoleName, SnapshotMeta,
+    SnapshotReader, StartError, StateMachine, Storage, StorageError, Term, Write, WriteId,
 };
 
 use crate::cluster::{digest, storage};
@@ -36,18 +36,20 @@ impl StateMachine for Sum {
         self.sum += u64::from(command[0]) + u64::from(self.miscounts.get());
         Bytes::from(self.sum.to_string())
     }
-    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
-        if command == UNDECODABLE { Err(DecodeError { what: "unknown".into() }) } else { Ok(()) }
+    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
+        if command == UNDECODABLE { Err(DecodeError { what: "unknown".into() }) } else { Ok(1) }
     }
     fn query(&self, _query: &[u8]) -> Bytes {
         self.queries.set(self.queries.get() + 1);
         Bytes::from(self.sum.to_string())
     }
-    fn snapshot(&self) -> Vec<u8> {
-        [&(self.sum + self.snapshot_excess.get()).to_le_bytes()[..], &vec![0; self.snapshot_padding.get()]].concat()
+    fn snapshot(&self) -> FrozenState {
+        [&(self.sum + self.snapshot_excess.get()).to_le_bytes()[..], &vec![0; self.snapshot_padding.get()]]
+            .concat()
+            .into()
     }
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let bytes = snapshot.try_into().map_err(|_| RestoreError { what: "not eight bytes".into() })?;
+    fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
+        let bytes = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "not eight bytes".into() })?;
         self.sum = u64::from_le_bytes(bytes);
         Ok(())
     }
@@ -90,6 +92,11 @@ impl ControlledStorage {
             steps,
             reported,
         }
+    }
+
+    /// Makes the writes so far durable, although the storage hangs.
+    pub fn sync(&mut self) {
+        self.reported = self.inner.persisted().unwrap();
     }
 }
 

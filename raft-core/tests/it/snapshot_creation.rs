@@ -1,11 +1,12 @@
 //! Creating snapshots in the background, in chunks (§7).
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use raft_core::{
-    Action, Body, Bytes, Config, Configuration, Digest, Entry, Event, Fault, Limits, LogIndex, MemStorage, Message,
-    NodeId, Notice, Outcome, Payload, Position, Refusal, Replica, Reply, RequestId, RestoreError, SnapshotMeta,
-    StateMachine, Storage, StorageError, Term, WriteOp,
+    Action, Body, Bytes, Config, Configuration, Digest, Entry, Event, Fault, FrozenState, Limits, LogIndex, MemStorage,
+    Message, NodeId, Notice, Outcome, Payload, Position, Refusal, Replica, Reply, RequestId, RestoreError,
+    SnapshotError, SnapshotMeta, SnapshotProgress, SnapshotReader, StateMachine, Storage, StorageError, Term, WriteOp,
 };
 
 use crate::cluster::{digest, snapshot_chunks};
@@ -120,63 +121,96 @@ fn installed(index: u64) -> Notice {
     Notice::SnapshotInstalled { index: LogIndex(index), first_index: LogIndex(index + 1) }
 }
 
+/// Begins a snapshot on a disk that completes writes only in [`sync`].
+fn begin_snapshot(cluster: &mut ReplicaCluster) {
+    cluster.servers[0].storage_mut().hangs = true;
+    cluster.servers[0].create_snapshot();
+    cluster.settle();
+}
+
+fn sync(cluster: &mut ReplicaCluster, times: u32) {
+    for _ in 0..times {
+        cluster.servers[0].storage_mut().sync();
+        cluster.settle();
+    }
+}
+
+/// A command is waiting when the disk becomes idle.
+fn sync_under_load(cluster: &mut ReplicaCluster) {
+    cluster.submit(1, &[1]);
+    sync(cluster, 1);
+}
+
+fn progress(cluster: &ReplicaCluster) -> Option<SnapshotProgress> {
+    cluster.servers[0].status().snapshot_progress
+}
+
 #[test]
 fn a_snapshot_contains_the_state_at_its_beginning_while_commands_continue() {
     let mut cluster = single_server(None);
-    cluster.servers[0].create_snapshot();
-    for tick in 0..7 {
-        assert_eq!(notices(&mut cluster.servers[0]).pop(), None, "{tick}");
-        assert_eq!(add(&mut cluster, 1, 1), 4 + tick);
+    begin_snapshot(&mut cluster);
+    for tick in 0..8 {
+        assert_eq!(progress(&cluster), Some(SnapshotProgress::Writing { done: 1 + tick }));
+        sync_under_load(&mut cluster);
+        assert_eq!(cluster.servers[0].machine().sum, 3 + tick);
         cluster.ticks(&[1], 1);
     }
     assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)));
     let again = cluster.restart(1, Limits::default());
     assert_eq!(again.node().storage().snapshot_chunk(LogIndex(4), 0, 100).unwrap(), 3_u64.to_le_bytes().as_slice());
-    assert_eq!((again.machine().sum, again.status().last_index), (3, LogIndex(11)), "the later entries are in the log");
+    assert_eq!((again.machine().sum, again.status().last_index), (3, LogIndex(12)), "the later entries are in the log");
 }
 
 #[test]
 fn only_one_snapshot_is_created_at_a_time() {
     let mut cluster = single_server(None);
-    cluster.servers[0].create_snapshot();
-    cluster.ticks(&[1], 2);
-    add(&mut cluster, 1, 1);
+    begin_snapshot(&mut cluster);
+    sync_under_load(&mut cluster);
+    sync(&mut cluster, 1);
     cluster.servers[0].create_snapshot();
     assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Notice::SnapshotRefused(Refusal::SnapshotInProgress)));
-    cluster.ticks(&[1], 5);
+    cluster.servers[0].storage_mut().hangs = false;
+    cluster.ticks(&[1], 1);
     assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)), "the first snapshot continued");
     cluster.servers[0].create_snapshot();
-    cluster.ticks(&[1], 7);
+    cluster.settle();
     assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(5)));
 }
 
 #[test]
-fn the_next_chunk_is_written_after_a_tick_and_after_the_previous_one_is_durable() {
+fn under_load_the_next_chunk_is_written_after_a_tick_and_after_the_previous_one_is_durable() {
     let mut cluster = single_server(None);
-    let begun = |cluster: &mut ReplicaCluster| cluster.servers[0].storage_mut().inner.persisted().unwrap().0;
-    let before = begun(&mut cluster);
-    cluster.servers[0].storage_mut().hangs = true;
-    cluster.servers[0].create_snapshot();
+    let written = |done| Some(SnapshotProgress::Writing { done });
+    begin_snapshot(&mut cluster);
     cluster.ticks(&[1], 5);
-    assert_eq!(begun(&mut cluster), before + 1, "the first chunk is not durable");
-    cluster.servers[0].storage_mut().hangs = false;
-    cluster.settle();
-    cluster.settle();
-    assert_eq!(begun(&mut cluster), before + 2, "one chunk, although several ticks have passed");
+    assert_eq!(progress(&cluster), written(1), "the first chunk is not durable");
+    (0..3).for_each(|_| sync_under_load(&mut cluster));
+    assert_eq!(progress(&cluster), written(2), "one chunk, although several ticks have passed");
     cluster.ticks(&[1], 1);
-    assert_eq!(begun(&mut cluster), before + 3);
+    assert_eq!(progress(&cluster), written(3));
+}
+
+#[test]
+fn s13_an_idle_server_writes_ever_more_chunks_without_waiting_for_a_tick() {
+    let mut cluster = single_server(None);
+    begin_snapshot(&mut cluster);
+    for done in [1, 3, 7, 8] {
+        assert_eq!(progress(&cluster), Some(SnapshotProgress::Writing { done }));
+        sync(&mut cluster, 1);
+    }
+    assert_eq!((progress(&cluster), notices(&mut cluster.servers[0]).pop()), (None, Some(installed(4))));
 }
 
 /// Otherwise, a log that grows faster than the snapshot is written would grow without limit.
 #[test]
 fn a_snapshot_does_not_wait_for_ticks_if_the_next_one_is_due() {
-    let mut cluster = single_server(Some(700));
-    // An entry costs 65 bytes: after entry 11 a snapshot is due, and after entry 22 the next one.
-    add(&mut cluster, 1, 15);
-    assert_eq!(cluster.servers[0].status().snapshot_index, LogIndex(0), "no tick has passed");
-    add(&mut cluster, 1, 7);
-    let index = cluster.servers[0].status().snapshot_index;
-    assert!((10..13).contains(&index.0), "{index}");
+    let mut cluster = single_server(Some(860));
+    cluster.servers[0].storage_mut().hangs = true;
+    // An entry costs 86 bytes: after ten commands a snapshot is due, and after twenty the next one.
+    (0..15).for_each(|_| sync_under_load(&mut cluster));
+    assert_eq!(progress(&cluster), Some(SnapshotProgress::Writing { done: 1 }), "no tick has passed");
+    (0..5).for_each(|_| sync_under_load(&mut cluster));
+    assert_eq!(cluster.servers[0].status().snapshot_index, LogIndex(11));
 }
 
 #[test]
@@ -193,16 +227,16 @@ fn a_write_error_ends_the_snapshot_with_a_notice() {
 #[test]
 fn d6_a_snapshot_is_discarded_when_the_disk_is_full() {
     let mut cluster = single_server(None);
-    cluster.servers[0].create_snapshot();
-    cluster.ticks(&[1], 3);
-    assert_eq!(snapshot_content(&mut cluster, 4).unwrap().len(), 4);
+    begin_snapshot(&mut cluster);
+    sync(&mut cluster, 1);
+    assert_eq!(snapshot_content(&mut cluster, 4).unwrap().len(), 3);
     cluster.servers[0].storage_mut().free_bytes = 0;
-    cluster.ticks(&[1], 1);
+    sync(&mut cluster, 1);
     assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Notice::SnapshotRefused(Refusal::DiskFull)));
     assert_eq!(snapshot_content(&mut cluster, 4), Err(StorageError::NoSnapshot { index: LogIndex(4), offset: 0 }));
     cluster.servers[0].storage_mut().free_bytes = 1;
-    cluster.servers[0].create_snapshot();
-    cluster.ticks(&[1], 7);
+    begin_snapshot(&mut cluster);
+    sync(&mut cluster, 4);
     assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)));
 }
 
@@ -260,64 +294,36 @@ fn snapshot_content(cluster: &mut ReplicaCluster, index: u64) -> Result<Bytes, S
     cluster.servers[0].storage_mut().snapshot_chunk(LogIndex(index), 0, 100)
 }
 
-/// Its state is the concatenation of all commands. It returns two bytes of a snapshot at a time, and logs its calls.
+/// Its state is the concatenation of all commands. It streams two bytes of a snapshot at a time.
 #[derive(Default)]
 struct ChunkedMachine {
-    state: Vec<u8>,
-    frozen: Option<Vec<u8>>,
-    /// The part of the snapshot that was returned.
-    returned: Vec<u8>,
-    /// Number of calls that return no data before the next part.
-    pauses: Cell<u32>,
-    /// Corrupts the first byte of the next snapshot.
+    /// Shared with each frozen state.
+    state: Arc<Vec<u8>>,
+    /// Whether its snapshots find that the memory is damaged.
     corrupts: Cell<bool>,
-    calls: Vec<String>,
 }
 
 impl StateMachine for ChunkedMachine {
     fn apply(&mut self, _: &Position, command: &[u8]) -> Bytes {
-        self.state.extend(command);
+        Arc::make_mut(&mut self.state).extend(command);
         Bytes::new()
     }
     fn query(&self, _: &[u8]) -> Bytes {
         Bytes::new()
     }
-    fn snapshot(&self) -> Vec<u8> {
-        self.state.clone()
+    fn snapshot(&self) -> FrozenState {
+        let (state, is_corrupted) = (self.state.clone(), self.corrupts.get());
+        FrozenState::stream(move |out| {
+            state.chunks(2).try_for_each(|part| out.append(part))?;
+            if is_corrupted { Err(SnapshotError::Corrupted) } else { Ok(()) }
+        })
     }
-    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
-        self.calls.push("begin".into());
-        (self.frozen, self.returned) = (Some(self.state.clone()), Vec::new());
-        Ok(Bytes::new())
-    }
-    fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes> {
-        self.calls.push(bytes.to_string());
-        let frozen = self.frozen.as_mut()?;
-        if let Some(pauses) = self.pauses.get().checked_sub(1) {
-            self.pauses.set(pauses);
-            return Some(Bytes::new());
-        }
-        if self.corrupts.take() {
-            frozen[0] = b'A';
-        }
-        let piece: Vec<u8> = frozen.drain(..frozen.len().min(2)).collect();
-        self.returned.extend(&piece);
-        (!piece.is_empty()).then(|| piece.into())
-    }
-    fn snapshot_digest(&self) -> Option<Digest> {
-        Some(digest(&self.returned))
-    }
-    fn end_snapshot(&mut self) {
-        self.calls.push("end".into());
-        self.frozen = None;
-    }
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.calls.push("restore".into());
-        self.state = snapshot.into();
+    fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
+        self.state = Arc::new(snapshot.remaining()?.into());
         Ok(())
     }
     fn digest(&self) -> Digest {
-        digest(&self.state)
+        digest(&*self.state)
     }
 }
 
@@ -337,79 +343,120 @@ fn server_with_state(bytes: &[u8], chunk: usize) -> ChunkedServer {
     server
 }
 
-fn tick(server: &mut ChunkedServer, times: u32) {
-    for _ in 0..times {
-        server.tick();
-        server.poll();
-    }
+fn with_tasks(server: ChunkedServer) -> ChunkedServer {
+    server.with_tasks(ChunkedMachine::default()).applying_itself()
 }
 
 #[test]
 fn parts_of_a_state_machines_snapshot_are_combined_into_chunks() {
-    // Chunk size, and the number of chunks for seven bytes.
+    // Chunk size, and the number of chunks for seven bytes. The rounds have 1, 2 and 4 chunks.
     for (chunk, count) in [(1, 7), (2, 4), (3, 3), (6, 2), (7, 1), (100, 1)] {
         let mut server = server_with_state(b"abcdefg", chunk);
         let before = server.storage_mut().persisted().unwrap().0;
         server.create_snapshot();
         server.poll();
-        let mut ticks = 0;
-        while server.status().snapshot_index == LogIndex(0) {
-            assert_eq!(server.storage_mut().persisted().unwrap().0, before + 1 + ticks, "one chunk per tick");
-            tick(&mut server, 1);
-            ticks += 1;
-        }
-        assert_eq!(ticks + 1, count, "{chunk}");
+        // An empty last chunk and the installation follow.
+        assert_eq!(server.storage_mut().persisted().unwrap().0, before + count + 2, "{chunk}");
         assert_eq!(server.node().storage().snapshot_chunk(LogIndex(2), 0, 100).unwrap(), "abcdefg");
-        let calls = &server.machine().calls;
-        assert_eq!((calls[0].as_str(), calls.last().unwrap().as_str()), ("begin", "end"));
-        assert!(calls[1..calls.len() - 1].iter().all(|call| *call == chunk.to_string()), "{calls:?}");
     }
 }
 
 /// A bit flips while the snapshot is written. Its digest no longer matches the digest at its beginning.
 #[test]
 fn i12_a_state_that_was_corrupted_in_memory_is_not_written() {
-    for chunk in [2, 100] {
-        let mut server = server_with_state(b"abcdefg", chunk);
-        server.machine().corrupts.set(true);
-        server.create_snapshot();
-        tick(&mut server, 10);
-        assert_eq!(server.status().snapshot_index, LogIndex(0), "{chunk}");
-        assert_eq!(server.status().fault, Some(Fault::StateCorrupted { index: LogIndex(2) }));
-        assert_eq!(server.machine().calls.last().map(String::as_str), Some("end"));
-    }
+    let mut server = server_with_state(b"abcdefg", 2);
+    server.machine().corrupts.set(true);
+    server.create_snapshot();
+    server.poll();
+    assert_eq!(server.status().snapshot_index, LogIndex(0));
+    assert_eq!(server.status().fault, Some(Fault::StateCorrupted { index: LogIndex(2) }));
 }
 
-/// Work without output blocks the event loop as well.
 #[test]
-fn a_state_machine_that_needs_more_time_continues_at_the_next_tick() {
-    for chunk in [2, 100] {
-        let mut server = server_with_state(b"abcdefg", chunk);
-        server.machine().pauses.set(5);
-        server.create_snapshot();
+fn s13_commands_are_applied_while_a_task_writes_and_verifies_the_frozen_state() {
+    const MIB: u64 = 1 << 20;
+    let mut server = with_tasks(server_with_state(&[7; MIB as usize / 2], MIB as usize));
+    (2..6).for_each(|request| server.submit(RequestId(request), &[7; MIB as usize / 2]));
+    server.poll();
+    while server.next_reply().is_some() {}
+    let state = server.machine().state.clone();
+    server.create_snapshot();
+    let mut progress = Vec::new();
+    while let Some(task) = server.take_snapshot_task() {
+        let task = task.run(&mut |request| {
+            let response = server.serve(request);
+            server.submit(RequestId(9), b"later");
+            server.tick();
+            server.poll();
+            assert!(matches!(server.next_reply(), Some(Reply { outcome: Outcome::Applied { .. }, .. })));
+            progress.extend(server.status().snapshot_progress);
+            response
+        });
+        server.finish_snapshot_task(task);
         server.poll();
-        assert_eq!((server.machine().pauses.get(), server.machine().calls.len()), (4, 2), "once");
-        for pauses in (0..4).rev() {
-            tick(&mut server, 1);
-            assert_eq!(server.machine().pauses.get(), pauses);
-        }
-        tick(&mut server, 5);
-        assert_eq!(server.node().storage().snapshot_chunk(LogIndex(2), 0, 100).unwrap(), "abcdefg");
     }
+    let total = 5 * MIB / 2;
+    let written = [MIB, 2 * MIB, total].map(|done| SnapshotProgress::Writing { done });
+    let verified = [0, MIB, 2 * MIB, total].map(|done| SnapshotProgress::Verifying { done, total });
+    assert_eq!(progress, [&written[..], &verified].concat());
+    let snapshot = server.snapshot_chunk(0, usize::MAX).unwrap().unwrap();
+    assert!(snapshot.data == *state && server.machine().state.ends_with(b"later"));
 }
 
 #[test]
-fn a_state_machine_can_release_a_snapshot_that_is_not_needed() {
-    let mut server = server_with_state(b"abcdefg", 3);
+fn s13_a_task_waits_while_the_disk_is_behind() {
+    let mut server = with_tasks(server_with_state(&[7; 1 << 20], 1 << 20));
+    (2..7).for_each(|request| server.submit(RequestId(request), &[7; 1 << 20]));
+    server.poll();
+    server.create_snapshot();
+    let mut accepted = Vec::new();
+    let _ = server.take_snapshot_task().unwrap().run(&mut |request| {
+        accepted.push(server.is_ready_for(&request));
+        if !server.is_ready_for(&request) {
+            server.poll();
+        }
+        server.serve(request)
+    });
+    assert_eq!(accepted, [true, true, true, true, false, true]);
+}
+
+#[test]
+fn a_frozen_state_that_is_not_needed_is_released_and_its_task_has_no_effect() {
+    let mut server = with_tasks(server_with_state(b"abcdefg", 3));
     add_server_2(&mut server);
     server.create_snapshot();
+    let (state, task) = (Arc::downgrade(&server.machine().state), server.take_snapshot_task().unwrap());
     // The leader of a later term sends a newer snapshot.
     receive(&mut server, install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
     server.poll();
+    let restore = server.take_task(|_| true).unwrap().run(&mut |request| server.serve(request));
+    server.finish_task(restore);
+    let task = task.run(&mut |request| server.serve(request));
+    server.finish_snapshot_task(task);
+    server.poll();
     assert_eq!((server.machine().state.as_slice(), server.status().snapshot_index), (&b"xyz"[..], LogIndex(9)));
-    let calls = &server.machine().calls;
-    let calls: Vec<&str> = calls.iter().map(String::as_str).filter(|call| call.parse::<u8>().is_err()).collect();
-    assert_eq!(calls, ["begin", "end", "restore"]);
+    assert_eq!((state.upgrade(), server.status().snapshot_progress), (None, None));
+    assert!(server.take_snapshot_task().is_none() && !server.is_halted());
+}
+
+#[test]
+fn s13_the_status_shows_the_progress_of_a_transfer_and_of_its_restore() {
+    let mut server = with_tasks(server_with_state(b"old", 3));
+    add_server_2(&mut server);
+    let meta = SnapshotMeta { state: Some(digest("12345")), ..meta(9, 2) };
+    receive(&mut server, install(&meta, 0, "123", false));
+    assert_eq!(server.status().snapshot_progress, Some(SnapshotProgress::Receiving { done: 3 }));
+    receive(&mut server, install(&meta, 3, "45", true));
+    server.poll();
+    let mut progress = Vec::new();
+    let restore = server.take_task(|_| true).unwrap().run(&mut |request| {
+        let response = server.serve(request);
+        progress.extend(server.status().snapshot_progress);
+        response
+    });
+    server.finish_task(restore);
+    assert_eq!(progress, [0, 5].map(|done| SnapshotProgress::Restoring { done, total: 5 }));
+    assert_eq!((server.status().snapshot_progress, server.status().snapshot_index), (None, LogIndex(9)));
 }
 
 /// A leader drops the messages of servers that are not members (fault N6).

@@ -116,7 +116,7 @@ pub fn meta(index: u64, term: u64) -> SnapshotMeta {
         digest: None,
         configuration: three(),
         state: Some(digest("state")),
-        origins: raft_core::Origins::new(),
+        apply_state: raft_core::ApplyState::new(),
     }
 }
 
@@ -610,4 +610,16 @@ fn a_leader_whose_log_lacks_a_restored_snapshot_halts() {
     assert_eq!(solo.node.role(), raft_core::RoleName::Leader);
     let halt = Action::Halt(Fault::Diverged { index: LogIndex(9) });
     assert_eq!(solo.step(Event::Restored(LogIndex(9))).last(), Some(&halt));
+}
+
+#[test]
+fn s13_a_large_snapshot_waits_for_the_disk_once_per_window() {
+    let mut solo = SingleNode::follower(&[1], 1);
+    solo.is_prompt = false;
+    let data = Bytes::from(vec![7; 1 << 20]);
+    let waiting = (0..14_u64).filter(|mib| {
+        let chunk = SnapshotChunk { meta: meta(9, 2), offset: mib << 20, data: data.clone(), done: *mib == 13 };
+        sent(&solo.step(message(2, 1, 2, Body::InstallSnapshot(chunk.into()))), 2).is_empty()
+    });
+    assert_eq!(waiting.collect::<Vec<_>>(), [0, 1, 2, 3, 7, 11, 13]);
 }

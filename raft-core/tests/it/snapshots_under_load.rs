@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use raft_core::{
-    Config, Configuration, Digest, Limits, MemStorage, Message, NodeId, Position, Replica, RequestId, RestoreError,
-    RoleName, StateMachine,
+    Config, Configuration, Digest, FrozenState, Limits, MemStorage, Message, NodeId, Position, Replica, RequestId,
+    RestoreError, RoleName, SnapshotReader, StateMachine,
 };
 
 type Server = Replica<MemStorage, Vec<Message>, Machine>;
@@ -26,19 +26,17 @@ impl StateMachine for Machine {
     fn query(&self, _query: &[u8]) -> Bytes {
         Bytes::new()
     }
-    fn snapshot(&self) -> Vec<u8> {
-        vec![self.applied; 256]
+    /// A stream has no trial restore, which would count in `restores`.
+    fn snapshot(&self) -> FrozenState {
+        let applied = self.applied;
+        FrozenState::stream(move |out| out.append(&[applied; 256]))
     }
-    /// Without the trial restore, which would count in `restores`.
-    fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError> {
-        Ok(self.snapshot().into())
-    }
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+    fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
         self.restores += 1;
         if self.is_refusing {
             return Err(RestoreError { what: "another format version".into() });
         }
-        self.applied = snapshot[0];
+        self.applied = snapshot.bytes(1)?[0];
         Ok(())
     }
     fn digest(&self) -> Digest {

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::suite::{Clause, TransportHarness, check_storage, check_transport};
+use raft_core::suite::{Clause, TransportHarness, check_database, check_storage, check_transport};
 use raft_core::{Message, NodeId, Term};
 
+use crate::faulty_database::{DatabaseFault, TableHarness};
 use crate::faulty_storage::{FAULTS, FaultyHarness, StorageFault};
 
 #[test]
@@ -101,5 +102,38 @@ fn each_transport_fault_is_detected_as_a_violation_of_its_clause() {
     ] {
         let found = check_transport(FaultyTransport { fault, in_flight: Vec::new(), start: Instant::now() });
         assert_eq!(found.as_ref().map_err(|violation| violation.clause), Err(clause), "{fault:?}: {found:?}");
+    }
+}
+
+#[test]
+fn s12_a_correct_database_passes() {
+    raft_core::suite::database(TableHarness::new(None));
+}
+
+#[test]
+fn s12_each_database_fault_is_detected_and_named() {
+    for (fault, clause, text) in [
+        (DatabaseFault::IgnoresCommands, Clause::Workload, "not seen before"),
+        (DatabaseFault::RandomReply, Clause::Deterministic, "the replies"),
+        (DatabaseFault::RandomData, Clause::Deterministic, "the content"),
+        (DatabaseFault::StateInMemory, Clause::Deterministic, "after a crash"),
+        (DatabaseFault::NoTransaction, Clause::Transaction, "would apply twice"),
+        (DatabaseFault::MigratesOutsideTransaction, Clause::Transaction, "a part of a batch"),
+        (DatabaseFault::CommitsDataFirst, Clause::Transaction, "would apply twice"),
+        (DatabaseFault::CommitsRecordsFirst, Clause::Transaction, "would be lost"),
+        (DatabaseFault::CommitsCollectedRecordsFirst, Clause::Transaction, "would be lost"),
+        (DatabaseFault::DropsEmptyRecords, Clause::Records, "record 3"),
+        (DatabaseFault::RestoreIgnoresRecords, Clause::Records, "restore"),
+        (DatabaseFault::DoesNotFlush, Clause::Flush, "power failure"),
+        (DatabaseFault::LiveSnapshot, Clause::Frozen, "frozen"),
+        (DatabaseFault::RestoreMerges, Clause::Replace, "not merged"),
+        (DatabaseFault::RestoreDeletesFirst, Clause::AtomicRestore, "atomic"),
+        (DatabaseFault::RestoreCommitsDataFirst, Clause::AtomicRestore, "would apply twice"),
+        (DatabaseFault::RestoreIgnoresErrors, Clause::AtomicRestore, "an error"),
+        (DatabaseFault::ClearKeepsData, Clause::Clear, "no data"),
+        (DatabaseFault::ClearKeepsRecords, Clause::Clear, "record"),
+    ] {
+        let Err(violation) = check_database(TableHarness::new(Some(fault))) else { panic!("{fault:?} passes") };
+        assert!(violation.clause == clause && violation.to_string().contains(text), "{fault:?}: {violation}");
     }
 }

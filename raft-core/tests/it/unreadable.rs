@@ -8,10 +8,10 @@ use raft_core::{
 use crate::messages::{append_entries, message, receive};
 use crate::replica_cluster::{ReplicaCluster, Sum, UNDECODABLE, add, notices, replica};
 
-/// Each server has counted to 3, in the entries 2 to 4. A snapshot is due after 300 bytes, and removes the whole log.
+/// Each server has counted to 3, in the entries 2 to 4. A snapshot is due after 900 bytes, and removes the whole log.
 fn cluster(size: u32, has_tasks: bool) -> ReplicaCluster {
     let mut cluster = ReplicaCluster::with(size, |config, limits| {
-        (config.tail_entries, limits.snapshot_every_bytes) = (0, Some(700));
+        (config.tail_entries, limits.snapshot_every_bytes) = (0, Some(900));
     });
     add(&mut cluster, 1, 3);
     cluster.ticks(&[1], 5);
@@ -28,7 +28,12 @@ fn run(cluster: &mut ReplicaCluster, id: u32) {
         cluster.ticks(&[id], 1);
         let server = &mut cluster.servers[id as usize - 1];
         while let Some(task) = server.take_task(|_| true) {
-            server.finish_task(task.run());
+            let task = task.run(&mut |request| server.serve(request));
+            server.finish_task(task);
+        }
+        if let Some(task) = server.take_snapshot_task() {
+            let task = task.run(&mut |request| server.serve(request));
+            server.finish_snapshot_task(task);
         }
     }
     cluster.settle();
@@ -46,7 +51,8 @@ fn entry(index: u64, payload: Payload) -> Entry {
 
 /// Each with the reason in the error.
 fn unreadable_batches() -> [(Payload, &'static str); 2] {
-    let cut_off = batch(&[&[1], &[1, 2]]).slice(..46);
+    let whole = batch(&[&[1], &[1, 2]]);
+    let cut_off = whole.slice(..whole.len() - 1);
     [
         (Payload::Command(batch(&[&[1], UNDECODABLE])), "command 1: unknown"),
         (Payload::Command(cut_off), "its last 5 bytes are not a command"),

@@ -1,8 +1,9 @@
 use raft_core::session::SessionLimits;
-use raft_core_sim::{Simulation, StorageConfig};
+use raft_core_sim::plan::RunPlan;
+use raft_core_sim::{Report, Simulation, StorageConfig};
 use raft_kv::{BlockLog, ClusterId, KvMachine, LogOptions, Value};
 
-use crate::{KvWorkload, SimDisk};
+use crate::{KvWorkload, SimDisk, jobs};
 
 /// A simulation of the key-value machine on its block log.
 pub type KvSimulation = Simulation<KvMachine, BlockLog<SimDisk>, KvWorkload>;
@@ -19,6 +20,29 @@ pub fn kv_simulation() -> KvSimulation {
     Simulation::new(machine, |plan| KvWorkload::new(plan.seed, plan.shape.clients)).storage(open_block_log)
 }
 
+/// Draws the plan of a seed, as the command `raft-sim` does. Seeds that end in 4 or 9 run a job queue with timers and a rolling
+/// upgrade: the former in memory, the latter on disk. All others run the key-value store.
+#[must_use]
+pub fn draw_plan(seed: u64) -> RunPlan {
+    let (mut plan, application) = match seed % 10 {
+        4 => (jobs::in_memory().plan(seed), JOBS_IN_MEMORY),
+        9 => (jobs::on_disk().plan(seed), JOBS_ON_DISK),
+        _ => return RunPlan::draw(seed),
+    };
+    plan.shape.application = Some(application.into());
+    plan
+}
+
+/// Runs a plan with the application that it names, by default the key-value store.
+#[must_use]
+pub fn run_plan(plan: RunPlan, with_trace: bool) -> Report {
+    match plan.shape.application.as_deref() {
+        Some(JOBS_IN_MEMORY) => jobs::in_memory().storage(open_block_log).run_plan(plan, with_trace),
+        Some(JOBS_ON_DISK) => jobs::on_disk().storage(open_block_log).run_plan(plan, with_trace),
+        _ => kv_simulation().run_plan(plan, with_trace),
+    }
+}
+
 /// Opens the block log on a server's disk, or creates it on an empty disk.
 ///
 /// # Errors
@@ -29,6 +53,10 @@ pub fn open_block_log(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<
     BlockLog::open_or_create(disk, CLUSTER, configuration.clone(), *incarnation, options)
         .map_err(|error| error.to_string())
 }
+
+const JOBS_IN_MEMORY: &str = "jobs in memory";
+
+const JOBS_ON_DISK: &str = "jobs on disk";
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 

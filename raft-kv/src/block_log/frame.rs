@@ -13,7 +13,7 @@
 //!                 3 append      blocks, to the end of the body
 //!                 4 install     keeps blocks 1 | the first of them 8 | description of the snapshot
 //! description     last block: height 8 | term 8 | hash 32 | has a state digest 1 | digest 32 |
-//!                 configuration length 4 | configuration
+//!                 configuration length 4 | configuration | apply state length 4 | apply state
 //! block           height 8 | term 8 | kind 1 | payload length 4 | hash 32 | payload crc32c 4 | crc32c 4 (of the 57
 //!                 bytes before) | payload
 //! ```
@@ -28,7 +28,7 @@
 
 use bytes::Bytes;
 use raft_core::{
-    Configuration, Digest, Entry, HardState, HistoryId, Incarnation, LogIndex, NodeId, Origins, SnapshotMeta, Term,
+    ApplyState, Configuration, Digest, Entry, HardState, HistoryId, Incarnation, LogIndex, NodeId, SnapshotMeta, Term,
 };
 
 use crate::block::{Genesis, payload};
@@ -38,7 +38,7 @@ pub(super) const SEGMENT_HEADER_LEN: usize = 32;
 pub(super) const FRAME_HEADER_LEN: usize = 24;
 pub(super) const BLOCK_HEADER_LEN: usize = 61;
 
-pub(super) const VERSION: u32 = 7;
+pub(super) const VERSION: u32 = 8;
 
 /// Longer writes are refused.
 pub(super) const MAX_BODY_LEN: usize = 1 << 30;
@@ -208,7 +208,7 @@ pub(super) fn encode_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     out.push(u8::from(meta.state.is_some()));
     out.extend(meta.state.map_or([0; 32], |digest| digest.0));
     put_sized(&meta.configuration.to_bytes(), out);
-    put_sized(&meta.origins.to_bytes(), out);
+    put_sized(&meta.apply_state.to_bytes(), out);
 }
 
 pub(super) fn parse_snapshot_meta(bytes: &[u8]) -> Option<SnapshotMeta> {
@@ -368,8 +368,8 @@ impl<'a> FieldReader<'a> {
         let BlockRef { height: last_included_index, term: last_included_term, hash } = self.block_ref()?;
         let (has_state, state) = (self.u8()?, Digest(self.array()?));
         let (state, configuration) = ((has_state != 0).then_some(state), Configuration::from_bytes(self.sized()?)?);
-        let (digest, origins) = (Some(hash), Origins::from_bytes(self.sized()?)?);
-        Some(SnapshotMeta { last_included_index, last_included_term, digest, configuration, state, origins })
+        let (digest, apply_state) = (Some(hash), ApplyState::from_bytes(self.sized()?)?);
+        Some(SnapshotMeta { last_included_index, last_included_term, digest, configuration, state, apply_state })
     }
 
     fn checkpoint(&mut self) -> Option<Checkpoint> {

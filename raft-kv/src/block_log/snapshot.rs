@@ -129,17 +129,14 @@ impl SnapshotFiles {
             return Err(StorageError::NoSnapshot { index, offset });
         };
         let wanted = usize::try_from(rest).unwrap_or(usize::MAX).min(max_bytes);
-        let mut bytes = Vec::with_capacity(wanted);
+        let (end, mut bytes) = (offset.saturating_add(wanted as u64), Vec::with_capacity(wanted));
         let first = stored.chunks.partition_point(|stored_chunk| stored_chunk.end() <= offset);
-        for stored_chunk in stored.chunks.iter().skip(first) {
-            let missing = wanted.saturating_sub(bytes.len());
-            if missing == 0 {
-                break;
-            }
-            let whole = stored.read(disk, stored_chunk)?;
-            let skip = usize::try_from(offset.saturating_sub(stored_chunk.offset)).unwrap_or(usize::MAX);
-            bytes.extend(whole.iter().skip(skip).take(missing));
+        for stored_chunk in stored.chunks.iter().skip(first).take_while(|it| wanted > 0 && it.offset < end) {
+            stored.read_into(disk, stored_chunk, &mut bytes)?;
+            let skipped = usize::try_from(offset.saturating_sub(stored_chunk.offset)).unwrap_or(usize::MAX);
+            bytes.drain(..skipped.min(bytes.len()));
         }
+        bytes.truncate(wanted);
         Ok(bytes.into())
     }
 }
@@ -149,8 +146,8 @@ impl SnapshotFile {
         self.chunks.last().map_or(0, StoredChunk::end)
     }
 
-    fn read(&self, disk: &impl Disk, stored_chunk: &StoredChunk) -> Result<Vec<u8>, StorageError> {
-        stored_chunk.read(disk, &self.file, self.state_at)?.ok_or_else(|| {
+    fn read_into(&self, disk: &impl Disk, stored_chunk: &StoredChunk, out: &mut Vec<u8>) -> Result<(), StorageError> {
+        stored_chunk.read_into(disk, &self.file, self.state_at, out)?.then_some(()).ok_or_else(|| {
             let at = self.state_at.saturating_add(stored_chunk.offset);
             let place = format!("{} at byte {at}", disk.place_of(&self.file));
             StorageError::Damaged { place, what: String::from("a chunk of the snapshot has an invalid checksum") }

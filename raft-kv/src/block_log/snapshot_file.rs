@@ -32,11 +32,19 @@ impl StoredChunk {
         self.offset.saturating_add(self.len as u64)
     }
 
-    /// Returns `None` if the checksum is invalid. The state begins at offset `state_at` of the file.
-    pub(super) fn read(&self, disk: &impl Disk, file: &str, state_at: u64) -> Result<Option<Vec<u8>>, DiskError> {
-        let mut bytes = vec![0; self.len];
-        disk.read_at(file, state_at.saturating_add(self.offset), &mut bytes)?;
-        Ok((crc32c(&bytes) == self.crc).then_some(bytes))
+    /// Appends the chunk to `out`, and returns whether its checksum is valid. The state begins at offset `state_at` of the file.
+    pub(super) fn read_into(
+        &self,
+        disk: &impl Disk,
+        file: &str,
+        state_at: u64,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, DiskError> {
+        let begin = out.len();
+        out.resize(begin.saturating_add(self.len), 0);
+        let bytes = out.get_mut(begin..).unwrap_or_default();
+        disk.read_at(file, state_at.saturating_add(self.offset), bytes)?;
+        Ok(crc32c(bytes) == self.crc)
     }
 }
 

@@ -134,7 +134,7 @@ fn another_format_version_is_reported() {
         bytes[28..32].copy_from_slice(&crc);
     });
     let error = open(disk, LONG).unwrap_err();
-    assert_eq!(error, OpenError::Version { place: format!("memory/{FIRST}"), found: 9, known: 7 });
+    assert_eq!(error, OpenError::Version { place: format!("memory/{FIRST}"), found: 9, known: 8 });
 }
 
 #[test]

@@ -354,7 +354,7 @@ proptest! {
                 // The earlier state and limits of the machine must not matter.
                 let mut another = machine(7, 7);
                 another.apply(&at(0), &KvCommand::OpenSession { client: 1, nonce: 0 }.encode());
-                another.restore(&other.snapshot()).unwrap();
+                another.restore_from(&other.encoded()).unwrap();
                 other = another;
             }
             prop_assert_eq!(one.apply(&at(index), command), other.apply(&at(index), command));
@@ -366,49 +366,26 @@ proptest! {
                 prop_assert_eq!(machine.sessions.sum().to_bytes(), sessions.to_bytes());
             }
         }
-        prop_assert_eq!(one.snapshot(), other.snapshot());
+        prop_assert_eq!(one.encoded(), other.encoded());
     }
 
     #[test]
-    fn a_snapshot_in_chunks_contains_the_state_at_its_beginning(
-        steps in steps(), started in any::<prop::sample::Index>(), cancelled in any::<prop::sample::Index>(),
-        sizes in proptest::collection::vec(prop_oneof![Just(0_usize), 1..40_usize, 100..2000_usize], 1..40)
+    fn s13_a_snapshot_contains_the_state_at_its_beginning(
+        steps in steps(), spans in proptest::collection::vec((any::<prop::sample::Index>(), 1..40_usize), 1..4)
     ) {
         let log = log(&steps);
-        let [started, cancelled] = [started, cancelled].map(|index| index.index(log.len().max(1)));
-        let mut machine = machine(3, 300);
-        let mut plain = machine.clone();
-        let mut sizes = sizes.into_iter().cycle();
-        let mut created: Option<(Vec<u8>, Vec<u8>)> = None;
-        let mut digest = None;
+        let (mut machine, mut plain) = (machine(3, 300), machine(3, 300));
+        let mut open = Vec::new();
         for (index, command) in log.iter().enumerate() {
-            if index == cancelled {
-                created = None;
-                machine.end_snapshot();
-                prop_assert_eq!(machine.next_snapshot_chunk(1), None);
-            }
-            // This cancels the previous snapshot.
-            if index == started || index == log.len() / 2 {
-                digest = Some(machine.digest());
-                created = Some((machine.snapshot(), machine.begin_snapshot().unwrap().to_vec()));
-            }
-            if let Some((_, received)) = &mut created
-                && let Some(size) = sizes.next().filter(|size| *size > 0)
-                && let Some(chunk) = machine.next_snapshot_chunk(size)
-            {
-                received.extend_from_slice(&chunk);
+            for (_, commands) in spans.iter().filter(|(start, _)| start.index(log.len()) == index) {
+                open.push((log.len().min(index + commands), machine.snapshot(), plain.encoded()));
             }
             prop_assert_eq!(machine.apply(&at(index), command), plain.apply(&at(index), command));
-        }
-        if let Some((expected, mut received)) = created {
-            while let Some(chunk) = machine.next_snapshot_chunk(sizes.next().unwrap_or(1)) {
-                received.extend_from_slice(&chunk);
+            for (_, frozen, expected) in open.extract_if(.., |(end, ..)| *end == index + 1) {
+                prop_assert_eq!(frozen.into_bytes().unwrap(), expected);
             }
-            prop_assert_eq!(machine.next_snapshot_chunk(100), None);
-            prop_assert_eq!(machine.snapshot_digest(), digest);
-            prop_assert_eq!(received, expected);
         }
-        prop_assert_eq!(machine.snapshot(), plain.snapshot());
+        prop_assert_eq!(machine.encoded(), plain.encoded());
     }
 
     #[test]
@@ -419,14 +396,14 @@ proptest! {
         for (index, command) in log(&steps).iter().enumerate() {
             machine.apply(&at(index), command);
         }
-        let good = machine.snapshot();
+        let good = machine.encoded();
         let mut damaged = good.clone();
         damaged[at_byte.index(good.len())] ^= bits;
-        match machine.restore(&damaged) {
-            Ok(()) => prop_assert_eq!(machine.snapshot(), damaged),
-            Err(_) => prop_assert_eq!(machine.snapshot(), good.clone()),
+        match machine.restore_from(&damaged) {
+            Ok(()) => prop_assert_eq!(machine.encoded(), damaged),
+            Err(_) => prop_assert_eq!(machine.encoded(), good.clone()),
         }
-        prop_assert!(machine.restore(&good[..at_byte.index(good.len())]).is_err());
+        prop_assert!(machine.restore_from(&good[..at_byte.index(good.len())]).is_err());
     }
 
     #[test]

@@ -2,11 +2,12 @@
 //! their canonical keys. Each record is encoded by `codec.rs`.
 
 use raft_core::session::{SessionLimits, SessionSum, SessionTable};
-use raft_core::{Digest, LogIndex};
+use raft_core::{Digest, FrozenState, LogIndex, RestoreError, SnapshotError, SnapshotReader, StateMachine as _};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
+use super::KvMachine;
 use super::canonical_key::CanonicalKey;
 use super::pair_sum::PairSum;
 use super::store::{Store, StoredValue};
@@ -38,7 +39,7 @@ impl StateHeader {
 /// The canonical key, its literal, the value, and the height of the block that wrote the value.
 type PairRecord<'a> = (((&'a Bytes, Option<&'a Bytes>), &'a Bytes), LogIndex);
 
-pub(super) fn encode_pair(canonical: &CanonicalKey, stored: &StoredValue, out: &mut Vec<u8>) {
+fn encode_pair(canonical: &CanonicalKey, stored: &StoredValue, out: &mut Vec<u8>) {
     let key = (Bytes::new(canonical), stored.literal().map(Bytes::new));
     let record: PairRecord<'_> = ((key, Bytes::new(stored.value())), stored.written);
     codec::encode_into(&record, out);
@@ -47,24 +48,56 @@ pub(super) fn encode_pair(canonical: &CanonicalKey, stored: &StoredValue, out: &
 /// "kvstate" and, in the highest byte, the version of the format.
 pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x03");
 
-/// Accepts only bytes that [`StateMachine::snapshot`](raft_core::StateMachine::snapshot) can return.
-pub(super) fn parse(snapshot: &[u8]) -> Result<(Store, SessionTable), String> {
-    let mut rest = snapshot;
-    let SnapshotHeader { format, state } = next(&mut rest)?;
+/// The stream hashes everything that it writes. If the result is not the digest of the state, the memory is damaged
+/// (fault I12).
+pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
+    let (state, digest, pairs) = (machine.state_header(), machine.digest(), machine.store.pairs.freeze());
+    let sessions: Vec<_> = machine.sessions.shared().collect();
+    FrozenState::stream(move |out| {
+        let (mut session_sum, mut pair_sum) = (SessionSum::default(), PairSum::default());
+        let mut record = codec::encode(&SnapshotHeader { format: FORMAT, state });
+        out.append(&record)?;
+        for (id, session) in sessions {
+            session_sum.add(id, &session);
+            record.clear();
+            session.encode_into(id, &mut record);
+            out.append(&record)?;
+        }
+        for (canonical, stored) in pairs.iter() {
+            pair_sum.add_again(canonical, stored);
+            record.clear();
+            encode_pair(canonical, stored, &mut record);
+            out.append(&record)?;
+        }
+        if state.digest(&session_sum, &pair_sum) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
+    })
+}
+
+/// Accepts only bytes that [`freeze`] can write.
+pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<(Store, SessionTable), RestoreError> {
+    let SnapshotHeader { format, state } = snapshot.record(|bytes| codec::decode_next(bytes))?;
     if format != FORMAT {
-        return Err(format_error(format));
+        return Err(RestoreError { what: format_error(format) });
     }
     // No memory is reserved for the claimed numbers, which may be wrong (fault N1).
-    let sessions = SessionTable::decode(state.limits, state.opened, state.sessions, &mut rest)?;
-    let mut store = Store::default();
+    let sessions = SessionTable::decode(state.limits, state.opened, state.sessions, snapshot)?;
+    let (mut store, mut previous) = (Store::default(), None);
     for _ in 0..state.pairs {
-        let (((canonical, literal), value), written): PairRecord<'_> = next(&mut rest)?;
-        if store.pairs.last_key_value().is_some_and(|(last, _)| last[..] >= canonical[..]) {
-            return Err("the keys are not in order".into());
+        let (canonical, stored) = snapshot.record(decode_pair)?;
+        if previous.replace(canonical.clone()).is_some_and(|previous| previous >= canonical) {
+            return Err(RestoreError { what: "the keys are not in order".into() });
         }
-        store.insert(canonical[..].into(), StoredValue::new(literal.map(|literal| &literal[..]), value, written));
+        store.insert(canonical, stored);
     }
-    if rest.is_empty() { Ok((store, sessions)) } else { Err(format!("{} unexpected bytes at its end", rest.len())) }
+    if !snapshot.is_at_end()? {
+        return Err(RestoreError { what: "unexpected bytes at its end".into() });
+    }
+    Ok((store, sessions))
+}
+
+fn decode_pair(bytes: &mut &[u8]) -> Result<(CanonicalKey, StoredValue), codec::CodecError> {
+    let (((canonical, literal), value), written): PairRecord<'_> = codec::decode_next(bytes)?;
+    Ok((canonical[..].into(), StoredValue::new(literal.map(|literal| &literal[..]), value, written)))
 }
 
 fn format_error(found: u64) -> String {
@@ -75,8 +108,4 @@ fn format_error(found: u64) -> String {
     } else {
         "it is not a snapshot of the key-value machine".into()
     }
-}
-
-fn next<'de, T: Deserialize<'de>>(rest: &mut &'de [u8]) -> Result<T, String> {
-    codec::decode_next(rest).map_err(|error| error.to_string())
 }

@@ -1,7 +1,7 @@
 //! An ordered map from canonical keys to values, and the operations on it.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::mem;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use raft_core::LogIndex;
 
 use super::ValueEquality;
 use super::canonical_key::CanonicalKey;
-use super::chunked_snapshot::ChunkedSnapshot;
+use super::pair_map::PairMap;
 use super::pair_sum::PairSum;
 use crate::command::{
     Key, Operation, OperationOutcome, Pair, QueryReply, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleOperation, SingleReply,
@@ -18,11 +18,9 @@ use crate::command::{
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Store {
-    pub(super) pairs: BTreeMap<CanonicalKey, StoredValue>,
+    pub(super) pairs: PairMap,
     /// Invariant: the sum of all `pairs`.
     pub(super) sum: PairSum,
-    /// The snapshot that is being written. It must save each value before it changes.
-    pub(super) snapshot: Option<ChunkedSnapshot>,
 }
 
 /// The inputs of an operation besides the store.
@@ -32,7 +30,7 @@ pub(super) struct ApplyContext {
     pub(super) values_equal: ValueEquality,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct StoredValue {
     /// The literal, if any, followed by the value: one allocation for both.
     bytes: Box<[u8]>,
@@ -92,16 +90,13 @@ impl Store {
         context: &ApplyContext,
     ) -> Result<OperationOutcome<Outcomes>, List> {
         let at = context.at;
-        if let (Some(snapshot), Some(Key { canonical, .. })) = (&mut self.snapshot, operation.key()) {
-            snapshot.save(canonical, &self.pairs);
-        }
         Ok(match operation {
             Operation::Put { key, value } => {
                 self.put(key, value.0, at);
                 OperationOutcome::Success
             }
             Operation::Delete { key } => OperationOutcome::Deleted { existed: self.remove(key.canonical) },
-            Operation::CompareAndSwap { key, expected, new } => match self.pairs.get_mut(key.canonical) {
+            Operation::CompareAndSwap { key, expected, new } => match self.pairs.get_mut(&key.canonical.into()) {
                 Some(stored) if (context.values_equal)(stored.value(), expected.0) => {
                     self.sum.change(key.canonical, stored, new.0, at);
                     OperationOutcome::Swapped
@@ -182,32 +177,24 @@ impl Store {
     }
 
     pub(super) fn get(&self, canonical: &[u8]) -> Option<&StoredValue> {
-        // Short keys are compared faster as `CanonicalKey` than as slices.
-        match CanonicalKey::short(canonical) {
-            Some(short) => self.pairs.get(&short),
-            None => self.pairs.get(canonical),
-        }
+        self.pairs.get(canonical)
     }
 
     fn put(&mut self, Key { canonical, literal }: Key<&[u8]>, value: &[u8], at: LogIndex) {
-        match self.pairs.entry(canonical.into()) {
-            Entry::Occupied(mut stored) => self.sum.change(canonical, stored.get_mut(), value, at),
-            Entry::Vacant(entry) => {
-                let stored = entry.insert(StoredValue::new(literal, value, at));
-                self.sum.add(canonical, stored);
-            }
+        match self.pairs.get_or_insert_with(canonical.into(), || StoredValue::new(literal, value, at)) {
+            (stored, true) => self.sum.add(canonical, stored),
+            (stored, false) => self.sum.change(canonical, stored, value, at),
         }
     }
 
     pub(super) fn insert(&mut self, canonical: CanonicalKey, mut stored: StoredValue) {
         self.sum.add(&canonical, &mut stored);
-        if let Some(replaced) = self.pairs.insert(canonical, stored) {
-            self.sum.remove(&replaced);
-        }
+        let (place, _) = self.pairs.get_or_insert_with(canonical, StoredValue::default);
+        self.sum.remove(&mem::replace(place, stored));
     }
 
     fn remove(&mut self, canonical: &[u8]) -> bool {
-        let removed = self.pairs.remove(canonical);
+        let removed = self.pairs.remove(&canonical.into());
         if let Some(stored) = &removed {
             self.sum.remove(stored);
         }
@@ -219,7 +206,7 @@ impl Store {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
         };
-        let mut found = self.pairs.range::<[u8], _>((start, Bound::Unbounded));
+        let mut found = self.pairs.range(start);
         let pairs_max = usize::try_from(limit.clamp(1, SCAN_PAIRS_MAX)).unwrap_or(usize::MAX);
         let mut pairs = Vec::new();
         let mut bytes = 0_usize;

@@ -1,9 +1,10 @@
 use std::collections::BTreeSet;
 
 use raft_core::session::{OUTSTANDING_MAX, session_id};
-use raft_core::{LogIndex, Term};
+use raft_core::{LogIndex, SnapshotError, Term};
 use sha2::{Digest as _, Sha256};
 
+use super::snapshot::{FORMAT, SnapshotHeader};
 use super::*;
 use crate::command::OperationOutcome::{Added, Deleted, NotAdded, NotSwapped, Success, Swapped, Transaction};
 use crate::command::{
@@ -13,6 +14,16 @@ use crate::command::{
 use crate::literal::Literal;
 
 const CLIENT: u64 = 7001;
+
+impl KvMachine {
+    pub(super) fn encoded(&self) -> Vec<u8> {
+        self.snapshot().into_bytes().unwrap().into()
+    }
+
+    pub(super) fn restore_from(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.restore(&mut snapshot.into())
+    }
+}
 
 /// Applies each command in an entry of its own, which has a hash.
 struct Run {
@@ -338,7 +349,7 @@ fn too_large_keys_and_values_are_refused_and_change_nothing() {
         assert_eq!(run.machine.digest(), before);
     }
     run.outcome(session, 1, raw_put(key(KEY_BYTES_MAX), value(VALUE_BYTES_MAX)));
-    run.machine.clone().restore(&run.machine.snapshot()).unwrap();
+    run.machine.clone().restore_from(&run.machine.encoded()).unwrap();
 }
 
 #[test]
@@ -374,7 +385,7 @@ fn c2_one_session_may_be_open_even_if_the_limit_is_0() {
     let session = run.open();
     assert_eq!(run.outcome(session, 1, put("1", "1")), Success);
     assert_eq!(run.machine.sessions().count(), 1);
-    Run::new(9, 9).machine.restore(&run.machine.snapshot()).unwrap();
+    Run::new(9, 9).machine.restore_from(&run.machine.encoded()).unwrap();
 }
 
 #[test]
@@ -386,7 +397,7 @@ fn c3_a_snapshot_contains_the_sessions_with_their_replies() {
     let reply = run.bytes(&command);
 
     let mut restored = Run::new(99, 9);
-    restored.machine.restore(&run.machine.snapshot()).unwrap();
+    restored.machine.restore_from(&run.machine.encoded()).unwrap();
     restored.index = run.index;
     assert_eq!(restored.machine.digest(), run.machine.digest());
     assert_eq!(restored.bytes(&command), reply);
@@ -405,7 +416,7 @@ fn c3_a_snapshot_records_which_replies_were_discarded() {
     let commands = [1, 2].map(|number| write(session, number, 0, put("'k'", "1")));
     let replies: Vec<Bytes> = commands.iter().map(|command| run.bytes(command)).collect();
     let mut restored = Run::new(1, 1);
-    restored.machine.restore(&run.machine.snapshot()).unwrap();
+    restored.machine.restore_from(&run.machine.encoded()).unwrap();
     assert_eq!(restored.apply(&commands[0]), KvReply::Stale);
     assert_eq!(restored.bytes(&commands[1]), replies[1]);
 }
@@ -414,15 +425,15 @@ fn c3_a_snapshot_records_which_replies_were_discarded() {
 fn s6_restoring_replaces_the_state() {
     let (mut old, session) = Run::with_session();
     old.outcome(session, 1, put("'kept'", "1"));
-    let snapshot = old.machine.snapshot();
+    let snapshot = old.machine.encoded();
     old.open();
     old.outcome(session, 2, put("'later'", "2"));
     old.outcome(session, 3, delete("'kept'"));
-    old.machine.restore(&snapshot).unwrap();
+    old.machine.restore_from(&snapshot).unwrap();
     assert_eq!(old.get("'later'"), None);
     assert_eq!(old.get("'kept'"), Some(value_of("1")));
     assert_eq!(old.machine.sessions().count(), 1);
-    assert_eq!(old.machine.snapshot(), snapshot);
+    assert_eq!(old.machine.encoded(), snapshot);
 }
 
 #[test]
@@ -430,22 +441,22 @@ fn s6_restoring_an_invalid_snapshot_fails_and_changes_nothing() {
     let (mut run, session) = Run::with_session();
     run.outcome(session, 1, put("'a'", "1"));
     run.outcome(session, 2, put("'b'", "2"));
-    let good = run.machine.snapshot();
+    let good = run.machine.encoded();
     let longer = [&good[..], &[0]].concat();
     let mut format = good.clone();
     format[7] += 1;
     for snapshot in [&longer, &format, &Vec::new(), &good[..good.len() - 1].to_vec()] {
-        assert!(run.machine.restore(snapshot).is_err());
-        assert_eq!(run.machine.snapshot(), good);
+        assert!(run.machine.restore_from(snapshot).is_err());
+        assert_eq!(run.machine.encoded(), good);
     }
 }
 
 #[test]
 fn s6_the_error_for_another_snapshot_format_names_it() {
-    let mut snapshot = KvMachine::default().snapshot();
+    let mut snapshot = KvMachine::default().encoded();
     let mut refused = |at: usize, byte| {
         snapshot[at] = byte;
-        KvMachine::default().restore(&snapshot).unwrap_err().what
+        KvMachine::default().restore_from(&snapshot).unwrap_err().what
     };
     assert_eq!(refused(7, 1), "its format has version 1, and this program reads version 3");
     assert_eq!(refused(0, b'x'), "it is not a snapshot of the key-value machine");
@@ -474,14 +485,6 @@ fn s6_equal_states_have_equal_digests_whatever_their_history() {
     assert_ne!(one.machine.digest(), other.machine.digest());
 }
 
-fn chunks(machine: &mut KvMachine, bytes: usize) -> Vec<u8> {
-    let mut given = machine.begin_snapshot().unwrap().to_vec();
-    while let Some(chunk) = machine.next_snapshot_chunk(bytes) {
-        given.extend_from_slice(&chunk);
-    }
-    given
-}
-
 #[test]
 fn i12_writing_a_snapshot_detects_damaged_memory() {
     let (mut run, session) = Run::with_session();
@@ -489,21 +492,18 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
         run.bytes(&write(session, number, 0, put(key, "1")));
     }
     let intact = run.machine.digest();
-    assert_eq!(chunks(&mut run.machine, 10), run.machine.snapshot());
-    assert_eq!(run.machine.snapshot_digest(), Some(intact));
+    let good = run.machine.encoded();
     let set = |run: &mut Run, value: &str| {
-        run.machine.store.pairs.get_mut(&key_of("'b'").canonical[..]).unwrap().set_value(&value_of(value).0);
+        run.machine.store.pairs.get_mut(&key_of("'b'").canonical[..].into()).unwrap().set_value(&value_of(value).0);
     };
     set(&mut run, "3");
     assert_eq!(run.machine.digest(), intact, "the incremental digest does not notice");
-    chunks(&mut run.machine, 10);
-    assert!(run.machine.snapshot_digest().is_some_and(|written| written != intact));
+    assert_eq!(run.machine.snapshot().into_bytes(), Err(SnapshotError::Corrupted));
     // The snapshot contains the value from before the write, which was intact.
     set(&mut run, "1");
-    run.machine.begin_snapshot().unwrap();
+    let frozen = run.machine.snapshot();
     run.bytes(&write(session, 4, 0, put("'b'", "2")));
-    while run.machine.next_snapshot_chunk(10).is_some() {}
-    assert_eq!(run.machine.snapshot_digest(), Some(intact));
+    assert_eq!(frozen.into_bytes().unwrap(), good);
 }
 
 #[test]
@@ -518,28 +518,17 @@ fn i12_the_digest_does_not_depend_on_the_snapshot_format() {
     assert_eq!(run.machine.digest().to_string(), "7ec60270f619c19e0dbbfee095e40c825925560e0861262088e08c91b51259b3");
 }
 
-/// Keys that were inserted after the snapshot began are skipped, which also takes time.
 #[test]
-fn each_chunk_skips_only_a_few_new_keys() {
-    for (first, last) in [("a", "z"), ("a", "b")] {
-        let (mut run, session) = Run::with_session();
-        run.outcome(session, 1, raw_put(raw_key(first), raw_value("v")));
-        run.outcome(session, 2, raw_put(raw_key(last), raw_value("v")));
-        let whole = run.machine.snapshot();
-        let mut given = run.machine.begin_snapshot().unwrap().to_vec();
-        for new in 0..1000 {
-            run.outcome(session, new + 3, raw_put(raw_key(format!("k{new}")), raw_value("v")));
-        }
-        let saved = |run: &Run| run.machine.store.snapshot.as_ref().unwrap().saved_keys();
-        let mut most = 0;
-        loop {
-            let before = saved(&run);
-            let Some(chunk) = run.machine.next_snapshot_chunk(640) else { break };
-            most = most.max(before - saved(&run));
-            given.extend_from_slice(&chunk);
-        }
-        assert_eq!(given, whole);
-        assert!(most <= 10, "{most} keys in one chunk");
+fn s13_a_snapshot_is_restored_from_chunks_of_any_size() {
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, put("'a'", "1"));
+    run.outcome(session, 2, raw_put(raw_key("b"), raw_value("long".repeat(20))));
+    let snapshot = run.machine.encoded();
+    for size in 1..snapshot.len() {
+        let mut chunks = snapshot.chunks(size).map(Bytes::copy_from_slice);
+        let mut restored = KvMachine::default();
+        restored.restore(&mut SnapshotReader::new(|| Ok(chunks.next().unwrap_or_default()))).unwrap();
+        assert_eq!(restored.digest(), run.machine.digest());
     }
 }
 
@@ -556,8 +545,8 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
         let header = SnapshotHeader { format: FORMAT, state };
         let snapshot = [codec::encode(&header), sessions.concat(), pairs.concat()].concat();
         let mut machine = KvMachine::default();
-        let restored = machine.restore(&snapshot).map_err(|error| error.what);
-        assert!(restored.is_err() || machine.snapshot() == snapshot);
+        let restored = machine.restore_from(&snapshot).map_err(|error| error.what);
+        assert!(restored.is_err() || machine.encoded() == snapshot);
         restored
     };
     let good = [session(1, &[6, 261], "r"), session(3, &[6], "large")];
@@ -579,7 +568,7 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
     }
     let state = StateHeader { limits, opened: 0, sessions: u64::MAX, pairs: u64::MAX };
     let endless = SnapshotHeader { format: FORMAT, state };
-    assert!(KvMachine::default().restore(&codec::encode(&endless)).is_err());
+    assert!(KvMachine::default().restore_from(&codec::encode(&endless)).is_err());
 }
 
 #[test]
@@ -599,21 +588,22 @@ fn n2_random_bytes_get_a_reply_and_change_nothing() {
 #[test]
 fn v1_only_a_complete_command_passes_the_check() {
     let command = write(1, 1, 0, put("1", "2")).encode();
-    assert_eq!(KvMachine::check_command(&command), Ok(()));
+    assert_eq!(KvMachine::check_command(&command), Ok(1));
     assert!(KvMachine::check_command(&command[..command.len() - 1]).is_err());
     assert!(KvMachine::check_command(&[&command[..], &[0]].concat()).is_err());
 }
 
 #[test]
-fn s11_sessions_keep_the_checksum_of_a_snapshot_in_chunks() {
+fn s11_sessions_are_frozen_together_with_the_machine() {
     let mut machine = raft_core::session::Sessions::new(KvMachine::default(), SessionLimits::default());
     let open = KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode();
     machine.apply(&at(1), &open);
     let before = machine.digest();
-    machine.begin_snapshot().unwrap();
+    let frozen = machine.snapshot();
     machine.apply(&at(2), &open);
-    while machine.next_snapshot_chunk(10).is_some() {}
-    assert_eq!(machine.snapshot_digest(), Some(before));
+    assert_ne!(machine.digest(), before);
+    machine.restore(&mut frozen.into_bytes().unwrap()[..].into()).unwrap();
+    assert_eq!(machine.digest(), before);
 }
 
 #[test]
@@ -816,7 +806,7 @@ fn n8_the_replies_of_all_sessions_share_one_budget() {
     let discarded = run.apply(&write(sessions[0], 1, 0, swap()));
     assert!(!matches!(discarded, KvReply::Done { .. }), "{discarded:?}");
     let mut restored = KvMachine::default();
-    restored.restore(&run.machine.snapshot()).unwrap();
+    restored.restore_from(&run.machine.encoded()).unwrap();
     assert_eq!(restored.digest(), run.machine.digest());
 }
 

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raft_core::{
-    Configuration, Digest, Entry, HardState, HistoryId, Incarnation, LogIndex, NodeId, Origins, Payload, SnapshotChunk,
-    SnapshotMeta, Storage, StorageError, Term, Write, WriteId, WriteOp,
+    ApplyState, Configuration, Digest, Entry, HardState, HistoryId, Incarnation, LogIndex, NodeId, Payload,
+    SnapshotChunk, SnapshotMeta, Storage, StorageError, Term, Write, WriteId, WriteOp,
 };
 use raft_kv::{BlockLog, ClusterId, FileDisk, LogOptions, OpenError};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
-const CURRENT: &str = "v7";
+const CURRENT: &str = "v8";
 
 fn open(dir: &Path) -> Result<BlockLog<FileDisk>, OpenError> {
     let disk = FileDisk::open(dir, || ()).unwrap();
@@ -59,7 +59,7 @@ fn write_golden(dir: &Path) {
         digest: log.digest(LogIndex(6)).unwrap(),
         configuration: Configuration::new([1, 2, 3].map(NodeId)),
         state: Some(Digest([0x5a; 32])),
-        origins: Origins::from_bytes(&[7; 28]).unwrap(),
+        apply_state: ApplyState::from_bytes(&[7; 56]).unwrap(),
     };
     for (offset, data, done) in [(0, &b"the state, "[..], false), (11, b"in two chunks", true)] {
         let data = Bytes::from_static(data);
@@ -107,7 +107,7 @@ fn check(dir: &Path) {
     assert_eq!(log.configurations().unwrap(), [(LogIndex(8), Configuration::new([1, 2, 3, 4].map(NodeId)))]);
     let meta = log.snapshot_meta().unwrap();
     assert_eq!((meta.last_included_index, meta.state), (LogIndex(6), Some(Digest([0x5a; 32]))));
-    assert_eq!(meta.origins.to_bytes(), [7; 28]);
+    assert_eq!(meta.apply_state.to_bytes(), [7; 56]);
     assert_eq!(log.snapshot_chunk(LogIndex(6), 0, 99).unwrap(), "the state, in two chunks");
     let removed = StorageError::Compacted { index: LogIndex(4), first: LogIndex(5) };
     assert_eq!(log.entries(LogIndex(4), LogIndex(4), 1), Err(removed));
@@ -121,12 +121,12 @@ const HASHES: [&str; 2] = [
 
 #[test]
 fn earlier_versions_are_refused_and_not_changed() {
-    for version in [4, 5, 6] {
+    for version in [4, 5, 6, 7] {
         let dir = copy_of(&format!("v{version}"));
         let before = files_in(dir.path());
         let error = open(dir.path()).unwrap_err().to_string();
         assert!(
-            error.contains(&format!("has format version {version}, but this program supports version 7")),
+            error.contains(&format!("has format version {version}, but this program supports version 8")),
             "{error}"
         );
         assert_eq!(files_in(dir.path()), before);

@@ -114,6 +114,7 @@ impl Client {
             | Refusal::DiskFull
             | Refusal::ChangeInProgress
             | Refusal::NoCommitInTerm
+            | Refusal::UnknownVersions { .. }
             | Refusal::VoterUnreachable { .. } => search.last_error = ClientError::Refused(refusal),
             Refusal::TransferInProgress { target } => {
                 search.last_error = ClientError::NoLeader;

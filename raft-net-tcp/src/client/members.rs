@@ -83,6 +83,24 @@ impl Client {
         Err(ClientError::NotTakenOver { id: target })
     }
 
+    /// Activates a version of the state machine after all members were upgraded, and waits until it is active. Requires an
+    /// [`operator`](Self::operator).
+    ///
+    /// # Errors
+    /// A member does not support the version, or does not respond. The error names it.
+    pub async fn activate(&mut self, version: u32) -> Result<(), ClientError> {
+        let mut search = self.search(self.deadline());
+        // The leader refuses the request once the version is active. Until then, a new leader may have to begin again.
+        while !search.remaining().is_zero() {
+            match self.send_with_retries(RequestBody::Activate { version }, Delivery::AtLeastOnce, &mut search).await {
+                Ok(_) => search.outcome_unknown = true,
+                Err(ClientError::Refused(Refusal::Unchanged)) => return Ok(()),
+                Err(error) => return Err(search.unless_unknown(error)),
+            }
+        }
+        Err(search.final_error())
+    }
+
     /// Begins a snapshot on this server, which then compacts its log. Requires an [`operator`](Self::operator).
     pub async fn create_snapshot(&mut self, server: NodeId) -> Result<(), ClientError> {
         self.ask_server(server, RequestBody::CreateSnapshot, self.deadline()).await.map(drop)

@@ -3,16 +3,19 @@
 use std::marker::PhantomData;
 
 use raft_core::typed::{self, TypedError};
-use raft_runtime::{Application, Query};
+use raft_runtime::{Query, Replicated};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
 
 use super::{Client, ClientError, ClientOptions};
 
-/// Writes to and reads from the servers of an [`Application`] in other processes.
+/// Writes to and reads from the servers of an [`Application`](crate::Application), or of a database
+/// [`OnDisk`](crate::OnDisk), in other processes.
 ///
 /// ```no_run
 /// # use raft_net_tcp::{Application, ClientError, ClientOptions, Query, RaftClient};
-/// # async fn example<Jobs: Application, Count: Query<Jobs>>(push: Jobs::Command, count: Count) -> Result<(), ClientError> {
+/// # async fn example<Jobs: Application + Sync, Count: Query<Jobs>>(push: Jobs::Command, count: Count) -> Result<(), ClientError> {
 /// let mut jobs = RaftClient::<Jobs>::new("127.0.0.1:8001", ClientOptions::default());
 /// let id = jobs.write(&push).await?;
 /// let waiting = jobs.read(&count).await?;
@@ -27,7 +30,7 @@ pub struct RaftClient<A> {
     application: PhantomData<fn() -> A>,
 }
 
-impl<A: Application> RaftClient<A> {
+impl<A: Replicated<Command: Serialize, Reply: DeserializeOwned>> RaftClient<A> {
     /// Creates a client from the address of any server, `HOST:PORT`. It learns the other members from that server.
     pub fn new(address: impl ToString, options: ClientOptions) -> Self {
         Client::new([(Client::ANY_SERVER, address)], options).into()
@@ -45,8 +48,8 @@ impl<A: Application> RaftClient<A> {
     }
 
     /// Answers a query from a state that has every write which was complete when the read began. `Q` must be the type in
-    /// [`Application::QUERIES`].
-    pub async fn read<Q: Query<A>>(&mut self, query: &Q) -> Result<Q::Answer, ClientError> {
+    /// [`Application::QUERIES`](crate::Application::QUERIES).
+    pub async fn read<Q: Query<A::State>>(&mut self, query: &Q) -> Result<Q::Answer, ClientError> {
         let answer = self.client.query(&typed::encode(query).map_err(malformed)?).await?;
         typed::decode(&answer.value).map_err(malformed)
     }

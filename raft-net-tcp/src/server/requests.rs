@@ -5,7 +5,7 @@ use std::future::ready;
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use raft_core::{ClusterRequest, LogIndex, Refusal, SnapshotChunk, StorageError};
+use raft_core::{ClusterRequest, LogIndex, Refusal, StorageError};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
 use super::{Endpoint, TcpState, lock};
@@ -56,9 +56,7 @@ impl Endpoint {
                 pending(number, async { Ok(ResponseBody::Extension(response.await?.into())) })
             }
             RequestBody::Blocks { first, last } => self.inspect(number, move |server| read_blocks(server, first, last)),
-            RequestBody::SnapshotChunk { offset } => {
-                self.inspect(number, move |server| read_snapshot(server, offset).unwrap_or(ResponseBody::Unreadable))
-            }
+            RequestBody::SnapshotChunk { offset } => self.inspect(number, move |server| read_snapshot(server, offset)),
             RequestBody::CreateSnapshot => self.inspect(number, |server| {
                 server.start_snapshot();
                 ResponseBody::Done
@@ -71,6 +69,7 @@ impl Endpoint {
                 change(ClusterRequest::AddLearner { id, address: address.into() })
             }
             RequestBody::RemoveMember { id } => change(ClusterRequest::Remove { id }),
+            RequestBody::Activate { version } => change(ClusterRequest::Activate { version }),
         }
     }
 
@@ -125,6 +124,9 @@ impl TcpState {
             remarks: inbox.remarks(),
             history: status.history,
             refused: status.refused,
+            snapshot_progress: status.snapshot_progress,
+            version: status.version,
+            upgrade: status.upgrade,
             fault: status.fault,
             silence,
             election_timeout,
@@ -168,14 +170,10 @@ fn read_blocks(server: &dyn ServerView, first: LogIndex, last: LogIndex) -> Resp
     }
 }
 
-fn read_snapshot(server: &dyn ServerView, offset: u64) -> Result<ResponseBody, StorageError> {
-    let meta = server.storage().snapshot_meta()?;
-    if meta.last_included_index == LogIndex(0) {
-        return Ok(ResponseBody::SnapshotChunk(None));
-    }
-    let data = server.storage().snapshot_chunk(meta.last_included_index, offset, RESPONSE_BYTES)?;
-    let done = data.len() < RESPONSE_BYTES;
-    Ok(ResponseBody::SnapshotChunk(Some(SnapshotChunk { meta, offset, data, done }.into())))
+fn read_snapshot(server: &mut dyn ServerView, offset: u64) -> ResponseBody {
+    server
+        .snapshot_chunk(offset)
+        .map_or(ResponseBody::Unreadable, |chunk| ResponseBody::SnapshotChunk(chunk.map(Box::new)))
 }
 
 /// The last block may exceed this size, but the response still fits into a frame.

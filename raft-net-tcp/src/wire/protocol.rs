@@ -70,6 +70,11 @@ pub enum RequestBody<'a> {
     },
     /// Like [`Submit`](Self::Submit), but a follower forwards the command to the leader.
     Forward(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Activate a version of the state machine.
+    Activate {
+        /// The version.
+        version: u32,
+    },
 }
 
 impl RequestBody<'_> {

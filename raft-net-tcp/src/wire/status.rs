@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use raft_core::{Body, Digest, Fault, HistoryId, LogIndex, MemberRole, MemberStatus, Mismatch, NodeId, RoleName, Term};
+use raft_core::{
+    Body, Digest, Fault, HistoryId, LogIndex, MemberRole, MemberStatus, Mismatch, NodeId, PendingUpgrade, RoleName,
+    SnapshotProgress, Term,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::server::Link;
@@ -49,6 +52,12 @@ pub struct ServerStatus {
     pub history: HistoryId,
     /// The servers whose messages it drops, with the reason.
     pub refused: Vec<(NodeId, Mismatch)>,
+    /// The progress of a snapshot that the server writes, receives or restores.
+    pub snapshot_progress: Option<SnapshotProgress>,
+    /// The active version of the state machine; 0 before the first command.
+    pub version: u32,
+    /// A newer version that the server supports, and the members that block its activation.
+    pub upgrade: Option<PendingUpgrade>,
     /// Why the server has halted.
     pub fault: Option<Fault>,
     /// Time since the server last received a message from a leader, granted a vote or asked for votes.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{Bytes, Digest, NodeId, Position, RestoreError, StateMachine};
+use raft_core::{Bytes, Digest, FrozenState, NodeId, Position, RestoreError, SnapshotReader, StateMachine};
 use raft_net_tcp::{Client, ClientError, Raft, RaftOptions, Raw, ServerError, Tcp, TcpOptions};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -27,10 +27,10 @@ impl StateMachine for Faulty {
         assert!(query.is_empty(), "a bug in the query");
         Bytes::new()
     }
-    fn snapshot(&self) -> Vec<u8> {
-        Vec::new()
+    fn snapshot(&self) -> FrozenState {
+        Vec::new().into()
     }
-    fn restore(&mut self, _snapshot: &[u8]) -> Result<(), RestoreError> {
+    fn restore(&mut self, _snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         Ok(())
     }
     fn digest(&self) -> Digest {

@@ -17,7 +17,7 @@ use crate::embedding::{options, wait_for_status};
 #[derive(Clone, Serialize, Deserialize)]
 struct Tally<C>(u64, PhantomData<C>);
 
-impl<C: Serialize + DeserializeOwned> Application for Tally<C> {
+impl<C: Clone + Serialize + DeserializeOwned + Send + 'static> Application for Tally<C> {
     type Command = C;
     type Reply = u64;
 

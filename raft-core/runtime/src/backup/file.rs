@@ -15,7 +15,9 @@
 
 use std::io::{BufReader, Read, Write};
 
-use raft_core::{Digest, Entry, LogIndex, Payload, SnapshotChunk, Storage, Term, codec};
+use raft_core::{
+    Bytes, Digest, Entry, LogIndex, Payload, RestoreError, SnapshotChunk, SnapshotReader, Storage, Term, codec,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -101,6 +103,23 @@ pub(super) fn read(
     }
 }
 
+/// The snapshot in a file that [`read`] has verified.
+pub(super) fn read_snapshot<'a>(file: impl Read + 'a) -> SnapshotReader<'a> {
+    let (mut file, mut is_done) = (BufReader::new(file), false);
+    SnapshotReader::new(move || {
+        while !is_done {
+            let body = read_frame(&mut file).map_err(|error| RestoreError { what: error.to_string() })?;
+            if let Ok(BackupRecord::Snapshot(chunk)) = codec::decode(&body) {
+                is_done = chunk.done;
+                if !chunk.data.is_empty() {
+                    return Ok(chunk.data);
+                }
+            }
+        }
+        Ok(Bytes::new())
+    })
+}
+
 fn read_frame(file: &mut impl Read) -> Result<Vec<u8>, BackupError> {
     let header = read_bytes(file, 8)?;
     let ([length, checksum], _) = header.as_chunks() else { return Err(damaged("its end is missing")) };
@@ -173,7 +192,7 @@ pub(super) fn damaged(what: impl Into<String>) -> BackupError {
     BackupError::Damaged { what: what.into() }
 }
 
-const FORMAT: u32 = 4;
+const FORMAT: u32 = 5;
 
 #[cfg(test)]
 mod tests {

@@ -29,7 +29,7 @@ impl<A> Raft<A> {
 impl LocalSource {
     async fn read<R: Send + 'static>(
         &self,
-        read: impl FnOnce(&dyn ServerView) -> Result<R, StorageError> + Send + 'static,
+        read: impl FnOnce(&mut dyn ServerView) -> Result<R, StorageError> + Send + 'static,
     ) -> Result<R, BackupError> {
         self.0.inspect(|server| read(server)).await.map_err(failed)?.map_err(|error| match error {
             StorageError::Compacted { .. } | StorageError::NoSnapshot { .. } => BackupError::Interrupted,
@@ -46,15 +46,7 @@ impl BackupSource for LocalSource {
     }
 
     async fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, BackupError> {
-        let read = move |server: &dyn ServerView| {
-            let meta = server.storage().snapshot_meta()?;
-            if meta.last_included_index == LogIndex(0) {
-                return Ok(None);
-            }
-            let data = server.storage().snapshot_chunk(meta.last_included_index, offset, CHUNK_BYTES)?;
-            Ok(Some(SnapshotChunk { meta, offset, done: data.len() < CHUNK_BYTES, data }))
-        };
-        self.read(read).await
+        self.read(move |server| server.snapshot_chunk(offset)).await
     }
 
     async fn entries(&mut self, first: LogIndex, last: LogIndex) -> Result<(Option<Digest>, Vec<Entry>), BackupError> {
@@ -65,5 +57,3 @@ impl BackupSource for LocalSource {
 fn failed(error: Error) -> BackupError {
     BackupError::Request(error.into())
 }
-
-const CHUNK_BYTES: usize = 1 << 20;

@@ -15,12 +15,12 @@ use raft_core::{
     StorageError, Term, Write, WriteId, WriteOp, check_entry, force_new_cluster,
 };
 
-use super::file::{BackupRecord, EndMark, damaged, has_known_chain, read};
+use super::file::{BackupRecord, EndMark, damaged, has_known_chain, read, read_snapshot};
 use super::{BackupError, on_thread};
+use crate::Replicated;
 use crate::builder::Builder;
 use crate::error::{Cause, ServerError};
 use crate::options::RaftOptions;
-use crate::replicated::Replicated;
 use crate::storage::{OpenStorage, StorageContext};
 use crate::supervisor::wait_for_dropped;
 
@@ -114,24 +114,31 @@ pub(crate) fn check_not_restoring(storage: &impl Storage) -> Result<(), ServerEr
     }
 }
 
-/// Checks the file, decodes its entries and restores its snapshot, as a server does when it starts.
-fn verify<M: StateMachine>(file: &File, mut machine: M) -> Result<EndMark, BackupError> {
-    let (mut meta, mut state) = (None, Vec::new());
+/// Checks the file, decodes its entries and restores its snapshot, as a server does when it starts. A database gets the snapshot
+/// only at that start, because a trial would change it.
+fn verify<M: StateMachine>(mut file: &File, mut machine: M) -> Result<EndMark, BackupError> {
+    let (mut meta, versions) = (None, machine.versions());
     let end = read(file, |record| {
         match record {
-            BackupRecord::Snapshot(chunk) => {
-                state.extend_from_slice(&chunk.data);
-                meta = Some(chunk.meta);
-            }
+            BackupRecord::Snapshot(chunk) => meta = Some(chunk.meta),
             BackupRecord::Entries { entries, .. } => {
-                entries.iter().try_for_each(check_entry::<M>).map_err(BackupError::OtherCommands)?;
+                let check = |entry| check_entry::<M>(entry, versions);
+                entries.iter().try_for_each(check).map_err(BackupError::OtherCommands)?;
             }
             BackupRecord::Begin { .. } | BackupRecord::End(_) => {}
         }
         Ok(())
     })?;
-    if let Some(meta) = meta {
-        machine.restore(&state)?;
+    let Some(meta) = meta else { return Ok(end) };
+    let version = meta.apply_state.version().max(1);
+    if !versions.contains(version) {
+        return Err(
+            RestoreError { what: format!("it has version {version}, but this program supports {versions}") }.into()
+        );
+    }
+    if machine.durable().is_none() {
+        file.rewind()?;
+        machine.restore(&mut read_snapshot(file))?;
         if meta.state != Some(machine.digest()) {
             return Err(RestoreError { what: "the restored state has another digest".into() }.into());
         }

@@ -257,4 +257,4 @@ const FIRST_PAGE: Key = Key::Page(LogIndex(0), 0);
 
 const LAST_PAGE: Key = Key::Page(LogIndex(u64::MAX), u64::MAX);
 
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;

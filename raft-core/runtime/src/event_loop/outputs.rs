@@ -7,9 +7,9 @@ use tracing::info;
 
 use super::EventLoop;
 use super::callers::Caller;
+use crate::Replicated;
 use crate::error::{Error, Rejection, ServerError};
 use crate::inbox::{ConfirmedState, ServerState};
-use crate::replicated::Replicated;
 
 impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     pub(super) fn handle_notices(&mut self) {
@@ -39,9 +39,10 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     fn halt(&mut self, fault: Fault) {
         let error = ServerError::Halted(fault.clone());
         self.callers.fail_snapshots(&error.clone().into());
+        let state = if self.has_remedy(&fault) { ServerState::Recovering } else { ServerState::Halted(error) };
         (self.fault, self.ready_at) = (Some(fault), None);
         self.publish_status();
-        self.shared.state.send_replace(ServerState::Halted(error));
+        self.shared.state.send_replace(state);
     }
 
     pub(super) fn log_waiting(&self) {

@@ -2,7 +2,10 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "tests fail by panicking")]
 
 mod backups;
+mod databases;
+mod effects;
 mod errors;
 mod handle;
 mod support;
+mod versions;
 mod writes;

@@ -38,7 +38,8 @@ impl Application for Journal {
 pub(crate) async fn three() -> (TestCluster<Journal>, Raft<Journal>, Raft<Journal>) {
     // Some tests need a leader that stays on a busy machine.
     let timeout = Duration::from_secs(1);
-    let cluster = TestCluster::start_with(3, Journal::default, |options| options.election_timeout = timeout).await;
+    let cluster =
+        TestCluster::start_with(3, |_| Journal::default(), |options| options.election_timeout = timeout).await;
     let leader = cluster.leader().await.with_timeout(PATIENCE);
     let follower = cluster.server(next(leader.id())).with_timeout(PATIENCE);
     assert_eq!(journal(&follower).await, []);
@@ -54,7 +55,7 @@ pub(crate) async fn journal(raft: &Raft<Journal>) -> Vec<u64> {
     raft.with_timeout(PATIENCE).read(|journal| journal.0.clone()).await.unwrap()
 }
 
-pub(crate) fn status(raft: &Raft<Journal>) -> Status {
+pub(crate) fn status<A>(raft: &Raft<A>) -> Status {
     raft.status().borrow().clone().unwrap()
 }
 
@@ -76,3 +77,6 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// For requests that cannot succeed.
 pub(crate) const SHORT: Duration = Duration::from_millis(100);
+
+/// A log keeps this number of entries before its snapshot.
+pub(crate) const TAIL_ENTRIES: u64 = 4096;

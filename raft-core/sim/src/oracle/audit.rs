@@ -95,15 +95,19 @@ impl Oracle {
         let mut first: Option<(NodeId, Digest, Vec<u8>)> = None;
         for (id, replica) in replicas {
             self.check_settled(*id, replica)?;
-            let (state, mut bytes) = (replica.machine().digest(), replica.machine().snapshot());
+            let (state, snapshot) = (replica.machine().digest(), replica.machine().snapshot().into_bytes());
+            let unreadable =
+                |error| Failure::new("snapshots", format!("at the end server {id} has no snapshot: {error}"));
+            let mut bytes = Vec::from(snapshot.map_err(unreadable)?);
             // A `HashMap` in the state has another order on each server.
             bytes.sort_unstable();
             let (other, expected, equal) = first.get_or_insert_with(|| (*id, state, bytes.clone()));
             check(state == *expected, "equal states", || {
                 format!("at the end server {id} has state {state:.8}, and server {other} has {expected:.8}")
             })?;
-            // A machine that caches its digest may return the old one after its state has changed.
-            check(bytes == *equal, "equal states", || {
+            // A machine that caches its digest may return the old one after its state has changed. The files of equal databases
+            // may differ.
+            check(bytes == *equal || replica.machine().is_durable, "equal states", || {
                 format!("at the end servers {id} and {other} have different states with the same digest, {state:.8}")
             })?;
         }

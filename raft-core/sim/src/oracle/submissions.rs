@@ -4,8 +4,9 @@
 //! removes it. So this check depends neither on batch numbers nor on the sessions of the application.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use raft_core::{LogIndex, NodeId, Outcome, Position};
+use raft_core::{LogIndex, NodeId, Outcome, Position, Term};
 
 use super::history::check;
 use crate::report::Failure;
@@ -24,16 +25,30 @@ type ProcessId = (NodeId, u64);
 #[derive(Debug)]
 struct Submission {
     process: ProcessId,
+    /// The time on the fastest clock (`times.rs`).
+    submitted: Duration,
+    /// The term of a fenced command.
+    fence: Option<Term>,
     applied_at: Option<(LogIndex, u32)>,
     is_refused: bool,
 }
 
 impl Submissions {
     /// Returns the tag, and the command with it.
-    pub(crate) fn submit(&mut self, process: ProcessId, command: &[u8]) -> (usize, Vec<u8>) {
+    pub(crate) fn submit(
+        &mut self,
+        process: ProcessId,
+        submitted: Duration,
+        fence: Option<Term>,
+        command: &[u8],
+    ) -> (usize, Vec<u8>) {
         let tag = self.commands.len();
-        self.commands.push(Submission { process, applied_at: None, is_refused: false });
+        self.commands.push(Submission { process, submitted, fence, applied_at: None, is_refused: false });
         (tag, [command, &(tag as u64).to_le_bytes(), TAG_MARK].concat())
+    }
+
+    pub(crate) fn submitted(&self, tag: usize) -> Option<Duration> {
+        self.commands.get(tag).map(|command| command.submitted)
     }
 
     /// Call this for each command that any server applies. The first calls for all commands are in the order of the log.
@@ -42,6 +57,7 @@ impl Submissions {
         let (server, index) = (command.process.0, at.index);
         let fails = |what: &str| format!("command {tag}, submitted to server {server}, is applied at {index}, {what}");
         check(!command.is_refused, RULE, || fails("although it was refused"))?;
+        check(command.fence.is_none_or(|term| term == at.term), "fencing", || fails("after the end of its term"))?;
         if let Some(first) = command.applied_at {
             return check(first == (index, at.number), RULE, || fails(&format!("and at {}", first.0)));
         }
@@ -87,7 +103,7 @@ const RULE: &str = "writes apply once and in order";
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Refusal, Term};
+    use raft_core::Refusal;
 
     use super::*;
 
@@ -99,7 +115,8 @@ mod tests {
     fn submissions() -> Submissions {
         let mut submissions = Submissions::default();
         for tag in 0..3 {
-            assert_eq!(split_tag(&submissions.submit((NodeId(1), 1), b"put").1), (&b"put"[..], Some(tag)));
+            let (_, tagged) = submissions.submit((NodeId(1), 1), Duration::ZERO, Some(Term(1)), b"put");
+            assert_eq!(split_tag(&tagged), (&b"put"[..], Some(tag)));
         }
         submissions.applied(1, &at(5)).unwrap();
         submissions
@@ -110,6 +127,7 @@ mod tests {
         let passes =
             [(1, 5), (2, 6), (1, 6), (0, 6)].map(|(tag, index)| submissions().applied(tag, &at(index)).is_ok());
         assert_eq!(passes, [true, true, false, false]);
+        assert!(submissions().applied(2, &Position { term: Term(2), ..at(6) }).is_err());
     }
 
     #[test]

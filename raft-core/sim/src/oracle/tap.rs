@@ -15,7 +15,7 @@ use raft_core::{
 
 use super::shadow::{EntryMark, ShadowState, ShadowWrite};
 use super::states::{MajorityState, OwnState};
-use super::{AppliedCommand, hash};
+use super::{AppliedBatch, AppliedCommand, hash};
 use crate::report::Failure;
 
 /// Invariants: `live` equals `durable` with all `pending` writes applied. `configurations` are those of `live` from the
@@ -36,6 +36,7 @@ pub(super) struct Tap {
     pub(super) largest_append: usize,
     pub(super) changes: StepChanges,
     pub(super) applied: Vec<AppliedCommand>,
+    pub(super) batches: Vec<AppliedBatch>,
     /// The entry that is being applied, and a hash of its commands and replies so far.
     applying: Option<(LogIndex, u64)>,
     /// The first violation. Checks inside calls of the storage or transport cannot return it, so the oracle collects it here.
@@ -90,6 +91,7 @@ impl Tap {
             largest_append: 0,
             changes: StepChanges::default(),
             applied: Vec::new(),
+            batches: Vec::new(),
             applying: None,
             failure: None,
             state: OwnState::default(),
@@ -120,6 +122,7 @@ impl Tap {
         self.changes.votes.extend(vote(&self.live.hard_state));
         (self.applying, self.failure, self.state) = (None, None, OwnState::default());
         self.applied.clear();
+        self.batches.clear();
         Ok(())
     }
 
@@ -351,6 +354,11 @@ impl Tap {
         self.applying = Some((index, sum));
         self.applied.push(applied);
         self.changes.any = true;
+    }
+
+    /// A database has failed at this entry, so the server may have applied only some of its commands.
+    pub(super) fn abort_entry(&mut self, index: LogIndex) {
+        self.applying.take_if(|(at, _)| *at == index);
     }
 
     pub(super) fn finish_entry(&mut self) {

@@ -1,14 +1,16 @@
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{
-    Action, Configuration, DecodeError, Digest, Entry, Event, HardState, Incarnation, LogIndex, Position, RestoreError,
-    SnapshotMeta, StateMachine, Storage, StorageError, Term, Write, WriteId,
+    Action, Configuration, DecodeError, Digest, DurableState, Entry, Event, FrozenState, HardState, Incarnation,
+    LogIndex, LogTime, Position, RestoreError, SnapshotError, SnapshotMeta, SnapshotReader, StateMachine, Storage,
+    StorageError, Term, Versions, Write, WriteId,
 };
 
 use super::tap::{STRIDE, Tap};
-use super::{AppliedCommand, split_tag};
+use super::{AppliedBatch, AppliedCommand, split_tag};
 
 /// A storage whose writes are reported to the [`Oracle`](super::Oracle).
 #[derive(Debug)]
@@ -22,7 +24,11 @@ pub struct WatchedStorage<S> {
 pub struct WatchedMachine<M> {
     inner: M,
     tap: Rc<RefCell<Tap>>,
+    /// That of the last command. `None` if that is unknown, after a restore or with a database.
     stride: Option<u64>,
+    /// The last migration of the current entry.
+    migrated_to: Option<u32>,
+    pub(super) is_durable: bool,
 }
 
 impl<S> WatchedStorage<S> {
@@ -41,9 +47,15 @@ impl<S> WatchedStorage<S> {
     }
 }
 
-impl<M> WatchedMachine<M> {
-    pub(super) const fn new(inner: M, tap: Rc<RefCell<Tap>>) -> Self {
-        Self { inner, tap, stride: Some(0) }
+impl<M: StateMachine> WatchedMachine<M> {
+    pub(super) fn new(mut inner: M, tap: Rc<RefCell<Tap>>) -> Self {
+        let is_durable = inner.durable().is_some();
+        Self { inner, tap, stride: (!is_durable).then_some(0), migrated_to: None, is_durable }
+    }
+
+    /// The state and the replies are then meaningless.
+    fn has_failed(&mut self) -> bool {
+        self.is_durable && self.inner.durable().is_some_and(|database| database.failure().is_some())
     }
 
     /// The wrapped state machine.
@@ -99,37 +111,54 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
     delegate::delegate! {
         to self.inner {
             fn query(&self, query: &[u8]) -> Bytes;
-            fn snapshot(&self) -> Vec<u8>;
-            fn begin_snapshot(&mut self) -> Result<Bytes, RestoreError>;
-            fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Bytes>;
-            fn end_snapshot(&mut self);
+            fn versions(&self) -> Versions;
+            fn next_deadline(&self) -> Option<Duration>;
+            fn durable(&mut self) -> Option<&mut dyn DurableState>;
         }
     }
 
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
         let stride = at.index.0 / STRIDE;
-        if self.stride.is_some_and(|before| before != stride) {
+        if self.stride.is_some_and(|before| before != stride) && !self.has_failed() {
             self.tap.borrow_mut().changes.states.push((stride, self.inner.digest()));
         }
         self.stride = Some(stride);
         let (command, tag) = split_tag(command);
         let reply = self.inner.apply(at, command);
+        if self.has_failed() {
+            self.tap.borrow_mut().abort_entry(at.index);
+            return reply;
+        }
         let command = Bytes::copy_from_slice(command);
         self.tap.borrow_mut().record_applied(AppliedCommand { position: *at, command, reply: reply.clone(), tag });
         reply
     }
 
-    fn check_command(command: &[u8]) -> Result<(), DecodeError> {
+    fn migrate(&mut self, version: u32) {
+        self.migrated_to = Some(version);
+        self.inner.migrate(version);
+    }
+
+    fn advance(&mut self, index: LogIndex, time: LogTime) {
+        self.inner.advance(index, time);
+        if !self.has_failed() {
+            self.tap.borrow_mut().batches.push(AppliedBatch { index, time, migrated_to: self.migrated_to.take() });
+        }
+    }
+
+    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
         M::check_command(split_tag(command).0)
     }
 
-    /// With an altered state, the digest must not be computed from the snapshot, which is correct.
-    fn snapshot_digest(&self) -> Option<Digest> {
-        let digest = self.inner.snapshot_digest();
-        digest.or_else(|| self.tap.borrow().state.is_altered.then(|| self.inner.digest()))
+    /// An altered state does not have its digest, which a state machine notices when it encodes the state.
+    fn snapshot(&self) -> FrozenState {
+        if self.tap.borrow().state.is_altered {
+            return FrozenState::stream(|_| Err(SnapshotError::Corrupted));
+        }
+        self.inner.snapshot()
     }
 
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         self.inner.restore(snapshot)?;
         self.stride = None;
         self.tap.borrow_mut().state.is_altered = false;

@@ -22,6 +22,7 @@ impl RunPlan {
     #[must_use]
     pub fn calm(seed: u64, voters: u32) -> Self {
         let shape = ClusterShape {
+            application: None,
             voters,
             others: 0,
             duration: Time::secs(10),
@@ -41,6 +42,7 @@ impl RunPlan {
             },
             disk: DiskProfile { sync_min: Time::micros(100), sync_mean: Time::micros(500) },
             machine_task: None,
+            snapshot_task: None,
             limits: ServerLimits::default(),
             clients: 4,
             think: Time::millis(20),

@@ -71,12 +71,14 @@ impl RunPlan {
         }
     }
 
-    /// In some plans, each task of the state machine takes up to three election timeouts (fault P4).
+    /// In some plans, each task of the state machine takes up to three election timeouts (fault P4). In half of the
+    /// plans, snapshots have tasks (fault S13).
     fn slow_down_machines(&mut self, rng: &mut Rng) {
         if chance(rng, 100) {
             let election = self.shape.tick.times(u64::from(self.shape.election_ticks));
             self.shape.machine_task = Some(between(rng, Time::ZERO, election.times(3)));
         }
+        self.shape.snapshot_task = chance(rng, 500).then(|| Time::millis(pick(rng, &[0, 1, 10, 100])));
     }
 
     /// The operating system refuses resources for a moment (fault D13).
@@ -118,6 +120,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
     // With slower disks elections would time out.
     let slowest = Time(tick.0.saturating_mul(u64::from(election_ticks)) / 12);
     ClusterShape {
+        application: None,
         voters,
         others,
         duration: between(rng, Time::secs(20), Time::secs(160)),
@@ -131,6 +134,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
             sync_mean: pick(rng, &[Time::micros(50), Time::micros(500), Time::micros(500), Time::millis(5), slowest]),
         },
         machine_task: None,
+        snapshot_task: None,
         limits: limits(rng),
         clients: rng.random_range(1..=6),
         think: Time::millis(pick(rng, &[20, 100, 100, 400])),
@@ -360,7 +364,7 @@ const SCENARIO_PERMILLE: u32 = 145;
 
 const TOGETHER: Time = Time::millis(10);
 
-fn down(rng: &mut Rng) -> Time {
+pub(super) fn down(rng: &mut Rng) -> Time {
     if chance(rng, 600) {
         between(rng, Time::millis(10), Time::millis(30))
     } else {

@@ -25,6 +25,9 @@ impl fmt::Display for InjectedFault {
             }
             Self::Jump { target, ticks } => write!(f, "the clock of {target} jumps by {ticks} ticks"),
             Self::AlteredState { target } => write!(f, "a bit flips in the state of {target}"),
+            Self::Upgrade { target, .. } => write!(f, "{target} is upgraded"),
+            Self::Rollback { target, .. } => write!(f, "{target} is rolled back"),
+            Self::FailedDatabase { target, calls } => write!(f, "the database of {target} fails after {calls} calls"),
             Self::Partition { sides, .. } => {
                 write!(f, "partition {}", sides.iter().map(|side| ids(side)).collect::<Vec<_>>().join(" | "))
             }

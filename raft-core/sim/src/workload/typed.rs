@@ -7,29 +7,32 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_core::session::{SessionCommand, SessionWriter};
-use raft_core::typed::{Application, Typed, encode};
-use raft_core::{NodeId, Outcome, Position, Refusal, StateMachine, codec};
+use raft_core::typed::{TypedError, encode};
+use raft_core::{LogIndex, LogTime, NodeId, Outcome, Position, Refusal, StateMachine, codec};
 use rand::RngExt;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::{Call, ClientContext, Workload};
-use crate::time::{Rng, Time, between, exponential};
-use model::{Model, show};
+use crate::time::{Rng, Time, between, chance, exponential};
+use model::Model;
 
-/// The clients of [`Simulation::typed`](crate::Simulation::typed). Each opens a session, writes one command after the other,
-/// and retries until it receives a reply.
+/// The clients of [`Simulation::typed`](crate::Simulation::typed) and [`Simulation::database`](crate::Simulation::database). Each
+/// opens a session, writes one command after the other, and retries until it receives a reply. It abandons a command whose
+/// version is not active. Some attempts are fenced.
 ///
 /// Another instance of the application applies each write once, at a moment between its call and its reply. The clients
 /// must receive the replies of this instance, so their writes are linearizable and applied exactly once.
-pub struct TypedWorkload<A: Application> {
-    draw: Arc<DrawCommand<A>>,
-    model: Model<A>,
+pub struct TypedWorkload {
+    draw: Box<DrawCommand>,
+    model: Model,
     clients: Vec<TypedClient>,
     is_finishing: bool,
     completed: u64,
     error: Option<String>,
 }
 
-type DrawCommand<A> = dyn Fn(&mut Rng) -> <A as Application>::Command;
+type DrawCommand = dyn Fn(&mut Rng) -> Result<Vec<u8>, TypedError>;
 
 struct TypedClient {
     session: SessionWriter,
@@ -48,8 +51,17 @@ struct OpenWrite {
     command: Bytes,
 }
 
-impl<A: Application<Command: Debug, Reply: Debug>> TypedWorkload<A> {
-    pub(crate) fn new(initial: &dyn Fn() -> A, draw: Arc<DrawCommand<A>>, clients: u32) -> Self {
+impl TypedWorkload {
+    /// `M` has sessions, commands of the type `C`, and replies of the type `R`.
+    pub(crate) fn new<
+        M: StateMachine + 'static,
+        C: Serialize + DeserializeOwned + Debug,
+        R: DeserializeOwned + Debug,
+    >(
+        machine: &dyn Fn() -> M,
+        draw: Arc<impl Fn(&mut Rng) -> C + 'static>,
+        clients: u32,
+    ) -> Self {
         let client = |id: u32| TypedClient {
             session: SessionWriter::new(id.into(), id.into()),
             leader: NodeId(1),
@@ -59,7 +71,8 @@ impl<A: Application<Command: Debug, Reply: Debug>> TypedWorkload<A> {
             has_last_write: false,
         };
         let clients = (1..=clients).map(client).collect();
-        Self { draw, model: Model::new(initial), clients, is_finishing: false, completed: 0, error: None }
+        let (draw, model) = (Box::new(move |rng: &mut Rng| encode(&draw(rng))), Model::new::<M, C, R>(machine));
+        Self { draw, model, clients, is_finishing: false, completed: 0, error: None }
     }
 
     fn retry_or_begin(&mut self, index: usize, io: &mut ClientContext<'_>) -> Result<(), String> {
@@ -68,10 +81,9 @@ impl<A: Application<Command: Debug, Reply: Debug>> TypedWorkload<A> {
             client.send(io);
         } else if !self.is_finishing || client.has_last_write {
             client.has_last_write = false;
-            let command = (self.draw)(io.rng);
-            io.record(|| format!("writes {command:?}"));
-            let operation = encode(&command).map_err(|error| format!("{command:?}: {error}"))?;
-            Typed::<A>::check_command(&operation).map_err(|error| format!("{command:?}: {error}"))?;
+            let operation = (self.draw)(io.rng).map_err(|error| error.to_string())?;
+            io.record(|| format!("writes {}", (self.model.show_command)(&operation)));
+            self.model.version_of(&operation)?;
             client.begin_call(operation.into(), io);
         }
         Ok(())
@@ -84,7 +96,7 @@ impl<A: Application<Command: Debug, Reply: Debug>> TypedWorkload<A> {
             client.begin_call(open.operation, io);
             return Ok(());
         };
-        io.record(|| format!("receives {}", show::<A::Reply>(&applied.outcome)));
+        io.record(|| format!("receives {}", (self.model.show_reply)(&applied.outcome)));
         client.wake_at = exponential(io.rng, io.now + Time::millis(1), io.think);
         self.completed += 1;
         match codec::decode::<SessionCommand<&[u8]>>(&open.command) {
@@ -113,7 +125,8 @@ impl TypedClient {
     /// Unless this server responds, the next attempt goes to a random one.
     fn send(&mut self, io: &mut ClientContext<'_>) {
         let Some(open) = &self.open else { return };
-        io.calls.push((self.leader, self.call, Call::Command(open.command.clone())));
+        let call = if chance(io.rng, 300) { Call::FencedCommand } else { Call::Command };
+        io.calls.push((self.leader, self.call, call(open.command.clone())));
         self.leader = NodeId(io.rng.random_range(1..=io.servers.max(1)));
         self.wake_at = io.now + between(io.rng, Time::millis(300), Time::millis(1_500));
     }
@@ -123,7 +136,7 @@ impl TypedClient {
     }
 }
 
-impl<A: Application<Command: Debug, Reply: Debug>> Workload for TypedWorkload<A> {
+impl Workload for TypedWorkload {
     fn wake(&mut self, client: u32, io: &mut ClientContext<'_>) {
         let index = (client as usize).wrapping_sub(1);
         let result = self.retry_or_begin(index, io);
@@ -145,13 +158,20 @@ impl<A: Application<Command: Debug, Reply: Debug>> Workload for TypedWorkload<A>
                 client.leader = server;
                 result = self.on_reply(index, &reply, io);
             } else {
-                if let Outcome::Refused(Refusal::NotLeader { leader: Some(leader) }) = outcome {
-                    client.leader = leader;
+                match outcome {
+                    Outcome::Refused(Refusal::NotLeader { leader: Some(leader) }) => client.leader = leader,
+                    // An old release cannot decode the commands of a later version.
+                    Outcome::Refused(Refusal::InactiveVersion { .. } | Refusal::Undecodable) => client.open = None,
+                    _ => {}
                 }
                 client.wake_at = io.now + between(io.rng, Time::millis(5), Time::millis(100));
             }
         }
         self.end_step(index, result, io);
+    }
+
+    fn advanced(&mut self, index: LogIndex, time: LogTime, migrated_to: Option<u32>) {
+        self.model.advance(index, time, migrated_to);
     }
 
     fn applied(&mut self, _: NodeId, at: &Position, command: &[u8], _: &[u8]) -> Result<(), String> {

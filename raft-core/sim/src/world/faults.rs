@@ -1,5 +1,7 @@
 use raft_core::{MembershipChange, NodeId, StateMachine, Storage};
 
+use super::clocks::Clocks;
+use super::releases::Release;
 use super::server::{CrashAt, ServerInput, SimServer};
 use super::{ProcessEvent, World, WorldEvent};
 use crate::network::FaultId;
@@ -60,6 +62,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     fn inject_process_fault(&mut self, id: NodeId, fault: &InjectedFault) -> Result<bool, Failure> {
         let now = self.now;
+        match fault {
+            InjectedFault::Upgrade { down, .. } => return Ok(self.install(id, Release::New, *down)),
+            InjectedFault::Rollback { down, .. } => return Ok(self.install(id, Release::RolledBack, *down)),
+            _ => {}
+        }
         let Some(server) = self.servers.get_mut(id) else { return Ok(false) };
         let Some(process) = &mut server.process else { return Ok(false) };
         match fault {
@@ -81,7 +88,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 server.is_altered = true;
                 self.oracle.alter_state(id);
             }
+            InjectedFault::FailedDatabase { calls, .. } => {
+                process.has_failing_database = true;
+                server.database.borrow_mut().fails_after = Some(*calls);
+            }
             InjectedFault::Jump { ticks, .. } => {
+                server.clocks.unix = Clocks::draw(&mut self.clock_rng).unix;
                 for _ in 0..*ticks {
                     self.give(id, ServerInput::Tick)?;
                 }

@@ -5,9 +5,12 @@
 //!          ── every client has written and read once more ──> Equal ── all logs and states are equal ──> Ended
 //! ```
 
+use std::time::Duration;
+
 use raft_core::{Configuration, MembershipChange, NodeId, StateMachine, Status, Storage};
 use rand::RngExt;
 
+use super::releases::Release;
 use super::server::SimServer;
 use super::{World, WorldEvent};
 use crate::report::Failure;
@@ -28,10 +31,11 @@ pub(super) enum RunPhase {
     Pending(Time),
     Last(Time),
     /// The logs must be equal by `until`. The deadline moves as long as the servers apply more than `applied` entries
-    /// in total, because a server far behind may need minutes.
+    /// in total, because a server far behind may need minutes. The `timer` with this deadline must fire.
     Equal {
         until: Time,
         applied: u64,
+        timer: Option<Duration>,
     },
     Ended,
 }
@@ -86,17 +90,15 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }
             RunPhase::Last(until) => {
                 if self.have_ended(until, "new operations")? {
-                    self.phase = RunPhase::Equal { until: now + PROGRESS_TIMEOUT, applied: self.applied() };
+                    self.await_equal(self.next_timer());
                 }
             }
-            RunPhase::Equal { until, applied } => match self.check_equal() {
+            RunPhase::Equal { until, applied, timer } => match self.check_equal(timer) {
                 Ok(()) => {
                     self.workload.check().map_err(|what| Failure::new("linearizable", what))?;
                     self.phase = RunPhase::Ended;
                 }
-                Err(_) if self.applied() > applied => {
-                    self.phase = RunPhase::Equal { until: now + PROGRESS_TIMEOUT, applied: self.applied() };
-                }
+                Err(_) if self.applied() > applied => self.await_equal(timer),
                 Err(failure) if now >= until => return Err(failure),
                 Err(_) => {}
             },
@@ -104,6 +106,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         self.queue.push(now + CHECK_INTERVAL, WorldEvent::Heal);
         Ok(())
+    }
+
+    fn await_equal(&mut self, timer: Option<Duration>) {
+        self.phase = RunPhase::Equal { until: self.now + PROGRESS_TIMEOUT, applied: self.applied(), timer };
     }
 
     /// Ten times the longest election timeout, which grows with the latency of the disks. The disks are fast again,
@@ -143,6 +149,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let Some(server) = self.servers.get_mut(id) else { continue };
             server.repair();
             self.resume(id)?;
+            self.install(id, Release::New, Time::ZERO);
             self.restart_if_needed(id)?;
         }
         self.break_minority();
@@ -193,7 +200,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         replicas.map(|replica| replica.node().last_applied().0).sum()
     }
 
-    fn check_equal(&mut self) -> Result<(), Failure> {
+    fn check_equal(&mut self, timer: Option<Duration>) -> Result<(), Failure> {
+        timer.map_or(Ok(()), |deadline| self.check_fired(deadline))?;
         let leader = self.leader_node().ok_or_else(|| Failure::new("settled", String::from("there is no leader")))?;
         let current = leader.configuration().clone();
         if current.is_joint() {

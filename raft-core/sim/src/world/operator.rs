@@ -47,8 +47,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             .leader_node()
             .map(|node| FormerMembership { history: node.history(), was_voter: node.configuration().is_voter(id) });
         let Some(server) = self.servers.get_mut(id) else { return };
+        let database = std::mem::take(&mut server.database);
         server.replace_disk();
         server.rejoins = former.filter(|_| chance(&mut self.timeout_rng, 500));
+        // A reset discards only the log. The server must clear its database itself.
+        if server.rejoins.is_some() {
+            server.database = database;
+        }
         self.oracle.wiped(id);
         self.operator.damaged = None;
         self.operator.replacing = Some((id, false));

@@ -1,5 +1,8 @@
-use raft_core::{Config, NodeId, Replica, RequestId, StateMachine, Storage};
+use raft_core::{Config, NodeId, Replica, RequestId, StartError, StateMachine, Storage};
 
+use super::clocks::Clocks;
+use super::machine::SimMachine;
+use super::releases::Release;
 use super::server::{ServerInput, ServerProcess, SimServer, config};
 use super::{ProcessEvent, World, WorldEvent};
 use crate::network::{Outbox, address};
@@ -33,16 +36,19 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             self.queue.push(now + Time::millis(20), WorldEvent::Start(id));
             return Ok(());
         }
+        server.clocks = Clocks::draw(&mut self.clock_rng);
+        let old = self.simulation.old_machine.as_ref().filter(|_| server.release != Release::New);
+        let machine = || SimMachine::new(old.unwrap_or(&self.simulation.machine)(), &server.database);
+        let mut refusal = None;
         let opened = storage.and_then(|storage| {
-            let storage = self.oracle.watch(id, storage);
-            let machine = self.oracle.watch_machine(id, (self.simulation.machine)());
-            let replica = Replica::new(config, shape.limits.replica_limits(), storage, Outbox::new(id), machine);
-            let replica = replica.map_err(|error| error.to_string())?;
-            Ok(if shape.machine_task.is_some() {
-                replica.with_tasks(self.oracle.watch_machine(id, (self.simulation.machine)()))
-            } else {
-                replica
-            })
+            let (storage, watched) = (self.oracle.watch(id, storage), self.oracle.watch_machine(id, machine()));
+            let replica = Replica::new(config, shape.limits.replica_limits(), storage, Outbox::new(id), watched);
+            let replica = replica.map_err(|error| refusal.insert(error).to_string())?;
+            if shape.machine_task.or(shape.snapshot_task).is_none() {
+                return Ok(replica);
+            }
+            let replica = replica.with_tasks(self.oracle.watch_machine(id, machine()));
+            Ok(if shape.machine_task.is_some() { replica } else { replica.applying_itself() })
         });
         match opened {
             Ok(replica) => {
@@ -56,7 +62,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 self.record(|| TraceEvent::Started { server: id, boot_id });
                 self.after_input(id)
             }
-            Err(error) => self.handle_failed_start(id, error),
+            Err(error) => self.handle_failed_start(id, error, refusal.as_ref()),
         }
     }
 
@@ -64,16 +70,19 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.servers.get(id).ok_or("there is no such server")?.open_storage(&self.plan.shape)
     }
 
-    fn handle_failed_start(&mut self, id: NodeId, error: String) -> Result<(), Failure> {
+    /// `refusal` is `None` if the storage did not open.
+    fn handle_failed_start(&mut self, id: NodeId, error: String, refusal: Option<&StartError>) -> Result<(), Failure> {
+        let is_upgraded = matches!(refusal, Some(StartError::Version(_))) && self.upgrade_if_too_old(id);
         let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
-        let (may_halt, boot_id) = (server.may_halt, server.boot_id);
+        let is_disk_failure = server.may_halt && matches!(refusal, None | Some(StartError::Storage(_)));
+        let boot_id = server.boot_id;
         // The failed start may have written to the disk.
         server.device.disk.crash(&mut self.disk_rng);
         self.record(|| TraceEvent::Halted { server: id, why: error.clone() });
-        if !may_halt {
+        if !is_disk_failure && !is_upgraded {
             return Err(Failure::new("starts", format!("server {id} does not start: {error}")));
         }
-        if self.operator.damaged == Some(id) {
+        if is_disk_failure && self.operator.damaged == Some(id) {
             return self.begin_repair(id, boot_id, error);
         }
         self.queue.push(self.now + Time::millis(500), WorldEvent::Start(id));
@@ -85,6 +94,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let Some(server) = self.servers.get_mut(id) else { return };
         if server.process.take().is_some() {
             server.device.disk.crash(&mut self.disk_rng);
+            server.database.borrow_mut().crash(&mut self.disk_rng);
             self.oracle.crashed(id);
             self.record(|| TraceEvent::Crashed { server: id });
         }
@@ -103,11 +113,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     }
 
     pub(super) fn poll(&mut self, id: NodeId) -> Result<(), Failure> {
-        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
+        let Some(SimServer { clocks, process: Some(process), .. }) = self.servers.get_mut(id) else { return Ok(()) };
         process.is_poll_scheduled = false;
         if process.held.is_some() {
             return Ok(());
         }
+        process.replica.set_time(clocks.monotonic, clocks.unix);
         process.replica.poll();
         self.after_input(id)
     }
@@ -166,19 +177,31 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             ServerInput::Message(message) => process.replica.receive(*message),
             ServerInput::MachineTaskDone => {
                 if let Some(task) = process.machine_task.take() {
-                    process.replica.finish_task(task.run());
+                    let task = task.run(&mut |request| process.replica.serve(request));
+                    process.replica.finish_task(task);
+                }
+            }
+            ServerInput::SnapshotTaskDone => {
+                if let Some(task) = process.snapshot_tasks.pop_front() {
+                    let task = task.run(&mut |request| process.replica.serve(request));
+                    process.replica.finish_snapshot_task(task);
                 }
             }
             ServerInput::Call(caller, call) => {
                 process.last_request = process.last_request.saturating_add(1);
                 let request = RequestId(process.last_request);
                 process.requests.insert(request, caller);
+                let fence = matches!(call, Call::FencedCommand(_)).then(|| process.replica.node().current_term());
                 match call {
-                    Call::Command(command) => {
-                        let (tag, command) = self.submissions.submit((id, boot_id), &command);
+                    Call::Command(command) | Call::FencedCommand(command) => {
+                        let (tag, command) =
+                            self.submissions.submit((id, boot_id), self.fastest_clock, fence, &command);
                         let timeout = command_timeout(&mut self.timeout_rng, &self.plan.shape);
                         process.commands.insert(request, (tag, self.now + timeout));
-                        process.replica.submit(request, &command);
+                        match fence {
+                            Some(term) => process.replica.submit_as_leader(request, &command, term),
+                            None => process.replica.submit(request, &command),
+                        }
                     }
                     Call::Query(query) => process.replica.query(request, query),
                 }
@@ -188,15 +211,23 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.after_input(id)
     }
 
-    pub(super) fn begin_machine_task(&mut self, id: NodeId) {
-        let Some(time) = self.plan.shape.machine_task else { return };
+    /// A task does all its work at the end of its time.
+    pub(super) fn begin_tasks(&mut self, id: NodeId) {
+        let ClusterShape { machine_task, snapshot_task, .. } = self.plan.shape;
+        let Some((time, process)) = machine_task.or(snapshot_task).zip(self.servers.process_mut(id)) else { return };
         // After the faults all state machines are fast, like the disks.
-        let time = if self.phase.has_faults() { time } else { Time::micros(500) };
-        if let Some(process) = self.servers.process_mut(id)
-            && let Some(task) = process.replica.take_task(|_| true)
-        {
+        let limited = |time| if self.phase.has_faults() { time } else { Time::micros(500) };
+        let mut ends = Vec::new();
+        if let Some(task) = process.replica.take_task(|_| true) {
             process.machine_task = Some(task);
-            self.schedule(id, time, ProcessEvent::MachineTaskDone);
+            ends.push((limited(time), ProcessEvent::MachineTaskDone));
+        }
+        if let Some(task) = process.replica.take_snapshot_task() {
+            process.snapshot_tasks.push_back(task);
+            ends.push((limited(snapshot_task.unwrap_or(time)), ProcessEvent::SnapshotTaskDone));
+        }
+        for (after, event) in ends {
+            self.schedule(id, after, event);
         }
     }
 

@@ -10,6 +10,8 @@
 //! From the disaster until they are erased, the other servers are *outsiders*. They may elect leaders of their own.
 //! The clients keep running, and all their calls go to the survivor.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use raft_core::{
     Commands, Entry, HardState, LogIndex, NodeId, Payload, Position, SnapshotChunk, SnapshotMeta, StateMachine,
@@ -17,8 +19,9 @@ use raft_core::{
 };
 use rand::RngExt;
 
+use super::machine::SimMachine;
 use super::{World, WorldEvent};
-use crate::oracle::split_tag;
+use crate::oracle::{LogTimes, split_tag};
 use crate::plan::InjectedFault;
 use crate::report::Failure;
 use crate::time::{Time, between};
@@ -43,8 +46,9 @@ struct Backup {
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     /// Returns `false` if the fault is skipped.
     pub(super) fn begin_disaster(&mut self, survivor: NodeId, fault: &InjectedFault) -> Result<bool, Failure> {
-        let is_quiet =
-            W::SURVIVES_RECOVERY && self.disaster.is_none() && self.servers.iter().all(|other| !other.is_lost);
+        // The log of a database has no snapshot for a backup.
+        let may_recover = W::SURVIVES_RECOVERY && (self.simulation.machine)().durable().is_none();
+        let is_quiet = may_recover && self.disaster.is_none() && self.servers.iter().all(|other| !other.is_lost);
         let Some(replica) = self.servers.get(survivor).and_then(|server| server.replica()).filter(|_| is_quiet) else {
             return Ok(false);
         };
@@ -116,7 +120,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         force_new_cluster(&mut storage, id, "", self.fault_rng.random()).map_err(|error| error.to_string())?;
         self.sync(id);
         self.oracle.recovered(id, &storage).map_err(|error| error.to_string())?;
-        let machine = backup.replay((self.simulation.machine)(), &storage)?;
+        let machine = backup.replay(SimMachine::<M>::new((self.simulation.machine)(), &Rc::default()), &storage)?;
+        self.log_times = LogTimes::default();
         self.submissions.recovered(backup.meta.last_included_index);
         self.workload.recovered(self.now, backup.meta.last_included_index, &machine);
         drop(storage);
@@ -184,10 +189,10 @@ impl Backup {
     /// The state with which the new history begins.
     fn replay<M: StateMachine>(&self, mut machine: M, storage: &impl Storage) -> Result<M, String> {
         if self.meta.last_included_index > LogIndex(0) {
-            machine.restore(&self.state).map_err(|error| error.to_string())?;
+            machine.restore(&mut self.state[..].into()).map_err(|error| error.to_string())?;
         }
-        let mut origins = self.meta.origins.clone();
-        for Entry { index, term, payload } in self.entries.iter().filter(|entry| origins.admit(entry)) {
+        let mut apply_state = self.meta.apply_state.clone();
+        for Entry { index, term, payload } in self.entries.iter().filter(|entry| apply_state.admit(entry)) {
             let Payload::Command(commands) = payload else { continue };
             let digest = storage.digest(*index).map_err(|error| error.to_string())?;
             for (command, number) in Commands::of(commands).zip(0..) {

@@ -94,6 +94,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             ClusterRequest::AddLearner { id: learner, .. } => {
                 self.was_committed(*since, |members| members.learners().contains(learner))
             }
+            ClusterRequest::Activate { version } => *version <= self.oldest_version() || self.may_need_new_release,
             ClusterRequest::Remove { id: removed } => {
                 self.was_committed(*since, |members| !members.is_member(*removed))
             }

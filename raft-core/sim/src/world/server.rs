@@ -1,10 +1,16 @@
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
 use raft_core::recovery::FormerMembership;
 use raft_core::{
-    Config, Configuration, Incarnation, LogIndex, MachineTask, Message, NodeId, Replica, RequestId, RoleName, Term,
+    Config, Configuration, Incarnation, LogIndex, MachineTask, Message, NodeId, Replica, RequestId, RoleName,
+    SnapshotTask, Term,
 };
 
+use super::clocks::Clocks;
+use super::machine::{Journal, SimMachine};
+use super::releases::Release;
 use super::requests::OpenChange;
 use crate::network::Outbox;
 use crate::oracle::{WatchedMachine, WatchedStorage};
@@ -13,7 +19,7 @@ use crate::simulation::{DiskWithStorage, Simulation, StorageConfig};
 use crate::time::Time;
 use crate::workload::Call;
 
-pub(super) type SimReplica<S, M> = Replica<WatchedStorage<S>, Outbox, WatchedMachine<M>>;
+pub(super) type SimReplica<S, M> = Replica<WatchedStorage<S>, Outbox, WatchedMachine<SimMachine<M>>>;
 
 /// All servers, with the ids from 1 on.
 pub(super) struct Servers<S, M>(pub(super) Vec<SimServer<S, M>>);
@@ -21,6 +27,8 @@ pub(super) struct Servers<S, M>(pub(super) Vec<SimServer<S, M>>);
 pub(super) struct SimServer<S, M> {
     pub(super) id: NodeId,
     pub(super) device: DiskWithStorage<S>,
+    pub(super) database: Rc<RefCell<Journal>>,
+    pub(super) release: Release,
     pub(super) incarnation: Incarnation,
     pub(super) is_initial_member: bool,
     /// The server asks the cluster itself to remove it and to add it again.
@@ -34,6 +42,7 @@ pub(super) struct SimServer<S, M> {
     pub(super) is_broken: bool,
     /// The speed of the clock in thousandths.
     pub(super) clock: u32,
+    pub(super) clocks: Clocks,
     /// Syncs take this many times as long.
     pub(super) slowness: u32,
     pub(super) stalls: u32,
@@ -46,7 +55,9 @@ pub(super) struct SimServer<S, M> {
 
 pub(super) struct ServerProcess<S, M> {
     pub(super) replica: SimReplica<S, M>,
-    pub(super) machine_task: Option<MachineTask<WatchedMachine<M>>>,
+    pub(super) machine_task: Option<MachineTask<WatchedMachine<SimMachine<M>>>>,
+    /// The task of a cancelled snapshot may still run when the next one begins.
+    pub(super) snapshot_tasks: VecDeque<SnapshotTask>,
     pub(super) held: Option<Vec<ServerInput>>,
     pub(super) is_poll_scheduled: bool,
     pub(super) requests: BTreeMap<RequestId, Caller>,
@@ -59,6 +70,7 @@ pub(super) struct ServerProcess<S, M> {
     pub(super) role: (RoleName, Term),
     pub(super) committed: u64,
     pub(super) halted: bool,
+    pub(super) has_failing_database: bool,
     pub(super) is_syncing: bool,
 }
 
@@ -81,6 +93,7 @@ pub(super) enum ServerInput {
     Message(Box<Message>),
     Call(Caller, Call),
     MachineTaskDone,
+    SnapshotTaskDone,
 }
 
 impl<S, M> Servers<S, M> {
@@ -106,6 +119,8 @@ impl<S, M> SimServer<S, M> {
         Self {
             id,
             device: (simulation.disk)(format!("the disk of server {id}")),
+            database: Rc::default(),
+            release: if simulation.old_machine.is_some() { Release::Old } else { Release::New },
             incarnation: Incarnation(u64::from(id.0)),
             is_initial_member,
             rejoins: None,
@@ -115,6 +130,7 @@ impl<S, M> SimServer<S, M> {
             is_retired: false,
             is_broken: false,
             clock: 1000,
+            clocks: Clocks::default(),
             slowness: 1,
             stalls: 0,
             may_halt: false,
@@ -134,6 +150,7 @@ impl<S, M> SimServer<S, M> {
 
     pub(super) fn replace_disk(&mut self) {
         self.device.disk.wipe();
+        self.database = Rc::default();
         self.incarnation = Incarnation(self.incarnation.0.saturating_add(1_000));
         self.is_initial_member = false;
         self.is_lost = true;
@@ -153,6 +170,7 @@ impl<S, M> SimServer<S, M> {
             process.crash_at = None;
         }
         self.device.disk.repair();
+        self.database.borrow_mut().fails_after = None;
     }
 }
 
@@ -161,6 +179,7 @@ impl<S, M> ServerProcess<S, M> {
         Self {
             replica,
             machine_task: None,
+            snapshot_tasks: VecDeque::new(),
             held: None,
             is_poll_scheduled: false,
             requests: BTreeMap::new(),
@@ -172,6 +191,7 @@ impl<S, M> ServerProcess<S, M> {
             role: (RoleName::Follower, Term(0)),
             committed: 0,
             halted: false,
+            has_failing_database: false,
             is_syncing: false,
         }
     }

@@ -24,16 +24,17 @@ use crate::types::{LogIndex, NodeId, Term};
 enum Plan {
     Change { change: MembershipChange, deferred: Option<MembershipChange> },
     Transfer(NodeId),
+    Activate(u32),
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins a change on the leader, without retries and without a reply: see [`request`](Self::request) for those.
-    /// Returns the first entry of a membership change, or the last entry before a leadership transfer.
+    /// Returns the first entry of a membership change or an activation, or the last entry before a leadership transfer.
     ///
     /// # Errors
     /// This server is not the leader, or the change is impossible now.
     pub fn start_change(&mut self, change: &ClusterRequest) -> Result<(LogIndex, Term), Refusal> {
-        self.plan(change).map(|plan| self.begin(plan))
+        self.plan(change).inspect_err(|refusal| self.ask_again(change, *refusal)).map(|plan| self.begin(plan))
     }
 
     pub(super) fn respond(&mut self, from: NodeId, attempt: &Attempt) -> Response {
@@ -43,7 +44,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn judge(&mut self, from: NodeId, Attempt { change, version, .. }: &Attempt) -> Result<Verdict, Refusal> {
-        let plan = self.plan(change)?;
+        let plan = self.plan(change).inspect_err(|refusal| self.ask_again(change, *refusal))?;
         // A non-member may only ask to be added (fault N6).
         if !self.node.configuration().is_member(from) && change.member() != Some(from) {
             return Err(Refusal::NoMember { id: from });
@@ -77,6 +78,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.handle(Event::TransferLeadership(target));
                 (last, term)
             }
+            Plan::Activate(version) => {
+                self.activate(version);
+                (last.next(), term)
+            }
         }
     }
 
@@ -106,6 +111,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             // `Unchanged` and `NoMember` confirm a change, so they must describe the final, committed configuration.
             _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
             _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
+            ClusterRequest::Activate { version } => self.check_activation(version).map(|()| Plan::Activate(version)),
             ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if self.member_role(id).is_none() => {
                 Err(Refusal::NoMember { id })
             }
@@ -132,6 +138,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         if self.member_role(id) == Some(role) && is_at(current, id, address) {
             return Err(Refusal::Unchanged);
+        }
+        if !current.is_member(id) {
+            self.check_new_member(id)?;
         }
         let addresses = Vec::from_iter((!address.is_empty()).then(|| (id, String::from(address))));
         let with_member = |members: &Configuration| {
@@ -167,7 +176,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     && is_at(self.node.configuration(), id, change.address())
             }
             ClusterRequest::TransferLeadership { .. } => self.as_leader().is_some_and(|own| own.transfer.is_some()),
-            ClusterRequest::AddLearner { .. } | ClusterRequest::Remove { .. } => false,
+            ClusterRequest::AddLearner { .. } | ClusterRequest::Remove { .. } | ClusterRequest::Activate { .. } => {
+                false
+            }
         }
     }
 
@@ -233,7 +244,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         (*term == self.node.current_term() && self.node.role() == RoleName::Leader).then_some(change)
     }
 
-    pub(super) fn as_leader(&self) -> Option<&Leader> {
+    pub(in crate::replica) fn as_leader(&self) -> Option<&Leader> {
         if let Role::Leader(leader) = &self.node.role { Some(leader) } else { None }
     }
 }

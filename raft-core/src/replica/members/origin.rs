@@ -87,10 +87,11 @@ impl OpenRequest {
         }
     }
 
-    /// `led_term` is the origin's term, if it knows the leader of that term.
-    pub(super) fn is_done(&self, led_term: Option<Term>, commit_index: LogIndex, now: u64) -> bool {
+    /// `led_term` is the origin's term, if it knows the leader of that term. `active` is its version of the state machine.
+    pub(super) fn is_done(&self, led_term: Option<Term>, commit_index: LogIndex, active: u32, now: u64) -> bool {
+        let is_active = !matches!(self.attempt.change, ClusterRequest::Activate { version } if version > active);
         self.confirmed.is_some_and(|Confirmed { term, index, deadline }| {
-            (led_term >= Some(term) && commit_index >= index) || now >= deadline
+            (led_term >= Some(term) && commit_index >= index && is_active) || now >= deadline
         })
     }
 
@@ -110,6 +111,7 @@ impl OpenRequest {
             ClusterRequest::TransferLeadership { target: Some(target) } => from == target,
             ClusterRequest::TransferLeadership { target: None } => self.leader.is_some_and(|leader| leader != from),
             ClusterRequest::Remove { id } => may_have_begun && verdict == Verdict::Refused(Refusal::NoMember { id }),
+            ClusterRequest::Activate { .. } => verdict == Verdict::Refused(Refusal::Unchanged),
             _ => may_have_begun && verdict == Verdict::Refused(Refusal::Unchanged),
         }
     }
@@ -117,6 +119,9 @@ impl OpenRequest {
     const fn is_transient(&self, reason: Refusal) -> bool {
         match reason {
             Refusal::ChangeInProgress | Refusal::NoCommitInTerm | Refusal::TransferInProgress { .. } => true,
+            Refusal::UnknownVersions { .. } => true,
+            // The report of a member may be from just before its upgrade.
+            Refusal::UnsupportedVersion { .. } => matches!(self.attempt.change, ClusterRequest::Activate { .. }),
             // A new leader may not have received responses from all voters yet.
             Refusal::VoterUnreachable { .. } => self.attempt.version.is_some(),
             _ => false,

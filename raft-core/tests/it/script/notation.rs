@@ -207,7 +207,7 @@ fn parse_chunk(text: &str) -> Result<SnapshotChunk, String> {
         digest: Some(Digest([7; 32])),
         configuration: parse_configuration(members)?,
         state: Some(state_digest(&state)),
-        origins: raft_core::Origins::new(),
+        apply_state: raft_core::ApplyState::new(),
     };
     Ok(SnapshotChunk { meta, offset: fields.number("offset")?, data, done: fields.has("done") })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_sim::plan::RunPlan;
-use raft_sim::{Failure, Report, Time, kv_simulation};
+use raft_sim::{Failure, Report, Time, draw_plan, run_plan};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SimEngine {
@@ -15,7 +15,7 @@ pub(crate) struct SimEngine {
 }
 
 impl SimEngine {
-    pub(crate) const REAL: Self = Self { draw: RunPlan::draw, simulate, marks };
+    pub(crate) const REAL: Self = Self { draw: draw_plan, simulate: run_plan, marks };
 
     /// Returns a failure if drawing the plan panics.
     pub(crate) fn plan(&self, seed: u64) -> Result<RunPlan, Failure> {
@@ -50,10 +50,6 @@ fn catch<T>(run: impl FnOnce() -> T) -> Result<T, Failure> {
 
 pub(crate) fn catch_panics_quietly() {
     std::panic::set_hook(Box::new(|panic| PANIC.set(Some(panic.to_string().replace('\n', " ")))));
-}
-
-fn simulate(plan: RunPlan, with_trace: bool) -> Report {
-    kv_simulation().run_plan(plan, with_trace)
 }
 
 fn marks() -> Vec<(&'static str, u64)> {

@@ -141,7 +141,7 @@ impl TestCluster {
             }
             Call::Command(_) if chance(&mut self.rng, 50) => Outcome::Refused(Refusal::Overloaded),
             Call::Command(_) if chance(&mut self.rng, 30) => Outcome::Unknown,
-            Call::Command(command) => {
+            Call::Command(command) | Call::FencedCommand(command) => {
                 self.index += 1;
                 let number = self.rng.random_range(0..3);
                 let position = Position { index: LogIndex(self.index), term: Term(1), number, digest: None };

@@ -196,7 +196,7 @@ impl LogRun {
             digest: self.log.digest(index).unwrap(),
             configuration: members(),
             state: None,
-            origins: raft_core::Origins::new(),
+            apply_state: raft_core::ApplyState::new(),
         };
         for (offset, done) in [(0, false), (300, true)] {
             let data = Bytes::from(vec![9; 300]);

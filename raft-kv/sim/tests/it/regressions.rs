@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use raft_sim::plan::RunPlan;
-use raft_sim::{Time, kv_simulation, trace};
+use raft_sim::{Time, draw_plan, run_plan, trace};
 
 const REGRESSIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/regressions");
 
@@ -17,7 +17,7 @@ fn plans_that_once_failed_pass() {
     for file in plans() {
         let text = fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         let plan: RunPlan = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-        if let Some(failure) = kv_simulation().run_plan(plan, false).failure {
+        if let Some(failure) = run_plan(plan, false).failure {
             let (name, command) = (file.display(), "cargo run --release -p raft-sim -- replay --plan");
             let _ = writeln!(broken, "{name} fails again: {failure}\n  to replay it: {command} {name}");
         }
@@ -38,17 +38,17 @@ fn plans() -> Vec<PathBuf> {
 
 #[test]
 fn equal_plans_give_equal_runs() {
-    for seed in [1, 5] {
+    for seed in [1, 4, 9] {
         let plan = short(seed);
-        let (first, second) = (kv_simulation().run_plan(plan.clone(), true), kv_simulation().run_plan(plan, false));
+        let (first, second) = (run_plan(plan.clone(), true), run_plan(plan, false));
         assert_eq!(first.fingerprint, second.fingerprint, "seed {seed}: recording a trace changes the run");
         assert_eq!(
             (first.steps, first.operations, first.committed),
             (second.steps, second.operations, second.committed)
         );
-        let third = kv_simulation().run_plan(first.plan.clone(), true);
+        let third = run_plan(first.plan.clone(), true);
         assert_eq!(trace::timeline(&first).to_string(), trace::timeline(&third).to_string(), "seed {seed}");
-        assert_ne!(first.fingerprint, kv_simulation().run_plan(short(seed + 1), false).fingerprint);
+        assert_ne!(first.fingerprint, run_plan(short(seed + 1), false).fingerprint);
     }
 }
 
@@ -57,8 +57,8 @@ fn equal_plans_give_equal_runs() {
 fn a_seed_always_has_the_same_plan() {
     let mut drawn = String::new();
     for seed in 0..100 {
-        let text = serde_json::to_string(&RunPlan::draw(seed)).unwrap();
-        assert_eq!(serde_json::from_str::<RunPlan>(&text).unwrap(), RunPlan::draw(seed), "saving changes the plan");
+        let text = serde_json::to_string(&draw_plan(seed)).unwrap();
+        assert_eq!(serde_json::from_str::<RunPlan>(&text).unwrap(), draw_plan(seed), "saving changes the plan");
         let _ = writeln!(drawn, "{seed} {:016x}", fnv(text.as_bytes()));
     }
     super::golden(Path::new(DRAWN), &drawn);
@@ -73,7 +73,7 @@ fn fnv(bytes: &[u8]) -> u64 {
 fn new_seeds_pass() {
     let mut faults = 0;
     for seed in 1_000..1_010 {
-        let report = kv_simulation().run_plan(short(seed), false);
+        let report = run_plan(short(seed), false);
         assert_eq!(report.failure, None, "seed {seed}, shortened");
         faults += report.faults.values().sum::<u64>();
     }
@@ -81,7 +81,7 @@ fn new_seeds_pass() {
 }
 
 fn short(seed: u64) -> RunPlan {
-    let mut plan = RunPlan::draw(seed);
+    let mut plan = draw_plan(seed);
     plan.shape.duration = plan.shape.duration.min(Time::secs(4));
     plan
 }

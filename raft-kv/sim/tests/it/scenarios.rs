@@ -1,6 +1,7 @@
 //! Scenarios for faults that have broken real systems. The name of a test begins with the id of the fault. Each test
 //! also checks that the situation really occurred, so that it cannot pass by accident.
 
+mod applications;
 mod disks;
 mod processes;
 mod sessions;
@@ -43,7 +44,10 @@ fn run_in(simulation: &SimulationWith<impl Workload>, plan: RunPlan) -> Observed
 
 /// Like [`run`], but the target of a fault need not exist.
 fn run_whatever_happens(simulation: &SimulationWith<impl Workload>, plan: RunPlan) -> ObservedRun {
-    let report = simulation.run_plan(plan, true);
+    observe(simulation.run_plan(plan, true))
+}
+
+fn observe(report: Report) -> ObservedRun {
     if let Some(failure) = &report.failure {
         let from = failure.at - Time::millis(500);
         panic!("{failure}\n{}", raft_sim::trace::timeline(&report).from(from));

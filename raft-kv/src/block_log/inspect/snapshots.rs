@@ -13,7 +13,8 @@ use crate::disk::Disk;
 pub(in super::super) fn intact(disk: &impl Disk, file: &str) -> Option<SnapshotMeta> {
     let layout = snapshot_file::read(disk, file).ok()?;
     let is_named = snapshot_name(layout.meta.last_included_index) == file;
-    let is_intact = |chunk: &StoredChunk| matches!(chunk.read(disk, file, layout.state_at), Ok(Some(_)));
+    let is_intact =
+        |chunk: &StoredChunk| matches!(chunk.read_into(disk, file, layout.state_at, &mut Vec::new()), Ok(true));
     (is_named && layout.chunks.iter().all(is_intact)).then_some(layout.meta)
 }
 
@@ -24,7 +25,7 @@ pub(super) fn state(disk: &impl Disk, file: &str) -> Result<Vec<u8>, StorageErro
     for chunk in &chunks {
         let place = format!("{} at byte {}", disk.place_of(file), state_at.saturating_add(chunk.offset));
         let damaged = || StorageError::Damaged { place, what: invalid_checksum(chunk) };
-        state.extend(chunk.read(disk, file, state_at)?.ok_or_else(damaged)?);
+        chunk.read_into(disk, file, state_at, &mut state)?.then_some(()).ok_or_else(damaged)?;
     }
     Ok(state)
 }
@@ -73,9 +74,9 @@ impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
         }
         for chunk in &chunks {
             let at = state_at.saturating_add(chunk.offset);
-            match chunk.read(self.disk, file, state_at) {
-                Ok(Some(_)) => {}
-                Ok(None) => self.report(severity, file, Some(at), invalid_checksum(chunk)),
+            match chunk.read_into(self.disk, file, state_at, &mut Vec::new()) {
+                Ok(true) => {}
+                Ok(false) => self.report(severity, file, Some(at), invalid_checksum(chunk)),
                 Err(error) => self.report(severity, file, Some(at), error.to_string()),
             }
             self.advance(chunk.len as u64);

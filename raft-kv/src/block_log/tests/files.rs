@@ -42,7 +42,7 @@ fn a_write_longer_than_a_segment_gets_a_longer_segment() {
         apply(&mut log, &LogOperation::Append(vec![(0, len)]));
     }
     let lens: Vec<u64> = (1..=4).map(|number| log.disk().len(&segment_name(number)).unwrap()).collect();
-    assert!(lens[0] <= 600 && lens[1] > 5_000 && lens[2] <= 600 && lens[3] > 700, "{lens:?}");
+    assert!(lens[0] <= 628 && lens[1] > 5_000 && lens[2] <= 628 && lens[3] > 700, "{lens:?}");
     assert_eq!(read(&reopen(&log, SHORT)), read(&log));
 }
 
@@ -113,7 +113,7 @@ fn nothing_is_deleted_before_the_installation_is_durable() {
     let held = read(&reopen(&log, SHORT));
     assert_eq!((held.before.height.next(), segments(&reopen(&log, SHORT))), (LogIndex(1), all.clone()));
     sync(&mut log);
-    assert!(segments(&log).len() < all.len());
+    assert!(segments(&log)[0] > all[0]);
 }
 
 #[test]
@@ -201,7 +201,11 @@ fn a_log_of_an_early_version_is_refused_and_not_changed() {
 
 #[test]
 fn d2_a_missing_segment_or_snapshot_is_damage() {
-    let contents = reopen(&small(), SHORT).disk().contents();
+    let mut log = small();
+    // Without a tail: a first segment that the snapshot covers may be missing, as after log compaction.
+    apply(&mut log, &snapshot(1, 300, 2, 0));
+    append(&mut log, 9);
+    let contents = reopen(&log, SHORT).disk().contents();
     for name in contents.keys().filter(|name| ![SPARE, SEAL].contains(&name.as_str())) {
         let mut less = contents.clone();
         less.remove(name);

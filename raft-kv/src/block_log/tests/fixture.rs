@@ -11,7 +11,7 @@ pub(crate) type Files = BTreeMap<String, Vec<u8>>;
 
 pub(crate) const DISK: Incarnation = Incarnation(0x1122_3344_5566_7788);
 pub(crate) const LONG: LogOptions = segments_of(1 << 20);
-pub(crate) const SHORT: LogOptions = segments_of(600);
+pub(crate) const SHORT: LogOptions = segments_of(628);
 pub(crate) const FIRST: &str = "segment-0000000000000001";
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -114,7 +114,7 @@ pub(crate) fn describe(log: &impl Storage, index: u64) -> SnapshotMeta {
         digest: log.digest(LogIndex(index)).unwrap_or(other),
         configuration: Configuration::new([NodeId(index as u32), NodeId(1)]),
         state: Some(Digest([!index as u8; 32])),
-        origins: raft_core::Origins::new(),
+        apply_state: raft_core::ApplyState::new(),
     }
 }
 

@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_core::{
-    Config, Configuration, Digest, Incarnation, LogIndex, MembershipChange, Message, NodeId, Position, Replica,
-    RequestId, RestoreError, RoleName, StateMachine,
+    Config, Configuration, Digest, FrozenState, Incarnation, LogIndex, MembershipChange, Message, NodeId, Position,
+    Replica, RequestId, RestoreError, RoleName, SnapshotReader, StateMachine,
 };
 use rand::RngExt;
 
@@ -35,12 +35,12 @@ impl StateMachine for SumMachine {
     fn query(&self, _query: &[u8]) -> Bytes {
         Bytes::from(self.sum.to_string())
     }
-    fn snapshot(&self) -> Vec<u8> {
-        self.sum.to_le_bytes().to_vec()
+    fn snapshot(&self) -> FrozenState {
+        self.sum.to_le_bytes().to_vec().into()
     }
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         self.sum = u64::from_le_bytes(
-            snapshot.try_into().map_err(|_| RestoreError { what: String::from("not eight bytes") })?,
+            snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: String::from("not eight bytes") })?,
         );
         Ok(())
     }

@@ -4,38 +4,79 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use raft_core::session::OperationId;
-use raft_core::typed::{Application, Typed, decode};
-use raft_core::{Position, StateMachine};
+use raft_core::session::{DIRECT_PREFIX, OperationId};
+use raft_core::typed::decode;
+use raft_core::{DecodeError, LogIndex, LogTime, Position, SnapshotReader, StateMachine};
+use serde::de::DeserializeOwned;
 
 /// Applies each write once, when the first server applies it. This is the order of the log.
-pub(super) struct Model<A> {
-    /// Never restored from a snapshot.
-    original: Typed<A>,
-    /// Restored from the snapshots of `original`, so that an incomplete snapshot is found without any fault.
-    restored: Typed<A>,
+pub(super) struct Model {
+    /// The first one is never restored. The second one is restored from the snapshots of the first, so that an incomplete
+    /// snapshot is found without any fault.
+    instances: [Box<dyn StateMachine>; 2],
+    check_command: fn(&[u8]) -> Result<u32, DecodeError>,
+    pub(super) show_command: fn(&[u8]) -> String,
+    pub(super) show_reply: fn(&[u8]) -> String,
+    version: u32,
     replies: BTreeMap<OperationId, Bytes>,
 }
 
-impl<A: Application<Command: Debug, Reply: Debug>> Model<A> {
-    pub(super) fn new(initial: &dyn Fn() -> A) -> Self {
-        Self { original: Typed::new(initial()), restored: Typed::new(initial()), replies: BTreeMap::new() }
+/// A database stores this instead of a position in a log.
+const POSITION: &[u8] = b"model";
+
+impl Model {
+    /// `M` has sessions, commands of the type `C`, and replies of the type `R`.
+    pub(super) fn new<M: StateMachine + 'static, C: DeserializeOwned + Debug, R: DeserializeOwned + Debug>(
+        machine: &dyn Fn() -> M,
+    ) -> Self {
+        let instances = [(); 2].map(|()| {
+            let mut instance: Box<dyn StateMachine> = Box::new(machine());
+            // After an error, the servers do not start either.
+            drop(instance.durable().map(|database| database.open()));
+            instance
+        });
+        let (show_command, show_reply) = (show::<C>, show::<R>);
+        Self {
+            instances,
+            check_command: M::check_command,
+            show_command,
+            show_reply,
+            version: 1,
+            replies: BTreeMap::new(),
+        }
     }
 
-    /// Ignores further copies of a write.
+    /// The version that a command needs.
+    pub(super) fn version_of(&self, command: &[u8]) -> Result<u32, String> {
+        let version = (self.check_command)(&[DIRECT_PREFIX, command].concat());
+        version.map_err(|error| format!("{}: {error}", (self.show_command)(command)))
+    }
+
+    pub(super) fn advance(&mut self, index: LogIndex, time: LogTime, migrated_to: Option<u32>) {
+        let versions = self.version + 1..=migrated_to.unwrap_or(0);
+        self.version = migrated_to.unwrap_or(self.version);
+        for instance in &mut self.instances {
+            versions.clone().for_each(|version| instance.migrate(version));
+            instance.advance(index, time);
+        }
+    }
+
+    /// Ignores further copies of a write, and a write that its client has abandoned for a later one.
     pub(super) fn apply(&mut self, at: &Position, request: OperationId, command: &[u8]) -> Result<(), String> {
-        if self.replies.contains_key(&request) {
+        if self.replies.range(request..=OperationId { number: u64::MAX, ..request }).next().is_some() {
             return Ok(());
+        }
+        if self.version_of(command)? > self.version {
+            return Err(format!("{} is applied in version {}", (self.show_command)(command), self.version));
         }
         // The state may grow with each write, so snapshots become rarer.
         if self.replies.len().is_power_of_two() {
-            let restored = self.original.begin_snapshot().and_then(|snapshot| self.restored.restore(&snapshot));
-            restored.map_err(|error| error.to_string())?;
+            self.restore().map_err(|error| error.to_string())?;
         }
-        let (reply, other) = (self.original.apply(at, command), self.restored.apply(at, command));
-        if self.original.digest() != self.restored.digest() {
-            let (command, reply, other) =
-                (show::<A::Command>(command), show::<A::Reply>(&reply), show::<A::Reply>(&other));
+        let (direct, [original, restored]) = ([DIRECT_PREFIX, command].concat(), &mut self.instances);
+        let (reply, other) = (original.apply(at, &direct), restored.apply(at, &direct));
+        if original.digest() != restored.digest() {
+            let (command, [reply, other]) = ((self.show_command)(command), [&reply[..], &other].map(self.show_reply));
             return Err(format!(
                 "two instances differ after {command}, with the replies {reply} and {other}: \
                  `apply` is not deterministic, or the snapshot omits a field"
@@ -45,6 +86,15 @@ impl<A: Application<Command: Debug, Reply: Debug>> Model<A> {
         Ok(())
     }
 
+    fn restore(&mut self) -> Result<(), Box<dyn std::error::Error>> {
+        for database in self.instances.iter_mut().filter_map(|instance| instance.durable()) {
+            database.commit(POSITION)?;
+        }
+        let [original, restored] = &mut self.instances;
+        let snapshot = original.snapshot().into_bytes()?;
+        Ok(restored.restore(&mut SnapshotReader::from(&snapshot[..]).with_position(POSITION))?)
+    }
+
     /// Checks the reply that a client has received.
     pub(super) fn check(&self, request: OperationId, reply: &[u8]) -> Result<(), String> {
         let expected =
@@ -52,10 +102,11 @@ impl<A: Application<Command: Debug, Reply: Debug>> Model<A> {
         if expected == reply {
             return Ok(());
         }
-        Err(format!("{request} has the reply {} instead of {}", show::<A::Reply>(reply), show::<A::Reply>(expected)))
+        let [reply, expected] = [reply, expected].map(self.show_reply);
+        Err(format!("{request} has the reply {reply} instead of {expected}"))
     }
 }
 
-pub(super) fn show<T: serde::de::DeserializeOwned + Debug>(encoded: &[u8]) -> String {
+fn show<T: DeserializeOwned + Debug>(encoded: &[u8]) -> String {
     decode::<T>(encoded).map_or_else(|error| error.to_string(), |value| format!("{value:?}"))
 }

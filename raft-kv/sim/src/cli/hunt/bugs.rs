@@ -379,16 +379,20 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace(
                 "self.store = store;",
                 "let before = std::mem::replace(&mut self.store, store);
-        for (key, stored) in before.pairs {
-            if !self.store.pairs.contains_key(&key) {
-                self.store.insert(key, stored);
+        for (key, stored) in before.pairs.iter() {
+            if self.store.get(key).is_none() {
+                self.store.insert(key.clone(), stored.clone());
             }
         }",
             ),
         SeededBug::new("WaitersStranded", "S7")
             .effect("Clients whose commands a received snapshot covers never get a reply.")
             .in_file("raft-core/src/replica/event_loop.rs")
-            .replace("self.own_writes.restored(&self.origins, &mut self.replies);", "self.own_writes.restored(&self.origins, &mut Default::default());"),
+            .replace("self.own_writes.restored(&self.apply_state.origins, &mut self.replies);", "self.own_writes.restored(&self.apply_state.origins, &mut Default::default());"),
+        SeededBug::new("CompactedBeforeFlush", "S12")
+            .effect("The log is compacted before the database has flushed: after a power failure, the server does not start.")
+            .in_file("raft-core/src/replica/event_loop.rs")
+            .replace("must_flush: marker.is_some()", "must_flush: false"),
         SeededBug::new("CopyApplied", "C8")
             .effect("A copy of the last batch applies again: a write is executed twice.")
             .in_file("raft-core/src/origins.rs")
@@ -409,8 +413,11 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("if batch.since < record.opened =>", "if batch.since < record.opened && index.0 == 0 =>"),
         SeededBug::new("SnapshotLacksOrigins", "C8")
             .effect("A snapshot lacks the last batch of each server: replicas skip different batches.")
-            .in_file("raft-core/src/replica/snapshot.rs")
-            .replace("SnapshotMeta { origins: self.origins.clone(), ..meta }", "meta"),
+            .in_file("raft-core/src/replica/compaction.rs")
+            .replace(
+                "apply_state: self.apply_state.clone(),",
+                "apply_state: {\n let mut state = self.apply_state.clone();\n state.origins = Default::default();\n state\n },",
+            ),
         SeededBug::new("ConfirmationOutlivesLeader", "C8")
             .effect("A batch that a former leader has confirmed is not sent again, although its entry is lost.")
             .in_file("raft-core/src/replica/writes.rs")
@@ -473,8 +480,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("Snapshots contain no sessions: a server that starts from one refuses writes that the others apply, and the states differ.")
             .in_file("raft-kv/src/machine.rs")
             .replace("sessions: count(self.sessions.count()),\n", "sessions: 0,\n")
-            .replace("self.sessions.shared()", "self.sessions.shared().take(0)")
             .in_file("raft-kv/src/machine/snapshot.rs")
+            .replace("machine.sessions.shared()", "machine.sessions.shared().take(0)")
             .replace("chain_update(sessions.to_bytes())", "chain_update(SessionSum::default().to_bytes())"),
         SeededBug::new("RepliesNotInSnapshot", "C3")
             .effect("Snapshots contain the sessions without their replies: a server that starts from one applies a retried write again.")
@@ -582,6 +589,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "self.bytes == 0 || self.bytes.saturating_add(bytes) <= max",
                 "self.bytes == 0 || bytes <= usize::MAX || max > 0",
             ),
+        SeededBug::new("ActivatedWithOldMembers", "V2")
+            .effect("A leader activates a version that only it supports: the other members stop.")
+            .in_file("raft-core/src/replica/members/versions.rs")
+            .replace(".try_for_each(|id| self.check_support(id, version))?;", ".for_each(drop);"),
         SeededBug::new("StateDigestIgnored", "I12")
             .effect("A server whose state differs from the majority's continues: it answers from a wrong state.")
             .in_file("raft-core/src/state_digest.rs")
@@ -594,7 +605,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("AnswersCrossed", "I14")
             .effect("The commands of one log entry get each other's replies: the history is not linearizable.")
             .in_file("raft-core/src/replica/applier.rs")
-            .replace("requests.into_iter();", "requests.into_iter().rev();"),
+            .replace("requests.drain(..);", "requests.drain(..).rev();"),
         SeededBug::new("SwapIgnoresExpected", "I14")
             .effect("Compare-and-swap swaps whatever the current value is: the history of the clients is not linearizable.")
             .in_file("raft-kv/src/machine/store.rs")
@@ -602,7 +613,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("DeleteKeepsKey", "I14")
             .effect("A deleted key still exists: the history of the clients is not linearizable.")
             .in_file("raft-kv/src/machine/store.rs")
-            .replace("existed: self.remove(key.canonical)", "existed: self.pairs.contains_key(key.canonical)"),
+            .replace("existed: self.remove(key.canonical)", "existed: self.get(key.canonical).is_some()"),
         SeededBug::new("CommitNotAnnounced", "I17")
             .effect("A heartbeat carries no commit index: without further writes, followers never apply the last entries.")
             .in_file("raft-core/src/node/output.rs")
@@ -610,6 +621,18 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "let leader_commit = self.log.commit_index().min(progress.match_index());",
                 "let leader_commit = progress.match_index().min(LogIndex(0));",
             ),
+        SeededBug::new("FenceIgnored", "I20")
+            .effect("A fenced write of a deposed leader applies in the term of its successor.")
+            .in_file("raft-core/src/apply_state.rs")
+            .replace("required != term", "required > term"),
+        SeededBug::new("TimeFromWallClock", "I21")
+            .effect("A leader measures log time on its wall clock: when that jumps, timers fire early.")
+            .in_file("raft-core/src/replica/timers.rs")
+            .replace("get_or_insert(monotonic);", "get_or_insert(unix);\n            let monotonic = unix.max(monotonic.min(unix));"),
+        SeededBug::new("TimerWaitsForCommand", "I21")
+            .effect("A leader appends no entry for a timer: in an idle cluster it never fires.")
+            .in_file("raft-core/src/replica/writes.rs")
+            .replace("0 if self.is_timer_due() =>", "0 if self.is_timer_due() && false =>"),
     ]
 });
 

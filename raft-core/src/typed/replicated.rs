@@ -1,11 +1,16 @@
-//! The two kinds of state that a [`Raft`](crate::Raft) replicates: an [`Application`], or a [`Raw`] state machine.
+//! The kinds of state that a server replicates: an [`Application`], a database [`OnDisk`], or a [`Raw`] state machine.
 
-use raft_core::session::{DIRECT_PREFIX, SessionLimits, Sessions};
-use raft_core::typed::{self, Application, Typed, TypedError};
-use raft_core::{Bytes, StateMachine};
+use alloc::vec::Vec;
 
-/// Connects the types of a [`Raft`](crate::Raft) with a [`StateMachine`], which works with bytes. You do not implement
-/// this trait: implement [`Application`], or wrap your state machine in [`Raw`].
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::{Application, Database, OnDisk, Typed, TypedError, decode, encode_initial_state, encode_into};
+use crate::StateMachine;
+use crate::session::{DIRECT_PREFIX, SessionLimits, Sessions};
+
+/// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. You do not implement this trait:
+/// implement [`Application`], or wrap a [`Database`] in [`OnDisk`], or a state machine in [`Raw`].
 pub trait Replicated: Send + 'static {
     /// The argument of a write.
     type Command;
@@ -19,8 +24,8 @@ pub trait Replicated: Send + 'static {
     /// Returns the state machine before the first command.
     fn machine(&self) -> Self::Machine;
 
-    /// Returns the state within the state machine.
-    fn state(machine: &Self::Machine) -> &Self::State;
+    /// Returns the state within the state machine; `None` if its database is closed.
+    fn state(machine: &Self::Machine) -> Option<&Self::State>;
 
     /// Encodes a command.
     fn encode(command: Self::Command) -> Result<Vec<u8>, TypedError>;
@@ -39,12 +44,11 @@ pub trait Replicated: Send + 'static {
     }
 }
 
-/// A [`StateMachine`] in its initial state. Its commands and replies are bytes, and it writes its own snapshots. Use it for
-/// a state that is larger than some megabytes.
+/// A [`StateMachine`] in its initial state. Its commands and replies are bytes, and it writes its own snapshots.
 #[derive(Clone, Debug, Default)]
 pub struct Raw<M>(pub M);
 
-impl<A: Application + Clone + Send + Sync + 'static> Replicated for A {
+impl<A: Application + Sync> Replicated for A {
     type Command = A::Command;
     type Reply = A::Reply;
     type State = A;
@@ -55,27 +59,47 @@ impl<A: Application + Clone + Send + Sync + 'static> Replicated for A {
         Sessions::new(Typed::without_initial_state(self.clone()), SessionLimits::default())
     }
 
-    fn state(machine: &Self::Machine) -> &A {
-        machine.machine().application()
+    fn state(machine: &Self::Machine) -> Option<&A> {
+        Some(machine.machine().application())
     }
 
     fn encode(command: A::Command) -> Result<Vec<u8>, TypedError> {
-        let mut encoded = Vec::with_capacity(COMMAND_BYTES_TYPICAL);
-        encoded.extend_from_slice(DIRECT_PREFIX);
-        typed::encode_into(&command, &mut encoded)?;
-        Ok(encoded)
+        encode_direct(&command)
     }
 
     fn decode(reply: Bytes) -> Result<A::Reply, TypedError> {
-        typed::decode(&reply)
+        decode(&reply)
     }
 
     fn initial_command(&self) -> Result<Option<Vec<u8>>, TypedError> {
-        Ok(Some([DIRECT_PREFIX, &typed::encode_initial_state(self)?].concat()))
+        Ok(Some([DIRECT_PREFIX, &encode_initial_state(self)?].concat()))
     }
 
     fn lacks_initial_state(machine: &Self::Machine) -> bool {
         machine.machine().lacks_initial_state()
+    }
+}
+
+impl<D: Database> Replicated for OnDisk<D> {
+    type Command = D::Command;
+    type Reply = D::Reply;
+    type State = D;
+    type Machine = Self;
+
+    fn machine(&self) -> Self {
+        self.unopened()
+    }
+
+    fn state(machine: &Self) -> Option<&D> {
+        machine.database()
+    }
+
+    fn encode(command: D::Command) -> Result<Vec<u8>, TypedError> {
+        encode_direct(&command)
+    }
+
+    fn decode(reply: Bytes) -> Result<D::Reply, TypedError> {
+        decode(&reply)
     }
 }
 
@@ -89,8 +113,8 @@ impl<M: StateMachine + Clone + Send + Sync + 'static> Replicated for Raw<M> {
         self.0.clone()
     }
 
-    fn state(machine: &M) -> &M {
-        machine
+    fn state(machine: &M) -> Option<&M> {
+        Some(machine)
     }
 
     fn encode(command: Vec<u8>) -> Result<Vec<u8>, TypedError> {
@@ -100,6 +124,13 @@ impl<M: StateMachine + Clone + Send + Sync + 'static> Replicated for Raw<M> {
     fn decode(reply: Bytes) -> Result<Bytes, TypedError> {
         Ok(reply)
     }
+}
+
+fn encode_direct(command: &impl Serialize) -> Result<Vec<u8>, TypedError> {
+    let mut encoded = Vec::with_capacity(COMMAND_BYTES_TYPICAL);
+    encoded.extend_from_slice(DIRECT_PREFIX);
+    encode_into(command, &mut encoded)?;
+    Ok(encoded)
 }
 
 /// Most commands then need one allocation.

@@ -1,0 +1,155 @@
+//! The tests of `sqlite.rs` within one process. `tests/e2e/embedding/sqlite.rs` kills real ones.
+
+use raft_core::suite::{self, DatabaseHarness};
+use raft_net_tcp::{Cause, Database as _};
+use serde_json::{Value, json};
+
+use crate::{Rows, Sqlite, Statement, lock, run};
+
+#[test]
+fn the_example_stays_short() {
+    assert!(include_str!("../../sqlite.rs").lines().count() <= 250);
+}
+
+#[test]
+fn the_database_conforms() {
+    suite::database(Harness(tempfile::tempdir().unwrap()));
+}
+
+struct Harness(tempfile::TempDir);
+
+impl DatabaseHarness for Harness {
+    type Database = Sqlite;
+
+    fn open(&mut self, number: u32) -> Result<Sqlite, Cause> {
+        Sqlite::open(&self.0.path().join(number.to_string()))
+    }
+
+    fn command(&self, number: u32) -> Statement {
+        match number {
+            0 => statement("CREATE TABLE t (a NOT NULL)"),
+            5 => statement("INSERT INTO t VALUES (5), (NULL)"),
+            _ => statement(&format!("INSERT INTO t VALUES ({number}) RETURNING rowid")),
+        }
+    }
+
+    fn content(&self, sqlite: &Sqlite) -> Result<String, Cause> {
+        Ok(format!("{:?}", query(sqlite, "SELECT rowid, a FROM t")))
+    }
+}
+
+#[test]
+fn values_and_changes_of_the_schema_work() {
+    let (_dir, mut sqlite) = in_transaction(&[
+        "CREATE TABLE old (a UNIQUE, b REFERENCES old (a))",
+        "CREATE INDEX by_b ON old (b)",
+        "CREATE VIEW every AS SELECT * FROM old",
+        "CREATE TRIGGER noop AFTER INSERT ON old BEGIN SELECT 1; END",
+        "ALTER TABLE old RENAME TO new",
+        "ALTER TABLE new ADD COLUMN c",
+        "DROP TRIGGER noop",
+        "DROP VIEW every",
+        "DROP INDEX by_b",
+        "DROP TABLE new",
+    ]);
+    let params = vec![Value::Null, json!(-1), json!(0.5), json!("rollback"), json!(true)];
+    let rows = sqlite.apply(Statement { sql: "SELECT ?, ?, ?, ?, ?, x'07'".into(), params }).unwrap().unwrap();
+    assert_eq!(json!(rows), json!([[null, -1, 0.5, "rollback", 1, [7]]]));
+    assert_eq!(json!(execute(&mut sqlite, "SELECT rootpage FROM sqlite_schema").unwrap()), json!([[null]]));
+}
+
+#[test]
+fn a_bad_statement_is_a_reply_and_leaves_the_transaction_unchanged() {
+    let (_dir, mut sqlite) = in_transaction(&[
+        "CREATE TABLE t (a UNIQUE)",
+        "CREATE TABLE defaults (a DEFAULT (random()), b DEFAULT CURRENT_TIMESTAMP)",
+        "INSERT INTO t VALUES (1)",
+    ]);
+    for sql in REFUSED.lines() {
+        assert!(execute(&mut sqlite, sql).is_err(), "{sql}");
+    }
+    assert!(query(&sqlite, "SELECT * FROM t").is_err(), "a query sees only committed transactions");
+    sqlite.commit([(0, vec![7])].into_iter()).unwrap();
+    assert_eq!(query(&sqlite, "SELECT * FROM t").unwrap(), [[1]]);
+    assert_eq!(sqlite.records().unwrap(), [(0, vec![7])]);
+}
+
+#[test]
+fn a_query_changes_nothing() {
+    let (dir, mut sqlite) = in_transaction(&["CREATE TABLE t (a)"]);
+    sqlite.commit(std::iter::empty()).unwrap();
+    let vacuum = format!("VACUUM INTO '{}'", dir.path().join("stolen").display());
+    for sql in ["INSERT INTO t VALUES (1)", "BEGIN", "CREATE TEMP TABLE t (a)", "SELECT * FROM raft_records", &vacuum] {
+        assert!(query(&sqlite, sql).is_err(), "{sql}");
+    }
+}
+
+#[test]
+fn s12_a_full_database_is_not_a_reply() {
+    let (_dir, mut sqlite) = in_transaction(&["CREATE TABLE t (a)"]);
+    lock(&sqlite.writer).execute_batch("PRAGMA max_page_count=10").unwrap();
+    let error = sqlite.apply(statement("INSERT INTO t VALUES (zeroblob(100000))")).unwrap_err();
+    assert_eq!(error.to_string(), "database or disk is full");
+}
+
+fn in_transaction(statements: &[&str]) -> (tempfile::TempDir, Sqlite) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut sqlite = Sqlite::open(dir.path()).unwrap();
+    sqlite.begin().unwrap();
+    for sql in statements {
+        assert_eq!(execute(&mut sqlite, sql), Ok(Vec::new()), "{sql}");
+    }
+    (dir, sqlite)
+}
+
+fn execute(sqlite: &mut Sqlite, sql: &str) -> Result<Rows, String> {
+    sqlite.apply(statement(sql)).unwrap_or_else(|error| panic!("{sql} stops the server: {error}"))
+}
+
+fn query(sqlite: &Sqlite, sql: &str) -> Result<Rows, String> {
+    run(&lock(&sqlite.reader), &statement(sql)).map_err(|error| error.to_string())?
+}
+
+fn statement(sql: &str) -> Statement {
+    Statement { sql: sql.into(), params: Vec::new() }
+}
+
+const REFUSED: &str = "nonsense
+
+    SELECT ?
+    SELECT zeroblob(2000000000)
+    SELECT CAST(x'ff' AS TEXT)
+    INSERT INTO t VALUES (2); INSERT INTO t VALUES (3)
+    INSERT INTO t (rowid) VALUES ('text')
+    INSERT OR FAIL INTO t VALUES (2), (1)
+    INSERT OR/**/rollback INTO t VALUES (1)
+    CREATE TABLE u (a UNIQUE ON CONFLICT ROLLBACK)
+    CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT RAISE(ROLLBACK, 'no'); END
+    CREATE TABLE u (a REFERENCES t (a) DEFERRABLE INITIALLY DEFERRED)
+    CREATE TABLE u (a INTEGER PRIMARY KEY AUTOINCREMENT)
+    COMMIT
+    RELEASE command
+    VACUUM
+    ANALYZE
+    PRAGMA foreign_keys=OFF
+    ATTACH ':memory:' AS other
+    CREATE TEMP TABLE u (a)
+    CREATE TABLE temp.u (a)
+    CREATE TRIGGER temp.r AFTER INSERT ON t BEGIN SELECT 1; END
+    CREATE VIRTUAL TABLE u USING dbstat
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n
+    INSERT INTO t VALUES (random())
+    INSERT INTO t VALUES (datetime('now'))
+    INSERT INTO t VALUES (last_insert_rowid())
+    INSERT INTO defaults (a) VALUES (1)
+    INSERT INTO defaults (b) VALUES (1)
+    INSERT INTO t (rowid, a) VALUES (9223372036854775807, 2), (NULL, 3)
+    UPDATE t SET rowid = 9223372036854775807
+    EXPLAIN SELECT * FROM t
+    SELECT count(*) FROM DBSTAT
+    SELECT * FROM pragma_page_count
+    SELECT count(*) FROM Raft_Records
+    DELETE FROM raft_records
+    DROP TABLE raft_records
+    ALTER TABLE raft_records RENAME TO mine
+    CREATE TRIGGER r AFTER INSERT ON raft_records BEGIN SELECT 1; END";

@@ -1,0 +1,214 @@
+//! The code of `docs/GUIDE.md`. Each block of Rust there is a part of this file, or of an example.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use raft_net_tcp::{Application, Cause, Error, LogTime, Options, Raft, TestCluster};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Seats {
+    guests: BTreeMap<u32, String>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum SeatCommand {
+    Book { seat: u32, guest: String },
+}
+
+impl Application for Seats {
+    type Command = SeatCommand;
+    type Reply = Result<(), String>;
+
+    fn apply(&mut self, SeatCommand::Book { seat, guest }: SeatCommand) -> Self::Reply {
+        if let Some(other) = self.guests.get(&seat) {
+            return Err(format!("{other} has this seat"));
+        }
+        self.guests.insert(seat, guest);
+        Ok(())
+    }
+}
+
+async fn book(raft: &Raft<Seats>, seat: u32, guest: &str) -> Result<bool, Error> {
+    let reply = raft.write(SeatCommand::Book { seat, guest: guest.into() }).await?;
+    Ok(reply.is_ok())
+}
+
+async fn guest_of(raft: &Raft<Seats>, seat: u32) -> Result<Option<String>, Error> {
+    raft.read(|seats| seats.guests.get(&seat).cloned()).await
+}
+
+async fn report_until_sold_out(raft: &Raft<Seats>, capacity: usize) -> Result<(), Error> {
+    let mut booked = raft.watch(|seats| seats.guests.len());
+    loop {
+        match capacity.saturating_sub(booked.next().await?) {
+            0 => return Ok(()),
+            free => println!("{free} seats are free"),
+        }
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Lock {
+    /// The owner, and the log time at which it loses the lock.
+    held: Option<(String, Duration)>,
+    now: Duration,
+}
+
+#[derive(Serialize, Deserialize)]
+enum LockCommand {
+    Acquire { owner: String, time: Duration },
+}
+
+impl Application for Lock {
+    type Command = LockCommand;
+    type Reply = bool;
+
+    fn apply(&mut self, LockCommand::Acquire { owner, time }: LockCommand) -> bool {
+        let is_free = self.held.is_none();
+        self.held.get_or_insert((owner, self.now.saturating_add(time)));
+        is_free
+    }
+
+    fn advance(&mut self, time: LogTime) {
+        self.now = time.now;
+        self.held.take_if(|(_, deadline)| *deadline <= time.now);
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.held.as_ref().map(|(_, deadline)| *deadline)
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct NewSeats {
+    guests: BTreeMap<u32, String>,
+    /// `None` before version 2, so that the old release can read the snapshots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cancellations: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum NewSeatCommand {
+    Book { seat: u32, guest: String },
+    Cancel { seat: u32 },
+}
+
+impl Application for NewSeats {
+    type Command = NewSeatCommand;
+    type Reply = Result<(), String>;
+
+    const VERSION: u32 = 2;
+
+    fn version_of(command: &NewSeatCommand) -> u32 {
+        match command {
+            NewSeatCommand::Book { .. } => 1,
+            NewSeatCommand::Cancel { .. } => 2,
+        }
+    }
+
+    fn migrate(&mut self, version: u32) {
+        if version == 2 {
+            self.cancellations = Some(0);
+        }
+    }
+
+    fn apply(&mut self, command: NewSeatCommand) -> Self::Reply {
+        match command {
+            NewSeatCommand::Book { seat, guest } => match self.guests.get(&seat) {
+                Some(other) => return Err(format!("{other} has this seat")),
+                None => drop(self.guests.insert(seat, guest)),
+            },
+            NewSeatCommand::Cancel { seat } => {
+                self.guests.remove(&seat).ok_or("this seat is free")?;
+                self.cancellations = self.cancellations.map(|count| count + 1);
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn restore(options: Options, backup: &Path) -> Result<Raft<Seats>, Cause> {
+    options.clone().restore(backup, Seats::default(), &[]).await?;
+    Ok(raft_net_tcp::start(options, Seats::default()).await?)
+}
+
+#[tokio::test]
+async fn a_booking_survives_its_leader() -> Result<(), Error> {
+    let cluster = TestCluster::start(3, Seats::default).await;
+    let leader = cluster.leader().await;
+    assert!(book(&leader, 7, "Ada").await?);
+    cluster.partition([leader.id()]);
+    let successor = cluster.leader().await;
+    assert!(!book(&successor, 7, "Bob").await?);
+    assert_eq!(guest_of(&successor, 7).await?.unwrap(), "Ada");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_upgrade_can_be_rolled_back_until_it_is_activated() -> Result<(), Error> {
+    let mut cluster = TestCluster::start(3, Seats::default).await;
+    book(&cluster.server(1), 7, "Ada").await?;
+    let upgraded = cluster.restart_as(1, NewSeats::default()).await;
+    upgraded.write(NewSeatCommand::Book { seat: 8, guest: "Bob".into() }).await?.unwrap();
+    upgraded.snapshot().await?;
+    let rolled_back = cluster.restart(1).await;
+    assert_eq!(guest_of(&rolled_back, 8).await?.unwrap(), "Bob");
+
+    cluster.restart_as(1, NewSeats::default()).await;
+    cluster.restart_as(2, NewSeats::default()).await;
+    let raft = cluster.restart_as(3, NewSeats::default()).await;
+    assert!(raft.write(NewSeatCommand::Cancel { seat: 7 }).await.is_err());
+    raft.activate(2).await?;
+    raft.write(NewSeatCommand::Cancel { seat: 7 }).await?.unwrap();
+    assert_eq!(raft.read(|seats| seats.cancellations).await?, Some(1));
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_report_ends_with_the_last_seat() -> Result<(), Error> {
+    let cluster = TestCluster::start(3, Seats::default).await;
+    let (reader, writer) = (cluster.server(1), cluster.server(2));
+    let bookings = async { tokio::try_join!(book(&writer, 1, "Ada"), book(&writer, 2, "Bob")) };
+    tokio::try_join!(report_until_sold_out(&reader, 2), bookings).map(drop)
+}
+
+#[tokio::test]
+async fn the_lock_expires_without_a_command() -> Result<(), Error> {
+    let cluster = TestCluster::start(3, Lock::default).await;
+    let raft = cluster.server(1);
+    assert!(raft.write(LockCommand::Acquire { owner: "Ada".into(), time: Duration::from_millis(50) }).await?);
+    raft.watch(|lock| lock.held.is_none()).wait_for(|is_free| *is_free).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_backup_becomes_a_new_cluster() -> Result<(), Cause> {
+    let (cluster, dir) = (TestCluster::start(3, Seats::default).await, tempfile::tempdir()?);
+    book(&cluster.server(1), 7, "Ada").await?;
+    let backup = dir.path().join("monday.backup");
+    cluster.server(2).backup(&backup).await?;
+    let restored = restore(Options::new(1, [(1, "127.0.0.1:0")], dir.path().join("new")), &backup).await?;
+    assert_eq!(guest_of(&restored, 7).await?.unwrap(), "Ada");
+    Ok(())
+}
+
+#[test]
+fn all_code_in_the_guide_is_compiled() {
+    let sources = [
+        include_str!("guide.rs"),
+        include_str!("../job_queue.rs"),
+        include_str!("../sqlite.rs"),
+        include_str!("applications/sqlite.rs"),
+        include_str!("../../raft-core/sim/examples/simulated_counter.rs"),
+    ];
+    let without_indentation = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let sources = sources.map(without_indentation);
+    let blocks: Vec<_> = include_str!("../../docs/GUIDE.md").split("```rust\n").skip(1).collect();
+    assert!(!blocks.is_empty());
+    for block in blocks {
+        let code = without_indentation(block.split("```").next().unwrap());
+        assert!(sources.iter().any(|source| source.contains(&code)), "no compiled file has this code:\n{code}");
+    }
+}

@@ -1,0 +1,182 @@
+//! A state in a database, through the handle.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::sync::{Arc, Mutex};
+
+use raft_core::{Fault, MemStorage, NodeId, codec};
+use raft_runtime::{
+    Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, ServerError, StorageContext, TestCluster,
+};
+
+use crate::support::{PATIENCE, TAIL_ENTRIES, next, status, wait_until};
+
+/// The file of a database. Only one connection can have it open.
+#[derive(Default)]
+struct File {
+    rows: Vec<u64>,
+    records: BTreeMap<u32, Vec<u8>>,
+    is_open: bool,
+    is_full: bool,
+    applied: u64,
+}
+
+type SharedFile = Arc<Mutex<File>>;
+
+struct Table {
+    file: SharedFile,
+    uncommitted: Vec<u64>,
+}
+
+impl Table {
+    fn on_disk(file: SharedFile) -> OnDisk<Self> {
+        OnDisk::new(move || {
+            if std::mem::replace(&mut file.lock().unwrap().is_open, true) {
+                return Err("it is locked".into());
+            }
+            Ok(Self { file: file.clone(), uncommitted: Vec::new() })
+        })
+    }
+
+    fn rows(&self) -> Vec<u64> {
+        self.file.lock().unwrap().rows.clone()
+    }
+}
+
+impl Database for Table {
+    type Command = u64;
+    type Reply = ();
+
+    fn records(&self) -> Result<Vec<Record>, Cause> {
+        Ok(self.file.lock().unwrap().records.clone().into_iter().collect())
+    }
+
+    fn begin(&mut self) -> Result<(), Cause> {
+        Ok(())
+    }
+
+    fn apply(&mut self, row: u64) -> Result<(), Cause> {
+        let mut file = self.file.lock().unwrap();
+        file.applied += 1;
+        self.uncommitted.push(row);
+        if file.is_full { Err("the disk is full".into()) } else { Ok(()) }
+    }
+
+    fn commit(&mut self, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
+        let mut file = self.file.lock().unwrap();
+        file.rows.append(&mut self.uncommitted);
+        file.records.extend(records);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), Cause> {
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Result<impl FnOnce(&mut dyn Write) -> Result<(), Cause> + Send + 'static, Cause> {
+        let rows = self.rows();
+        Ok(move |out: &mut dyn Write| Ok(out.write_all(&codec::encode(&rows))?))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes)?;
+        self.file.lock().unwrap().rows = codec::decode(&bytes)?;
+        self.commit(records)
+    }
+
+    fn clear(&mut self) -> Result<(), Cause> {
+        *self.file.lock().unwrap() = File { is_open: true, ..File::default() };
+        Ok(())
+    }
+}
+
+impl Drop for Table {
+    fn drop(&mut self) {
+        self.file.lock().unwrap().is_open = false;
+    }
+}
+
+/// A storage that a restore leaves for the server.
+#[derive(Clone, Default)]
+struct KeptStorage(Arc<Mutex<Option<MemStorage>>>);
+
+impl OpenStorage for KeptStorage {
+    type Storage = MemStorage;
+
+    fn open(&mut self, context: &StorageContext) -> Result<MemStorage, Cause> {
+        Ok(self
+            .0
+            .lock()
+            .unwrap()
+            .take()
+            .map_or_else(|| MemStorage::new(context.configuration.clone()), MemStorage::reopen))
+    }
+
+    fn finish_restore(&mut self, storage: MemStorage) -> Result<(), Cause> {
+        *self.0.lock().unwrap() = Some(storage);
+        Ok(())
+    }
+}
+
+/// Compacts its logs often. The files are those of the servers 1 to 4.
+async fn start(servers: u32) -> (TestCluster<OnDisk<Table>>, impl Fn(NodeId) -> SharedFile) {
+    let files: [SharedFile; 4] = Default::default();
+    let file = move |id: NodeId| files[id.0 as usize - 1].clone();
+    let opened = file.clone();
+    let configure = |options: &mut RaftOptions| options.limits.snapshot_every_bytes = Some(1000);
+    (TestCluster::start_with(servers, move |id| Table::on_disk(opened(id)), configure).await, file)
+}
+
+/// Writes until the log no longer has its first entries, and returns the rows.
+async fn fill(raft: &Raft<OnDisk<Table>>) -> Vec<u64> {
+    let rows = Vec::from_iter(0..TAIL_ENTRIES + 100);
+    for row in &rows {
+        raft.write(*row).await.unwrap();
+    }
+    assert!(status(raft).snapshot_index.0 > TAIL_ENTRIES);
+    rows
+}
+
+#[tokio::test]
+async fn s12_a_restart_applies_nothing_again_and_a_new_server_gets_a_snapshot() {
+    let (mut cluster, file) = start(1).await;
+    let rows = fill(&cluster.leader().await.with_timeout(PATIENCE)).await;
+    let restarted = cluster.restart(1).await.with_timeout(PATIENCE);
+    assert_eq!(restarted.read(Table::rows).await.unwrap(), rows);
+    let new = cluster.add_server().await.with_timeout(PATIENCE);
+    assert_eq!(new.read(Table::rows).await.unwrap(), rows);
+    assert_eq!([1, 2].map(|id| file(NodeId(id)).lock().unwrap().applied), [rows.len() as u64, 0]);
+}
+
+#[tokio::test]
+async fn s12_a_full_database_stops_only_its_server() {
+    let (mut cluster, file) = start(3).await;
+    let leader = cluster.leader().await.with_timeout(PATIENCE);
+    let full = cluster.server(next(leader.id()));
+    let mut rows = full.watch(Table::rows);
+    assert_eq!(rows.next().await.unwrap(), []);
+    file(full.id()).lock().unwrap().is_full = true;
+    leader.write(1).await.unwrap();
+    let result = rows.next().await;
+    assert!(matches!(result, Err(Error::Stopped(ServerError::Halted(Fault::Database(_))))), "{result:?}");
+    wait_until("the others continue", async || leader.write(2).await.is_ok()).await;
+
+    file(full.id()).lock().unwrap().is_full = false;
+    let restarted = cluster.restart(full.id()).await.with_timeout(PATIENCE);
+    assert_eq!(restarted.read(Table::rows).await.unwrap(), [1, 2]);
+}
+
+#[tokio::test]
+async fn s13_a_backup_of_a_database_begins_a_snapshot_and_is_restored() {
+    let ((cluster, _), dir) = (start(1).await, tempfile::tempdir().unwrap());
+    let (leader, path) = (cluster.leader().await.with_timeout(PATIENCE), dir.path().join("backup"));
+    let rows = fill(&leader).await;
+    leader.backup(&path).await.unwrap();
+
+    let (storage, file) = (KeptStorage::default(), SharedFile::default());
+    let builder = || Raft::builder(RaftOptions::new(1, [(1, "here")])).storage(storage.clone());
+    builder().restore(&path, Table::on_disk(file.clone())).await.unwrap();
+    let restored = builder().transport(|_| Ok(Vec::new())).start(Table::on_disk(file)).await.unwrap();
+    assert_eq!(restored.with_timeout(PATIENCE).read(Table::rows).await.unwrap(), rows);
+}

@@ -1,0 +1,115 @@
+//! Watches, leadership and timers.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use raft_core::Refusal;
+use raft_runtime::{Application, Error, LogTime, Rejection, ServerError, TestCluster};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, status, three};
+
+/// One timer, and how often it has fired.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Alarm {
+    now: Duration,
+    deadline: Option<Duration>,
+    rings: u32,
+}
+
+impl Application for Alarm {
+    type Command = Duration;
+    type Reply = ();
+
+    fn apply(&mut self, delay: Duration) {
+        self.deadline = Some(self.now + delay);
+    }
+
+    fn advance(&mut self, time: LogTime) {
+        self.now = time.now;
+        self.rings += u32::from(self.deadline.take_if(|deadline| *deadline <= time.now).is_some());
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.deadline
+    }
+}
+
+#[tokio::test]
+async fn a_watch_yields_only_changes_and_ends_with_its_server() {
+    let (_cluster, leader, follower) = three().await;
+    let mut length = follower.watch(|journal| journal.0.len());
+    assert_eq!(length.next().await.unwrap(), 0);
+    leader.write(Command::Sleep(Duration::ZERO)).await.unwrap();
+    assert!(timeout(SHORT, length.next()).await.is_err(), "the value is the same");
+    for number in 0..3 {
+        follower.write(Command::Push(number)).await.unwrap();
+    }
+    assert_eq!(length.next().await.unwrap(), 3, "a slow watcher skips values");
+    let (result, _) = tokio::join!(length.next(), follower.shutdown());
+    assert!(matches!(result, Err(Error::Stopped(ServerError::ShutDown))), "{result:?}");
+}
+
+#[tokio::test]
+async fn a_watch_sees_a_change_that_arrives_in_a_snapshot() {
+    let mut cluster = TestCluster::start(1, Journal::default).await;
+    let leader = cluster.leader().await.with_timeout(PATIENCE);
+    for number in 0..ENTRIES_BEYOND_THE_TAIL {
+        leader.write(Command::Push(number)).await.unwrap();
+    }
+    leader.snapshot().await.unwrap();
+    let new = cluster.start_joining().await;
+    let mut length = new.watch(|journal| journal.0.len() as u64);
+    assert_eq!(length.next().await.unwrap(), 0);
+    leader.add_learner(new.id(), new.address().unwrap()).await.unwrap();
+    assert_eq!(timeout(PATIENCE, length.next()).await.unwrap().unwrap(), ENTRIES_BEYOND_THE_TAIL);
+    assert!(status(&new).snapshot_index.0 >= ENTRIES_BEYOND_THE_TAIL);
+}
+
+#[tokio::test]
+async fn the_write_of_a_deposed_leader_is_refused() {
+    let (cluster, leader, follower) = three().await;
+    let first = leader.leadership().await.unwrap();
+    assert_eq!(first.write(Command::Push(1)).await.unwrap(), 1);
+    assert!(timeout(SHORT, follower.leadership()).await.is_err() && timeout(SHORT, first.lost()).await.is_err());
+
+    let third = cluster.server(next(follower.id()));
+    let (mut one, mut other) = (pin!(follower.leadership()), pin!(third.leadership()));
+    isolate(&cluster, &leader).await;
+    timeout(PATIENCE, first.lost()).await.unwrap();
+    let second = tokio::select! { second = &mut one => second, second = &mut other => second }.unwrap();
+    assert!(second.term() > first.term());
+    assert_eq!(second.write(Command::Push(2)).await.unwrap(), 2);
+
+    cluster.heal();
+    leader.transfer_leadership(Some(leader.id())).await.unwrap();
+    for guard in [first, second] {
+        let result = guard.write(Command::Push(3)).await;
+        assert!(matches!(result, Err(Error::NotApplied(Rejection::Refused(Refusal::LeadershipLost)))), "{result:?}");
+    }
+    assert_eq!(journal(&follower).await, [1, 2]);
+}
+
+#[tokio::test]
+async fn a_server_that_stops_ends_the_wait_for_its_leadership() {
+    let (_cluster, _, follower) = three().await;
+    let (result, _) = tokio::join!(follower.leadership(), follower.shutdown());
+    assert!(matches!(result, Err(Error::Stopped(ServerError::ShutDown))), "{result:?}");
+}
+
+#[tokio::test]
+async fn a_timer_fires_once_and_not_early_after_a_failover_and_a_restart() {
+    let mut cluster = TestCluster::start(3, Alarm::default).await;
+    let (leader, delay, start) =
+        (cluster.leader().await.with_timeout(PATIENCE), Duration::from_secs(1), Instant::now());
+    leader.write(delay).await.unwrap();
+    let restarted = cluster.restart(leader.id()).await;
+    timeout(PATIENCE, restarted.watch(|alarm| alarm.rings).wait_for(|rings| *rings > 0)).await.unwrap().unwrap();
+    assert!(start.elapsed() >= delay);
+    for id in 1..=3 {
+        assert_eq!(cluster.restart(id).await.with_timeout(PATIENCE).read(|alarm| alarm.rings).await.unwrap(), 1);
+    }
+}
+
+const ENTRIES_BEYOND_THE_TAIL: u64 = crate::support::TAIL_ENTRIES + 10;

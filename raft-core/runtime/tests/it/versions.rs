@@ -1,0 +1,74 @@
+//! A rolling upgrade through the handle.
+
+use raft_core::{NodeId, Refusal};
+use raft_runtime::{Application, Error, Rejection};
+use serde::{Deserialize, Serialize};
+
+use crate::support::{Command, PATIENCE, SHORT, status, three, wait_until};
+
+/// The next release of the journal.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct SortedJournal(Vec<u64>);
+
+#[derive(Serialize, Deserialize)]
+enum NewCommand {
+    Push(u64),
+    Pop,
+}
+
+impl Application for SortedJournal {
+    type Command = NewCommand;
+    type Reply = usize;
+
+    const VERSION: u32 = 2;
+
+    fn apply(&mut self, command: NewCommand) -> usize {
+        match command {
+            NewCommand::Push(number) => self.0.push(number),
+            NewCommand::Pop => drop(self.0.pop()),
+        }
+        self.0.len()
+    }
+
+    fn version_of(command: &NewCommand) -> u32 {
+        if matches!(command, NewCommand::Pop) { 2 } else { 1 }
+    }
+
+    fn migrate(&mut self, _version: u32) {
+        self.0.sort_unstable();
+    }
+}
+
+#[tokio::test]
+async fn v2_a_new_command_is_refused_until_all_servers_are_upgraded_and_its_version_is_active() {
+    let (mut cluster, leader, _) = three().await;
+    leader.write(Command::Push(3)).await.unwrap();
+    let mut servers = Vec::new();
+    for id in 1..=2 {
+        servers.push(cluster.restart_as(id, SortedJournal::default()).await.with_timeout(PATIENCE));
+    }
+    let new = servers[0].clone();
+    new.write(NewCommand::Push(1)).await.unwrap();
+    let result = new.write(NewCommand::Pop).await;
+    assert!(matches!(result, Err(Error::NotApplied(Rejection::Refused(Refusal::InactiveVersion { version: 2 })))));
+    let blockers = || status(&new).upgrade.map(|upgrade| upgrade.blocked_by);
+    wait_until("server 3 alone blocks the upgrade", async || blockers() == Some(vec![NodeId(3)])).await;
+    let blocked = Refusal::UnsupportedVersion { id: NodeId(3), version: 2 };
+    wait_until("the refusal names server 3", async || match new.with_timeout(SHORT).activate(2).await {
+        Ok(()) => panic!("the version was activated"),
+        Err(error) => matches!(error, Error::NotApplied(Rejection::Refused(refusal)) if refusal == blocked),
+    })
+    .await;
+
+    new.snapshot().await.unwrap();
+    let rolled_back = cluster.restart(1).await.with_timeout(PATIENCE);
+    assert_eq!(rolled_back.write(Command::Push(2)).await.unwrap(), 3);
+
+    servers[0] = cluster.restart_as(1, SortedJournal::default()).await.with_timeout(PATIENCE);
+    servers.push(cluster.restart_as(3, SortedJournal::default()).await.with_timeout(PATIENCE));
+    wait_until("the version is active", async || servers[2].activate(2).await.is_ok()).await;
+    assert_eq!(servers[2].write(NewCommand::Pop).await.unwrap(), 2);
+    for server in servers {
+        assert_eq!(server.read(|journal| journal.0.clone()).await.unwrap(), [1, 2]);
+    }
+}

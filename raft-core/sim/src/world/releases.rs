@@ -1,0 +1,61 @@
+//! A rolling upgrade, and its rollback (faults V1 to V3).
+//!
+//! If the simulation has an old release, all servers begin with it. A server that still runs it when it needs the new one must
+//! stop and keep its files. The operator then upgrades it.
+
+use raft_core::{NodeId, StateMachine, Storage};
+
+use super::World;
+use crate::report::Failure;
+use crate::time::Time;
+use crate::workload::Workload;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Release {
+    Old,
+    /// The server runs the old release again. The leader may still have a report of the new one.
+    RolledBack,
+    New,
+}
+
+impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
+    /// Returns `false` if the fault is skipped.
+    pub(super) fn install(&mut self, id: NodeId, release: Release, down: Time) -> bool {
+        let is_upgrade = release == Release::New;
+        let may_roll_back = self.simulation.old_machine.is_some() && !self.may_need_new_release;
+        let Some(server) = self.servers.get_mut(id) else { return false };
+        if (server.release == Release::New) == is_upgrade || !(is_upgrade || may_roll_back) {
+            return false;
+        }
+        server.release = release;
+        // The first batch of a cluster has the version of its leader.
+        self.may_need_new_release |= is_upgrade && self.log_times.last().is_none();
+        if server.process.is_some() {
+            self.restart(id, down);
+        }
+        true
+    }
+
+    /// Returns whether a server has a reason to stop for its version. It is then upgraded for its next start.
+    pub(super) fn upgrade_if_too_old(&mut self, id: NodeId) -> bool {
+        let Some(server) = self.servers.get_mut(id) else { return false };
+        *self.faults.entry("stop of an old release").or_default() += 1;
+        std::mem::replace(&mut server.release, Release::New) != Release::New && self.may_need_new_release
+    }
+
+    /// The version with which the cluster begins, unless a server is upgraded before the first batch.
+    pub(super) fn oldest_version(&self) -> u32 {
+        self.simulation.old_machine.as_ref().unwrap_or(&self.simulation.machine)().versions().newest
+    }
+
+    pub(super) fn check_activation(&mut self, leader: NodeId) -> Result<(), Failure> {
+        self.may_need_new_release = true;
+        let Some(replica) = self.servers.get(leader).and_then(|server| server.replica()) else { return Ok(()) };
+        let members = replica.node().configuration();
+        let old = self.servers.iter().find(|server| server.release == Release::Old && members.is_member(server.id));
+        old.map_or(Ok(()), |old| {
+            let what = format!("server {leader} activates a version that server {} has never supported", old.id);
+            Err(Failure::new("versions", what))
+        })
+    }
+}

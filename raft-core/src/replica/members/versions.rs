@@ -1,0 +1,148 @@
+//! The versions that the members support, and the leader's decisions that depend on them (fault V2).
+//!
+//! Every cluster message carries the versions of its sender. A server that supports a newer version than the active one asks all
+//! members regularly. So it can show which of them block an activation, and there are no such messages between upgrades.
+//!
+//! A report cannot prevent an operator from starting an old release a moment later. That server then stops, and keeps its files.
+
+use alloc::collections::BTreeMap;
+
+use crate::batch::{Batch, Stamp};
+use crate::cluster_request::{ClusterRequest, Contact, Content};
+use crate::error::Refusal;
+use crate::notice::Notice;
+use crate::replica::Replica;
+use crate::state_machine::StateMachine;
+use crate::storage::Storage;
+use crate::transport::Transport;
+use crate::types::{Entry, LogIndex, NodeId};
+use crate::version::{PendingUpgrade, Versions};
+
+#[derive(Debug, Default)]
+pub(super) struct VersionReports {
+    /// With the tick at which each was received.
+    reports: BTreeMap<NodeId, (Versions, u64)>,
+    /// The last activation that this server has appended in its current term as the leader.
+    activation: LogIndex,
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// At least 1, also before the first batch.
+    pub(in crate::replica) fn active_version(&self) -> u32 {
+        self.apply_state.version().max(1)
+    }
+
+    /// The version with which a new cluster begins: the newest one, unless a member is known to lack it.
+    pub(in crate::replica) fn version_for_stamp(&self) -> u32 {
+        if self.apply_state.version() > 0 {
+            return self.apply_state.version();
+        }
+        let is_member = |id: &NodeId| self.node.configuration().is_member(*id);
+        let others = self.members.versions.reports.iter().filter(|(id, _)| is_member(id));
+        let own = self.applier.facts.versions;
+        others.map(|(_, (versions, _))| versions.newest).fold(own.newest, u32::min).max(own.oldest)
+    }
+
+    pub(in crate::replica) fn pending_upgrade(&self) -> Option<PendingUpgrade> {
+        let version = self.applier.facts.versions.newest;
+        (1..version).contains(&self.apply_state.version()).then(|| {
+            let mut blocked_by = self.node.configuration().members();
+            blocked_by.retain(|id| self.check_support(*id, version).is_err());
+            PendingUpgrade { version, blocked_by }
+        })
+    }
+
+    pub(in crate::replica) fn forget_activation(&mut self) {
+        self.members.versions.activation = LogIndex(0);
+    }
+
+    pub(super) fn record_versions(&mut self, from: NodeId, versions: Versions) {
+        let reports = &mut self.members.versions.reports;
+        if reports.len() < REPORTS_MAX || self.node.configuration().is_member(from) {
+            reports.insert(from, (versions, self.node.now));
+        }
+    }
+
+    pub(super) fn tick_versions(&mut self) {
+        let (id, now, lifetime) = (self.node.config.id, self.node.now, self.election_timeouts(REPORT_TIMEOUTS));
+        self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
+        if self.may_activate() && now.saturating_sub(1).is_multiple_of(self.election_timeouts(1)) {
+            for to in self.node.configuration().members().into_iter().filter(|to| *to != id) {
+                self.send_cluster_message(to, self.contact(id), Content::AskVersions);
+            }
+        }
+    }
+
+    fn may_activate(&self) -> bool {
+        let Versions { oldest, newest } = self.applier.facts.versions;
+        newest > self.active_version().max(oldest)
+    }
+
+    /// Checks on the leader that all members support `version`.
+    pub(super) fn check_activation(&self, version: u32) -> Result<(), Refusal> {
+        if version <= self.active_version() {
+            return Err(Refusal::Unchanged);
+        }
+        self.check_no_activation()?;
+        self.check_support(self.node.config.id, version)?;
+        self.node.configuration().members().into_iter().try_for_each(|id| self.check_support(id, version))?;
+        if !self.has_free_space() {
+            return Err(Refusal::DiskFull);
+        }
+        self.node.proposal_refusal(false, Entry::cost_of(&[0; Batch::HEADER_LEN])).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn activate(&mut self, version: u32) {
+        let stamp = Stamp { version, activates: true, ..self.stamp() };
+        self.members.versions.activation = self.node.log.last().index.next();
+        self.notice(Notice::Activating { version });
+        self.propose([stamp.put_on(Batch::default().into_payload())].into());
+    }
+
+    /// Checks on the leader that a new member supports the active version. No release is too old for version 1, so a server
+    /// can then be added before it runs.
+    pub(super) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
+        self.check_no_activation()?;
+        match self.check_support(id, self.active_version()) {
+            Err(Refusal::UnknownVersions { .. }) if self.active_version() == 1 => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Makes sure that the retry of a request that was refused for the versions of a server finds a new report.
+    pub(super) fn ask_again(&mut self, request: &ClusterRequest, refusal: Refusal) {
+        match refusal {
+            // The operator may upgrade the new member before its report expires.
+            Refusal::UnsupportedVersion { id, .. } if request.member() == Some(id) => {
+                self.members.versions.reports.remove(&id);
+            }
+            Refusal::UnknownVersions { id } => {
+                if request.member() == Some(id) {
+                    let contact = Contact { id, address: request.address().into(), recorded_at: LogIndex(0) };
+                    self.members.contacts.insert(&contact, false, self.node.now);
+                }
+                self.send_cluster_message(id, self.contact(self.node.config.id), Content::AskVersions);
+            }
+            _ => {}
+        }
+    }
+
+    /// The active version is only certain if the log has no activation that is not applied yet.
+    fn check_no_activation(&self) -> Result<(), Refusal> {
+        let is_certain = !self.may_activate() || self.has_applied_as_leader(self.members.versions.activation);
+        if is_certain { Ok(()) } else { Err(Refusal::ChangeInProgress) }
+    }
+
+    fn check_support(&self, id: NodeId, version: u32) -> Result<(), Refusal> {
+        let reported = || self.members.versions.reports.get(&id).map(|(versions, _)| *versions);
+        let versions = if id == self.node.config.id { Some(self.applier.facts.versions) } else { reported() };
+        let versions = versions.ok_or(Refusal::UnknownVersions { id })?;
+        if versions.contains(version) { Ok(()) } else { Err(Refusal::UnsupportedVersion { id, version }) }
+    }
+}
+
+/// A report is valid for this number of election timeouts.
+const REPORT_TIMEOUTS: u64 = 3;
+
+/// Non-members with ever new ids must not fill the memory.
+const REPORTS_MAX: usize = 256;
