@@ -72,7 +72,7 @@ impl Databases {
         self.servers.server(id).status().first_index.0
     }
 
-    /// Server 3 misses so many entries that it needs a snapshot. Returns its log.
+    /// Server 3 falls behind the compacted log, and needs a snapshot. Returns its log.
     fn leave_behind(&mut self) -> MemStorage {
         self.insert(3);
         let storage = self.servers.stop(3);

@@ -13,6 +13,7 @@ pub(super) struct FrameReplay<'a, D> {
     disk: &'a D,
     first_checkpoint: Checkpoint,
     pub contents: Contents,
+    pub verifies_hashes: bool,
 }
 
 pub(super) enum FrameReplayError {
@@ -22,7 +23,12 @@ pub(super) enum FrameReplayError {
 
 impl<'a, D: Disk> FrameReplay<'a, D> {
     pub(super) fn new(disk: &'a D, checkpoint: Checkpoint) -> Self {
-        Self { disk, contents: Contents::from_checkpoint(&checkpoint), first_checkpoint: checkpoint }
+        Self {
+            disk,
+            contents: Contents::from_checkpoint(&checkpoint),
+            first_checkpoint: checkpoint,
+            verifies_hashes: true,
+        }
     }
 
     pub(super) fn checkpoint(&self) -> Checkpoint {
@@ -52,7 +58,7 @@ impl<'a, D: Disk> FrameReplay<'a, D> {
         if self.contents.check_append([entry]).is_err() {
             return Err("a block's height or term does not follow the previous block");
         }
-        if link(&self.contents.last().hash, entry) != hash {
+        if self.verifies_hashes && link(&self.contents.last().hash, entry) != hash {
             return Err("a block does not link to the previous block");
         }
         self.contents.append(position, entry, hash);

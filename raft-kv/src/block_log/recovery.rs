@@ -2,6 +2,9 @@
 //!
 //! The disk creates a segment only when everything before it is durable (contract 3 of [`disk`](crate::disk)), so a
 //! torn write is possible in the last segment only.
+//!
+//! Recovery verifies the checksum of every frame, but the hash chain only in the [newest segments](HASHED_BYTES_MIN). Hashing
+//! all of a large log would take half of the time of a restart (fault S13). [`scrub`](super::scrub) hashes the rest.
 
 use raft_core::{Incarnation, StorageError};
 
@@ -22,6 +25,9 @@ use crate::block::Genesis;
 use crate::disk::{Disk, FileOperation};
 
 pub(super) const ZEROS_LEN: usize = 1 << 20;
+
+/// Recovery hashes as many of the newest segments as are needed for this size.
+const HASHED_BYTES_MIN: u64 = 64 << 20;
 
 const ADVICE: &str = "nothing was changed: restore an up-to-date copy of this directory, or remove this server from the \
                       cluster and add it again with an empty directory";
@@ -123,15 +129,27 @@ pub(super) fn recover_from<D: Disk>(
         };
     };
     let mut log = LogRecovery::begin(disk, *first, expected)?;
-    log.frames()?;
+    let first_hashed = first_hashed_segment(disk, &numbers)?;
+    log.frames(*first >= first_hashed)?;
     let mut later = later.iter();
     while let Some(number) = later.next() {
         if !log.next_segment(*number, later.len() == 0)? {
             break;
         }
-        log.frames()?;
+        log.frames(*number >= first_hashed)?;
     }
     log.end(&files).map(Some)
+}
+
+fn first_hashed_segment(disk: &impl Disk, numbers: &[u64]) -> Result<u64, StorageError> {
+    let mut bytes = 0_u64;
+    for number in numbers.iter().rev() {
+        bytes = bytes.saturating_add(disk.len(&segment_name(*number))?);
+        if bytes >= HASHED_BYTES_MIN {
+            return Ok(*number);
+        }
+    }
+    Ok(0)
 }
 
 fn damaged(place: String, what: &str) -> StorageError {
@@ -185,7 +203,8 @@ impl<'a, D: Disk> LogRecovery<'a, D> {
         })
     }
 
-    fn frames(&mut self) -> Result<(), StorageError> {
+    fn frames(&mut self, verifies_hashes: bool) -> Result<(), StorageError> {
+        self.replay.verifies_hashes = verifies_hashes;
         let start = self.segments.last().start;
         loop {
             let at = self.segments.end();

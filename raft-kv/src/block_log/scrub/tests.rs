@@ -6,6 +6,7 @@ use raft_core::{LogIndex, Storage};
 
 use super::*;
 use crate::FileDisk;
+use crate::block_log::frame::{encode_append, encode_block, encode_frame};
 use crate::block_log::tests::fixture::*;
 
 fn append(log: &mut Log<FileDisk>, count: usize) {
@@ -50,6 +51,30 @@ fn d2_damage_is_found_while_the_server_writes() {
     append(&mut log, 8);
     assert_eq!(log.last_index(), LogIndex(19));
     assert!(matches!(scrub(dir.path(), |_| true), Ok(ScrubOutcome::Intact(_))));
+}
+
+#[test]
+fn s13_a_wrong_hash_before_the_newest_segments_is_left_to_the_scrub() {
+    let dir = TestDir::new(segments_of(900));
+    let mut log = dir.open().unwrap();
+    append(&mut log, 11);
+    let (first, last) = (*log.segments.first(), log.segments.last_name());
+    close(log);
+    // Block 1 gets another payload of the same length, with valid checksums.
+    let (mut bytes, mut frame) = (dir.read(&first.name()), Vec::new());
+    let hash = link(&genesis().block().hash, &command(1, 1, "what block 1 says ".repeat(3)));
+    encode_frame(first.checkpoint_end, 0, &mut frame, |out| {
+        encode_append(out);
+        encode_block(&command(1, 1, "what nobody wrote ".repeat(3)), &hash, out);
+    });
+    bytes[first.offset(first.checkpoint_end) as usize..][..frame.len()].copy_from_slice(&frame);
+    dir.write(&first.name(), &bytes);
+    assert!(is_damaged(&dir.open()), "all hashes of a small log are verified");
+
+    std::fs::File::options().write(true).open(dir.join(&last)).unwrap().set_len(64 << 20).unwrap();
+    assert_eq!(dir.open().unwrap().last_index(), LogIndex(11));
+    let outcome = scrub(dir.path(), |_| true).unwrap();
+    assert!(matches!(&outcome, ScrubOutcome::Damaged { what, .. } if what.contains("does not link")), "{outcome:?}");
 }
 
 /// Runs in a separate process.
