@@ -10,7 +10,7 @@
 //! ```
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek as _, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,6 +29,8 @@ struct Sqlite {
     writer: Mutex<Connection>,
     /// After a row with the highest rowid, SQLite would choose random ones.
     has_last_rowid: Arc<AtomicBool>,
+    /// The main file, for snapshots. It stays open, because closing it would release the locks of SQLite.
+    file: Arc<File>,
     dir: PathBuf,
 }
 
@@ -56,7 +58,8 @@ impl Sqlite {
         writer.update_hook(Some(move |_, _: &str, _: &str, rowid| _ = flag.fetch_or(rowid == i64::MAX, Relaxed)))?;
         let mut reader = open_reader(dir)?;
         reader.authorizer(Some(authorize))?;
-        Ok(Self { reader: reader.into(), writer: writer.into(), has_last_rowid, dir: dir.into() })
+        let file = File::open(dir.join("data.db"))?.into();
+        Ok(Self { reader: reader.into(), writer: writer.into(), has_last_rowid, file, dir: dir.into() })
     }
 }
 
@@ -98,26 +101,30 @@ impl Database for Sqlite {
         Ok(File::open(self.dir.join("data.db-wal"))?.sync_all()?)
     }
 
+    /// After a complete checkpoint, the main file has all data. A read transaction then keeps later changes in the WAL.
     fn snapshot(&self) -> Result<impl FnOnce(&mut dyn Write) -> Result<(), Cause> + Send + 'static, Cause> {
-        let (frozen, dir) = (open_reader(&self.dir)?, self.dir.join("snapshot"));
-        // The first read of a transaction freezes its view.
+        if lock(&self.writer).query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))? {
+            return Err("a query blocks the checkpoint".into());
+        }
+        let (frozen, mut file) = (open_reader(&self.dir)?, self.file.clone());
         frozen.execute_batch("BEGIN; SELECT count(*) FROM raft_records")?;
         Ok(move |out: &mut dyn Write| {
-            with_temporary_file(&dir, |path| {
-                copy(&frozen, &mut open_temporary(path)?)?;
-                drop(frozen);
-                Ok(io::copy(&mut File::open(path)?, out).map(drop)?)
-            })
+            file.rewind()?;
+            io::copy(&mut file, out)?;
+            Ok(frozen.execute_batch("COMMIT")?)
         })
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
         with_temporary_file(&self.dir.join("restore"), |path| {
             io::copy(snapshot, &mut File::create(path)?)?;
-            let received = open_temporary(path)?;
-            received.execute_batch(&format!("BEGIN; {CREATE_RECORDS}; DELETE FROM raft_records"))?;
+            let received = Connection::open(path)?;
+            received.execute_batch(&format!("PRAGMA synchronous=OFF; BEGIN; {CREATE_RECORDS}"))?;
+            received.execute_batch("DELETE FROM raft_records")?;
             commit_with(&received, records)?;
-            copy(&received, &mut lock(&self.writer))
+            // One step replaces the database in one transaction.
+            let is_done = Backup::new(&received, &mut lock(&self.writer))?.step(-1)? == StepResult::Done;
+            if is_done { Ok(()) } else { Err("the database is locked".into()) }
         })
     }
 
@@ -176,20 +183,11 @@ fn commit_with(connection: &Connection, mut records: impl Iterator<Item = Record
     Ok(connection.execute_batch("COMMIT")?)
 }
 
-/// Replaces a database in one transaction.
-fn copy(from: &Connection, to: &mut Connection) -> Result<(), Cause> {
-    if Backup::new(from, to)?.step(-1)? == StepResult::Done { Ok(()) } else { Err("the database is locked".into()) }
-}
-
 /// The file has a directory of its own, because a crash may leave it there together with its WAL.
 fn with_temporary_file(dir: &Path, task: impl FnOnce(&Path) -> Result<(), Cause>) -> Result<(), Cause> {
     drop(fs::remove_dir_all(dir));
     fs::create_dir(dir)?;
     task(&dir.join("copy.db")).and(fs::remove_dir_all(dir).map_err(Cause::from))
-}
-
-fn open_temporary(path: &Path) -> rusqlite::Result<Connection> {
-    Connection::open(path).and_then(|file| file.execute_batch("PRAGMA synchronous=OFF").map(|()| file))
 }
 
 fn open_reader(dir: &Path) -> rusqlite::Result<Connection> {
