@@ -85,8 +85,8 @@ impl Application for Lock {
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct NewSeats {
     guests: BTreeMap<u32, String>,
-    /// `None` before version 2, so that the old release can read the snapshots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Unused before version 2, because a rollback drops it. The old release's snapshots lack it.
+    #[serde(default)]
     cancellations: Option<u64>,
 }
 

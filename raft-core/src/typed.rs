@@ -41,9 +41,12 @@
 //!   cluster refuses them until all servers are upgraded and that version is activated.
 //! * A new field of an old command needs `skip_serializing_if`, so that old servers can read it while it is unused.
 //!
-//! A server never skips a command or a field that it cannot decode. It stops, names the entry, and keeps its files. One
-//! exception: serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have
-//! `deny_unknown_fields`.
+//! A server never skips a command or a field that it cannot decode. It stops, names the entry, and keeps its files. There
+//! are two exceptions:
+//!
+//! * An old release drops unknown fields from a state that a release with a higher version has written. This allows a
+//!   rollback, so leave a new field unused until its version is active.
+//! * Serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have `deny_unknown_fields`.
 //!
 //! MessagePack does not distinguish `Some(None)` and `Some(())` from `None`: use an enum instead of an option in an option.
 //!

@@ -200,7 +200,8 @@ impl<A> Raft<A> {
         }
     }
 
-    /// Waits until the server has stopped, and returns the reason.
+    /// Waits until the server has stopped, and returns the reason. A halted server has not stopped: it reports
+    /// [`Status::fault`].
     pub async fn stopped(&self) -> ServerError {
         self.inbox.shared.stopped().await
     }

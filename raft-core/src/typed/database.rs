@@ -115,7 +115,8 @@ pub trait Database: Sized + Send + Sync + 'static {
         Ok(())
     }
 
-    /// See [`Application::next_deadline`](super::Application::next_deadline). Called once per transaction.
+    /// See [`Application::next_deadline`](super::Application::next_deadline). Called outside of a transaction: at the start, and
+    /// after each `commit` and `restore`.
     fn next_deadline(&self) -> Result<Option<Duration>, Cause> {
         Ok(None)
     }
