@@ -94,7 +94,9 @@ pub enum Refusal {
     #[error("the chunk does not continue the current snapshot: start again with the first chunk")]
     OutOfOrder,
     /// The state machine cannot decode the command (fault V1).
-    #[error("the server cannot decode the command: check that the client and the servers use the same types")]
+    #[error(
+        "the server cannot decode the command: check that the client uses the same types, and that VERSION covers it"
+    )]
     Undecodable,
     /// The server is not a member.
     #[error("server {id} is not a member")]
@@ -347,6 +349,9 @@ pub enum PeerFault {
     /// The term exceeds the receiver's by more than any cluster holds elections.
     #[error("its term is impossibly high")]
     TermTooHigh,
+    /// A forwarded command cannot be decoded here (fault V2).
+    #[error("it has a command that this server cannot decode: a release with new commands must raise its VERSION")]
+    Undecodable,
 }
 
 /// Why a server refuses to work with a peer.

@@ -20,10 +20,11 @@ use super::forwarded_writes::ForwardedWrites;
 use super::free_space::length_of;
 use crate::action::RoleName;
 use crate::batch::{Batch, BatchHeader, Condition, Stamp};
-use crate::error::Refusal;
+use crate::error::{PeerFault, Refusal};
 use crate::event::Event;
 use crate::message::{Body, Forward};
 use crate::node::Node;
+use crate::notice::Notice;
 use crate::request::{Outcome, RequestId};
 use crate::state_machine::StateMachine;
 use crate::storage::Storage;
@@ -214,10 +215,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// A refusal needs no response: the origin sends the batch again, perhaps to another leader.
     fn on_forward(&mut self, from: NodeId, Forward { payload }: Forward) {
         let may_accept = self.node.role() == RoleName::Leader && self.node.configuration().is_member(from);
-        if let Some(batch) = BatchHeader::of(&payload).filter(|batch| may_accept && batch.origin == from)
-            && check_batch::<M>(&payload, self.applier.facts.versions).is_ok()
-            && let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes)
-        {
+        let Some(batch) = BatchHeader::of(&payload).filter(|batch| may_accept && batch.origin == from) else { return };
+        if check_batch::<M>(&payload, self.applier.facts.versions).is_err() {
+            self.notice(Notice::MessageDropped { from, reason: PeerFault::Undecodable });
+        } else if let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes) {
             mark!(CopyConfirmed);
             self.send(|node| node.send(from, Body::ForwardResponse(Box::new(response))));
         }

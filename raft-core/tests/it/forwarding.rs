@@ -1,12 +1,12 @@
 //! Writes on any server apply exactly once and in the order of the calls.
 
 use raft_core::{
-    Body, Config, ConfigError, Limits, MemStorage, Message, NodeId, Outcome, Refusal, Replica, RequestId, RoleName,
-    StartError,
+    Body, Config, ConfigError, Limits, MemStorage, Message, NodeId, Notice, Outcome, PeerFault, Refusal, Replica,
+    RequestId, RoleName, StartError,
 };
 
 use crate::cluster::storage;
-use crate::replica_cluster::{ReplicaCluster, Sum, add, compacting_cluster};
+use crate::replica_cluster::{ReplicaCluster, Sum, add, compacting_cluster, notices};
 
 impl ReplicaCluster {
     /// Like `settle`, but returns these messages instead of delivering them.
@@ -203,6 +203,8 @@ fn a_leader_drops_batches_of_other_terms_settings_and_senders() {
         &Message { body: Body::Forward(cut_off), ..good.clone() },
     ]);
     assert_eq!(cluster.servers[0].status().last_index, last_index);
+    let warning = Notice::MessageDropped { from: NodeId(2), reason: PeerFault::Undecodable };
+    assert!(notices(&mut cluster.servers[0]).contains(&warning));
     cluster.deliver_all(&[&good]);
     assert_eq!(cluster.servers[0].status().last_index, last_index.next());
 }
