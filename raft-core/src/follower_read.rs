@@ -60,10 +60,11 @@ impl<S: Storage> Node<S> {
     pub(crate) fn tick_forwarded_reads(&mut self) {
         let (now, timeout) = (self.now, u64::from(self.config.election_timeout_ticks));
         let reason = Refusal::ReadTimeout { leader: self.leader() };
-        let commit_index = self.log.commit_index();
+        let (commit_index, is_transferring) = (self.log.commit_index(), self.is_transferring());
         // A committed entry only waits for this server's own disk and state machine, so its reads have no timeout.
-        let is_overdue =
-            |read: &mut ConfirmedRead| read.index > commit_index && now.saturating_sub(read.since) >= timeout;
+        let is_overdue = |read: &mut ConfirmedRead| {
+            read.index > commit_index && now.saturating_sub(read.since) >= timeout && !is_transferring
+        };
         while let Some(ConfirmedRead { read, .. }) = self.confirmed_reads.pop_front_if(is_overdue) {
             mark!(ForwardedLags);
             self.actions.push(Action::ReadFailed { read, reason });

@@ -53,7 +53,8 @@ impl<S: Storage> Node<S> {
         let Role::Leader(leader) = &mut self.role else { return };
         let (Body::AppendEntriesResponse(incarnation, _)
         | Body::HeartbeatResponse(incarnation, _)
-        | Body::InstallSnapshotResponse(incarnation, _)) = body
+        | Body::InstallSnapshotResponse(incarnation, _)
+        | Body::Receiving(incarnation)) = body
         else {
             return;
         };

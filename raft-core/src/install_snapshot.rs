@@ -61,7 +61,7 @@ impl<S: Storage> Node<S> {
         };
         let offset = progress.snapshot_offset();
         let done = data.len() < self.config.max_chunk_bytes;
-        progress.chunk_sent(now, done);
+        progress.chunk_sent(now, data.len(), done);
         let chunk = SnapshotChunk { meta, offset, data, done };
         self.send(to, Body::InstallSnapshot(Box::new(chunk)));
         Ok(())

@@ -63,6 +63,7 @@
 //! | §5.5, crashes; what survives them | `storage.rs` |
 //! | §5.6, timing and availability | `config.rs` |
 //! | §6, cluster membership changes | `quorum.rs`, `membership.rs`, `state/configurations.rs` |
+//! | §5.6, timing, on a narrow link | `slow_link.rs` |
 //! | §7, log compaction; Figure 13, `InstallSnapshot` | `snapshot.rs`, `install_snapshot.rs` |
 //! | §8, client interaction | `replica.rs`, `replica/writes.rs`, `origins.rs`, `session.rs` |
 //! | §8, read-only operations; dissertation §6.4 | `read_index.rs`, `follower_read.rs`, `lease.rs` |
@@ -134,6 +135,7 @@ mod role;
 #[cfg(feature = "typed")]
 pub mod session;
 mod settings;
+mod slow_link;
 mod snapshot;
 mod snapshot_stream;
 mod state;

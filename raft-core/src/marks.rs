@@ -109,6 +109,8 @@ marks! {
     ForwardedAnswerStale "A read index response matches no pending request (R2)."
     ForwardedLags "A follower's read fails, because its log is too far behind."
 
+    ReceivingReported "A server reports that parts of a large message arrive."
+    ProbeWithoutEntries "A probe has no entries, because the next one is large."
     SnapshotSent "A follower needs a snapshot, and its first chunk is due."
     SnapshotWaitsForDisk "A snapshot is not sent yet, because it is not durable."
     SnapshotContinued "A follower has received a chunk, and the next one is sent."

@@ -86,6 +86,8 @@ pub enum Body {
     ForwardResponse(Box<ForwardResponse>),
     /// Membership requests and addresses (`replica/members.rs`). A [`Node`](crate::Node) ignores it.
     Cluster(Box<ClusterMessage>),
+    /// Parts of a large message from the receiver arrive (`slow_link.rs`).
+    Receiving(Incarnation),
 }
 
 impl Body {
@@ -97,7 +99,8 @@ impl Body {
             | Self::RequestVoteResponse(incarnation, _)
             | Self::AppendEntriesResponse(incarnation, _)
             | Self::InstallSnapshotResponse(incarnation, _)
-            | Self::HeartbeatResponse(incarnation, _) => Some(*incarnation),
+            | Self::HeartbeatResponse(incarnation, _)
+            | Self::Receiving(incarnation) => Some(*incarnation),
             Self::PreVote(_)
             | Self::RequestVote(_)
             | Self::AppendEntries(_)
@@ -113,6 +116,13 @@ impl Body {
             | Self::Forward(_)
             | Self::ForwardResponse(_) => None,
         }
+    }
+
+    /// Whether this kind of message can be large. A transport should keep such messages in order, and let all others overtake
+    /// them: heartbeats and votes must not wait behind data (fault N12).
+    #[must_use]
+    pub const fn carries_data(&self) -> bool {
+        matches!(self, Self::AppendEntries(_) | Self::InstallSnapshot(_) | Self::Forward(_) | Self::Recovery(_))
     }
 
     /// Whether only a leader sends this message.

@@ -83,6 +83,11 @@ pub struct Node<S> {
     /// Tick before which this server does not vote, because a leader's lease may rely on it (`lease.rs`).
     pub(crate) lease_promise_end: u64,
 
+    /// The peers from which a part of a message has arrived since the last tick (`slow_link.rs`).
+    pub(crate) receiving_from: Vec<NodeId>,
+    /// See [`is_transferring`](Self::is_transferring).
+    pub(crate) transferring_until: u64,
+
     /// Reads that wait until their index is applied.
     pub(crate) confirmed_reads: VecDeque<ConfirmedRead>,
     /// Reads of a follower that wait for the leader.
@@ -146,6 +151,8 @@ impl<S: Storage> Node<S> {
             election_elapsed: 0,
             randomized_election_timeout: 0,
             lease_promise_end: 0,
+            receiving_from: Vec::new(),
+            transferring_until: 0,
             confirmed_reads: VecDeque::new(),
             forwarded_reads: ForwardedReads::default(),
             write_message: None,
@@ -259,6 +266,7 @@ impl<S: Storage> Node<S> {
             Event::Restored(index) => self.on_restored(index)?,
             Event::RestoreFailed(index) => self.on_restore_failed(index),
             Event::Unreachable(peer) => self.on_unreachable(peer),
+            Event::Receiving(peer) => self.on_receiving(peer),
             Event::PeerCannotGreet => self.prolong_discovery(),
             Event::StateDigested(report) => self.on_own_state_report(report)?,
             Event::MachineFailed(fault) => return Err(*fault),
@@ -271,6 +279,7 @@ impl<S: Storage> Node<S> {
         self.disk.tick(self.gate.is_idle());
         self.tick_forwarded_reads();
         self.tick_discovery();
+        self.tick_receiving();
         if !matches!(self.role, Role::Leader(_)) {
             return self.tick_election();
         }
@@ -319,6 +328,7 @@ impl<S: Storage> Node<S> {
             Body::ReadIndex(request) => self.on_read_index(from, request, self.lease_remaining().is_some()),
             Body::ReadIndexResponse(response) => self.on_read_index_response(from, response),
             Body::StateDigest(report) => self.on_state_report(from, &report)?,
+            Body::Receiving(_) => self.on_peer_receiving(from),
             Body::Greeting(_) | Body::Recovery(_) => {} // Handled above.
             Body::Cluster(_) => {}                      // For a `Replica`.
             Body::Forward(_) | Body::ForwardResponse(_) => self.write_message = Some((from, body)),

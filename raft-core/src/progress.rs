@@ -41,10 +41,16 @@ pub struct Progress {
     congestion_window: usize,
     /// Number of bytes of the snapshot that the follower has.
     snapshot_offset: u64,
-    /// Tick at which the last chunk was sent.
+    /// Tick at which the last chunk was sent, and its size.
     chunk_sent: u64,
-    /// Tick at which `snapshot_offset` last changed, or the transfer started or ended.
-    chunk_acknowledged: u64,
+    chunk_bytes: usize,
+    /// Tick at which the transfer of a snapshot, or of the entries after it, last made progress.
+    last_progress: u64,
+    /// Tick at which the follower last reported that a part of a large message has arrived (`slow_link.rs`).
+    last_arrival: Option<u64>,
+    /// After a snapshot, the follower catches up in rounds (dissertation §4.2.1): the last entry of the current round, and
+    /// its number of entries. `None` once a round is not shorter than the one before.
+    catch_up_round: Option<(LogIndex, u64)>,
     /// Whether the last chunk of the latest snapshot was sent. Then the follower restores it, which may take long (fault
     /// S9).
     is_snapshot_sent: bool,
@@ -98,7 +104,10 @@ impl Progress {
             congestion_window: usize::MAX,
             snapshot_offset: 0,
             chunk_sent: 0,
-            chunk_acknowledged: 0,
+            chunk_bytes: 0,
+            last_progress: 0,
+            last_arrival: None,
+            catch_up_round: None,
             is_snapshot_sent: false,
             failed_snapshots: 0,
             snapshot_retry: 0,
@@ -247,7 +256,8 @@ impl Progress {
         self.congestion_window = self.congestion_window.saturating_add(1);
         if starts_replicating {
             if matches!(self.state, ProgressState::Snapshot { .. }) {
-                (self.failed_snapshots, self.snapshot_retry, self.chunk_acknowledged) = (0, 0, self.last_active);
+                (self.failed_snapshots, self.snapshot_retry, self.last_progress) = (0, 0, self.last_active);
+                self.catch_up_round = Some((index, u64::MAX));
             }
             self.state = ProgressState::Replicate;
             self.next_index = index.next();
@@ -257,6 +267,30 @@ impl Progress {
             self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
         }
         true
+    }
+
+    /// Call this after [`accepted`](Self::accepted). `last` is the end of the leader's log. The rounds get shorter if the link
+    /// is faster than the writes (fault S14).
+    pub(crate) fn continue_catch_up(&mut self, last: LogIndex, now: u64) {
+        let Some((end, entries)) = self.catch_up_round else { return };
+        self.last_progress = now;
+        if self.match_index >= end {
+            let lag = last.0.saturating_sub(self.match_index.0);
+            self.catch_up_round = (1..entries).contains(&lag).then_some((last, lag));
+        }
+    }
+
+    /// Records that a part of a large message has reached the follower.
+    pub(crate) fn data_arrives(&mut self, now: u64) {
+        self.last_arrival = Some(now);
+        if self.catch_up_round.is_some() || matches!(self.state, ProgressState::Snapshot { .. }) {
+            self.last_progress = now;
+        }
+    }
+
+    /// Whether a part of a large message has reached the follower within the last `ticks`.
+    pub(crate) fn is_receiving(&self, ticks: u32, now: u64) -> bool {
+        self.last_arrival.is_some_and(|at| now.saturating_sub(at) < u64::from(ticks))
     }
 
     /// Records that the follower has no matching entry at `prev_log_index`. The logs may agree up to `hint`. Returns
@@ -289,10 +323,11 @@ impl Progress {
     }
 
     /// Resumes sending after a heartbeat response. An append or chunk without a response may have been lost. A chunk is
-    /// large, so it is sent again only if it was sent at least `ticks` ago.
+    /// large, so it is sent again only after `ticks` in which no part of it has arrived.
     pub(crate) fn resume(&mut self, now: u64, ticks: u32) {
         let is_sending_snapshot = matches!(self.state, ProgressState::Snapshot { .. });
-        self.paused &= is_sending_snapshot && now.saturating_sub(self.chunk_sent) < u64::from(ticks);
+        let is_recent = now.saturating_sub(self.chunk_sent) < u64::from(ticks) || self.is_receiving(ticks, now);
+        self.paused &= is_sending_snapshot && is_recent;
     }
 
     /// Starts to send the snapshot that ends at `index`, unless that is already in progress.
@@ -306,7 +341,8 @@ impl Progress {
             self.paused = false;
             self.clear_in_flight();
             self.snapshot_offset = 0;
-            self.chunk_acknowledged = now;
+            self.catch_up_round = None;
+            self.last_progress = now;
         }
     }
 
@@ -334,10 +370,15 @@ impl Progress {
         self.snapshot_offset
     }
 
+    /// The size of the last chunk that was sent.
+    pub(crate) const fn chunk_bytes(&self) -> usize {
+        self.chunk_bytes
+    }
+
     /// Records that the next chunk was sent.
-    pub(crate) const fn chunk_sent(&mut self, now: u64, is_last: bool) {
+    pub(crate) const fn chunk_sent(&mut self, now: u64, bytes: usize, is_last: bool) {
         self.paused = true;
-        self.chunk_sent = now;
+        (self.chunk_sent, self.chunk_bytes) = (now, bytes);
         self.is_snapshot_sent = is_last;
     }
 
@@ -350,29 +391,29 @@ impl Progress {
         let is_new = is_expected && next_offset != offset;
         if is_new {
             self.snapshot_offset = next_offset;
-            self.chunk_acknowledged = now;
+            self.last_progress = now;
             self.paused = false;
         }
         is_new
     }
 
     /// Whether log compaction must wait for this follower: it receives a snapshot, and has made progress within the last
-    /// `ticks`.
+    /// `ticks`. Once it has a part of the snapshot, it gets more time, so that a new connection does not restart the transfer
+    /// (fault S14).
     ///
-    /// Restoring the snapshot may take longer than that. The follower then needs the entries after it, up to
-    /// `commit_index`. Without them it would need one snapshot after the other (fault S9). It therefore gets more time,
-    /// which doubles with each snapshot that did not help.
+    /// Restoring the snapshot takes time too. The follower then needs the entries after it, up to `commit_index`. Without them
+    /// it would need one snapshot after the other (fault S9). Its time doubles with each snapshot that did not help.
     pub(crate) fn needs_log(&self, commit_index: LogIndex, now: u64, ticks: u32) -> bool {
         const RESTORE_TIMEOUTS: u32 = 16;
         let is_receiving = matches!(self.state, ProgressState::Snapshot { .. });
-        let patience = if self.is_snapshot_sent {
+        let patience = if self.is_snapshot_sent || self.snapshot_offset > 0 {
             doubled(ticks.saturating_mul(RESTORE_TIMEOUTS), self.failed_snapshots)
         } else {
             u64::from(ticks)
         };
         (is_receiving || (self.is_snapshot_sent && self.match_index < commit_index))
             && !self.must_delay_snapshot(now)
-            && now.saturating_sub(self.chunk_acknowledged) < patience
+            && now.saturating_sub(self.last_progress) < patience
     }
 
     /// Checks the invariant of the appends in flight.
@@ -602,7 +643,7 @@ mod tests {
         assert_eq!((progress.state(), progress.snapshot_offset()), (ProgressState::Snapshot { index: LogIndex(9) }, 0));
         assert_eq!((progress.in_flight(), progress.in_flight_bytes()), (0, 0));
         assert!(!progress.is_paused(&window()));
-        progress.chunk_sent(20, false);
+        progress.chunk_sent(20, 64, false);
         assert!(progress.is_paused(&window()));
         progress
     }
@@ -617,10 +658,10 @@ mod tests {
         assert!(progress.needs_log(LogIndex(4), 29, 10));
         assert!(!progress.needs_log(LogIndex(4), 30, 10), "ten ticks without progress");
         assert!(progress.chunk_received(LogIndex(9), 0, 64, 25));
-        assert!(progress.needs_log(LogIndex(4), 34, 10));
-        assert!(!progress.needs_log(LogIndex(4), 35, 10));
+        assert!(progress.needs_log(LogIndex(4), 184, 10));
+        assert!(!progress.needs_log(LogIndex(4), 185, 10), "16 timeouts without progress");
         assert_eq!((progress.snapshot_offset(), progress.is_paused(&window())), (64, false));
-        progress.chunk_sent(25, false);
+        progress.chunk_sent(25, 64, false);
         progress.start_snapshot(LogIndex(9), 20);
         assert_eq!(
             (progress.snapshot_offset(), progress.is_paused(&window())),
@@ -677,6 +718,30 @@ mod tests {
         assert!(!progress.is_paused(&window()));
         progress.resume(21, 6);
         assert!(!progress.is_paused(&window()), "nothing was paused");
+    }
+
+    #[test]
+    fn s14_a_chunk_that_arrives_slowly_is_not_sent_again_and_keeps_the_log() {
+        let mut progress = receiving_a_snapshot();
+        progress.data_arrives(100);
+        progress.resume(105, 6);
+        assert!(progress.is_paused(&window()) && progress.needs_log(LogIndex(4), 109, 10));
+        progress.resume(106, 6);
+        assert!(!progress.is_paused(&window()) && !progress.needs_log(LogIndex(4), 110, 10));
+    }
+
+    #[test]
+    fn s14_the_log_is_kept_after_a_snapshot_while_the_lag_shrinks() {
+        let mut progress = receiving_a_snapshot();
+        progress.chunk_sent(20, 64, true);
+        let acknowledgements = [(9, 50), (30, 99), (50, 80), (80, 120), (90, 130)];
+        let is_kept = [0, 1, 2, 3, 4].map(|step| {
+            let ((index, last), now) = (acknowledgements[step], 1000 * (step as u64 + 1));
+            assert!(progress.accepted(LogIndex(index), LogIndex(9)));
+            progress.continue_catch_up(LogIndex(last), now);
+            progress.needs_log(LogIndex(last), now, 10)
+        });
+        assert_eq!(is_kept, [true, true, true, true, false], "rounds of 41, 30 and 40 entries");
     }
 
     #[test]

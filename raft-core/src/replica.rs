@@ -10,7 +10,7 @@ use crate::apply_state::ApplyState;
 use crate::config::Config;
 use crate::error::{ConfigError, Refusal, StartError};
 use crate::event::{Event, MembershipChange};
-use crate::message::Message;
+use crate::message::{Body, Message};
 use crate::node::Node;
 use crate::node::status::Status;
 use crate::notice::Notice;
@@ -226,6 +226,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Handles a message from another server. Drops it if it needs more free space than the disk has.
     pub fn receive(&mut self, message: Message) {
         let Some(message) = self.admit(message) else { return };
+        if matches!(message.body, Body::Receiving(_)) && self.node.leader() == Some(message.from) {
+            self.own_writes.window.data_arrives();
+        }
         if self.has_space_for(&message) {
             self.handle(Event::Message(message));
             if let Some((from, body)) = self.node.write_message.take() {
@@ -243,6 +246,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.own_writes.window.messages_lost();
         }
         self.handle(Event::Unreachable(peer));
+    }
+
+    /// Reports that a part of a message from `peer` has arrived: see [`Event::Receiving`].
+    pub fn receiving(&mut self, peer: NodeId) {
+        self.handle(Event::Receiving(peer));
     }
 
     /// Reports a member that may have data but cannot respond: see [`Event::PeerCannotGreet`].

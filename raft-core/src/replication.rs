@@ -25,6 +25,7 @@ use crate::notice::Notice;
 use crate::progress::ProgressState;
 use crate::quorum::Configuration;
 use crate::role::Role;
+use crate::slow_link::SMALL_BYTES_MAX;
 use crate::storage::Storage;
 use crate::types::{Entries, Entry, LogIndex, NodeId, Payload, Term};
 
@@ -121,6 +122,17 @@ impl<S: Storage> Node<S> {
             return Ok(AppendOutcome::Compacted);
         }
         let (request, bytes) = match shared {
+            // A probe may be rejected, and is repeated after each heartbeat. So it is small (fault N12).
+            _ if progress.state() == ProgressState::Probe => {
+                let max_bytes = self.config.max_append_bytes.min(SMALL_BYTES_MAX);
+                match self.log.append_entries(&self.storage, next, Some(max_bytes))? {
+                    (request, bytes) if bytes > SMALL_BYTES_MAX => {
+                        mark!(ProbeWithoutEntries);
+                        (AppendEntries { entries: Entries::default(), ..request }, 0)
+                    }
+                    probe => probe,
+                }
+            }
             Some((shared, bytes)) if shared.prev_log_index == next.prev() => (shared.clone(), *bytes),
             _ => {
                 let max_bytes = Some(self.config.max_append_bytes).filter(|_| !is_window_full);
@@ -148,6 +160,7 @@ impl<S: Storage> Node<S> {
             // Leaders 3 (Figure 2): if successful: update nextIndex and matchIndex for follower.
             AppendEntriesResponse::Accepted { match_index } => {
                 if progress.accepted(match_index, self.log.compacted_index()) {
+                    progress.continue_catch_up(last, self.now);
                     return self.settle(match_index, Some(from));
                 }
                 mark!(AcknowledgementStale);

@@ -78,6 +78,7 @@ impl<S: Storage> Node<S> {
             | Body::StateDigest(_)
             | Body::Forward(_)
             | Body::ForwardResponse(_)
+            | Body::Receiving(_)
             | Body::TimeoutNow => return,
         };
         mark!(OldTermAnswered);

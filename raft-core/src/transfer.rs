@@ -2,7 +2,7 @@
 //!
 //! The leader refuses new proposals and replicates its log to the target, then tells it to start an election at once
 //! (`TimeoutNow`). Voters accept this election although they still receive heartbeats. Without a new leader within an
-//! election timeout, the old one continues.
+//! election timeout, the old one continues. It waits a few timeouts longer while large entries reach the target (fault N12).
 //!
 //! A `TimeoutNow` that arrives late causes an ordinary election, which is always safe (fault E13).
 
@@ -78,11 +78,13 @@ impl<S: Storage> Node<S> {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         transfer.elapsed = transfer.elapsed.saturating_add(1);
-        if transfer.elapsed < self.disk.timeout(self.config.election_timeout_ticks) {
+        let (Transfer { target, elapsed }, timeout) =
+            (*transfer, self.disk.timeout(self.config.election_timeout_ticks));
+        let is_receiving = leader.follower(target).is_some_and(|progress| progress.is_receiving(timeout, self.now));
+        if elapsed < timeout.saturating_mul(if is_receiving { RECEIVING_TIMEOUTS } else { 1 }) {
             return;
         }
         mark!(TransferAborted);
-        let target = transfer.target;
         leader.transfer = None;
         self.notify(Notice::TransferAborted { target });
         if !self.configurations.current().is_voter(self.config.id) {
@@ -101,3 +103,6 @@ impl<S: Storage> Node<S> {
         }
     }
 }
+
+/// The longest transfer in election timeouts. Writes wait meanwhile.
+const RECEIVING_TIMEOUTS: u32 = 8;

@@ -17,6 +17,12 @@ use crate::types::NodeId;
 /// 2. Messages may be lost, delayed, duplicated and reordered. They are never modified, and reach only the server in
 ///    their `to` field.
 /// 3. The receiving side sets `from` to the peer that it has authenticated, whatever the message contains.
+///
+/// # Narrow links
+///
+/// If a message may need longer than an election timeout, report its parts with
+/// [`Replica::receiving`](crate::Replica::receiving). Also let other messages overtake those that
+/// [carry data](crate::Body::carries_data), so that reads and elections do not wait for them (fault N12).
 pub trait Transport {
     /// Sends `message` to the server `message.to`, or drops it.
     fn send(&mut self, message: Message);

@@ -29,7 +29,9 @@ use tracing::info;
 use crate::buffer_budget::BufferBudget;
 use crate::tls::{CertificateOwner, Socket};
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
-use crate::wire::handshake::{self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, PeerIdentity};
+use crate::wire::handshake::{
+    self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, ServerConnection,
+};
 use crate::wire::protocol::CloseReason;
 use crate::wire::status::ServerStatus;
 
@@ -94,8 +96,8 @@ struct Endpoint {
 struct TcpTransport {
     endpoint: Endpoint,
     accepting: JoinHandle<()>,
-    /// The address of each server, and the task that dials it.
-    dialing: BTreeMap<NodeId, (String, JoinHandle<()>)>,
+    /// The address of each server, and the tasks that dial it.
+    dialing: BTreeMap<NodeId, (String, [JoinHandle<()>; 2])>,
 }
 
 impl Tcp {
@@ -212,7 +214,9 @@ impl Endpoint {
         };
         handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this)).await?;
         match peer {
-            PeerIdentity::Server(server) => drop(self.serve_peer(server, socket, frames)),
+            PeerIdentity::Server(server, lane) => {
+                drop(self.serve_peer(server, lane, ServerConnection { socket, frames, version: hello.version }));
+            }
             PeerIdentity::Client(client) => self.serve_client(client, socket, frames),
         }
         Ok(())
@@ -221,8 +225,8 @@ impl Endpoint {
     fn admit(&self, hello: &Hello, owner: Option<CertificateOwner>) -> Result<PeerIdentity, HandshakeRefusal> {
         let peer = self.policy.admit(hello, owner)?;
         match peer {
-            PeerIdentity::Server(server) if lock(&self.tcp.peers).has_room_for(server) => Ok(peer),
-            PeerIdentity::Server(_) => Err(HandshakeRefusal::TooManyConnections),
+            PeerIdentity::Server(server, lane) if lock(&self.tcp.peers).has_room_for(server, lane) => Ok(peer),
+            PeerIdentity::Server(..) => Err(HandshakeRefusal::TooManyConnections),
             PeerIdentity::Client(_) if self.status.borrow().is_none() => Err(HandshakeRefusal::Repairing),
             PeerIdentity::Client(client) => {
                 lock(&self.tcp.clients).make_room(client, &self.tcp.options.connections, Instant::now()).map(|()| peer)
@@ -277,12 +281,12 @@ impl Transport for TcpTransport {
 
     fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
         lock(&self.endpoint.tcp.peers).set_wanted(peers.keys().copied().collect());
-        for (_, (_, task)) in self.dialing.extract_if(.., |peer, (address, _)| peers.get(peer) != Some(address)) {
-            task.abort();
+        for (_, (_, tasks)) in self.dialing.extract_if(.., |peer, (address, _)| peers.get(peer) != Some(address)) {
+            tasks.iter().for_each(JoinHandle::abort);
         }
         for (peer, address) in peers {
-            let dial = || spawn_local(self.endpoint.clone().dial(*peer, address.clone()));
-            self.dialing.entry(*peer).or_insert_with(|| (address.clone(), dial()));
+            let dial = |lane| spawn_local(self.endpoint.clone().dial(*peer, lane, address.clone()));
+            self.dialing.entry(*peer).or_insert_with(|| (address.clone(), [Lane::Main, Lane::Control].map(dial)));
         }
     }
 
@@ -299,7 +303,7 @@ impl Transport for TcpTransport {
 impl Drop for TcpTransport {
     fn drop(&mut self) {
         self.accepting.abort();
-        self.dialing.values().for_each(|(_, task)| task.abort());
+        self.dialing.values().flat_map(|(_, tasks)| tasks).for_each(JoinHandle::abort);
         lock(&self.endpoint.tcp.clients).close_all();
         lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
         self.flush();

@@ -81,7 +81,7 @@ impl CertificateOwner {
 
     pub(crate) fn permits(self, hello: &Hello) -> bool {
         match (self, hello.role) {
-            (Self::Server(id), Role::Server) => hello.sender == u64::from(id.0),
+            (Self::Server(id), Role::Server | Role::Control) => hello.sender == u64::from(id.0),
             (Self::Client(id), Role::Client) => hello.sender == id,
             (Self::Server(_) | Self::Operator, Role::Client | Role::Admin) => true,
             (Self::Operator | Self::Client(_), _) => false,

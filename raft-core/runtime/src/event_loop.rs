@@ -180,10 +180,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     async fn finish(&mut self) -> Result<(), ServerError> {
         let start = Instant::now();
         self.replica.resign_leadership();
-        self.run_until(|this| {
-            (this.replica.status().transfer.is_none() || start.elapsed() > TRANSFER_MAX).then_some(())
-        })
-        .await?;
+        let is_over = |this: &Self| start.elapsed() > TRANSFER_MAX && !this.replica.node().is_transferring();
+        self.run_until(|this| (this.replica.status().transfer.is_none() || is_over(this)).then_some(())).await?;
+        let start = Instant::now();
         self.run_until(|this| (this.replica.is_idle() || start.elapsed() > SHUTDOWN_MAX).then_some(())).await?;
         self.replica.seal();
         Ok(())
@@ -213,18 +212,16 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn tick(&mut self) {
+        let receiving = take(&mut self.shared.queues().receiving);
+        receiving.into_iter().for_each(|peer| self.replica.receiving(peer));
         if self.lease_clock.is_some() {
             self.count_lease_ticks()
         } else {
             self.replica.tick()
         }
         let applied = self.machine.applied.load(Relaxed);
-        if self
-            .task_progress
-            .as_mut()
-            .and_then(|progress| progress.replace(applied))
-            .is_some_and(|before| before != applied)
-        {
+        let applied_before = self.task_progress.as_mut().and_then(|progress| progress.replace(applied));
+        if applied_before.is_some_and(|before| before != applied) || self.replica.node().is_transferring() {
             self.callers.last_progress = Instant::now();
         }
         self.callers.tick(Instant::now(), self.replica.node().leader().is_some());
@@ -396,4 +393,4 @@ const TASK_INTERVAL: Duration = Duration::from_millis(5);
 /// An election takes a few milliseconds if another server is available.
 const TRANSFER_MAX: Duration = Duration::from_millis(300);
 
-const SHUTDOWN_MAX: Duration = Duration::from_millis(800);
+const SHUTDOWN_MAX: Duration = Duration::from_millis(500);

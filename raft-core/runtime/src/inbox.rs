@@ -6,7 +6,7 @@
 //! A write stays here until the replica has room for it (backpressure). Until then its bytes belong to its caller, who takes
 //! them back when it gives up.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -62,6 +62,8 @@ pub(crate) enum ServerState {
 #[derive(Default)]
 pub(crate) struct Queues {
     pub(crate) messages: Vec<Message>,
+    /// The servers from which a part of a message has arrived since the last tick.
+    pub(crate) receiving: BTreeSet<NodeId>,
     /// Ordered by number.
     pub(crate) writes: VecDeque<Write>,
     pub(crate) reads: Vec<Waiting<ConfirmedState>>,
@@ -126,6 +128,12 @@ impl Inbox {
                 queues.messages.push(message);
             }
         });
+    }
+
+    /// Reports that a part of a message from this server has arrived. This is optional: on a narrow link, it keeps a large
+    /// message from being taken for a failure (fault N12).
+    pub fn receiving(&self, peer: NodeId) {
+        self.shared.queues().receiving.insert(peer);
     }
 
     /// Reports that messages to this server were lost. This is optional: it only makes them be sent again sooner.

@@ -134,6 +134,8 @@ impl RecoveryDriver {
                 _ = ticks.tick() => recovery.tick(),
                 () = self.shared.woken.notified() => {}
             }
+            let receiving = take(&mut self.shared.queues().receiving);
+            receiving.into_iter().for_each(|peer| recovery.receiving(peer));
             let messages = take(&mut self.shared.queues().messages);
             messages.into_iter().for_each(|message| recovery.receive(message));
             if peers != *recovery.peers() {

@@ -170,7 +170,7 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
     }
 }
 
-const SIMPLIFICATIONS: [fn(&mut ClusterShape); 23] = [
+const SIMPLIFICATIONS: [fn(&mut ClusterShape); 24] = [
     |shape| shape.others = 0,
     |shape| shape.network.loss = 0,
     |shape| shape.network.duplication = 0,
@@ -178,6 +178,7 @@ const SIMPLIFICATIONS: [fn(&mut ClusterShape); 23] = [
     |shape| shape.network.late_max = Time::ZERO,
     |shape| shape.network.in_order = true,
     |shape| shape.network.capacity = None,
+    |shape| (shape.network.is_stream, shape.network.has_control_lane) = (shape.steady.is_some(), false),
     |shape| shape.network.latency_mean = shape.network.latency_mean.min(Time::millis(1)),
     |shape| shape.network.latency_min = shape.network.latency_min.min(Time::millis(1)),
     |shape| shape.disk.sync_mean = shape.disk.sync_mean.min(Time::millis(1)),

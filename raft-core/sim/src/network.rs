@@ -1,7 +1,8 @@
 //! Simulated links between servers.
 //!
 //! There is one link for each direction between two servers. A message waits until the link has sent the messages
-//! before it. Then it may be lost or duplicated, and each copy gets its own latency.
+//! before it. Then it may be lost or duplicated, and each copy gets its own latency. With a control lane, small messages
+//! do not wait.
 //!
 //! A link can be cut (messages are lost) or clogged (messages are held back). Both are counted: a link that two faults
 //! have cut works again when both have ended.
@@ -24,6 +25,8 @@ pub use faults::FaultId;
 /// A message is lost if it would wait longer than this for earlier messages on its link.
 const QUEUE_MAX: Time = Time::secs(1);
 
+const STREAM_QUEUE_MAX: Time = Time::secs(20);
+
 const MESSAGE_BYTES: u64 = 64;
 
 const COPIES_MAX: usize = 3;
@@ -45,7 +48,13 @@ struct DirectedLink {
     cuts: u32,
     clogs: u32,
     detour: Time,
-    /// When the link has sent everything that is queued.
+    main: Lane,
+    control: Lane,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Lane {
+    /// When the lane has sent everything that is queued.
     busy_until: Time,
     last_arrival: Time,
 }
@@ -67,6 +76,22 @@ impl Network {
     ///
     /// The caller must hold back messages for a [clogged](Self::is_clogged) link.
     pub fn transmit(&mut self, now: Time, from: u32, to: u32, bytes: u64) -> Arrivals {
+        self.transmit_on(false, now, from, to, bytes)
+    }
+
+    pub(crate) fn transmit_message(&mut self, now: Time, message: &Message) -> Arrivals {
+        let is_control = self.shape.has_control_lane && !message.body.carries_data();
+        self.transmit_on(is_control, now, message.from.0, message.to.0, wire_bytes(message))
+    }
+
+    /// The time that a link needs to send this number of bytes.
+    pub(crate) fn time_for(&self, bytes: u64) -> Time {
+        let time = |bytes_per_milli: u64| Time::micros(bytes.saturating_mul(1_000).div_ceil(bytes_per_milli.max(1)));
+        self.shape.capacity.map_or(Time::ZERO, time)
+    }
+
+    fn transmit_on(&mut self, is_control: bool, now: Time, from: u32, to: u32, bytes: u64) -> Arrivals {
+        let takes = self.time_for(bytes);
         let Self { shape, rng, servers, links, .. } = self;
         // Links of clients have no state.
         let mut untracked = DirectedLink::default();
@@ -76,12 +101,13 @@ impl Network {
         if link.cuts > 0 {
             return arrivals;
         }
-        let Some(sent) = link.send(now, bytes, shape.capacity) else { return arrivals };
+        let lane = if is_control { &mut link.control } else { &mut link.main };
+        let Some(sent) = lane.send(now, takes, shape) else { return arrivals };
         if chance(rng, shape.loss) {
             return arrivals;
         }
         loop {
-            arrivals.push(link.arrival(sent, shape, rng));
+            arrivals.push(lane.arrival(sent, link.detour, shape, rng));
             if arrivals.len() == COPIES_MAX || !chance(rng, shape.duplication) {
                 return arrivals;
             }
@@ -137,20 +163,22 @@ fn link_index(servers: u32, from: u32, to: u32) -> Option<usize> {
     (row != column).then(|| row.saturating_mul(servers as usize).saturating_add(column))
 }
 
-impl DirectedLink {
-    fn send(&mut self, now: Time, bytes: u64, capacity: Option<u64>) -> Option<Time> {
-        let Some(bytes_per_milli) = capacity else { return Some(now) };
+impl Lane {
+    fn send(&mut self, now: Time, takes: Time, shape: &plan::NetworkProfile) -> Option<Time> {
+        if shape.capacity.is_none() {
+            return Some(now);
+        }
         let begins = now.max(self.busy_until);
-        if begins - now > QUEUE_MAX {
+        if begins - now > if shape.is_stream { STREAM_QUEUE_MAX } else { QUEUE_MAX } {
             return None;
         }
-        self.busy_until = begins + Time::micros(bytes.saturating_mul(1_000).div_ceil(bytes_per_milli.max(1)));
+        self.busy_until = begins + takes;
         Some(self.busy_until)
     }
 
-    fn arrival(&mut self, sent: Time, shape: &plan::NetworkProfile, rng: &mut Rng) -> Time {
-        if self.detour > Time::ZERO {
-            return sent + shape.latency_min + self.detour;
+    fn arrival(&mut self, sent: Time, detour: Time, shape: &plan::NetworkProfile, rng: &mut Rng) -> Time {
+        if detour > Time::ZERO {
+            return sent + shape.latency_min + detour;
         }
         let arrival = exponential(rng, sent + shape.latency_min, shape.latency_mean);
         if chance(rng, shape.late) {

@@ -58,7 +58,8 @@ use raft_core::{
 
 use crate::plan::ServerLimits;
 use crate::report::Failure;
-use history::{ClusterHistory, check};
+use history::ClusterHistory;
+pub(crate) use history::check;
 use recovery::DiskOrigin;
 use shadow::{EntryMark, ShadowLog};
 pub(crate) use submissions::{Submissions, split_tag};

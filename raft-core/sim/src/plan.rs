@@ -12,6 +12,7 @@ mod applications;
 mod calm;
 mod draw;
 mod scenarios;
+mod steady;
 
 /// Everything that a run depends on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -71,6 +72,21 @@ pub struct ClusterShape {
     pub clients: u32,
     /// The average pause of a client between two operations.
     pub think: Time,
+    /// With this, the run also checks that there is no election, and that every transfer ends. Its faults must leave a majority
+    /// healthy; those of the leader are skipped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steady: Option<SteadyLoad>,
+}
+
+/// Makes the commands and snapshots of any application costly: see [`RunPlan::steady`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SteadyLoad {
+    /// Bytes that are added to a command, as often as the links allow.
+    pub command_bytes: usize,
+    /// Bytes that are added to each snapshot.
+    pub snapshot_bytes: usize,
+    /// The time to apply one command.
+    pub command_time: Time,
 }
 
 impl ClusterShape {
@@ -98,6 +114,13 @@ pub struct NetworkProfile {
     pub in_order: bool,
     /// Bytes per millisecond and link. `None` means no limit.
     pub capacity: Option<u64>,
+    /// Whether a link is like a TCP connection: its queue is long, and the receiver learns that
+    /// [parts of a message arrive](raft_core::Event::Receiving).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stream: bool,
+    /// Whether small messages overtake those that [carry data](raft_core::Body::carries_data).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_control_lane: bool,
 }
 
 /// The properties of all disks.

@@ -154,10 +154,12 @@ impl<M: StateMachine, S: Storage, W: Workload> Simulation<M, S, W> {
     #[must_use]
     pub fn plan(&self, seed: u64) -> RunPlan {
         let (mut plan, mut machine) = (RunPlan::draw(seed), (self.machine)());
-        if self.old_machine.is_some() {
+        // These faults could affect a majority.
+        let is_steady = plan.shape.steady.is_some();
+        if self.old_machine.is_some() && !is_steady {
             plan.add_upgrade(machine.versions().newest);
         }
-        if machine.durable().is_some() {
+        if machine.durable().is_some() && !is_steady {
             plan.add_database_errors();
         }
         if !self.has_faults {

@@ -42,6 +42,7 @@ mod recovery;
 mod releases;
 mod requests;
 mod server;
+mod steady;
 
 use clients::ClientSchedule;
 use damage::DamagedServer;
@@ -52,6 +53,7 @@ use queue::EventQueue;
 use recovery::Disaster;
 use requests::MembershipRecord;
 use server::{Caller, ServerInput, ServerProcess, Servers, SimServer};
+use steady::SteadyRun;
 
 pub(crate) struct World<'a, M, S, W> {
     simulation: &'a Simulation<M, S, W>,
@@ -79,6 +81,7 @@ pub(crate) struct World<'a, M, S, W> {
     damaged: Option<DamagedServer>,
     disaster: Option<Disaster>,
     phase: RunPhase,
+    steady: SteadyRun,
     messages: u64,
     trace: Option<Vec<TraceEntry>>,
     faults: BTreeMap<&'static str, u64>,
@@ -93,6 +96,8 @@ enum WorldEvent {
     /// With the boot id of the failed start.
     RepairTick(NodeId, u64),
     Message(u64, Box<Message>),
+    /// A part of a message from the first server reaches the second.
+    Receiving(NodeId, NodeId),
     WakeClient(u32),
     Call(NodeId, Caller, Call),
     Reply(NodeId, Caller, Box<Outcome>),
@@ -146,6 +151,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             damaged: None,
             disaster: None,
             phase: RunPhase::Faults,
+            steady: SteadyRun::default(),
             messages: 0,
             trace: with_trace.then(Vec::new),
             faults: BTreeMap::new(),
@@ -193,6 +199,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             let Some((at, event)) = self.queue.pop() else { break };
             self.advance_clocks(at);
             self.handle(event)?;
+            self.check_steady_leader()?;
             if self.steps > STEPS_MAX {
                 return Err(Failure::new("traffic", format!("the run has not ended after {STEPS_MAX} steps")));
             }
@@ -220,6 +227,8 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
                 }
                 self.give(message.to, ServerInput::Message(message))?;
             }
+            WorldEvent::Receiving(from, to) if self.is_repairing(to) => self.step_repair(|it| it.receiving(from))?,
+            WorldEvent::Receiving(from, to) => self.give(to, ServerInput::Receiving(from))?,
             WorldEvent::WakeClient(client) => self.wake(client),
             WorldEvent::Call(id, caller, call) => {
                 let id = self.disaster.as_ref().map_or(id, |disaster| disaster.survivor);
@@ -282,6 +291,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         {
             process.replica.create_snapshot();
         }
+        self.spend_command_time(id);
         self.begin_tasks(id);
         let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         self.oracle.stepped(id, &process.replica)?;
@@ -442,7 +452,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             self.clogged.push((number, message));
             return;
         }
-        let arrivals = self.network.transmit(self.now, from, to, wire_bytes(&message));
+        let arrivals = self.network.transmit_message(self.now, &message);
+        if let Some(end) = arrivals.first().filter(|_| self.plan.shape.network.is_stream) {
+            let tick = self.plan.shape.tick;
+            for before in 1..=self.network.time_for(wire_bytes(&message)).0 / tick.0.max(1) {
+                self.queue.push(*end - tick.times(before), WorldEvent::Receiving(message.from, message.to));
+            }
+        }
         match arrivals.as_slice() {
             [] => self.record(|| TraceEvent::Lost { message: number }),
             [at] => self.queue.push(*at, WorldEvent::Message(number, message)),

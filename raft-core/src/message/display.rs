@@ -46,6 +46,7 @@ impl fmt::Display for Body {
                     response.last_included_index, response.next_offset
                 )
             }
+            Self::Receiving(_) => f.write_str("Receiving"),
             Self::TimeoutNow => f.write_str("TimeoutNow"),
             Self::ReadIndex(request) => write!(f, "ReadIndex request {}", request.token.sequence),
             Self::ReadIndexResponse(response) => {

@@ -75,6 +75,16 @@ impl Recovery {
         Ok(())
     }
 
+    /// Reports that a part of a message from `peer` has arrived. It is neither asked again nor silent then (fault N12).
+    pub fn receiving(&mut self, peer: NodeId) {
+        let (now, retry) = (self.now, self.now.saturating_add(self.timeouts(1)));
+        if let Phase::Fetch(fetch) = &mut self.phase
+            && let Some(candidate) = fetch.candidates.get_mut(&peer).filter(|it| it.silent_since.is_some())
+        {
+            (candidate.silent_since, candidate.next_request) = (Some(now), retry);
+        }
+    }
+
     pub(super) fn tick_fetch(&mut self) -> Result<(), RecoveryError> {
         let (now, patience, lacked) = (self.now, self.timeouts(SILENT_TIMEOUTS), self.timeouts(LACKED_TIMEOUTS));
         let Phase::Fetch(fetch) = &self.phase else { return Ok(()) };

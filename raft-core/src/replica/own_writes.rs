@@ -117,6 +117,11 @@ impl OwnWrites {
         Some(payload)
     }
 
+    /// The size of the batch that is sent again after a timeout; 0 if there is none.
+    pub(super) fn probe_bytes(&self) -> usize {
+        self.sent.get(self.position(self.window.first_unconfirmed())).map_or(0, |(payload, _)| payload.len())
+    }
+
     /// All sent batches are in the leader's log.
     pub(super) fn confirm_all(&mut self) {
         self.window.confirm(self.last_number(), self.last_number());

@@ -43,6 +43,16 @@ impl SendWindow {
         }
     }
 
+    /// A part of a batch has reached the leader, so the timeout begins again (fault N12).
+    pub(super) const fn data_arrives(&mut self) {
+        self.elapsed = 0;
+    }
+
+    /// The number of the first batch without a confirmation.
+    pub(super) const fn first_unconfirmed(&self) -> u64 {
+        self.confirmed.saturating_add(1)
+    }
+
     /// Ends the current timeout at the next tick.
     pub(super) const fn messages_lost(&mut self) {
         if self.sent > self.confirmed {
@@ -63,7 +73,7 @@ impl SendWindow {
     }
 }
 
-/// With the default configuration, the longest timeout is about three election timeouts.
+/// With the default configuration, the longest timeout of a small batch is about three election timeouts.
 const DOUBLINGS_MAX: u32 = 3;
 
 #[cfg(test)]

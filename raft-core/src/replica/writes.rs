@@ -188,7 +188,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_writes(&mut self) {
-        self.own_writes.window.tick(self.node.config.heartbeat_ticks.saturating_mul(2));
+        self.own_writes.window.tick(self.node.config.retry_ticks(self.own_writes.probe_bytes()));
         if self.catch_up == CatchUp::Failed {
             self.catch_up = CatchUp::Unknown;
         }

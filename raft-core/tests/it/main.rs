@@ -37,6 +37,7 @@ mod replica_cluster;
 mod safety;
 mod script;
 mod servers;
+mod slow_links;
 mod snapshot_creation;
 mod snapshots;
 mod snapshots_under_load;

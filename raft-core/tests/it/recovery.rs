@@ -199,6 +199,17 @@ fn d2_another_server_takes_over_if_the_source_fails_within_a_gap() {
 }
 
 #[test]
+fn n12_a_server_whose_response_arrives_slowly_is_not_asked_again() {
+    let mut recovery = recovery(3, 3, files((4, 6)));
+    for _ in 0..10 * T {
+        recovery.tick();
+        recovery.receiving(NodeId(1));
+    }
+    let asked: Vec<u32> = std::iter::from_fn(|| recovery.next_message()).map(|message| message.to.0).collect();
+    assert_eq!([1, 2].map(|id| asked.iter().filter(|to| **to == id).count()), [1, 10]);
+}
+
+#[test]
 fn d2_a_repair_waits_without_a_limit_while_a_server_is_down() {
     let mut network = Network::new([follower(1, &[1; 3])], recovery(3, 3, files((4, 6))));
     assert_eq!(network.run(300 * T), None);

@@ -80,7 +80,7 @@ impl ClientConnection {
             role: identity.role,
         };
         let connected = timeout(deadline, handshake::connect(address, server, identity.tls.as_ref(), hello)).await;
-        let ServerConnection { socket, mut frames } = connected.unwrap_or(Err(HandshakeError::Deadline))?;
+        let ServerConnection { socket, mut frames, .. } = connected.unwrap_or(Err(HandshakeError::Deadline))?;
         frames.set_cap(CLIENT_FRAME_BYTES_MAX);
         Ok(Self { socket, frames, requests: RequestBuffer::default(), sent: 0 })
     }

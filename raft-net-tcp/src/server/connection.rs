@@ -55,6 +55,11 @@ impl OpenConnection {
         self.last_received = now;
     }
 
+    /// The other side receives bytes, although the socket may need long to accept more.
+    pub(super) fn mark_arriving(&mut self, now: Instant) {
+        self.stalled_since = self.stalled_since.and(Some(now));
+    }
+
     /// Returns `false` if the queue is full or the connection is closing.
     pub(super) fn push<T: Serialize + ?Sized>(&mut self, kind: FrameKind, value: &T) -> bool {
         self.push_with(|queue| queue.push(kind, value))

@@ -1,12 +1,12 @@
 //! Dials the other servers, and reads their messages.
 //!
-//! Two servers share one connection. The server with the higher id dials. The other one dials only if that takes too
+//! Two servers share their connections (`peers.rs`). The server with the higher id dials. The other one dials only if that takes too
 //! long, because the first may not know its address yet.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
+use raft_core::{Body, NodeId};
 use tokio::io::{AsyncReadExt, ReadHalf, split};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
@@ -14,28 +14,31 @@ use tracing::info;
 
 use super::connection::OpenConnection;
 use super::output::SendQueue;
+use super::peers::PeerConnection;
 use super::{Endpoint, Link, discard, lock, malformed};
 use crate::backoff::Backoff;
 use crate::codec;
 use crate::tls::Socket;
 use crate::wire::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
-use crate::wire::handshake::{self, HandshakeError, HandshakeRefusal, Hello, PROTOCOL_VERSION, Role};
+use crate::wire::handshake::{
+    self, HandshakeError, HandshakeRefusal, Hello, Lane, PROTOCOL_VERSION, Role, ServerConnection,
+};
 use crate::wire::message;
 use crate::wire::protocol::CloseReason;
 
 impl Endpoint {
-    pub(super) async fn dial(self, peer: NodeId, address: String) {
+    pub(super) async fn dial(self, peer: NodeId, lane: Lane, address: String) {
         let (this, options) = (self.policy.this, &self.tcp.options);
         let (limits, sender, receiver) = (options.connections, u64::from(this.0), Some(u64::from(peer.0)));
-        let hello =
-            Hello { version: PROTOCOL_VERSION, cluster: self.policy.cluster, sender, receiver, role: Role::Server };
-        let is_connected = || lock(&self.tcp.peers).is_connected(peer);
+        let role = if lane == Lane::Main { Role::Server } else { Role::Control };
+        let hello = Hello { version: PROTOCOL_VERSION, cluster: self.policy.cluster, sender, receiver, role };
+        let is_needed = || lock(&self.tcp.peers).lacks(peer, lane);
         let (mut backoff, mut reported) = (Backoff::new(REDIAL_MIN, REDIAL_MAX), None);
         loop {
-            if !is_connected() && peer > this {
+            if is_needed() && peer > this {
                 sleep(REDIAL_MAX.saturating_mul(2)).await;
             }
-            if is_connected() {
+            if !is_needed() {
                 sleep(REDIAL_MAX).await;
                 continue;
             }
@@ -44,8 +47,10 @@ impl Endpoint {
                 Ok(connection) => {
                     reported = None;
                     backoff.reset();
-                    drop(self.serve_peer(peer, connection.socket, connection.frames).await);
+                    drop(self.serve_peer(peer, lane, connection).await);
                 }
+                // The main connection reports the reason, and carries all messages meanwhile.
+                Err(_) if lane == Lane::Control => {}
                 Err(error) => {
                     let reason = Some(error.to_string());
                     if std::mem::replace(&mut reported, reason.clone()) != reason {
@@ -61,21 +66,27 @@ impl Endpoint {
     }
 
     /// Returns the task that reads from the connection.
-    pub(super) fn serve_peer(&self, peer: NodeId, socket: Socket, mut frames: FrameReader) -> JoinHandle<()> {
+    pub(super) fn serve_peer(&self, peer: NodeId, lane: Lane, connection: ServerConnection) -> JoinHandle<()> {
+        let ServerConnection { socket, mut frames, version } = connection;
         frames.set_cap(PEER_FRAME_BYTES_MAX);
         let ((reading, writing), options) = (split(socket), &self.tcp.options);
         let queue = SendQueue::new(options.delay, PEER_FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX);
-        let reader = spawn_local(self.clone().read(peer, reading, frames));
-        lock(&self.tcp.peers).connect(peer, OpenConnection::new(writing, queue, Instant::now()), reader.abort_handle());
+        let reader = spawn_local(self.clone().read(peer, lane, reading, frames));
+        let open = OpenConnection::new(writing, queue, Instant::now());
+        lock(&self.tcp.peers).connect(
+            peer,
+            lane,
+            PeerConnection { open, reader: Some(reader.abort_handle()), version },
+        );
         reader
     }
 
     /// A new connection to the same server aborts this task.
-    async fn read(self, peer: NodeId, mut socket: ReadHalf<Socket>, mut frames: FrameReader) {
+    async fn read(self, peer: NodeId, lane: Lane, mut socket: ReadHalf<Socket>, mut frames: FrameReader) {
         let what = loop {
             // Handle frames before the first read: the handshake may have read more than the hello.
-            if let Err(reason) = self.receive_frames(peer, &mut frames) {
-                lock(&self.tcp.peers).close_one(peer, &reason);
+            if let Err(reason) = self.receive_frames(peer, lane, &mut frames) {
+                lock(&self.tcp.peers).close_one(peer, lane, &reason);
                 return discard(socket).await;
             }
             match socket.read_buf(frames.read_buffer()).await {
@@ -86,13 +97,13 @@ impl Endpoint {
                 Err(error) => break error.to_string(),
             }
         };
-        lock(&self.tcp.peers).disconnect(peer, &CloseReason::Closed { what });
+        lock(&self.tcp.peers).disconnect(peer, lane, &CloseReason::Closed { what });
     }
 
-    fn receive_frames(&self, peer: NodeId, frames: &mut FrameReader) -> Result<(), CloseReason> {
+    fn receive_frames(&self, peer: NodeId, lane: Lane, frames: &mut FrameReader) -> Result<(), CloseReason> {
         let is_cut = {
             let mut peers = lock(&self.tcp.peers);
-            peers.mark_received(peer, Instant::now());
+            peers.mark_received(peer, lane, Instant::now());
             peers.cut_links.contains(&Link::Server(peer))
         };
         while let Some(frame) = frames.next_frame().map_err(malformed)? {
@@ -101,12 +112,18 @@ impl Endpoint {
                     let mut message = message::read(frame).map_err(malformed)?;
                     // The sender is the server that the handshake has identified, whatever the message contains.
                     message.from = peer;
+                    if matches!(message.body, Body::Receiving(_)) {
+                        lock(&self.tcp.peers).mark_arriving(peer, Instant::now());
+                    }
                     self.inbox.receive(message);
                 }
                 FrameKind::Message | FrameKind::Ping => {}
                 FrameKind::Goodbye => return Err(codec::decode(frame.body).map_err(malformed)?),
                 _ => return Err(CloseReason::NotAllowed),
             }
+        }
+        if frames.unread_bytes() > 0 && !is_cut {
+            self.inbox.receiving(peer);
         }
         Ok(())
     }

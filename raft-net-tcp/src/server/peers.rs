@@ -1,5 +1,9 @@
 //! The connections to the other servers.
 //!
+//! Two servers have a *main* connection for all messages. While it may have a backlog, heartbeats, votes and responses use a
+//! *control* connection instead, so that they do not wait behind data (fault N12). At other times they share their system
+//! calls with the entries.
+//!
 //! A new connection replaces the old one: if the old one still worked, the other server would not have dialed. A few servers
 //! that are not members may connect too, because this server's configuration may be outdated. The replica decides what
 //! their messages may cause (fault N6).
@@ -19,6 +23,8 @@ use super::connection::{AfterFlush, OpenConnection};
 use super::links::Link;
 use super::options::ConnectionLimits;
 use crate::wire::frame::FrameKind;
+use crate::wire::handshake::Lane;
+use crate::wire::message;
 use crate::wire::protocol::CloseReason;
 use crate::wire::status::{SentMessages, count_sent};
 
@@ -34,12 +40,24 @@ pub(super) struct Peers {
     last_check: Instant,
 }
 
+/// Invariant: there is no control connection without a main one.
 #[derive(Debug, Default)]
 struct Peer {
-    /// With the task that reads from it. That task is aborted with the connection, unless it has closed it itself.
-    connection: Option<(OpenConnection, Option<AbortHandle>)>,
+    main: Option<PeerConnection>,
+    control: Option<PeerConnection>,
+    /// The main connection may have a backlog for this number of calls to `keep_alive`. Most of a backlog is in the operating
+    /// system and in the network, where it cannot be seen.
+    busy_checks: u8,
     has_lost_messages: bool,
     sent: SentMessages,
+}
+
+#[derive(Debug)]
+pub(super) struct PeerConnection {
+    pub(super) open: OpenConnection,
+    /// The task that reads from it. It is aborted with the connection, unless it has closed it itself.
+    pub(super) reader: Option<AbortHandle>,
+    pub(super) version: u32,
 }
 
 impl Peers {
@@ -52,7 +70,7 @@ impl Peers {
         let Some(peer) = self.peers.get_mut(&message.to) else { return };
         count_sent(&mut peer.sent, &message.body);
         if !self.cut_links.contains(&Link::Server(message.to)) {
-            peer.has_lost_messages |= peer.open().is_none_or(|connection| !connection.push_message(message));
+            peer.has_lost_messages |= !peer.send(message);
         }
     }
 
@@ -63,38 +81,58 @@ impl Peers {
         self.wanted = wanted;
     }
 
-    pub(super) fn has_room_for(&self, id: NodeId) -> bool {
+    pub(super) fn has_room_for(&self, id: NodeId, lane: Lane) -> bool {
+        if lane == Lane::Control {
+            return self.connected().any(|connected| connected == id);
+        }
         self.wanted.contains(&id) || self.connected().filter(|id| !self.wanted.contains(id)).count() < NON_MEMBERS_MAX
     }
 
     pub(super) fn connected(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.iter().filter(|(_, peer)| peer.connection.is_some()).map(|(id, _)| *id)
+        self.peers.iter().filter(|(_, peer)| peer.main.is_some()).map(|(id, _)| *id)
     }
 
-    pub(super) fn is_connected(&self, id: NodeId) -> bool {
-        self.connected().any(|connected| connected == id)
+    /// Whether this connection should be dialed.
+    pub(super) fn lacks(&self, id: NodeId, lane: Lane) -> bool {
+        match (lane, self.peers.get(&id)) {
+            (Lane::Main, peer) => peer.is_none_or(|peer| peer.main.is_none()),
+            (Lane::Control, Some(Peer { main: Some(main), control: None, .. })) => main.version >= CONTROL_SINCE,
+            (Lane::Control, _) => false,
+        }
     }
 
     pub(super) fn sent(&self) -> impl Iterator<Item = (NodeId, SentMessages)> {
         self.peers.iter().map(|(id, peer)| (*id, peer.sent))
     }
 
-    pub(super) fn connect(&mut self, id: NodeId, connection: OpenConnection, reader: AbortHandle) {
+    pub(super) fn connect(&mut self, id: NodeId, lane: Lane, connection: PeerConnection) {
         let peer = self.peers.entry(id).or_default();
-        peer.remove_connection();
-        peer.connection = Some((connection, Some(reader)));
-        info!("server {id} is connected");
-    }
-
-    pub(super) fn disconnect(&mut self, id: NodeId, reason: &CloseReason) {
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.disconnect(id, reason);
+        if lane == Lane::Main {
+            peer.remove(lane);
+            peer.main = Some(connection);
+            info!("server {id} is connected");
+        } else if peer.main.is_some() {
+            peer.control = Some(connection);
         }
     }
 
-    pub(super) fn mark_received(&mut self, id: NodeId, now: Instant) {
-        if let Some(connection) = self.peers.get_mut(&id).and_then(Peer::open) {
+    pub(super) fn disconnect(&mut self, id: NodeId, lane: Lane, reason: &CloseReason) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.disconnect(id, lane, reason);
+        }
+    }
+
+    pub(super) fn mark_received(&mut self, id: NodeId, lane: Lane, now: Instant) {
+        if let Some(connection) = self.peers.get_mut(&id).and_then(|peer| peer.open(lane)) {
             connection.mark_received(now);
+        }
+    }
+
+    /// The server has reported that it receives parts of a message.
+    pub(super) fn mark_arriving(&mut self, id: NodeId, now: Instant) {
+        if let Some(Peer { main: Some(main), busy_checks, .. }) = self.peers.get_mut(&id) {
+            main.open.mark_arriving(now);
+            *busy_checks = BUSY_CHECKS;
         }
     }
 
@@ -105,9 +143,9 @@ impl Peers {
     /// Also drops the messages that are queued for the link.
     pub(super) fn cut(&mut self, link: Link) -> bool {
         if let Link::Server(id) = link
-            && let Some(connection) = self.peers.get_mut(&id).and_then(Peer::open)
+            && let Some(peer) = self.peers.get_mut(&id)
         {
-            connection.discard_unsent();
+            peer.all_open().for_each(OpenConnection::discard_unsent);
         }
         self.cut_links.insert(link)
     }
@@ -116,10 +154,12 @@ impl Peers {
     pub(super) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Option<Instant> {
         let mut due = None;
         for (id, peer) in &mut self.peers {
-            match peer.open().map(|connection| connection.flush(context, now)) {
-                None | Some(AfterFlush::Done) => {}
-                Some(AfterFlush::Continue(next)) => due = [due, next].into_iter().flatten().min(),
-                Some(AfterFlush::Remove(reason)) => peer.disconnect(*id, &reason),
+            for lane in LANES {
+                match peer.open(lane).map(|connection| connection.flush(context, now)) {
+                    None | Some(AfterFlush::Done) => {}
+                    Some(AfterFlush::Continue(next)) => due = [due, next].into_iter().flatten().min(),
+                    Some(AfterFlush::Remove(reason)) => peer.disconnect(*id, lane, &reason),
+                }
             }
         }
         due
@@ -129,53 +169,102 @@ impl Peers {
         // If this process was stopped, messages of the peers may be waiting in the sockets.
         let was_stopped = now.saturating_duration_since(std::mem::replace(&mut self.last_check, now)) > PING_INTERVAL;
         for (id, peer) in &mut self.peers {
-            let Some(connection) = peer.open() else { continue };
-            if was_stopped {
-                connection.mark_received(now);
-            }
-            if let Some(reason) = connection.timed_out(now, self.limits.peer_idle_max, self.limits.stall_max) {
-                peer.disconnect(*id, &reason);
-            } else if connection.needs_ping(now, PING_INTERVAL) {
-                connection.push(FrameKind::Ping, &());
+            peer.busy_checks = peer.busy_checks.saturating_sub(1);
+            for lane in LANES {
+                let Some(connection) = peer.open(lane) else { continue };
+                if was_stopped {
+                    connection.mark_received(now);
+                }
+                if let Some(reason) = connection.timed_out(now, self.limits.peer_idle_max, self.limits.stall_max) {
+                    peer.disconnect(*id, lane, &reason);
+                } else if connection.needs_ping(now, PING_INTERVAL) {
+                    connection.push(FrameKind::Ping, &());
+                }
             }
         }
-        self.peers.retain(|id, peer| self.wanted.contains(id) || peer.connection.is_some());
+        self.peers.retain(|id, peer| self.wanted.contains(id) || peer.main.is_some());
     }
 
     /// The reading task calls this, and then continues until the other side has received the reason.
-    pub(super) fn close_one(&mut self, id: NodeId, reason: &CloseReason) {
-        if let Some((connection, reader)) = self.peers.get_mut(&id).and_then(|peer| peer.connection.as_mut()) {
-            connection.close(reason);
-            *reader = None;
+    pub(super) fn close_one(&mut self, id: NodeId, lane: Lane, reason: &CloseReason) {
+        if let Some(connection) = self.peers.get_mut(&id).and_then(|peer| peer.slot(lane).as_mut()) {
+            connection.open.close(reason);
+            connection.reader = None;
             self.waker.wake_by_ref();
         }
     }
 
     pub(super) fn close(&mut self, reason: &CloseReason) {
-        self.peers.values_mut().filter_map(Peer::open).for_each(|connection| connection.close(reason));
+        self.peers.values_mut().flat_map(Peer::all_open).for_each(|connection| connection.close(reason));
     }
 }
 
 impl Peer {
-    fn open(&mut self) -> Option<&mut OpenConnection> {
-        self.connection.as_mut().map(|(connection, _)| connection)
+    /// Returns `false` if the message is lost.
+    fn send(&mut self, message: &Message) -> bool {
+        let Some(main) = &mut self.main else { return false };
+        match &mut self.control {
+            _ if !message::exists_in(main.version, &message.body) => true,
+            Some(control) if self.busy_checks > 0 && !message.body.carries_data() => control.open.push_message(message),
+            _ => {
+                let is_queued = main.open.push_message(message);
+                if main.open.queued_bytes() > BUSY_BYTES_MIN {
+                    self.busy_checks = BUSY_CHECKS;
+                }
+                is_queued
+            }
+        }
     }
 
-    fn remove_connection(&mut self) -> bool {
-        let Some((_, reader)) = self.connection.take() else { return false };
-        reader.inspect(AbortHandle::abort);
-        self.has_lost_messages = true;
-        true
+    const fn slot(&mut self, lane: Lane) -> &mut Option<PeerConnection> {
+        match lane {
+            Lane::Main => &mut self.main,
+            Lane::Control => &mut self.control,
+        }
     }
 
-    fn disconnect(&mut self, id: NodeId, reason: &CloseReason) {
+    fn open(&mut self, lane: Lane) -> Option<&mut OpenConnection> {
+        self.slot(lane).as_mut().map(|connection| &mut connection.open)
+    }
+
+    fn all_open(&mut self) -> impl Iterator<Item = &mut OpenConnection> {
+        self.main.iter_mut().chain(&mut self.control).map(|connection| &mut connection.open)
+    }
+
+    /// Returns whether a main connection was removed. Raft repeats the messages of a control connection by itself.
+    fn remove(&mut self, lane: Lane) -> bool {
+        self.control = None;
+        let was_connected = self.main.take_if(|_| lane == Lane::Main).is_some();
+        self.has_lost_messages |= was_connected;
+        was_connected
+    }
+
+    fn disconnect(&mut self, id: NodeId, lane: Lane, reason: &CloseReason) {
         match reason {
-            _ if !self.remove_connection() => {}
+            _ if !self.remove(lane) => {}
             CloseReason::ShuttingDown => info!("server {id} is disconnected: one side shuts down"),
             reason => info!("server {id} is disconnected: {reason}"),
         }
     }
 }
+
+impl Drop for PeerConnection {
+    fn drop(&mut self) {
+        self.reader.as_ref().inspect(|reader| reader.abort());
+    }
+}
+
+/// The control connection is first, because its messages are urgent.
+const LANES: [Lane; 2] = [Lane::Control, Lane::Main];
+
+/// The first protocol version with a control connection.
+const CONTROL_SINCE: u32 = 16;
+
+/// So many bytes at once may cause a backlog.
+const BUSY_BYTES_MIN: usize = 32 << 10;
+
+/// About a second. The reports of the receiver prolong it.
+const BUSY_CHECKS: u8 = 10;
 
 /// A ping is sent to a server after this time without other messages.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
@@ -187,13 +276,14 @@ mod tests {
     use std::future::poll_fn;
     use std::task::Poll;
 
-    use raft_core::{Body, Entry, LogIndex, Payload, Term};
+    use raft_core::{Body, Entry, Incarnation, LogIndex, Payload, Term};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::server::output::SendQueue;
     use crate::tls::Socket;
     use crate::wire::frame::PEER_FRAME_BYTES_MAX;
+    use crate::wire::handshake::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
     const PEER: NodeId = NodeId(2);
     const BUDGET: usize = 1 << 20;
@@ -213,20 +303,26 @@ mod tests {
         peers
     }
 
-    async fn connected() -> (Peers, TcpStream) {
+    async fn connect(peers: &mut Peers, lane: Lane, version: u32) -> TcpStream {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (far, _) = listener.accept().await.unwrap();
         let (reading, writing) = tokio::io::split::<Socket>(Box::new(near));
         std::mem::forget(reading);
         let queue = SendQueue::new(Duration::ZERO, PEER_FRAME_BYTES_MAX, BUDGET);
+        let open = OpenConnection::new(writing, queue, Instant::now());
+        peers.connect(PEER, lane, PeerConnection { open, reader: None, version });
+        far
+    }
+
+    async fn connected() -> (Peers, TcpStream) {
         let mut peers = peers();
-        peers.connect(PEER, OpenConnection::new(writing, queue, Instant::now()), tokio::spawn(async {}).abort_handle());
+        let far = connect(&mut peers, Lane::Main, PROTOCOL_VERSION).await;
         (peers, far)
     }
 
     fn queued_bytes(peers: &mut Peers) -> usize {
-        peers.peers.get_mut(&PEER).unwrap().connection.as_mut().unwrap().0.queued_bytes()
+        peers.peers.get_mut(&PEER).unwrap().open(Lane::Main).unwrap().queued_bytes()
     }
 
     async fn flush(peers: &mut Peers, now: Instant) {
@@ -241,7 +337,7 @@ mod tests {
         while peers.next_lost().is_none() {
             peers.send(&message(100_000));
             flush(&mut peers, now).await;
-            assert!(peers.is_connected(PEER));
+            assert!(!peers.lacks(PEER, Lane::Main));
             rounds += 1;
             assert!(rounds < 1000, "the socket and the budget have no limit");
         }
@@ -249,8 +345,38 @@ mod tests {
         assert!((BUDGET / 2..=BUDGET).contains(&queued), "{queued}");
         let later = now + ConnectionLimits::default().stall_max + Duration::from_secs(1);
         peers.keep_alive(later);
-        assert!(!peers.is_connected(PEER));
+        assert!(peers.lacks(PEER, Lane::Main));
         assert_eq!((peers.next_lost(), peers.next_lost()), (Some(PEER), None));
+    }
+
+    #[tokio::test]
+    async fn n12_small_messages_overtake_data_while_there_may_be_a_backlog() {
+        let (mut peers, _main) = connected().await;
+        assert!(peers.lacks(PEER, Lane::Control));
+        let _control = connect(&mut peers, Lane::Control, PROTOCOL_VERSION).await;
+        let small = Message { body: Body::TimeoutNow, ..message(0) };
+        let overtakes = |peers: &mut Peers, message: &Message| {
+            let before = queued_bytes(peers);
+            peers.send(message);
+            queued_bytes(peers) == before
+        };
+        let sent = [&message(10), &small, &message(40_000), &small, &message(10)];
+        assert_eq!(sent.map(|message| overtakes(&mut peers, message)), [false, false, false, true, false]);
+        flush(&mut peers, Instant::now()).await;
+        (0..BUSY_CHECKS).for_each(|_| peers.keep_alive(Instant::now()));
+        assert!(!overtakes(&mut peers, &small));
+        peers.mark_arriving(PEER, Instant::now());
+        assert!(overtakes(&mut peers, &small));
+        peers.disconnect(PEER, Lane::Control, &CloseReason::Idle);
+        assert!(!overtakes(&mut peers, &small) && peers.next_lost().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_server_of_the_previous_protocol_gets_nothing_that_it_cannot_decode() {
+        let mut peers = peers();
+        let _main = connect(&mut peers, Lane::Main, OLDEST_PROTOCOL_VERSION).await;
+        peers.send(&Message { body: Body::Receiving(Incarnation(1)), ..message(0) });
+        assert_eq!((queued_bytes(&mut peers), peers.next_lost(), peers.lacks(PEER, Lane::Control)), (0, None, false));
     }
 
     #[tokio::test]
@@ -276,7 +402,7 @@ mod tests {
         peers.set_wanted([NodeId(3)].into());
         peers.keep_alive(Instant::now());
         assert_eq!(peers.connected().collect::<Vec<_>>(), [PEER]);
-        peers.disconnect(PEER, &CloseReason::Idle);
+        peers.disconnect(PEER, Lane::Main, &CloseReason::Idle);
         peers.keep_alive(Instant::now());
         peers.send(&message(10));
         assert_eq!(peers.next_lost(), None, "messages to non-members are not reported");

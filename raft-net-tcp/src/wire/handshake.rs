@@ -20,12 +20,16 @@ use crate::tls::{self, CertificateOwner, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 15;
+pub const PROTOCOL_VERSION: u32 = 16;
+
+/// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection has the
+/// version of its dialer, which dials again with that of an older acceptor.
+pub const OLDEST_PROTOCOL_VERSION: u32 = 15;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The sender's [`PROTOCOL_VERSION`].
+    /// The version of this connection: at most the sender's [`PROTOCOL_VERSION`].
     pub version: u32,
     /// The cluster of the sender.
     pub cluster: [u8; 16],
@@ -46,6 +50,8 @@ pub enum Role {
     Client,
     /// An operator's tool, which may also change the members.
     Admin,
+    /// The second connection of a server, on which small messages overtake data. Since version 16.
+    Control,
 }
 
 /// Reasons to refuse a connection.
@@ -136,8 +142,15 @@ pub(crate) struct HandshakePolicy {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerIdentity {
-    Server(NodeId),
+    Server(NodeId, Lane),
     Client(ClientIdentity),
+}
+
+/// One of the two connections between two servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Main,
+    Control,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,7 +175,7 @@ impl HandshakePolicy {
             return Err(HandshakeRefusal::WrongCluster);
         }
         let is_receiver = match hello.role {
-            Role::Server => hello.receiver == Some(this),
+            Role::Server | Role::Control => hello.receiver == Some(this),
             Role::Client | Role::Admin => hello.receiver.is_none_or(|receiver| receiver == this),
         };
         if !is_receiver {
@@ -174,11 +187,13 @@ impl HandshakePolicy {
                 is_admin: hello.role == Role::Admin,
                 is_certified: matches!(owner, Some(CertificateOwner::Client(_))),
             })),
-            Role::Server => u32::try_from(hello.sender)
+            Role::Server | Role::Control => u32::try_from(hello.sender)
                 .ok()
                 .map(NodeId)
                 .filter(|id| *id != self.this)
-                .map(PeerIdentity::Server)
+                .map(|id| {
+                    PeerIdentity::Server(id, if hello.role == Role::Control { Lane::Control } else { Lane::Main })
+                })
                 .ok_or(HandshakeRefusal::UnknownServer { id: hello.sender }),
         }
     }
@@ -211,6 +226,7 @@ pub(crate) struct ServerConnection {
     pub(crate) socket: Socket,
     /// May contain bytes that follow the server's hello.
     pub(crate) frames: FrameReader,
+    pub(crate) version: u32,
 }
 
 /// Connects to a server.
@@ -218,12 +234,20 @@ pub(crate) async fn connect(
     address: &str,
     server: Option<NodeId>,
     tls: Option<&Tls>,
-    hello: Hello,
+    mut hello: Hello,
 ) -> Result<ServerConnection, HandshakeError> {
-    let mut socket = tls::connect(tls, address, server).await?;
-    let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
-    dial(&mut socket, &mut frames, &hello).await?;
-    Ok(ServerConnection { socket, frames })
+    loop {
+        let mut socket = tls::connect(tls, address, server).await?;
+        let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
+        match dial(&mut socket, &mut frames, &hello).await {
+            Err(HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours: older, .. }))
+                if (OLDEST_PROTOCOL_VERSION..hello.version).contains(&older) =>
+            {
+                hello.version = older;
+            }
+            result => return result.map(|_| ServerConnection { socket, frames, version: hello.version }),
+        }
+    }
 }
 
 pub(crate) async fn dial(
@@ -285,7 +309,7 @@ const TLS_HANDSHAKE: &[u8] = &[22, 3];
 /// Decodes the version first, because other versions may have other fields after it.
 fn parse(body: &[u8]) -> Result<Hello, HandshakeRefusal> {
     match codec::decode_next::<u32>(&mut &*body) {
-        Ok(PROTOCOL_VERSION) => codec::decode(body).map_err(|_| HandshakeRefusal::NoHello),
+        Ok(OLDEST_PROTOCOL_VERSION..=PROTOCOL_VERSION) => codec::decode(body).map_err(|_| HandshakeRefusal::NoHello),
         Ok(yours) => Err(HandshakeRefusal::WrongVersion { ours: PROTOCOL_VERSION, yours }),
         Err(_) => Err(HandshakeRefusal::NoHello),
     }
@@ -306,7 +330,8 @@ mod tests {
     #[test]
     fn a_valid_hello_is_accepted() {
         let client = |id, is_admin| PeerIdentity::Client(ClientIdentity { id, is_admin, is_certified: false });
-        assert_eq!(admit(&hello(Role::Server)), Ok(PeerIdentity::Server(NodeId(2))));
+        assert_eq!(admit(&hello(Role::Server)), Ok(PeerIdentity::Server(NodeId(2), Lane::Main)));
+        assert_eq!(admit(&hello(Role::Control)), Ok(PeerIdentity::Server(NodeId(2), Lane::Control)));
         assert_eq!(admit(&Hello { sender: 7001, ..hello(Role::Client) }), Ok(client(7001, false)));
         assert_eq!(admit(&Hello { receiver: None, ..hello(Role::Admin) }), Ok(client(2, true)));
     }

@@ -21,7 +21,7 @@ pub(super) struct Callers {
     pub(super) snapshots: Vec<(LogIndex, Waiting<()>)>,
     /// Whether the initial state was submitted. After a failure, the next tick resets this.
     has_submitted_initial_state: bool,
-    /// When a write was last applied. Reads do not count: they also succeed while no write can.
+    /// When a write was last applied, or a large one was on its way. Reads do not count: they also succeed while no write can.
     pub(super) last_progress: Instant,
     /// The time and the situation at the last tick.
     now: Instant,

@@ -172,7 +172,7 @@ impl TermEntries {
     }
 }
 
-pub(super) fn check(holds: bool, rule: &'static str, what: impl FnOnce() -> String) -> Result<(), Failure> {
+pub(crate) fn check(holds: bool, rule: &'static str, what: impl FnOnce() -> String) -> Result<(), Failure> {
     if holds { Ok(()) } else { Err(Failure::new(rule, what())) }
 }
 

@@ -91,9 +91,10 @@ impl Submissions {
     }
 }
 
-/// The application's command, and its tag if it has one.
+/// The application's command, and its tag if it has one. Zeros after the tag only make the command larger.
 pub(crate) fn split_tag(tagged: &[u8]) -> (&[u8], Option<usize>) {
-    let split = tagged.strip_suffix(TAG_MARK).and_then(<[u8]>::split_last_chunk);
+    let unpadded = tagged.iter().rposition(|byte| *byte != 0).and_then(|last| tagged.get(..=last));
+    let split = unpadded.and_then(|bytes| bytes.strip_suffix(TAG_MARK)).and_then(<[u8]>::split_last_chunk);
     split.map_or((tagged, None), |(command, tag)| (command, usize::try_from(u64::from_le_bytes(*tag)).ok()))
 }
 

@@ -39,6 +39,8 @@ impl RunPlan {
                 late_max: Time::ZERO,
                 in_order: true,
                 capacity: None,
+                is_stream: false,
+                has_control_lane: false,
             },
             disk: DiskProfile { sync_min: Time::micros(100), sync_mean: Time::micros(500) },
             machine_task: None,
@@ -46,6 +48,7 @@ impl RunPlan {
             limits: ServerLimits::default(),
             clients: 4,
             think: Time::millis(20),
+            steady: None,
         };
         Self { seed, shape, faults: Vec::new() }
     }

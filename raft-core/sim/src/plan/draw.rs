@@ -34,6 +34,7 @@ impl RunPlan {
         plan.refuse_resources(&mut stream("resources"));
         plan.slow_down_machines(&mut stream("machines"));
         plan.add_disasters(&mut stream("disasters"));
+        plan.narrow_links(&mut stream("narrow links"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
     }
@@ -138,6 +139,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
         limits: limits(rng),
         clients: rng.random_range(1..=6),
         think: Time::millis(pick(rng, &[20, 100, 100, 400])),
+        steady: None,
     }
 }
 
@@ -154,6 +156,8 @@ fn network(rng: &mut Rng) -> NetworkProfile {
         late_max: Time::millis(pick(rng, &[20, 100, 500, 3_000])),
         in_order: chance(rng, 500),
         capacity: chance(rng, 200).then(|| pick(rng, &[20, 100, 1_000])),
+        is_stream: false,
+        has_control_lane: false,
     }
 }
 

@@ -66,7 +66,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         self.step_repair(|recovery| recovery.receive(message))
     }
 
-    fn step_repair(&mut self, input: impl FnOnce(&mut Recovery)) -> Result<(), Failure> {
+    pub(super) fn step_repair(&mut self, input: impl FnOnce(&mut Recovery)) -> Result<(), Failure> {
         let Some(mut damaged) = self.damaged.take() else { return Ok(()) };
         let id = damaged.id;
         damaged.has_seen_leader |= self.leader().is_some();

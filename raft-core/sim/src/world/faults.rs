@@ -41,6 +41,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         // The operator sends requests without a target to the leader.
         let target = self.resolve(fault.target().unwrap_or(FaultTarget::Leader));
         match (fault.category(), target) {
+            _ if self.plan.shape.steady.is_some() && fault.target().is_some() && target == self.leader() => Ok(false),
             (FaultCategory::Network, _) => Ok(self.inject_link_fault(target, fault.clone())),
             (FaultCategory::Process, Some(id)) => self.inject_process_fault(id, fault),
             (FaultCategory::Disk, Some(id)) => Ok(self.inject_disk_fault(id, fault)),

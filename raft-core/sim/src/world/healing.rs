@@ -58,6 +58,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let now = self.now;
         match self.phase {
             RunPhase::Faults => {
+                self.check_transfers_ended()?;
                 self.end_all_faults()?;
                 // Delayed heartbeats of an old leader still prevent an election.
                 let last_message = self.queue.last(|event| matches!(event, WorldEvent::Message(..))).unwrap_or(now);

@@ -15,6 +15,7 @@ use raft_core::{
 };
 use rand::RngExt;
 
+use crate::plan::ClusterShape;
 use crate::time::{Rng, chance};
 
 /// A state machine of any release. `M` is the newest one, which decodes the commands of all.
@@ -23,6 +24,8 @@ pub(super) struct SimMachine<M> {
     /// `None` if the state is in memory.
     journal: Option<Rc<RefCell<Journal>>>,
     failure: Option<DatabaseError>,
+    /// The number of zeros before each snapshot.
+    padding: usize,
     newest: PhantomData<M>,
 }
 
@@ -53,9 +56,10 @@ enum Change {
 const REPLAYED_MAX: usize = 1_000;
 
 impl<M> SimMachine<M> {
-    pub(super) fn new(mut inner: Box<dyn StateMachine>, journal: &Rc<RefCell<Journal>>) -> Self {
+    pub(super) fn new(mut inner: Box<dyn StateMachine>, journal: &Rc<RefCell<Journal>>, shape: &ClusterShape) -> Self {
         let journal = inner.durable().map(|_| Rc::clone(journal));
-        Self { inner, journal, failure: None, newest: PhantomData }
+        let padding = shape.steady.map_or(0, |load| load.snapshot_bytes);
+        Self { inner, journal, failure: None, padding, newest: PhantomData }
     }
 
     /// Records a call, unless it fails. After the first failure, all calls fail.
@@ -122,7 +126,6 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
     delegate::delegate! {
         to self.inner {
             fn query(&self, query: &[u8]) -> Bytes;
-            fn snapshot(&self) -> FrozenState;
             fn digest(&self) -> Digest;
             fn versions(&self) -> Versions;
             fn next_deadline(&self) -> Option<Duration>;
@@ -136,7 +139,12 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
         }
     }
 
+    fn snapshot(&self) -> FrozenState {
+        self.inner.snapshot().with_prefix(vec![0; self.padding])
+    }
+
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
+        snapshot.bytes(self.padding)?;
         if self.journal.is_none() {
             return self.inner.restore(snapshot);
         }

@@ -38,7 +38,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         server.clocks = Clocks::draw(&mut self.clock_rng);
         let old = self.simulation.old_machine.as_ref().filter(|_| server.release != Release::New);
-        let machine = || SimMachine::new(old.unwrap_or(&self.simulation.machine)(), &server.database);
+        let machine = || SimMachine::new(old.unwrap_or(&self.simulation.machine)(), &server.database, shape);
         let mut refusal = None;
         let opened = storage.and_then(|storage| {
             let (storage, watched) = (self.oracle.watch(id, storage), self.oracle.watch_machine(id, machine()));
@@ -155,6 +155,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         {
             self.oracle.delivered(message.from, id);
         }
+        let padding = match &input {
+            ServerInput::Call(_, Call::Command(command) | Call::FencedCommand(command)) if !is_paused => {
+                let Some(padding) = self.padding_for(command.len()) else { return Ok(()) };
+                padding
+            }
+            _ => 0,
+        };
         let Some(&mut SimServer { boot_id, process: Some(ref mut process), .. }) = self.servers.get_mut(id) else {
             return Ok(());
         };
@@ -175,6 +182,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 process.replica.cancel(|request| (has_faults && is_overdue(request)) || is_given_up(request));
             }
             ServerInput::Message(message) => process.replica.receive(*message),
+            ServerInput::Receiving(from) => process.replica.receiving(from),
             ServerInput::MachineTaskDone => {
                 if let Some(task) = process.machine_task.take() {
                     let task = task.run(&mut |request| process.replica.serve(request));
@@ -194,8 +202,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 let fence = matches!(call, Call::FencedCommand(_)).then(|| process.replica.node().current_term());
                 match call {
                     Call::Command(command) | Call::FencedCommand(command) => {
-                        let (tag, command) =
+                        let (tag, mut command) =
                             self.submissions.submit((id, boot_id), self.fastest_clock, fence, &command);
+                        command.resize(command.len().saturating_add(padding), 0);
                         let timeout = command_timeout(&mut self.timeout_rng, &self.plan.shape);
                         process.commands.insert(request, (tag, self.now + timeout));
                         match fence {
@@ -220,7 +229,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let mut ends = Vec::new();
         if let Some(task) = process.replica.take_task(|_| true) {
             process.machine_task = Some(task);
-            ends.push((limited(time), ProcessEvent::MachineTaskDone));
+            ends.push((limited(time + (process.machine_busy_until - self.now)), ProcessEvent::MachineTaskDone));
         }
         if let Some(task) = process.replica.take_snapshot_task() {
             process.snapshot_tasks.push_back(task);

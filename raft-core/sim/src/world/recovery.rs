@@ -120,7 +120,8 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         force_new_cluster(&mut storage, id, "", self.fault_rng.random()).map_err(|error| error.to_string())?;
         self.sync(id);
         self.oracle.recovered(id, &storage).map_err(|error| error.to_string())?;
-        let machine = backup.replay(SimMachine::<M>::new((self.simulation.machine)(), &Rc::default()), &storage)?;
+        let machine = backup
+            .replay(SimMachine::<M>::new((self.simulation.machine)(), &Rc::default(), &self.plan.shape), &storage)?;
         self.log_times = LogTimes::default();
         self.submissions.recovered(backup.meta.last_included_index);
         self.workload.recovered(self.now, backup.meta.last_included_index, &machine);
@@ -158,7 +159,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     /// Drops the messages between servers, and these other events.
     fn close_connections(&mut self, is_dropped: impl Fn(&WorldEvent) -> bool) {
         self.clogged.clear();
-        self.queue.retain(|event| !matches!(event, WorldEvent::Message(..)) && !is_dropped(event));
+        self.queue.retain(|event| {
+            !matches!(event, WorldEvent::Message(..) | WorldEvent::Receiving(..)) && !is_dropped(event)
+        });
     }
 
     pub(super) fn is_outsider(&self, id: NodeId) -> bool {

@@ -72,6 +72,9 @@ pub(super) struct ServerProcess<S, M> {
     pub(super) halted: bool,
     pub(super) has_failing_database: bool,
     pub(super) is_syncing: bool,
+    /// The number of applied commands whose time has passed, or passes until `machine_busy_until`.
+    pub(super) timed_commands: u64,
+    pub(super) machine_busy_until: Time,
 }
 
 #[derive(Clone, Copy)]
@@ -91,6 +94,7 @@ pub(super) struct Caller {
 pub(super) enum ServerInput {
     Tick,
     Message(Box<Message>),
+    Receiving(NodeId),
     Call(Caller, Call),
     MachineTaskDone,
     SnapshotTaskDone,
@@ -193,6 +197,8 @@ impl<S, M> ServerProcess<S, M> {
             halted: false,
             has_failing_database: false,
             is_syncing: false,
+            timed_commands: 0,
+            machine_busy_until: Time::ZERO,
         }
     }
 }

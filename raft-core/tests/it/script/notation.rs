@@ -95,7 +95,7 @@ fn content(body: &Body) -> String {
             format!("StateDigest {}{of}", digest(&report.digest))
         }
         Body::Recovery(message) => format!("Recovery {message}"),
-        Body::Forward(_) | Body::ForwardResponse(_) => body.to_string(),
+        Body::Forward(_) | Body::ForwardResponse(_) | Body::Receiving(_) => body.to_string(),
         Body::Greeting(greeting) => format!("Greeting{}", if greeting.is_response { " response" } else { "" }),
         Body::InstallSnapshot(chunk) => format!("InstallSnapshot {}", self::chunk(chunk)),
         Body::InstallSnapshotResponse(_, InstallSnapshotResponse { last_included_index, offset, next_offset }) => {

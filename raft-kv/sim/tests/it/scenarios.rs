@@ -3,6 +3,7 @@
 
 mod applications;
 mod disks;
+mod narrow_links;
 mod processes;
 mod sessions;
 mod snapshots;

@@ -393,6 +393,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("The log is compacted before the database has flushed: after a power failure, the server does not start.")
             .in_file("raft-core/src/replica/event_loop.rs")
             .replace("must_flush: marker.is_some()", "must_flush: false"),
+        SeededBug::new("TransferRestarted", "S14")
+            .effect("Log compaction does not wait for a transfer: on a narrow link, a follower never catches up.")
+            .in_file("raft-core/src/replica/compaction.rs")
+            .replace("!self.node.must_delay_compaction() &&", "(self.node.must_delay_compaction() || self.node.now > 0) &&"),
         SeededBug::new("CopyApplied", "C8")
             .effect("A copy of the last batch applies again: a write is executed twice.")
             .in_file("raft-core/src/origins.rs")
@@ -571,10 +575,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("ProbeNeverRetried", "N4")
             .effect("A lost append is never sent again: the follower receives nothing more.")
             .in_file("raft-core/src/progress.rs")
-            .replace(
-                "self.paused &= is_sending_snapshot && now.saturating_sub(self.chunk_sent) < u64::from(ticks);",
-                "self.paused &= is_sending_snapshot || now >= u64::from(ticks) || now < u64::from(ticks);",
-            ),
+            .replace("self.paused &= is_sending_snapshot && is_recent;", "let _ = (is_sending_snapshot, is_recent);"),
         SeededBug::new("WindowUnbounded", "N5")
             .effect("The number of appends in flight is not limited: a follower that does not respond exceeds its memory budget.")
             .in_file("raft-core/src/progress.rs")
@@ -589,6 +590,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "self.bytes == 0 || self.bytes.saturating_add(bytes) <= max",
                 "self.bytes == 0 || bytes <= usize::MAX || max > 0",
             ),
+        SeededBug::new("SlowTakenForDead", "N12")
+            .effect("The parts of a message are no sign of life: a large entry on a narrow link causes an election.")
+            .in_file("raft-core/src/node.rs")
+            .replace("Event::Receiving(peer) => self.on_receiving(peer),", "Event::Receiving(peer) if self.now == 0 => self.on_receiving(peer),\n            Event::Receiving(_) => {}"),
         SeededBug::new("ActivatedWithOldMembers", "V2")
             .effect("A leader activates a version that only it supports: the other members stop.")
             .in_file("raft-core/src/replica/members/versions.rs")

@@ -1,0 +1,95 @@
+//! Steady runs: large commands and snapshots on narrow links, and the checks of their progress (faults N12, S14).
+//!
+//! ```text
+//!   0 ── SETTLE_TIME ─────────────────────────────── duration - CATCH_UP_TIME ────────────── duration
+//!        one server leads from here to the end       the leader's commit index here ...      ... is applied by all
+//! ```
+//!
+//! The checks need a healthy majority and enough bandwidth. So no fault affects the leader, and the commands take at most
+//! [`LOAD_PERCENT`] of a link. Further ones are lost on their way from the client.
+
+use raft_core::{LogIndex, NodeId, StateMachine, Storage, Term};
+
+use super::server::SimServer;
+use super::{ProcessEvent, World};
+use crate::oracle::check;
+use crate::report::Failure;
+use crate::time::Time;
+use crate::workload::Workload;
+
+#[derive(Debug, Default)]
+pub(super) struct SteadyRun {
+    /// When a link would have sent all commands so far, at [`LOAD_PERCENT`] of its speed.
+    loaded_until: Time,
+    leader: Option<(NodeId, Term)>,
+    awaited: LogIndex,
+}
+
+const SETTLE_TIME: Time = Time::secs(5);
+
+const CATCH_UP_TIME: Time = Time::secs(15);
+
+const LOAD_PERCENT: u64 = 40;
+
+/// The headers of a batch, an entry and a message.
+const OVERHEAD_BYTES: usize = 200;
+
+const RULE: &str = "progress";
+
+impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
+    /// Returns the number of bytes that are added to a command, or `None` if it is lost.
+    pub(super) fn padding_for(&mut self, bytes: usize) -> Option<usize> {
+        let Some(load) = self.plan.shape.steady.filter(|_| self.phase.has_faults()) else { return Some(0) };
+        let share = |bytes: usize| Time(self.network.time_for(bytes as u64).0.saturating_mul(100) / LOAD_PERCENT);
+        let backlog = self.steady.loaded_until - self.now;
+        if backlog > share(load.command_bytes) + Time::secs(1) {
+            return None;
+        }
+        let padding = if backlog == Time::ZERO { load.command_bytes } else { 0 };
+        self.steady.loaded_until = self.now + backlog + share(bytes + padding + OVERHEAD_BYTES);
+        Some(padding)
+    }
+
+    /// Lets the time pass that a server needs for the commands which it has just applied. Unless they run on another thread, it
+    /// does nothing else meanwhile.
+    pub(super) fn spend_command_time(&mut self, id: NodeId) {
+        let Some(load) = self.plan.shape.steady.filter(|_| self.phase.has_faults()) else { return };
+        let Some(process) = self.servers.process_mut(id).filter(|process| process.held.is_none()) else { return };
+        let applied = process.replica.applied_commands();
+        let time = load.command_time.times(applied - std::mem::replace(&mut process.timed_commands, applied));
+        if self.plan.shape.machine_task.is_some() {
+            process.machine_busy_until = process.machine_busy_until.max(self.now) + time;
+        } else if time > Time::ZERO {
+            process.held = Some(Vec::new());
+            self.schedule(id, time, ProcessEvent::Resume);
+        }
+    }
+
+    /// Call this after each event.
+    pub(super) fn check_steady_leader(&mut self) -> Result<(), Failure> {
+        if self.plan.shape.steady.is_none() || !self.phase.has_faults() || self.now < SETTLE_TIME {
+            return Ok(());
+        }
+        let leader = self.leader().zip(self.leader_node().map(|node| (node.current_term(), node.commit_index())));
+        let Some((id, (term, commit_index))) = leader else {
+            return Err(Failure::new(RULE, "there is no leader, although a majority is healthy".into()));
+        };
+        if self.now + CATCH_UP_TIME <= self.plan.shape.duration {
+            self.steady.awaited = commit_index;
+        }
+        check(*self.steady.leader.get_or_insert((id, term)) == (id, term), RULE, || {
+            format!("server {id} is elected in term {term}, although the leader and a majority are healthy")
+        })
+    }
+
+    /// Call this before the links heal.
+    pub(super) fn check_transfers_ended(&self) -> Result<(), Failure> {
+        let awaited = self.steady.awaited;
+        self.servers.iter().filter_map(SimServer::replica).try_for_each(|replica| {
+            let (status, seconds) = (replica.status(), CATCH_UP_TIME.as_secs_f64());
+            check(status.last_applied >= awaited, RULE, || {
+                format!("server {} has not applied entry {awaited}, {seconds} s after it was committed", status.id)
+            })
+        })
+    }
+}

@@ -1,0 +1,92 @@
+//! Slow is not dead (faults N12, S14): timeouts measure the lack of progress, never a whole transfer.
+//!
+//! A large message may need many election timeouts on a narrow link. Its receiver learns from the transport that
+//! [parts of it arrive](crate::Event::Receiving), and passes this on to the sender at its next tick:
+//!
+//! ```text
+//!   sender:    ████████████ one large message ████████████
+//!                  ^           ^           ^           ^        Receiving: the sender does not repeat the message
+//!   receiver:    ──┴───────────┴───────────┴───────────┴──> handles the message
+//! ```
+//!
+//! Between a leader and its follower, both count as signs of life. They confirm no read and extend no lease, so safety does not
+//! depend on this file.
+
+use crate::config::Config;
+use crate::message::Body;
+use crate::node::Node;
+use crate::progress::ProgressState;
+use crate::role::Role;
+use crate::storage::Storage;
+use crate::types::NodeId;
+
+/// A message with more bytes of payload is *large*: a needless copy would delay other messages on a narrow link.
+pub(crate) const SMALL_BYTES_MAX: usize = 4 << 10;
+
+impl<S: Storage> Node<S> {
+    /// Whether large entries between a leader and a follower have made progress within the last election timeout. Requests that
+    /// wait for the log should not time out then.
+    #[must_use]
+    pub fn is_transferring(&self) -> bool {
+        self.now < self.transferring_until
+    }
+
+    /// A part of a message from `peer` has arrived.
+    pub(crate) fn on_receiving(&mut self, peer: NodeId) {
+        match &mut self.role {
+            Role::Follower { leader } if *leader == Some(peer) => self.election_elapsed = 0,
+            Role::Leader(leader) => match leader.follower_mut(peer) {
+                Some(progress) => progress.last_active = self.now,
+                None => return,
+            },
+            _ => return,
+        }
+        self.record_transfer(peer);
+        if !self.receiving_from.contains(&peer) {
+            self.receiving_from.push(peer);
+        }
+    }
+
+    /// Reports the progress since the last tick to the senders.
+    pub(crate) fn tick_receiving(&mut self) {
+        while let Some(peer) = self.receiving_from.pop() {
+            mark!(ReceivingReported);
+            self.send(peer, Body::Receiving(self.identity.incarnation));
+        }
+    }
+
+    /// A part of a message from this server has reached `peer`.
+    pub(crate) fn on_peer_receiving(&mut self, peer: NodeId) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(progress) = leader.follower_mut(peer)
+        {
+            progress.data_arrives(self.now);
+        }
+        self.record_transfer(peer);
+    }
+
+    /// A snapshot does not count: no request should wait for all of it.
+    fn record_transfer(&mut self, peer: NodeId) {
+        let is_awaited = match &self.role {
+            Role::Leader(leader) => leader.follower(peer).is_some_and(|its| its.state() == ProgressState::Replicate),
+            _ => self.leader() == Some(peer) && self.active_incoming_snapshot().is_none(),
+        };
+        if is_awaited {
+            self.transferring_until = self.now.saturating_add(self.config.election_timeout_ticks.into());
+        }
+    }
+}
+
+impl Config {
+    /// The number of ticks without progress after which a message with this payload is sent again.
+    pub(crate) const fn retry_ticks(&self, bytes: usize) -> u32 {
+        if bytes > SMALL_BYTES_MAX {
+            self.election_timeout_ticks.saturating_mul(LARGE_RETRY_TIMEOUTS)
+        } else {
+            self.heartbeat_ticks.saturating_mul(2)
+        }
+    }
+}
+
+/// In election timeouts. The response waits for a disk, and the transport may repeat a lost packet meanwhile.
+const LARGE_RETRY_TIMEOUTS: u32 = 2;
