@@ -21,6 +21,11 @@ groups:
         expr: raft_server_is_halted == 1 or raft_disk_is_full == 1
         labels: {severity: critical}
         annotations: {summary: The server has halted or its disk is full. Run client status.}
+      - alert: ServerNotReady
+        expr: raft_server_is_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: The server has no leader or has not caught up. See its /readyz.}
       - alert: DiskLost
         expr: max by (job) (raft_disks_lost) > 0
         labels: {severity: warning}

@@ -53,7 +53,7 @@ enum ClientOutputFormat {
 const AFTER_HELP: &str = "\
 Commands: get <key>, put <key> <value>, del <key>, cas <key> <expected> <new>, scan [prefix] [limit], verify,
   prove <key>, status, members, add <id> <host:port> [learner], promote <id>, remove <id>, transfer <id>,
-  snapshot, backup <file>, help, exit
+  stoppable <id>, activate <version>, snapshot, backup <file>, help, exit
 Keys and values are Python literals. The shell removes one level of quotes: client 1 put \"'key'\" 5
 Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could be reached, 4 timed out with an unknown
   outcome: the command may have been executed";

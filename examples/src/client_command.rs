@@ -39,6 +39,8 @@ pub enum ClientCommand {
     Remove(NodeId),
     /// `transfer <id>`
     Transfer(NodeId),
+    /// `stoppable <id>`
+    Stoppable(NodeId),
     /// `activate <version>`
     Activate(u32),
     /// `snapshot`
@@ -57,9 +59,26 @@ pub enum ClientCommand {
 pub struct UsageError(pub String);
 
 /// The names of all commands, for tab completion.
-pub const NAMES: [&str; 18] = [
-    "get", "put", "del", "cas", "scan", "verify", "prove", "status", "members", "add", "promote", "remove", "transfer",
-    "activate", "snapshot", "backup", "help", "exit",
+pub const NAMES: [&str; 19] = [
+    "get",
+    "put",
+    "del",
+    "cas",
+    "scan",
+    "verify",
+    "prove",
+    "status",
+    "members",
+    "add",
+    "promote",
+    "remove",
+    "transfer",
+    "stoppable",
+    "activate",
+    "snapshot",
+    "backup",
+    "help",
+    "exit",
 ];
 
 /// Output of `help`.
@@ -78,6 +97,7 @@ add <id> <host:port>        add a server to the cluster; start it first with `se
 promote <id>                make a learner a voter
 remove <id>                 remove a server from the cluster; it stops by itself
 transfer <id>               make a server the leader
+stoppable <id>              check that the cluster continues if this server is stopped now
 activate <version>          finish an upgrade of all servers; status shows the version
 snapshot                    take a snapshot on every server, which shortens the logs
 backup <file>               save all data in a new file; `server <id> --restore <file>` reads it
@@ -111,6 +131,7 @@ impl ClientCommand {
             "promote" => one_id(rest, "promote").map(Self::Promote),
             "remove" => one_id(rest, "remove").map(Self::Remove),
             "transfer" => one_id(rest, "transfer").map(Self::Transfer),
+            "stoppable" => one_id(rest, "stoppable").map(Self::Stoppable),
             "activate" => rest
                 .trim()
                 .parse()
@@ -156,6 +177,7 @@ impl ClientCommand {
             Self::Promote(_) => "promote",
             Self::Remove(_) => "remove",
             Self::Transfer(_) => "transfer",
+            Self::Stoppable(_) => "stoppable",
             Self::Activate(_) => "activate",
             Self::Snapshot => "snapshot",
             Self::Backup(_) => "backup",

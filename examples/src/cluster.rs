@@ -33,18 +33,19 @@ pub struct ClusterArgs {
 
 const HELP: &str = "
 Make servers fail, and look inside them:
-failProcess <id>            kill the process of a server (SIGKILL)
+failProcess <id>            kill the process of a server (SIGKILL); also: kill
 start <id>                  start a server that is not running
 pause <id>                  suspend the process of a server (SIGSTOP)
 resume <id>                 resume a paused server
-failLink <id> <id>          cut the link between two servers
-fixLink <id> <id>           restore a link that was cut
+failLink <id> <id>          cut the link between two servers; also: cut
+fixLink <id> <id>           restore a link that was cut; also: restore
 print blockchain [id]       show the blocks of a server, by default those of the leader
                             also: kvstore, depth, requestQueue, brokenLinks, serverList
 servers                     show the role, term and log of each server
 A server can also be named by its port.";
 
-const COMMANDS: [&str; 8] = ["failProcess", "start", "pause", "resume", "failLink", "fixLink", "print", "servers"];
+const COMMANDS: [&str; 11] =
+    ["failProcess", "kill", "start", "pause", "resume", "failLink", "cut", "fixLink", "restore", "print", "servers"];
 
 const ELECTION_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -90,10 +91,10 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
 /// Returns `None` if the demo is to end.
 async fn run_line(line: &str, shared: &SharedArgs, client: &mut KvClient, processes: &SharedProcesses) -> Option<Exit> {
     let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [name @ ("failProcess" | "start" | "pause" | "resume"), ref arguments @ ..] => {
+        [name @ ("failProcess" | "kill" | "start" | "pause" | "resume"), ref arguments @ ..] => {
             change_process(name, arguments, shared, &mut processes.lock())
         }
-        [name @ ("failLink" | "fixLink"), ref arguments @ ..] => {
+        [name @ ("failLink" | "cut" | "fixLink" | "restore"), ref arguments @ ..] => {
             change_link(name, arguments, shared, &mut processes.lock())
         }
         ["print", ref arguments @ ..] => print(arguments, shared, client, processes).await,
@@ -118,7 +119,7 @@ fn change_process(
     let [id] = arguments else { return Err(format!("usage: {name} <id>, for example: {name} 1")) };
     let id = server_id(id, shared)?;
     let done = match name {
-        "failProcess" => processes.kill(id).map(|()| "killed"),
+        "failProcess" | "kill" => processes.kill(id).map(|()| "killed"),
         "start" => processes.start_one(id).map(|()| "started"),
         "pause" => processes.set_paused(id, true).map(|()| "paused"),
         _ => processes.set_paused(id, false).map(|()| "resumed"),
@@ -135,7 +136,7 @@ fn change_link(
     let [a, b] = arguments else { return Err(format!("usage: {name} <id> <id>, for example: {name} 1 2")) };
     let (a, b) = (server_id(a, shared)?, server_id(b, shared)?);
     let done = match name {
-        "failLink" => processes.cut(a, b).map(|()| "cut"),
+        "failLink" | "cut" => processes.cut(a, b).map(|()| "cut"),
         _ => processes.restore(a, b).map(|()| "restored"),
     }?;
     Ok(format!("the link between servers {a} and {b} is {done}"))

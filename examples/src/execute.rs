@@ -116,6 +116,10 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
             client.cluster().operator().transfer_leadership(*id).await?;
             CommandOutput::ok(name, format!("server {id} leads"), json!({}))
         }
+        ClientCommand::Stoppable(id) => {
+            client.cluster().operator().check_stoppable(*id).await?;
+            CommandOutput::ok(name, format!("server {id} may be stopped now"), json!({}))
+        }
         ClientCommand::Activate(version) => {
             client.cluster().operator().activate(*version).await?;
             CommandOutput::ok(name, format!("version {version} is active"), json!({}))

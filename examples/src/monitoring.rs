@@ -2,8 +2,10 @@
 //!
 //! | path | response |
 //! |---|---|
+//! | `/` | the page of the demo, read-only; `/state` has its data |
 //! | `/livez` | 200 while the server runs or repairs its files |
-//! | `/readyz` | 200 while it has a leader and works, else 503 with the reason |
+//! | `/readyz` | 200 while it has a leader and has caught up, else 503 with the reason |
+//! | `/stoppable` | 200 if the cluster continues without it, else 503 with the reason |
 //! | `/status` | the same JSON as `client status` |
 //! | `/metrics` | numbers for Prometheus, with the names of etcd where there is an equal one |
 
@@ -15,17 +17,18 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use raft_core::{NodeId, RoleName, Status};
-use raft_net_tcp::{Rejection, ServerStatus};
+use raft_core::{NodeId, Readiness, RoleName, Status};
+use raft_net_tcp::{ClientOptions, Rejection, ServerStatus};
 use tokio::time::sleep;
 
 use crate::execute::{lost_disks, status_json};
 use crate::server::Server;
+use crate::web::read_only;
 
 type HttpResult<T> = Result<T, (StatusCode, String)>;
 
-/// Serves the state on this address, from a thread of its own.
-pub(crate) fn start(address: SocketAddr, server: Server) -> Result<(), String> {
+/// Serves the state on this address, from a thread of its own. The page reaches the other servers as a client with these options.
+pub(crate) fn start(address: SocketAddr, server: Server, client: ClientOptions) -> Result<(), String> {
     let recorder =
         PrometheusBuilder::new().set_buckets(&DURATION_BUCKETS).and_then(PrometheusBuilder::install_recorder);
     let recorded = recorder.map_err(|error| format!("--http: {error}"))?;
@@ -34,23 +37,27 @@ pub(crate) fn start(address: SocketAddr, server: Server) -> Result<(), String> {
         let raft = server.raft.status().borrow().clone();
         status(server).await.map(|status| metrics(&status, raft.as_ref()) + &rendered.render())
     };
+    let (page, observe) = read_only::page(server.clone(), client);
     let router = Router::new()
         .route("/livez", get(live))
         .route("/readyz", get(ready))
+        .route("/stoppable", get(stoppable))
         .route("/status", get(async |server| status(server).await.map(|status| Json(status_json(&status)))))
         .route("/metrics", get(all_metrics))
-        .with_state(server);
-    let upkeep = async move || loop {
-        sleep(UPKEEP_INTERVAL).await;
-        recorded.run_upkeep();
+        .with_state(server)
+        .merge(page);
+    let upkeep = async move || {
+        tokio::spawn(observe);
+        loop {
+            sleep(UPKEEP_INTERVAL).await;
+            recorded.run_upkeep();
+        }
     };
     crate::serve_http(address, router, upkeep).map_err(|error| format!("--http cannot use {address}: {error}"))
 }
 
 async fn status(server: State<Server>) -> HttpResult<ServerStatus> {
-    if server.raft.status().borrow().is_none() {
-        return Err(unavailable(Rejection::Recovering));
-    }
+    check_running(&server)?;
     server.status().await.map_err(unavailable)
 }
 
@@ -59,12 +66,24 @@ async fn live(server: State<Server>) -> HttpResult<&'static str> {
     if server.raft.status().borrow().is_none() { Ok("recovering\n") } else { status(server).await.map(|_| "ok\n") }
 }
 
+/// Asks the event loop, because the published status of a blocked server is out of date.
 async fn ready(server: State<Server>) -> HttpResult<&'static str> {
-    match status(server).await? {
-        ServerStatus { fault: Some(fault), .. } => Err(unavailable(fault)),
-        ServerStatus { leader: None, .. } => Err(unavailable("there is no leader")),
-        _ => Ok("ok\n"),
+    check_running(&server)?;
+    match server.raft.inbox().inspect(|server| server.status()).await.map_err(unavailable)? {
+        Status { fault: Some(fault), .. } => Err(unavailable(fault)),
+        Status { readiness: Readiness::Ready, .. } => Ok("ok\n"),
+        Status { readiness, .. } => Err(unavailable(readiness)),
     }
+}
+
+async fn stoppable(server: State<Server>) -> HttpResult<&'static str> {
+    check_running(&server)?;
+    server.raft.check_stoppable().await.map(|()| "ok\n").map_err(unavailable)
+}
+
+/// A request would wait until the server has opened or repaired its files.
+fn check_running(server: &Server) -> HttpResult<()> {
+    if server.raft.status().borrow().is_none() { Err(unavailable(Rejection::Recovering)) } else { Ok(()) }
 }
 
 fn unavailable(reason: impl std::fmt::Display) -> (StatusCode, String) {
@@ -95,6 +114,8 @@ fn metrics(status: &ServerStatus, raft: Option<&Status>) -> String {
     let commands = one(status.applied_commands);
     add("raft_server_commands_applied_total", "counter", "Applied commands since the start.", commands);
     if let Some(raft) = raft {
+        let is_ready = one((raft.readiness == Readiness::Ready).into());
+        add("raft_server_is_ready", "gauge", "1 if this server has a leader and has caught up.", is_ready);
         add("raft_snapshot_index", "counter", "The last block of the snapshot.", one(raft.snapshot_index.0));
         let uncommitted = one(raft.uncommitted_bytes as u64);
         add("raft_server_uncommitted_bytes", "gauge", "On a leader: proposals that are not committed.", uncommitted);

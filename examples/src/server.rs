@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use raft_core::{Mismatch, NodeId, SharedSettings, StartError};
-use raft_kv::KvMachine;
-use raft_net_tcp::{BackupError, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, port_of};
+use raft_kv::{KvMachine, OpenError};
+use raft_net_tcp::{BackupError, ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, port_of};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
@@ -80,7 +80,8 @@ pub struct ServerArgs {
     /// this machine can read the command line
     #[arg(long, value_name = "PASSWORD")]
     pub(crate) resp_password: Option<String>,
-    /// Serve /livez, /readyz, /status and /metrics (for Prometheus) on this address, for example 127.0.0.1:9001
+    /// Serve a read-only page of the cluster, /livez, /readyz, /stoppable, /status and /metrics (for Prometheus) on this
+    /// address, for example 127.0.0.1:9001
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) http: Option<SocketAddr>,
     /// Style of the log on standard error: only the texts, with time and level, or one JSON object per line
@@ -144,7 +145,7 @@ impl Server {
     }
 }
 
-/// Runs a server until it receives SIGINT or SIGTERM, or fails.
+/// Runs a server until it receives SIGINT, SIGTERM or the command `exit`, or fails.
 #[must_use]
 pub fn main(args: &ServerArgs) -> ExitCode {
     // A thread of its own writes the log, so that a suspended terminal (Ctrl-S) or a full pipe cannot block the server.
@@ -207,13 +208,16 @@ async fn restore(args: &ServerArgs, options: Options, path: &Path, assume_stoppe
 async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     // Registered first, so that a signal during the start stops the server cleanly.
     let stop = stop_signal();
+    let (cluster, tls) = (args.shared.cluster.clone(), options.tcp.tls.clone());
     let spawned = raft_net_kv::spawn(options, args.resp_port, args.resp_password.clone());
     let server = spawned.map(|(raft, tcp)| Server { raft, tcp }).map_err(|error| explain(args, &error))?;
     if let Some(address) = args.http {
         // It creates a runtime of its own, which must not happen within this one.
-        let monitored = server.clone();
-        spawn_blocking(move || monitoring::start(address, monitored)).await.map_err(|error| error.to_string())??;
-        info!("monitoring on http://{address}/metrics");
+        let (monitored, client) = (server.clone(), ClientOptions { cluster, tls, ..ClientOptions::default() });
+        spawn_blocking(move || monitoring::start(address, monitored, client))
+            .await
+            .map_err(|error| error.to_string())??;
+        info!("monitoring on http://{address}/metrics, and for a browser on http://{address}");
     }
     let (console_args, console, span) = (args.clone(), server.clone(), info_span!("server", message = args.id));
     std::thread::spawn(move || commands::read(&console_args, &console));
@@ -228,6 +232,7 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
             span.in_scope(|| warn!("{error}"));
             Ok(())
         }
+        Err(ServerError::ShutDown) => Ok(()),
         result => result.map_err(|error| explain(args, &error)),
     }
 }
@@ -262,6 +267,9 @@ fn explain(args: &ServerArgs, error: &ServerError) -> String {
         ServerError::Start(StartError::NoMember { .. }) => no_member(args),
         ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(StartError::NoMember { .. })) => {
             no_member(args)
+        }
+        ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(OpenError::OtherGenesis { .. })) => {
+            format!("{error} (give --servers, --peers and --cluster as at the first start, or another --data-dir)")
         }
         ServerError::ZeroId if args.shared.peers.is_empty() => no_member(args),
         _ => error.to_string(),

@@ -1,25 +1,22 @@
 //! The live page of the demo (`web/page.html`). It shows the servers, and its buttons make them fail.
 //!
 //! ```text
-//!   servers ── status, blocks ──> Observer ── a JSON message every 100 ms ──> each browser (GET /events)
+//!   servers ── status, blocks ──> Observer ── a JSON message every 100 ms ──> each browser (GET /state)
 //!   servers <── stop, cut, put ── PageAction <─────────────────────────────── each browser (POST /actions)
 //! ```
 //!
 //! The page can change the cluster. It is therefore served to this machine only, and requests that come from other web
-//! sites are refused.
+//! sites are refused. Each server has the same page without its buttons (`web/read_only.rs`).
 
-use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::sse::{Event, Sse};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use futures_util::stream::unfold;
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use serde::Deserialize;
@@ -32,11 +29,11 @@ use crate::options::{CLIENT_MAX, SharedArgs};
 use crate::processes::ServerProcesses;
 use crate::server::DELAY_MS_MAX;
 
+mod blocks;
 mod observer;
+pub(crate) mod read_only;
 
-use observer::Observer;
-
-const INTERVAL: Duration = Duration::from_millis(100);
+use observer::{Demo, Observer, Source};
 
 /// The servers of the demo, which the prompt and the page change.
 #[derive(Clone)]
@@ -87,34 +84,48 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Serves the page on this port, from a thread of its own.
 pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Result<(), String> {
     let latencies = Arc::default();
-    let mut observer = Observer::new(shared, processes.clone(), Arc::clone(&latencies))?;
+    // A paused server must not appear to run for long.
+    let (cluster, deadline) = (shared.cluster.clone(), Duration::from_millis(300));
+    let options = ClientOptions { cluster, id: Some(CLIENT_MAX.into()), deadline, ..ClientOptions::default() };
+    let operator = shared.client(CLIENT_MAX, options.clone())?.operator();
+    let demo = Demo {
+        addresses: shared.addresses()?,
+        processes: processes.clone(),
+        operator,
+        latencies: Arc::clone(&latencies),
+    };
+    let mut observer = Observer::new(Source::Demo(demo.into()), options);
     let (sender, state) = watch::channel(String::new());
     let hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{port}"));
     let (shared, processes) = (shared.clone(), processes.clone());
     let page = WebPage { hosts, shared, processes, state, idle_clients: Arc::default(), latencies };
     let observe = async move || loop {
         sender.send_replace(observer.observe().await.to_string());
-        tokio::time::sleep(INTERVAL).await;
     };
     crate::serve_http((Ipv4Addr::LOCALHOST, port).into(), router(page), observe)
         .map_err(|error| format!("the page cannot use port {port}: {error}"))
 }
 
 fn router(page: WebPage) -> Router {
-    let show = async || Html(include_str!("web/page.html"));
-    Router::new().route("/", get(show)).route("/events", get(events)).route("/actions", post(act)).with_state(page)
+    Router::new().route("/", get(show_page)).route("/state", get(state)).route("/actions", post(act)).with_state(page)
 }
 
-async fn events(State(page): State<WebPage>, headers: HeaderMap) -> Response {
-    if !page.has_valid_host(&headers) {
-        return StatusCode::FORBIDDEN.into_response();
+async fn show_page() -> Html<&'static str> {
+    Html(include_str!("web/page.html"))
+}
+
+async fn state(State(page): State<WebPage>, headers: HeaderMap) -> Response {
+    if page.has_valid_host(&headers) { next_state(page.state).await } else { StatusCode::FORBIDDEN.into_response() }
+}
+
+/// Waits for the next state, which sets the pace of the browser. One request per state keeps no connection busy for long.
+async fn next_state(mut state: watch::Receiver<String>) -> Response {
+    state.mark_unchanged();
+    if state.changed().await.is_err() {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }
-    let messages = unfold(page.state, async |mut state| {
-        state.changed().await.ok()?;
-        let event = Event::default().data(&*state.borrow_and_update());
-        Some((Ok::<_, Infallible>(event), state))
-    });
-    Sse::new(messages).into_response()
+    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
+    (headers, state.borrow().clone()).into_response()
 }
 
 async fn act(State(page): State<WebPage>, headers: HeaderMap, Json(action): Json<PageAction>) -> Response {

@@ -6,6 +6,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Refusal;
+use crate::quorum::Configuration;
 use crate::types::{LogIndex, NodeId, Term};
 use crate::version::Versions;
 
@@ -75,6 +76,19 @@ pub(crate) enum Content {
     Response(Response),
     /// Asks for an `Address`.
     AskVersions,
+    /// Asks for a `Health` with this token.
+    AskHealth(Token),
+    Health(Health),
+}
+
+/// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Health {
+    pub(crate) token: Token,
+    /// The last applied entry, if the server is ready and has free space.
+    pub(crate) applied: Option<LogIndex>,
+    /// Leader only: its commit index, and its configuration if that is committed.
+    pub(crate) committed: Option<(LogIndex, Configuration)>,
 }
 
 /// One attempt of a request. All its copies are equal.
@@ -163,6 +177,8 @@ impl fmt::Display for ClusterMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.content {
             Content::AskVersions => f.write_str("which versions?"),
+            Content::AskHealth(token) => write!(f, "health {}?", token.sequence),
+            Content::Health(health) => write!(f, "health {}", health.token.sequence),
             Content::Address => f.write_str("address"),
             Content::Request(Attempt { token, change, version }) => {
                 write!(f, "request {}: {}{change}", token.sequence, if version.is_some() { "" } else { "check " })

@@ -141,6 +141,22 @@ pub enum Refusal {
         /// The first such server.
         id: NodeId,
     },
+    /// The server must not be stopped now, because the other voters would not be a working quorum (fault P7).
+    #[error("the other voters have no majority without this server: {}", missing_hint(*.missing))]
+    NeededForQuorum {
+        /// The first other voter that does not respond, has not caught up, or has a full disk.
+        missing: Option<NodeId>,
+    },
+    /// No leader has reported the state of the cluster, so it is unknown whether a server may be stopped.
+    #[error("no leader has confirmed the members: retry, and check that a leader of this release is reachable")]
+    HealthUnknown,
+}
+
+fn missing_hint(missing: Option<NodeId>) -> String {
+    missing.map_or_else(
+        || String::from("add voters first"),
+        |id| alloc::format!("server {id} does not respond, has not caught up, or has a full disk"),
+    )
 }
 
 fn leader_hint(leader: Option<NodeId>) -> String {

@@ -29,15 +29,23 @@ impl<S: Storage> Node<S> {
     }
 
     fn request_read_index(&mut self) {
-        let (Some(leader), Some(boot_id)) = (self.leader(), self.config.boot_id) else { return };
         if !self.forwarded_reads.is_empty() {
-            let token = self.forwarded_reads.start_request(boot_id, leader, self.current_term, self.now);
-            self.send(leader, Body::ReadIndex(ReadIndex { token }));
+            self.send_read_index();
         }
+    }
+
+    /// Starts a request for all waiting reads, also if there are none.
+    pub(crate) fn send_read_index(&mut self) {
+        let (Some(leader), Some(boot_id)) = (self.leader(), self.config.boot_id) else { return };
+        let token = self.forwarded_reads.start_request(boot_id, leader, self.current_term, self.now);
+        self.send(leader, Body::ReadIndex(ReadIndex { token }));
     }
 
     pub(crate) fn on_read_index_response(&mut self, from: NodeId, response: ReadIndexResponse) {
         let ReadIndexResponse { token, index, lease } = response;
+        if let Some(index) = index.filter(|_| Some(token.boot_id) == self.config.boot_id) {
+            self.forwarded_reads.record_response(token.sequence, index);
+        }
         let is_expected = self.forwarded_reads.request().is_some_and(|request| {
             request.token == token && request.leader == from && request.term == self.current_term
         });

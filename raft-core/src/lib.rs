@@ -173,7 +173,7 @@ pub use node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
 pub use notice::{Notice, Severity};
 pub use progress::{Progress, ProgressState};
 pub use quorum::{Configuration, Member, VoteResult};
-pub use replica::{MachineTask, Replica, SnapshotRequest, SnapshotTask, check_entry};
+pub use replica::{MachineTask, Readiness, Replica, SnapshotRequest, SnapshotTask, check_entry};
 pub use request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
 pub use settings::SharedSettings;
 pub use snapshot_stream::{FrozenState, SnapshotError, SnapshotReader, SnapshotWriter};

@@ -33,6 +33,7 @@ mod members;
 mod own_writes;
 mod pace;
 mod queries;
+mod readiness;
 mod seal_timer;
 mod send_window;
 mod snapshot;
@@ -49,6 +50,8 @@ use machine_task::TaskQueue;
 use members::Members;
 use own_writes::OwnWrites;
 use queries::{ConfirmedQuery, Queries};
+use readiness::LagMonitor;
+pub use readiness::Readiness;
 use seal_timer::SealTimer;
 use snapshot::NewSnapshot;
 pub use snapshot_task::{SnapshotRequest, SnapshotTask};
@@ -127,6 +130,7 @@ pub struct Replica<S, T, M> {
     own_writes: OwnWrites,
     forwarded_writes: ForwardedWrites,
     catch_up: CatchUp,
+    lag: LagMonitor,
     queries: Queries,
     members: Members,
     /// The last write that has begun. Equal to `durable` when the disk is idle.
@@ -184,6 +188,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             own_writes,
             forwarded_writes: ForwardedWrites::default(),
             catch_up: CatchUp::Unknown,
+            lag: LagMonitor::default(),
             queries: Queries::default(),
             begun: WriteId(0),
             durable: WriteId(0),
@@ -209,6 +214,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.tick_writes();
         self.commit_stored();
         self.handle(Event::Tick);
+        self.tick_readiness();
         self.tick_members();
         let is_writing = self.durable != self.begun || self.proposal_bytes() > 0;
         if self.seal.tick((self.durable, self.node.commit_index()), is_writing) && !self.is_halted() {
@@ -370,6 +376,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub fn status(&self) -> Status {
         Status {
+            readiness: self.readiness(),
             members: self.member_statuses(),
             is_changing: self.is_changing(),
             snapshot_progress: self.snapshot_progress(),

@@ -28,7 +28,8 @@ print requestQueue | rq  requests that are not yet applied
 print brokenLinks | bl   links that are cut
 print serverList | sl    members and their addresses
 status                   role, term, log and followers of this server
-help                     show this help";
+help                     show this help
+exit                     transfer the leadership, and stop this server";
 
 const PRINT_USAGE: &str =
     "usage: print blockchain|bc, kvstore|kv, depth, requestQueue|rq, brokenLinks|bl, serverList|sl";
@@ -75,6 +76,7 @@ async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
         ["print", "serverList" | "sl"] => lines_or(server.status().await?.members.iter().map(member_address), ""),
         ["print", ..] => PRINT_USAGE.into(),
         ["status"] => status_text(&server.status().await?),
+        ["exit" | "quit"] => server.raft.shutdown().await.map(|()| String::new())?,
         ["help"] => HELP.into(),
         [other, ..] => format!("unknown command: {other}; type help for a list of commands"),
     })

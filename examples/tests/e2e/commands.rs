@@ -144,6 +144,13 @@ fn a_server_runs_without_standard_input_until_sigterm() {
 }
 
 #[test]
+fn exit_stops_a_server_without_an_error() {
+    let mut cluster = Cluster::start(1);
+    cluster.server(1).send("exit");
+    assert!(cluster.wait_for_exit(1).success());
+}
+
+#[test]
 fn a_server_prints_its_chain_its_store_and_its_links() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();

@@ -53,7 +53,7 @@ fn expect_remark(cluster: &Cluster, id: u16, texts: &[&str]) {
     let remark = wait_for(&format!("server {id} to report {texts:?}"), || {
         let status = cluster.statuses().into_iter().find(|status| status["server"] == id)?;
         let mut remarks = status["remarks"].as_array()?.iter().filter_map(Value::as_str);
-        remarks.find(|remark| !remark.starts_with("scrub")).map(String::from)
+        remarks.find(|remark| !remark.starts_with("scrub") && !remark.starts_with("not ready")).map(String::from)
     });
     assert!(texts.iter().all(|text| remark.contains(text)), "{remark}");
 }

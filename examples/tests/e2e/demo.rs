@@ -61,3 +61,19 @@ fn the_demo_does_not_start_on_ports_that_are_in_use() {
     let ran = run_program(&mut demo_command(&cluster), "exit\n").code(1);
     assert!(ran.stderr.contains(&format!("port {} cannot be used", cluster.base_port + 1)), "{}", ran.stderr);
 }
+
+#[test]
+fn each_command_of_the_demo_prints_what_it_did() {
+    let script = "kill 1\nstart 1\ncut 1 2\nrestore 1 2\npause 3\nresume 3\n";
+    run_program(&mut demo_command(&Cluster::new(3)), script).code(0).prints(
+        "server 1 is killed\nserver 1 is started\nthe link between servers 1 and 2 is cut\n\
+         the link between servers 1 and 2 is restored\nserver 3 is paused\nserver 3 is resumed\n",
+    );
+}
+
+#[test]
+fn the_demo_names_the_data_directory_if_it_has_files_of_another_cluster() {
+    let cluster = Cluster::new(5);
+    run_program(&mut demo_command(&cluster), "").code(0);
+    run_program(demo_command(&cluster).arg("--servers=5"), "").code(1).logs("another --data-dir");
+}

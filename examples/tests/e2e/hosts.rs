@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Process, ProgramOutput, free_ports, program, run_program, wait_for};
+use crate::support::{Process, ProgramOutput, free_ports, program, run, run_program, wait_for};
 
 const SERVERS: [u16; 3] = [1, 2, 3];
 
@@ -19,11 +19,6 @@ const CLIENT: u16 = 4;
 struct Hosts {
     servers: Vec<Process>,
     dir: tempfile::TempDir,
-}
-
-fn run(program: &str, arguments: &str) {
-    let output = Command::new(program).args(arguments.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{program} {arguments}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 fn etc(host: u16) -> PathBuf {

@@ -13,6 +13,12 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+mod narrow_link;
+mod registers;
+
+pub use narrow_link::NarrowLink;
+pub use registers::{CheckingClients, KeyLoad};
+
 /// Long enough for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -28,6 +34,12 @@ pub struct Cluster {
     /// Uses the certificates from [`create_certificates`](Self::create_certificates).
     pub tls: bool,
     pub options: Vec<&'static str>,
+    /// Further options of single servers.
+    pub own_options: BTreeMap<u16, Vec<String>>,
+    /// Options with the addresses of the servers, if they are not on this machine.
+    pub peers: Vec<String>,
+    /// The words of a command that runs the server with this id, for example in a namespace.
+    pub server_prefix: fn(u16) -> Vec<String>,
     /// The directory of `server` and `client`.
     pub programs: PathBuf,
 }
@@ -85,20 +97,26 @@ impl Cluster {
             redis: false,
             tls: false,
             options: Vec::new(),
+            own_options: BTreeMap::new(),
+            peers: Vec::new(),
+            server_prefix: |_| Vec::new(),
             programs: built_programs(),
         }
     }
 
-    fn command(&self, program: &str, id: u16) -> Command {
-        let mut command = Command::new(self.programs.join(program));
+    fn command(&self, prefix: Vec<String>, program: &str, id: u16) -> Command {
+        let mut words = prefix.into_iter().map(PathBuf::from).chain([self.programs.join(program)]);
+        let mut command = Command::new(words.next().unwrap());
+        command.args(words);
         command.arg(id.to_string()).arg(format!("--servers={}", self.initial_members));
-        command.arg(format!("--base-port={}", self.base_port));
+        command.arg(format!("--base-port={}", self.base_port)).args(&self.peers);
         command
     }
 
     pub fn server_command(&self, id: u16) -> Command {
-        let mut command = self.command("server", id);
+        let mut command = self.command((self.server_prefix)(id), "server", id);
         command.arg("--data-dir").arg(self.data_dir()).args(&self.options);
+        command.args(self.own_options.get(&id).into_iter().flatten());
         if (self.initial_members + 1..=self.count).contains(&id) {
             command.arg("--join");
         }
@@ -113,7 +131,7 @@ impl Cluster {
 
     pub fn create_certificates(&mut self, clients: u16) {
         let counts = [format!("--servers={}", self.initial_members), format!("--clients={clients}")];
-        run_program(program("server").arg("certs").arg(self.certificates()).args(counts), "").code(0);
+        run_program(program("server").arg("certs").arg(self.certificates()).args(counts).args(&self.peers), "").code(0);
         self.tls = true;
     }
 
@@ -189,7 +207,7 @@ impl Cluster {
     }
 
     pub fn client_command(&self, id: u16) -> Command {
-        let mut command = self.command("client", id);
+        let mut command = self.command(Vec::new(), "client", id);
         command.args(["-o", "json"]);
         if self.tls {
             command.arg(self.tls_option("operator"));
@@ -358,6 +376,12 @@ pub fn program(name: &str) -> Command {
     Command::new(built_programs().join(name))
 }
 
+/// Runs a tool of the system, which must succeed. Spaces separate the arguments.
+pub fn run(program: &str, arguments: &str) {
+    let output = Command::new(program).args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{program} {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
 pub fn run_program(command: &mut Command, input: impl AsRef<[u8]>) -> ProgramOutput {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -379,6 +403,11 @@ pub fn http(port: u16, request: &str, origin: &str, body: &str) -> std::io::Resu
     Ok(stream)
 }
 
+/// The duration of a long test.
+pub fn minutes_to_run() -> u64 {
+    std::env::var("MINUTES").map_or(30, |minutes| minutes.parse().unwrap())
+}
+
 pub fn random_below(end: u64) -> u64 {
     RandomState::new().hash_one(()) % end
 }
@@ -387,13 +416,17 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(what, || condition().then_some(()));
 }
 
-pub fn wait_for<R>(what: &str, mut condition: impl FnMut() -> Option<R>) -> R {
+pub fn wait_for<R>(what: &str, condition: impl FnMut() -> Option<R>) -> R {
+    wait_within(DEADLINE, what, condition)
+}
+
+pub fn wait_within<R>(deadline: Duration, what: &str, mut condition: impl FnMut() -> Option<R>) -> R {
     let start = Instant::now();
     loop {
         if let Some(found) = condition() {
             return found;
         }
-        assert!(start.elapsed() < DEADLINE, "waited {DEADLINE:?} for {what}");
+        assert!(start.elapsed() < deadline, "waited {deadline:?} for {what}");
         std::thread::park_timeout(Duration::from_millis(10));
     }
 }

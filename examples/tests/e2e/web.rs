@@ -1,6 +1,6 @@
-//! The live page of the demo, and the monitoring of a server.
+//! The live page of the demo and of a server, and the monitoring of a server.
 
-use std::io::{BufRead as _, BufReader, read_to_string};
+use std::io::read_to_string;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -31,13 +31,41 @@ impl Demo {
     }
 
     fn wait_for(&self, what: &str, condition: impl Fn(&Value) -> bool) {
-        let mut lines = BufReader::new(http(self.port, "GET /events", "", "").unwrap()).lines();
-        wait_for(what, || {
-            let line = lines.next().unwrap().unwrap();
-            let state: Value = serde_json::from_str(line.strip_prefix("data: ")?).unwrap();
-            condition(&state).then_some(())
-        });
+        wait_until(what, || state(self.port).is_some_and(|state| condition(&state)));
     }
+}
+
+fn state(port: u16) -> Option<Value> {
+    let response = http(port, "GET /state", "", "").and_then(read_to_string).ok()?;
+    serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
+}
+
+/// Three servers with TLS and one value. Server 1 has the page on the returned port.
+fn cluster_with_page() -> (Cluster, u16) {
+    let (mut cluster, port) = (Cluster::new(3), free_ports(1) + 1);
+    cluster.own_options.insert(1, vec![format!("--http=127.0.0.1:{port}")]);
+    cluster.create_certificates(1);
+    cluster.start_all();
+    cluster.client(1, &["put", "'secret key'", "'secret value'"]).ok();
+    (cluster, port)
+}
+
+/// The page after its scripts have run for a while.
+fn page_in_browser(port: u16) -> String {
+    let (mut command, profile) = (Command::new("timeout"), tempfile::tempdir().unwrap());
+    command.args([
+        "30",
+        "chromium",
+        "--headless",
+        "--disable-gpu",
+        "--no-first-run",
+        "--disable-background-networking",
+    ]);
+    command.args(["--disable-component-update", "--virtual-time-budget=100", "--dump-dom"]);
+    command.args(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
+    command.arg(format!("--user-data-dir={}", profile.path().display())).arg(format!("http://127.0.0.1:{port}"));
+    let page = run_program(&mut command, "").stdout;
+    page.split("<script>").next().unwrap().into()
 }
 
 #[test]
@@ -96,11 +124,36 @@ fn a_server_reports_its_health_and_metrics() {
 }
 
 #[test]
+fn the_page_of_a_server_shows_all_servers_but_no_data_and_changes_nothing() {
+    let (mut cluster, port) = cluster_with_page();
+    let height = cluster.converged()["last"].as_u64();
+    let wait_for_servers = |up: [bool; 3]| {
+        let is_shown = |state: &Value| (0..3).all(|at| state["servers"][at]["up"] == up[at]);
+        wait_for("the page to show the servers", || state(port).filter(is_shown))
+    };
+    let state = wait_for_servers([true; 3]);
+    assert!(state["read_only"] == true && state["blocks"][0]["height"].as_u64() >= height, "{state}");
+    assert!(!state.to_string().contains("secret"), "{state}");
+    for action in [json!({"do": "stop", "server": 1}), json!({"do": "get", "key": "'secret key'"})] {
+        let response = http(port, "POST /actions", &format!("http://127.0.0.1:{port}"), &action.to_string());
+        assert!(response.and_then(read_to_string).unwrap().starts_with("HTTP/1.1 403"));
+    }
+    cluster.kill(3);
+    wait_for_servers([true, true, false]);
+}
+
+#[test]
 #[ignore = "needs chromium"]
-fn a_browser_shows_the_leader() {
+fn a_browser_shows_the_page_of_the_demo_and_of_a_server() {
+    let wait_for_page = |port, text: &str| {
+        wait_until(&format!("the page to show: {text}"), || {
+            let page = page_in_browser(port);
+            // One line is in the legend, and one in the timeline.
+            page.contains("leads in term") && page.matches("\"lane leader\"").count() >= 2 && page.contains(text)
+        });
+    };
     let demo = Demo::start();
-    let mut command = Command::new("chromium");
-    command.args(["--headless", "--no-sandbox", "--timeout=3000", "--dump-dom"]);
-    let page = run_program(command.arg(format!("http://127.0.0.1:{}", demo.port)), "").stdout;
-    assert!(page.contains("leads in term 1") && page.contains("first block of a new leader"), "{page}");
+    wait_for_page(demo.port, "first block of a new leader");
+    let (_cluster, port) = cluster_with_page();
+    wait_for_page(port, "read-only view from server 1");
 }

@@ -362,6 +362,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             Job::Unreachable(peer) => self.replica.unreachable(peer),
             Job::PeerCannotGreet => self.replica.peer_cannot_greet(),
             Job::Change(change, caller) => self.replica.request(self.callers.insert(Caller::Change(caller)), change),
+            Job::CheckStoppable(server, caller) => {
+                self.replica.check_stoppable(self.callers.insert(Caller::Change(caller)), server);
+            }
             Job::Inspect(look) => look(&mut self.replica),
             Job::Snapshot(caller) => {
                 self.callers.snapshots.push((self.replica.node().last_applied(), caller));

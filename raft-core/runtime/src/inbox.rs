@@ -86,6 +86,7 @@ pub(crate) enum Job {
     Unreachable(NodeId),
     PeerCannotGreet,
     Change(ClusterRequest, Waiting<()>),
+    CheckStoppable(NodeId, Waiting<()>),
     Snapshot(Waiting<()>),
     Inspect(Inspection),
 }
@@ -185,6 +186,11 @@ impl Inbox {
     /// Like [`Raft::read_local`](crate::Raft::read_local), for a query of the [`StateMachine`](raft_core::StateMachine).
     pub async fn query_local(&self, query: &[u8]) -> Result<Bytes, Error> {
         self.machine().await?.read(self.timeout, |machine| machine.query(query)).await
+    }
+
+    /// Like [`Raft::check_stoppable`](crate::Raft::check_stoppable), for any member.
+    pub async fn check_stoppable(&self, server: NodeId) -> Result<(), Error> {
+        self.request(Duration::MAX, |caller| Job::CheckStoppable(server, caller)).await
     }
 
     /// Runs `look` on the event loop, also that of a halted server. It delays heartbeats, so it must be fast.
@@ -331,7 +337,7 @@ impl Shared {
         writes.into_iter().for_each(|write| write.caller.finish(Err(error.clone())));
         reads.into_iter().for_each(|caller| caller.finish(Err(error.clone())));
         for job in jobs {
-            if let Job::Change(_, caller) | Job::Snapshot(caller) = job {
+            if let Job::Change(_, caller) | Job::CheckStoppable(_, caller) | Job::Snapshot(caller) = job {
                 caller.finish(Err(error.clone()));
             }
         }

@@ -113,7 +113,7 @@ impl<A> Raft<A> {
         handle
     }
 
-    /// The status of this server: leader, term, role, members, progress and faults. It is updated after each change of
+    /// The status of this server: leader, term, role, readiness, members, progress and faults. It is updated after each change of
     /// the role or the members, and 15 times per election timeout. `None` while the server is being repaired, and after it
     /// has stopped.
     #[must_use]
@@ -175,6 +175,15 @@ impl<A> Raft<A> {
     /// Writes a snapshot of this server's state, and compacts its log. This also happens by itself.
     pub async fn snapshot(&self) -> Result<(), Error> {
         self.inbox.request(Duration::MAX, Job::Snapshot).await
+    }
+
+    /// Checks that this server may be stopped now: the other voters are a majority that responds and has caught up. In a rolling
+    /// restart, repeat this until it succeeds, restart the server, and wait for [`Status::readiness`].
+    ///
+    /// # Errors
+    /// The cluster needs this server, or its state is unknown after two election timeouts.
+    pub async fn check_stoppable(&self) -> Result<(), Error> {
+        self.inbox.check_stoppable(self.id()).await
     }
 
     /// Transfers the leadership if this server leads, stops the server, and waits until its storage and its transport are

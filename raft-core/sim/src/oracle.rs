@@ -27,6 +27,7 @@
 //! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. A fenced command applies only in its term. |
 //! | 21 | log time | An entry has the same time and version on all servers. Log time never goes back, and never advances faster than the fastest clock. When all faults have ended, timers fire. |
 //! | 22 | versions | A leader activates a version only if all members have run a release that supports it. Until then, no server stops because of its release. |
+//! | 23 | readiness | A ready server has applied everything that was committed before it started. When all faults have ended, all members become ready. |
 //!
 //! Three cases are not violations. A server whose disk was replaced ([`wiped`](Oracle::wiped)) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader
@@ -105,6 +106,8 @@ struct ObservedServer {
     view: Option<NodeView>,
     configuration: LogIndex,
     inputs: u64,
+    /// The number of recoveries and the last committed entry when the process started.
+    started_after: (usize, LogIndex),
     origin: DiskOrigin,
 }
 
@@ -178,7 +181,9 @@ impl Oracle {
         id: NodeId,
         replica: &Replica<WatchedStorage<S>, T, WatchedMachine<M>>,
     ) -> Result<(), Failure> {
+        let started_after = (self.recoveries.len(), self.committed());
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
+        server.started_after = started_after;
         let (node, incarnation) = (replica.node(), replica.node().storage().incarnation());
         let is_same = !server.is_known || incarnation == server.incarnation;
         check(is_same, "durable state", || format!("server {id} starts with a different disk"))?;
@@ -241,6 +246,7 @@ impl ObservedServer {
             view: None,
             configuration: LogIndex(0),
             inputs: 0,
+            started_after: (0, LogIndex(0)),
             origin: DiskOrigin::default(),
         }
     }

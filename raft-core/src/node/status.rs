@@ -12,6 +12,7 @@ use crate::error::{Fault, Mismatch};
 use crate::event::MembershipChange;
 use crate::progress::Progress;
 use crate::quorum::Configuration;
+use crate::replica::Readiness;
 use crate::role::Role;
 use crate::storage::Storage;
 use crate::types::{Digest, HistoryId, Incarnation, LogIndex, NodeId, Term};
@@ -36,6 +37,8 @@ pub struct Status {
     pub term: Term,
     /// The leader of that term, if known.
     pub leader: Option<NodeId>,
+    /// Whether it has a leader and has caught up. Never `Ready` in the status of a [`Node`].
+    pub readiness: Readiness,
     /// The configuration in effect, committed or not.
     pub configuration: Configuration,
     /// Index of the configuration's entry, or of its snapshot.
@@ -164,6 +167,7 @@ impl<S: Storage> Node<S> {
             role: self.role.name(),
             term: self.current_term,
             leader: self.leader(),
+            readiness: self.unmeasured_readiness(),
             configuration: self.configurations.current().clone(),
             configuration_index: self.configurations.index(),
             members: Vec::new(),

@@ -44,18 +44,21 @@ mod origin;
 mod own;
 mod rejoin;
 mod removal;
+mod stop_check;
 mod versions;
 
 use addresses::Contacts;
 use origin::{Next, OpenRequest, Owner};
 use rejoin::Rejoin;
 use removal::Removal;
+use stop_check::StopCheck;
 use versions::VersionReports;
 
 #[derive(Debug)]
 pub(super) struct Members {
     /// The requests of which this server is the origin.
     requests: Vec<OpenRequest>,
+    stop_checks: Vec<StopCheck>,
     last_token: Token,
     contacts: Contacts,
     versions: VersionReports,
@@ -75,6 +78,7 @@ impl Members {
         let was_added_again = recorded.is_known() && recorded == node.identity.incarnation;
         Self {
             requests: Vec::new(),
+            stop_checks: Vec::new(),
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             contacts: Contacts::default(),
             versions: VersionReports::default(),
@@ -121,6 +125,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn abort_cluster_requests(&mut self) {
         self.end_requests(|open| Some(open.cancelled(Some(Refusal::Halted))));
+        self.abort_stop_checks();
     }
 
     pub(super) fn tick_members(&mut self) {
@@ -132,6 +137,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.tick_versions();
         self.tick_removal();
         self.tick_rejoin();
+        self.tick_stop_checks();
         if self.members.requests.is_empty() {
             return;
         }
@@ -186,6 +192,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             _ if self.is_halted() => {}
             Content::Request(attempt) => self.on_attempt(from, attempt),
             Content::Response(response) => self.on_response(from, response),
+            Content::AskHealth(token) => self.on_ask_health(from, *token),
+            Content::Health(health) => self.on_health(from, health),
         }
     }
 

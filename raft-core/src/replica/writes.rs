@@ -199,6 +199,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.own_writes.send_all_again();
         self.forwarded_writes = ForwardedWrites::default();
         self.catch_up = CatchUp::Unknown;
+        self.lag.reset();
         self.restart_clock();
         self.forget_activation();
     }
@@ -225,7 +226,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Lets the node send a message between two steps.
-    fn send(&mut self, send: impl FnOnce(&mut Node<S>)) {
+    pub(super) fn send(&mut self, send: impl FnOnce(&mut Node<S>)) {
         if !self.is_halted() {
             send(&mut self.node);
         }

@@ -3,7 +3,7 @@
 use alloc::collections::VecDeque;
 
 use crate::message::ReadToken;
-use crate::types::{NodeId, ReadId, Term};
+use crate::types::{LogIndex, NodeId, ReadId, Term};
 
 /// Reads that the leader has not confirmed yet. One `ReadIndex` request at a time is in progress; later reads wait for
 /// the next.
@@ -14,6 +14,8 @@ pub(crate) struct ForwardedReads {
     request: Option<ForwardedRequest>,
     /// Oldest first: those of the current request, then those that wait.
     reads: VecDeque<ReadId>,
+    /// The sequence number and the index of the newest response, also of a late one (`replica/readiness.rs`).
+    newest_response: (u64, LogIndex),
 }
 
 /// The `ReadIndex` request in progress.
@@ -40,6 +42,21 @@ impl ForwardedReads {
     /// The request in progress.
     pub(crate) const fn request(&self) -> Option<ForwardedRequest> {
         self.request
+    }
+
+    pub(crate) const fn sequence(&self) -> u64 {
+        self.sequence
+    }
+
+    pub(crate) fn record_response(&mut self, sequence: u64, index: LogIndex) {
+        if sequence <= self.sequence {
+            self.newest_response = self.newest_response.max((sequence, index));
+        }
+    }
+
+    /// The read index for a request that began after the one with this sequence number.
+    pub(crate) fn index_after(&self, sequence: u64) -> Option<LogIndex> {
+        (self.newest_response.0 > sequence).then_some(self.newest_response.1)
     }
 
     /// Starts a request for all reads.

@@ -29,6 +29,7 @@ mod new_voters;
 mod paper;
 mod random;
 mod random_lost_disks;
+mod readiness;
 mod reads;
 mod recovery;
 mod regressions;

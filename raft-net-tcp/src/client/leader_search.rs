@@ -54,7 +54,8 @@ impl Client {
                 Ok(
                     done @ (ResponseBody::Applied { .. }
                     | ResponseBody::Answered { .. }
-                    | ResponseBody::ChangeBegun { .. }),
+                    | ResponseBody::ChangeBegun { .. }
+                    | ResponseBody::Done),
                 ) => {
                     return Ok((server, done));
                 }
@@ -65,7 +66,8 @@ impl Client {
                 }
                 Ok(_) | Err(AttemptError::NoResponse) => {
                     search.attempt_timeout = search.attempt_timeout.saturating_mul(2);
-                    search.outcome_unknown |= !matches!(body, RequestBody::Query(_));
+                    search.outcome_unknown |=
+                        !matches!(body, RequestBody::Query(_) | RequestBody::CheckStoppable { .. });
                     search.last_error = ClientError::Timeout { unknown: false };
                     if search.outcome_unknown && delivery == Delivery::AtMostOnce {
                         return Err(search.final_error());

@@ -101,6 +101,13 @@ impl Client {
         Err(search.final_error())
     }
 
+    /// Checks that a server may be stopped now: see [`Raft::check_stoppable`](crate::Raft::check_stoppable). Any server can
+    /// respond. Requires an [`operator`](Self::operator).
+    pub async fn check_stoppable(&mut self, id: NodeId) -> Result<(), ClientError> {
+        let mut search = self.search(self.deadline());
+        self.send_with_retries(RequestBody::CheckStoppable { id }, Delivery::AtLeastOnce, &mut search).await.map(drop)
+    }
+
     /// Begins a snapshot on this server, which then compacts its log. Requires an [`operator`](Self::operator).
     pub async fn create_snapshot(&mut self, server: NodeId) -> Result<(), ClientError> {
         self.ask_server(server, RequestBody::CreateSnapshot, self.deadline()).await.map(drop)

@@ -5,7 +5,7 @@ use std::future::ready;
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use raft_core::{ClusterRequest, LogIndex, Refusal, StorageError};
+use raft_core::{ClusterRequest, LogIndex, Readiness, Refusal, StorageError};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
 use super::{Endpoint, TcpState, lock};
@@ -70,6 +70,10 @@ impl Endpoint {
             }
             RequestBody::RemoveMember { id } => change(ClusterRequest::Remove { id }),
             RequestBody::Activate { version } => change(ClusterRequest::Activate { version }),
+            RequestBody::CheckStoppable { id } => {
+                let inbox = self.inbox.clone();
+                pending(number, async move { inbox.check_stoppable(id).await.map(|()| ResponseBody::Done) })
+            }
         }
     }
 
@@ -103,6 +107,8 @@ impl TcpState {
         let timeout = inbox.options().election_timeout;
         let (status, (silence, election_timeout, votes), applied_commands) =
             inbox.inspect(move |server| (server.status(), server.election(timeout), server.applied_commands())).await?;
+        // Older clients could not decode another field. The other reasons follow from the existing ones.
+        let behind = (status.readiness == Readiness::CatchingUp).then(|| format!("not ready: {}", status.readiness));
         let peers = lock(&self.peers);
         Ok(ServerStatus {
             id: status.id,
@@ -121,7 +127,7 @@ impl TcpState {
             connected: peers.connected().collect(),
             cut: peers.cut_links.iter().copied().collect(),
             has_free_space: status.has_free_space,
-            remarks: inbox.remarks(),
+            remarks: inbox.remarks().into_iter().chain(behind).collect(),
             history: status.history,
             refused: status.refused,
             snapshot_progress: status.snapshot_progress,

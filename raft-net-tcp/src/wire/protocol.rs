@@ -75,6 +75,11 @@ pub enum RequestBody<'a> {
         /// The version.
         version: u32,
     },
+    /// Check whether a server may be stopped now: [`ResponseBody::Done`] if so.
+    CheckStoppable {
+        /// The server.
+        id: NodeId,
+    },
 }
 
 impl RequestBody<'_> {
@@ -143,7 +148,7 @@ pub enum ResponseBody {
     /// A part of the newest snapshot. `None` if there is no snapshot.
     #[serde(serialize_with = "rare")]
     SnapshotChunk(Option<Box<SnapshotChunk>>),
-    /// The snapshot has begun.
+    /// The snapshot has begun, or the check has succeeded.
     Done,
     /// The query has panicked, with this message.
     Panicked(String),

@@ -46,7 +46,7 @@ pub struct ServerStatus {
     pub cut: Vec<Link>,
     /// Whether the disk has free space. Otherwise writes are refused (fault D6).
     pub has_free_space: bool,
-    /// Remarks of the program that runs the server.
+    /// Lines for operators: the results of repairs, and whether the server has yet to catch up.
     pub remarks: Vec<String>,
     /// The history of its log.
     pub history: HistoryId,

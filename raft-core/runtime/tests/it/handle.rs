@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use raft_core::{LogIndex, MemStorage, NodeId, RoleName};
+use raft_core::{LogIndex, MemStorage, NodeId, Readiness, RoleName};
 use raft_runtime::{Raft, RaftOptions, ServerError, StorageContext, TestCluster};
 
 use crate::support::{Command, Journal, PATIENCE, isolate, journal, next, status, three, wait_until};
@@ -19,6 +19,16 @@ async fn a_follower_writes_reads_and_compacts() {
     assert!(status(&follower).snapshot_index >= applied);
     assert_eq!(status(&leader).snapshot_index, LogIndex(0));
     assert_eq!(follower.address(), Some(&*format!("memory:{}", follower.id())));
+}
+
+#[tokio::test]
+async fn p7_a_follower_reports_whether_it_is_ready_and_may_be_stopped() {
+    let (cluster, _, follower) = three().await;
+    wait_until("the follower is ready", async || status(&follower).readiness == Readiness::Ready).await;
+    wait_until("it may be stopped", async || follower.check_stoppable().await.is_ok()).await;
+    cluster.stop(next(follower.id())).await;
+    let error = follower.check_stoppable().await.unwrap_err().to_string();
+    assert!(error.contains(&format!("server {} does not respond", next(follower.id()))), "{error}");
 }
 
 #[tokio::test]

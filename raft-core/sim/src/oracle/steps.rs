@@ -2,7 +2,9 @@
 
 use std::rc::Rc;
 
-use raft_core::{Configuration, Incarnation, LogIndex, NodeId, Replica, StateMachine, Storage, Term, Transport};
+use raft_core::{
+    Configuration, Incarnation, LogIndex, NodeId, Readiness, Replica, StateMachine, Storage, Term, Transport,
+};
 
 use super::history::check;
 use super::shadow::{EntryMark, ShadowLog};
@@ -31,6 +33,7 @@ impl Oracle {
         // Reported last: the other rules name the cause more exactly.
         let origin = server.check_origin(&before, &now);
         server.note_acknowledged(self.acknowledged);
+        let (started_after, is_outsider) = (server.started_after, server.origin.is_outsider);
         let mut tap = server.tap.borrow_mut();
         if before != now || tap.changes.any || tap.failure.is_some() {
             tap.finish_entry();
@@ -46,6 +49,20 @@ impl Oracle {
             drop(tap);
         }
         origin?;
+        // Invariant 23.
+        let (recoveries, committed) = started_after;
+        if now.applied < committed && recoveries == self.recoveries.len() && !is_outsider {
+            check(
+                replica.node().leader().is_none() || replica.status().readiness != Readiness::Ready,
+                "readiness",
+                || {
+                    format!(
+                        "server {id} is ready at entry {}; {committed} was committed before it started",
+                        now.applied
+                    )
+                },
+            )?;
+        }
         if is_due
             && !replica.is_halted()
             && let Some(server) = self.servers.get(&id).filter(|server| !server.origin.is_outsider)

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use raft_core::{Configuration, MembershipChange, NodeId, StateMachine, Status, Storage};
+use raft_core::{Configuration, MembershipChange, NodeId, Readiness, StateMachine, Status, Storage};
 use rand::RngExt;
 
 use super::releases::Release;
@@ -218,6 +218,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }
         }
         let replicas = members.filter_map(|server| Some((&server.id, server.replica()?)));
-        self.oracle.settled(replicas)
+        self.oracle.settled(replicas.clone())?;
+        let mut states = replicas.map(|(id, replica)| (id, replica.status().readiness));
+        match states.find(|(_, state)| !matches!(state, Readiness::Ready | Readiness::Halted)) {
+            Some((id, state)) => {
+                Err(Failure::new("readiness", format!("at the end server {id} is not ready: {state}")))
+            }
+            None => Ok(()),
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{RoleName, Status};
+use raft_core::{Readiness, RoleName, Status};
 use subtle::ConstantTimeEq as _;
 
 use super::command::RedisCommand;
@@ -153,6 +153,7 @@ impl ServerInfo {
             format!("raft_role:{}", status.role),
             format!("raft_term:{}", status.term),
             format!("raft_leader:{leader}"),
+            format!("raft_ready:{}", u8::from(status.readiness == Readiness::Ready)),
             format!("raft_followers:{followers}"),
             format!("raft_commit_index:{}", status.commit_index),
             format!("raft_last_applied:{}", status.last_applied),

@@ -1,0 +1,159 @@
+//! Decides whether this server is ready: it has a leader, and has caught up (fault P7).
+//!
+//! A follower cannot see in a heartbeat how far it is behind, because the commit index there is limited to the entries that it
+//! has acknowledged. So it measures its lag in *rounds*. A round asks the leader for a read index, and ends when that entry is
+//! applied. The state then has everything that was committed when the round began. A leader uses its own commit index.
+//!
+//! The server has caught up once a round is short. It has fallen behind once the last complete round began long ago. The second
+//! limit is much higher than the first, so that the result does not alternate under a steady load.
+
+use core::fmt;
+use core::time::Duration;
+
+use super::Replica;
+use crate::action::RoleName;
+use crate::node::Node;
+use crate::state_machine::StateMachine;
+use crate::storage::Storage;
+use crate::transport::Transport;
+use crate::types::LogIndex;
+
+/// Whether a server is ready for requests, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readiness {
+    /// It has a leader, and has applied everything that was committed until a few seconds ago.
+    Ready,
+    /// It has no leader.
+    NoLeader,
+    /// It lacks committed entries, or the leader has not confirmed yet that it has them.
+    CatchingUp,
+    /// It waits to be added, was removed, or has lost its disk.
+    NoMember,
+    /// A fault has stopped it.
+    Halted,
+}
+
+impl fmt::Display for Readiness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Ready => "ready",
+            Self::NoLeader => "there is no leader",
+            Self::CatchingUp => "this server has not caught up with the leader",
+            Self::NoMember => "this server is not a member, or has lost its disk",
+            Self::Halted => "this server has halted",
+        })
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LagMonitor {
+    /// The last monotonic time.
+    pub(super) time: Duration,
+    round: Option<Round>,
+    /// The beginning of the last complete round. `None` unless the server has caught up.
+    current_at: Option<Moment>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    began: Moment,
+    /// The sequence number of the last request for a read index before that.
+    sequence: u64,
+    /// The entry to apply, once it is known.
+    target: Option<LogIndex>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Moment {
+    tick: u64,
+    time: Duration,
+}
+
+/// The longer of a time and a number of election timeouts, which grow with the delays of the network.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    time: Duration,
+    election_timeouts: u64,
+}
+
+impl LagMonitor {
+    pub(super) const fn reset(&mut self) {
+        (self.round, self.current_at) = (None, None);
+    }
+}
+
+impl<S: Storage> Node<S> {
+    /// The readiness without a measurement of the lag, which is never `Ready`.
+    pub(crate) fn unmeasured_readiness(&self) -> Readiness {
+        match () {
+            () if self.is_halted() => Readiness::Halted,
+            () if !self.has_active_leader() => Readiness::NoLeader,
+            () if !self.configuration().is_member(self.config.id) || self.is_replaced() => Readiness::NoMember,
+            () => Readiness::CatchingUp,
+        }
+    }
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    pub(super) fn readiness(&self) -> Readiness {
+        if self.may_be_ready() && self.lag.current_at.is_some() {
+            Readiness::Ready
+        } else {
+            self.node.unmeasured_readiness()
+        }
+    }
+
+    pub(super) fn tick_readiness(&mut self) {
+        if !self.may_be_ready() {
+            return self.lag.reset();
+        }
+        self.lag.current_at = self.lag.current_at.filter(|at| !self.has_passed(LAG_MAX, *at));
+        let Some(round @ Round { began, sequence, target }) = self.lag.round.or_else(|| self.begin_round()) else {
+            return;
+        };
+        let target = target.or_else(|| self.find_target(sequence));
+        if target.is_none_or(|target| target > self.node.last_applied()) {
+            self.lag.round = Some(Round { target, ..round });
+            return;
+        }
+        self.lag.round = None;
+        if self.lag.current_at.is_some() || !self.has_passed(SHORT_ROUND, began) {
+            self.lag.current_at = Some(began);
+        }
+    }
+
+    fn may_be_ready(&self) -> bool {
+        self.node.unmeasured_readiness() == Readiness::CatchingUp && self.node.active_incoming_snapshot().is_none()
+    }
+
+    /// A server that has caught up begins one round per election timeout.
+    fn begin_round(&self) -> Option<Round> {
+        let began = Moment { tick: self.node.now, time: self.lag.time };
+        if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < self.election_timeouts(1)) {
+            return None;
+        }
+        Some(Round { began, sequence: self.node.forwarded_reads.sequence(), target: None })
+    }
+
+    fn find_target(&mut self, sequence: u64) -> Option<LogIndex> {
+        if self.node.role() == RoleName::Leader {
+            return self.node.has_committed_in_term().then(|| self.node.commit_index());
+        }
+        let index = self.node.forwarded_reads.index_after(sequence);
+        if index.is_none() && self.node.forwarded_reads.request().is_none() {
+            self.send(Node::send_read_index);
+        }
+        index
+    }
+
+    fn has_passed(&self, span: Span, since: Moment) -> bool {
+        self.lag.time.saturating_sub(since.time) > span.time
+            && self.node.now.saturating_sub(since.tick) > self.election_timeouts(span.election_timeouts)
+    }
+}
+
+/// A server has caught up after a round that took no longer.
+const SHORT_ROUND: Span = Span { time: Duration::from_millis(1500), election_timeouts: 1 };
+
+/// A server has fallen behind if its state may be older. Just before a round ends, this age includes two rounds.
+const LAG_MAX: Span = Span { time: Duration::from_secs(5), election_timeouts: 3 };
