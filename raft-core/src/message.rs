@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::apply_state::ApplyState;
-use crate::cluster_request::ClusterMessage;
+use crate::cluster_request::{ClusterMessage, Content};
 use crate::quorum::Configuration;
 use crate::recovery::RecoveryMessage;
 use crate::settings::SharedSettings;
@@ -123,6 +123,17 @@ impl Body {
     #[must_use]
     pub const fn carries_data(&self) -> bool {
         matches!(self, Self::AppendEntries(_) | Self::InstallSnapshot(_) | Self::Forward(_) | Self::Recovery(_))
+    }
+
+    /// The version of the wire protocol that has introduced this kind of message; 15 for those of all supported releases. During
+    /// an upgrade, a transport drops the messages that their receiver could not decode. Raft works without them.
+    #[must_use]
+    pub fn protocol(&self) -> u32 {
+        match self {
+            Self::Receiving(_) => 16,
+            Self::Cluster(message) if matches!(message.content, Content::AskHealth(_) | Content::Health(_)) => 16,
+            _ => 15,
+        }
     }
 
     /// Whether only a leader sends this message.

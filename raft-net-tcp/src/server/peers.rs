@@ -24,7 +24,6 @@ use super::links::Link;
 use super::options::ConnectionLimits;
 use crate::wire::frame::FrameKind;
 use crate::wire::handshake::Lane;
-use crate::wire::message;
 use crate::wire::protocol::CloseReason;
 use crate::wire::status::{SentMessages, count_sent};
 
@@ -204,7 +203,7 @@ impl Peer {
     fn send(&mut self, message: &Message) -> bool {
         let Some(main) = &mut self.main else { return false };
         match &mut self.control {
-            _ if !message::exists_in(main.version, &message.body) => true,
+            _ if message.body.protocol() > main.version => true,
             Some(control) if self.busy_checks > 0 && !message.body.carries_data() => control.open.push_message(message),
             _ => {
                 let is_queued = main.open.push_message(message);

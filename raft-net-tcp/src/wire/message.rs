@@ -28,11 +28,6 @@ use raft_core::{
 use crate::codec::{self, CodecError};
 use crate::wire::frame::{BufferUse, WireFrame};
 
-/// Whether a server with this protocol version can decode the message. Raft works without the newer ones.
-pub(crate) const fn exists_in(version: u32, body: &Body) -> bool {
-    version >= 16 || !matches!(body, Body::Receiving(_))
-}
-
 /// Returns `false` if the message has no encoding.
 pub(crate) fn write(message: &Message, buffer: &mut Vec<u8>) -> bool {
     match &message.body {
