@@ -39,7 +39,9 @@ fn run(plan: RunPlan) -> ObservedRun {
 fn run_in(simulation: &SimulationWith<impl Workload>, plan: RunPlan) -> ObservedRun {
     let observed = run_whatever_happens(simulation, plan);
     let Report { faults, plan, .. } = &observed.report;
-    assert_eq!(faults.values().sum::<u64>(), plan.faults.len() as u64, "not every fault happened: {faults:?}");
+    // A server with lost files may rejoin by itself, which no plan contains.
+    let happened: u64 = faults.iter().filter(|(name, _)| **name != "rejoin").map(|(_, count)| count).sum();
+    assert_eq!(happened, plan.faults.len() as u64, "not every fault happened: {faults:?}");
     observed
 }
 

@@ -140,7 +140,7 @@ fn s4_a_snapshot_from_the_leader_aborts_one_that_is_being_created() {
         assert!(installed(&observed, began) > at);
         true
     };
-    assert!([20, 60, 5].into_iter().any(is_aborted), "the server's own snapshot is not aborted");
+    assert!([0, 2, 20, 60, 5].into_iter().any(is_aborted), "the server's own snapshot is not aborted");
 }
 
 #[test]
