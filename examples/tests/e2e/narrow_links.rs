@@ -77,3 +77,35 @@ fn p7_a_rolling_restart_waits_until_the_restarted_server_has_caught_up() {
     wait_until("server 2 to be stoppable", || linked.get(2, "/stoppable") == "ok\n");
     wait_until("the client to agree", || linked.cluster.client(1, &["stoppable", "2"]).status.success());
 }
+
+#[test]
+fn n12_large_values_on_a_narrow_link_are_written_without_an_election() {
+    let linked = LinkedCluster::start(&[1, 2, 3], &[]);
+    let term = linked.number(1, "term");
+    // One value needs more than two election timeouts.
+    linked.link.set_kbit_per_second(10_000);
+    linked.write(0..2, 1_000_000);
+    assert_eq!(linked.cluster.converged()["term"], term);
+    assert!(linked.link.bytes() < 5_000_000, "{} bytes were sent, where 4 MB are needed", linked.link.bytes());
+}
+
+#[test]
+fn s14_a_snapshot_crosses_a_narrow_link_once() {
+    let mut linked = LinkedCluster::start(&[3], &["--snapshot-mib=1"]);
+    linked.cluster.kill(3);
+    linked.write((0..40).map(|number| number % 20), 100_000);
+    let (goal, term) = (linked.number(1, "applied"), linked.number(1, "term"));
+    wait_until("a snapshot with all writes", || {
+        // This fails for server 3.
+        linked.cluster.client(1, &["snapshot"]);
+        linked.cluster.server(1).log_line_count(&format!("snapshot of entry {goal},")) > 0
+    });
+    linked.link.set_kbit_per_second(10_000);
+    let before = linked.link.bytes();
+    linked.cluster.start_server(3);
+    wait_until("server 3 to catch up", || linked.number(3, "applied") >= goal);
+    linked.cluster.server(3).wait_for_log("received a snapshot");
+    let bytes = linked.link.bytes() - before;
+    assert!(bytes < 3_000_000, "{bytes} bytes were sent for a snapshot of 2 MB");
+    assert_eq!(linked.number(1, "term"), term);
+}

@@ -35,6 +35,11 @@ impl NarrowLink {
         self.kbit_per_second.store(limit, Relaxed);
     }
 
+    /// The number of bytes that have crossed the link, in both directions.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
     fn copy(&self, mut source: &TcpStream, mut sink: &TcpStream) {
         let _ = sink.set_nodelay(true);
         let (mut buffer, mut free_at) = (vec![0; 1 << 16], Instant::now());
