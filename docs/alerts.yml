@@ -26,6 +26,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: The server has no leader or has not caught up. See its /readyz.}
+      - alert: WritesRefused
+        expr: raft_growth_is_refused == 1
+        for: 10s
+        labels: {severity: critical}
+        annotations: {summary: The quota is reached or disks are full. Delete keys.}
+      - alert: QuotaNearlyReached
+        expr: raft_state_bytes / raft_state_quota_bytes > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: Writes will soon be refused. Delete keys or raise the quota.}
       - alert: DiskLost
         expr: max by (job) (raft_disks_lost) > 0
         labels: {severity: warning}

@@ -349,7 +349,7 @@ pub fn status_text(status: &ServerStatus) -> String {
         text.push_str(&format!("\n  server {id} has lost its disk: remove it, then add it again"));
     }
     if !status.has_free_space {
-        text.push_str("\n  the disk is full: free space, so that the server accepts writes again");
+        text.push_str("\n  the disk is full, or too few others have space: delete data or free space, so that the server accepts writes again");
     }
     if let Some(fault) = &status.fault {
         text.push_str(&format!("\n  halted: {fault}"));

@@ -35,7 +35,8 @@ pub(crate) fn start(address: SocketAddr, server: Server, client: ClientOptions) 
     let rendered = recorded.clone();
     let all_metrics = async move |server: State<Server>| {
         let raft = server.raft.status().borrow().clone();
-        status(server).await.map(|status| metrics(&status, raft.as_ref()) + &rendered.render())
+        let quota = server.raft.inbox().options().limits.max_state_bytes;
+        status(server).await.map(|status| metrics(&status, raft.as_ref(), quota) + &rendered.render())
     };
     let (page, observe) = read_only::page(server.clone(), client);
     let router = Router::new()
@@ -97,7 +98,7 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 const DURATION_BUCKETS: [f64; 14] =
     [0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192];
 
-fn metrics(status: &ServerStatus, raft: Option<&Status>) -> String {
+fn metrics(status: &ServerStatus, raft: Option<&Status>, quota: Option<u64>) -> String {
     let mut text = String::new();
     let mut add = |name: &str, kind: &str, help: &str, values: Vec<(String, u64)>| {
         text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
@@ -119,6 +120,12 @@ fn metrics(status: &ServerStatus, raft: Option<&Status>) -> String {
         add("raft_snapshot_index", "counter", "The last block of the snapshot.", one(raft.snapshot_index.0));
         let uncommitted = one(raft.uncommitted_bytes as u64);
         add("raft_server_uncommitted_bytes", "gauge", "On a leader: proposals that are not committed.", uncommitted);
+    }
+    if let Some(Status { state_bytes: Some(bytes), growth_refusal, .. }) = raft {
+        add("raft_state_bytes", "gauge", "The memory of the keys and values.", one(*bytes));
+        add("raft_state_quota_bytes", "gauge", "This server's quota for it.", quota.map(one).unwrap_or_default());
+        let is_refused = one(growth_refusal.is_some().into());
+        add("raft_growth_is_refused", "gauge", "1 if writes that add data are refused.", is_refused);
     }
     add("raft_log_last_index", "counter", "The last block in the log.", one(status.last_index.0));
     add("raft_log_durable_index", "counter", "The last durable block.", one(status.persisted_index.0));

@@ -24,6 +24,7 @@ use crate::options::{SharedArgs, TlsArgs, host_and_port};
 use crate::terminal::print_line;
 
 mod commands;
+mod memory;
 
 /// Run one server of a cluster. It reads commands from standard input: type help.
 #[derive(Clone, Debug, clap::Parser)]
@@ -103,6 +104,10 @@ pub struct ServerArgs {
     /// delete the log before the previous snapshot
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) snapshot_mib: u32,
+    /// Refuse writes that add data once the keys and values need this much memory. Deletes still work. The lowest quota of the
+    /// running servers applies [default: 40 % of the memory of this machine or container]
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) quota_mib: Option<u32>,
     /// Move log files to the subdirectory archive instead of deleting them
     #[arg(long)]
     pub(crate) archive: bool,
@@ -211,6 +216,7 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     let (cluster, tls) = (args.shared.cluster.clone(), options.tcp.tls.clone());
     let spawned = raft_net_kv::spawn(options, args.resp_port, args.resp_password.clone());
     let server = spawned.map(|(raft, tcp)| Server { raft, tcp }).map_err(|error| explain(args, &error))?;
+    server.raft.inbox().spawn(memory::return_free_memory);
     if let Some(address) = args.http {
         // It creates a runtime of its own, which must not happen within this one.
         let (monitored, client) = (server.clone(), ClientOptions { cluster, tls, ..ClientOptions::default() });
@@ -301,6 +307,7 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;
     raft.lease_drift = args.lease_drift_ms.map(|drift| Duration::from_millis(drift.into()));
     raft.limits.snapshot_every_bytes = usize::try_from(u64::from(args.snapshot_mib) << 20).ok();
+    raft.limits.max_state_bytes = args.quota_mib.map(|mib| u64::from(mib) << 20).or_else(memory::default_quota);
 
     (files.log.archive, files.scrub_mib_per_second) = (args.archive, args.scrub_mib_s);
 

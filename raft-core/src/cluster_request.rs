@@ -79,6 +79,8 @@ pub(crate) enum Content {
     /// Asks for a `Health` with this token.
     AskHealth(Token),
     Health(Health),
+    /// Why the state must not grow, if there is a reason (`replica/growth.rs`).
+    Shortage(Option<Refusal>),
 }
 
 /// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`).
@@ -183,6 +185,7 @@ impl fmt::Display for ClusterMessage {
             Content::Request(Attempt { token, change, version }) => {
                 write!(f, "request {}: {}{change}", token.sequence, if version.is_some() { "" } else { "check " })
             }
+            Content::Shortage(shortage) => write!(f, "shortage: {shortage:?}"),
             Content::Response(response) => write!(f, "response {}: {:?}", response.token.sequence, response.verdict),
         }
     }

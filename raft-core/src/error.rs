@@ -87,8 +87,9 @@ pub enum Refusal {
         /// The first voter that does not respond.
         id: NodeId,
     },
-    /// This server's disk is full (fault D6). Reads still work.
-    #[error("the server's disk is full: free space there, then retry")]
+    /// This server's disk is full, or no quorum has free space (faults D6, D17). Reads still work, and so do deletes while the
+    /// log has reserved space.
+    #[error("the server's disk is full, or too few others have space: delete data or free space, then retry")]
     DiskFull,
     /// The chunk does not continue the snapshot.
     #[error("the chunk does not continue the current snapshot: start again with the first chunk")]
@@ -150,6 +151,15 @@ pub enum Refusal {
     /// No leader has reported the state of the cluster, so it is unknown whether a server may be stopped.
     #[error("no leader has confirmed the members: retry, and check that a leader of this release is reachable")]
     HealthUnknown,
+    /// The command could cause more [work](crate::CommandNeeds::work) than the limit allows (fault P6).
+    #[error("the command would keep the servers busy for too long: scan or compare less data in one command")]
+    TooMuchWork,
+    /// The state has reached the [quota](crate::Limits::max_state_bytes) of a member (fault D17). Reads and deletes still work.
+    #[error("the data have reached their quota of {limit} bytes: delete data, or raise the quota on all servers")]
+    QuotaExceeded {
+        /// The quota in bytes.
+        limit: u64,
+    },
 }
 
 fn missing_hint(missing: Option<NodeId>) -> String {

@@ -177,7 +177,9 @@ pub use replica::{MachineTask, Readiness, Replica, SnapshotRequest, SnapshotTask
 pub use request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
 pub use settings::SharedSettings;
 pub use snapshot_stream::{FrozenState, SnapshotError, SnapshotReader, SnapshotWriter};
-pub use state_machine::{DatabaseError, DecodeError, DurableState, LogTime, Position, RestoreError, StateMachine};
+pub use state_machine::{
+    CommandNeeds, DatabaseError, DecodeError, DurableState, LogTime, Position, RestoreError, StateMachine,
+};
 pub use storage::{MemStorage, Snapshot, Storage};
 pub use transport::Transport;
 pub use types::{Digest, Entries, Entry, HistoryId, Incarnation, LogIndex, NodeId, Payload, ReadId, Term, WriteId};

@@ -131,7 +131,11 @@ impl Body {
     pub fn protocol(&self) -> u32 {
         match self {
             Self::Receiving(_) => 16,
-            Self::Cluster(message) if matches!(message.content, Content::AskHealth(_) | Content::Health(_)) => 16,
+            Self::Cluster(message)
+                if matches!(message.content, Content::AskHealth(_) | Content::Health(_) | Content::Shortage(_)) =>
+            {
+                16
+            }
             _ => 15,
         }
     }

@@ -99,6 +99,8 @@ pub struct Node<S> {
     pub(crate) last_install: WriteId,
     pub(crate) incoming_snapshot: Option<Box<IncomingSnapshot>>,
     pub(crate) own_snapshot: Option<Box<OwnSnapshot>>,
+    /// Whether that snapshot must free space, and therefore keeps no entries for lagging followers (fault D17).
+    pub(crate) discards_tail: bool,
 
     // These conditions are reported only once.
     /// The leader whose log has the digests of another history.
@@ -159,6 +161,7 @@ impl<S: Storage> Node<S> {
             last_install: WriteId(0),
             incoming_snapshot: None,
             own_snapshot: None,
+            discards_tail: false,
             diverged_leader: None,
             must_check_replacement: true,
             replacement_reported: false,

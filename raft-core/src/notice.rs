@@ -130,6 +130,10 @@ pub enum Notice {
     Removed,
     /// The leader refuses a step of this server's [rejoin](crate::Config::rejoin). The server repeats it.
     RejoinDelayed(Refusal),
+    /// This server has begun to refuse the commands that may grow the state (fault D17).
+    GrowthRefused(Refusal),
+    /// This server accepts these commands again.
+    GrowthAccepted,
     /// This server votes again after a reset.
     Rejoined,
     /// This leader has appended the entry that activates a version of the state machine.
@@ -156,9 +160,11 @@ impl Notice {
     pub const fn severity(&self) -> Severity {
         match self {
             Self::Halted(_) | Self::SnapshotDiscarded(_) | Self::PeerRefused { .. } => Severity::Error,
-            Self::Removed | Self::PeerDiverged { .. } | Self::EntriesLost { .. } | Self::StateDiffers { .. } => {
-                Severity::Warning
-            }
+            Self::GrowthRefused(_)
+            | Self::Removed
+            | Self::PeerDiverged { .. }
+            | Self::EntriesLost { .. }
+            | Self::StateDiffers { .. } => Severity::Warning,
             _ => Severity::Info,
         }
     }
@@ -192,9 +198,7 @@ impl fmt::Display for Notice {
             Self::SnapshotInstalled { index, first_index } => {
                 write!(f, "compacted the log: snapshot of entry {index}, log entries from {first_index}")
             }
-            Self::SnapshotRefused(Refusal::DiskFull) => {
-                write!(f, "the snapshot was aborted because the disk is full: free some space")
-            }
+            Self::SnapshotRefused(Refusal::DiskFull) => f.write_str("the snapshot was aborted: free some disk space"),
             Self::SnapshotRefused(reason) => write!(f, "no snapshot was created: {reason}"),
             Self::SnapshotDiscarded(reason) => {
                 write!(f, "the snapshot was discarded because it cannot be restored, so the log grows: {reason}")
@@ -232,6 +236,8 @@ impl fmt::Display for Notice {
             }
             Self::Removed => f.write_str("was removed from the cluster, and stops soon unless it is added again"),
             Self::RejoinDelayed(reason) => write!(f, "waiting to rejoin the cluster: {reason}"),
+            Self::GrowthRefused(reason) => write!(f, "refusing writes that add data: {reason}"),
+            Self::GrowthAccepted => f.write_str("accepting all writes again"),
             Self::Rejoined => f.write_str("member of the cluster again"),
             Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
             Self::Halted(fault) => write!(f, "halted: {fault}"),

@@ -28,6 +28,7 @@ mod digests;
 mod event_loop;
 mod forwarded_writes;
 mod free_space;
+mod growth;
 mod machine_task;
 mod members;
 mod own_writes;
@@ -45,6 +46,7 @@ use applier::Applier;
 use compaction::Compaction;
 pub use decoding::check_entry;
 use forwarded_writes::ForwardedWrites;
+use growth::Growth;
 pub use machine_task::MachineTask;
 use machine_task::TaskQueue;
 use members::Members;
@@ -141,6 +143,7 @@ pub struct Replica<S, T, M> {
     replies: VecDeque<Reply>,
     notices: VecDeque<Notice>,
     transferred_when_full: bool,
+    growth: Growth,
     compaction: Compaction,
     snapshot: Option<NewSnapshot>,
     snapshot_attempts: u64,
@@ -197,6 +200,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             replies: VecDeque::new(),
             notices: VecDeque::new(),
             transferred_when_full: false,
+            growth: Growth::default(),
             snapshot: None,
             snapshot_attempts: 0,
             restored_bytes: 0,
@@ -213,6 +217,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.clock.has_ticked = true;
         self.tick_writes();
         self.commit_stored();
+        self.tick_growth();
         self.handle(Event::Tick);
         self.tick_readiness();
         self.tick_members();
@@ -297,6 +302,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Checks which writes are durable, proposes or forwards queued commands, and writes the next chunk of a snapshot
     /// if it is due. Call it after other inputs, and whenever the storage has completed a write.
     pub fn poll(&mut self) {
+        self.renew_work_budget();
         while self.check_writes() {
             self.start_catch_up();
             if self.due_bytes() > 0 {
@@ -375,14 +381,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The status, for operators and metrics.
     #[must_use]
     pub fn status(&self) -> Status {
+        let (status, growth_refusal) = (self.node.status(), self.growth_refusal(0));
         Status {
             readiness: self.readiness(),
+            has_free_space: status.has_free_space && growth_refusal != Some(Refusal::DiskFull),
+            state_bytes: self.applier.facts.size,
+            growth_refusal,
             members: self.member_statuses(),
             is_changing: self.is_changing(),
             snapshot_progress: self.snapshot_progress(),
             version: self.apply_state.version(),
             upgrade: self.pending_upgrade(),
-            ..self.node.status()
+            ..status
         }
     }
 

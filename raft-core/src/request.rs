@@ -19,6 +19,9 @@ pub struct Limits {
     pub max_queued_bytes: usize,
     /// Maximum size of all pending queries, plus [`QUERY_COST`] per query.
     pub max_query_bytes: usize,
+    /// The quota of the state: from this [size](crate::StateMachine::size) on, the cluster refuses the commands that may grow it.
+    /// The lowest quota of the running members applies. `None`: no quota.
+    pub max_state_bytes: Option<u64>,
     /// Size of the applied entries after which a snapshot is created. `None`: only on request.
     pub snapshot_every_bytes: Option<usize>,
     /// Compare the state digests of all replicas every `state_digest_every` entries. `None` or 0: never. Servers with
@@ -79,6 +82,7 @@ impl Default for Limits {
             max_batch_bytes: 1 << 20,
             max_queued_bytes: 64 << 20,
             max_query_bytes: 16 << 20,
+            max_state_bytes: None,
             snapshot_every_bytes: None,
             state_digest_every: Some(1024),
         }

@@ -33,10 +33,11 @@
 //!
 //! Servers wrap their state machine in [`Sessions`], and clients encode their writes with a [`SessionWriter`].
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BinaryHeap, VecDeque};
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -61,7 +62,7 @@ pub use sum::SessionSum;
 use sum::SummedParts;
 pub use writer::{AppliedWrite, SessionError, SessionWriter};
 
-use crate::{Position, RestoreError, SnapshotReader};
+use crate::{CommandNeeds, Position, RestoreError, SnapshotReader};
 
 /// Limits on the memory of sessions. They are part of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,6 +207,10 @@ impl Session {
 }
 
 impl SessionTable {
+    /// The needs of [`open`](Self::open), which may search all sessions for the oldest one. Their memory has its own limits, and a
+    /// client needs a session to delete data. So opening one does not count as growth.
+    pub const OPEN_NEEDS: CommandNeeds = CommandNeeds { version: 1, work: 64 << 10, may_grow: false };
+
     /// Creates a table without sessions.
     #[must_use]
     pub fn new(limits: SessionLimits) -> Self {
@@ -384,10 +389,14 @@ impl SessionTable {
     }
 
     fn limit_replies(&mut self) {
-        while self.reply_bytes > TOTAL_REPLY_BYTES_MAX {
-            let with_replies = self.open.iter_mut().filter(|(_, session)| session.reply_bytes > 0);
-            let Some((id, oldest)) = with_replies.min_by_key(|(_, session)| session.last_used) else { return };
-            let freed = Arc::make_mut(oldest).limit_replies(*id, 0, None, &mut self.sum);
+        // One search for all: a large reply may displace those of thousands of sessions (fault P6).
+        let with_replies = self.open.iter().filter(|(_, session)| session.reply_bytes > 0);
+        let mut by_age: BinaryHeap<_> = with_replies.map(|(id, session)| Reverse((session.last_used, *id))).collect();
+        while self.reply_bytes > TOTAL_REPLY_BYTES_MAX
+            && let Some(Reverse((_, id))) = by_age.pop()
+            && let Some(oldest) = self.open.get_mut(&id)
+        {
+            let freed = Arc::make_mut(oldest).limit_replies(id, 0, None, &mut self.sum);
             self.reply_bytes = self.reply_bytes.saturating_sub(freed);
         }
     }

@@ -63,7 +63,8 @@ impl<S: Storage> Node<S> {
         own.next_offset = chunk.end();
         self.persist(WriteOp::SnapshotChunk(chunk));
         if is_last {
-            self.compact_log(index, self.log.last_removed(index, self.config.tail_entries).max(removed_min).next());
+            let tail_entries = if self.discards_tail { 0 } else { self.config.tail_entries };
+            self.compact_log(index, self.log.last_removed(index, tail_entries).max(removed_min).next());
         } else {
             self.own_snapshot = Some(own);
         }

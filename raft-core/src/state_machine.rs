@@ -89,19 +89,33 @@ pub trait StateMachine {
     /// Maintain it incrementally if the state is large.
     fn digest(&self) -> Digest;
 
-    /// Checks that this program can decode all of a command, and returns the version that introduced it. The command is
-    /// refused if it fails, or while that version is not active (fault V2). If a command in the log fails, another program
-    /// has written it, and the server stops instead of skipping it (fault V1). Default: all bytes are a command of version 1.
+    /// Checks that this program can decode all of a command, and returns what the command needs. The command is refused if
+    /// this fails. If a command in the log fails, another program has written it, and the server stops instead of skipping it
+    /// (fault V1). Default: all bytes are a command of version 1.
     ///
     /// # Errors
     /// `apply` would not understand the command, or only a part of it.
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError>
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError>
     where
         Self: Sized,
     {
         let _ = command;
-        Ok(1)
+        Ok(CommandNeeds::of_version(1))
     }
+
+    /// An upper estimate of the state's size in bytes, both in memory and in a snapshot. It is called after each batch, so maintain
+    /// it incrementally.
+    ///
+    /// With it, a server refuses the commands that [may grow](CommandNeeds::may_grow) the state while deletes and a snapshot still
+    /// fit on its disk, and at its [quota](crate::Limits::max_state_bytes) (fault D17). Default: unknown, so all commands are
+    /// accepted until the disk is full.
+    fn size(&self) -> Option<u64> {
+        None
+    }
+
+    /// Frees a part of the memory that only a finished snapshot has needed. It is called once per tick, on the event loop, so it must
+    /// be fast. It must not change replies, digests or snapshots. Default: does nothing.
+    fn release_memory(&mut self) {}
 
     /// The versions that this program supports. A new cluster begins with the newest one. Later, the active version changes
     /// only on [request](crate::ClusterRequest::Activate). Default: only version 1.
@@ -129,6 +143,29 @@ pub trait StateMachine {
     /// Returns `Some` if the state is in a database that survives a restart. Default: it is in memory.
     fn durable(&mut self) -> Option<&mut dyn DurableState> {
         None
+    }
+}
+
+/// The needs of a command, which a server checks before the command enters the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommandNeeds {
+    /// The version that introduced the command. It is refused while that version is not active (fault V2).
+    pub version: u32,
+    /// The most work that the command can cause in any state, besides that of reading its own bytes (fault P6). The unit is
+    /// the work of copying one byte. A command above [`WORK_MAX`](Self::WORK_MAX) is refused.
+    pub work: usize,
+    /// Whether the command can increase the [size](StateMachine::size) of the state. A delete cannot.
+    pub may_grow: bool,
+}
+
+impl CommandNeeds {
+    /// The limit of [`work`](Self::work), which takes about 10 ms.
+    pub const WORK_MAX: usize = 8 << 20;
+
+    /// The needs of an ordinary write: it causes no further work, and may grow the state.
+    #[must_use]
+    pub const fn of_version(version: u32) -> Self {
+        Self { version, work: 0, may_grow: true }
     }
 }
 

@@ -160,6 +160,13 @@ pub trait Storage {
         true
     }
 
+    /// Whether the state may grow: a snapshot of `bytes` would fit, and the log would still have space for deletes (fault D17).
+    /// Called once per tick, if the state machine reports its [size](crate::StateMachine::size). Default: always `true`.
+    fn has_space_for_growth(&self, bytes: u64) -> bool {
+        let _ = bytes;
+        true
+    }
+
     /// Called some ticks after a write has become durable, and before the server stops. The storage may record where its
     /// durable writes end, so that damage to them is not mistaken for a torn write at the next start (fault D10). That
     /// record must not share a page with them (fault D15). It may also store `commit_index`. Later writes may be in

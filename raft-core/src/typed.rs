@@ -71,8 +71,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader, StateMachine,
-    Versions, codec,
+    CommandNeeds, DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader,
+    StateMachine, Versions, codec,
 };
 
 mod database;
@@ -138,6 +138,20 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Default: there is no timer.
     fn next_deadline(&self) -> Option<Duration> {
         None
+    }
+
+    /// An upper estimate of the state's size in bytes, which must be fast to compute. With it, the cluster refuses the commands that
+    /// [may grow](Self::may_grow) the state before the disks are full, and at its [quota](crate::Limits::max_state_bytes). Default:
+    /// unknown, so all commands are accepted until the disks are full.
+    fn size(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether a command can increase the [size](Self::size). Return `false` for deletes, which are then still accepted. Default:
+    /// `true`.
+    fn may_grow(command: &Self::Command) -> bool {
+        let _ = command;
+        true
     }
 
     /// A number that depends on the state. All releases must compute it alike for the same active `version`. The servers compare
@@ -287,12 +301,19 @@ impl<A: Application> StateMachine for Typed<A> {
         self.history.apply(command, |command| self.application.apply(command))
     }
 
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
-        let version = match command {
-            [INITIAL_STATE, state @ ..] => state::read::<A>(&mut &*state).map(|_| 1),
-            _ => strict::decode(command).map(|command| A::version_of(&command)),
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
+        let needs = match command {
+            [INITIAL_STATE, state @ ..] => state::read::<A>(&mut &*state).map(|_| CommandNeeds::of_version(1)),
+            _ => strict::decode(command).map(|command| CommandNeeds {
+                may_grow: A::may_grow(&command),
+                ..CommandNeeds::of_version(A::version_of(&command))
+            }),
         };
-        version.map_err(|what| DecodeError { what })
+        needs.map_err(|what| DecodeError { what })
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.application.size()
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -589,7 +610,7 @@ mod tests {
         for command in [JobCommandWithOwner::Clear, owned] {
             let (request, operation) = (OperationId { client: 7, session: 1, number: 1 }, encode(&command).unwrap());
             let write = codec::encode(&SessionCommand::Write { request, acknowledged: 0, operation });
-            assert_eq!(Sessions::<Typed<JobsWithOwner>>::check_command(&write), Ok(1));
+            assert_eq!(Sessions::<Typed<JobsWithOwner>>::check_command(&write), Ok(CommandNeeds::of_version(1)));
             assert!(Sessions::<Typed<Jobs>>::check_command(&write).is_err(), "{command:?}");
         }
         assert!(restore(&mut Typed::new(Jobs::default()), &Typed::new(JobsWithOwner::default())).is_err());
@@ -634,7 +655,7 @@ mod tests {
         assert!(encode_into(&"x".repeat(ENCODED_BYTES_MAX), &mut command).is_err());
         assert!(Sessions::<Typed<Jobs>>::check_command(&command).is_err());
         encode_into(&JobCommand::Push { name: "mail".into() }, &mut command).unwrap();
-        assert_eq!(Sessions::<Typed<Jobs>>::check_command(&command), Ok(1));
+        assert_eq!(Sessions::<Typed<Jobs>>::check_command(&command), Ok(CommandNeeds::of_version(1)));
         for id in 1..3 {
             assert_eq!(decode(&machine.apply(&at(id), &command)), Ok(Some((id, String::from("mail")))));
         }

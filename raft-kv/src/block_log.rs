@@ -97,7 +97,8 @@ use write::PendingWrite;
 /// Options of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Length of a segment in bytes; 64 MiB by default. A longer write gets a longer segment.
+    /// Length of a segment in bytes; 64 MiB by default. A longer write gets a longer segment. On a small device, a
+    /// segment has at most a sixteenth of its capacity.
     pub segment_bytes: u64,
     /// Whether segments that a snapshot covers move to the directory `archive` instead of being deleted.
     pub archive: bool,
@@ -245,8 +246,8 @@ impl<D: Disk> BlockLog<D> {
         let seal = Seal { end: durable, commit_index, incarnation, genesis_hash: genesis.block().hash };
         let sealed = seal.settle(&mut disk)?;
         let mut log = Self {
+            options: options.fitted_to(&disk),
             disk,
-            options,
             genesis,
             incarnation,
             contents,
@@ -472,6 +473,10 @@ impl<D: Disk> Storage for BlockLog<D> {
 
     fn has_space_for_snapshot(&self, bytes: u64) -> bool {
         self.has_space_beside_snapshot(bytes)
+    }
+
+    fn has_space_for_growth(&self, bytes: u64) -> bool {
+        self.has_space_beside_segments(bytes)
     }
 
     fn seal(&mut self, commit_index: LogIndex) {

@@ -6,6 +6,7 @@
 mod display;
 mod limits;
 mod number;
+mod work;
 
 use std::borrow::Cow;
 
@@ -16,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::codec::{self, ByteField, CodecError};
 use crate::literal::Literal;
+pub(crate) use limits::PAIR_LENGTHS_BYTES;
 
 /// A key of the store. Equal Python literals, such as `1` and `True`, are the same key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +80,8 @@ pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
     ///
     /// If a compare-and-swap does not swap, or a query has an unexpected reply, no operation is applied. Replies to
     /// queries beyond [`SCAN_BYTES_MAX`] are replaced by [`QueryReply::Malformed`].
+    ///
+    /// A server refuses an operation that scans or compares more than about 25,000 pairs or elements of literals.
     Transaction {
         /// At most [`TRANSACTION_OPERATIONS_MAX`], with at most [`TRANSACTION_BYTES_MAX`].
         operations: List,
@@ -227,7 +231,7 @@ pub enum QueryReply<List = Vec<SingleReply>> {
     },
     /// The reply to [`Query::Several`].
     Several {
-        /// The first replies, up to [`SCAN_BYTES_MAX`], but at least one.
+        /// The first replies, up to [`SCAN_BYTES_MAX`], but at least one. No scan follows after [`SCAN_PAIRS_MAX`] pairs.
         replies: List,
     },
 }
@@ -257,7 +261,7 @@ impl<'de> Deserialize<'de> for NoNesting {
 /// The maximum length of a key's canonical bytes, and of its literal: 64 KiB each.
 pub const KEY_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum length of a value: 1 MiB. Comparing two literals takes about a hundred times as much memory.
+/// The maximum length of a value: 1 MiB.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum number of operations in a transaction.
@@ -324,11 +328,8 @@ impl Value {
     /// Whether two encoded literals are equal in Python. Other values are equal if their bytes are.
     #[must_use]
     pub fn same_literal(one: &[u8], other: &[u8]) -> bool {
-        one == other
-            || match (Literal::decode(one), Literal::decode(other)) {
-                (Ok(a), Ok(b)) => a.key() == b.key(),
-                _ => false,
-            }
+        let key = |encoded| Literal::decode(encoded).map(|literal| literal.key());
+        one == other || work::may_be_equal(one, other) && matches!((key(one), key(other)), (Ok(a), Ok(b)) if a == b)
     }
 }
 

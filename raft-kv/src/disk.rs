@@ -122,6 +122,11 @@ pub trait Disk {
         true
     }
 
+    /// The size of the device in bytes, or `u64::MAX` if it is unknown.
+    fn capacity(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Performs these operations in order during recovery. They are durable when this returns.
     ///
     /// Data is written even if the file already contains it: after a failed sync, the kernel may show bytes that never

@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 use raft_core::session::{OperationId, Session, SessionCommand, SessionLimits, SessionTable, malformed};
-use raft_core::{DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine, Versions};
+use raft_core::{
+    CommandNeeds, DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine, Versions,
+};
 
 use crate::codec;
 use crate::command::{KvReply, Operation, Pair, Query, QueryReply, Value};
@@ -147,9 +149,20 @@ impl StateMachine for KvMachine {
         }
     }
 
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
-        codec::decode::<SessionCommand<Operation<&[u8]>>>(command)?;
-        Ok(1)
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
+        Ok(match codec::decode::<SessionCommand<Operation<&[u8]>>>(command)? {
+            SessionCommand::OpenSession { .. } => SessionTable::OPEN_NEEDS,
+            SessionCommand::Write { operation, .. } | SessionCommand::Direct { operation } => operation.needs(),
+        })
+    }
+
+    /// Does not count the sessions, which have limits of their own, and which a client cannot delete.
+    fn size(&self) -> Option<u64> {
+        Some(count(self.store.size()))
+    }
+
+    fn release_memory(&mut self) {
+        self.store.pairs.merge(MERGED_PER_TICK);
     }
 
     fn versions(&self) -> Versions {
@@ -187,6 +200,9 @@ impl StateMachine for KvMachine {
 fn count(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
+
+/// Takes about a millisecond.
+const MERGED_PER_TICK: usize = 4096;
 
 /// The newest version of the commands, replies and snapshots.
 const VERSION: u32 = 1;

@@ -4,7 +4,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use raft_core::{Bytes, DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine};
+use raft_core::{
+    Bytes, CommandNeeds, DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine,
+};
 use raft_net_tcp::{BackupError, Options, Raw};
 
 use crate::support::{Cluster, ProgramOutput, run_program, wait_until};
@@ -88,7 +90,7 @@ impl StateMachine for OtherMachine {
         Bytes::new()
     }
 
-    fn check_command(_: &[u8]) -> Result<u32, DecodeError> {
+    fn check_command(_: &[u8]) -> Result<CommandNeeds, DecodeError> {
         Err(DecodeError { what: "another format".into() })
     }
 

@@ -27,6 +27,7 @@ mod narrow_links;
 mod readme;
 mod redis_clients;
 mod redis_tools;
+mod resources;
 mod sessions;
 mod support;
 mod tls;

@@ -13,8 +13,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_core::{
-    Bytes, DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position, RestoreError,
-    SnapshotReader, StateMachine, Versions,
+    Bytes, CommandNeeds, DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position,
+    RestoreError, SnapshotReader, StateMachine, Versions,
 };
 use tokio::sync::Notify;
 
@@ -146,8 +146,19 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         self.read().digest()
     }
 
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         M::check_command(command)
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.read().size()
+    }
+
+    /// The event loop must not wait for a reader.
+    fn release_memory(&mut self) {
+        if let Ok(mut machine) = self.lock.machine.try_write() {
+            machine.release_memory();
+        }
     }
 
     fn versions(&self) -> Versions {

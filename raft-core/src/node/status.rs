@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::action::RoleName;
-use crate::error::{Fault, Mismatch};
+use crate::error::{Fault, Mismatch, Refusal};
 use crate::event::MembershipChange;
 use crate::progress::Progress;
 use crate::quorum::Configuration;
@@ -80,8 +80,12 @@ pub struct Status {
     pub promotion: Option<MembershipChange>,
     /// Leader only: the progress of the others.
     pub followers: Vec<(NodeId, Progress)>,
-    /// Whether the disk has free space (fault D6).
+    /// Whether there is enough disk space for all commands (faults D6, D17).
     pub has_free_space: bool,
+    /// The [size](crate::StateMachine::size) of the state, if a [`Replica`](crate::Replica) has it.
+    pub state_bytes: Option<u64>,
+    /// Why a `Replica` refuses the commands that may grow the state (fault D17).
+    pub growth_refusal: Option<Refusal>,
     /// Why the server has halted.
     pub fault: Option<Fault>,
 }
@@ -189,6 +193,8 @@ impl<S: Storage> Node<S> {
             promotion: leader.and_then(|leader| leader.promotion.as_ref()).map(|promotion| promotion.change.clone()),
             followers: leader.map_or_else(Vec::new, |leader| leader.followers().to_vec()),
             has_free_space: self.storage.has_free_space(),
+            state_bytes: None,
+            growth_refusal: None,
             fault: self.fault.clone(),
         }
     }

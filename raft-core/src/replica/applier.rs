@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::decoding::{check_entry, check_version};
+use super::decoding::{check_version, work_of_entry};
 use super::digests::DigestHistory;
 use super::own_writes::Requests;
 use crate::apply_state::AdmittedBatch;
@@ -34,6 +34,7 @@ pub(super) struct MachineFacts {
     pub(super) versions: Versions,
     pub(super) is_durable: bool,
     pub(super) next_deadline: Option<Duration>,
+    pub(super) size: Option<u64>,
     /// Number of commands applied since the start.
     pub(super) commands: u64,
 }
@@ -46,6 +47,8 @@ pub(super) struct CommittedEntry {
     pub(super) batch: Option<AdmittedBatch>,
     /// Empty if no request on this server waits for the commands.
     pub(super) requests: Requests,
+    /// The [work](crate::CommandNeeds::work) of the commands. For those of another origin, it is 0 until they are applied.
+    pub(super) work: usize,
 }
 
 /// Follows the entries of one [`Apply`](crate::Action::Apply) action.
@@ -68,7 +71,7 @@ pub(super) enum RestoreFault {
 impl<M: StateMachine> Applier<M> {
     pub(super) fn new(mut machine: M, digest_every: Option<u64>) -> Self {
         let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
-        let facts = MachineFacts { versions, is_durable, next_deadline: None, commands: 0 };
+        let facts = MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0 };
         Self { machine, trial_machine: None, digests: DigestHistory::new(digest_every), facts }
     }
 
@@ -79,13 +82,13 @@ impl<M: StateMachine> Applier<M> {
         replies: &mut VecDeque<Reply>,
         events: &mut VecDeque<Event>,
     ) -> Result<(), Fault> {
-        let CommittedEntry { ref entry, digest, batch, ref mut requests } = *committed;
+        let CommittedEntry { ref entry, digest, batch, ref mut requests, ref mut work } = *committed;
         if let Some(batch) = batch {
             check_version(entry.index, batch.version, self.facts.versions).map_err(Fault::Version)?;
         }
         // This server has checked its own commands when they were submitted.
         if requests.is_empty() {
-            check_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?;
+            *work = work_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?;
         }
         if let Some(index) = self.digests.contradicted_by(entry) {
             return Err(Fault::StateDiverged { index });
@@ -122,7 +125,7 @@ impl<M: StateMachine> Applier<M> {
     ) -> Event {
         match result.and_then(|commit| self.commit_database(&commit).map(|()| commit.last)) {
             Ok(last) => {
-                self.facts.next_deadline = self.machine.next_deadline();
+                self.update_facts();
                 Event::Applied(last)
             }
             Err(fault) => {
@@ -133,6 +136,10 @@ impl<M: StateMachine> Applier<M> {
                 fault.into()
             }
         }
+    }
+
+    fn update_facts(&mut self) {
+        (self.facts.next_deadline, self.facts.size) = (self.machine.next_deadline(), self.machine.size());
     }
 
     fn commit_database(&mut self, commit: &Commit) -> Result<(), Fault> {
@@ -198,7 +205,7 @@ impl<M: StateMachine> Applier<M> {
             .map_err(|error| RestoreFault::Fatal(error.into()))?;
         self.check_database().map_err(RestoreFault::Fatal)?;
         restored.map_err(RestoreFault::Rejected)?;
-        self.facts.next_deadline = self.machine.next_deadline();
+        self.update_facts();
         // The storage has verified its checksums, so a difference is no damage. Either the snapshot has the wrong index (fault
         // S5), or this release computes other digests (fault V3).
         if meta.state == Some(self.machine.digest()) {

@@ -90,7 +90,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether a snapshot may delay writes. Otherwise the log could grow faster than its snapshot is written.
     pub(super) fn is_snapshot_urgent(&self) -> bool {
-        self.needs_compaction() || self.is_snapshot_awaited()
+        self.needs_compaction() || self.is_snapshot_awaited() || self.node.discards_tail
     }
 
     /// The marker to install once the database has flushed the entries that are applied next, if one is due.
@@ -142,6 +142,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The interval grows with the state. Otherwise a large state would be written again and again for a few commands. For a
     /// database, this only applies while a follower would need another snapshot.
     fn needs_compaction(&self) -> bool {
+        if self.growth.needs_compaction() {
+            return true;
+        }
         let Compaction { applied_bytes, snapshot_bytes, .. } = self.compaction;
         if self.limits.snapshot_every_bytes.is_none_or(|every| applied_bytes < every.max(1)) {
             return false;

@@ -62,27 +62,33 @@ pub(super) fn check_version(index: LogIndex, version: u32, supported: Versions) 
 /// # Errors
 /// A server with this entry in its log would not start.
 pub fn check_entry<M: StateMachine>(entry: &Entry, versions: Versions) -> Result<(), UnreadableEntry> {
+    work_of_entry::<M>(entry, versions).map(drop)
+}
+
+/// Checks an entry, and returns the [work](crate::CommandNeeds::work) of its commands.
+pub(super) fn work_of_entry<M: StateMachine>(entry: &Entry, versions: Versions) -> Result<usize, UnreadableEntry> {
     let checked = match &entry.payload {
         Payload::Command(payload) => check_batch::<M>(payload, versions),
         Payload::Configuration(bytes) if Configuration::from_bytes(bytes).is_none() => {
             Err("not a configuration".into())
         }
         Payload::StateDigest(bytes) if StateDigest::from_bytes(bytes).is_none() => Err("not a state digest".into()),
-        Payload::Noop | Payload::Configuration(_) | Payload::StateDigest(_) => Ok(()),
+        Payload::Noop | Payload::Configuration(_) | Payload::StateDigest(_) => Ok(0),
     };
     checked.map_err(|what| UnreadableEntry { index: entry.index, what })
 }
 
-pub(super) fn check_batch<M: StateMachine>(payload: &[u8], versions: Versions) -> Result<(), String> {
-    let mut commands = Commands::of(payload);
+pub(super) fn check_batch<M: StateMachine>(payload: &[u8], versions: Versions) -> Result<usize, String> {
+    let (mut commands, mut work) = (Commands::of(payload), 0_usize);
     for (number, (condition, command)) in commands.with_conditions().enumerate() {
         // A command of a later version is skipped: this server stops before that version becomes active.
         if condition.is_none_or(|condition| condition.version <= versions.newest) {
-            M::check_command(command).map_err(|error| format!("command {number}: {}", error.what))?;
+            let needs = M::check_command(command).map_err(|error| format!("command {number}: {}", error.what))?;
+            work = work.saturating_add(needs.work);
         }
     }
     match commands.remainder().len() {
-        0 => Ok(()),
+        0 => Ok(work),
         bytes => Err(format!("its last {bytes} bytes are not a command")),
     }
 }

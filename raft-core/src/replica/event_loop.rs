@@ -97,20 +97,26 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// With `tasks`, the caller runs the state machine, usually on another thread.
     fn begin_work(&mut self, work: WaitingWork) {
         match work {
-            WaitingWork::Apply { first, last } if self.applies_itself() => self.apply(first, last),
+            WaitingWork::Apply { first, last } if self.applies_itself() && self.work_budget() > 0 => {
+                self.apply(first, last)
+            }
             WaitingWork::Restore(meta) if self.tasks.is_none() => self.restore(&meta),
             work => self.queue_work(work),
         }
     }
 
+    /// Leaves the entries beyond the budget of work to a task.
     fn apply(&mut self, first: LogIndex, last: LogIndex) {
-        let first_reply = self.replies.len();
+        let (first_reply, budget, mut work) = (self.replies.len(), self.work_budget(), 0_usize);
         let admitted = self.admit_entries(first, last, |applier, mut entry, replies, events| {
             let applied = applier.apply(&mut entry, replies, events);
+            work = work.saturating_add(entry.work);
             replies.extend(unknown_outcomes([entry]));
-            applied.map(ControlFlow::Continue)
+            applied.map(|()| if work <= budget { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         });
         let (commit, marker) = split_marker(admitted);
+        self.spend_work(work);
+        self.queue_remaining(&commit, last);
         let event = self.applier.commit(commit, &mut self.replies, first_reply);
         self.finish_apply(event, marker);
     }
@@ -135,12 +141,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             entries.first().ok_or(StorageError::OutOfRange { index: end.next(), last: end })?;
             for entry in entries.iter() {
                 let digest = self.node.digest(entry.index)?;
-                let (batch, requests) = self.own_writes.admit(&mut self.apply_state, entry);
+                let (batch, requests, work) = self.own_writes.admit(&mut self.apply_state, entry);
                 // A snapshot follows an upgrade, so that a later release need not support the previous version.
                 let cost = if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.cost() };
                 self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(cost);
                 (end, term) = (entry.index, entry.term);
-                let committed = CommittedEntry { entry: entry.clone(), digest, batch, requests };
+                let committed = CommittedEntry { entry: entry.clone(), digest, batch, requests, work };
                 if visit(&mut self.applier, committed, &mut self.replies, &mut self.events)?.is_break() {
                     break 'entries;
                 }

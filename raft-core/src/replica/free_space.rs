@@ -1,5 +1,7 @@
 //! Behaviour of a server whose disk is full (fault D6).
 //!
+//! `growth.rs` refuses most commands earlier, so that deletes still fit. This file is the last line of defence.
+//!
 //! The replica refuses or drops everything that needs free space before a write can fail:
 //!
 //! * Every server refuses commands, and still answers queries.

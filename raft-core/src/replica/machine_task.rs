@@ -27,7 +27,7 @@ use crate::event::Event;
 use crate::message::SnapshotMeta;
 use crate::request::{Outcome, Reply, RequestId};
 use crate::snapshot_stream::FrozenState;
-use crate::state_machine::StateMachine;
+use crate::state_machine::{CommandNeeds, StateMachine};
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::types::{Digest, LogIndex};
@@ -69,6 +69,8 @@ pub(super) struct TaskQueue<M> {
     placeholder: Option<Applier<M>>,
     /// See [`Replica::applying_itself`].
     only_snapshots: bool,
+    /// The [work](CommandNeeds::work) that the replica may still do itself before the next [`poll`](Replica::poll).
+    work_budget: usize,
 }
 
 impl<M> TaskQueue<M> {
@@ -144,12 +146,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     #[must_use]
     pub fn with_tasks(mut self, placeholder: M) -> Self {
         let placeholder = Some(Applier::new(placeholder, None));
-        self.tasks = Some(TaskQueue { waiting: VecDeque::new(), placeholder, only_snapshots: false });
+        self.tasks = Some(TaskQueue {
+            waiting: VecDeque::new(),
+            placeholder,
+            only_snapshots: false,
+            work_budget: WORK_PER_POLL,
+        });
         self
     }
 
     /// After [`with_tasks`](Self::with_tasks): applies commands and answers queries without tasks, which saves two context
-    /// switches per batch. Use it for a large state whose commands are fast.
+    /// switches per batch. Use it for a large state whose commands are fast. If the committed commands may cause much
+    /// [work](CommandNeeds::work) together, a task applies them nevertheless (fault P6).
     #[must_use]
     pub fn applying_itself(mut self) -> Self {
         self.tasks.iter_mut().for_each(|tasks| tasks.only_snapshots = true);
@@ -164,6 +172,28 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn queue_work(&mut self, work: WaitingWork) {
         if let Some(tasks) = &mut self.tasks {
             tasks.waiting.push_back(work);
+        }
+    }
+
+    /// Without tasks, the replica has to do all work itself.
+    pub(super) fn work_budget(&self) -> usize {
+        self.tasks.as_ref().map_or(usize::MAX, |tasks| tasks.work_budget)
+    }
+
+    pub(super) fn spend_work(&mut self, work: usize) {
+        self.tasks.iter_mut().for_each(|tasks| tasks.work_budget = tasks.work_budget.saturating_sub(work));
+    }
+
+    pub(super) fn renew_work_budget(&mut self) {
+        self.tasks.iter_mut().for_each(|tasks| tasks.work_budget = WORK_PER_POLL);
+    }
+
+    /// Leaves the entries after `commit`, up to `last`, to the next task.
+    pub(super) fn queue_remaining(&mut self, commit: &Result<Commit, Fault>, last: LogIndex) {
+        if let (Some(tasks), Ok(commit)) = (&mut self.tasks, commit)
+            && commit.last < last
+        {
+            tasks.waiting.push_front(WaitingWork::Apply { first: commit.last.next(), last });
         }
     }
 
@@ -224,17 +254,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// If there are too many entries for one task, the others wait for the next one.
     fn committed_entries(&mut self, first: LogIndex, last: LogIndex) -> (TaskWork, Option<Box<SnapshotMeta>>) {
-        let (mut committed, mut bytes) = (Vec::new(), 0_usize);
+        let (mut committed, mut bytes, mut work) = (Vec::new(), 0_usize, 0_usize);
         let (commit, marker) = split_marker(self.admit_entries(first, last, |_, next, _, _| {
-            bytes = bytes.saturating_add(next.entry.cost());
+            (bytes, work) = (bytes.saturating_add(next.entry.cost()), work.saturating_add(next.work));
             committed.push(next);
-            Ok(if bytes < ENTRY_BYTES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            let has_room = bytes < ENTRY_BYTES_MAX && work < OWN_WORK_MAX;
+            Ok(if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         }));
-        if let (Some(tasks), Ok(commit)) = (&mut self.tasks, &commit)
-            && commit.last < last
-        {
-            tasks.waiting.push_front(WaitingWork::Apply { first: commit.last.next(), last });
-        }
+        self.queue_remaining(&commit, last);
         (TaskWork::Apply(committed, commit), marker)
     }
 
@@ -275,6 +302,12 @@ pub(super) fn unknown_outcomes(entries: impl IntoIterator<Item = CommittedEntry>
 
 /// Limits the memory for the entries of a task. A single larger entry is still applied.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
+
+/// Limits the work of a task for this server's own commands, and with it the memory for their replies.
+const OWN_WORK_MAX: usize = 8 * CommandNeeds::WORK_MAX;
+
+/// Keeps the pauses between heartbeats far below an election timeout.
+const WORK_PER_POLL: usize = 2 * CommandNeeds::WORK_MAX;
 
 /// Limits the memory for the replies of a task. The remaining queries wait for the next one.
 const REPLY_BYTES_MAX: usize = 4 << 20;

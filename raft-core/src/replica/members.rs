@@ -191,6 +191,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             _ if !agrees => self.handle(Event::Message(message)),
             _ if self.is_halted() => {}
             Content::Request(attempt) => self.on_attempt(from, attempt),
+            Content::Shortage(shortage) => self.on_growth_report(from, *shortage),
             Content::Response(response) => self.on_response(from, response),
             Content::AskHealth(token) => self.on_ask_health(from, *token),
             Content::Health(health) => self.on_health(from, health),
@@ -267,7 +268,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Like a greeting, the message has no term and promises nothing, so it waits for no write.
-    fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
+    pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
         let history = if self.node.may_change_history() { HistoryId::UNKNOWN } else { self.node.history() };
         let (from, settings) = (self.node.config.id, self.node.settings_digest());
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.applier.facts.versions, content }));

@@ -19,6 +19,7 @@ use crate::error::Refusal;
 use crate::message::ForwardResponse;
 use crate::origins::Origins;
 use crate::request::{Outcome, Reply, RequestId};
+use crate::state_machine::CommandNeeds;
 use crate::types::{Entry, LogIndex, NodeId};
 
 /// The requests of a batch, in the order of its commands. A cancelled request is `None`: it has had its reply.
@@ -30,10 +31,11 @@ pub(super) struct OwnWrites {
     boot_id: u64,
     /// See [`BatchHeader::since`]. `None` until the first batch is sent.
     since: Option<LogIndex>,
-    /// Oldest first. None is empty, and only the last one accepts more commands.
-    unsent: VecDeque<(Batch, Requests)>,
+    /// Oldest first. None is empty, and only the last one accepts more commands. Each has the [work](CommandNeeds::work) of its
+    /// commands.
+    unsent: VecDeque<(Batch, Requests, usize)>,
     /// The payloads of the batches with the numbers from `floor` on.
-    sent: VecDeque<(Bytes, Requests)>,
+    sent: VecDeque<(Bytes, Requests, usize)>,
     floor: u64,
     /// Size of the commands in `unsent` and `sent`.
     bytes: usize,
@@ -51,7 +53,7 @@ impl OwnWrites {
     }
 
     pub(super) fn unsent_commands(&self) -> impl Iterator<Item = &[u8]> {
-        self.unsent.iter().flat_map(|(batch, _)| batch.commands())
+        self.unsent.iter().flat_map(|(batch, ..)| batch.commands())
     }
 
     pub(super) fn push(
@@ -59,13 +61,18 @@ impl OwnWrites {
         request: RequestId,
         condition: Option<Condition>,
         command: &[u8],
+        work: usize,
         max_batch_bytes: usize,
     ) {
         let cost = Batch::cost(command);
-        if self.unsent.back().is_none_or(|(batch, _)| batch.len().saturating_add(cost) > max_batch_bytes) {
-            self.unsent.push_back((Batch::default(), Vec::new()));
+        let has_room = |(batch, _, batch_work): &(Batch, Requests, usize)| {
+            batch.len().saturating_add(cost) <= max_batch_bytes && batch_work.saturating_add(work) <= BATCH_WORK_MAX
+        };
+        if !self.unsent.back().is_some_and(has_room) {
+            self.unsent.push_back((Batch::default(), Vec::new(), 0));
         }
-        if let Some((batch, requests)) = self.unsent.back_mut() {
+        if let Some((batch, requests, batch_work)) = self.unsent.back_mut() {
+            *batch_work = batch_work.saturating_add(work);
             let before = batch.len();
             batch.push_with(condition, command);
             requests.push(Some(request));
@@ -77,8 +84,8 @@ impl OwnWrites {
     pub(super) fn due_sizes(&self) -> impl Iterator<Item = usize> {
         let position = self.window.next().map(|number| self.position(number));
         position.into_iter().flat_map(|position| {
-            let unsent = self.unsent.iter().map(|(batch, _)| batch.len().saturating_add(Batch::HEADER_LEN));
-            self.sent.iter().skip(position).map(|(payload, _)| payload.len()).chain(unsent)
+            let unsent = self.unsent.iter().map(|(batch, ..)| batch.len().saturating_add(Batch::HEADER_LEN));
+            self.sent.iter().skip(position).map(|(payload, ..)| payload.len()).chain(unsent)
         })
     }
 
@@ -93,7 +100,7 @@ impl OwnWrites {
         match self.unsent.len() {
             0 => false,
             1 if self.sent.len() >= PARTIAL_BATCHES_MAX => false,
-            _ => self.sent.iter().map(|(payload, _)| payload.len()).sum::<usize>() < max_inflight_bytes,
+            _ => self.sent.iter().map(|(payload, ..)| payload.len()).sum::<usize>() < max_inflight_bytes,
         }
     }
 
@@ -102,14 +109,14 @@ impl OwnWrites {
         let number = self.window.next()?;
         let (position, since) = (self.position(number), self.since.unwrap_or(commit_index));
         let header = BatchHeader { origin: self.id, boot_id: self.boot_id, since, number, floor: self.floor };
-        let payload = if let Some((payload, _)) = self.sent.get_mut(position) {
+        let payload = if let Some((payload, ..)) = self.sent.get_mut(position) {
             mark!(BatchResent);
             header.replace_in(payload, stamp);
             payload.clone()
         } else {
-            let (batch, requests) = self.unsent.pop_front()?;
+            let (batch, requests, work) = self.unsent.pop_front()?;
             let payload = batch.into_numbered_payload(&header, stamp);
-            self.sent.push_back((payload.clone(), requests));
+            self.sent.push_back((payload.clone(), requests, work));
             payload
         };
         self.since = Some(since);
@@ -119,7 +126,7 @@ impl OwnWrites {
 
     /// The size of the batch that is sent again after a timeout; 0 if there is none.
     pub(super) fn probe_bytes(&self) -> usize {
-        self.sent.get(self.position(self.window.first_unconfirmed())).map_or(0, |(payload, _)| payload.len())
+        self.sent.get(self.position(self.window.first_unconfirmed())).map_or(0, |(payload, ..)| payload.len())
     }
 
     /// All sent batches are in the leader's log.
@@ -138,19 +145,21 @@ impl OwnWrites {
         self.window = SendWindow::starting_at(self.floor);
     }
 
-    /// Records a committed entry in `state`. Returns its batch if that applies, and the requests that wait for its commands.
-    pub(super) fn admit(&mut self, state: &mut ApplyState, entry: &Entry) -> (Option<AdmittedBatch>, Requests) {
+    /// Records a committed entry in `state`. Returns its batch if that applies. For a batch of this server, it also returns the
+    /// requests that wait for its commands, and their work.
+    pub(super) fn admit(&mut self, state: &mut ApplyState, entry: &Entry) -> (Option<AdmittedBatch>, Requests, usize) {
         let admitted = state.admit_batch(entry);
         if let Some(batch) = BatchHeader::of_entry(entry).filter(|batch| admitted.is_some() && batch.origin == self.id)
         {
             if (batch.boot_id, batch.number) == (self.boot_id, self.floor) {
-                return (admitted, self.pop_sent().map(|(_, requests)| requests).unwrap_or_default());
+                let (_, requests, work) = self.pop_sent().unwrap_or_default();
+                return (admitted, requests, work);
             }
             if self.supersede_other_start(&state.origins) {
                 self.send_all_again();
             }
         }
-        (admitted, Vec::new())
+        (admitted, Vec::new(), 0)
     }
 
     /// A snapshot with these origins has replaced entries that this server has not applied.
@@ -179,13 +188,13 @@ impl OwnWrites {
 
     /// Replies to the cancelled requests. Abandons the oldest sent batches if no request waits for them.
     pub(super) fn cancel(&mut self, is_cancelled: impl Fn(RequestId) -> bool, replies: &mut VecDeque<Reply>) {
-        for request in self.sent.iter_mut().flat_map(|(_, requests)| requests) {
+        for request in self.sent.iter_mut().flat_map(|(_, requests, _)| requests) {
             if let Some(request) = request.take_if(|request| is_cancelled(*request)) {
                 mark!(UnknownOutcome);
                 replies.push_back(Reply { request, outcome: Outcome::Unknown });
             }
         }
-        while self.sent.front().is_some_and(|(_, requests)| requests.iter().all(Option::is_none)) {
+        while self.sent.front().is_some_and(|(_, requests, _)| requests.iter().all(Option::is_none)) {
             self.pop_sent();
         }
         self.refuse_unsent(is_cancelled, Refusal::Cancelled, replies);
@@ -198,7 +207,7 @@ impl OwnWrites {
         refusal: Refusal,
         replies: &mut VecDeque<Reply>,
     ) {
-        for (batch, requests) in &mut self.unsent {
+        for (batch, requests, _) in &mut self.unsent {
             let refused = requests.iter_mut().filter_map(|request| request.take_if(|request| is_refused(*request)));
             replies.extend(refused.map(|request| Reply { request, outcome: Outcome::Refused(refusal) }));
             if requests.contains(&None) {
@@ -214,7 +223,7 @@ impl OwnWrites {
                 requests.retain(Option::is_some);
             }
         }
-        self.unsent.retain(|(batch, _)| !batch.is_empty());
+        self.unsent.retain(|(batch, ..)| !batch.is_empty());
     }
 
     /// Sent commands have an unknown outcome: the other servers may still commit them (fault S7).
@@ -226,7 +235,7 @@ impl OwnWrites {
     /// Replies to the requests of the sent batches up to the number `last`.
     fn end_sent(&mut self, last: u64, outcome: &Outcome, replies: &mut VecDeque<Reply>) {
         while self.floor <= last
-            && let Some((payload, requests)) = self.pop_sent()
+            && let Some((payload, requests, _)) = self.pop_sent()
         {
             for (request, (condition, _)) in requests.into_iter().zip(Commands::of(&payload).with_conditions()) {
                 // A batch may apply without a command that has a condition.
@@ -236,12 +245,12 @@ impl OwnWrites {
         }
     }
 
-    fn pop_sent(&mut self) -> Option<(Bytes, Requests)> {
+    fn pop_sent(&mut self) -> Option<(Bytes, Requests, usize)> {
         self.window.confirm(self.floor, self.last_number());
-        let (payload, requests) = self.sent.pop_front()?;
+        let (payload, requests, work) = self.sent.pop_front()?;
         self.floor = self.floor.saturating_add(1);
         self.bytes = self.bytes.saturating_sub(payload.len().saturating_sub(Batch::HEADER_LEN));
-        Some((payload, requests))
+        Some((payload, requests, work))
     }
 
     fn last_number(&self) -> u64 {
@@ -254,6 +263,9 @@ impl OwnWrites {
     }
 }
 
+/// An entry is applied without a pause (fault P6).
+const BATCH_WORK_MAX: usize = 2 * CommandNeeds::WORK_MAX;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -262,7 +274,7 @@ mod tests {
     /// Request `n` has the command `[n]`, and a batch has two commands.
     fn writes(boot_id: u64, requests: u8) -> OwnWrites {
         let mut writes = OwnWrites::new(NodeId(1), boot_id);
-        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), None, &[n], 10));
+        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), None, &[n], 0, 10));
         writes
     }
 
@@ -273,7 +285,7 @@ mod tests {
 
     /// `None` if the batch is skipped.
     fn admit(writes: &mut OwnWrites, state: &mut ApplyState, entry: &Entry) -> Option<Requests> {
-        let (batch, requests) = writes.admit(state, entry);
+        let (batch, requests, _) = writes.admit(state, entry);
         batch.map(|_| requests)
     }
 

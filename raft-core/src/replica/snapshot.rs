@@ -37,7 +37,7 @@ pub(super) struct NewSnapshot {
     pub(super) task: Option<SnapshotTask>,
     verify: Option<VerifyState>,
     pub(super) unwritten: VecDeque<Bytes>,
-    written_bytes: u64,
+    pub(super) written_bytes: u64,
     pub(super) verified_bytes: u64,
     /// The write of the last chunk.
     write: Option<WriteId>,
@@ -79,6 +79,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return;
         }
         self.compaction.applied_bytes = 0;
+        self.node.discards_tail = self.growth.begin_compaction(self.applier.facts.size);
         if self.node.last_applied() <= self.node.log.snapshot_index() {
             return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));
         }

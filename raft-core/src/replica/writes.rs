@@ -26,7 +26,7 @@ use crate::message::{Body, Forward};
 use crate::node::Node;
 use crate::notice::Notice;
 use crate::request::{Outcome, RequestId};
-use crate::state_machine::StateMachine;
+use crate::state_machine::{CommandNeeds, StateMachine};
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::types::{Entry, NodeId, ReadId, Term};
@@ -66,18 +66,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn submit_with(&mut self, request: RequestId, command: &[u8], term: Option<Term>) {
         match self.check_submission(command) {
-            Ok(version) => {
+            Ok(CommandNeeds { version, work, .. }) => {
                 // This server may not have applied an activation yet. So the log decides, in the order of the calls.
                 let is_conditional = version > self.active_version() || term.is_some();
                 let condition = is_conditional.then_some(Condition { version, term });
-                self.own_writes.push(request, condition, command, self.limits.max_batch_bytes);
+                self.own_writes.push(request, condition, command, work, self.limits.max_batch_bytes);
             }
             Err(refusal) => self.reply(request, Outcome::Refused(refusal)),
         }
     }
 
-    /// Returns the version that the command needs.
-    fn check_submission(&self, command: &[u8]) -> Result<u32, Refusal> {
+    fn check_submission(&mut self, command: &[u8]) -> Result<CommandNeeds, Refusal> {
         let largest = length_of(self.limits.max_command_bytes).min(Batch::COMMAND_BYTES_MAX.into());
         if self.is_halted() {
             Err(Refusal::Halted)
@@ -88,8 +87,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else if !self.has_room(command.len()) {
             Err(Refusal::Overloaded)
         } else {
-            let version = M::check_command(command).ok();
-            version.filter(|version| *version <= self.applier.facts.versions.newest).ok_or(Refusal::Undecodable)
+            let needs = M::check_command(command).ok().filter(|it| it.version <= self.applier.facts.versions.newest);
+            match needs.ok_or(Refusal::Undecodable)? {
+                needs if needs.work > CommandNeeds::WORK_MAX => Err(Refusal::TooMuchWork),
+                needs if needs.may_grow => self.check_growth(command.len()).map(|()| needs),
+                needs => Ok(needs),
+            }
         }
     }
 
@@ -202,6 +205,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.lag.reset();
         self.restart_clock();
         self.forget_activation();
+        self.growth.forget_reports();
     }
 
     /// Handles a message that has passed the node's checks of history, settings and term.

@@ -10,7 +10,8 @@ use sha2::{Digest as _, Sha256};
 use super::{DIRECT_PREFIX, SessionCommand, SessionLimits, SessionTable, malformed};
 use crate::codec;
 use crate::{
-    DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader, StateMachine, Versions,
+    CommandNeeds, DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader,
+    StateMachine, Versions,
 };
 
 /// Applies each command of a state machine exactly once.
@@ -73,8 +74,16 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         Digest(Sha256::new().chain_update(sessions).chain_update(self.machine.digest().0).finalize().into())
     }
 
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         SessionTable::check_command(command, M::check_command)
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.machine.size()
+    }
+
+    fn release_memory(&mut self) {
+        self.machine.release_memory();
     }
 
     fn versions(&self) -> Versions {
@@ -109,13 +118,13 @@ impl SessionTable {
         }
     }
 
-    /// Returns the version that a [`SessionCommand`] needs.
+    /// Returns the needs of a [`SessionCommand`].
     pub(crate) fn check_command(
         command: &[u8],
-        check_operation: impl FnOnce(&[u8]) -> Result<u32, DecodeError>,
-    ) -> Result<u32, DecodeError> {
+        check_operation: impl FnOnce(&[u8]) -> Result<CommandNeeds, DecodeError>,
+    ) -> Result<CommandNeeds, DecodeError> {
         match decode_command(command)? {
-            SessionCommand::OpenSession { .. } => Ok(1),
+            SessionCommand::OpenSession { .. } => Ok(Self::OPEN_NEEDS),
             SessionCommand::Write { operation, .. } | SessionCommand::Direct { operation } => {
                 check_operation(operation)
             }

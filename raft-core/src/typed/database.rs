@@ -17,8 +17,8 @@ use super::history::CommandHistory;
 use super::{NO_REPLY, Queries, strict};
 use crate::session::{SessionLimits, SessionTable};
 use crate::{
-    DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position, RestoreError,
-    SnapshotError, SnapshotReader, StateMachine, Versions, codec,
+    CommandNeeds, DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position,
+    RestoreError, SnapshotError, SnapshotReader, StateMachine, Versions, codec,
 };
 
 mod records;
@@ -255,9 +255,10 @@ impl<D: Database> StateMachine for OnDisk<D> {
         self.history.digest(self.sessions.opened())
     }
 
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         SessionTable::check_command(command, |operation| {
-            strict::decode(operation).map(|command| D::version_of(&command)).map_err(|what| DecodeError { what })
+            let command = strict::decode(operation).map_err(|what| DecodeError { what })?;
+            Ok(CommandNeeds::of_version(D::version_of(&command)))
         })
     }
 

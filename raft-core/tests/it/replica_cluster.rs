@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_core::{
-    Action, Bytes, Config, DecodeError, Digest, Entry, Event, FrozenState, HardState, Limits, LogIndex, MemStorage,
-    Message, NodeId, Notice, Outcome, Position, Replica, RequestId, RestoreError, RoleName, SnapshotMeta,
+    Action, Bytes, CommandNeeds, Config, DecodeError, Digest, Entry, Event, FrozenState, HardState, Limits, LogIndex,
+    MemStorage, Message, NodeId, Notice, Outcome, Position, Replica, RequestId, RestoreError, RoleName, SnapshotMeta,
     SnapshotReader, StartError, StateMachine, Storage, StorageError, Term, Write, WriteId,
 };
 
@@ -26,7 +26,18 @@ pub struct Sum {
     pub snapshot_excess: Cell<u64>,
     /// A part of the state that its digest covers, and that its snapshot wrongly omits.
     pub omitted: Cell<u64>,
+    /// Whether it reports its sum as its size.
+    pub has_size: Cell<bool>,
 }
+
+/// The only command that cannot grow a [`Sum`]. It sets the sum to 0.
+pub const DELETE: &[u8] = b"delete";
+
+/// The command that may cause the most work that is allowed.
+pub const COSTLY: &[u8] = b"\x01costly";
+
+/// A command that may cause more.
+pub const TOO_COSTLY: &[u8] = b"\x01too costly";
 
 /// The only command that [`Sum`] cannot decode.
 pub const UNDECODABLE: &[u8] = b"of another version";
@@ -34,10 +45,22 @@ pub const UNDECODABLE: &[u8] = b"of another version";
 impl StateMachine for Sum {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
         self.sum += u64::from(command[0]) + u64::from(self.miscounts.get());
+        if command == DELETE {
+            self.sum = 0;
+        }
         Bytes::from(self.sum.to_string())
     }
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
-        if command == UNDECODABLE { Err(DecodeError { what: "unknown".into() }) } else { Ok(1) }
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
+        let work = match command {
+            UNDECODABLE => return Err(DecodeError { what: "unknown".into() }),
+            COSTLY => CommandNeeds::WORK_MAX,
+            TOO_COSTLY => CommandNeeds::WORK_MAX + 1,
+            _ => 0,
+        };
+        Ok(CommandNeeds { version: 1, work, may_grow: command != DELETE })
+    }
+    fn size(&self) -> Option<u64> {
+        self.has_size.get().then_some(self.sum)
     }
     fn query(&self, _query: &[u8]) -> Bytes {
         self.queries.set(self.queries.get() + 1);
@@ -67,6 +90,8 @@ pub struct ControlledStorage {
     pub fail: bool,
     /// Free space for snapshots, in bytes.
     pub free_bytes: u64,
+    /// The size of the state from which the disk has no space for growth.
+    pub growth_bytes: u64,
     /// Whether the disk has no space for commands.
     pub is_full: bool,
     /// Whether the sync of an earlier write has failed.
@@ -86,6 +111,7 @@ impl ControlledStorage {
             hangs: false,
             fail: false,
             free_bytes,
+            growth_bytes: u64::MAX,
             is_full: false,
             poisoned: false,
             snapshot_error: None,
@@ -122,6 +148,9 @@ impl Storage for ControlledStorage {
     }
     fn has_space_for_snapshot(&self, bytes: u64) -> bool {
         bytes <= self.free_bytes
+    }
+    fn has_space_for_growth(&self, bytes: u64) -> bool {
+        bytes < self.growth_bytes
     }
     fn step_begins(&mut self, event: &Event) {
         self.steps.push((event.clone(), None));

@@ -2,9 +2,9 @@
 
 use raft_core::typed::{Application, Typed, decode, encode};
 use raft_core::{
-    Bytes, ClusterRequest, DecodeError, Digest, Fault, FrozenState, LogIndex, MemStorage, NodeId, Outcome,
-    PendingUpgrade, Position, Refusal, RestoreError, SnapshotReader, StartError, StateMachine, UnsupportedVersion,
-    Versions,
+    Bytes, ClusterRequest, CommandNeeds, DecodeError, Digest, Fault, FrozenState, LogIndex, MemStorage, NodeId,
+    Outcome, PendingUpgrade, Position, Refusal, RestoreError, SnapshotReader, StartError, StateMachine,
+    UnsupportedVersion, Versions,
 };
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +35,8 @@ impl StateMachine for Release {
     fn digest(&self) -> Digest {
         digest(self.events.concat())
     }
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
-        Ok(command[0].into())
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
+        Ok(CommandNeeds::of_version(command[0].into()))
     }
     fn versions(&self) -> Versions {
         self.versions

@@ -9,24 +9,39 @@
 //! server then refuses commands before any write fails: the reserve is for terms, votes, membership changes, and
 //! entries that have already been accepted.
 //!
+//! The state stops growing much earlier (fault D17): the device must have space for a snapshot, even after it has allocated both
+//! segments. The log then has at least a quarter of a segment for deletes.
+//!
 //! The log retries the allocation. Only a write that finds no space at all fails, and then the log is poisoned.
 
 use raft_core::StorageError;
 
-use super::BlockLog;
 use super::segments::{SPARE, Segment};
+use super::{BlockLog, LogOptions};
 use crate::disk::{Disk, FileOperation};
 
 const RESERVE_DIVISOR: u64 = 4;
 
-/// Free space in segments that must remain on the device after a snapshot was written.
-const FREE_SEGMENTS_MIN: u64 = 1;
+/// This part of a segment must remain free on the device after a snapshot was written.
+const SNAPSHOT_MARGIN_DIVISOR: u64 = 8;
+
+/// Compaction frees only whole segments, so a small device gets short ones.
+const SEGMENTS_PER_DEVICE_MIN: u64 = 16;
+
+const SHORTENED_SEGMENT_BYTES_MIN: u64 = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct FreeSpace {
     segment_file_len: u64,
     spare_len: u64,
     spare_requested: bool,
+}
+
+impl LogOptions {
+    pub(super) fn fitted_to(self, disk: &impl Disk) -> Self {
+        let longest = (disk.capacity() / SEGMENTS_PER_DEVICE_MIN).max(SHORTENED_SEGMENT_BYTES_MIN);
+        Self { segment_bytes: self.segment_bytes.min(longest), ..self }
+    }
 }
 
 impl<D: Disk> BlockLog<D> {
@@ -37,7 +52,20 @@ impl<D: Disk> BlockLog<D> {
     }
 
     pub(super) fn has_space_beside_snapshot(&self, bytes: u64) -> bool {
-        self.disk.has_space_for(bytes.saturating_add(self.options.segment_bytes.saturating_mul(FREE_SEGMENTS_MIN)))
+        let segment = self.options.segment_bytes;
+        let is_preparing = self.has_or_expects_spare() && !self.disk.holds(SPARE);
+        let margin = (segment / SNAPSHOT_MARGIN_DIVISOR).saturating_add(if is_preparing { segment } else { 0 });
+        // The device may not have counted these chunks yet.
+        let queued: u64 = self.pending_writes.iter().map(|write| write.chunk_bytes).sum();
+        self.disk.has_space_for(bytes.saturating_add(queued).saturating_add(margin))
+    }
+
+    /// Counts the two segments whether they are allocated or not, so that allocating one does not change the result.
+    pub(super) fn has_space_beside_segments(&self, bytes: u64) -> bool {
+        let segment = self.options.segment_bytes;
+        let spare = if self.has_or_expects_spare() { segment } else { 0 };
+        let unallocated = segment.saturating_mul(2).saturating_sub(self.unused_in_segment().saturating_add(spare));
+        self.disk.has_space_for(bytes.saturating_add(unallocated).saturating_add(segment / RESERVE_DIVISOR))
     }
 
     pub(super) fn reserve_segment(&mut self) -> Result<(), StorageError> {

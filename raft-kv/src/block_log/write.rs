@@ -21,6 +21,8 @@ pub(super) struct PendingWrite {
     pub(super) ticket: u64,
     /// `None` for snapshot chunks, which have no frame.
     end: Option<LogEnd>,
+    /// The size of a snapshot chunk; 0 for other writes.
+    pub(super) chunk_bytes: u64,
 }
 
 struct SubmittedFrame {
@@ -35,6 +37,7 @@ impl<D: Disk> BlockLog<D> {
             return out_of_order(format!("write {}", self.last_write.next().0));
         }
         let has_frame = !matches!(write.op, WriteOp::SnapshotChunk(_) | WriteOp::DiscardSnapshot);
+        let chunk_bytes = if let WriteOp::SnapshotChunk(chunk) = &write.op { chunk.data.len() as u64 } else { 0 };
         let ticket = match write.op {
             WriteOp::HardState(hard_state) => {
                 let frame = self.submit_frame(|out| frame::encode_hard_state(hard_state, out))?;
@@ -49,7 +52,7 @@ impl<D: Disk> BlockLog<D> {
         };
         self.last_write = write.id;
         let end = has_frame.then(|| LogEnd::of(&self.segments, &self.contents));
-        self.pending_writes.push_back(PendingWrite { id: write.id, ticket, end });
+        self.pending_writes.push_back(PendingWrite { id: write.id, ticket, end, chunk_bytes });
         Ok(())
     }
 

@@ -48,7 +48,7 @@ impl<B: AsRef<[u8]>> SingleOperation<B> {
     }
 }
 
-/// Each of these writes copies the old value, which can have 1 MiB.
+/// Each of these writes keeps the old value in memory, which can have 1 MiB.
 const UNDONE_MAX: usize = 128;
 
 impl<B: AsRef<[u8]>, List> Operation<B, List> {
@@ -120,4 +120,4 @@ impl SingleReply {
 }
 
 /// The size of the encoded lengths of a pair.
-const PAIR_LENGTHS_BYTES: usize = 25;
+pub(crate) const PAIR_LENGTHS_BYTES: usize = 25;

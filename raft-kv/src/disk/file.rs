@@ -119,6 +119,11 @@ impl FileDisk {
         entry.ok_or_else(|| DiskError::NoFile { place: self.place_of(file) })
     }
 
+    /// `None` if the file system reports no size, as ramfs does.
+    fn device(&self) -> Option<rustix::fs::StatVfs> {
+        rustix::fs::statvfs(&self.dir).ok().filter(|device| device.f_blocks > 0)
+    }
+
     fn new_file_number(&mut self) -> u64 {
         self.next_file = self.next_file.saturating_add(1);
         self.next_file
@@ -227,6 +232,10 @@ impl Disk for FileDisk {
         if is_busy || was_full || self.names.contains_key(file) || self.queue.prepared().is_some() {
             return;
         }
+        // The file must not take the last free bytes, even for a moment: a snapshot may be using them.
+        if !self.has_space_for(len.saturating_add(len / 4)) {
+            return self.queue.set_full_since(Some(Instant::now()));
+        }
         let number = self.new_file_number();
         self.preparing = queue::prepare(&self.directory, &self.queue, number, file, len);
     }
@@ -243,7 +252,11 @@ impl Disk for FileDisk {
     }
 
     fn has_space_for(&self, bytes: u64) -> bool {
-        rustix::fs::statvfs(&self.dir).map_or(true, |free| free.f_bavail.saturating_mul(free.f_frsize) >= bytes)
+        self.device().is_none_or(|device| device.f_bavail.saturating_mul(device.f_frsize) >= bytes)
+    }
+
+    fn capacity(&self) -> u64 {
+        self.device().map_or(u64::MAX, |device| device.f_blocks.saturating_mul(device.f_frsize))
     }
 
     fn settle(&mut self, operations: &[FileOperation<'_>]) -> Result<(), DiskError> {

@@ -1,5 +1,7 @@
 //! Parses an unsigned number.
 
+use std::sync::LazyLock;
+
 use num_bigint::{BigInt, BigUint};
 
 use super::Literal;
@@ -29,8 +31,9 @@ pub(super) fn to_float(value: &BigInt) -> Option<f64> {
 }
 
 pub(super) fn is_too_long(value: &BigInt) -> bool {
+    static LIMIT: LazyLock<BigUint> = LazyLock::new(|| BigUint::from(10_u32).pow(MAX_DIGITS));
     // 10^4300 has 14285 bits. Shorter integers need no exact comparison.
-    value.bits() >= 14_285 && *value.magnitude() >= BigUint::from(10_u32).pow(MAX_DIGITS)
+    value.bits() >= 14_285 && *value.magnitude() >= *LIMIT
 }
 
 fn radix(cursor: &mut Cursor<'_>) -> Option<u32> {

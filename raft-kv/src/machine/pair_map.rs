@@ -1,13 +1,16 @@
 //! An ordered map that can be frozen without copying its pairs, so that another thread can write a snapshot.
 //!
 //! ```text
-//!   changes       b'    (d removed)   x      written while a frozen view shares the base
-//!   base       a  b  c  d  e                 the view reads this
+//!   changes       b'                 x       written while a frozen view shares the base
+//!   removed             ├──┤
+//!   base       a  b  c  d  e  f              the view reads this
 //! ```
 //!
-//! Once the view is dropped, writes go to the base again. Each of them also moves a few changes there, so no single
-//! command pays for all of them.
+//! Removed keys are recorded as runs, so that a scan skips any number of them in one step (fault P6).
+//!
+//! Once the view is dropped, each write and each tick moves a few changes to the base, so no single command pays for all of them.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::iter;
 use std::ops::Bound;
@@ -18,33 +21,27 @@ use super::store::StoredValue;
 
 #[derive(Debug, Default)]
 pub(super) struct PairMap {
-    base: Arc<Base>,
-    /// Takes precedence over `base`. `None` stands for a removed key.
-    changes: Changes,
+    base: Arc<Pairs>,
+    /// Takes precedence over `base` and `removed`.
+    changes: Pairs,
+    /// The first and the last key of each run of removed keys. Invariant: both are in `base`, and so is a key between any two runs.
+    removed: BTreeMap<CanonicalKey, CanonicalKey>,
     len: usize,
 }
 
-type Base = BTreeMap<CanonicalKey, StoredValue>;
-
-type Changes = BTreeMap<CanonicalKey, Option<StoredValue>>;
-
-/// The place where a key is written.
-enum Place<'a> {
-    Base(&'a mut Base),
-    Change(&'a mut Option<StoredValue>),
-}
+type Pairs = BTreeMap<CanonicalKey, StoredValue>;
 
 /// Copies the pairs. A clone may live long, as the initial state of a server does, and the changes would grow meanwhile.
 impl Clone for PairMap {
     fn clone(&self) -> Self {
-        Self { base: Arc::new(Base::clone(&self.base)), ..self.freeze() }
+        Self { base: Arc::new(Pairs::clone(&self.base)), ..self.freeze() }
     }
 }
 
 impl PairMap {
     /// Returns a view that shares the base.
     pub(super) fn freeze(&self) -> Self {
-        Self { base: self.base.clone(), changes: self.changes.clone(), len: self.len }
+        Self { base: self.base.clone(), changes: self.changes.clone(), removed: self.removed.clone(), len: self.len }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -54,15 +51,8 @@ impl PairMap {
     pub(super) fn get(&self, canonical: &[u8]) -> Option<&StoredValue> {
         // Short keys are compared faster as `CanonicalKey` than as slices.
         match CanonicalKey::short(canonical) {
-            Some(short) => self.changes.get(&short).map_or_else(|| self.base.get(&short), Option::as_ref),
-            None => self.changes.get(canonical).map_or_else(|| self.base.get(canonical), Option::as_ref),
-        }
-    }
-
-    pub(super) fn get_mut(&mut self, canonical: &CanonicalKey) -> Option<&mut StoredValue> {
-        match place(&mut self.base, &mut self.changes, canonical) {
-            Place::Base(base) => base.get_mut(canonical),
-            Place::Change(change) => change.as_mut(),
+            Some(short) => self.find(&short),
+            None => self.find(canonical),
         }
     }
 
@@ -77,18 +67,25 @@ impl PairMap {
             is_new = true;
             create()
         };
-        let stored = match place(&mut self.base, &mut self.changes, &canonical) {
-            Place::Base(base) => base.entry(canonical).or_insert_with(create),
-            Place::Change(change) => change.get_or_insert_with(create),
+        let stored = if self.prepare_base(&canonical) {
+            Arc::make_mut(&mut self.base).entry(canonical).or_insert_with(create)
+        } else {
+            let before = self.find_in_base(&canonical).cloned();
+            self.changes.entry(canonical).or_insert_with(|| before.unwrap_or_else(create))
         };
         self.len = self.len.saturating_add(is_new.into());
         (stored, is_new)
     }
 
     pub(super) fn remove(&mut self, canonical: &CanonicalKey) -> Option<StoredValue> {
-        let removed = match place(&mut self.base, &mut self.changes, canonical) {
-            Place::Base(base) => base.remove(canonical),
-            Place::Change(change) => change.take(),
+        let removed = if self.prepare_base(canonical) {
+            Arc::make_mut(&mut self.base).remove(canonical)
+        } else {
+            let before = self.find_in_base(canonical).cloned();
+            if before.is_some() {
+                self.add_to_runs(canonical);
+            }
+            self.changes.remove(canonical).or(before)
         };
         self.len = self.len.saturating_sub(removed.is_some().into());
         removed
@@ -96,43 +93,93 @@ impl PairMap {
 
     /// The pairs from `start` on, in the order of their keys.
     pub(super) fn range(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&CanonicalKey, &StoredValue)> + use<'_> {
-        let mut base = self.base.range::<[u8], _>((start, Bound::Unbounded)).peekable();
+        let mut all = self.base.range::<[u8], _>((start, Bound::Unbounded));
+        let remaining = iter::from_fn(move || {
+            let pair = all.next()?;
+            let Some(last) = self.end_of_run(pair.0) else { return Some(pair) };
+            all = self.base.range::<CanonicalKey, _>((Bound::Excluded(last), Bound::Unbounded));
+            all.next()
+        });
+        let mut base = remaining.peekable();
         let mut changes = self.changes.range::<[u8], _>((start, Bound::Unbounded)).peekable();
         iter::from_fn(move || {
-            while let Some((changed, change)) =
-                changes.next_if(|(changed, _)| base.peek().is_none_or(|(next, _)| changed <= next))
-            {
-                base.next_if(|(next, _)| *next == changed);
-                if let Some(stored) = change {
-                    return Some((changed, stored));
-                }
-            }
-            base.next()
+            let change = changes.next_if(|(changed, _)| base.peek().is_none_or(|(next, _)| changed <= next));
+            let Some((changed, _)) = change else { return base.next() };
+            base.next_if(|(next, _)| *next == changed);
+            change
         })
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&CanonicalKey, &StoredValue)> {
         self.range(Bound::Unbounded)
     }
-}
 
-/// Returns a place that has the current value of this key.
-fn place<'a>(base: &'a mut Arc<Base>, changes: &'a mut Changes, canonical: &CanonicalKey) -> Place<'a> {
-    if Arc::strong_count(base) > 1 {
-        return Place::Change(changes.entry(canonical.clone()).or_insert_with(|| base.get(canonical).cloned()));
-    }
-    // Nobody else has the base, so this does not copy it.
-    let base = Arc::make_mut(base);
-    if !changes.is_empty() {
-        let own = changes.remove_entry(canonical);
-        for (canonical, change) in own.into_iter().chain(iter::from_fn(|| changes.pop_first()).take(MERGED_PER_WRITE)) {
-            match change {
-                Some(stored) => base.insert(canonical, stored),
-                None => base.remove(&canonical),
-            };
+    /// Moves up to `count` changes to the base, unless a view shares it. Removals come first: a run must not cover a new key.
+    pub(super) fn merge(&mut self, count: usize) {
+        if self.changes.is_empty() && self.removed.is_empty() {
+            return;
+        }
+        let Some(base) = Arc::get_mut(&mut self.base) else { return };
+        for _ in 0..count {
+            if let Some((first, last)) = self.removed.pop_first() {
+                base.remove(&first);
+                if let Some((next, _)) = base.range(first..=last.clone()).next() {
+                    self.removed.insert(next.clone(), last);
+                }
+            } else if let Some((canonical, stored)) = self.changes.pop_first() {
+                base.insert(canonical, stored);
+            } else {
+                return;
+            }
         }
     }
-    Place::Base(base)
+
+    /// Returns whether this key can be written in the base, which then has its current value and is not shared.
+    fn prepare_base(&mut self, canonical: &CanonicalKey) -> bool {
+        self.merge(MERGED_PER_WRITE);
+        if Arc::strong_count(&self.base) > 1 || !self.removed.is_empty() {
+            return false;
+        }
+        if let Some((canonical, stored)) = self.changes.remove_entry(canonical) {
+            Arc::make_mut(&mut self.base).insert(canonical, stored);
+        }
+        true
+    }
+
+    fn find<K: Ord + ?Sized>(&self, canonical: &K) -> Option<&StoredValue>
+    where
+        CanonicalKey: Borrow<K>,
+    {
+        self.changes.get(canonical).or_else(|| self.find_in_base(canonical))
+    }
+
+    fn find_in_base<K: Ord + ?Sized>(&self, canonical: &K) -> Option<&StoredValue>
+    where
+        CanonicalKey: Borrow<K>,
+    {
+        let (canonical, stored) = self.base.get_key_value(canonical)?;
+        self.end_of_run(canonical).is_none().then_some(stored)
+    }
+
+    /// The last key of the run that covers this key.
+    #[inline]
+    fn end_of_run(&self, canonical: &CanonicalKey) -> Option<&CanonicalKey> {
+        if self.removed.is_empty() {
+            return None;
+        }
+        let (_, last) = self.removed.range::<CanonicalKey, _>(..=canonical).next_back()?;
+        (canonical <= last).then_some(last)
+    }
+
+    /// Joins a key of the base with the runs directly before and after it.
+    fn add_to_runs(&mut self, canonical: &CanonicalKey) {
+        let previous = self.base.range::<CanonicalKey, _>(..canonical).next_back().map(|(key, _)| key);
+        let next = self.base.range::<CanonicalKey, _>((Bound::Excluded(canonical), Bound::Unbounded)).next();
+        let before = self.removed.range::<CanonicalKey, _>(..canonical).next_back();
+        let first = before.filter(|(_, last)| Some(*last) == previous).map_or(canonical, |(first, _)| first).clone();
+        let last = next.and_then(|(next, _)| self.removed.remove(next)).unwrap_or_else(|| canonical.clone());
+        self.removed.insert(first, last);
+    }
 }
 
 /// The changes are merged after an eighth of the writes that caused them.
@@ -181,6 +228,22 @@ mod tests {
         assert_eq!((initial.base.len(), map.base.len(), map.changes.len()), (0, 1, 0));
     }
 
+    #[test]
+    fn p6_removed_neighbours_are_one_run_that_is_merged_without_a_write() {
+        let mut map = PairMap::default();
+        (0..=200).for_each(|number| _ = map.get_or_insert_with(key(number), || written_at(1)));
+        let view = map.freeze();
+        (1..200).step_by(2).chain((2..200).step_by(2)).for_each(|number| _ = map.remove(&key(number)));
+        map.get_or_insert_with(key(50), || written_at(2));
+        let expected = [(0, 1), (50, 2), (200, 1)];
+        assert_eq!((map.removed.len(), from(&map, 0), view.iter().count()), (1, expected.into(), 201));
+        drop(view);
+        for left in [101, 3] {
+            map.merge(100);
+            assert_eq!((map.base.len(), from(&map, 0)), (left, expected.into()));
+        }
+    }
+
     proptest! {
         #[test]
         fn the_map_and_its_views_behave_like_plain_maps(
@@ -192,10 +255,11 @@ mod tests {
                 match action {
                     0 => views.push((map.freeze(), plain.clone())),
                     1 => views.clear(),
-                    2..10 => prop_assert_eq!(map.remove(&key(number)).map(|old| old.written.0), plain.remove(&number)),
+                    2 => map.merge(number.into()),
+                    3..10 => prop_assert_eq!(map.remove(&key(number)).map(|old| old.written.0), plain.remove(&number)),
                     10..16 => {
-                        map.get_mut(&key(number)).into_iter().for_each(|stored| *stored = written_at(index));
-                        plain.entry(number).and_modify(|written| *written = index);
+                        *map.get_or_insert_with(key(number), StoredValue::default).0 = written_at(index);
+                        plain.insert(number, index);
                     }
                     _ => {
                         let (_, is_new) = map.get_or_insert_with(key(number), || written_at(index));

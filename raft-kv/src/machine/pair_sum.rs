@@ -20,6 +20,11 @@ impl PairSum {
         self.0.add(hash);
     }
 
+    /// Undoes [`remove`](Self::remove).
+    pub(super) fn put_back(&mut self, stored: &StoredValue) {
+        self.0.add(stored.hash);
+    }
+
     pub(super) fn remove(&mut self, stored: &StoredValue) {
         self.0.remove(stored.hash);
     }

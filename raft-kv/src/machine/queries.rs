@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::store::{Store, StoredValue, owned_value};
 use super::{KvMachine, count};
 use crate::codec;
-use crate::command::{QUERIES_MAX, Query, QueryReply, SCAN_BYTES_MAX, SingleQuery, SingleReply};
+use crate::command::{QUERIES_MAX, Query, QueryReply, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleQuery, SingleReply};
 
 impl KvMachine {
     /// Returns an encoded [`QueryReply`].
@@ -23,15 +23,20 @@ impl KvMachine {
         if queries.len() > QUERIES_MAX {
             return QueryReply::Malformed { what: "too many queries: the limit is 1024".into() }.encode();
         }
-        let (mut replies, mut bytes) = (Vec::with_capacity(queries.len()), 0_usize);
+        let (mut replies, mut bytes, mut pairs) = (Vec::with_capacity(queries.len()), 0_usize, 0_usize);
         for query in queries {
             let Ok(reply) = match query {
                 Query::Get { key } => Ok(self.answer_get(&key)),
+                // Many small pairs take far longer than one large value (fault P6).
+                Query::Scan { .. } if count(pairs) >= SCAN_PAIRS_MAX.into() => break,
                 query => self.store.answer(query, count(self.sessions.count())).map(BorrowedReply::Other),
             };
-            bytes = bytes.saturating_add(reply.bytes());
-            if !replies.is_empty() && bytes > SCAN_BYTES_MAX {
+            if bytes > 0 && bytes.saturating_add(reply.bytes()) > SCAN_BYTES_MAX {
                 break;
+            }
+            bytes = bytes.saturating_add(reply.bytes());
+            if let BorrowedReply::Other(QueryReply::Page { pairs: page, .. }) = &reply {
+                pairs = pairs.saturating_add(page.len());
             }
             replies.push(reply);
         }

@@ -494,7 +494,8 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
     let intact = run.machine.digest();
     let good = run.machine.encoded();
     let set = |run: &mut Run, value: &str| {
-        run.machine.store.pairs.get_mut(&key_of("'b'").canonical[..].into()).unwrap().set_value(&value_of(value).0);
+        let canonical = key_of("'b'").canonical[..].into();
+        run.machine.store.pairs.get_or_insert_with(canonical, StoredValue::default).0.set_value(&value_of(value).0);
     };
     set(&mut run, "3");
     assert_eq!(run.machine.digest(), intact, "the incremental digest does not notice");
@@ -588,7 +589,7 @@ fn n2_random_bytes_get_a_reply_and_change_nothing() {
 #[test]
 fn v1_only_a_complete_command_passes_the_check() {
     let command = write(1, 1, 0, put("1", "2")).encode();
-    assert_eq!(KvMachine::check_command(&command), Ok(1));
+    assert_eq!(KvMachine::check_command(&command), Ok(CommandNeeds::of_version(1)));
     assert!(KvMachine::check_command(&command[..command.len() - 1]).is_err());
     assert!(KvMachine::check_command(&[&command[..], &[0]].concat()).is_err());
 }
@@ -734,6 +735,65 @@ fn n5_the_replies_and_the_undo_copies_of_a_transaction_are_limited() {
         let reply = run.apply(&write(session, run.index, run.index - 1, transaction(operations)));
         assert_eq!(matches!(reply, KvReply::Done { .. }), is_accepted, "{reply}");
     }
+}
+
+#[test]
+fn p6_a_reply_that_is_too_large_is_still_compared_with_the_expected_one() {
+    let (mut run, session) = Run::with_session();
+    let large = raw_value(vec![7; SCAN_BYTES_MAX]);
+    run.outcome(session, 1, raw_put(raw_key("k"), large.clone()));
+    let get = |expected: Option<Value>| Operation::Read {
+        query: Query::Get { key: Bytes::from("k") }.into(),
+        expected: expected.map(|value| QueryReply::Value { value: Some(value) }.into()),
+    };
+    for (number, expected, commits) in [(2, large, true), (3, raw_value("v"), false)] {
+        let outcome = run.outcome(session, number, transaction([get(None), get(Some(expected))]));
+        assert!(matches!(outcome, Transaction { committed, .. } if committed == commits), "{outcome}");
+    }
+    let scan = Query::Scan { prefix: None, after: None, limit: 1 };
+    assert_eq!([0, 1].map(|read_bytes| run.machine.store.is_too_large(&scan, None, read_bytes)), [false, true]);
+}
+
+#[test]
+fn p6_an_undo_copies_no_large_value_even_during_a_snapshot() {
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, raw_put(raw_key("k"), raw_value(vec![7; 100_000])));
+    let (address, frozen) = (run.machine.value(b"k").unwrap().as_ptr(), run.machine.snapshot());
+    let undone = [raw_put(raw_key("k"), raw_value("v")), Operation::Delete { key: raw_key("k") }, swap("1", "2", "3")];
+    assert!(matches!(run.outcome(session, 2, transaction(undone)), Transaction { committed: false, .. }));
+    assert_eq!(run.machine.value(b"k").unwrap().as_ptr(), address);
+    assert!(frozen.into_bytes().is_ok() && run.machine.snapshot().into_bytes().is_ok());
+}
+
+#[test]
+fn p6_several_scans_end_after_a_page_of_pairs() {
+    let (mut run, session) = Run::with_session();
+    run.outcome(session, 1, transaction((0..1024).map(|key| put(&key.to_string(), "1")).collect::<Vec<_>>()));
+    let queries = vec![Query::Scan { prefix: None, after: None, limit: u32::MAX }; QUERIES_MAX];
+    assert!(matches!(run.query(&Query::Several { queries }), QueryReply::Several { replies } if replies.len() == 4));
+}
+
+#[test]
+fn d17_the_size_follows_every_change_and_covers_a_snapshot() {
+    let (mut run, session) = Run::with_session();
+    let long = format!("'{}'", "a".repeat(5000));
+    let operations = [
+        put("1", &long),
+        put(&long, "2"),
+        swap(&long, "2", &long),
+        transaction([delete("1"), put("2", &long), put(&long, "3"), swap("3", "3", "3")]),
+        put("1", "1"),
+        Operation::Add { key: key_of("1"), amount: 100_000 },
+    ];
+    for (number, operation) in (1..).zip(operations) {
+        run.outcome(session, number, operation);
+        let mut restored = KvMachine::default();
+        restored.restore_from(&run.machine.encoded()).unwrap();
+        assert_eq!(run.machine.size(), restored.size());
+    }
+    assert!(run.machine.size() >= Some(count(run.machine.encoded().len())));
+    run.outcome(session, 7, transaction([delete("1"), delete(&long)]));
+    assert_eq!(run.machine.size(), Some(0));
 }
 
 #[test]

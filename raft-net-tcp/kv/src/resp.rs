@@ -15,8 +15,8 @@
 //!
 //! `docs/OPERATIONS.md` lists the most important ones. In addition:
 //!
-//! * `GET` also returns the text of a str and the digits of an int that another client has stored, and `WRONGTYPE` for
-//!   other literals. `SCAN` omits keys that are not bytes; `DBSIZE` counts them.
+//! * `GET` also returns the text of a str and up to 148 digits of an int that another client has stored, and
+//!   `WRONGTYPE` for other literals. `SCAN` omits keys that are not bytes; `DBSIZE` counts them.
 //! * `CAS key expected new` returns 1 if the value was `expected` and is now `new`, else 0.
 //! * `SET key value GET` also stores the value if it replies with `WRONGTYPE`.
 //! * In a transaction, a `CAS` that does not swap undoes everything, and `EXEC` returns null.
@@ -69,6 +69,13 @@ struct RedisServer {
     open: OpenConnections,
 }
 
+struct WriteError {
+    /// For the client.
+    reply: String,
+    /// Whether the write was refused because a disk or the quota is full.
+    lacks_space: bool,
+}
+
 /// Serves Redis clients on `address`, for the server with this inbox, whose state machine must be a
 /// [`KvMachine`](raft_kv::KvMachine). The port has the protections of [`Tcp::listen`]. Clients must send
 /// `password` with `AUTH`, and can then read and write all keys.
@@ -108,7 +115,7 @@ impl RedisServer {
         Ok(ServerInfo { status, keys, clients: self.open.len() })
     }
 
-    async fn write(&self, operations: OneOrMore<&SingleOperation>) -> Result<Vec<SingleOutcome>, String> {
+    async fn write(&self, operations: OneOrMore<&SingleOperation>) -> Result<Vec<SingleOutcome>, WriteError> {
         let operation = match &operations[..] {
             [one] => BorrowedOperation::Single(one),
             operations => BorrowedOperation::Transaction(Operation::Transaction { operations }),
@@ -117,17 +124,27 @@ impl RedisServer {
         self.apply(&operation, bytes).await.map(OperationOutcome::into_singles)
     }
 
-    /// `bytes` estimates the size of the operation. The error is the reply to the client.
-    async fn apply(&self, operation: &impl Serialize, bytes: usize) -> Result<OperationOutcome, String> {
+    /// `bytes` estimates the size of the operation.
+    async fn apply(&self, operation: &impl Serialize, bytes: usize) -> Result<OperationOutcome, WriteError> {
         let mut command = Vec::with_capacity(bytes);
         command.extend_from_slice(DIRECT_PREFIX);
         codec::encode_into(operation, &mut command);
-        let (_, reply) = self.inbox.write(command).await.map_err(error_reply)?;
+        let (_, reply) = self.inbox.write(command).await?;
         match KvReply::decode(&reply) {
             Ok(KvReply::Done { outcome, .. }) => Ok(outcome),
-            Ok(KvReply::Malformed { what }) => Err(format!("ERR {what}")),
-            _ => Err(error_reply(Error::ReplyLost)),
+            Ok(KvReply::Malformed { what }) => Err(WriteError { reply: format!("ERR {what}"), lacks_space: false }),
+            _ => Err(Error::ReplyLost.into()),
         }
+    }
+
+    /// A transaction that only reads is a query, so that it does not enter the log (fault P6).
+    async fn execute(&self, operations: Vec<SingleOperation>, bytes: usize) -> Result<OperationOutcome, String> {
+        let Some(queries) = transaction::only_queries(&operations) else {
+            let operation: Operation = Operation::Transaction { operations };
+            return self.apply(&operation, bytes).await.map_err(|error| error.reply);
+        };
+        let replies = if queries.is_empty() { Vec::new() } else { self.read(queries).await? };
+        Ok(transaction::outcome_of_reads(&operations, replies))
     }
 
     /// Returns at least one reply, and as many more as fit into a response. All are from the same state.
@@ -142,12 +159,22 @@ impl RedisServer {
     }
 }
 
+impl From<Error> for WriteError {
+    fn from(error: Error) -> Self {
+        let lacks_space =
+            matches!(error, Error::NotApplied(Rejection::Refused(Refusal::DiskFull | Refusal::QuotaExceeded { .. })));
+        Self { reply: error_reply(error), lacks_space }
+    }
+}
+
 /// The first word is a code that clients act on, see `docs/OPERATIONS.md`.
 fn error_reply(error: Error) -> String {
     match error {
         Error::OutcomeUnknown | Error::ReplyLost => format!("UNKNOWN {error}"),
+        Error::NotApplied(Rejection::Refused(Refusal::QuotaExceeded { .. })) => format!("OOM {error}"),
         Error::NotApplied(
-            Rejection::Refused(Refusal::TooLarge { .. } | Refusal::Undecodable) | Rejection::Panicked { .. },
+            Rejection::Refused(Refusal::TooLarge { .. } | Refusal::TooMuchWork | Refusal::Undecodable)
+            | Rejection::Panicked { .. },
         )
         | Error::Stopped(ServerError::Halted(_)) => format!("ERR {error}"),
         error => format!("TRYAGAIN {error}"),

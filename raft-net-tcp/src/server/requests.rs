@@ -109,6 +109,7 @@ impl TcpState {
             inbox.inspect(move |server| (server.status(), server.election(timeout), server.applied_commands())).await?;
         // Older clients could not decode another field. The other reasons follow from the existing ones.
         let behind = (status.readiness == Readiness::CatchingUp).then(|| format!("not ready: {}", status.readiness));
+        let quota = status.growth_refusal.filter(|refusal| matches!(refusal, Refusal::QuotaExceeded { .. }));
         let peers = lock(&self.peers);
         Ok(ServerStatus {
             id: status.id,
@@ -127,7 +128,12 @@ impl TcpState {
             connected: peers.connected().collect(),
             cut: peers.cut_links.iter().copied().collect(),
             has_free_space: status.has_free_space,
-            remarks: inbox.remarks().into_iter().chain(behind).collect(),
+            remarks: inbox
+                .remarks()
+                .into_iter()
+                .chain(behind)
+                .chain(quota.map(|refusal| refusal.to_string()))
+                .collect(),
             history: status.history,
             refused: status.refused,
             snapshot_progress: status.snapshot_progress,

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{
-    Action, Configuration, DecodeError, Digest, DurableState, Entry, Event, FrozenState, HardState, Incarnation,
-    LogIndex, LogTime, Position, RestoreError, SnapshotError, SnapshotMeta, SnapshotReader, StateMachine, Storage,
-    StorageError, Term, Versions, Write, WriteId,
+    Action, CommandNeeds, Configuration, DecodeError, Digest, DurableState, Entry, Event, FrozenState, HardState,
+    Incarnation, LogIndex, LogTime, Position, RestoreError, SnapshotError, SnapshotMeta, SnapshotReader, StateMachine,
+    Storage, StorageError, Term, Versions, Write, WriteId,
 };
 
 use super::tap::{STRIDE, Tap};
@@ -82,6 +82,7 @@ impl<S: Storage> Storage for WatchedStorage<S> {
             fn commit_index(&self) -> LogIndex;
             fn has_free_space(&self) -> bool;
             fn has_space_for_snapshot(&self, bytes: u64) -> bool;
+            fn has_space_for_growth(&self, bytes: u64) -> bool;
         }
     }
 
@@ -111,6 +112,8 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
     delegate::delegate! {
         to self.inner {
             fn query(&self, query: &[u8]) -> Bytes;
+            fn size(&self) -> Option<u64>;
+            fn release_memory(&mut self);
             fn versions(&self) -> Versions;
             fn next_deadline(&self) -> Option<Duration>;
             fn durable(&mut self) -> Option<&mut dyn DurableState>;
@@ -146,7 +149,7 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
         }
     }
 
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         M::check_command(split_tag(command).0)
     }
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{
-    DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position, RestoreError,
-    SnapshotReader, StateMachine, Versions,
+    CommandNeeds, DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position,
+    RestoreError, SnapshotReader, StateMachine, Versions,
 };
 use rand::RngExt;
 
@@ -127,6 +127,8 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
         to self.inner {
             fn query(&self, query: &[u8]) -> Bytes;
             fn digest(&self) -> Digest;
+            fn size(&self) -> Option<u64>;
+            fn release_memory(&mut self);
             fn versions(&self) -> Versions;
             fn next_deadline(&self) -> Option<Duration>;
         }
@@ -155,7 +157,7 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
             .map_err(|DatabaseError { what }| RestoreError { what })
     }
 
-    fn check_command(command: &[u8]) -> Result<u32, DecodeError> {
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         M::check_command(command)
     }
 

@@ -118,7 +118,12 @@ impl RedisCommand {
 }
 
 impl ReadCommand {
-    /// Whether other tasks need a turn after the reply: to compare a pattern with long keys can take 10 ms (fault P4).
+    /// The part of [`QUERIES_MAX`] that it takes in a batch. A short cursor may stand for a key of 64 KiB (fault P6).
+    pub(super) fn weight(&self) -> usize {
+        if matches!(self.form, ReadReplyForm::Page(_)) { SCAN_WEIGHT } else { self.queries.len() }
+    }
+
+    /// Whether other tasks need a turn after the reply: to compare a pattern with long keys can take 1 ms (fault P4).
     pub(super) const fn is_slow(&self) -> bool {
         matches!(self.form, ReadReplyForm::Page(Some(_)))
     }
@@ -165,6 +170,10 @@ impl WriteCommand {
     /// `CAS` and queries cannot be grouped: if they fail, the whole transaction is undone.
     pub(super) const fn can_be_grouped(&self) -> bool {
         !matches!(self.form, WriteReplyForm::Swap | WriteReplyForm::OldValue)
+    }
+
+    pub(super) fn may_grow(&self) -> bool {
+        self.operations.iter().any(Operation::may_grow)
     }
 
     pub(super) fn reply(&self, outcomes: &[OperationOutcome], out: &mut ReplyBuffer) {
@@ -314,10 +323,10 @@ fn value_or_null(value: Option<&Value>, out: &mut ReplyBuffer) {
 
 /// Compares the pattern with at least one key. If the page would take too long, the next one continues it.
 fn page(pairs: &[Pair], more: bool, pattern: Option<&[u8]>, cursors: &mut ScanCursors, out: &mut ReplyBuffer) {
-    let mut steps = 0_usize;
+    let mut bytes = 0_usize;
     let compared = pairs.iter().take_while(|pair| {
-        let continues = steps < PAGE_STEPS_MAX;
-        steps = steps.saturating_add(pair.key.canonical.len().saturating_mul(pattern.map_or(0, <[u8]>::len)));
+        let continues = pattern.is_none() || bytes < MATCHED_BYTES_MAX;
+        bytes = bytes.saturating_add(pair.key.canonical.len());
         continues
     });
     let all = pairs.len();
@@ -342,9 +351,11 @@ fn text(value: &Value) -> Option<Cow<'_, [u8]>> {
     if let Some(bytes) = Literal::decode_bytes(&value.0) {
         return Some(bytes.into());
     }
-    match Literal::decode(&value.0).ok()? {
-        Literal::Str(text) => Some(text.into_bytes().into()),
-        Literal::Int(number) => Some(number.to_string().into_bytes().into()),
+    if let Some(text) = Literal::decode_str(&value.0) {
+        return Some(text.as_bytes().into());
+    }
+    match (value.0.len() <= DECODED_BYTES_MAX).then(|| Literal::decode(&value.0))? {
+        Ok(Literal::Int(number)) => Some(number.to_string().into_bytes().into()),
         _ => None,
     }
 }
@@ -366,14 +377,19 @@ fn unknown_command(words: &[&[u8]]) -> String {
 
 const SCAN_COUNT: u32 = 10;
 
-/// Takes a few milliseconds.
-const PAGE_STEPS_MAX: usize = 1 << 22;
+const SCAN_WEIGHT: usize = QUERIES_MAX / 16;
+
+/// The time of a comparison depends only on the length of the key. These bytes take less than a millisecond.
+const MATCHED_BYTES_MAX: usize = 48 << 10;
+
+/// Decoding a large container, or printing a large int, would block the event loop (fault P6).
+const DECODED_BYTES_MAX: usize = 64;
 
 const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 const SET_SYNTAX: &str = "ERR syntax error: use SET key value [NX | XX] [GET], this server has no expiration";
 const SCAN_SYNTAX: &str = "ERR syntax error: use SCAN cursor [MATCH pattern] [COUNT count]";
 const WRONG_TYPE: &str =
-    "WRONGTYPE the value is a Python literal other than bytes, str or int: read it with client get";
+    "WRONGTYPE the value is a Python literal other than bytes, str or a small int: read it with client get";
 const UNKNOWN_CURSOR: &str =
     "ERR unknown cursor: it has expired, or is from another server or before a restart: start again with 0";
 pub(super) const UNEXPECTED_REPLY: &str =
@@ -445,6 +461,12 @@ mod tests {
         assert_eq!(reply("get k", &[QueryReply::Value { value: None }]), "$-1\r\n");
         assert!(reply("get k", &[value("[1]")]).starts_with("-WRONGTYPE "));
         assert_eq!(reply("mget k l", &[value("[1]"), value("1")]), "*2\r\n$-1\r\n$1\r\n1\r\n");
+    }
+
+    #[test]
+    fn p6_a_huge_int_is_not_printed() {
+        assert!(reply("get k", &[value(&"9".repeat(148))]).starts_with("$148\r\n999"));
+        assert!(reply("get k", &[value(&"9".repeat(4300))]).starts_with("-WRONGTYPE "));
     }
 
     #[test]

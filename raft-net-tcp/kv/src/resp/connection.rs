@@ -17,14 +17,14 @@ use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::RedisServer;
-use super::command::{ReadCommand, RedisCommand, WriteCommand};
+use super::command::{OneOrMore, ReadCommand, RedisCommand, WriteCommand};
 use super::open_connections::ConnectionUsage;
 use super::parser::{ProtocolError, READ_BYTES, RespParser};
 use super::read_ahead::ReadAhead;
 use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::transaction::{RedisTransaction, TransactionCommand};
+use super::{RedisServer, WriteError};
 
 pub(super) struct RedisConnection {
     server: Rc<RedisServer>,
@@ -174,13 +174,13 @@ impl RedisConnection {
     }
 
     fn group_reads(&mut self, first: ReadCommand) -> VecDeque<ReadCommand> {
-        let mut count = first.queries.len();
+        let mut count = first.weight();
         let mut reads = VecDeque::from([first]);
         // The parser repeats an error, so the next batch reports it.
         while let Ok(Some(command)) = self.next_command() {
             match command {
-                RedisCommand::Read(read) if count.saturating_add(read.queries.len()) <= QUERIES_MAX => {
-                    count = count.saturating_add(read.queries.len());
+                RedisCommand::Read(read) if count.saturating_add(read.weight()) <= QUERIES_MAX => {
+                    count = count.saturating_add(read.weight());
                     reads.push_back(read);
                 }
                 other => {
@@ -284,9 +284,9 @@ impl RedisConnection {
 
     async fn execute_transaction(&mut self) {
         let mut transaction = core::mem::take(&mut self.transaction);
-        match transaction.operation() {
+        match transaction.operations() {
             Ok(None) => self.replies.null_array(),
-            Ok(Some(operation)) => match self.server.apply(&operation, transaction.bytes()).await {
+            Ok(Some(operations)) => match self.server.execute(operations, transaction.bytes()).await {
                 Ok(outcome) => transaction.reply(outcome, &self.server.cursors, &mut self.replies).await,
                 Err(error) => self.replies.error(&error),
             },
@@ -332,19 +332,33 @@ impl RedisConnection {
         let writes = self.group_writes(first);
         let outcomes = match self.server.write(writes.iter().flat_map(|write| &write.operations).collect()).await {
             Ok(outcomes) => outcomes,
-            Err(error) => {
-                for write in &writes {
-                    self.transaction.on_write(&write.operations, &[]);
-                    self.replies.error(&error);
-                }
-                return;
-            }
+            Err(error) => return Box::pin(self.fail_writes(&writes, &error)).await,
         };
         let mut rest = &outcomes[..];
         for write in &writes {
             let own = rest.split_off(..write.operations.len()).unwrap_or_default();
             self.transaction.on_write(&write.operations, own);
             write.reply(own, &mut self.replies);
+        }
+    }
+
+    /// A delete needs no space, even if it was grouped with commands that do (fault D17).
+    async fn fail_writes(&mut self, writes: &[WriteCommand], error: &WriteError) {
+        let is_repeated = |write: &WriteCommand| error.lacks_space && !write.may_grow();
+        let deletes: OneOrMore<_> = writes.iter().filter(|it| is_repeated(it)).flat_map(|it| &it.operations).collect();
+        let repeated = if deletes.is_empty() { Ok(Vec::new()) } else { self.server.write(deletes).await };
+        let mut rest = repeated.as_deref();
+        for write in writes {
+            let outcomes = match &mut rest {
+                _ if !is_repeated(write) => Err(error),
+                Ok(rest) => Ok(rest.split_off(..write.operations.len()).unwrap_or_default()),
+                Err(error) => Err(*error),
+            };
+            self.transaction.on_write(&write.operations, outcomes.unwrap_or_default());
+            match outcomes {
+                Ok(outcomes) => write.reply(outcomes, &mut self.replies),
+                Err(error) => self.replies.error(&error.reply),
+            }
         }
     }
 }

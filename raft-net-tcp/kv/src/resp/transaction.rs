@@ -13,7 +13,7 @@ use raft_kv::{
 };
 use tokio::task::yield_now;
 
-use super::command::RedisCommand;
+use super::command::{OneOrMore, RedisCommand};
 use super::cursors::ScanCursors;
 use super::reply_buffer::ReplyBuffer;
 
@@ -167,8 +167,8 @@ impl RedisTransaction {
         out.error(error);
     }
 
-    /// Returns the operation for `EXEC`, or `None` if a watched key is already known to have changed.
-    pub(super) fn operation(&mut self) -> Result<Option<Operation>, &'static str> {
+    /// Returns the operations for `EXEC`, or `None` if a watched key is already known to have changed.
+    pub(super) fn operations(&mut self) -> Result<Option<Vec<SingleOperation>>, &'static str> {
         if self.has_error {
             return Err("EXECABORT Transaction discarded because of previous errors.");
         }
@@ -176,7 +176,7 @@ impl RedisTransaction {
             return Err("EXECABORT Transaction discarded because WATCH has failed: begin again with WATCH");
         }
         let operations = core::mem::take(&mut self.operations);
-        Ok((!self.has_seen_created_key).then_some(Operation::Transaction { operations }))
+        Ok((!self.has_seen_created_key).then_some(operations))
     }
 
     /// Writes the reply to `EXEC`.
@@ -211,4 +211,23 @@ impl RedisTransaction {
             }
         }
     }
+}
+
+/// The queries of a transaction, unless it writes.
+pub(super) fn only_queries(operations: &[SingleOperation]) -> Option<OneOrMore<&SingleQuery>> {
+    operations.iter().map(|it| if let Operation::Read { query, .. } = it { Some(&**query) } else { None }).collect()
+}
+
+/// The outcome of a transaction that only reads. `replies` answer its first queries, which include those for the watched keys.
+pub(super) fn outcome_of_reads(operations: &[SingleOperation], replies: Vec<SingleReply>) -> OperationOutcome {
+    let what = "the replies are too large: the limit is 1 MiB, or 4096 keys of SCAN; split the transaction";
+    let replies = replies.into_iter().chain(std::iter::repeat(SingleReply::Malformed { what: what.into() }));
+    let mut committed = true;
+    let outcomes = operations.iter().zip(replies).map(|(operation, reply)| {
+        let is_expected = !matches!(operation, Operation::Read { expected: Some(expected), .. } if **expected != reply);
+        committed &= is_expected;
+        OperationOutcome::Read { reply, is_expected }
+    });
+    let outcomes = outcomes.collect();
+    OperationOutcome::Transaction { committed, outcomes }
 }

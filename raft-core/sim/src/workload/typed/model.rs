@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use raft_core::session::{DIRECT_PREFIX, OperationId};
 use raft_core::typed::decode;
-use raft_core::{DecodeError, LogIndex, LogTime, Position, SnapshotReader, StateMachine};
+use raft_core::{CommandNeeds, DecodeError, LogIndex, LogTime, Position, SnapshotReader, StateMachine};
 use serde::de::DeserializeOwned;
 
 /// Applies each write once, when the first server applies it. This is the order of the log.
@@ -14,7 +14,7 @@ pub(super) struct Model {
     /// The first one is never restored. The second one is restored from the snapshots of the first, so that an incomplete
     /// snapshot is found without any fault.
     instances: [Box<dyn StateMachine>; 2],
-    check_command: fn(&[u8]) -> Result<u32, DecodeError>,
+    check_command: fn(&[u8]) -> Result<CommandNeeds, DecodeError>,
     pub(super) show_command: fn(&[u8]) -> String,
     pub(super) show_reply: fn(&[u8]) -> String,
     version: u32,
@@ -48,7 +48,7 @@ impl Model {
 
     /// The version that a command needs.
     pub(super) fn version_of(&self, command: &[u8]) -> Result<u32, String> {
-        let version = (self.check_command)(&[DIRECT_PREFIX, command].concat());
+        let version = (self.check_command)(&[DIRECT_PREFIX, command].concat()).map(|needs| needs.version);
         version.map_err(|error| format!("{}: {error}", (self.show_command)(command)))
     }
 

@@ -1,0 +1,125 @@
+//! Clients that ask for too much work, memory or disk space.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use redis::{Connection, RedisResult, Value, cmd, pipe};
+
+use crate::redis_clients::connect;
+use crate::support::{Cluster, free_ports, http, wait_until};
+
+fn start(mut cluster: Cluster) -> (Cluster, Connection) {
+    cluster.redis = true;
+    let leader = cluster.start_all();
+    let connection = connect(cluster.redis_port(leader)).unwrap();
+    (cluster, connection)
+}
+
+fn set(connection: &mut Connection, key: usize, bytes: usize) -> RedisResult<()> {
+    cmd("SET").arg(key).arg(vec![7_u8; bytes]).exec(connection)
+}
+
+/// Writes the keys from 0 on, and returns the first one that is refused, with the error.
+fn fill(connection: &mut Connection) -> (usize, String) {
+    (0..999).find_map(|key| Some((key, set(connection, key, 500_000).err()?.to_string()))).unwrap()
+}
+
+fn delete(connection: &mut Connection, keys: std::ops::Range<usize>) {
+    assert_eq!(cmd("DEL").arg(keys.clone().collect::<Vec<_>>()).query(connection), Ok(keys.len()));
+}
+
+#[test]
+fn p6_a_transaction_of_scans_does_not_enter_the_log() {
+    let (cluster, mut redis) = start(Cluster::new(3));
+    for first in (0..5000).step_by(500) {
+        cmd("MSET").arg((first..first + 500).map(|key| (key, 1)).collect::<Vec<_>>()).exec(&mut redis).unwrap();
+    }
+    let last = cluster.converged()["last"].clone();
+    let mut queued = pipe();
+    queued.cmd("MULTI");
+    (0..1023).for_each(|_| _ = queued.cmd("SCAN").arg(0).arg("COUNT").arg(4096));
+    for expected in ["the replies are too large", "busy for too long"] {
+        queued.exec(&mut redis).unwrap();
+        let error = cmd("EXEC").exec(&mut redis).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error:.300}");
+        queued.set(0, 2);
+    }
+    assert_eq!(pipe().atomic().get(0).cmd("DBSIZE").query(&mut redis), Ok((1, 5000)));
+    assert_eq!(cluster.converged()["last"], last);
+
+    // A transaction without writes still checks its watched keys.
+    for (written, expected) in [(0, None), (1, Some((1,)))] {
+        cmd("WATCH").arg(0).exec(&mut redis).unwrap();
+        set(&mut redis, written, 1).unwrap();
+        assert_eq!(pipe().atomic().get(2).query(&mut redis), Ok(expected));
+    }
+}
+
+#[test]
+fn d17_the_quota_refuses_each_write_that_adds_data_and_no_delete() {
+    let (mut cluster, port) = (Cluster::new(1), free_ports(1));
+    cluster.options = vec!["--quota-mib=2", format!("--http=127.0.0.1:{port}").leak()];
+    let (cluster, mut redis) = start(cluster);
+    let (keys, error) = fill(&mut redis);
+    assert!(keys == 5 && error.contains("OOM") && error.contains("delete data"), "{keys}: {error}");
+    cluster.client(1, &["put", "1", "1"]).code(1).prints("quota of 2097152 bytes");
+    cluster.client(1, &["del", "1"]).ok();
+    wait_until("the metrics to show the refusal", || {
+        let metrics = std::io::read_to_string(http(port, "GET /metrics", "", "").unwrap()).unwrap();
+        metrics.contains("raft_growth_is_refused 1") && metrics.contains("raft_state_quota_bytes 2097152")
+    });
+    let pipeline = pipe().del(9).set(9, 9).del(0).get_packed_pipeline();
+    redis.send_packed_command(&pipeline).unwrap();
+    let replies = [(); 3].map(|()| redis.recv_response().unwrap());
+    assert!(matches!(replies, [Value::Int(0), Value::ServerError(_), Value::Int(1)]), "{replies:?}");
+    set(&mut redis, 9, 9).unwrap();
+}
+
+#[test]
+fn d17_the_memory_of_deleted_values_returns_to_the_system() {
+    let (cluster, mut redis) = start(Cluster::new(1));
+    let resident_mib = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.server(1).child.id())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+        line.trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10
+    };
+    let batches = || (0..10_000).step_by(100).map(|first| first..first + 100);
+    for keys in batches() {
+        cmd("MSET").arg(keys.map(|key| (key, "v".repeat(10_000))).collect::<Vec<_>>()).exec(&mut redis).unwrap();
+    }
+    let full = resident_mib();
+    batches().for_each(|keys| delete(&mut redis, keys));
+    wait_until("most of the memory to be returned", || resident_mib() + 70 < full);
+}
+
+#[test]
+#[ignore = "needs user namespaces"]
+fn d17_deletes_are_the_way_back_from_full_disks() {
+    let mut cluster = Cluster::new(3);
+    let (programs, data) = (cluster.dir.path().to_owned(), cluster.data_dir());
+    std::fs::create_dir(&data).unwrap();
+    let mount = format!("mount -t tmpfs -o size=64m data {} && exec \"$@\"", data.display());
+    let script = format!("#!/bin/sh\nexec unshare -rm sh -c '{mount}' sh {} \"$@\"", env!("CARGO_BIN_EXE_server"));
+    std::fs::write(programs.join("server"), script).unwrap();
+    std::fs::set_permissions(programs.join("server"), std::fs::Permissions::from_mode(0o700)).unwrap();
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_client"), programs.join("client")).unwrap();
+    cluster.programs = programs;
+    let (cluster, mut redis) = start(cluster);
+
+    let (keys, error) = fill(&mut redis);
+    assert!(keys > 20 && error.contains("disk is full"), "{keys}: {error}");
+    delete(&mut redis, 0..keys);
+    wait_until("writes to work again", || set(&mut redis, 0, 500_000).is_ok());
+
+    // Another program fills the disks of both followers.
+    let leader = cluster.leader();
+    let mut redis = connect(cluster.redis_port(leader)).unwrap();
+    let filler = |id| format!("/proc/{}/root{}/filler", cluster.server(id).child.id(), data.display());
+    let fillers: Vec<String> = (1..=3).filter(|id| *id != leader).map(filler).collect();
+    wait_until("the compactions to end", || cluster.statuses().iter().all(|status| status["disk_full"] == false));
+    cluster.converged();
+    fillers.iter().for_each(|file| assert!(std::fs::write(file, vec![0; 64 << 20]).is_err()));
+    wait_until("the leader to refuse writes", || set(&mut redis, 1, 1).is_err());
+    delete(&mut redis, 0..1);
+    fillers.iter().for_each(|file| std::fs::remove_file(file).unwrap());
+    wait_until("writes to work again", || set(&mut redis, 0, 500_000).is_ok());
+}

@@ -1,0 +1,185 @@
+//! The most work that an operation can cause, in any state of the store (fault P6).
+//!
+//! A server refuses an operation above [`CommandNeeds::WORK_MAX`] before it enters the log. The bound needs no state, so
+//! it also holds when the entry is applied later, and at each replay. The store keeps its side of it:
+//!
+//! * A write, a delete and an undo never copy or hash an old value of more than 1 KiB.
+//! * A transaction copies at most [`SCAN_BYTES_MAX`] for its queries, and one value for a failed compare-and-swap.
+//! * A scan visits only the pairs that it returns.
+//! * A comparison decodes a stored literal only if it is about as large as the expected one.
+
+use raft_core::CommandNeeds;
+
+use super::{
+    Key, Operation, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleOperation, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+};
+use crate::literal::Literal;
+
+#[derive(Default)]
+struct Estimate {
+    work: usize,
+    returns_values: bool,
+    may_return_actual: bool,
+    may_grow: bool,
+}
+
+impl Operation<&[u8]> {
+    pub(crate) fn needs(&self) -> CommandNeeds {
+        let mut estimate = Estimate::default();
+        match self {
+            Self::Transaction { operations } => operations.iter().for_each(|operation| estimate.add(operation)),
+            single => estimate.add(single),
+        }
+        let Estimate { work, returns_values, may_return_actual, may_grow } = estimate;
+        let replies = usize::from(returns_values) * SCAN_BYTES_MAX + usize::from(may_return_actual) * VALUE_BYTES_MAX;
+        CommandNeeds { version: 1, work: work.saturating_add(replies), may_grow }
+    }
+}
+
+impl SingleOperation {
+    /// Whether the operation can add data. A server that is short of space refuses it.
+    #[must_use]
+    pub const fn may_grow(&self) -> bool {
+        may_grow(self)
+    }
+}
+
+impl Estimate {
+    fn add<List>(&mut self, operation: &Operation<&[u8], List>) {
+        let work = match operation {
+            Operation::Put { key, .. } | Operation::PutIf { key, .. } | Operation::Add { key, .. } => key_work(key),
+            Operation::Delete { .. } | Operation::Transaction { .. } => 0,
+            Operation::CompareAndSwap { expected, .. } => {
+                self.may_return_actual = true;
+                comparison_work(expected.0)
+            }
+            Operation::Read { query, .. } => {
+                self.returns_values |= matches!(**query, Query::Get { .. } | Query::Scan { .. });
+                let pairs = if let Query::Scan { limit, .. } = **query { limit.clamp(1, SCAN_PAIRS_MAX) } else { 1 };
+                usize::try_from(pairs).unwrap_or(usize::MAX).saturating_mul(ITEM_WORK)
+            }
+        };
+        self.work = self.work.saturating_add(work);
+        self.may_grow |= may_grow(operation);
+    }
+}
+
+const fn may_grow<B, List>(operation: &Operation<B, List>) -> bool {
+    !matches!(operation, Operation::Delete { .. } | Operation::Read { .. })
+}
+
+/// Each later write of a key hashes its stored literal again, but need not contain it. So a literal that is far longer than the
+/// canonical bytes counts for a whole transaction of such writes.
+fn key_work(key: &Key<&[u8]>) -> usize {
+    let excess =
+        key.literal.map_or(0, <[u8]>::len).saturating_sub(key.canonical.len().saturating_mul(LENGTH_RATIO_MAX));
+    excess.saturating_mul(TRANSACTION_OPERATIONS_MAX)
+}
+
+fn comparison_work(expected: &[u8]) -> usize {
+    if Literal::is_encoded_text(expected) {
+        return 0;
+    }
+    let elements = Literal::count_encoded(expected, CommandNeeds::WORK_MAX / ITEM_WORK);
+    elements.saturating_mul(ITEM_WORK).saturating_add(expected.len().saturating_mul(COPIES_PER_COMPARISON))
+}
+
+/// Whether two literals with different encodings can be equal. The time depends only on the shorter one.
+pub(super) fn may_be_equal(one: &[u8], other: &[u8]) -> bool {
+    let (short, long) = if one.len() <= other.len() { (one, other) } else { (other, one) };
+    if [one, other].into_iter().any(Literal::is_encoded_text) || long.len() / LENGTH_RATIO_MAX > short.len() {
+        return false;
+    }
+    let elements = Literal::count_encoded(short, usize::MAX);
+    Literal::count_encoded(long, elements.saturating_add(1)) == elements
+}
+
+/// The work for a pair of a scan, or for an element of a literal: a few allocations.
+const ITEM_WORK: usize = 256;
+
+/// Both literals are decoded, and then converted to canonical bytes.
+const COPIES_PER_COMPARISON: usize = 4;
+
+/// The encodings of equal literals differ at most by this factor: `True` has 1 byte, and `1+0j` has 17.
+const LENGTH_RATIO_MAX: usize = 17;
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use raft_core::StateMachine as _;
+
+    use super::*;
+    use crate::{KvCommand, KvMachine, Value};
+
+    fn needs(operations: Vec<SingleOperation>) -> CommandNeeds {
+        let command = KvCommand::Direct { operation: Operation::Transaction { operations } };
+        KvMachine::check_command(&command.encode()).unwrap()
+    }
+
+    fn is_accepted(operations: Vec<SingleOperation>) -> bool {
+        needs(operations).work <= CommandNeeds::WORK_MAX
+    }
+
+    fn read(query: crate::SingleQuery) -> SingleOperation {
+        Operation::Read { query: query.into(), expected: None }
+    }
+
+    fn swap(expected: &Literal) -> SingleOperation {
+        Operation::CompareAndSwap { key: Key::of_bytes(b"k"), expected: expected.into(), new: Value::of_bytes(b"") }
+    }
+
+    fn encoded(text: &str) -> Vec<u8> {
+        Literal::parse(text).unwrap().encode()
+    }
+
+    #[test]
+    fn p6_scans_count_by_their_pairs() {
+        let scan = |limit| read(Query::Scan { prefix: None, after: None, limit });
+        assert!(is_accepted(vec![scan(u32::MAX); 6]) && is_accepted(vec![scan(10); 1024]));
+        assert!(!is_accepted(vec![scan(4096); 8]) && !is_accepted(vec![scan(100); 1024]));
+        assert!(is_accepted(vec![read(Query::Get { key: Bytes::new() }); 1024]));
+    }
+
+    #[test]
+    fn p6_comparisons_count_by_their_elements() {
+        let list = |count| Literal::List(vec![Literal::None; count]);
+        assert!(is_accepted(vec![swap(&list(25_000))]) && !is_accepted(vec![swap(&list(30_000))]));
+        assert!(!is_accepted(vec![swap(&list(100)); 1024]));
+        assert!(!is_accepted(vec![swap(&Literal::Tuple(vec![list(100); 1000]))]));
+        let text = Literal::Str("a".repeat(1_000_000));
+        assert!(is_accepted(vec![swap(&text); 2]) && is_accepted(vec![swap(&Literal::List(vec![text]))]));
+    }
+
+    #[test]
+    fn p6_a_short_key_cannot_have_a_long_literal() {
+        let put = |key| Operation::Put { key, value: Value::of_bytes(b"v") };
+        assert_eq!(needs(vec![put(Key::of_bytes(&[7; 60_000])), put(Key::of_bytes(b""))]).work, 0);
+        assert!(is_accepted(vec![put(Key::from(&Literal::Int(num_bigint::BigInt::from(1) << 14_000)))]));
+        assert!(!is_accepted(vec![put(Key { canonical: "k".into(), literal: Some(vec![7; 60_000].into()) })]));
+    }
+
+    #[test]
+    fn p6_a_large_literal_is_not_decoded_for_a_small_one() {
+        let many = format!("[{}]", "None,".repeat(500));
+        let (long_text, short_text) = (format!("['{}']", "a".repeat(1000)), format!("['{}']", "a".repeat(100)));
+        for (one, other) in [(&many[..], &short_text[..]), (&long_text, "['']"), ("'a'", "'b'"), ("b'a'", "1")] {
+            let (one, other) = (encoded(one), encoded(other));
+            assert!(!may_be_equal(&one, &other) && !may_be_equal(&other, &one));
+        }
+        let largest = format!("0x{}{}", "fffffffffffff8", "0".repeat(242));
+        for (one, other) in
+            [("True", "1+0j"), (&largest, "1.7976931348623157e308"), ("{1: [0], 2: ''}", "{2: '', 1.0: [0j]}")]
+        {
+            assert!(Value::same_literal(&encoded(one), &encoded(other)), "{one} == {other}");
+        }
+    }
+
+    #[test]
+    fn d17_only_deletes_and_reads_cannot_grow_the_store() {
+        let (delete, add) =
+            (Operation::Delete { key: Key::of_bytes(b"k") }, Operation::Add { key: Key::of_bytes(b"k"), amount: 1 });
+        assert!(!needs(vec![read(Query::Size), delete.clone()]).may_grow);
+        assert!(needs(vec![add, delete]).may_grow && needs(vec![swap(&Literal::None)]).may_grow);
+        assert!(!KvMachine::check_command(&KvCommand::OpenSession { client: 1, nonce: 1 }.encode()).unwrap().may_grow);
+    }
+}
