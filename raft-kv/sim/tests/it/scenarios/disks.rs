@@ -121,9 +121,14 @@ fn d6_a_leader_with_a_full_disk_is_replaced() {
 #[test]
 fn d6_a_cluster_with_full_disks_waits_for_free_space() {
     let observed = run_with_full_disks(&[server(1), server(2), server(3)]);
+    // Deletes and new sessions still commit (fault D17), but no put does.
+    let times = |text| observed.when(|what| matches!(what, TraceEvent::Client { words, .. } if words.contains(text)));
+    let is_full = |at: &Time| (Time::millis(3_500)..Time::secs(5)).contains(at);
+    let stored = times(": success");
+    assert!(!stored.iter().any(is_full) && stored.last() > Some(&Time::secs(5)), "{stored:?}");
+    assert!(times("disk is full").iter().any(is_full), "no write was refused");
     for id in [1, 2, 3].map(NodeId) {
         assert!(observed.when(halted(id)).is_empty(), "server {id} stopped");
-        assert_eq!(observed.commits_between(id, Time::millis(4_500), Time::secs(5)), 0, "server {id}");
         assert!(observed.commits_after(id, Time::secs(5)).is_some(), "server {id} does not continue");
     }
 }
