@@ -240,6 +240,14 @@ impl Cluster {
         }
     }
 
+    /// Prints the last lines that each running server has logged.
+    pub fn print_logs(&self, lines: usize) {
+        for server in self.running.values() {
+            let log = server.stderr.lock().unwrap();
+            println!("{}\n", log[log.len().saturating_sub(lines)..].join("\n"));
+        }
+    }
+
     pub fn statuses(&self) -> Vec<Value> {
         let ran = self.client(998, &["--timeout=5s", "status"]);
         let line: Value = serde_json::from_str(ran.stdout.trim()).unwrap_or_default();

@@ -33,6 +33,8 @@ const LOAD: [(usize, usize, u64); 4] = [(8, 100, 50), (4, 10_000, 1_000), (2, 10
 /// A new server may have to receive more than 100 MB.
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(600);
 
+type Task = fn(&mut WideArea);
+
 struct WideArea {
     cluster: Cluster,
     start: Instant,
@@ -51,7 +53,7 @@ fn n12_s14_a_slow_network_causes_no_election_and_no_violation() {
     let _router = create_network();
     let mut test = WideArea::start();
     let clients = test.start_clients();
-    let tasks: [(&str, fn(&mut WideArea)); 4] = [
+    let tasks: [(&str, Task); 4] = [
         ("renewal of the certificates", WideArea::renew_certificates),
         ("rolling restart", WideArea::restart_all),
         ("replacement of a server", WideArea::replace_follower),
@@ -65,7 +67,7 @@ fn n12_s14_a_slow_network_causes_no_election_and_no_violation() {
         test.log(format!("the {name} took {:.1?}", began.elapsed()));
     }
     test.watch_until(part * 5, &clients);
-    let figures = clients.finish();
+    let (failures, figures) = (clients.failures(), clients.finish());
     let last = test.cluster.converged();
     test.count_terms(false);
     test.log(format!("{figures}; all chains are equal up to block {}", last["last"]));
@@ -74,6 +76,7 @@ fn n12_s14_a_slow_network_causes_no_election_and_no_violation() {
         test.caused_terms, test.other_terms
     ));
     assert_eq!(test.other_terms, 0, "elections that the test did not cause");
+    assert_eq!(failures, 0, "requests without a result");
 }
 
 /// Runs this test again in namespaces of its own. Nothing remains of them, even if it is killed.
@@ -232,6 +235,7 @@ impl WideArea {
         *if are_caused { &mut self.caused_terms } else { &mut self.other_terms } += new;
         if new > 0 && !are_caused {
             self.log(format!("{new} ELECTIONS that the test did not cause, up to term {}", self.term));
+            self.cluster.print_logs(10);
         }
     }
 
@@ -242,5 +246,13 @@ impl WideArea {
 
     fn log(&self, text: String) {
         println!("{} s: {text}", self.start.elapsed().as_secs());
+    }
+}
+
+impl Drop for WideArea {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.cluster.print_logs(30);
+        }
     }
 }

@@ -74,6 +74,11 @@ impl CheckingClients {
         Self { counts, stop, thread }
     }
 
+    /// The number of requests that have had no result so far.
+    pub fn failures(&self) -> u64 {
+        self.counts.failed.load(Ordering::Relaxed)
+    }
+
     /// Reads each key once more, which finds lost writes. Returns the final figures.
     pub fn finish(self) -> String {
         self.stop.send_replace(());
