@@ -50,3 +50,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: Another failure could stop the cluster. Check this follower.}
+      - alert: CertificateExpires
+        # For certificates that live only a few days, choose a time below that of their renewal.
+        expr: raft_tls_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: {severity: warning}
+        annotations: {summary: New connections will fail within a week. Renew this certificate or its authority.}

@@ -124,7 +124,8 @@ fn create_clients(args: &BenchArgs, count: u16) -> Result<Vec<KvClient>, String>
 
 fn heading(args: &BenchArgs) -> String {
     let BenchArgs { shared, size, keys, seconds, warm_up, share, .. } = args;
-    let addresses: Vec<String> = shared.addresses().unwrap_or_default().into_values().collect();
+    let addresses: Vec<String> =
+        shared.addresses().unwrap_or_default().into_iter().map(|(_, address)| address).collect();
     let share = if *share == 1 { String::new() } else { format!(", {share} clients per connection") };
     format!(
         "cluster {}: {}; {keys} keys, values of {size} bytes{share}\n\

@@ -34,12 +34,13 @@ certificates. The certificates do not expire.";
 
 /// Creates the files.
 pub fn run(args: &CertsArgs) -> Result<(), String> {
+    args.shared.check_ids()?;
     let dir = &args.dir;
     std::fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let issuer = authority(dir)?;
     for id in args.shared.members() {
         let address = args.shared.address(id)?;
-        // Clients that know no id of a server check that the certificate is valid for the host to which they connect.
+        // Redis clients check that the certificate is valid for the host to which they connect.
         let host = address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
         if CertificateOwner::parse(host).is_some() {
             return Err(format!("{host} would name the owner of a certificate: use the full name of the host"));

@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use crate::client_command::{self, ClientCommand};
 use crate::execute::{CommandOutput, Exit, execute};
 use crate::options::{CLIENT_MAX, SharedArgs, TlsArgs};
-use crate::terminal::{CommandInput, print_error, print_line};
+use crate::terminal::{CommandInput, print_client_log, print_error, print_line};
 
 /// Read and write keys: with a command on the command line, a script on standard input, or a prompt. To measure the
 /// performance of a cluster, see client bench --help.
@@ -29,7 +29,8 @@ pub struct ClientArgs {
     /// Print results as Python literals, or as one line of JSON per command
     #[arg(short, long, value_enum, default_value_t = ClientOutputFormat::Repr)]
     output: ClientOutputFormat,
-    /// Maximum time per command, such as 10s or 500ms. Without a unit: seconds
+    /// Maximum time per command, such as 10s or 500ms. Without a unit: seconds. The time in which large values are
+    /// transferred does not count
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
     timeout: Duration,
     /// Detect a rewritten history: store the newest verified head of the block chain in FILE, and check with each
@@ -82,6 +83,7 @@ fn run(args: &ClientArgs) -> Result<Exit, String> {
         client.trust_head(head);
     }
     let runtime = crate::runtime()?;
+    print_client_log();
     if !args.command.is_empty() {
         return Ok(run_line(args, &runtime, &mut client, args.command.join(" ").as_bytes())?.unwrap_or(Exit::Ok));
     }

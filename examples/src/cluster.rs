@@ -76,6 +76,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
     if input.is_terminal() {
         print_line("Try: put 'greeting' 'hello', get 'greeting', failProcess 1, failLink 2 3, print blockchain, help");
     }
+    crate::terminal::print_client_log();
     let mut failures = 0_u32;
     while let Some(line) = input.next_line()? {
         match runtime.block_on(run_line(&String::from_utf8_lossy(&line), &args.shared, &mut client, &processes)) {

@@ -12,9 +12,6 @@
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
 //! explains each id.
 
-use std::net::SocketAddr;
-
-use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 
 pub mod bench;
@@ -24,6 +21,7 @@ pub mod client;
 pub mod client_command;
 pub mod cluster;
 pub mod execute;
+mod http_server;
 pub mod load_generator;
 pub mod monitoring;
 pub mod options;
@@ -34,20 +32,9 @@ pub mod settings;
 pub mod terminal;
 pub mod web;
 
+use http_server::serve_http;
+
 pub(crate) fn runtime() -> Result<Runtime, String> {
     let runtime = Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| format!("the Tokio runtime could not be created: {error}"))
-}
-
-/// Serves HTTP from a thread of its own, which also runs `background`, until the program ends.
-pub(crate) fn serve_http(
-    address: SocketAddr,
-    router: axum::Router,
-    background: impl AsyncFnOnce() + Send + 'static,
-) -> std::io::Result<()> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let listener = runtime.block_on(TcpListener::bind(address))?;
-    runtime.spawn(axum::serve(listener, router).into_future());
-    std::thread::spawn(move || runtime.block_on(background()));
-    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Options that must be equal for all servers and clients of a cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::PathBuf;
 
@@ -11,8 +11,8 @@ use raft_net_tcp::{Client, ClientOptions, Tls, port_of};
 #[derive(Clone, Debug, clap::Args)]
 pub struct SharedArgs {
     /// The initial members of a cluster on several machines: 1=db1.example:8001,2=db2.example:8001. Replaces --servers
-    /// and --base-port
-    #[arg(long, visible_alias = "endpoints", value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = address_of_server)]
+    /// and --base-port. A client needs only one address, and no id: that of any server, or of a load balancer
+    #[arg(long, visible_alias = "endpoints", value_name = "ID=HOST:PORT", value_delimiter = ',', value_parser = peer)]
     pub peers: Vec<(NodeId, String)>,
     /// Number of servers when the cluster was created
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
@@ -32,17 +32,33 @@ pub struct SharedArgs {
 /// The certificate of a program.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TlsArgs {
-    /// Encrypt and authenticate all connections with the certificate in FILE. Its private key is beside it, in the file with
-    /// the extension .key, and the authority is ca.pem in the same directory. `server certs DIR` creates them
+    /// Encrypt and authenticate all connections with the certificate in FILE. `server certs DIR` creates all files. They are read
+    /// again when they change
     #[arg(long, value_name = "FILE")]
     pub tls: Option<PathBuf>,
+    /// The private key of the certificate [default: the file of --tls, with the extension .key]
+    #[arg(long, value_name = "FILE")]
+    pub tls_key: Option<PathBuf>,
+    /// The authority, or several of them [default: ca.pem in the directory of --tls]
+    #[arg(long, value_name = "FILE")]
+    pub tls_ca: Option<PathBuf>,
 }
 
 impl TlsArgs {
     /// Reads the certificate.
     pub fn load(&self) -> Result<Option<Tls>, String> {
-        self.tls.as_deref().map(Tls::from_files).transpose().map_err(|error| format!("--tls: {error}"))
+        match (&self.tls, self.tls_key.as_deref(), self.tls_ca.as_deref()) {
+            (None, None, None) => Ok(None),
+            (None, ..) => Err("--tls-key and --tls-ca need the certificate: add --tls".into()),
+            (Some(path), key, authority) => {
+                Tls::from_paths(path, key, authority).map(Some).map_err(|error| format!("--tls: {error}"))
+            }
+        }
     }
+}
+
+fn peer(text: &str) -> Result<(NodeId, String), String> {
+    if text.contains('=') { address_of_server(text) } else { Ok((Client::ANY_SERVER, host_and_port(text.trim())?)) }
 }
 
 fn address_of_server(text: &str) -> Result<(NodeId, String), String> {
@@ -68,14 +84,23 @@ impl SharedArgs {
         self.peers.iter().map(|(id, _)| *id).collect()
     }
 
+    /// Only a client can do without the ids of the servers.
+    pub(crate) fn check_ids(&self) -> Result<(), String> {
+        let without_id = self.peers.iter().find(|(id, _)| *id == Client::ANY_SERVER);
+        without_id
+            .map_or(Ok(()), |(_, address)| Err(format!("--peers needs the id of each server: write it as 1={address}")))
+    }
+
     /// The addresses of the initial members, and of those that have moved. Fails if a port would be above 65535.
-    pub fn addresses(&self) -> Result<BTreeMap<NodeId, String>, String> {
+    pub fn addresses(&self) -> Result<Vec<(NodeId, String)>, String> {
         let mut seen = BTreeSet::new();
-        if let Some((id, _)) = self.peers.iter().find(|(id, _)| !seen.insert(id)) {
+        if let Some((id, _)) = self.peers.iter().find(|(id, _)| *id != Client::ANY_SERVER && !seen.insert(id)) {
             return Err(format!("--peers has server {id} twice"));
         }
-        let address = |id: NodeId| Ok((id, self.address(id)?));
-        self.members().into_iter().map(address).chain(self.moved.iter().cloned().map(Ok)).collect()
+        let ids = self.members().into_iter().chain(self.moved.iter().map(|(id, _)| *id));
+        let ids: BTreeSet<NodeId> = ids.filter(|id| *id != Client::ANY_SERVER).collect();
+        let without_id = self.peers.iter().filter(|(id, _)| *id == Client::ANY_SERVER).cloned();
+        without_id.map(Ok).chain(ids.into_iter().map(|id| Ok((id, self.address(id)?)))).collect()
     }
 
     /// The address of a server. Fails if the port would be above 65535.

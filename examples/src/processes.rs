@@ -68,7 +68,7 @@ impl ServerProcesses {
             return Err("--resp-base-port is too high: a port would be above 65535".into());
         }
         // Without this check, the demo could find the leader of another cluster on these ports.
-        for address in shared.addresses()?.values() {
+        for (_, address) in &shared.addresses()? {
             TcpListener::bind(address).map_err(|error| {
                 format!(
                     "port {} cannot be used: {error}. If another cluster is running, stop it or choose other ports with \

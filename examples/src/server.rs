@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use raft_core::{Mismatch, NodeId, SharedSettings, StartError};
 use raft_kv::{KvMachine, OpenError};
-use raft_net_tcp::{BackupError, ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, port_of};
+use raft_net_tcp::{
+    BackupError, ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, Tls, port_of,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
@@ -180,6 +182,7 @@ fn run(args: &ServerArgs) -> Result<(), String> {
         options.tcp.check_exposure(address).map_err(|error| explain_tcp(&error))?;
     }
     crate::runtime()?.block_on(async {
+        tokio::spawn(reload_on_hangup(options.tcp.tls.clone()));
         let assume_stopped: Vec<NodeId> = args.assume_stopped.iter().copied().map(NodeId).collect();
         if args.force_new_cluster {
             force_new_cluster(args, options, &assume_stopped).await
@@ -219,10 +222,13 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     server.raft.inbox().spawn(memory::return_free_memory);
     if let Some(address) = args.http {
         // It creates a runtime of its own, which must not happen within this one.
-        let (monitored, client) = (server.clone(), ClientOptions { cluster, tls, ..ClientOptions::default() });
+        let (monitored, client) =
+            (server.clone(), ClientOptions { cluster, tls: tls.clone(), ..ClientOptions::default() });
         spawn_blocking(move || monitoring::start(address, monitored, client))
             .await
             .map_err(|error| error.to_string())??;
+        // Records the expiry for the first scrape. An error is logged by the next check of the files.
+        drop(tls.as_ref().map(Tls::reload));
         info!("monitoring on http://{address}/metrics, and for a browser on http://{address}");
     }
     let (console_args, console, span) = (args.clone(), server.clone(), info_span!("server", message = args.id));
@@ -293,6 +299,7 @@ fn explain_tcp(error: &TcpError) -> String {
 
 fn options(args: &ServerArgs) -> Result<Options, String> {
     let ServerArgs { id, shared, .. } = args;
+    shared.check_ids()?;
     let initial_members = shared.members();
     let members = shared.addresses()?.into_iter().filter(|(id, _)| initial_members.contains(id));
     let mut options = Options::new(u32::from(*id), members, args.data_dir.join(format!("server-{id}")));
@@ -341,6 +348,20 @@ fn stop_signal() -> impl Future<Output = ()> {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
+        }
+    }
+}
+
+/// SIGHUP reloads the certificate, and never ends a server (fault N15).
+fn reload_on_hangup(tls: Option<Tls>) -> impl Future<Output = ()> {
+    let hangups = signal(SignalKind::hangup());
+    async move {
+        let (Ok(mut hangups), Some(tls)) = (hangups, tls) else { return };
+        while hangups.recv().await.is_some() {
+            match tls.reload() {
+                Ok(()) => info!("SIGHUP: the current certificate files are in use"),
+                Err(error) => warn!("SIGHUP: the previous certificate files stay in use: {error}"),
+            }
         }
     }
 }

@@ -115,6 +115,12 @@ pub fn print_error(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
+/// Prints the log of a client to standard error. It has the reason for each request that takes long.
+pub(crate) fn print_client_log() {
+    let log = tracing_subscriber::fmt().without_time().with_level(false).with_target(false).log_internal_errors(false);
+    log.with_writer(std::io::stderr).init();
+}
+
 /// A progress bar on standard error; hidden if that is not a terminal.
 #[must_use]
 pub fn progress_bar(template: &str, length: u64) -> ProgressBar {

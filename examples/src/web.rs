@@ -89,7 +89,7 @@ pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Res
     let options = ClientOptions { cluster, id: Some(CLIENT_MAX.into()), deadline, ..ClientOptions::default() };
     let operator = shared.client(CLIENT_MAX, options.clone())?.operator();
     let demo = Demo {
-        addresses: shared.addresses()?,
+        addresses: shared.addresses()?.into_iter().collect(),
         processes: processes.clone(),
         operator,
         latencies: Arc::clone(&latencies),

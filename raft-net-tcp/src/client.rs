@@ -2,7 +2,7 @@
 //!
 //! The client sends each request to the server that responded last. A follower refuses a command and names the leader,
 //! so the client sends it there at once. Otherwise the client tries the next server (`leader_search.rs`), after a pause
-//! with exponential backoff and jitter.
+//! with exponential backoff and jitter. It reaches a server through another one if necessary (`routes.rs`).
 //!
 //! If the response to a command is lost, the command may have been committed:
 //!
@@ -25,10 +25,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::tls::{CertificateOwner, Tls};
-use crate::wire::handshake::{HandshakeError, HandshakeRefusal, Role};
+use crate::wire::handshake::Role;
 use crate::wire::protocol::{RequestBody, ResponseBody};
 use crate::wire::status::ServerStatus;
 
+mod attempt;
 mod backup;
 mod cached_connection;
 pub(crate) mod connection;
@@ -37,14 +38,16 @@ mod leader_search;
 mod members;
 mod options;
 mod pool;
+mod routes;
 mod typed;
 
-use cached_connection::{CachedConnection, ConnectionKind};
-use connection::{ClientConnection, Identity};
+use cached_connection::CachedConnection;
+use connection::Identity;
 pub use error::ClientError;
 use leader_search::LeaderSearch;
 pub use options::ClientOptions;
 use pool::ConnectionPool;
+use routes::{ConnectTime, Need};
 pub use typed::RaftClient;
 
 /// A client that sends encoded requests, one at a time. For an [`Application`](crate::Application), use [`RaftClient`].
@@ -52,7 +55,10 @@ pub use typed::RaftClient;
 pub struct Client {
     identity: Identity,
     servers: BTreeMap<NodeId, String>,
+    /// The addresses of [`ANY_SERVER`](Self::ANY_SERVER), which is not in `servers`.
+    addresses_without_id: Vec<String>,
     options: ClientOptions,
+    connect_time: ConnectTime,
     connections: BTreeMap<NodeId, CachedConnection>,
     pool: Option<ConnectionPool>,
     check: Option<Arc<dyn ServerCheck>>,
@@ -89,12 +95,6 @@ pub trait ServerCheck: Debug + Send + Sync {
     fn is_final(&self) -> bool;
 }
 
-enum AttemptError {
-    NotSent(HandshakeError),
-    CheckFailed(String),
-    NoResponse,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
     AtMostOnce,
@@ -102,8 +102,8 @@ enum Delivery {
 }
 
 impl Client {
-    /// Stands for the id of a server that is only known by its address, such as that of a load balancer. It forwards
-    /// writes to the leader. The client uses the other members only if it fails.
+    /// Stands for the id of a server that is only known by its address, such as that of a load balancer. Several addresses
+    /// may have it. All requests work through such an address, and the client needs no other one.
     pub const ANY_SERVER: NodeId = NodeId(0);
 
     /// Creates a client of these servers, whose addresses are `HOST:PORT`. It learns further members from them.
@@ -114,10 +114,22 @@ impl Client {
         };
         let (cluster, tls) = (ClusterId::from_name(&options.cluster).0, options.tls.clone());
         let identity = Identity { cluster, client, role: Role::Client, tls };
-        let servers = servers.into_iter().map(|(id, address)| (id.into(), address.to_string())).collect();
-        let ((connections, pool, check, target), session) =
-            (Default::default(), SessionWriter::new(client, rand::random()));
-        Self { identity, servers, options, connections, pool, check, target, session }
+        let (without_id, with_id): (Vec<_>, Vec<_>) = servers
+            .into_iter()
+            .map(|(id, address)| (id.into(), address.to_string()))
+            .partition(|(id, _)| *id == Self::ANY_SERVER);
+        Self {
+            identity,
+            servers: with_id.into_iter().collect(),
+            addresses_without_id: without_id.into_iter().map(|(_, address)| address).collect(),
+            options,
+            connect_time: ConnectTime::default(),
+            connections: BTreeMap::new(),
+            pool: None,
+            check: None,
+            target: None,
+            session: SessionWriter::new(client, rand::random()),
+        }
     }
 
     /// Returns another client that shares its connections with this one, so that concurrent requests share a system call.
@@ -142,7 +154,15 @@ impl Client {
     fn unconnected(&self) -> Self {
         let options = ClientOptions { id: Some(self.identity.client), ..self.options.clone() };
         let (identity, check) = (self.identity.clone(), self.check.clone());
-        Self { identity, check, target: self.target, ..Self::new(self.servers.clone(), options) }
+        let (addresses_without_id, connect_time) = (self.addresses_without_id.clone(), self.connect_time.clone());
+        Self {
+            identity,
+            addresses_without_id,
+            connect_time,
+            check,
+            target: self.target,
+            ..Self::new(self.servers.clone(), options)
+        }
     }
 
     /// Changes the [deadline](ClientOptions::deadline) of later requests, and the [limit](ClientOptions::attempt_max) of their
@@ -166,7 +186,7 @@ impl Client {
         &mut self,
         operation: &O,
     ) -> Result<ClientResponse<R>, ClientError> {
-        let deadline = self.deadline();
+        let mut deadline = self.deadline();
         loop {
             let (is_opening, mut search) = (self.session.is_opening(), self.search(deadline));
             let command = self.session.next_command(operation);
@@ -180,6 +200,7 @@ impl Client {
             {
                 return Ok(ClientResponse { server: response.server, index: LogIndex(height), hash, value: outcome });
             }
+            deadline = search.deadline;
         }
     }
 
@@ -216,7 +237,7 @@ impl Client {
 
     /// Sends a request to the [extension](crate::Tcp::extend) of one server, and returns the response.
     pub async fn ask(&mut self, server: NodeId, request: &[u8]) -> Result<Bytes, ClientError> {
-        match self.ask_server(server, RequestBody::Extension(request), self.deadline()).await? {
+        match self.ask_server(server, RequestBody::Extension(request)).await? {
             ResponseBody::Extension(response) => Ok(response),
             _ => Err(ClientError::UnexpectedReply),
         }
@@ -224,18 +245,13 @@ impl Client {
 
     /// Returns the status of one server.
     pub async fn status(&mut self, server: NodeId) -> Result<ServerStatus, ClientError> {
-        self.status_before(server, self.deadline()).await
+        let deadline = self.deadline();
+        self.status_before(server, &mut self.search(deadline), deadline).await
     }
 
     /// Returns the status of every server.
     pub async fn statuses(&mut self) -> Vec<(NodeId, Result<ServerStatus, ClientError>)> {
-        let search = self.search(self.deadline());
-        let mut found: BTreeMap<NodeId, _> = BTreeMap::new();
-        loop {
-            let missing: Vec<NodeId> = self.servers().filter(|server| !found.contains_key(server)).collect();
-            let Some(server) = missing.first() else { return found.into_iter().collect() };
-            found.insert(*server, self.status_before(*server, search.share_deadline(missing.len())).await);
-        }
+        self.collect_statuses(&mut self.search(self.deadline())).await
     }
 
     /// Reads the entries from `first` to `last`, committed or not, as far as the server has them and they fit into one
@@ -246,18 +262,59 @@ impl Client {
         first: LogIndex,
         last: LogIndex,
     ) -> Result<(Option<Digest>, Vec<Entry>), ClientError> {
-        match self.ask_server(server, RequestBody::Blocks { first, last }, self.deadline()).await? {
+        match self.ask_server(server, RequestBody::Blocks { first, last }).await? {
             ResponseBody::Blocks(previous, entries) => Ok((previous, entries)),
             ResponseBody::Compacted(first) => Err(ClientError::Compacted { first }),
             _ => Err(ClientError::Unreadable { server }),
         }
     }
 
-    async fn status_before(&mut self, server: NodeId, deadline: Instant) -> Result<ServerStatus, ClientError> {
-        match self
-            .ask_server(server, RequestBody::Status, deadline.min(deadline_after(self.options.attempt_max)))
-            .await?
-        {
+    /// Has an entry for [`ANY_SERVER`](Self::ANY_SERVER) only if no member is known.
+    async fn collect_statuses(
+        &mut self,
+        search: &mut LeaderSearch,
+    ) -> Vec<(NodeId, Result<ServerStatus, ClientError>)> {
+        if self.servers.is_empty() && self.has_address_without_id() {
+            let status = self.status_before(Self::ANY_SERVER, search, search.deadline).await;
+            if self.servers.is_empty() {
+                return vec![(Self::ANY_SERVER, status)];
+            }
+        }
+        let mut found = BTreeMap::new();
+        loop {
+            let missing: Vec<NodeId> = self.servers().filter(|server| !found.contains_key(server)).collect();
+            if missing.is_empty() {
+                return found.into_iter().collect();
+            }
+            for server in missing.iter().filter(|server| !self.connections.contains_key(&self.connection_key(**server)))
+            {
+                self.start_connecting(*server, search);
+            }
+            // The connections are opened concurrently. The last quarter of the time is left for those that are open.
+            let connect_deadline = search.deadline - search.remaining() / 4;
+            for (server, left) in missing.iter().zip((1..=missing.len()).rev()) {
+                let status = match self
+                    .connect(self.connection_key(*server), Need::ThisServer, search, connect_deadline)
+                    .await
+                {
+                    Ok(_) => {
+                        let deadline = search.share_deadline(left);
+                        self.status_before(*server, search, deadline).await
+                    }
+                    Err(error) => Err(error.at(*server)),
+                };
+                found.insert(*server, status);
+            }
+        }
+    }
+
+    async fn status_before(
+        &mut self,
+        server: NodeId,
+        search: &mut LeaderSearch,
+        deadline: Instant,
+    ) -> Result<ServerStatus, ClientError> {
+        match self.ask_within(server, RequestBody::Status, self.options.attempt_max, search, deadline).await? {
             ResponseBody::Status(status) => {
                 self.discover_servers(&status.members);
                 Ok(*status)
@@ -267,23 +324,37 @@ impl Client {
     }
 
     /// For requests that can be repeated without harm.
-    async fn ask_server(
+    async fn ask_server(&mut self, server: NodeId, body: RequestBody<'_>) -> Result<ResponseBody, ClientError> {
+        let deadline = self.deadline();
+        self.ask_within(server, body, Duration::MAX, &mut self.search(deadline), deadline).await
+    }
+
+    async fn ask_within(
         &mut self,
         server: NodeId,
         body: RequestBody<'_>,
-        deadline: Instant,
+        timeout: Duration,
+        search: &mut LeaderSearch,
+        mut deadline: Instant,
     ) -> Result<ResponseBody, ClientError> {
-        match self.attempt(server, body, Duration::MAX, deadline).await {
-            Ok(ResponseBody::Refused(refusal)) => Err(ClientError::Refused(refusal)),
-            Ok(response) => Ok(response),
-            Err(AttemptError::NotSent(
-                HandshakeError::Refused(refusal)
-                | HandshakeError::Refusing(refusal @ HandshakeRefusal::WrongVersion { .. }),
-            )) => Err(ClientError::Rejected { server, refusal }),
-            Err(AttemptError::NotSent(error)) => Err(ClientError::Unreachable { reason: error.to_string() }),
-            Err(AttemptError::CheckFailed(reason)) => Err(ClientError::CheckFailed { reason }),
-            Err(AttemptError::NoResponse) => Err(ClientError::Timeout { unknown: false }),
+        let key = self.connection_key(server);
+        match self.attempt(key, body, Need::ThisServer, timeout, search, &mut deadline).await {
+            Ok((_, ResponseBody::Refused(refusal))) => Err(ClientError::Refused(refusal)),
+            Ok((reached, response)) if key == server || reached == server => Ok(response),
+            // The connection was replaced by one to another server.
+            Ok(_) => Box::pin(self.ask_within(server, body, timeout, search, deadline)).await,
+            Err(error) => Err(error.at(server)),
         }
+    }
+
+    /// The connection without an id also serves the requests for the server that it has reached.
+    fn connection_key(&self, server: NodeId) -> NodeId {
+        let reaches_it = self.connections.get(&Self::ANY_SERVER).is_some_and(|it| it.info.server == server);
+        if reaches_it { Self::ANY_SERVER } else { server }
+    }
+
+    const fn has_address_without_id(&self) -> bool {
+        !self.addresses_without_id.is_empty()
     }
 
     /// The deadline of a request that begins now.
@@ -293,57 +364,6 @@ impl Client {
 
     fn search(&self, deadline: Instant) -> LeaderSearch {
         LeaderSearch::new(self.options.attempt_max, deadline)
-    }
-
-    async fn attempt(
-        &mut self,
-        server: NodeId,
-        body: RequestBody<'_>,
-        timeout: Duration,
-        deadline: Instant,
-    ) -> Result<ResponseBody, AttemptError> {
-        let mut now = Instant::now();
-        let is_open = match self.connections.get_mut(&server) {
-            Some(connection) => connection.is_open(now).await,
-            None => false,
-        };
-        if !is_open {
-            self.connections.remove(&server);
-            let connection = self.connect(server, deadline.saturating_duration_since(now)).await?;
-            self.connections.insert(server, connection);
-            now = Instant::now();
-        }
-        let connection = self.connections.get_mut(&server).ok_or(AttemptError::NoResponse)?;
-        let until = now.checked_add(timeout).map_or(deadline, |until| until.min(deadline));
-        let response = connection.request(body, now, until).await;
-        if response.is_none() {
-            self.connections.remove(&server);
-        }
-        response.ok_or(AttemptError::NoResponse)
-    }
-
-    async fn connect(&self, server: NodeId, time_left: Duration) -> Result<CachedConnection, AttemptError> {
-        let unknown = HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id: server.0.into() });
-        let address = self.servers.get(&server).ok_or(AttemptError::NotSent(unknown))?;
-        let (id, limit) =
-            (Some(server).filter(|id| *id != Self::ANY_SERVER), time_left.min(self.options.attempt_max / 2));
-        let kind = match &self.pool {
-            None => ClientConnection::connect(address, id, &self.identity, limit).await.map(ConnectionKind::Exclusive),
-            Some(pool) => pool.get_or_connect(address, id, &self.identity, limit).await.map(ConnectionKind::Shared),
-        };
-        let mut connection = CachedConnection::new(kind.map_err(AttemptError::NotSent)?);
-        if let Some(check) = &self.check {
-            match connection
-                .request(RequestBody::Extension(&check.request()), Instant::now(), deadline_after(limit))
-                .await
-            {
-                Some(ResponseBody::Extension(response)) => {
-                    check.check(server, &response).map_err(AttemptError::CheckFailed)?
-                }
-                _ => return Err(AttemptError::NotSent(HandshakeError::Deadline)),
-            }
-        }
-        Ok(connection)
     }
 }
 

@@ -17,6 +17,7 @@
 //!
 //! * `raft_server_commit_duration_seconds` and `raft_disk_wal_fsync_duration_seconds`: histograms
 //! * `raft_network_client_connections`: a gauge
+//! * `raft_tls_expiry_timestamp_seconds`: a gauge per certificate and per authority, also for clients
 //!
 //! # Features
 //!
@@ -43,7 +44,7 @@ pub use files::BlockFiles;
 pub use options::{Options, start};
 use raft_core::codec;
 pub use raft_runtime::*;
-pub use server::{AcceptedSocket, ConnectionLimits, Link, Tcp, TcpError, TcpOptions};
+pub use server::{AcceptedSocket, AnonymousConnections, ConnectionLimits, Link, Tcp, TcpError, TcpOptions};
 pub use tls::{CertificateOwner, Tls};
 pub use wire::handshake::HandshakeRefusal;
 pub use wire::status::ServerStatus;

@@ -9,9 +9,10 @@ use std::time::Duration;
 use raft_core::{Configuration, LogIndex, NodeId, Storage as _};
 use raft_kv::{BlockLog, ClusterId, FileDisk, OpenError};
 use raft_runtime::{BackupError, Raft, RaftOptions, Replicated, ServerError, configuration_in_backup};
-use tokio::net::TcpStream;
+use tokio::net::lookup_host;
 use tokio::time::timeout;
 
+use crate::address::connect_to_first;
 use crate::files::BlockFiles;
 use crate::server::{Tcp, TcpError, TcpOptions};
 
@@ -104,15 +105,20 @@ impl Options {
         let servers: BTreeSet<_> =
             listed.map(|(id, address)| (id, moved.get(&id).map_or(address, String::as_str))).collect();
         for (id, address) in servers.into_iter().filter(|(id, _)| id != this) {
-            let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
-            match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(_) => return Err(TcpError::OtherServerRuns { id }),
+            match probe(address).await {
+                Ok(()) => return Err(TcpError::OtherServerRuns { id }),
                 Err(cause) if cause.kind() == io::ErrorKind::ConnectionRefused || assume_stopped.contains(&id) => {}
                 Err(cause) => return Err(TcpError::OtherServerMayRun { id, address: address.into(), cause }),
             }
         }
         Ok(())
     }
+}
+
+/// Waits for the name server however slow it is, because an earlier address of the name would prove nothing.
+async fn probe(address: &str) -> io::Result<()> {
+    let addresses = lookup_host(address).await?.collect();
+    timeout(PROBE_TIMEOUT, connect_to_first(addresses)).await?.map(drop)
 }
 
 fn transport_error(error: TcpError) -> ServerError {

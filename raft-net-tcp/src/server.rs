@@ -6,22 +6,24 @@
 //!   listener.rs ── handshake ──┬── a server ──> peers.rs:   one task reads ──> Inbox::receive
 //!   dialing.rs ─── handshake ──┘                            the event loop sends and flushes
 //!   listener.rs ── handshake ───── a client ──> clients.rs: one task per connection ──> requests.rs ──> Inbox
+//!   listener.rs ── handshake ───── a client ──> tunnel.rs:  one task per connection ──> another server
 //! ```
 //!
 //! Every wait has a deadline, and every queue has a budget: see [`ConnectionLimits`].
 
 use std::collections::BTreeMap;
-use std::future::{poll_fn, ready};
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use raft_core::{Message, NodeId, Status, Transport};
 use raft_kv::ClusterId;
 use raft_runtime::{Cause, Error, Inbox};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 use tracing::info;
@@ -30,24 +32,28 @@ use crate::buffer_budget::BufferBudget;
 use crate::tls::{CertificateOwner, Socket};
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
-    self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, ServerConnection,
+    self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
 };
 use crate::wire::protocol::CloseReason;
 use crate::wire::status::ServerStatus;
 
 mod accepted_socket;
+mod anonymous;
 mod clients;
 mod connection;
 mod dialing;
 mod error;
 mod links;
 mod listener;
+mod log_limit;
 mod options;
 mod output;
 mod peers;
 mod requests;
+mod tunnel;
 
 pub use accepted_socket::AcceptedSocket;
+pub use anonymous::AnonymousConnections;
 use clients::OpenClients;
 pub use error::TcpError;
 pub use links::Link;
@@ -151,25 +157,25 @@ impl Tcp {
     /// Opens a further port, for another protocol. It has the certificate and the budgets of this server, and closes when
     /// the server stops. Call it in [`Builder::transport`](crate::Builder::transport).
     ///
+    /// `start` runs once, on the thread of the server. It returns a function that authenticates a connection, and then spawns
+    /// a task to serve it. Until that function returns, the connection is [anonymous](AnonymousConnections), and has the
+    /// [deadline of a handshake](ConnectionLimits::handshake_deadline).
+    ///
     /// # Errors
     /// The address is in use, or [exposed](TcpOptions::check_exposure).
-    pub fn listen(
+    pub fn listen<A: Fn(AcceptedSocket) -> F + 'static, F: Future<Output = ()> + 'static>(
         &self,
         inbox: &Inbox,
         address: SocketAddr,
-    ) -> Result<mpsc::UnboundedReceiver<AcceptedSocket>, TcpError> {
-        let (mut listener, buffers, (sender, sockets)) =
-            (self.bind(address)?, self.0.buffers.clone(), mpsc::unbounded_channel());
-        // The clients of other protocols often reconnect all at once.
-        listener.limits.handshakes_max = listener.limits.handshakes_max.saturating_mul(2);
+        start: impl FnOnce() -> A + Send + 'static,
+    ) -> Result<(), TcpError> {
+        let (mut listener, buffers) = (self.bind(address)?, self.0.buffers.clone());
+        listener.limits.handshakes_max = listener.limits.handshakes_max.saturating_mul(options::FURTHER_PORT_SHARES);
         inbox.spawn(move || {
-            listener.accept(move |socket, _| {
-                // Without a receiver, the connection closes.
-                drop(sender.send(AcceptedSocket { socket, buffers: buffers.share() }));
-                ready(Ok(()))
-            })
+            let authenticate = start();
+            listener.accept(move |socket, _| authenticate(AcceptedSocket { socket, buffers: buffers.share() }).map(Ok))
         });
-        Ok(sockets)
+        Ok(())
     }
 
     /// Lets `respond` answer [requests to this one server](crate::Client::ask), which any client may send. It runs on the
@@ -212,10 +218,14 @@ impl Endpoint {
             Ok(peer) => peer,
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         };
+        if let (PeerIdentity::Client(client), Role::Tunnel(server)) = (peer, hello.role) {
+            return self.open_tunnel(client, server, socket, hello).await;
+        }
         handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this)).await?;
         match peer {
             PeerIdentity::Server(server, lane) => {
-                drop(self.serve_peer(server, lane, ServerConnection { socket, frames, version: hello.version }));
+                let (version, round_trip) = (hello.version, Duration::ZERO);
+                drop(self.serve_peer(server, lane, ServerConnection { socket, frames, version, server, round_trip }));
             }
             PeerIdentity::Client(client) => self.serve_client(client, socket, frames),
         }
@@ -228,6 +238,7 @@ impl Endpoint {
             PeerIdentity::Server(server, lane) if lock(&self.tcp.peers).has_room_for(server, lane) => Ok(peer),
             PeerIdentity::Server(..) => Err(HandshakeRefusal::TooManyConnections),
             PeerIdentity::Client(_) if self.status.borrow().is_none() => Err(HandshakeRefusal::Repairing),
+            PeerIdentity::Client(_) if matches!(hello.role, Role::Tunnel(_)) => Ok(peer),
             PeerIdentity::Client(client) => {
                 lock(&self.tcp.clients).make_room(client, &self.tcp.options.connections, Instant::now()).map(|()| peer)
             }

@@ -8,8 +8,8 @@
 //! | `operator` | any client or operator |
 //! | `client-7` | client 7 |
 //!
-//! The dialer of server 3 requires a certificate for `server-3`, wherever the server runs. Other names in a certificate are for
-//! clients that know no id, and check the host.
+//! The dialer of server 3 requires a certificate for `server-3`, wherever the server runs. A client that has no id accepts
+//! every server, because a load balancer may choose any of them. Other names in a certificate are for Redis clients.
 //!
 //! One authority signs all certificates of a cluster. It must sign none for another cluster.
 
@@ -23,9 +23,13 @@ use crate::wire::handshake::{Hello, Role};
 
 #[cfg(feature = "tls")]
 mod certificate;
+#[cfg(feature = "tls")]
+mod files;
+#[cfg(feature = "tls")]
+mod verifier;
 
 #[cfg(feature = "tls")]
-pub use certificate::Tls;
+pub use files::Tls;
 
 /// A certificate. It needs the feature `tls`.
 #[cfg(not(feature = "tls"))]
@@ -58,9 +62,12 @@ pub(crate) async fn accept(tls: Option<&Tls>, socket: TcpStream) -> io::Result<(
     }
 }
 
-pub(crate) async fn connect(tls: Option<&Tls>, address: &str, server: Option<NodeId>) -> io::Result<Socket> {
-    let socket = TcpStream::connect(address).await?;
-    socket.set_nodelay(true)?;
+pub(crate) async fn connect(
+    tls: Option<&Tls>,
+    socket: impl Stream + 'static,
+    address: &str,
+    server: Option<NodeId>,
+) -> io::Result<Socket> {
     match tls {
         None => Ok(Box::new(socket)),
         Some(tls) => tls.connect(socket, address, server).await,
@@ -82,8 +89,8 @@ impl CertificateOwner {
     pub(crate) fn permits(self, hello: &Hello) -> bool {
         match (self, hello.role) {
             (Self::Server(id), Role::Server | Role::Control) => hello.sender == u64::from(id.0),
-            (Self::Client(id), Role::Client) => hello.sender == id,
-            (Self::Server(_) | Self::Operator, Role::Client | Role::Admin) => true,
+            (Self::Client(id), Role::Client | Role::Tunnel(_)) => hello.sender == id,
+            (Self::Server(_) | Self::Operator, Role::Client | Role::Admin | Role::Tunnel(_)) => true,
             (Self::Operator | Self::Client(_), _) => false,
         }
     }
@@ -109,7 +116,7 @@ impl Tls {
         match *self {}
     }
 
-    async fn connect(&self, _: TcpStream, _: &str, _: Option<NodeId>) -> io::Result<Socket> {
+    async fn connect(&self, _: impl Stream, _: &str, _: Option<NodeId>) -> io::Result<Socket> {
         match *self {}
     }
 }

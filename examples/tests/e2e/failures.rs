@@ -85,7 +85,10 @@ fn a_server_continues_when_its_standard_error_is_blocked() {
         cluster.server_command(1).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(full).spawn().unwrap();
     let put = cluster.client(1, &["--timeout=20s", "put", "'a'", "1"]);
     for _ in 0..3 {
-        drop(std::net::TcpStream::connect(("127.0.0.1", cluster.base_port + 1)));
+        drop(
+            std::net::TcpStream::connect(("127.0.0.1", cluster.base_port + 1))
+                .and_then(|mut it| it.write_all(&[0xff; 64])),
+        );
     }
     let get = cluster.client(1, &["--timeout=20s", "get", "'a'"]);
     kill_process(Pid::from_child(&server), Signal::TERM).unwrap();

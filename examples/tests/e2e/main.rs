@@ -9,6 +9,7 @@
 )]
 
 mod backups;
+mod certificates;
 mod chain;
 mod chaos;
 mod commands;
@@ -24,11 +25,14 @@ mod kills;
 mod leases;
 mod members;
 mod narrow_links;
+mod proxy;
 mod readme;
 mod redis_clients;
 mod redis_tools;
 mod resources;
+mod routes;
 mod sessions;
+mod strangers;
 mod support;
 mod tls;
 mod transcripts;

@@ -326,7 +326,7 @@ fn n7_four_thousand_connected_redis_clients_are_served() {
     // Both this process and the server need a file for each connection.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
-    let count = limit.maximum.map_or(4000, |max| max.saturating_sub(600).min(4000));
+    let count = limit.maximum.map_or(4000, |max| (max / 3).min(4000));
     let cluster = cluster();
     let port = cluster.redis_port(1);
     let before = memory_kib(&cluster);

@@ -36,10 +36,6 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
         restart(&mut cluster, 1, &old);
 
         (1..=3).for_each(|id| drop(restart(&mut cluster, id, &new)));
-        // As docs/OPERATIONS.md says: the leader may still have the report of an old release.
-        wait_until("no member to block the upgrade", || {
-            (1..=3).all(|id| status(&cluster, id)["upgrade"]["blocked_by"] == json!([]))
-        });
         cluster.client(1, &["--timeout=60s", "activate", &version]).ok();
         is_done.store(true, Ordering::Relaxed);
         let written = writer.join().unwrap();

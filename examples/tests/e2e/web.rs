@@ -97,6 +97,7 @@ fn other_web_sites_cannot_use_the_page() {
 #[test]
 fn a_server_reports_its_health_and_metrics() {
     let mut cluster = Cluster::new(3);
+    cluster.create_certificates(0);
     let port = free_ports(1) + 1;
     let get = |path: &str| http(port, &format!("GET {path}"), "", "").and_then(read_to_string).unwrap();
     cluster.options = vec![format!("--http=127.0.0.1:{port}").leak()];

@@ -24,22 +24,18 @@
 //!   this connection has read the key in between.
 //! * There are no databases, expiration, users, or types other than strings.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
 
 use raft_core::session::DIRECT_PREFIX;
 use raft_core::{Bytes, Refusal, codec};
 use raft_kv::{
     KvReply, Operation, OperationOutcome, Query, QueryReply, SingleOperation, SingleOutcome, SingleQuery, SingleReply,
 };
-use raft_net_tcp::{AcceptedSocket, ConnectionLimits, Error, Inbox, Rejection, ServerError, Tcp, TcpError};
+use raft_net_tcp::{ConnectionLimits, Error, Inbox, Rejection, ServerError, Tcp, TcpError};
 use serde::Serialize;
-use tokio::io::AsyncWriteExt as _;
-use tokio::task::spawn_local;
-use tokio::time::timeout;
 use tracing::info;
 
 mod command;
@@ -83,31 +79,20 @@ struct WriteError {
 /// # Errors
 /// The address is in use, or [exposed](raft_net_tcp::TcpOptions::check_exposure). A password does not replace TLS.
 pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr, password: Option<&str>) -> Result<(), TcpError> {
-    let mut sockets = tcp.listen(inbox, address)?;
-    info!("listens on {address} for Redis clients");
     let (limits, server, password) = (tcp.limits(), inbox.clone(), password.map(Arc::from));
-    inbox.spawn(async move || {
+    tcp.listen(inbox, address, move || {
         let (cursors, open) = (RefCell::new(ScanCursors::new(rand::random())), OpenConnections::default());
-        let server = Rc::new(RedisServer { limits, inbox: server, password, cursors, open });
-        for id in 1.. {
-            let Some(socket) = sockets.recv().await else { return };
-            server.accept(socket, id);
+        let (server, last_id) = (Rc::new(RedisServer { limits, inbox: server, password, cursors, open }), Cell::new(0));
+        move |socket| {
+            last_id.update(|id| id + 1);
+            RedisConnection::new(server.clone(), socket, last_id.get()).admit()
         }
-    });
+    })?;
+    info!("listens on {address} for Redis clients");
     Ok(())
 }
 
 impl RedisServer {
-    fn accept(self: &Rc<Self>, mut socket: AcceptedSocket, id: u64) {
-        if self.open.make_room(self.limits.port_clients_max, Instant::now()) {
-            let task = spawn_local(RedisConnection::new(self.clone(), socket, id).serve());
-            self.open.set_task(id, task.abort_handle());
-        } else {
-            let refusal = async move { socket.write_all(b"-ERR max number of clients reached\r\n").await };
-            spawn_local(timeout(self.limits.handshake_deadline, refusal));
-        }
-    }
-
     async fn info(&self) -> Result<ServerInfo, String> {
         let status = self.inbox.inspect(|server| server.status()).await.map_err(error_reply)?;
         let size = self.inbox.query_local(&Query::Size.encode()).await.map(|size| QueryReply::decode(&size));

@@ -34,8 +34,8 @@ impl BackupSource for RemoteSource {
     }
 
     async fn snapshot_chunk(&mut self, offset: u64) -> Result<Option<SnapshotChunk>, BackupError> {
-        let (server, deadline) = (self.server, self.client.deadline());
-        match self.client.ask_server(server, RequestBody::SnapshotChunk { offset }, deadline).await.map_err(failed)? {
+        let server = self.server;
+        match self.client.ask_server(server, RequestBody::SnapshotChunk { offset }).await.map_err(failed)? {
             ResponseBody::SnapshotChunk(chunk) => Ok(chunk.map(|chunk| *chunk)),
             _ => Err(BackupError::Unreadable { server }),
         }

@@ -2,13 +2,15 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use tokio::time::{Sleep, sleep};
 
-use crate::client::connection::{ClientConnection, ConnectionError, too_large_response};
+use crate::client::connection::{ClientConnection, ConnectionError, ConnectionInfo, too_large_response};
 use crate::client::pool::SharedConnection;
+use crate::server::lock;
 use crate::wire::protocol::{RequestBody, ResponseBody};
 
 #[derive(Debug)]
@@ -16,10 +18,11 @@ pub(super) struct CachedConnection {
     kind: ConnectionKind,
     timer: ReusableTimer,
     last_response: Instant,
+    pub(super) info: Arc<ConnectionInfo>,
 }
 
 #[derive(Debug)]
-pub(super) enum ConnectionKind {
+enum ConnectionKind {
     Exclusive(ClientConnection),
     Shared(SharedConnection),
 }
@@ -29,8 +32,16 @@ pub(super) enum ConnectionKind {
 struct ReusableTimer(Pin<Box<Sleep>>);
 
 impl CachedConnection {
-    pub(super) fn new(kind: ConnectionKind) -> Self {
-        Self { kind, timer: ReusableTimer(Box::pin(sleep(Duration::ZERO))), last_response: Instant::now() }
+    pub(super) fn exclusive(connection: ClientConnection) -> Self {
+        Self::new(connection.info.clone(), ConnectionKind::Exclusive(connection))
+    }
+
+    pub(super) fn shared(connection: SharedConnection) -> Self {
+        Self::new(connection.info(), ConnectionKind::Shared(connection))
+    }
+
+    fn new(info: Arc<ConnectionInfo>, kind: ConnectionKind) -> Self {
+        Self { kind, timer: ReusableTimer(Box::pin(sleep(Duration::ZERO))), last_response: Instant::now(), info }
     }
 
     pub(super) async fn is_open(&mut self, now: Instant) -> bool {
@@ -42,20 +53,34 @@ impl CachedConnection {
         }
     }
 
+    /// Waits while the request makes progress at least once per `timeout`, but not beyond `deadline`. The time in which bytes
+    /// are transferred postpones the deadline (fault N12).
+    ///
     /// After `None`, do not use the connection again: it is broken or hangs.
     pub(super) async fn request(
         &mut self,
         body: RequestBody<'_>,
         now: Instant,
-        deadline: Instant,
+        timeout: Duration,
+        deadline: &mut Instant,
     ) -> Option<ResponseBody> {
+        let (info, first_deadline) = (&self.info, *deadline);
+        let timeout = timeout.saturating_add(info.round_trip);
+        let limit =
+            |since: Instant, deadline: Instant| since.checked_add(timeout).map_or(deadline, |it| it.min(deadline));
+        let until = limit(now, first_deadline);
+        let postponed = || {
+            let activity = *lock(&info.activity);
+            *deadline = first_deadline + activity.last_transfer.saturating_duration_since(now);
+            limit(now.max(activity.last_sign), *deadline)
+        };
         let response = match &mut self.kind {
             ConnectionKind::Exclusive(connection) => {
                 let Some(number) = connection.enqueue(body) else { return Some(too_large_response()) };
-                self.timer.wait_until(deadline, exchange(connection, number)).await?.ok()
+                self.timer.wait_until(until, postponed, exchange(connection, number)).await?.ok()
             }
             ConnectionKind::Shared(connection) => {
-                let response = self.timer.wait_until(deadline, connection.request(body)).await;
+                let response = self.timer.wait_until(until, postponed, connection.request(body)).await;
                 if response.is_none() {
                     connection.report_timeout(now);
                 }
@@ -70,7 +95,6 @@ impl CachedConnection {
 }
 
 async fn exchange(connection: &mut ClientConnection, number: u64) -> Result<ResponseBody, ConnectionError> {
-    connection.flush().await?;
     loop {
         let response = connection.receive().await?;
         if response.number == number {
@@ -80,12 +104,27 @@ async fn exchange(connection: &mut ClientConnection, number: u64) -> Result<Resp
 }
 
 impl ReusableTimer {
-    async fn wait_until<F: Future>(&mut self, deadline: Instant, future: F) -> Option<F::Output> {
+    /// When the deadline expires, `postponed` may return a later one.
+    async fn wait_until<F: Future>(
+        &mut self,
+        deadline: Instant,
+        mut postponed: impl FnMut() -> Instant,
+        future: F,
+    ) -> Option<F::Output> {
         let mut future = pin!(future);
         self.0.as_mut().reset(deadline.into());
-        poll_fn(|context| match future.as_mut().poll(context) {
-            Poll::Ready(output) => Poll::Ready(Some(output)),
-            Poll::Pending => self.0.as_mut().poll(context).map(|()| None),
+        poll_fn(|context| {
+            if let Poll::Ready(output) = future.as_mut().poll(context) {
+                return Poll::Ready(Some(output));
+            }
+            while self.0.as_mut().poll(context).is_ready() {
+                let later = postponed().into();
+                if later <= self.0.deadline() {
+                    return Poll::Ready(None);
+                }
+                self.0.as_mut().reset(later);
+            }
+            Poll::Pending
         })
         .await
     }
@@ -106,12 +145,12 @@ mod tests {
     async fn a_timer_can_be_used_for_several_deadlines() {
         let mut timer = ReusableTimer(Box::pin(sleep(Duration::ZERO)));
         let after = |millis| Instant::now() + Duration::from_millis(millis);
-        assert_eq!(timer.wait_until(after(60_000), ready(1)).await, Some(1));
-        let soon = after(20);
-        assert_eq!(timer.wait_until(soon, pending::<()>()).await, None);
-        assert!(Instant::now() >= soon);
-        assert_eq!(timer.wait_until(after(60_000), yield_now()).await, Some(()));
-        let past = timer.wait_until(soon, pending::<()>()).await;
+        let (soon, later) = (after(20), after(40));
+        assert_eq!(timer.wait_until(after(60_000), || soon, ready(1)).await, Some(1));
+        assert_eq!(timer.wait_until(soon, || later, pending::<()>()).await, None);
+        assert!(Instant::now() >= later);
+        assert_eq!(timer.wait_until(after(60_000), || soon, yield_now()).await, Some(()));
+        let past = timer.wait_until(soon, || soon, pending::<()>()).await;
         assert_eq!(past, None);
     }
 }

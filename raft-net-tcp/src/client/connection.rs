@@ -2,20 +2,22 @@
 
 use std::future::{Future as _, poll_fn};
 use std::io;
-use std::pin::pin;
-use std::task::Poll;
-use std::time::Duration;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Refusal};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use crate::codec::{self, CodecError};
+use crate::server::lock;
 use crate::tls::{Socket, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader};
 use crate::wire::handshake::{self, HandshakeError, Hello, PROTOCOL_VERSION, Role, ServerConnection};
-use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, Response, ResponseBody};
+use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
 
 /// A connection to one server, with any number of requests in flight.
 ///
@@ -26,6 +28,24 @@ pub struct ClientConnection {
     frames: FrameReader,
     requests: RequestBuffer,
     sent: usize,
+    pub(super) info: Arc<ConnectionInfo>,
+}
+
+/// The part of a connection that all its users see.
+#[derive(Debug)]
+pub(super) struct ConnectionInfo {
+    pub(super) server: NodeId,
+    pub(super) round_trip: Duration,
+    pub(super) is_tunnel: bool,
+    pub(super) activity: Mutex<Activity>,
+}
+
+/// Signs of progress other than responses (fault N12).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Activity {
+    pub(super) last_sign: Instant,
+    /// When a part of a request or of a response last arrived.
+    pub(super) last_transfer: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -72,17 +92,36 @@ impl ClientConnection {
         identity: &Identity,
         deadline: Duration,
     ) -> Result<Self, HandshakeError> {
-        let hello = Hello {
-            version: PROTOCOL_VERSION,
-            cluster: identity.cluster,
-            sender: identity.client,
-            receiver: server.map(|id| u64::from(id.0)),
-            role: identity.role,
-        };
-        let connected = timeout(deadline, handshake::connect(address, server, identity.tls.as_ref(), hello)).await;
-        let ServerConnection { socket, mut frames, .. } = connected.unwrap_or(Err(HandshakeError::Deadline))?;
+        let connecting = handshake::connect(address, server, identity.tls.as_ref(), identity.hello(server));
+        Ok(Self::new(timeout(deadline, connecting).await.unwrap_or(Err(HandshakeError::Deadline))?, false))
+    }
+
+    /// Connects to `server` through a tunnel of the server at `address`. Calls `on_tunnel` as soon as the tunnel is open.
+    pub(super) async fn connect_through(
+        address: &str,
+        gateway: Option<NodeId>,
+        server: NodeId,
+        identity: &Identity,
+        on_tunnel: impl Fn(),
+    ) -> Result<Self, HandshakeError> {
+        let (tls, hello) = (identity.tls.as_ref(), Hello { role: Role::Tunnel(server), ..identity.hello(gateway) });
+        let mut inner = identity.hello(Some(server));
+        loop {
+            let tunnel = handshake::connect(address, gateway, tls, hello).await?.socket;
+            on_tunnel();
+            match handshake::establish(tunnel, address, Some(server), tls, inner).await {
+                Err(error) if inner.downgrade(&error) => {}
+                result => return Ok(Self::new(result?, true)),
+            }
+        }
+    }
+
+    fn new(ServerConnection { socket, mut frames, server, round_trip, .. }: ServerConnection, is_tunnel: bool) -> Self {
         frames.set_cap(CLIENT_FRAME_BYTES_MAX);
-        Ok(Self { socket, frames, requests: RequestBuffer::default(), sent: 0 })
+        let now = Instant::now();
+        let activity = Mutex::new(Activity { last_sign: now, last_transfer: now });
+        let info = Arc::new(ConnectionInfo { server, round_trip, is_tunnel, activity });
+        Self { socket, frames, requests: RequestBuffer::default(), sent: 0, info }
     }
 
     /// Adds a request to the next flush. Returns its number, or `None` if it is too large.
@@ -95,32 +134,51 @@ impl ClientConnection {
         if self.requests.unsent.is_empty() {
             std::mem::swap(&mut self.requests.unsent, &mut requests.unsent);
         } else {
+            if self.sent > self.requests.unsent.len() / 2 {
+                self.requests.unsent.drain(..std::mem::take(&mut self.sent));
+            }
             self.requests.unsent.append(&mut requests.unsent);
         }
     }
 
-    /// Sends the enqueued requests.
+    /// Sends the enqueued requests without waiting for a response.
     ///
     /// # Errors
     /// Some of the requests may have been sent.
+    #[cfg(feature = "internals")]
     pub async fn flush(&mut self) -> Result<(), ConnectionError> {
-        while let Some(left) = self.requests.unsent.get(self.sent..).filter(|left| !left.is_empty()) {
-            let count = self.socket.write(left).await?;
-            self.sent = self.sent.saturating_add(count);
-        }
-        self.socket.flush().await?;
-        self.requests.unsent.clear();
-        self.sent = 0;
-        Ok(())
+        Ok(poll_fn(|context| self.poll_flush(context)).await?)
     }
 
-    /// Waits for the next response.
+    fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(left) = self.requests.unsent.get(self.sent..).filter(|left| !left.is_empty()) {
+            let count = ready!(Pin::new(&mut self.socket).poll_write(context, left))?;
+            self.sent = self.sent.saturating_add(count);
+        }
+        ready!(Pin::new(&mut self.socket).poll_flush(context))?;
+        self.requests.unsent.clear();
+        self.sent = 0;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Waits for the next response, and sends the enqueued requests meanwhile.
     pub async fn receive(&mut self) -> Result<Response, ConnectionError> {
+        let mut has_read = false;
         loop {
             if let Some(response) = self.received()? {
                 return Ok(response);
             }
-            if self.socket.read_buf(self.frames.read_buffer()).await? == 0 {
+            if has_read && self.frames.unread_bytes() > 0 {
+                self.info.record(RequestProgress::Receiving);
+            }
+            let reading = poll_fn(|context| {
+                if !self.requests.unsent.is_empty() {
+                    let _ = self.poll_flush(context)?;
+                }
+                pin!(self.socket.read_buf(self.frames.read_buffer())).poll(context)
+            });
+            has_read = reading.await? > 0;
+            if !has_read {
                 return Err(ConnectionError::Io(io::ErrorKind::UnexpectedEof.into()));
             }
         }
@@ -132,7 +190,8 @@ impl ClientConnection {
             match frame.kind {
                 FrameKind::Response => return Ok(Some(codec::decode(frame.body)?)),
                 FrameKind::Goodbye => return Err(ConnectionError::Closed(codec::decode(frame.body)?)),
-                FrameKind::Hello | FrameKind::Refusal | FrameKind::Message | FrameKind::Request | FrameKind::Ping => {}
+                FrameKind::Ping => self.info.record(codec::decode(frame.body)?),
+                FrameKind::Hello | FrameKind::Refusal | FrameKind::Message | FrameKind::Request => {}
             }
         }
         Ok(None)
@@ -150,6 +209,23 @@ impl ClientConnection {
                 Poll::Pending => return true,
             }
         }
+    }
+}
+
+impl ConnectionInfo {
+    fn record(&self, progress: RequestProgress) {
+        let (mut activity, now) = (lock(&self.activity), Instant::now());
+        activity.last_sign = now;
+        if progress == RequestProgress::Receiving {
+            activity.last_transfer = now;
+        }
+    }
+}
+
+impl Identity {
+    fn hello(&self, server: Option<NodeId>) -> Hello {
+        let receiver = server.map(|id| u64::from(id.0));
+        Hello { version: PROTOCOL_VERSION, cluster: self.cluster, sender: self.client, receiver, role: self.role }
     }
 }
 

@@ -3,6 +3,7 @@
 use raft_core::session::SessionError;
 use raft_core::{LogIndex, NodeId, Refusal};
 
+use super::Client;
 use crate::wire::handshake::HandshakeRefusal;
 
 /// Why a request failed. A write had no effect, unless [`is_unknown`](Self::is_unknown) holds. After a change of the members
@@ -77,7 +78,7 @@ pub enum ClientError {
     #[error("{0}")]
     Refused(Refusal),
     /// The server rejects this client.
-    #[error("server {server}: {refusal}")]
+    #[error("{}", about(*.server, .refusal))]
     Rejected {
         /// The server.
         server: NodeId,
@@ -141,6 +142,10 @@ impl From<SessionError> for ClientError {
             SessionError::UnexpectedReply => Self::UnexpectedReply,
         }
     }
+}
+
+pub(super) fn about(server: NodeId, problem: impl std::fmt::Display) -> String {
+    if server == Client::ANY_SERVER { problem.to_string() } else { format!("server {server}: {problem}") }
 }
 
 const fn timeout_text(unknown: bool) -> &'static str {

@@ -4,13 +4,17 @@
 //! out of order, but only once per round, and not if it failed last time. Outdated hints therefore cannot keep the
 //! client from the actual leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Refusal};
 use tokio::time::sleep;
+use tracing::info;
 
-use super::{AttemptError, Client, ClientError, Delivery};
+use super::attempt::AttemptError;
+use super::error::about;
+use super::routes::{Need, PendingConnections};
+use super::{Client, ClientError, Delivery};
 use crate::backoff::Backoff;
 use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
 use crate::wire::protocol::{RequestBody, ResponseBody};
@@ -25,6 +29,11 @@ pub(super) struct LeaderSearch {
     last_in_order: Option<NodeId>,
     followed_hints: BTreeSet<NodeId>,
     failed: BTreeSet<NodeId>,
+    pub(super) connections: PendingConnections,
+    /// The number of attempts whose transfer has postponed the deadline.
+    long_transfers: u32,
+    started: Instant,
+    has_logged_wait: bool,
 }
 
 impl Client {
@@ -36,28 +45,28 @@ impl Client {
         search: &mut LeaderSearch,
     ) -> Result<(NodeId, ResponseBody), ClientError> {
         loop {
-            if self.servers.len() == 1 && self.servers.contains_key(&Self::ANY_SERVER) {
-                // The status contains the addresses of the members.
-                drop(self.status_before(Self::ANY_SERVER, search.deadline).await);
-            }
             let is_over = Instant::now() >= search.deadline;
-            self.target = self.target.or_else(|| self.servers.keys().next().copied());
+            self.target = self.target.or_else(|| self.search_order().next());
             let Some(server) = self.target.filter(|_| !is_over) else { return Err(search.final_error()) };
             search.start_at(server);
             let body = match body {
-                RequestBody::Submit(command) if server == Self::ANY_SERVER => RequestBody::Forward(command),
+                RequestBody::Submit(command) if self.has_address_without_id() => RequestBody::Forward(command),
                 body => body,
             };
-            let result = self.attempt(server, body, search.attempt_timeout, search.deadline).await;
-            search.record(server, result.is_ok());
-            match result {
+            let mut deadline = search.deadline;
+            let result =
+                self.attempt(server, body, Need::AnyServer, search.attempt_timeout, search, &mut deadline).await;
+            search.record(server, result.is_ok(), deadline);
+            let reached = result.as_ref().map_or(server, |(reached, _)| *reached);
+            match result.map(|(_, response)| response) {
                 Ok(
                     done @ (ResponseBody::Applied { .. }
                     | ResponseBody::Answered { .. }
                     | ResponseBody::ChangeBegun { .. }
                     | ResponseBody::Done),
                 ) => {
-                    return Ok((server, done));
+                    self.leave_tunnel(server);
+                    return Ok((reached, done));
                 }
                 Ok(ResponseBody::Panicked(message)) => return Err(ClientError::Panicked { message }),
                 Ok(ResponseBody::Refused(refusal)) => {
@@ -81,8 +90,28 @@ impl Client {
                     }
                 }
             }
-            self.target = search.next_server(&self.servers);
+            self.turn_from(server, search);
+            search.log_long_wait();
             search.pause().await;
+        }
+    }
+
+    fn search_order(&self) -> impl Iterator<Item = NodeId> + Clone {
+        self.has_address_without_id().then_some(Self::ANY_SERVER).into_iter().chain(self.servers.keys().copied())
+    }
+
+    fn turn_from(&mut self, server: NodeId, search: &mut LeaderSearch) {
+        if server == Self::ANY_SERVER {
+            // A new connection may reach another server.
+            self.connections.remove(&server);
+        }
+        self.target = search.next_server(self.search_order());
+    }
+
+    /// Every server forwards writes, so the next request needs no tunnel.
+    fn leave_tunnel(&mut self, server: NodeId) {
+        if self.has_address_without_id() && self.connections.get(&server).is_some_and(|it| it.info.is_tunnel) {
+            self.target = Some(Self::ANY_SERVER);
         }
     }
 
@@ -96,7 +125,7 @@ impl Client {
             Refusal::NotLeader { leader } | Refusal::ReadTimeout { leader } => {
                 if leader.is_some_and(|leader| !self.servers.contains_key(&leader)) {
                     // The status contains the addresses of members that were added later.
-                    drop(self.status_before(server, search.deadline).await);
+                    drop(self.status_before(server, search, search.deadline).await);
                 }
                 // The reason of a leader that rejects connections is more useful than "no leader".
                 if !matches!(search.last_error, ClientError::Rejected { server, .. } if leader == Some(server)) {
@@ -105,11 +134,11 @@ impl Client {
                 if leader.is_some_and(|leader| leader != server && self.follow_hint(leader, search)) {
                     return Ok(());
                 }
-                self.target = search.next_server(&self.servers);
+                self.turn_from(server, search);
             }
             Refusal::Halted => {
                 search.last_error = ClientError::NoLeader;
-                self.target = search.next_server(&self.servers);
+                self.turn_from(server, search);
             }
             Refusal::LeadershipLost | Refusal::Cancelled => search.last_error = ClientError::NoLeader,
             Refusal::Overloaded
@@ -124,6 +153,7 @@ impl Client {
             }
             refusal => return Err(ClientError::Refused(refusal)),
         }
+        search.log_long_wait();
         search.pause().await;
         Ok(())
     }
@@ -148,6 +178,10 @@ impl LeaderSearch {
             last_in_order: None,
             followed_hints: BTreeSet::new(),
             failed: BTreeSet::new(),
+            connections: PendingConnections::default(),
+            long_transfers: 0,
+            started: Instant::now(),
+            has_logged_wait: false,
         }
     }
 
@@ -155,7 +189,11 @@ impl LeaderSearch {
         self.last_in_order = self.last_in_order.or(Some(server));
     }
 
-    fn record(&mut self, server: NodeId, has_responded: bool) {
+    fn record(&mut self, server: NodeId, has_responded: bool, deadline: Instant) {
+        // Otherwise a large request that all servers refuse would be sent for minutes.
+        if deadline > self.deadline && self.long_transfers < LONG_TRANSFERS_MAX {
+            (self.deadline, self.long_transfers) = (deadline, self.long_transfers + 1);
+        }
         if has_responded {
             self.failed.remove(&server);
         } else {
@@ -173,11 +211,13 @@ impl LeaderSearch {
         {
             return Err(ClientError::Rejected { server, refusal: *refusal });
         }
-        if let HandshakeError::Refused(refusal) = error {
+        if let HandshakeError::Refused(refusal) = error
+            && !matches!(refusal, HandshakeRefusal::NoTunnel { .. })
+        {
             // This server runs and may be the leader, so its reason takes precedence.
             self.last_error = ClientError::Rejected { server, refusal: *refusal };
         } else if matches!(self.last_error, ClientError::Unreachable { .. }) {
-            self.last_error = ClientError::Unreachable { reason: format!("server {server}: {error}") };
+            self.last_error = ClientError::Unreachable { reason: about(server, error) };
         }
         Ok(())
     }
@@ -186,13 +226,27 @@ impl LeaderSearch {
         !self.failed.contains(&leader) && self.followed_hints.insert(leader)
     }
 
-    fn next_server<A>(&mut self, servers: &BTreeMap<NodeId, A>) -> Option<NodeId> {
-        let next = self.last_in_order.and_then(|last| servers.keys().find(|id| **id > last));
+    fn next_server(&mut self, mut servers: impl Iterator<Item = NodeId> + Clone) -> Option<NodeId> {
+        let next = self.last_in_order.and_then(|last| servers.clone().find(|id| *id > last));
         if next.is_none() {
             self.followed_hints.clear();
         }
-        self.last_in_order = next.or_else(|| servers.keys().next()).copied();
+        self.last_in_order = next.or_else(|| servers.next());
         self.last_in_order
+    }
+
+    /// Logs once why the request takes long.
+    pub(super) fn log_long_wait(&mut self) {
+        let is_due = self.started.elapsed() >= LONG_WAIT && !self.remaining().is_zero();
+        if !is_due || std::mem::replace(&mut self.has_logged_wait, true) {
+            return;
+        }
+        match &self.last_error {
+            ClientError::NoLeader => info!("waiting for a leader: a majority of the servers must run and be connected"),
+            ClientError::Unreachable { .. } => info!("waiting for a connection to a server"),
+            ClientError::Timeout { .. } => info!("waiting for a response"),
+            error => info!("waiting: {error}"),
+        }
     }
 
     pub(super) fn remaining(&self) -> Duration {
@@ -219,6 +273,10 @@ impl LeaderSearch {
         if self.outcome_unknown { ClientError::Timeout { unknown: true } } else { error }
     }
 }
+
+const LONG_WAIT: Duration = Duration::from_secs(1);
+
+const LONG_TRANSFERS_MAX: u32 = 3;
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 

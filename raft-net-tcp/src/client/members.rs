@@ -3,13 +3,14 @@
 //! The leader responds as soon as a change is in its log, and the client then polls until the change is complete.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use raft_core::{MemberRole, MemberStatus, NodeId, Refusal, RoleName};
 
 use super::leader_search::LeaderSearch;
 use super::{Client, ClientError, Delivery, deadline_after};
-use crate::address::port_of;
+use crate::address::{ATTEMPT_DELAY, first_success, port_of};
 use crate::client::connection::ClientConnection;
 use crate::wire::protocol::{RequestBody, ResponseBody};
 use crate::wire::status::ServerStatus;
@@ -18,8 +19,8 @@ impl Client {
     /// Returns the status of the leader, which lists the members. If no leader responds, returns that of the server with
     /// the newest log; its list also shows the lost disks that the others report.
     pub async fn members(&mut self) -> Result<ServerStatus, ClientError> {
-        let timeout = self.options.attempt_max.saturating_mul(2).min(self.options.deadline);
-        let mut search = self.search(deadline_after(timeout));
+        let mut search = self.search(self.deadline());
+        let last_poll = deadline_after(self.options.attempt_max.saturating_mul(2)).min(search.deadline);
         let mut responses: BTreeMap<NodeId, ServerStatus> = BTreeMap::new();
         loop {
             let statuses = self.poll_statuses(&mut search).await;
@@ -27,9 +28,10 @@ impl Client {
                 return Ok(leader.clone());
             }
             responses.extend(statuses.into_iter().map(|status| (status.id, status)));
-            if search.remaining().is_zero() {
+            if Instant::now() >= last_poll {
                 return members_without_leader(&responses).ok_or_else(|| search.final_error());
             }
+            search.log_long_wait();
             search.pause().await;
         }
     }
@@ -48,7 +50,7 @@ impl Client {
             None => leader != Some(server),
         };
         if is_address_change {
-            self.check_new_address(id, address).await?;
+            self.check_new_address(id, address, server).await?;
         }
         self.change_members(RequestBody::AddMember { id, address }, id, Some(MemberRole::Voter), deadline).await
     }
@@ -56,9 +58,9 @@ impl Client {
     /// Adds the server at `address`, which then receives the log but does not vote. A voter becomes such a server. Requires
     /// an [`operator`](Self::operator).
     pub async fn add_learner(&mut self, id: NodeId, address: &str) -> Result<Vec<MemberStatus>, ClientError> {
-        let members = self.members().await?.members;
+        let ServerStatus { members, id: server, .. } = self.members().await?;
         if !members.iter().any(|member| member.id == id && member.address.as_deref() == Some(address)) {
-            self.check_new_address(id, address).await?;
+            self.check_new_address(id, address, server).await?;
         }
         self.change_members(RequestBody::AddLearner { id, address }, id, Some(MemberRole::Learner), self.deadline())
             .await
@@ -90,11 +92,19 @@ impl Client {
     /// A member does not support the version, or does not respond. The error names it.
     pub async fn activate(&mut self, version: u32) -> Result<(), ClientError> {
         let mut search = self.search(self.deadline());
+        let last_refusal = deadline_after(OLD_REPORT_TIME_MAX);
         // The leader refuses the request once the version is active. Until then, a new leader may have to begin again.
         while !search.remaining().is_zero() {
             match self.send_with_retries(RequestBody::Activate { version }, Delivery::AtLeastOnce, &mut search).await {
                 Ok(_) => search.outcome_unknown = true,
                 Err(ClientError::Refused(Refusal::Unchanged)) => return Ok(()),
+                // The report of a member may be from just before its upgrade.
+                Err(error @ ClientError::Refused(Refusal::UnsupportedVersion { .. }))
+                    if Instant::now() < last_refusal =>
+                {
+                    search.last_error = error;
+                    search.pause().await;
+                }
                 Err(error) => return Err(search.unless_unknown(error)),
             }
         }
@@ -110,15 +120,21 @@ impl Client {
 
     /// Begins a snapshot on this server, which then compacts its log. Requires an [`operator`](Self::operator).
     pub async fn create_snapshot(&mut self, server: NodeId) -> Result<(), ClientError> {
-        self.ask_server(server, RequestBody::CreateSnapshot, self.deadline()).await.map(drop)
+        self.ask_server(server, RequestBody::CreateSnapshot).await.map(drop)
     }
 
-    /// The other members could not reach a server whose new address is wrong (fault M11).
-    async fn check_new_address(&self, id: NodeId, address: &str) -> Result<(), ClientError> {
+    /// The other members could not reach a server whose new address is wrong (fault M11). The address may belong to a network
+    /// that this client cannot reach, so `member` checks it too.
+    async fn check_new_address(&mut self, id: NodeId, address: &str, member: NodeId) -> Result<(), ClientError> {
         let failed = |reason: String| ClientError::WrongAddress { id, address: address.into(), reason };
         port_of(address).map_err(|error| failed(error.to_string()))?;
-        let connected = ClientConnection::connect(address, Some(id), &self.identity, self.options.attempt_max).await;
-        connected.map(|_| ()).map_err(|error| failed(error.to_string()))
+        let (identity, deadline) = (self.identity.clone(), self.options.deadline);
+        let own = ClientConnection::connect(address, Some(id), &identity, deadline);
+        let own = own.map(|connected| connected.map(drop).map_err(|error| Some(error.to_string())));
+        let asked = self.ask_server(member, RequestBody::CheckAddress { id, address });
+        let asked = asked.map(|response| if response == Ok(ResponseBody::Done) { Ok(()) } else { Err(None) });
+        let checked = first_success(vec![own.left_future(), asked.right_future()], ATTEMPT_DELAY).await;
+        checked.map_err(|reasons| failed(reasons.into_iter().flatten().collect()))
     }
 
     /// Removes a server, and waits until the change is committed. Requires an [`operator`](Self::operator).
@@ -162,11 +178,9 @@ impl Client {
     }
 
     async fn poll_statuses(&mut self, search: &mut LeaderSearch) -> Vec<ServerStatus> {
-        let mut servers: Vec<NodeId> = self.servers().collect();
-        servers.sort_by_key(|server| Some(*server) != self.target);
         let mut statuses = Vec::new();
-        for (server, left) in servers.iter().zip((1..=servers.len()).rev()) {
-            match self.status_before(*server, search.share_deadline(left)).await {
+        for (_, status) in self.collect_statuses(search).await {
+            match status {
                 Ok(status) => {
                     search.last_error = ClientError::NoLeader;
                     statuses.push(status);
@@ -214,3 +228,7 @@ fn waiting_error(leader: &ServerStatus, added: NodeId) -> Option<ClientError> {
 const fn is_already_done(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(Refusal::Unchanged | Refusal::NoMember { .. }))
 }
+
+/// The leader asks for the versions of the members once per election timeout. [`Raft::activate`](crate::Raft::activate) waits
+/// equally long.
+const OLD_REPORT_TIME_MAX: Duration = Duration::from_secs(3);

@@ -13,10 +13,11 @@ pub struct ClientOptions {
     pub id: Option<u64>,
     /// Encrypts and authenticates the connections.
     pub tls: Option<Tls>,
-    /// Time limit of a request, including all retries. Default: 5 s.
+    /// Time limit of a request, including all retries. The time in which a large request or response is transferred does not
+    /// count. Default: 5 s.
     pub deadline: Duration,
-    /// Time limit for the response of one server; half of it is the limit for opening a connection. The limit for the
-    /// response doubles after each attempt without one. Default: 1 s.
+    /// The client turns to another server after this time without progress, or after half of it while a connection is being
+    /// opened. The limit doubles after each attempt without a response. Default: 1 s.
     pub attempt_max: Duration,
 }
 

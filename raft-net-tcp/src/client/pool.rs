@@ -1,4 +1,4 @@
-//! Connections that many clients share: one per server.
+//! Connections that many clients share: one per route to a server.
 //!
 //! One task per connection sends all requests, so concurrent requests share one write and one read.
 //!
@@ -9,12 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use raft_core::NodeId;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, yield_now};
-use tokio::time::timeout;
 
-use crate::client::connection::{ClientConnection, ConnectionError, Identity, RequestBuffer, too_large_response};
+use crate::client::connection::{ClientConnection, ConnectionError, ConnectionInfo, RequestBuffer, too_large_response};
+use crate::client::routes::Route;
 use crate::server::lock;
 use crate::wire::handshake::HandshakeError;
 use crate::wire::protocol::{RequestBody, Response, ResponseBody};
@@ -22,7 +21,7 @@ use crate::wire::protocol::{RequestBody, Response, ResponseBody};
 /// Connections that clients share. Clones use the same connections. Their tasks run on the Tokio runtime of the client
 /// that opens them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ConnectionPool(Arc<Mutex<BTreeMap<Option<NodeId>, ConnectionSlot>>>);
+pub(super) struct ConnectionPool(Arc<Mutex<BTreeMap<Route, ConnectionSlot>>>);
 
 /// Locked during the handshake, so that only one client opens a connection.
 type ConnectionSlot = Arc<tokio::sync::Mutex<Option<SharedConnection>>>;
@@ -33,6 +32,7 @@ pub(super) struct SharedConnection(Arc<ConnectionTask>);
 #[derive(Debug)]
 struct ConnectionTask {
     requests: Arc<SharedRequests>,
+    info: Arc<ConnectionInfo>,
     task: AbortHandle,
 }
 
@@ -52,24 +52,17 @@ struct SharedRequestsState {
 }
 
 impl ConnectionPool {
-    /// `deadline` also limits the wait for another client that is opening the connection.
     pub(super) async fn get_or_connect(
         &self,
-        address: &str,
-        server: Option<NodeId>,
-        identity: &Identity,
-        deadline: Duration,
+        route: &Route,
+        connecting: impl Future<Output = Result<ClientConnection, HandshakeError>>,
     ) -> Result<SharedConnection, HandshakeError> {
-        let slot = lock(&self.0).entry(server).or_default().clone();
-        let found = async {
-            let mut slot = slot.lock().await;
-            if let Some(connection) = slot.as_ref().filter(|connection| connection.is_open()) {
-                return Ok(connection.clone());
-            }
-            let connection = ClientConnection::connect(address, server, identity, deadline).await?;
-            Ok(slot.insert(SharedConnection::new(connection)).clone())
-        };
-        timeout(deadline, found).await.unwrap_or(Err(HandshakeError::Deadline))
+        let slot = lock(&self.0).entry(route.clone()).or_default().clone();
+        let mut slot = slot.lock().await;
+        if let Some(connection) = slot.as_ref().filter(|connection| connection.is_open()) {
+            return Ok(connection.clone());
+        }
+        Ok(slot.insert(SharedConnection::new(connecting.await?)).clone())
     }
 }
 
@@ -83,14 +76,21 @@ impl SharedConnection {
             silent_since: None,
         };
         let requests = Arc::new(SharedRequests { state: Mutex::new(state), has_requests: Notify::new() });
+        let info = connection.info.clone();
         let task = tokio::spawn(run(connection, CloseOnDrop(requests.clone()))).abort_handle();
-        Self(Arc::new(ConnectionTask { requests, task }))
+        Self(Arc::new(ConnectionTask { requests, info, task }))
     }
 
-    /// Returns `false` after [`SILENCE_MAX`] without a response, even if every client gives up sooner (fault N4).
+    pub(super) fn info(&self) -> Arc<ConnectionInfo> {
+        self.0.info.clone()
+    }
+
+    /// Returns `false` after [`SILENCE_MAX`] without a response or progress, even if every client gives up sooner (fault N4).
     pub(super) fn is_open(&self) -> bool {
         self.0.update(|state| {
-            state.is_open &= state.silent_since.is_none_or(|since| since.elapsed() < SILENCE_MAX);
+            let is_recent = |time: Instant| time.elapsed() < SILENCE_MAX;
+            state.is_open &=
+                state.silent_since.is_none_or(is_recent) || is_recent(lock(&self.0.info.activity).last_sign);
             state.is_open
         })
     }
@@ -187,7 +187,6 @@ async fn run(mut connection: ClientConnection, requests: CloseOnDrop) -> Result<
                 // Lets other clients add their requests to the same write.
                 yield_now().await;
                 connection.enqueue_all(&mut requests.lock().unsent);
-                connection.flush().await?;
             }
             response = connection.receive() => {
                 requests.complete(response?);

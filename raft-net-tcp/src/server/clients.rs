@@ -17,27 +17,35 @@ use tokio::time::{Sleep, sleep};
 use tracing::info;
 
 use super::connection::{AfterFlush, OpenConnection};
+use super::log_limit::LogLimit;
 use super::options::ConnectionLimits;
 use super::output::SendQueue;
 use super::requests::PendingResponse;
-use super::{Endpoint, Link, discard, lock, malformed};
+use super::{Endpoint, Link, TcpState, discard, lock, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::codec;
 use crate::tls::Socket;
 use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
-use crate::wire::protocol::{ClientRequest, CloseReason, Response, ResponseBody};
+use crate::wire::protocol::{ClientRequest, CloseReason, RequestProgress, Response, ResponseBody};
 
 /// The open connections, by a number that is never reused.
 #[derive(Debug, Default)]
 pub(super) struct OpenClients {
     connections: BTreeMap<u64, (ClientIdentity, Arc<Mutex<Usage>>)>,
     last_number: u64,
+    log_limit: LogLimit,
+}
+
+/// Counts as an open connection until it is dropped.
+pub(super) struct ClientPlace {
+    tcp: Arc<TcpState>,
+    number: u64,
 }
 
 /// The part of a connection that other tasks see.
 #[derive(Debug)]
-struct Usage {
+pub(super) struct Usage {
     last_received: Instant,
     has_requests: bool,
     order: Option<Order>,
@@ -45,7 +53,7 @@ struct Usage {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Order {
+pub(super) enum Order {
     MakeRoom,
     ShutDown,
 }
@@ -53,7 +61,7 @@ enum Order {
 struct ClientTask {
     endpoint: Endpoint,
     client: ClientIdentity,
-    number: u64,
+    place: ClientPlace,
     usage: Arc<Mutex<Usage>>,
     input: ReadHalf<Socket>,
     frames: FrameReader,
@@ -61,6 +69,10 @@ struct ClientTask {
     pending: FuturesUnordered<PendingResponse>,
     /// The incomplete request, and the responses that the socket has not accepted.
     buffers: BufferShare,
+    /// Since this time, the client has received nothing about its incomplete or large request.
+    silent_since: Option<Instant>,
+    /// Whether a large request has arrived since `pending` was last empty.
+    has_large_request: bool,
     /// After this is set, input is ignored.
     is_closing: bool,
     /// Expires at or before the next deadline. To change it for each request would cost more.
@@ -122,7 +134,30 @@ impl OpenClients {
     }
 }
 
+impl Drop for ClientPlace {
+    fn drop(&mut self) {
+        lock(&self.tcp.clients).remove(self.number);
+    }
+}
+
 impl Usage {
+    pub(super) fn new() -> Arc<Mutex<Self>> {
+        let (last_received, waker) = (Instant::now(), Waker::noop().clone());
+        Arc::new(Mutex::new(Self { last_received, has_requests: false, order: None, waker }))
+    }
+
+    /// Returns the order for the connection, if there is one.
+    pub(super) fn update(
+        &mut self,
+        context: &Context<'_>,
+        has_requests: bool,
+        received: Option<Instant>,
+    ) -> Option<Order> {
+        self.waker.clone_from(context.waker());
+        (self.has_requests, self.last_received) = (has_requests, received.unwrap_or(self.last_received));
+        self.order.take()
+    }
+
     fn give(&mut self, order: Order) {
         self.order = Some(order);
         self.waker.wake_by_ref();
@@ -130,10 +165,29 @@ impl Usage {
 }
 
 impl Endpoint {
+    pub(super) fn reserve_client(
+        &self,
+        client: ClientIdentity,
+        usage: &Arc<Mutex<Usage>>,
+    ) -> Result<ClientPlace, HandshakeRefusal> {
+        lock(&self.tcp.clients).make_room(client, &self.tcp.options.connections, Instant::now())?;
+        Ok(self.count_client(client, usage))
+    }
+
+    fn count_client(&self, client: ClientIdentity, usage: &Arc<Mutex<Usage>>) -> ClientPlace {
+        ClientPlace { tcp: self.tcp.clone(), number: lock(&self.tcp.clients).insert(client, usage.clone()) }
+    }
+
+    fn log_closed(&self, client: ClientIdentity, reason: &CloseReason) {
+        let line = format_args!("closed the connection of client {}: {reason}", client.id);
+        if let Some(line) = lock(&self.tcp.clients).log_limit.admit(line) {
+            info!("{line}");
+        }
+    }
+
     pub(super) fn serve_client(&self, client: ClientIdentity, socket: Socket, mut frames: FrameReader) {
-        let (now, waker) = (Instant::now(), Waker::noop().clone());
-        let usage = Arc::new(Mutex::new(Usage { last_received: now, has_requests: false, order: None, waker }));
-        let number = lock(&self.tcp.clients).insert(client, usage.clone());
+        let (now, usage) = (Instant::now(), Usage::new());
+        let place = self.count_client(client, &usage);
         let endpoint = Self { inbox: self.inbox.failing_without_leader(), ..self.clone() };
         frames.set_cap(CLIENT_FRAME_BYTES_MAX);
         self.inbox.spawn(move || {
@@ -144,12 +198,14 @@ impl Endpoint {
                 buffers: endpoint.tcp.buffers.share(),
                 endpoint,
                 client,
-                number,
+                place,
                 usage,
                 input,
                 frames,
                 output: OpenConnection::new(output, queue, now),
                 pending: FuturesUnordered::new(),
+                silent_since: None,
+                has_large_request: false,
                 is_closing: false,
                 timer: Box::pin(sleep(Duration::ZERO)),
             };
@@ -163,13 +219,13 @@ impl ClientTask {
         // The handshake may have read more than the hello.
         self.start_requests();
         let ended = poll_fn(|context| self.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
-        lock(&self.endpoint.tcp.clients).remove(self.number);
-        let Self { input, client, is_closing, .. } = { self };
+        let Self { endpoint, input, client, is_closing, place, .. } = { self };
         if let Some(reason) = ended {
-            info!("closed the connection of client {}: {reason}", client.id);
+            endpoint.log_closed(client, &reason);
         } else if is_closing {
             discard(input).await;
         }
+        drop(place);
     }
 
     /// The error ends the connection. It has a reason if that is not logged yet.
@@ -186,6 +242,7 @@ impl ClientTask {
                 break;
             }
         }
+        self.report_progress(now, has_received);
         if is_cut && !self.is_closing {
             self.output.discard_unsent();
         }
@@ -194,6 +251,23 @@ impl ClientTask {
         }
         self.update_usage(context, has_received.then_some(now))?;
         self.flush(context, now)
+    }
+
+    fn report_progress(&mut self, now: Instant, has_received: bool) {
+        self.has_large_request &= !self.pending.is_empty();
+        let is_incomplete = self.frames.unread_bytes() > 0;
+        if !(is_incomplete || self.has_large_request) || self.output.queued_bytes() > 0 {
+            self.silent_since = None;
+            return;
+        }
+        let silence = now.saturating_duration_since(*self.silent_since.get_or_insert(now));
+        let progress = match () {
+            () if has_received && silence >= PROGRESS_INTERVAL / 2 => RequestProgress::Receiving,
+            () if self.has_large_request && silence >= PROGRESS_INTERVAL => RequestProgress::Executing,
+            () => return,
+        };
+        self.output.push(FrameKind::Ping, &progress);
+        self.silent_since = Some(now);
     }
 
     /// Returns whether bytes have arrived.
@@ -220,6 +294,7 @@ impl ClientTask {
     fn try_start_requests(&mut self) -> Result<(), CloseReason> {
         let is_cut = self.is_cut();
         while let Some(frame) = self.frames.next_frame().map_err(malformed)? {
+            self.has_large_request |= frame.body.len() >= LARGE_REQUEST_BYTES;
             let ClientRequest { number, body } = match frame.kind {
                 FrameKind::Request if !is_cut => codec::decode(frame.body).map_err(malformed)?,
                 FrameKind::Request | FrameKind::Ping => continue,
@@ -250,7 +325,7 @@ impl ClientTask {
 
     fn close(&mut self, reason: &CloseReason) {
         if !std::mem::replace(&mut self.is_closing, true) && *reason != CloseReason::ShuttingDown {
-            info!("closed the connection of client {}: {reason}", self.client.id);
+            self.endpoint.log_closed(self.client, reason);
         }
         self.frames = FrameReader::new(0);
         self.output.close(reason);
@@ -263,11 +338,9 @@ impl ClientTask {
     fn update_usage(&mut self, context: &Context<'_>, received: Option<Instant>) -> Result<(), Option<CloseReason>> {
         let order = {
             let mut usage = lock(&self.usage);
-            usage.waker.clone_from(context.waker());
-            (usage.has_requests, usage.last_received) =
-                (!self.pending.is_empty(), received.unwrap_or(usage.last_received));
+            let order = usage.update(context, !self.pending.is_empty(), received);
             self.output.mark_received(usage.last_received);
-            usage.order.take()
+            order
         };
         match order {
             Some(Order::MakeRoom) => return Err(None),
@@ -280,6 +353,7 @@ impl ClientTask {
     fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Result<(), Option<CloseReason>> {
         let limits = &self.endpoint.tcp.options.connections;
         let due = match self.output.flush(context, now) {
+            AfterFlush::Done if self.has_large_request => now + PROGRESS_INTERVAL,
             AfterFlush::Done => now + limits.client_idle_max.min(IDLE_CHECK_INTERVAL),
             AfterFlush::Continue(due) => due.unwrap_or(now + STALL_CHECK_INTERVAL),
             AfterFlush::Remove(_) => return Err(None),
@@ -287,7 +361,9 @@ impl ClientTask {
         if !self.buffers.resize(self.frames.unread_bytes().saturating_add(self.output.queued_bytes())) {
             return Err(Some(CloseReason::TooSlow));
         }
-        if let Some(reason) = self.output.timed_out(now, limits.client_idle_max, limits.stall_max) {
+        // A client that still receives responses is not idle.
+        let idle_max = if self.output.queued_bytes() > 0 { Duration::MAX } else { limits.client_idle_max };
+        if let Some(reason) = self.output.timed_out(now, idle_max, limits.client_stall_max) {
             return Err(Some(reason));
         }
         if self.timer.is_elapsed() || due < self.timer.deadline().into() {
@@ -308,6 +384,12 @@ const SAMPLE_MAX: usize = 256;
 
 /// A connection that is used more often than this is not closed for a new one.
 const IDLE_MIN: Duration = Duration::from_secs(1);
+
+/// The replication of such a request may take long. For a smaller one, the client tries another server instead of waiting.
+const LARGE_REQUEST_BYTES: usize = 32 << 10;
+
+/// Well below the default of [`ClientOptions::attempt_max`](crate::ClientOptions::attempt_max).
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use raft_core::{Body, NodeId};
 use tokio::io::{AsyncReadExt, ReadHalf, split};
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::info;
 
 use super::connection::OpenConnection;
@@ -29,7 +29,7 @@ use crate::wire::protocol::CloseReason;
 impl Endpoint {
     pub(super) async fn dial(self, peer: NodeId, lane: Lane, address: String) {
         let (this, options) = (self.policy.this, &self.tcp.options);
-        let (limits, sender, receiver) = (options.connections, u64::from(this.0), Some(u64::from(peer.0)));
+        let (sender, receiver) = (u64::from(this.0), Some(u64::from(peer.0)));
         let role = if lane == Lane::Main { Role::Server } else { Role::Control };
         let hello = Hello { version: PROTOCOL_VERSION, cluster: self.policy.cluster, sender, receiver, role };
         let is_needed = || lock(&self.tcp.peers).lacks(peer, lane);
@@ -43,7 +43,13 @@ impl Endpoint {
                 continue;
             }
             let connecting = handshake::connect(&address, Some(peer), options.tls.as_ref(), hello);
-            match timeout(limits.handshake_deadline, connecting).await.unwrap_or(Err(HandshakeError::Deadline)) {
+            // If both servers completed slow handshakes, each could keep the connection that the other one closes (fault N13).
+            let superseded = async {
+                while peer < this || is_needed() {
+                    sleep(REDIAL_MIN).await;
+                }
+            };
+            match tokio::select! { connected = connecting => connected, () = superseded => continue } {
                 Ok(connection) => {
                     reported = None;
                     backoff.reset();
@@ -67,7 +73,7 @@ impl Endpoint {
 
     /// Returns the task that reads from the connection.
     pub(super) fn serve_peer(&self, peer: NodeId, lane: Lane, connection: ServerConnection) -> JoinHandle<()> {
-        let ServerConnection { socket, mut frames, version } = connection;
+        let ServerConnection { socket, mut frames, version, .. } = connection;
         frames.set_cap(PEER_FRAME_BYTES_MAX);
         let ((reading, writing), options) = (split(socket), &self.tcp.options);
         let queue = SendQueue::new(options.delay, PEER_FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX);

@@ -1,19 +1,20 @@
 //! Accepts connections, within a budget for handshakes and for the log.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::io;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::task::{JoinHandle, spawn_local, yield_now};
+use tokio::task::{spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::{ConnectionLimits, TcpError};
+use super::log_limit::LogLimit;
+use super::{AnonymousConnections, ConnectionLimits, TcpError};
 use crate::tls::{self, CertificateOwner, Socket, Tls};
 use crate::wire::handshake::HandshakeError;
 
@@ -23,14 +24,6 @@ pub(super) struct Listener {
     socket: TcpListener,
     tls: Option<Tls>,
     pub(super) limits: ConnectionLimits,
-}
-
-/// Logs only a few refused connections per second (fault N7).
-#[derive(Debug, Default)]
-struct RefusalLimit {
-    period_start: Option<Instant>,
-    /// Refusals in this period, logged or not.
-    count: u64,
 }
 
 impl Listener {
@@ -48,76 +41,52 @@ impl Listener {
         })
     }
 
-    /// Runs the TLS handshake and then `handshake` for each connection, in a task of its own. If too many handshakes are
-    /// pending, the oldest one is aborted, so that a flood of connections cannot lock out others (fault N7).
+    /// Runs the TLS handshake and then `handshake` for each connection, in a task of its own. The task is aborted after its
+    /// deadline, or to make room for a new one.
     pub(super) async fn accept<H: Future<Output = Result<(), HandshakeError>>>(
         self,
         handshake: impl Fn(Socket, Option<CertificateOwner>) -> H + 'static,
     ) {
         let Self { socket: listener, tls, limits: ConnectionLimits { handshakes_max, handshake_deadline, .. }, .. } =
             self;
-        let shared = Rc::new((tls, handshake, RefCell::new(RefusalLimit::default())));
-        let mut handshakes: VecDeque<JoinHandle<()>> = VecDeque::new();
+        let shared = Rc::new((tls, handshake, RefCell::new(LogLimit::default())));
+        let mut handshakes = AnonymousConnections::new(handshakes_max);
         loop {
             let (socket, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // Usually the process has too many open files. Pause instead of using a whole CPU.
-                    warn!(
-                        "cannot accept connections, will retry: {error}. If this persists, raise the limit of open files"
-                    );
+                    let advice = "If this persists, raise the limit of open files";
+                    log(&shared.2, format_args!("cannot accept connections, will retry: {error}. {advice}"));
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
-            handshakes.retain(|handshake| !handshake.is_finished());
-            if handshakes.len() >= handshakes_max
-                && let Some(oldest) = handshakes.pop_front()
-            {
-                oldest.abort();
-            }
             let shared = shared.clone();
-            handshakes.push_back(spawn_local(async move {
-                let (tls, handshake, refusals) = &*shared;
+            let task = spawn_local(async move {
+                let (tls, handshake, log_limit) = &*shared;
                 let identified = timeout(handshake_deadline, async {
                     let (socket, owner) = tls::accept(tls.as_ref(), socket).await?;
                     handshake(socket, owner).await
                 });
-                if let Err(error) = identified.await.unwrap_or(Err(HandshakeError::Deadline)) {
-                    refusals.borrow_mut().log(from, &error);
+                match identified.await.unwrap_or(Err(HandshakeError::Deadline)) {
+                    Ok(()) => {}
+                    // The health check of a load balancer, or a client that has found a faster route.
+                    Err(HandshakeError::Io(error))
+                        if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => {}
+                    Err(error) => log(log_limit, format_args!("refused a connection from {from}: {error}")),
                 }
-            }));
-            if handshakes.len() > handshakes_max / 2 {
-                // Lets the pending handshakes finish, before new ones displace them.
+            });
+            if handshakes.insert(from.ip(), task.abort_handle()) {
                 yield_now().await;
             }
         }
     }
 }
 
-impl RefusalLimit {
-    fn log(&mut self, from: SocketAddr, error: &HandshakeError) {
-        if let Some(suppressed) = self.suppressed_before(Instant::now()) {
-            warn!("{suppressed} more connections were refused");
-        }
-        if self.allows_one() {
-            warn!("refused a connection from {from}: {error}");
-        }
-    }
-
-    fn suppressed_before(&mut self, now: Instant) -> Option<u64> {
-        let start = *self.period_start.get_or_insert(now);
-        if now.saturating_duration_since(start) < REFUSALS_PERIOD {
-            return None;
-        }
-        let suppressed = self.count.saturating_sub(REFUSALS_MAX);
-        *self = Self { period_start: Some(now), ..Self::default() };
-        (suppressed > 0).then_some(suppressed)
-    }
-
-    const fn allows_one(&mut self) -> bool {
-        self.count = self.count.saturating_add(1);
-        self.count <= REFUSALS_MAX
+fn log(limit: &RefCell<LogLimit>, line: std::fmt::Arguments<'_>) {
+    if let Some(line) = limit.borrow_mut().admit(line) {
+        warn!("{line}");
     }
 }
 
@@ -134,22 +103,3 @@ pub(super) const LINGER: Duration = Duration::from_secs(1);
 
 /// Connections that wait to be accepted. Clients beyond this number retry after a second, and the default is only 128.
 const BACKLOG: u32 = 4096;
-
-const REFUSALS_MAX: u64 = 5;
-
-const REFUSALS_PERIOD: Duration = Duration::from_secs(1);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn n7_many_refused_connections_give_a_few_lines() {
-        let (start, mut limit) = (Instant::now(), RefusalLimit::default());
-        assert_eq!(limit.suppressed_before(start), None);
-        assert_eq!((0..800).filter(|_| limit.allows_one()).count(), 5);
-        let later = start + Duration::from_secs(2);
-        assert_eq!((limit.suppressed_before(later), limit.allows_one()), (Some(795), true));
-        assert_eq!(limit.suppressed_before(later), None);
-    }
-}

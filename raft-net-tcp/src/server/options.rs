@@ -40,7 +40,8 @@ pub struct TcpOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionLimits {
-    /// Pending handshakes; a further port has twice as many. Beyond this number the oldest one is aborted.
+    /// [Connections that are not authenticated yet](crate::AnonymousConnections). A further port has four times as many. Open
+    /// files are left for twice this number on ports of your own.
     pub handshakes_max: usize,
     /// Connections of clients; 0 refuses all. Beyond this number, the client with the most connections loses an idle one.
     pub clients_max: usize,
@@ -56,14 +57,17 @@ pub struct ConnectionLimits {
     /// Size of the incomplete requests and unread responses of all clients together, in bytes. Beyond it, a connection that
     /// grows above an equal share is closed.
     pub client_buffers_bytes_max: usize,
-    /// Deadline for connecting to a server, and for each handshake.
+    /// An accepted connection is closed unless it is authenticated within this time.
     pub handshake_deadline: Duration,
     /// The connection to a server is closed after this time without input (fault N4).
     pub peer_idle_max: Duration,
     /// The connection to a client is closed after this time without input.
     pub client_idle_max: Duration,
-    /// A connection is closed after its socket has refused waiting bytes for this long.
+    /// The connection to a server is closed after its socket has refused waiting bytes for this long.
     pub stall_max: Duration,
+    /// The same for a client. A full socket accepts bytes again only after it has sent about a megabyte, which takes long on
+    /// a slow link.
+    pub client_stall_max: Duration,
 }
 
 impl TcpOptions {
@@ -122,10 +126,12 @@ impl ConnectionLimits {
     /// ones first, because each Redis client needs a connection of its own.
     pub(crate) fn within_open_files(self, files_max: usize) -> Self {
         let spare = files_max.saturating_sub(OTHER_FILES_MAX).max(files_max / 4);
+        let handshakes_max = self.handshakes_max.min(spare / 16).max(1);
+        let spare = spare.saturating_sub(handshakes_max * ANONYMOUS_SHARES);
         let reserved = self.clients_max.min(CLIENTS_RESERVED).min(spare / 2);
         let port_clients_max = self.port_clients_max.min(spare - reserved);
         let clients_max = self.clients_max.min(spare - port_clients_max);
-        Self { clients_max, port_clients_max, handshakes_max: self.handshakes_max.min(files_max / 4), ..self }
+        Self { clients_max, port_clients_max, handshakes_max, ..self }
     }
 }
 
@@ -139,10 +145,11 @@ impl Default for ConnectionLimits {
             requests_max: 1024,
             client_queue_bytes_max: 8 << 20,
             client_buffers_bytes_max: 256 << 20,
-            handshake_deadline: Duration::from_secs(1),
+            handshake_deadline: Duration::from_secs(10),
             peer_idle_max: Duration::from_secs(3),
             client_idle_max: Duration::from_secs(300),
             stall_max: Duration::from_secs(5),
+            client_stall_max: Duration::from_secs(30),
         }
     }
 }
@@ -155,7 +162,13 @@ pub(super) fn open_files_max() -> usize {
 const ENTRY_BYTES_MAX: usize = PEER_FRAME_BYTES_MAX - (2 << 20);
 
 /// Files of the log, and connections of servers and operators.
-const OTHER_FILES_MAX: usize = 256;
+const OTHER_FILES_MAX: usize = 192;
+
+/// The clients of other protocols often reconnect all at once.
+pub(super) const FURTHER_PORT_SHARES: usize = 4;
+
+/// Multiples of `handshakes_max`: for the server's port, a further port, and the ports of the application.
+const ANONYMOUS_SHARES: usize = 1 + FURTHER_PORT_SHARES + 2;
 
 const CLIENTS_RESERVED: usize = 256;
 
@@ -166,13 +179,15 @@ mod tests {
     #[test]
     fn n11_connections_stay_below_the_limit_of_open_files() {
         let default = ConnectionLimits::default();
-        assert_eq!(default.within_open_files(1024), default);
+        assert_eq!(default.within_open_files(8192), default);
         let many = ConnectionLimits { clients_max: 10_000, port_clients_max: 10_000, ..default };
         for (files_max, expected) in
-            [(256, (32, 32)), (1024, (256, 512)), (11_000, (744, 10_000)), (usize::MAX, (10_000, 10_000))]
+            [(256, (18, 18)), (1024, (234, 234)), (13_000, (1016, 10_000)), (usize::MAX, (10_000, 10_000))]
         {
             let limits = many.within_open_files(files_max);
             assert_eq!((limits.clients_max, limits.port_clients_max), expected, "{files_max}");
+            let anonymous = limits.handshakes_max * ANONYMOUS_SHARES;
+            assert!(OTHER_FILES_MAX + anonymous + limits.clients_max + limits.port_clients_max <= files_max);
         }
     }
 }

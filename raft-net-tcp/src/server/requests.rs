@@ -2,14 +2,16 @@
 
 use std::fmt;
 use std::future::ready;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use raft_core::{ClusterRequest, LogIndex, Readiness, Refusal, StorageError};
+use raft_core::{ClusterRequest, LogIndex, NodeId, Readiness, Refusal, StorageError};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
 use super::{Endpoint, TcpState, lock};
-use crate::wire::handshake::ClientIdentity;
+use crate::client::connection::{ClientConnection, Identity};
+use crate::wire::handshake::{ClientIdentity, Role};
 use crate::wire::protocol::{RequestBody, Response, ResponseBody};
 use crate::wire::status::ServerStatus;
 
@@ -69,6 +71,7 @@ impl Endpoint {
                 change(ClusterRequest::AddLearner { id, address: address.into() })
             }
             RequestBody::RemoveMember { id } => change(ClusterRequest::Remove { id }),
+            RequestBody::CheckAddress { id, address } => pending(number, self.check_address(id, address.into())),
             RequestBody::Activate { version } => change(ClusterRequest::Activate { version }),
             RequestBody::CheckStoppable { id } => {
                 let inbox = self.inbox.clone();
@@ -90,6 +93,15 @@ impl Endpoint {
             let (at, reply) = applied?;
             Ok(ResponseBody::Applied { index: at.index, term: at.term, hash: at.digest, reply })
         })
+    }
+
+    fn check_address(&self, id: NodeId, address: String) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
+        let (client, tls) = (self.policy.this.0.into(), self.tcp.options.tls.clone());
+        let identity = Identity { cluster: self.policy.cluster, client, role: Role::Admin, tls };
+        async move {
+            let connected = ClientConnection::connect(&address, Some(id), &identity, Duration::MAX).await;
+            Ok(if connected.is_ok() { ResponseBody::Done } else { ResponseBody::Unknown })
+        }
     }
 
     fn inspect(

@@ -1,72 +1,82 @@
-//! Reads certificates, and connects with them.
+//! One version of a certificate, its key and its authority, and connections with them.
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fmt, io};
+use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_runtime::Cause;
 use rustls::RootCertStore;
-use rustls::client::ClientConnection;
+use rustls::client::{ClientConnection, WebPkiServerVerifier};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use webpki::{EndEntityCert, KeyUsage};
 
-use super::{CertificateOwner, Socket};
+use super::verifier::AnyServerVerifier;
+use super::{CertificateOwner, Socket, Stream};
 use crate::server::TcpError;
 
-/// The certificate of a server or client, and the authority that it trusts.
-#[derive(Clone)]
-pub struct Tls {
-    owner: CertificateOwner,
+pub(super) struct Credentials {
+    pub(super) owner: CertificateOwner,
+    /// Why the authority does not accept the certificate, at the time when it was read.
+    pub(super) rejection: Option<rustls::Error>,
+    /// The first expiry in the chain, in seconds since 1970.
+    pub(super) expiry: Option<u64>,
+    /// The last expiry of an authority, because the file may still contain a replaced one.
+    pub(super) authority_expiry: Option<u64>,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
 }
 
-impl Tls {
-    /// Reads a certificate in PEM format, the private key beside it, in the file with the extension `.key`, and the authority
-    /// `ca.pem` in the same directory.
-    pub fn from_files(certificate: &Path) -> Result<Self, TcpError> {
-        let (key_path, authority_path) = (certificate.with_extension("key"), certificate.with_file_name("ca.pem"));
-        let chain = certificates(certificate)?;
-        let no_owner = "this is not a certificate with one of the DNS names server-N, operator and client-N";
-        let owner = chain.first().and_then(owner).ok_or(no_owner).map_err(invalid(certificate))?;
-        let key = PrivateKeyDer::from_pem_file(&key_path).map_err(invalid(&key_path))?;
-        let mut roots = RootCertStore::empty();
-        for authority in certificates(&authority_path)? {
-            roots.add(authority).map_err(invalid(&authority_path))?;
-        }
-        Self::new(owner, chain, key, roots.into()).map_err(invalid(certificate))
+/// A file in PEM format.
+#[derive(PartialEq, Eq)]
+pub(super) struct PemFile {
+    path: PathBuf,
+    bytes: Vec<u8>,
+}
+
+impl Credentials {
+    /// The files are the certificate, the key and the authority.
+    pub(super) fn parse([certificate, key, authority]: &[PemFile; 3]) -> Result<Self, TcpError> {
+        let chain = certificate.certificates()?;
+        let private_key = PrivateKeyDer::from_pem_slice(&key.bytes).map_err(invalid(&key.path))?;
+        let (authorities, mut roots) = (authority.certificates()?, RootCertStore::empty());
+        let authority_expiry = authorities.iter().filter_map(expiry).max();
+        authorities.into_iter().try_for_each(|root| roots.add(root)).map_err(invalid(&authority.path))?;
+        Self::new(chain, private_key, roots.into(), authority_expiry).map_err(invalid(&certificate.path))
     }
 
     fn new(
-        owner: CertificateOwner,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         roots: Arc<RootCertStore>,
+        authority_expiry: Option<u64>,
     ) -> Result<Self, Cause> {
+        let no_owner = "this is not a certificate with one of the DNS names server-N, operator and client-N";
+        let (own, intermediates) = chain.split_first().ok_or(no_owner)?;
+        let (owner, expiry) = (owner(own).ok_or(no_owner)?, chain.iter().filter_map(expiry).min());
         #[allow(deprecated, reason = "`ring` has no post-quantum key exchange: see docs/SECURITY.md")]
         let provider = Arc::new(ring::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
+        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()?;
+        let rejection = clients.verify_client_cert(own, intermediates, UnixTime::now()).err();
         let server = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(clients)
             .with_single_cert(chain.clone(), key.clone_key())?;
         let client = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
-            .with_root_certificates(roots)
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AnyServerVerifier(servers)))
             .with_client_auth_cert(chain, key)?;
-        Ok(Self { owner, acceptor: Arc::new(server).into(), connector: Arc::new(client).into() })
-    }
-
-    /// The owner of the certificate.
-    #[must_use]
-    pub const fn owner(&self) -> CertificateOwner {
-        self.owner
+        let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
+        Ok(Self { owner, rejection, expiry, authority_expiry, acceptor, connector })
     }
 
     pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<(Socket, CertificateOwner)> {
@@ -77,38 +87,59 @@ impl Tls {
         Ok((Box::new(socket), owner))
     }
 
-    /// Without an id, the certificate must be that of any server on this host.
-    pub(super) async fn connect(&self, socket: TcpStream, address: &str, server: Option<NodeId>) -> io::Result<Socket> {
+    /// Without an id, the certificate may be that of any server.
+    pub(super) async fn connect(
+        &self,
+        socket: impl Stream + 'static,
+        address: &str,
+        server: Option<NodeId>,
+    ) -> io::Result<Socket> {
+        // A load balancer may choose the cluster by this name.
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(server.map_or_else(|| host.into(), |id| format!("server-{id}")));
         let limited = |tls: &mut ClientConnection| tls.set_buffer_limit(BUFFER_BYTES_MAX);
         let socket = self.connector.connect_with(name.map_err(io::Error::other)?, socket, limited).await?;
         match socket.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(owner) {
-            Some(CertificateOwner::Server(_)) => Ok(Box::new(socket)),
-            _ => Err(io::Error::other("the certificate of the other side names no server")),
+            Some(CertificateOwner::Server(id)) if server.is_none_or(|server| server == id) => Ok(Box::new(socket)),
+            Some(owner) => {
+                Err(io::Error::other(format!("the other side has the certificate of {owner}: check the address")))
+            }
+            None => Err(io::Error::other("the certificate of the other side names no server")),
         }
     }
 }
 
-impl fmt::Debug for Tls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Tls").field(&self.owner).finish()
+impl PemFile {
+    pub(super) fn read(path: &Path) -> Result<Self, TcpError> {
+        Ok(Self { path: path.into(), bytes: std::fs::read(path).map_err(invalid(path))? })
+    }
+
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TcpError> {
+        let all: Vec<_> =
+            CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<_, _>>().map_err(invalid(&self.path))?;
+        if all.is_empty() { Err(invalid(&self.path)("the file has no certificate in PEM format")) } else { Ok(all) }
+    }
+}
+
+pub(super) fn invalid<E: Into<Cause>>(path: &Path) -> impl FnOnce(E) -> TcpError {
+    move |source| TcpError::Certificate { path: path.into(), source: source.into() }
+}
+
+pub(super) fn owner(certificate: &CertificateDer<'_>) -> Option<CertificateOwner> {
+    let certificate = EndEntityCert::try_from(certificate).ok()?;
+    let mut owners = certificate.valid_dns_names().filter_map(CertificateOwner::parse);
+    owners.next().filter(|_| owners.next().is_none())
+}
+
+/// `webpki` reveals this time only in an error. That saves a second parser of certificates.
+fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
+    let (certificate, end_of_time) =
+        (EndEntityCert::try_from(certificate).ok()?, UnixTime::since_unix_epoch(Duration::MAX));
+    match certificate.verify_for_usage(&[], &[], &[], end_of_time, KeyUsage::client_auth(), None, None) {
+        Err(webpki::Error::CertExpired { not_after, .. }) => Some(not_after.as_secs()),
+        _ => None,
     }
 }
 
 /// Encrypted data that the socket does not accept. The budgets of connections do not include it.
 const BUFFER_BYTES_MAX: Option<usize> = Some(16 << 10);
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TcpError> {
-    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(invalid(path))
-}
-
-fn invalid<E: Into<Cause>>(path: &Path) -> impl FnOnce(E) -> TcpError {
-    move |source| TcpError::Certificate { path: path.into(), source: source.into() }
-}
-
-fn owner(certificate: &CertificateDer<'_>) -> Option<CertificateOwner> {
-    let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
-    let mut owners = certificate.valid_dns_names().filter_map(CertificateOwner::parse);
-    owners.next().filter(|_| owners.next().is_none())
-}

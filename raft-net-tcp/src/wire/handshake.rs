@@ -7,14 +7,17 @@
 //!     |   checks it, and may send a refusal
 //! ```
 //!
-//! The whole handshake has a deadline. Servers compare their histories and settings afterwards, with Raft messages.
+//! Each step has a deadline of its own (fault N13). Servers compare their histories and settings afterwards, with Raft messages.
 
 use std::io;
+use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
+use crate::address::connect_tcp;
 use crate::codec;
 use crate::tls::{self, CertificateOwner, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
@@ -52,6 +55,9 @@ pub enum Role {
     Admin,
     /// The second connection of a server, on which small messages overtake data. Since version 16.
     Control,
+    /// A client that asks for a tunnel to this server. After the handshake, the connection carries that server's bytes. Since
+    /// version 16.
+    Tunnel(NodeId),
 }
 
 /// Reasons to refuse a connection.
@@ -99,6 +105,12 @@ pub enum HandshakeRefusal {
     /// The server serves no clients while it repairs its files.
     #[error("the server is repairing its files: see its log")]
     Repairing,
+    /// The server cannot open a tunnel.
+    #[error("the server that responds has no connection to server {id}: is it running?")]
+    NoTunnel {
+        /// The other end of the tunnel.
+        id: NodeId,
+    },
 }
 
 /// Reasons why a handshake failed.
@@ -124,6 +136,7 @@ pub enum HandshakeError {
 fn io_message(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused: is the server running?".into(),
+        io::ErrorKind::TimedOut => HandshakeError::Deadline.to_string(),
         io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof => {
             "the other side closed the connection: does only one side use TLS?".into()
         }
@@ -176,13 +189,13 @@ impl HandshakePolicy {
         }
         let is_receiver = match hello.role {
             Role::Server | Role::Control => hello.receiver == Some(this),
-            Role::Client | Role::Admin => hello.receiver.is_none_or(|receiver| receiver == this),
+            Role::Client | Role::Admin | Role::Tunnel(_) => hello.receiver.is_none_or(|receiver| receiver == this),
         };
         if !is_receiver {
             return Err(HandshakeRefusal::NotForMe { this });
         }
         match hello.role {
-            Role::Client | Role::Admin => Ok(PeerIdentity::Client(ClientIdentity {
+            Role::Client | Role::Admin | Role::Tunnel(_) => Ok(PeerIdentity::Client(ClientIdentity {
                 id: hello.sender,
                 is_admin: hello.role == Role::Admin,
                 is_certified: matches!(owner, Some(CertificateOwner::Client(_))),
@@ -202,6 +215,19 @@ impl HandshakePolicy {
 impl Hello {
     pub(crate) fn response(&self, this: NodeId) -> Self {
         Self { sender: u64::from(this.0), receiver: Some(self.sender), role: Role::Server, ..*self }
+    }
+
+    /// Takes the version of an older acceptor from its refusal. Returns whether to dial again.
+    pub(crate) fn downgrade(&mut self, error: &HandshakeError) -> bool {
+        match *error {
+            HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours: older, .. })
+                if (OLDEST_PROTOCOL_VERSION..self.version).contains(&older) =>
+            {
+                self.version = older;
+                true
+            }
+            _ => false,
+        }
     }
 
     fn check(&self, response: &Self) -> Result<(), HandshakeRefusal> {
@@ -227,27 +253,49 @@ pub(crate) struct ServerConnection {
     /// May contain bytes that follow the server's hello.
     pub(crate) frames: FrameReader,
     pub(crate) version: u32,
+    /// The id in the server's hello.
+    pub(crate) server: NodeId,
+    /// The time between the two hellos. Only the dialer measures it.
+    pub(crate) round_trip: Duration,
 }
 
-/// Connects to a server.
+/// Connects to a server. If the handshake fails at one address of the host, it continues with the others.
 pub(crate) async fn connect(
     address: &str,
     server: Option<NodeId>,
     tls: Option<&Tls>,
     mut hello: Hello,
 ) -> Result<ServerConnection, HandshakeError> {
+    let (mut failed, mut first_error) = (Vec::new(), None);
     loop {
-        let mut socket = tls::connect(tls, address, server).await?;
-        let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
-        match dial(&mut socket, &mut frames, &hello).await {
-            Err(HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours: older, .. }))
-                if (OLDEST_PROTOCOL_VERSION..hello.version).contains(&older) =>
-            {
-                hello.version = older;
-            }
-            result => return result.map(|_| ServerConnection { socket, frames, version: hello.version }),
+        let (socket, reached) = match connect_tcp(address, &failed).await {
+            Ok(connected) => connected,
+            Err(error) => return Err(first_error.unwrap_or(error.into())),
+        };
+        match establish(socket, address, server, tls, hello).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) if hello.downgrade(&error) => continue,
+            Err(error) => first_error = first_error.or(Some(error)),
         }
+        failed.push(reached);
     }
+}
+
+/// Runs TLS and the handshake on an open connection or tunnel.
+pub(crate) async fn establish(
+    socket: impl Stream + 'static,
+    address: &str,
+    server: Option<NodeId>,
+    tls: Option<&Tls>,
+    hello: Hello,
+) -> Result<ServerConnection, HandshakeError> {
+    let secured = timeout(STEP_TIME_MAX, tls::connect(tls, socket, address, server)).await;
+    let mut socket = secured.map_err(|_| HandshakeError::Deadline)??;
+    let (mut frames, sent) = (FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX), Instant::now());
+    let response = timeout(STEP_TIME_MAX, dial(&mut socket, &mut frames, &hello)).await;
+    let id = response.map_err(|_| HandshakeError::Deadline)??.sender;
+    let server = u32::try_from(id).map_err(|_| HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id }))?;
+    Ok(ServerConnection { socket, frames, version: hello.version, server: NodeId(server), round_trip: sent.elapsed() })
 }
 
 pub(crate) async fn dial(
@@ -302,6 +350,9 @@ pub(crate) async fn receive_hello(socket: &mut impl Stream, frames: &mut FrameRe
         }
     }
 }
+
+/// The dialer's limit for each step, which takes one round trip.
+const STEP_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The first bytes of a connection with TLS.
 const TLS_HANDSHAKE: &[u8] = &[22, 3];

@@ -80,6 +80,13 @@ pub enum RequestBody<'a> {
         /// The server.
         id: NodeId,
     },
+    /// Check that a server responds at an address: [`ResponseBody::Done`] or [`ResponseBody::Unknown`].
+    CheckAddress {
+        /// The server.
+        id: NodeId,
+        /// Its host and port.
+        address: &'a str,
+    },
 }
 
 impl RequestBody<'_> {
@@ -158,6 +165,16 @@ pub enum ResponseBody {
 #[cold]
 fn rare<S: serde::Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
     value.serialize(serializer)
+}
+
+/// The body of a ping to a client. It shows that a large request makes progress, so that the client does not send it again
+/// (fault N12). The client cannot see this itself, because its system buffers megabytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum RequestProgress {
+    /// More bytes of an incomplete request have arrived.
+    Receiving,
+    /// The server executes the request.
+    Executing,
 }
 
 /// Reasons for closing a connection after the handshake.

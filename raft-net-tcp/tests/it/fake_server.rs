@@ -45,7 +45,11 @@ impl FakeServer {
     pub(crate) async fn accept(listener: &TcpListener, server: u64, client: u64) -> Self {
         let (socket, _) = timeout(PATIENCE, listener.accept()).await.expect("a client connects").unwrap();
         let mut connection = Self { socket, frames: FrameReader::new(CLIENT_FRAME_BYTES_MAX) };
-        assert_eq!(connection.receive().await.unwrap().0, FrameKind::Hello);
+        // A client may give up a connection before its hello.
+        let Some((kind, _)) = connection.receive().await else {
+            return Box::pin(Self::accept(listener, server, client)).await;
+        };
+        assert_eq!(kind, FrameKind::Hello);
         connection.socket.write_all(&hello(server, client, Role::Server)).await.unwrap();
         connection
     }

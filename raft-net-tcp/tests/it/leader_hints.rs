@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft_core::session::SessionReply;
 use raft_core::{LogIndex, NodeId, Refusal, Term};
 use raft_net_tcp::Client;
-use raft_net_tcp::internals::protocol::ResponseBody;
+use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use tokio::net::TcpListener;
 
 use crate::cluster::{PATIENCE, within};
@@ -84,4 +84,12 @@ async fn a_refused_retry_leaves_the_outcome_unknown() {
 async fn a_request_without_a_time_limit_is_sent() {
     let mut client = Client::new([(NodeId(1), server(1, REPLY).await)], within(Duration::MAX));
     assert_eq!(client.query(b"?").await.unwrap().value, "reply");
+}
+
+#[tokio::test]
+async fn an_activation_waits_for_the_new_report_of_an_upgraded_server() {
+    let mut old_report = Some(Refusal::UnsupportedVersion { id: NodeId(2), version: 2 });
+    let respond = move |_: RequestBody<'_>| ResponseBody::Refused(old_report.take().unwrap_or(Refusal::Unchanged));
+    let leader = FakeServer::spawn(1, 7001, respond).await;
+    assert_eq!(Client::new([(1, leader)], within(PATIENCE)).operator().activate(2).await, Ok(()));
 }

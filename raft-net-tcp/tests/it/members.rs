@@ -108,6 +108,7 @@ async fn n6_a_client_cannot_change_the_members() {
         RequestBody::AddMember { id: NodeId(2), address: UNREACHABLE },
         RequestBody::AddLearner { id: NodeId(2), address: UNREACHABLE },
         RequestBody::TransferLeadership { target: NodeId(1) },
+        RequestBody::CheckAddress { id: NodeId(2), address: UNREACHABLE },
         RequestBody::CreateSnapshot,
         RequestBody::SnapshotChunk { offset: 0 },
         RequestBody::Blocks { first: LogIndex(1), last: LogIndex(1) },
@@ -218,6 +219,17 @@ async fn m11_a_member_moves_only_to_an_address_where_it_responds() {
         assert!(matches!(moved, Err(ClientError::WrongAddress { id: NodeId(2), .. })), "{moved:?}");
     }
     assert_eq!(operator.members().await.unwrap().members, before);
+}
+
+#[tokio::test]
+async fn c8_a_server_checks_an_address_for_an_operator() {
+    let (cluster, leader) = Cluster::settled(2).await;
+    let mut connection = cluster.connect_as(leader, None, Identity { role: Role::Admin, ..identity(1) }).await.unwrap();
+    let address = cluster.addresses[&NodeId(2)].to_string();
+    for (id, expected) in [(2, ResponseBody::Done), (1, ResponseBody::Unknown)] {
+        send(&mut connection, &[RequestBody::CheckAddress { id: NodeId(id), address: &address }]).await;
+        assert_eq!(connection.receive().await.unwrap().body, expected);
+    }
 }
 
 #[tokio::test]

@@ -105,7 +105,7 @@ async fn n4_a_half_open_connection_is_closed_and_dialed_again() {
 async fn n5_a_client_that_does_not_read_uses_its_budget_and_is_disconnected() {
     let cluster = Cluster::tuned(1, |options| {
         options.tcp.connections.client_queue_bytes_max = 3 << 20;
-        options.tcp.connections.stall_max = Duration::from_millis(300);
+        options.tcp.connections.client_stall_max = Duration::from_millis(300);
     });
     cluster.client(7001).put(key("k"), value(&"v".repeat(1 << 19))).await.unwrap();
     let mut connection = cluster.connect(NodeId(1), 7002).await;
@@ -125,7 +125,7 @@ async fn n5_a_client_that_does_not_read_uses_its_budget_and_is_disconnected() {
 async fn n5_incomplete_requests_and_unread_responses_share_a_budget() {
     let cluster = Cluster::tuned(1, |options| {
         options.tcp.connections.client_buffers_bytes_max = 1 << 20;
-        options.tcp.connections.stall_max = Duration::MAX;
+        options.tcp.connections.client_stall_max = Duration::MAX;
         options.tcp.connections.client_queue_bytes_max = usize::MAX;
     });
     cluster.client(7001).put(key("k"), value(&"v".repeat(1 << 19))).await.unwrap();
@@ -206,6 +206,14 @@ async fn n7_a_client_beyond_the_limit_learns_the_reason() {
         cluster.client_with(7002, within(Duration::from_millis(700))).put(key("k"), value("v")).await.unwrap_err();
     let refusal = HandshakeRefusal::TooManyConnections;
     assert_eq!(error, KvError::Client(ClientError::Rejected { server: leader, refusal }));
+}
+
+#[tokio::test]
+async fn n14_a_tunnel_leads_only_to_a_member_and_counts_as_two_connections() {
+    let cluster = Cluster::tuned(1, |options| options.tcp.connections.clients_max = 1);
+    let tunnel_to = |id| Identity { role: Role::Tunnel(NodeId(id)), ..identity(7001) };
+    assert_eq!(refusal(&cluster, tunnel_to(2), NodeId(1)).await, HandshakeRefusal::NoTunnel { id: NodeId(2) });
+    assert_eq!(refusal(&cluster, tunnel_to(1), NodeId(1)).await, HandshakeRefusal::TooManyConnections);
 }
 
 #[tokio::test]

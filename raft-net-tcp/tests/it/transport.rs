@@ -119,6 +119,8 @@ impl TcpHarness {
         let mut options = Options::new(SERVER, [(1, "127.0.0.1:0"), (2, "127.0.0.1:1"), (3, "127.0.0.1:1")], "unused");
         // The clock practically stands still: server 1 only responds.
         options.raft.election_timeout = Duration::from_hours(15);
+        // The fake peers send no pings.
+        options.tcp.connections.peer_idle_max = Duration::MAX;
         let _server = Running::start(options, Disk::default(), &Log::default());
         let address = _server.tcp.local_address().unwrap();
         let mut peers: BTreeMap<_, _> = [LEADER, OTHER].map(|id| (id, FakePeer::connect(id, address))).into();

@@ -14,7 +14,7 @@ use raft_kv::{QUERIES_MAX, SingleOperation, SingleQuery, TRANSACTION_BYTES_MAX, 
 use raft_net_tcp::{AcceptedSocket, ConnectionLimits};
 use tokio::io::AsyncReadExt as _;
 use tokio::task::coop::consume_budget;
-use tokio::task::yield_now;
+use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::command::{OneOrMore, ReadCommand, RedisCommand, WriteCommand};
@@ -48,13 +48,12 @@ pub(super) struct ConnectionClosed;
 
 impl RedisConnection {
     pub(super) fn new(server: Rc<RedisServer>, socket: AcceptedSocket, id: u64) -> Self {
-        let usage = server.open.insert(id);
         let limits = server.limits;
         let password = server.password.clone();
         Self {
             server,
             id,
-            usage,
+            usage: Rc::default(),
             socket,
             read_ahead: ReadAhead::default(),
             parser: RespParser::default(),
@@ -67,8 +66,41 @@ impl RedisConnection {
         }
     }
 
-    pub(super) async fn serve(mut self) {
-        let _ = self.run().await;
+    /// Waits for the password, and then starts the task of the connection. Only then does it count as a client (fault N14).
+    pub(super) async fn admit(mut self) {
+        if self.authenticate().await.is_err() {
+            return;
+        }
+        let (server, id) = (self.server.clone(), self.id);
+        if server.open.make_room(self.limits.port_clients_max, Instant::now()) {
+            self.usage = server.open.insert(id);
+            server.open.set_task(id, spawn_local(async move { self.run().await }).abort_handle());
+        } else {
+            self.replies = ReplyBuffer::default();
+            self.replies.error("ERR max number of clients reached");
+            let _ = self.close().await;
+        }
+    }
+
+    /// The buffers are small, so they do not count towards the budget of the clients.
+    async fn authenticate(&mut self) -> Result<(), ConnectionClosed> {
+        let mut commands = 0;
+        while !self.server_commands.is_authenticated() {
+            if let Some(command) = self.next_command().transpose() {
+                commands += 1;
+                self.execute(command).await?;
+            } else if self.parser.unparsed_bytes() < ANONYMOUS_BYTES_MAX {
+                self.receive().await?;
+                yield_now().await;
+            } else {
+                self.replies.error("NOAUTH the command is too long: send the password first");
+                return self.close().await;
+            }
+            if commands > ANONYMOUS_COMMANDS_MAX {
+                return self.close().await;
+            }
+        }
+        Ok(())
     }
 
     async fn run(&mut self) -> Result<(), ConnectionClosed> {
@@ -88,8 +120,11 @@ impl RedisConnection {
 
     /// Writes replies meanwhile: a client may send a whole pipeline before it reads (fault C4).
     async fn receive(&mut self) -> Result<(), ConnectionClosed> {
-        let time_max =
-            if self.replies.unwritten().is_empty() { self.limits.client_idle_max } else { self.limits.stall_max };
+        let time_max = if self.replies.unwritten().is_empty() {
+            self.limits.client_idle_max
+        } else {
+            self.limits.client_stall_max
+        };
         let now = Instant::now();
         let deadline = now.checked_add(time_max).ok_or(ConnectionClosed)?;
         self.usage.idle_since.set(self.replies.unwritten().is_empty().then_some(now));
@@ -144,7 +179,7 @@ impl RedisConnection {
                 Poll::Pending => self.read_ahead.poll_read_from(&mut self.socket, context),
                 written @ Poll::Ready(_) => written,
             });
-            timeout(self.limits.stall_max, progress).await.map_err(|_| ConnectionClosed)??;
+            timeout(self.limits.client_stall_max, progress).await.map_err(|_| ConnectionClosed)??;
             self.check_memory().await?;
         }
         Ok(())
@@ -368,3 +403,9 @@ impl Drop for RedisConnection {
         self.server.open.remove(self.id);
     }
 }
+
+/// Limits the size of a command before the password.
+const ANONYMOUS_BYTES_MAX: usize = 16 << 10;
+
+/// Limits the guesses of the password per connection, and the unread replies.
+const ANONYMOUS_COMMANDS_MAX: usize = 128;

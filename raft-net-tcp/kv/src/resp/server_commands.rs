@@ -32,6 +32,10 @@ impl ServerCommands {
         Self { connection_id, client_name: Bytes::new(), password, is_authenticated }
     }
 
+    pub(super) const fn is_authenticated(&self) -> bool {
+        self.is_authenticated
+    }
+
     /// Before the client has sent the password, it may only use commands that can contain it.
     pub(super) fn permit(&self, command: RedisCommand) -> RedisCommand {
         match command {

@@ -1,0 +1,95 @@
+//! Clients and servers behind load balancers and slow links.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::proxy::Proxy;
+use crate::support::{Cluster, Process, program, run_program};
+
+/// For the client, the addresses that the servers announce lead nowhere.
+const INNER_NETWORK: &str = "--moved=1=127.0.0.1:1,2=127.0.0.1:1,3=127.0.0.1:1,4=127.0.0.1:1";
+
+fn ports(cluster: &Cluster, ids: impl IntoIterator<Item = u16>) -> Vec<u16> {
+    ids.into_iter().map(|id| cluster.base_port + id).collect()
+}
+
+fn run_all_commands(cluster: &mut Cluster, options: &[&str]) {
+    cluster.start_server(4);
+    let (backup, new) = (cluster.dir.path().join("backup"), cluster.base_port + 4);
+    let script = format!(
+        "status\nput 1 2\nget 1\nscan\nverify\nprove 1\nmembers\nactivate 1\nadd 4 127.0.0.1:{new} learner\npromote 4\n\
+         transfer 4\nremove 4\nsnapshot\nbackup {}\n",
+        backup.display()
+    );
+    let lines = cluster.script(1, options, &script).code(0).lines();
+    assert_eq!(lines.len(), script.lines().count());
+    let statuses = lines[0]["result"].as_array().unwrap();
+    assert!(statuses.len() == 3 && statuses.iter().all(|status| status["role"].is_string()), "{statuses:?}");
+    assert_eq!(lines[2]["result"], "2");
+}
+
+#[test]
+fn c8_every_command_works_through_a_load_balancer_with_tls() {
+    let mut cluster = Cluster::with_spare_ports(3, 4);
+    cluster.create_certificates(1);
+    run_program(program("server").arg("certs").arg(cluster.certificates()).arg("--servers=4"), "").code(0);
+    cluster.start_all();
+    let balancer = Proxy::default().forward(ports(&cluster, 1..=3));
+    let peers = format!("--peers={balancer}");
+    run_all_commands(&mut cluster, &[&peers, INNER_NETWORK]);
+
+    cluster.kill(cluster.leader());
+    let client = cluster.tls_option("client-1");
+    cluster.script(1, &[&peers, INNER_NETWORK, &client], "put 1 3\nmembers\n").code(0);
+    cluster.client(1, &[&peers, INNER_NETWORK, &client, "remove", "1"]).code(1).prints("does not permit");
+}
+
+#[test]
+fn c8_every_command_works_if_only_one_follower_can_be_reached() {
+    let mut cluster = Cluster::with_spare_ports(3, 4);
+    let follower = cluster.start_all() % 3 + 1;
+    let address = format!("127.0.0.1:{}", cluster.base_port + follower);
+    cluster.client(1, &[&format!("--peers=127.0.0.1:1,{address}"), INNER_NETWORK, "put", "1", "1"]).ok();
+    run_program(program("server").args(["1", "--peers", &address]), "").code(1).logs("needs the id of each server");
+    run_all_commands(&mut cluster, &[&format!("{INNER_NETWORK},{follower}={address}")]);
+}
+
+#[test]
+fn a_client_without_a_majority_prints_why_it_waits() {
+    let mut cluster = Cluster::new(3);
+    cluster.start_server(1);
+    let mut client = Process::start(cluster.client_command(1).args(["--timeout=60s", "put", "1", "1"]));
+    client.wait_for_log("waiting for a leader");
+    cluster.start_server(2);
+    assert!(client.wait().success());
+    assert_eq!(client.log_line_count("waiting"), 1);
+}
+
+#[test]
+fn n12_transfers_that_outlast_the_timeout_of_a_client_complete_and_are_not_repeated() {
+    const BYTES: usize = 600_000;
+    let cluster = Cluster::storing(1, "0", "0");
+    let run = |script: &str| {
+        let link = Proxy { time_per_byte: Duration::from_micros(4), ..Proxy::default() };
+        let peers = format!("--peers=1={}", link.forward(ports(&cluster, [1])));
+        cluster.script(1, &[&peers, "--timeout=2s"], script).ok();
+        let bytes = link.bytes.load(Ordering::Relaxed);
+        assert!((BYTES..BYTES * 5 / 4).contains(&bytes), "{script:.10}: {bytes}");
+    };
+    run(&format!("put 1 '{}'", "v".repeat(BYTES)));
+    let backup = format!("backup {}", cluster.dir.path().join("backup").display());
+    std::thread::scope(|scope| ["get 1", "scan", &backup].map(|script| drop(scope.spawn(move || run(script)))));
+}
+
+#[test]
+fn n13_servers_and_clients_connect_over_a_long_round_trip() {
+    let mut cluster = Cluster::new(2);
+    cluster.create_certificates(0);
+    let link = Proxy { round_trip: Duration::from_millis(800), ..Proxy::default() };
+    let [first, second] = [1, 2].map(|id| format!("--moved={id}={}", link.forward(ports(&cluster, [id]))));
+    let servers = [(1, &second), (2, &first)].map(|(id, other)| Process::start(cluster.server_command(id).arg(other)));
+    servers.iter().for_each(|server| server.wait_for_log("is connected"));
+    let status = cluster.client(1, &[&first, &second, "status"]).lines().remove(0);
+    assert!(status["result"].as_array().unwrap().iter().all(|server| server["role"].is_string()), "{status}");
+    assert_eq!(servers[0].log_line_count("is disconnected"), 0);
+}

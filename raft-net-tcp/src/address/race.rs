@@ -1,0 +1,86 @@
+//! Connects to a name with several addresses, of which some may be dead (Happy Eyeballs, RFC 8305).
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::lookup::lookup;
+
+/// Opens a TCP connection to `HOST:PORT`, but not to the `excluded` addresses of the host. Returns the address too.
+///
+/// While no address responds, each second begins another round with a new lookup, because the server may have moved. Earlier
+/// rounds continue, because the round trip may be long.
+pub(crate) async fn connect_tcp(address: &str, excluded: &[SocketAddr]) -> io::Result<(TcpStream, SocketAddr)> {
+    let mut rounds = FuturesUnordered::new();
+    for _ in 0..ROUNDS_MAX {
+        let mut addresses = lookup(address).await?;
+        addresses.retain(|address| !excluded.contains(address));
+        rounds.push(connect_to_first(addresses));
+        if let Ok(Some(result)) = timeout(ROUND_INTERVAL, rounds.next()).await {
+            return result;
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
+}
+
+/// A refused connection takes precedence over other errors, because it shows that the machine runs.
+pub(crate) async fn connect_to_first(addresses: Vec<SocketAddr>) -> io::Result<(TcpStream, SocketAddr)> {
+    let connect = |address: SocketAddr| async move {
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true).map(|()| (socket, address))
+    };
+    let attempts: Vec<_> = addresses.into_iter().map(connect).collect();
+    first_success(attempts, ATTEMPT_DELAY).await.map_err(|errors| {
+        let error = errors.into_iter().min_by_key(|error| error.kind() != io::ErrorKind::ConnectionRefused);
+        error.unwrap_or_else(|| io::Error::other("the name has no address"))
+    })
+}
+
+/// Begins the attempts in order: each one after `delay`, or as soon as an earlier one fails. The first success cancels the others.
+pub(crate) async fn first_success<T, E>(
+    attempts: Vec<impl Future<Output = Result<T, E>>>,
+    delay: Duration,
+) -> Result<T, Vec<E>> {
+    let (mut waiting, mut running, mut errors) = (attempts.into_iter(), FuturesUnordered::new(), Vec::new());
+    loop {
+        running.extend(waiting.next());
+        match timeout(if waiting.len() > 0 { delay } else { Duration::MAX }, running.next()).await {
+            Ok(Some(Ok(success))) => return Ok(success),
+            Ok(Some(Err(error))) => errors.push(error),
+            Ok(None) => return Err(errors),
+            Err(_) => {}
+        }
+    }
+}
+
+/// The value that RFC 8305 recommends.
+pub(crate) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+const ROUNDS_MAX: u32 = 5;
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn n13_dead_addresses_of_a_name_are_skipped() {
+        let [refusing, silent] = [(); 2].map(|()| TcpSocket::new_v4().unwrap());
+        [&refusing, &silent].iter().for_each(|socket| socket.bind(([127, 0, 0, 1], 0).into()).unwrap());
+        // Once its backlog is full, the system drops the packets of further connections.
+        let silent = silent.listen(0).unwrap();
+        let _backlog = TcpStream::connect(silent.local_addr().unwrap()).await.unwrap();
+        let working = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [silent.local_addr(), refusing.local_addr(), working.local_addr()].map(Result::unwrap);
+        let connected = timeout(Duration::from_secs(10), connect_to_first(addresses.into())).await;
+        assert_eq!(connected.unwrap().unwrap().1, addresses[2]);
+    }
+}

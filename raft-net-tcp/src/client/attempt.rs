@@ -1,0 +1,100 @@
+//! One attempt of a request: the connection to one server, and its response.
+
+use std::time::{Duration, Instant};
+
+use raft_core::NodeId;
+
+use super::leader_search::LeaderSearch;
+use super::routes::Need;
+use super::{Client, ClientError};
+use crate::wire::handshake::{HandshakeError, HandshakeRefusal};
+use crate::wire::protocol::{RequestBody, ResponseBody};
+
+pub(super) enum AttemptError {
+    NotSent(HandshakeError),
+    CheckFailed(String),
+    NoResponse,
+}
+
+impl Client {
+    /// Returns the server that has responded, and its response. A long transfer postpones `deadline`.
+    pub(super) async fn attempt(
+        &mut self,
+        server: NodeId,
+        body: RequestBody<'_>,
+        need: Need,
+        timeout: Duration,
+        search: &mut LeaderSearch,
+        deadline: &mut Instant,
+    ) -> Result<(NodeId, ResponseBody), AttemptError> {
+        let now = self.connect(server, need, search, *deadline).await?;
+        let connection = self.connections.get_mut(&server).ok_or(AttemptError::NoResponse)?;
+        let (reached, response) = (connection.info.server, connection.request(body, now, timeout, deadline).await);
+        if response.is_none() {
+            self.connections.remove(&server);
+        }
+        Ok((reached, response.ok_or(AttemptError::NoResponse)?))
+    }
+
+    /// Makes sure that there is an open connection. Returns the current time.
+    pub(super) async fn connect(
+        &mut self,
+        server: NodeId,
+        need: Need,
+        search: &mut LeaderSearch,
+        deadline: Instant,
+    ) -> Result<Instant, AttemptError> {
+        let now = Instant::now();
+        if let Some(connection) = self.connections.get_mut(&server)
+            && connection.is_open(now).await
+        {
+            return Ok(now);
+        }
+        self.connections.remove(&server);
+        Box::pin(self.reconnect(server, need, search, deadline)).await.map(|()| Instant::now())
+    }
+
+    async fn reconnect(
+        &mut self,
+        server: NodeId,
+        need: Need,
+        search: &mut LeaderSearch,
+        mut deadline: Instant,
+    ) -> Result<(), AttemptError> {
+        let mut connection = self.open(server, need, search, deadline).await.map_err(AttemptError::NotSent)?;
+        let timeout = self.options.attempt_max / 2;
+        let no_response = || AttemptError::NotSent(HandshakeError::Deadline);
+        if server == Self::ANY_SERVER {
+            let response = connection.request(RequestBody::Status, Instant::now(), timeout, &mut deadline).await;
+            if let ResponseBody::Status(status) = response.ok_or_else(no_response)? {
+                self.discover_servers(&status.members);
+            }
+        }
+        if let Some(check) = &self.check {
+            let request = check.request();
+            let response =
+                connection.request(RequestBody::Extension(&request), Instant::now(), timeout, &mut deadline).await;
+            let Some(ResponseBody::Extension(response)) = response else { return Err(no_response()) };
+            check.check(connection.info.server, &response).map_err(AttemptError::CheckFailed)?;
+        }
+        self.connections.insert(server, connection);
+        Ok(())
+    }
+}
+
+impl AttemptError {
+    pub(super) fn at(self, server: NodeId) -> ClientError {
+        match self {
+            Self::NotSent(HandshakeError::Refused(refusal @ HandshakeRefusal::NoTunnel { .. })) => {
+                ClientError::Unreachable { reason: refusal.to_string() }
+            }
+            Self::NotSent(
+                HandshakeError::Refused(refusal)
+                | HandshakeError::Refusing(refusal @ HandshakeRefusal::WrongVersion { .. }),
+            ) => ClientError::Rejected { server, refusal },
+            Self::NotSent(error) => ClientError::Unreachable { reason: error.to_string() },
+            Self::CheckFailed(reason) => ClientError::CheckFailed { reason },
+            Self::NoResponse => ClientError::Timeout { unknown: false },
+        }
+    }
+}

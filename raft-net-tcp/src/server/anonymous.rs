@@ -1,0 +1,72 @@
+//! The budget of a port for connections that are not authenticated yet (fault N14).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, Ipv6Addr};
+
+use tokio::task::AbortHandle;
+
+/// Limits the number of tasks that serve connections of unknown clients. The ports of a server use it, and so can a port of
+/// your own.
+///
+/// A new connection always gets a place. If there is none, the host with the most connections loses its oldest one. So idle
+/// connections lock out nobody, and a flood from one host does not affect other hosts.
+#[derive(Debug)]
+pub struct AnonymousConnections {
+    max: usize,
+    /// Oldest first.
+    tasks: VecDeque<(IpAddr, AbortHandle)>,
+}
+
+impl AnonymousConnections {
+    /// A budget of `max` connections.
+    #[must_use]
+    pub const fn new(max: usize) -> Self {
+        Self { max, tasks: VecDeque::new() }
+    }
+
+    /// Counts a task until it ends, and aborts another one if necessary. Returns `true` if more than half of the budget is
+    /// used: yield then, so that the tasks can finish before new ones displace them.
+    pub fn insert(&mut self, from: IpAddr, task: AbortHandle) -> bool {
+        self.tasks.retain(|(_, task)| !task.is_finished());
+        if self.tasks.len() >= self.max {
+            let mut counts = BTreeMap::<IpAddr, usize>::new();
+            self.tasks.iter().for_each(|(host, _)| *counts.entry(*host).or_default() += 1);
+            let most = counts.values().max();
+            let oldest = self.tasks.iter().position(|(host, _)| counts.get(host) == most);
+            oldest.and_then(|oldest| self.tasks.remove(oldest)).inspect(|(_, task)| task.abort());
+        }
+        self.tasks.push_back((host(from), task));
+        self.tasks.len() > self.max / 2
+    }
+}
+
+/// One IPv6 host can use all addresses of a /64 network.
+fn host(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn n14_a_flood_from_one_host_displaces_only_its_own_connections() {
+        let mut connections = AnonymousConnections::new(3);
+        let hosts = ["10.0.0.1", "fd00::1", "fd00::2", "fd00::3", "fd00::4"];
+        let tasks = hosts.map(|host| {
+            let (finish, finished) = tokio::sync::oneshot::channel::<()>();
+            let task = tokio::spawn(finished);
+            connections.insert(host.parse().unwrap(), task.abort_handle());
+            (finish, task)
+        });
+        let mut aborted = Vec::new();
+        for (finish, task) in tasks {
+            drop(finish);
+            aborted.push(task.await.is_err());
+        }
+        assert_eq!(aborted, [false, true, true, false, false]);
+    }
+}

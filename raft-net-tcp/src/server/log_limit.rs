@@ -1,0 +1,65 @@
+//! Limits the lines that connections can cause in the log (faults N7, N14).
+
+use std::fmt::Arguments;
+use std::time::{Duration, Instant};
+
+use tracing::warn;
+
+#[derive(Debug, Default)]
+pub(super) struct LogLimit {
+    period_start: Option<Instant>,
+    /// Lines in this period, logged or not.
+    count: u64,
+}
+
+impl LogLimit {
+    /// Returns the line if it may be logged. It may contain text from the other side, so it is shortened and has no line breaks.
+    pub(super) fn admit(&mut self, line: Arguments<'_>) -> Option<String> {
+        if let Some(suppressed) = self.suppressed_before(Instant::now()) {
+            warn!("{suppressed} more connections were refused or closed");
+        }
+        self.allows_one().then(|| line.to_string().chars().filter(|it| !it.is_control()).take(LINE_CHARS_MAX).collect())
+    }
+
+    fn suppressed_before(&mut self, now: Instant) -> Option<u64> {
+        let start = *self.period_start.get_or_insert(now);
+        if now.saturating_duration_since(start) < PERIOD {
+            return None;
+        }
+        let suppressed = self.count.saturating_sub(LINES_MAX);
+        *self = Self { period_start: Some(now), ..Self::default() };
+        (suppressed > 0).then_some(suppressed)
+    }
+
+    const fn allows_one(&mut self) -> bool {
+        self.count = self.count.saturating_add(1);
+        self.count <= LINES_MAX
+    }
+}
+
+const LINES_MAX: u64 = 5;
+
+const PERIOD: Duration = Duration::from_secs(10);
+
+const LINE_CHARS_MAX: usize = 400;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn n7_many_refused_connections_give_a_few_lines() {
+        let (start, mut limit) = (Instant::now(), LogLimit::default());
+        assert_eq!(limit.suppressed_before(start), None);
+        assert_eq!((0..800).filter(|_| limit.allows_one()).count(), 5);
+        let later = start + PERIOD;
+        assert_eq!((limit.suppressed_before(later), limit.allows_one()), (Some(795), true));
+        assert_eq!(limit.suppressed_before(later), None);
+    }
+
+    #[test]
+    fn n14_the_text_of_a_client_gives_one_short_line() {
+        let line = LogLimit::default().admit(format_args!("{}", "a\n".repeat(1 << 20)));
+        assert_eq!(line, Some("a".repeat(LINE_CHARS_MAX)));
+    }
+}

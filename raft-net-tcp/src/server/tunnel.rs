@@ -1,0 +1,89 @@
+//! Connects a client to a member that it cannot reach itself (fault C8).
+//!
+//! This server only copies bytes. The client runs TLS and the handshake with the member inside the tunnel, so the member
+//! checks its rights as usual.
+
+use std::future::{Future as _, poll_fn};
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+use std::time::Instant;
+
+use raft_core::NodeId;
+use tokio::io::{copy, split};
+use tokio::time::sleep;
+
+use super::clients::Usage;
+use super::{Endpoint, Link, lock};
+use crate::address::connect_tcp;
+use crate::client::deadline_after;
+use crate::tls::Socket;
+use crate::wire::frame::FrameKind;
+use crate::wire::handshake::{self, ClientIdentity, HandshakeError, HandshakeRefusal, Hello};
+
+impl Endpoint {
+    /// Responds to the hello, and starts the task that copies the bytes.
+    pub(super) async fn open_tunnel(
+        &self,
+        client: ClientIdentity,
+        server: NodeId,
+        mut socket: Socket,
+        hello: Hello,
+    ) -> Result<(), HandshakeError> {
+        let unreachable = HandshakeRefusal::NoTunnel { id: server };
+        let Some(address) = self.tunnel_address(client, server) else {
+            // This is normal while a server is down, so it is not logged.
+            drop(handshake::refuse::<()>(&mut socket, unreachable).await);
+            return Ok(());
+        };
+        // A tunnel has two sockets, so it counts as two connections.
+        let usage = Usage::new();
+        let places = [(); 2].map(|()| self.reserve_client(client, &usage));
+        if let Some(refusal) = places.iter().find_map(|place| place.as_ref().err().copied()) {
+            return handshake::refuse(&mut socket, refusal).await;
+        }
+        let Ok((far, _)) = connect_tcp(&address, &[]).await else {
+            return handshake::refuse(&mut socket, unreachable).await;
+        };
+        handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this)).await?;
+        let endpoint = self.clone();
+        self.inbox.spawn(async move || {
+            endpoint.copy_both_ways(socket, Box::new(far), &usage).await;
+            drop(places);
+        });
+        Ok(())
+    }
+
+    /// Tunnels lead only to members that are connected to this server, and to this server itself.
+    fn tunnel_address(&self, client: ClientIdentity, server: NodeId) -> Option<String> {
+        if server == self.policy.this {
+            return self.tcp.address.get().map(ToString::to_string);
+        }
+        let address = self.status.borrow().as_ref()?.members.iter().find(|member| member.id == server)?.address.clone();
+        let peers = lock(&self.tcp.peers);
+        let is_cut = [Link::Client(client.id), Link::Server(server)].iter().any(|link| peers.cut_links.contains(link));
+        address.filter(|_| peers.connected().any(|id| id == server) && !is_cut)
+    }
+
+    /// Ends when one side closes, when the tunnel is idle for too long, or when it must make room.
+    async fn copy_both_ways(&self, near: Socket, far: Socket, usage: &Arc<Mutex<Usage>>) {
+        let ((mut near_input, mut near_output), (mut far_input, mut far_output)) = (split(near), split(far));
+        let mut copying = pin!(async {
+            tokio::select! {
+                _ = copy(&mut near_input, &mut far_output) => {}
+                _ = copy(&mut far_input, &mut near_output) => {}
+            }
+        });
+        let idle_max = self.tcp.options.connections.client_idle_max;
+        let mut timer = pin!(sleep(idle_max));
+        poll_fn(|context| {
+            // Apart from the timer and an order, only traffic wakes this task.
+            if timer.is_elapsed() || lock(usage).update(context, false, Some(Instant::now())).is_some() {
+                return Poll::Ready(());
+            }
+            timer.as_mut().reset(deadline_after(idle_max).into());
+            if timer.as_mut().poll(context).is_ready() { Poll::Ready(()) } else { copying.as_mut().poll(context) }
+        })
+        .await;
+    }
+}
