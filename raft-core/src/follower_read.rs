@@ -79,7 +79,7 @@ impl<S: Storage> Node<S> {
         }
         let Some(request) = self.forwarded_reads.request() else { return };
         let elapsed = now.saturating_sub(request.since);
-        if elapsed >= timeout {
+        if elapsed >= timeout.saturating_mul(REQUEST_TIMEOUTS) {
             mark!(ForwardedTimedOut);
             self.actions.extend(self.forwarded_reads.end_request().map(|read| Action::ReadFailed { read, reason }));
             self.request_read_index();
@@ -102,3 +102,6 @@ impl<S: Storage> Node<S> {
         self.actions.extend(self.forwarded_reads.take_all().map(|read| Action::ReadFailed { read, reason }));
     }
 }
+
+/// In election timeouts. A request needs up to three round trips: its own, and two heartbeat rounds of the leader (fault N12).
+const REQUEST_TIMEOUTS: u64 = 3;

@@ -86,7 +86,7 @@ pub enum Body {
     ForwardResponse(Box<ForwardResponse>),
     /// Membership requests and addresses (`replica/members.rs`). A [`Node`](crate::Node) ignores it.
     Cluster(Box<ClusterMessage>),
-    /// Parts of a large message from the receiver arrive (`slow_link.rs`).
+    /// Large data from the receiver is making progress (`slow_link.rs`).
     Receiving(Incarnation),
 }
 

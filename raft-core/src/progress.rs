@@ -269,7 +269,7 @@ impl Progress {
         true
     }
 
-    /// Call this after [`accepted`](Self::accepted). `last` is the end of the leader's log. The rounds get shorter if the link
+    /// Call this after `match_index` has increased. `last` is the end of the leader's log. The rounds get shorter if the link
     /// is faster than the writes (fault S14).
     pub(crate) fn continue_catch_up(&mut self, last: LogIndex, now: u64) {
         let Some((end, entries)) = self.catch_up_round else { return };

@@ -132,6 +132,8 @@ pub struct Replica<S, T, M> {
     own_writes: OwnWrites,
     forwarded_writes: ForwardedWrites,
     catch_up: CatchUp,
+    /// The role at the last change of the leader.
+    was_leader: bool,
     lag: LagMonitor,
     queries: Queries,
     members: Members,
@@ -143,6 +145,8 @@ pub struct Replica<S, T, M> {
     replies: VecDeque<Reply>,
     notices: VecDeque<Notice>,
     transferred_when_full: bool,
+    /// Whether the last message with entries or a chunk was dropped for lack of space.
+    is_dropping_data: bool,
     growth: Growth,
     compaction: Compaction,
     snapshot: Option<NewSnapshot>,
@@ -191,6 +195,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             own_writes,
             forwarded_writes: ForwardedWrites::default(),
             catch_up: CatchUp::Unknown,
+            was_leader: false,
             lag: LagMonitor::default(),
             queries: Queries::default(),
             begun: WriteId(0),
@@ -200,6 +205,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             replies: VecDeque::new(),
             notices: VecDeque::new(),
             transferred_when_full: false,
+            is_dropping_data: false,
             growth: Growth::default(),
             snapshot: None,
             snapshot_attempts: 0,
@@ -240,7 +246,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if matches!(message.body, Body::Receiving(_)) && self.node.leader() == Some(message.from) {
             self.own_writes.window.data_arrives();
         }
-        if self.has_space_for(&message) {
+        let has_space = self.has_space_for(&message);
+        match &message.body {
+            Body::AppendEntries(append) if append.entries.is_empty() => {}
+            body if body.carries_data() => self.is_dropping_data = !has_space,
+            _ => {}
+        }
+        if has_space {
             self.handle(Event::Message(message));
             if let Some((from, body)) = self.node.write_message.take() {
                 self.on_write_message(from, body);
@@ -261,7 +273,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Reports that a part of a message from `peer` has arrived: see [`Event::Receiving`].
     pub fn receiving(&mut self, peer: NodeId) {
-        self.handle(Event::Receiving(peer));
+        // Data that will be dropped is no progress. The leader would keep its log for this server.
+        if !self.is_dropping_data {
+            self.handle(Event::Receiving(peer));
+        }
     }
 
     /// Reports a member that may have data but cannot respond: see [`Event::PeerCannotGreet`].

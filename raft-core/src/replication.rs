@@ -159,8 +159,11 @@ impl<S: Storage> Node<S> {
             }
             // Leaders 3 (Figure 2): if successful: update nextIndex and matchIndex for follower.
             AppendEntriesResponse::Accepted { match_index } => {
+                let is_new = match_index > progress.match_index();
                 if progress.accepted(match_index, self.log.compacted_index()) {
-                    progress.continue_catch_up(last, self.now);
+                    if is_new {
+                        progress.continue_catch_up(last, self.now);
+                    }
                     return self.settle(match_index, Some(from));
                 }
                 mark!(AcknowledgementStale);

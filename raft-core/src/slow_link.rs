@@ -42,6 +42,10 @@ impl<S: Storage> Node<S> {
             _ => return,
         }
         self.record_transfer(peer);
+        self.report_progress_to(peer);
+    }
+
+    pub(crate) fn report_progress_to(&mut self, peer: NodeId) {
         if !self.receiving_from.contains(&peer) {
             self.receiving_from.push(peer);
         }

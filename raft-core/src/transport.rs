@@ -30,6 +30,10 @@ pub trait Transport {
     /// No more messages follow for now. A transport that collects messages sends them here. Default: does nothing.
     fn flush(&mut self) {}
 
+    /// This server no longer leads, so its queued [data](crate::Body::carries_data) is useless. A transport with long queues
+    /// drops it: while it arrives, the followers elect no new leader (fault N12). Default: does nothing.
+    fn discard_data(&mut self) {}
+
     /// Reports the other servers and their addresses: at the start, and after each change. Default: does nothing.
     fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
         let _ = peers;

@@ -290,6 +290,10 @@ impl Transport for TcpTransport {
         }
     }
 
+    fn discard_data(&mut self) {
+        lock(&self.endpoint.tcp.peers).discard_data();
+    }
+
     fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
         lock(&self.endpoint.tcp.peers).set_wanted(peers.keys().copied().collect());
         for (_, (_, tasks)) in self.dialing.extract_if(.., |peer, (address, _)| peers.get(peer) != Some(address)) {

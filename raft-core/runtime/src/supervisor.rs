@@ -173,6 +173,10 @@ impl Transport for SharedTransport {
         self.0.borrow_mut().flush();
     }
 
+    fn discard_data(&mut self) {
+        self.0.borrow_mut().discard_data();
+    }
+
     fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
         self.0.borrow_mut().set_peers(peers);
     }

@@ -77,7 +77,7 @@ impl Recovery {
 
     /// Reports that a part of a message from `peer` has arrived. It is neither asked again nor silent then (fault N12).
     pub fn receiving(&mut self, peer: NodeId) {
-        let (now, retry) = (self.now, self.now.saturating_add(self.timeouts(1)));
+        let (now, retry) = (self.now, self.now.saturating_add(self.timeouts(SILENT_TIMEOUTS)));
         if let Phase::Fetch(fetch) = &mut self.phase
             && let Some(candidate) = fetch.candidates.get_mut(&peer).filter(|it| it.silent_since.is_some())
         {

@@ -179,6 +179,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Notice::RoleChanged { .. } => self.on_leader_changed(),
             Notice::Halted(_) => {
                 self.snapshot = None;
+                self.transport.discard_data();
                 self.own_writes.halt(&mut self.replies);
                 self.abort_cluster_requests();
             }

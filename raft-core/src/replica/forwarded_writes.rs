@@ -67,6 +67,11 @@ impl ForwardedWrites {
         (payloads, responses)
     }
 
+    /// The origins with batches in the log that are not committed.
+    pub(super) fn waiting_origins(&self) -> impl Iterator<Item = NodeId> {
+        self.unannounced.iter().filter(|(_, entries)| !entries.is_empty()).map(|(origin, _)| *origin)
+    }
+
     /// An origin that needs the commit index, to apply one of its batches. `commit_index` returns the one that a heartbeat
     /// to this server would carry.
     pub(super) fn next_to_announce(&mut self, commit_index: impl Fn(NodeId) -> LogIndex) -> Option<NodeId> {

@@ -124,9 +124,9 @@ impl OwnWrites {
         Some(payload)
     }
 
-    /// The size of the batch that is sent again after a timeout; 0 if there is none.
-    pub(super) fn probe_bytes(&self) -> usize {
-        self.sent.get(self.position(self.window.first_unconfirmed())).map_or(0, |(payload, ..)| payload.len())
+    /// The size of the batches that are sent again after a timeout.
+    pub(super) fn unconfirmed_bytes(&self) -> usize {
+        self.sent.iter().skip(self.position(self.window.first_unconfirmed())).map(|(payload, ..)| payload.len()).sum()
     }
 
     /// All sent batches are in the leader's log.

@@ -191,7 +191,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_writes(&mut self) {
-        self.own_writes.window.tick(self.node.config.retry_ticks(self.own_writes.probe_bytes()));
+        self.own_writes.window.tick(self.node.config.retry_ticks(self.own_writes.unconfirmed_bytes()));
+        if self.node.is_transferring() {
+            // An origin with a fast link sees nothing of the transfer to the others.
+            self.forwarded_writes.waiting_origins().for_each(|origin| self.node.report_progress_to(origin));
+        }
         if self.catch_up == CatchUp::Failed {
             self.catch_up = CatchUp::Unknown;
         }
@@ -199,6 +203,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// A confirmation is valid only while its sender leads.
     pub(super) fn on_leader_changed(&mut self) {
+        if core::mem::replace(&mut self.was_leader, self.node.role() == RoleName::Leader) {
+            self.transport.discard_data();
+        }
         self.own_writes.send_all_again();
         self.forwarded_writes = ForwardedWrites::default();
         self.catch_up = CatchUp::Unknown;

@@ -188,17 +188,17 @@ fn tick_with_heartbeats(cluster: &mut Cluster, id: u32, times: u32) -> Vec<Actio
 }
 
 #[test]
-fn an_unanswered_request_times_out_after_an_election_timeout() {
+fn an_unanswered_request_times_out_after_three_election_timeouts() {
     let mut cluster = idle();
     cluster.tick(2, 2);
     cluster.step(2, read(7));
     cluster.step(2, read(8));
-    assert_eq!(tick_with_heartbeats(&mut cluster, 2, ELECTION_TIMEOUT - 1), []);
+    assert_eq!(tick_with_heartbeats(&mut cluster, 2, 3 * ELECTION_TIMEOUT - 1), []);
     assert_eq!(finished_reads(&cluster), []);
     let late = Refusal::ReadTimeout { leader: Some(NodeId(1)) };
     assert_eq!(tick_with_heartbeats(&mut cluster, 2, 1), [failed(7, late), send(2, 1, 1, read_index(1, 2))]);
     assert_eq!(cluster.step(2, message(1, 2, 1, read_index_response(1, 1, 1))), [], "too late");
-    assert_eq!(tick_with_heartbeats(&mut cluster, 2, ELECTION_TIMEOUT), [failed(8, late)]);
+    assert_eq!(tick_with_heartbeats(&mut cluster, 2, 3 * ELECTION_TIMEOUT), [failed(8, late)]);
     assert_eq!(tick_with_heartbeats(&mut cluster, 2, HEARTBEAT_INTERVAL), []);
 }
 
@@ -459,8 +459,8 @@ fn a_minority_serves_no_reads() {
     cluster.settle();
     assert_eq!(finished_reads(&cluster), [], "the old leader receives no responses from a quorum");
     cluster.run(2 * ELECTION_TIMEOUT);
-    let late = Refusal::ReadTimeout { leader: Some(NodeId(1)) };
-    assert_eq!(finished_reads(&cluster), [(1, failed(1, Refusal::LeadershipLost)), (2, failed(2, late))]);
+    let lost = Refusal::LeadershipLost;
+    assert_eq!(finished_reads(&cluster), [(1, failed(1, lost)), (2, failed(2, lost))]);
 }
 
 // Reads by lease.

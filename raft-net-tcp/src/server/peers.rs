@@ -149,6 +149,12 @@ impl Peers {
         self.cut_links.insert(link)
     }
 
+    /// Only while the control connection is in use does the main one have no other recent messages.
+    pub(super) fn discard_data(&mut self) {
+        let busy = self.peers.values_mut().filter(|peer| peer.busy_checks > 0 && peer.control.is_some());
+        busy.filter_map(|peer| peer.open(Lane::Main)).for_each(OpenConnection::discard_unsent);
+    }
+
     /// Returns the time at which a delayed message is due.
     pub(super) fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Option<Instant> {
         let mut due = None;
@@ -260,7 +266,7 @@ const LANES: [Lane; 2] = [Lane::Control, Lane::Main];
 const CONTROL_SINCE: u32 = 16;
 
 /// So many bytes at once may cause a backlog.
-const BUSY_BYTES_MIN: usize = 32 << 10;
+const BUSY_BYTES_MIN: usize = 4 << 10;
 
 /// About a second. The reports of the receiver prolong it.
 const BUSY_CHECKS: u8 = 10;
@@ -361,7 +367,8 @@ mod tests {
         };
         let sent = [&message(10), &small, &message(40_000), &small, &message(10)];
         assert_eq!(sent.map(|message| overtakes(&mut peers, message)), [false, false, false, true, false]);
-        flush(&mut peers, Instant::now()).await;
+        peers.discard_data();
+        assert_eq!(queued_bytes(&mut peers), 0);
         (0..BUSY_CHECKS).for_each(|_| peers.keep_alive(Instant::now()));
         assert!(!overtakes(&mut peers, &small));
         peers.mark_arriving(PEER, Instant::now());

@@ -82,7 +82,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let Some(former) = self.node.config.rejoin else { return };
         let role = if former.was_voter { MemberRole::Voter } else { MemberRole::Learner };
         let is_back = self.is_settled() && self.member_role(id) == Some(role);
-        let Some(step) = self.members.rejoin.as_mut().and_then(|rejoin| rejoin.tick(is_back, now)) else { return };
+        let Some(rejoin) = &mut self.members.rejoin else { return };
+        rejoin.record_snapshot(self.node.incoming_progress().map_or(0, |(_, bytes)| bytes), now);
+        let Some(step) = rejoin.tick(is_back, now) else { return };
         self.members.requests.retain(|open| open.owner != Owner::Rejoin);
         match step {
             RejoinStep::Remove => self.open_request(Owner::Rejoin, ClusterRequest::Remove { id }),

@@ -12,13 +12,15 @@ pub(super) struct Rejoin {
     /// The tick at which the next request is due; `None` while one is open.
     next_request: Option<u64>,
     reported: Option<Refusal>,
+    /// The part of a snapshot that had arrived at the last tick.
+    received_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Removing,
     Adding {
-        /// The tick at which the phase began.
+        /// The tick at which the phase began, or a snapshot last made progress.
         since: u64,
         /// Whether the leader has confirmed that this server has its role again.
         is_confirmed: bool,
@@ -36,7 +38,14 @@ impl Rejoin {
     /// A server that restarts after it `was_added_again` continues to catch up.
     pub(super) fn new(election_timeout: u32, was_added_again: bool) -> Self {
         let phase = if was_added_again { Phase::Adding { since: 0, is_confirmed: false } } else { Phase::Removing };
-        Self { election_timeout: election_timeout.into(), phase, removals: 0, next_request: Some(0), reported: None }
+        Self {
+            election_timeout: election_timeout.into(),
+            phase,
+            removals: 0,
+            next_request: Some(0),
+            reported: None,
+            received_bytes: 0,
+        }
     }
 
     /// `is_back` is the server's own view. Each step replaces the open request.
@@ -50,6 +59,15 @@ impl Rejoin {
         }
         self.next_request.take_if(|due| now >= *due)?;
         Some(if self.phase == Phase::Removing { RejoinStep::Remove } else { RejoinStep::Add })
+    }
+
+    /// A snapshot that makes progress must not begin again (fault S14).
+    pub(super) fn record_snapshot(&mut self, received_bytes: u64, now: u64) {
+        if received_bytes > core::mem::replace(&mut self.received_bytes, received_bytes)
+            && let Phase::Adding { since, .. } = &mut self.phase
+        {
+            *since = now;
+        }
     }
 
     /// Returns an obstacle that has not been reported yet.
@@ -104,6 +122,14 @@ mod tests {
             now += seconds * 50 + 1;
             assert_eq!([now - 1, now].map(|now| rejoin.tick(false, now)), [None, Some(RejoinStep::Remove)]);
         }
+    }
+
+    #[test]
+    fn s14_the_time_for_catching_up_counts_from_the_last_chunk() {
+        let mut rejoin = Rejoin::new(15, true);
+        assert_eq!(rejoin.tick(false, 0), Some(RejoinStep::Add));
+        [1_000, 2_000, 3_000].into_iter().for_each(|now| rejoin.record_snapshot(now.min(2_000), now));
+        assert_eq!([5_000, 5_001].map(|now| rejoin.tick(false, now)), [None, Some(RejoinStep::Remove)]);
     }
 
     #[test]
