@@ -76,7 +76,8 @@ async fn serve(socket: TcpStream, router: Router, has_request: Arc<Notify>) {
     });
     let mut builder = http1::Builder::new();
     builder.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX).max_buf_size(HEAD_BYTES_MAX);
-    drop(builder.serve_connection(TokioIo::new(socket), service).await);
+    // The client may never read the response.
+    drop(timeout(HEAD_TIME_MAX + RESPONSE_TIME_MAX, builder.serve_connection(TokioIo::new(socket), service)).await);
 }
 
 const HEAD_TIME_MAX: Duration = Duration::from_secs(5);

@@ -37,6 +37,8 @@ pub(super) struct MachineFacts {
     pub(super) size: Option<u64>,
     /// Number of commands applied since the start.
     pub(super) commands: u64,
+    /// The work of the entries that the interval between snapshots does not include yet.
+    pub(super) work: usize,
 }
 
 #[derive(Debug)]
@@ -71,7 +73,8 @@ pub(super) enum RestoreFault {
 impl<M: StateMachine> Applier<M> {
     pub(super) fn new(mut machine: M, digest_every: Option<u64>) -> Self {
         let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
-        let facts = MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0 };
+        let facts =
+            MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0, work: 0 };
         Self { machine, trial_machine: None, digests: DigestHistory::new(digest_every), facts }
     }
 
@@ -90,6 +93,7 @@ impl<M: StateMachine> Applier<M> {
         if requests.is_empty() {
             *work = work_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?;
         }
+        self.facts.work = self.facts.work.saturating_add(*work);
         if let Some(index) = self.digests.contradicted_by(entry) {
             return Err(Fault::StateDiverged { index });
         }

@@ -160,6 +160,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !matches!(event, Event::Applied(_)) {
             return self.events.push_front(event);
         }
+        // A restart repeats the work since the last snapshot (fault P6).
+        let work = core::mem::take(&mut self.applier.facts.work) / WORK_PER_BYTE;
+        self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(work);
         self.events.push_back(event);
         if marker.is_some() {
             self.compaction.flushed = marker;
@@ -195,3 +198,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.replies.push_back(Reply { request, outcome });
     }
 }
+
+/// This much [work](crate::CommandNeeds::work) counts as one byte towards the next snapshot. It is a worst case, which few commands reach.
+const WORK_PER_BYTE: usize = 256;

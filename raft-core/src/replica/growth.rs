@@ -160,8 +160,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn send_growth_report(&mut self, size: u64) {
         let report = if self.as_leader().is_some() {
             self.growth_refusal(0).filter(|refusal| *refusal != Refusal::DiskFull || self.lacks_quorum_with_space())
+        } else if self.growth.low_since.is_some() {
+            // Otherwise a leader with a low disk would transfer its leadership to this server.
+            Some(Refusal::DiskFull)
         } else {
-            shortage(size, self.limits.max_state_bytes, self.growth.low_since.is_some())
+            shortage(size, self.limits.max_state_bytes, false)
         };
         let is_repeated = report.is_some() && self.node.now.is_multiple_of(self.election_timeouts(1));
         if core::mem::replace(&mut self.growth.reported, report) == report && !is_repeated {
@@ -189,6 +192,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some((target, _)) = candidates.max_by_key(|(_, progress)| progress.match_index()) {
             self.handle(Event::TransferLeadership(*target));
         }
+    }
+
+    /// Whether all writes that are accepted now would still be accepted if the quorum needed this server.
+    pub(super) fn has_space_for_quorum(&self) -> bool {
+        self.has_free_space() && (self.growth.low_since.is_none() || self.lacks_quorum_with_space())
     }
 
     /// Only the leader can tell. A follower has its report.

@@ -62,11 +62,14 @@ impl Client {
         mut deadline: Instant,
     ) -> Result<(), AttemptError> {
         let mut connection = self.open(server, need, search, deadline).await.map_err(AttemptError::NotSent)?;
-        let timeout = self.options.attempt_max / 2;
-        let no_response = || AttemptError::NotSent(HandshakeError::Deadline);
+        let timeout = search.check_timeout;
+        let mut no_response = || {
+            search.check_timeout = timeout.saturating_mul(2);
+            AttemptError::NotSent(HandshakeError::Deadline)
+        };
         if server == Self::ANY_SERVER {
             let response = connection.request(RequestBody::Status, Instant::now(), timeout, &mut deadline).await;
-            if let ResponseBody::Status(status) = response.ok_or_else(no_response)? {
+            if let ResponseBody::Status(status) = response.ok_or_else(&mut no_response)? {
                 self.discover_servers(&status.members);
             }
         }

@@ -26,6 +26,8 @@ pub(super) struct LeaderSearch {
     pub(super) last_error: ClientError,
     /// Doubles after each attempt without a response, because all servers may just be slow.
     pub(super) attempt_timeout: Duration,
+    /// The same for the requests with which a new connection is checked.
+    pub(super) check_timeout: Duration,
     last_in_order: Option<NodeId>,
     followed_hints: BTreeSet<NodeId>,
     failed: BTreeSet<NodeId>,
@@ -65,7 +67,9 @@ impl Client {
                     | ResponseBody::ChangeBegun { .. }
                     | ResponseBody::Done),
                 ) => {
-                    self.leave_tunnel(server);
+                    if !search.failed.contains(&Self::ANY_SERVER) {
+                        self.leave_tunnel(server);
+                    }
                     return Ok((reached, done));
                 }
                 Ok(ResponseBody::Panicked(message)) => return Err(ClientError::Panicked { message }),
@@ -175,6 +179,7 @@ impl LeaderSearch {
             outcome_unknown: false,
             last_error: ClientError::Unreachable { reason: "no server is known, or the time is too short".into() },
             attempt_timeout,
+            check_timeout: attempt_timeout / 2,
             last_in_order: None,
             followed_hints: BTreeSet::new(),
             failed: BTreeSet::new(),

@@ -162,7 +162,9 @@ impl Client {
             (Need::ThisServer, None) => Duration::MAX,
             (Need::ThisServer, Some(time)) => {
                 let least = if is_alive { attempt_max.saturating_mul(3) } else { attempt_max / 2 };
-                least.max(time.saturating_mul(3).saturating_add(ATTEMPT_DELAY))
+                // The only route that works may be the last one.
+                let routes = ATTEMPT_DELAY.saturating_mul(u32::try_from(self.servers.len()).unwrap_or(u32::MAX));
+                least.max(routes).max(time.saturating_mul(3).saturating_add(ATTEMPT_DELAY))
             }
         }
     }

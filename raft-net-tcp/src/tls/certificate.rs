@@ -8,6 +8,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_runtime::Cause;
 use rustls::RootCertStore;
+use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{ClientConnection, WebPkiServerVerifier};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
@@ -65,15 +66,22 @@ impl Credentials {
         let provider = Arc::new(ring::default_provider());
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
         let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()?;
-        let rejection = clients.verify_client_cert(own, intermediates, UnixTime::now()).err();
-        let server = rustls::ServerConfig::builder_with_provider(provider.clone())
+        let (servers, now) = (AnyServerVerifier(servers), UnixTime::now());
+        let mut rejection = clients.verify_client_cert(own, intermediates, now).err();
+        if let CertificateOwner::Server(id) = owner {
+            let name = ServerName::try_from(format!("server-{id}"))?;
+            rejection = rejection.or(servers.verify_server_cert(own, intermediates, &name, &[], now).err());
+        }
+        let mut server = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(clients)
             .with_single_cert(chain.clone(), key.clone_key())?;
+        // A resumed session is not verified again, so it would outlive its certificate.
+        server.send_tls13_tickets = 0;
         let client = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyServerVerifier(servers)))
+            .with_custom_certificate_verifier(Arc::new(servers))
             .with_client_auth_cert(chain, key)?;
         let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
         Ok(Self { owner, rejection, expiry, authority_expiry, acceptor, connector })

@@ -51,6 +51,9 @@ impl Tls {
         let paths = [certificate.into(), key, authority];
         let contents = read(&paths)?;
         let credentials = Arc::new(Credentials::parse(&contents)?);
+        if let Some(rejection) = &credentials.rejection {
+            warn!("{}: the authority does not accept the certificate ({rejection})", certificate.display());
+        }
         let files =
             Files { paths, owner: credentials.owner, contents: contents.into(), credentials: credentials.into() };
         let files = Arc::new(files);

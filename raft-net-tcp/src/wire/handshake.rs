@@ -274,7 +274,11 @@ pub(crate) async fn connect(
         };
         match establish(socket, address, server, tls, hello).await {
             Ok(connection) => return Ok(connection),
-            Err(error) if hello.downgrade(&error) => continue,
+            Err(error) if hello.downgrade(&error) => match hello.role {
+                // Version 15 has no tunnels.
+                Role::Tunnel(id) => return Err(HandshakeError::Refused(HandshakeRefusal::NoTunnel { id })),
+                _ => continue,
+            },
             Err(error) => first_error = first_error.or(Some(error)),
         }
         failed.push(reached);

@@ -84,13 +84,16 @@ impl RedisConnection {
 
     /// The buffers are small, so they do not count towards the budget of the clients.
     async fn authenticate(&mut self) -> Result<(), ConnectionClosed> {
-        let mut commands = 0;
+        let (mut commands, mut received_bytes) = (0, 0);
         while !self.server_commands.is_authenticated() {
             if let Some(command) = self.next_command().transpose() {
                 commands += 1;
                 self.execute(command).await?;
-            } else if self.parser.unparsed_bytes() < ANONYMOUS_BYTES_MAX {
+            } else if received_bytes < ANONYMOUS_BYTES_MAX {
+                // Empty commands count too.
+                let before = self.parser.unparsed_bytes();
                 self.receive().await?;
+                received_bytes += self.parser.unparsed_bytes().saturating_sub(before);
                 yield_now().await;
             } else {
                 self.replies.error("NOAUTH the command is too long: send the password first");
