@@ -49,6 +49,8 @@ impl fmt::Display for Readiness {
 pub(super) struct LagMonitor {
     /// The last monotonic time.
     pub(super) time: Duration,
+    /// The monotonic time at the last tick.
+    ticked_at: Duration,
     round: Option<Round>,
     /// The beginning of the last complete round. `None` unless the server has caught up.
     current_at: Option<Moment>,
@@ -104,7 +106,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_readiness(&mut self) {
-        if !self.may_be_ready() {
+        // A process that was paused has missed its ticks, so only the clock shows how old its state is.
+        let pause = self.lag.time.saturating_sub(core::mem::replace(&mut self.lag.ticked_at, self.lag.time));
+        if !self.may_be_ready() || pause > LAG_MAX.time {
             return self.lag.reset();
         }
         self.lag.current_at = self.lag.current_at.filter(|at| !self.has_passed(LAG_MAX, *at));

@@ -60,6 +60,20 @@ fn p7_a_server_that_falls_behind_or_cannot_reach_its_leader_is_no_longer_ready()
 }
 
 #[test]
+fn p7_a_server_that_was_paused_is_not_ready_until_it_has_caught_up() {
+    let mut servers = ready_servers();
+    let paused = servers.running.remove(&3).unwrap();
+    servers.write(1, &[1]);
+    servers.run(600);
+    servers.is_lost = is_data_for_3;
+    servers.running.insert(3, paused);
+    servers.run(2);
+    assert_eq!(readiness(&servers, 3), Readiness::CatchingUp);
+    servers.is_lost = |_| false;
+    servers.run_until(|servers| readiness(servers, 3) == Readiness::Ready);
+}
+
+#[test]
 fn p7_a_follower_that_lags_by_a_second_under_load_stays_ready() {
     let mut servers = ready_servers();
     for _ in 0..10 {
