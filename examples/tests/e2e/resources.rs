@@ -91,20 +91,38 @@ fn d17_the_memory_of_deleted_values_returns_to_the_system() {
     wait_until("most of the memory to be returned", || resident_mib() + 70 < full);
 }
 
-#[test]
-#[ignore = "needs user namespaces"]
-fn d17_deletes_are_the_way_back_from_full_disks() {
+/// Three servers, each with a disk of its own. Server 3 has the small one.
+fn start_with_disks(mib: u32, small_mib: u32) -> (Cluster, Connection) {
     let mut cluster = Cluster::new(3);
     let (programs, data) = (cluster.dir.path().to_owned(), cluster.data_dir());
     std::fs::create_dir(&data).unwrap();
-    let mount = format!("mount -t tmpfs -o size=64m data {} && exec \"$@\"", data.display());
+    let size = format!("$(($2 == 3 ? {small_mib} : {mib}))m");
+    let mount = format!("mount -t tmpfs -o size={size} data {} && exec \"$@\"", data.display());
     let script = format!("#!/bin/sh\nexec unshare -rm sh -c '{mount}' sh {} \"$@\"", env!("CARGO_BIN_EXE_server"));
     std::fs::write(programs.join("server"), script).unwrap();
     std::fs::set_permissions(programs.join("server"), std::fs::Permissions::from_mode(0o700)).unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_client"), programs.join("client")).unwrap();
     cluster.programs = programs;
-    let (cluster, mut redis) = start(cluster);
+    start(cluster)
+}
 
+#[test]
+#[ignore = "needs user namespaces"]
+fn d17_a_follower_with_a_small_disk_catches_up_after_deletes() {
+    let (cluster, _) = start_with_disks(400, 48);
+    cluster.client(1, &["--timeout=30s", "transfer", "1"]).ok();
+    let mut redis = connect(cluster.redis_port(1)).unwrap();
+    (0..120).for_each(|key| wait_until("a write", || set(&mut redis, key, 500_000).is_ok()));
+    wait_until("server 3 to report it", || cluster.statuses().iter().any(|status| status["disk_full"] == true));
+    delete(&mut redis, 10..120);
+    cluster.converged();
+    wait_until("server 3 to accept writes", || set(&mut connect(cluster.redis_port(3)).unwrap(), 0, 1).is_ok());
+}
+
+#[test]
+#[ignore = "needs user namespaces"]
+fn d17_deletes_are_the_way_back_from_full_disks() {
+    let (cluster, mut redis) = start_with_disks(64, 64);
     let (keys, error) = fill(&mut redis);
     assert!(keys > 20 && error.contains("disk is full"), "{keys}: {error}");
     delete(&mut redis, 0..keys);
@@ -113,7 +131,7 @@ fn d17_deletes_are_the_way_back_from_full_disks() {
     // Another program fills the disks of both followers.
     let leader = cluster.leader();
     let mut redis = connect(cluster.redis_port(leader)).unwrap();
-    let filler = |id| format!("/proc/{}/root{}/filler", cluster.server(id).child.id(), data.display());
+    let filler = |id| format!("/proc/{}/root{}/filler", cluster.server(id).child.id(), cluster.data_dir().display());
     let fillers: Vec<String> = (1..=3).filter(|id| *id != leader).map(filler).collect();
     wait_until("the compactions to end", || cluster.statuses().iter().all(|status| status["disk_full"] == false));
     cluster.converged();

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::decoding::{check_version, work_of_entry};
+use super::decoding::{check_version, needs_of_entry};
 use super::digests::DigestHistory;
 use super::own_writes::Requests;
 use crate::apply_state::AdmittedBatch;
@@ -91,7 +91,7 @@ impl<M: StateMachine> Applier<M> {
         }
         // This server has checked its own commands when they were submitted.
         if requests.is_empty() {
-            *work = work_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?;
+            *work = needs_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?.work;
         }
         self.facts.work = self.facts.work.saturating_add(*work);
         if let Some(index) = self.digests.contradicted_by(entry) {

@@ -62,33 +62,42 @@ pub(super) fn check_version(index: LogIndex, version: u32, supported: Versions) 
 /// # Errors
 /// A server with this entry in its log would not start.
 pub fn check_entry<M: StateMachine>(entry: &Entry, versions: Versions) -> Result<(), UnreadableEntry> {
-    work_of_entry::<M>(entry, versions).map(drop)
+    needs_of_entry::<M>(entry, versions).map(drop)
 }
 
-/// Checks an entry, and returns the [work](crate::CommandNeeds::work) of its commands.
-pub(super) fn work_of_entry<M: StateMachine>(entry: &Entry, versions: Versions) -> Result<usize, UnreadableEntry> {
+/// The sum of the [`CommandNeeds`](crate::CommandNeeds) of several commands.
+#[derive(Default)]
+pub(super) struct BatchNeeds {
+    pub(super) work: usize,
+    pub(super) may_grow: bool,
+}
+
+pub(super) fn needs_of_entry<M: StateMachine>(
+    entry: &Entry,
+    versions: Versions,
+) -> Result<BatchNeeds, UnreadableEntry> {
     let checked = match &entry.payload {
         Payload::Command(payload) => check_batch::<M>(payload, versions),
         Payload::Configuration(bytes) if Configuration::from_bytes(bytes).is_none() => {
             Err("not a configuration".into())
         }
         Payload::StateDigest(bytes) if StateDigest::from_bytes(bytes).is_none() => Err("not a state digest".into()),
-        Payload::Noop | Payload::Configuration(_) | Payload::StateDigest(_) => Ok(0),
+        Payload::Noop | Payload::Configuration(_) | Payload::StateDigest(_) => Ok(BatchNeeds::default()),
     };
     checked.map_err(|what| UnreadableEntry { index: entry.index, what })
 }
 
-pub(super) fn check_batch<M: StateMachine>(payload: &[u8], versions: Versions) -> Result<usize, String> {
-    let (mut commands, mut work) = (Commands::of(payload), 0_usize);
+pub(super) fn check_batch<M: StateMachine>(payload: &[u8], versions: Versions) -> Result<BatchNeeds, String> {
+    let (mut commands, mut sum) = (Commands::of(payload), BatchNeeds::default());
     for (number, (condition, command)) in commands.with_conditions().enumerate() {
         // A command of a later version is skipped: this server stops before that version becomes active.
         if condition.is_none_or(|condition| condition.version <= versions.newest) {
             let needs = M::check_command(command).map_err(|error| format!("command {number}: {}", error.what))?;
-            work = work.saturating_add(needs.work);
+            sum = BatchNeeds { work: sum.work.saturating_add(needs.work), may_grow: sum.may_grow || needs.may_grow };
         }
     }
     match commands.remainder().len() {
-        0 => Ok(work),
+        0 => Ok(sum),
         bytes => Err(format!("its last {bytes} bytes are not a command")),
     }
 }

@@ -14,6 +14,7 @@
 //!   the cancelled attempt had used, so that it does not repeat a failed transfer endlessly.
 
 use super::Replica;
+use super::decoding::needs_of_entry;
 use crate::action::RoleName;
 use crate::error::Refusal;
 use crate::event::Event;
@@ -34,13 +35,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match &message.body {
             Body::AppendEntries(append) => {
                 let storage = self.node.storage();
-                // If the log already contains the last entry, nothing is written.
                 let is_new =
                     |entry: &Entry| entry.index >= storage.first_index() && storage.term(entry.index) != Ok(entry.term);
                 let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
-                self.has_free_space()
-                    || !append.entries.last().is_some_and(is_new)
-                    || !append.entries.iter().any(is_command)
+                let may_grow =
+                    |entry| needs_of_entry::<M>(entry, self.applier.facts.versions).is_ok_and(|it| it.may_grow);
+                let mut new = append.entries.iter().filter(|entry| is_new(entry));
+                if self.has_free_space() { !(self.is_low_alone() && new.any(may_grow)) } else { !new.any(is_command) }
             }
             Body::InstallSnapshot(chunk) => {
                 let (cancelled, needed) = self.compaction.cancelled;

@@ -5,8 +5,10 @@
 //!
 //! 1. The state has reached the quota of any member. Every member holds all of the state.
 //! 2. The origin's disk is *low*: after more growth, a snapshot and further deletes might not fit.
-//! 3. The voters that respond and whose disks are not low are no quorum. A low follower still accepts entries until its disk is full
-//!    (`free_space.rs`). A delete would then wait behind the entries that it lacks, so the quorum must not depend on it.
+//! 3. The voters that respond and whose disks are not low are no quorum. Deletes would wait behind entries that do not fit.
+//!
+//! While the others are such a quorum, a low follower drops entries that may grow the state. It falls behind, but keeps the space for
+//! a snapshot, with which it catches up after deletes. If the quorum needs it, it accepts entries until it is full (`free_space.rs`).
 //!
 //! Followers report their own shortage to the leader, and the leader reports that of the cluster to all followers. A report is
 //! repeated while it holds, and expires otherwise. Safety does not depend on reports, because a refused command is in no log.
@@ -149,22 +151,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return false;
         }
         let deleted = self.growth.size_max.saturating_sub(size);
-        // A follower with a full disk can only catch up by a small snapshot.
-        let has_halved = deleted > size && (deleted >= interval || self.growth.has_low_peer());
+        // A low follower can only catch up by a smaller snapshot.
+        let has_shrunk = deleted > if self.growth.has_low_peer() { size / SHRINK_DIVISOR } else { size.max(interval) };
         let obsolete = length_of(self.compaction.applied_bytes).saturating_add(deleted);
-        let is_scarce =
-            obsolete > size / OBSOLETE_DIVISOR && !storage.has_space_for_growth(size.saturating_add(obsolete));
-        (has_halved || is_scarce) && storage.has_space_for_snapshot(size)
+        let is_worthwhile = obsolete > (size / OBSOLETE_DIVISOR).min(interval / SHRINK_DIVISOR);
+        let is_scarce = is_worthwhile && !storage.has_space_for_growth(size.saturating_add(obsolete));
+        (has_shrunk || is_scarce) && storage.has_space_for_snapshot(size)
     }
 
     fn send_growth_report(&mut self, size: u64) {
-        let report = if self.as_leader().is_some() {
-            self.growth_refusal(0).filter(|refusal| *refusal != Refusal::DiskFull || self.lacks_quorum_with_space())
-        } else if self.growth.low_since.is_some() {
-            // Otherwise a leader with a low disk would transfer its leadership to this server.
-            Some(Refusal::DiskFull)
-        } else {
-            shortage(size, self.limits.max_state_bytes, false)
+        // A shortage of disk space takes precedence, because it decides who accepts entries, and who becomes the leader.
+        let report = match self.as_leader() {
+            Some(_) if self.lacks_quorum_with_space() => Some(Refusal::DiskFull),
+            Some(_) => self.growth_refusal(0).filter(|refusal| *refusal != Refusal::DiskFull),
+            None if self.growth.low_since.is_some() => Some(Refusal::DiskFull),
+            None => shortage(size, self.limits.max_state_bytes, false),
         };
         let is_repeated = report.is_some() && self.node.now.is_multiple_of(self.election_timeouts(1));
         if core::mem::replace(&mut self.growth.reported, report) == report && !is_repeated {
@@ -194,9 +195,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Whether all writes that are accepted now would still be accepted if the quorum needed this server.
-    pub(super) fn has_space_for_quorum(&self) -> bool {
-        self.has_free_space() && (self.growth.low_since.is_none() || self.lacks_quorum_with_space())
+    /// Whether this server's disk is low while the others are a quorum with space.
+    pub(super) fn is_low_alone(&self) -> bool {
+        self.growth.low_since.is_some() && !self.lacks_quorum_with_space()
     }
 
     /// Only the leader can tell. A follower has its report.
@@ -228,6 +229,10 @@ const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 
 /// A snapshot is only worth its cost if this part of the state's size was logged or deleted since the previous one.
 const OBSOLETE_DIVISOR: u64 = 32;
+
+/// For a low follower, a snapshot is made once this part of the state's size was deleted. On a low disk, this part of the usual
+/// interval is the most that is logged without one, because the reserve for deletes does not grow with the state.
+const SHRINK_DIVISOR: u64 = 4;
 
 /// A report is valid for this number of election timeouts.
 const REPORT_TIMEOUTS: u64 = 3;

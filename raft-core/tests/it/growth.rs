@@ -124,6 +124,31 @@ fn d17_deleting_most_data_causes_a_snapshot_for_a_follower_without_space() {
 }
 
 #[test]
+fn d17_a_low_follower_keeps_its_space_and_catches_up_after_a_delete() {
+    let mut cluster = cluster(|_, limits| limits.snapshot_every_bytes = Some(1 << 20));
+    fill_disks(&mut cluster, &[3]);
+    assert_eq!(refusal(&mut cluster, 1, &[50]), None);
+    timeouts(&mut cluster, &[1, 2, 3], 9);
+    assert_eq!(cluster.servers[2].machine().sum, 100);
+    assert_eq!(refusal(&mut cluster, 1, DELETE), None);
+    timeouts(&mut cluster, &[1, 2, 3], 9);
+    assert_eq!((cluster.servers[2].machine().sum, refusals(&mut cluster)), (0, [None; 3]));
+}
+
+#[test]
+fn d17_a_low_follower_accepts_entries_if_the_quorum_needs_it() {
+    for quota in [None, Some(150)] {
+        let mut cluster = cluster(|_, limits| limits.max_state_bytes = quota);
+        fill_disks(&mut cluster, &[3]);
+        assert_eq!(refusal(&mut cluster, 1, &[50]), None);
+        cluster.cut = Some(2);
+        let delete = cluster.submit(1, DELETE);
+        timeouts(&mut cluster, &[1, 3], 9);
+        assert_eq!(cluster.reply(delete), "0");
+    }
+}
+
+#[test]
 fn d17_a_state_machine_without_a_size_is_not_limited() {
     let mut cluster = ReplicaCluster::with(3, |_, limits| limits.max_state_bytes = Some(0));
     assert_eq!(refusal(&mut cluster, 1, &[100]), None);

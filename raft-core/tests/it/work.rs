@@ -15,6 +15,19 @@ fn p6_a_command_with_too_much_work_does_not_enter_the_log() {
 }
 
 #[test]
+fn p6_costly_commands_cause_an_early_snapshot_so_that_a_restart_does_not_repeat_them() {
+    let mut cluster = ReplicaCluster::with(3, |_, limits| limits.snapshot_every_bytes = Some(50_000));
+    for (command, has_snapshot) in [(&[1; COSTLY.len()][..], false), (COSTLY, true)] {
+        for _ in 0..2 {
+            cluster.submit(1, command);
+            cluster.settle();
+        }
+        cluster.ticks(&[1, 2, 3], 9);
+        assert!(cluster.servers.iter().all(|server| (server.status().snapshot_index.0 > 0) == has_snapshot));
+    }
+}
+
+#[test]
 fn p6_many_costly_commands_get_several_entries_and_leave_the_event_loop() {
     let mut cluster = ReplicaCluster::with(3, |_, limits| limits.max_batch_bytes = 1000);
     cluster.servers = cluster.servers.drain(..).map(|it| it.with_tasks(Sum::default()).applying_itself()).collect();

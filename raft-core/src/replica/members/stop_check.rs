@@ -83,7 +83,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_certain = node.has_committed_in_term() && node.configuration_index() <= node.commit_index();
         Health {
             token,
-            applied: (is_ready && self.has_space_for_quorum()).then(|| node.last_applied()),
+            applied: (is_ready && self.has_free_space() && !self.is_low_alone()).then(|| node.last_applied()),
             committed: is_certain.then(|| (node.commit_index(), node.configuration().clone())),
         }
     }
