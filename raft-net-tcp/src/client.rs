@@ -54,7 +54,8 @@ pub use typed::RaftClient;
 #[derive(Debug)]
 pub struct Client {
     identity: Identity,
-    servers: BTreeMap<NodeId, String>,
+    /// A server without an address is only reached through tunnels.
+    servers: BTreeMap<NodeId, Option<String>>,
     /// The addresses of [`ANY_SERVER`](Self::ANY_SERVER), which is not in `servers`.
     addresses_without_id: Vec<String>,
     options: ClientOptions,
@@ -120,7 +121,7 @@ impl Client {
             .partition(|(id, _)| *id == Self::ANY_SERVER);
         Self {
             identity,
-            servers: with_id.into_iter().collect(),
+            servers: with_id.into_iter().map(|(id, address)| (id, Some(address))).collect(),
             addresses_without_id: without_id.into_iter().map(|(_, address)| address).collect(),
             options,
             connect_time: ConnectTime::default(),
@@ -160,8 +161,9 @@ impl Client {
             addresses_without_id,
             connect_time,
             check,
+            servers: self.servers.clone(),
             target: self.target,
-            ..Self::new(self.servers.clone(), options)
+            ..Self::new(None::<(NodeId, String)>, options)
         }
     }
 

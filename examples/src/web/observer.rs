@@ -11,6 +11,8 @@ use raft_core::{MemberRole, NodeId, RoleName, Term};
 use raft_net_tcp::{Client, ClientOptions, ServerStatus};
 use serde_json::{Value, json};
 use tokio::time::{sleep_until, timeout_at};
+use tracing::instrument::WithSubscriber as _;
+use tracing::subscriber::NoSubscriber;
 
 use super::{SharedProcesses, blocks, lock};
 use crate::execute::merged;
@@ -131,7 +133,8 @@ impl Observer {
             let new = || (address.clone(), Some(Client::new([(id, &address)], self.options.clone())));
             let Some(mut client) = self.clients.entry(id).or_insert_with(new).1.take() else { continue };
             self.polls.push(Box::pin(async move {
-                let status = client.status(id).await.ok();
+                // A stranger can open the page, so its polls must not fill the log (fault N14).
+                let status = client.status(id).with_subscriber(NoSubscriber::new()).await.ok();
                 (id, client, status)
             }));
         }

@@ -25,7 +25,6 @@ mod kills;
 mod leases;
 mod members;
 mod narrow_links;
-mod proxy;
 mod readme;
 mod redis_clients;
 mod redis_tools;

@@ -5,12 +5,12 @@ use std::io::read_to_string;
 use redis::cmd;
 
 use crate::redis_clients::connect;
-use crate::support::{Cluster, NarrowLink, free_ports, http, wait_for, wait_until};
+use crate::support::{Cluster, Proxy, free_ports, http, wait_for, wait_until};
 
 /// Three servers. Server 1 leads.
 struct LinkedCluster {
     cluster: Cluster,
-    link: NarrowLink,
+    link: Proxy,
     /// Server N serves HTTP on this port plus N.
     http_base_port: u16,
 }
@@ -18,13 +18,13 @@ struct LinkedCluster {
 impl LinkedCluster {
     /// All connections of the `remote` servers to other servers cross the link.
     fn start(remote: &[u16], options: &[&'static str]) -> Self {
-        let (mut cluster, link, http_base_port) = (Cluster::new(3), NarrowLink::default(), free_ports(3));
+        let (mut cluster, link, http_base_port) = (Cluster::new(3), Proxy::default(), free_ports(3));
         (cluster.redis, cluster.options) = (true, options.into());
-        let ports = [1, 2, 3].map(|id| (id, link.forward_to(cluster.base_port + id)));
+        let addresses = [1, 2, 3].map(|id| (id, link.forward([cluster.base_port + id])));
         for id in 1..=3 {
             let crosses = |other: u16| other != id && (remote.contains(&id) || remote.contains(&other));
-            let moved = ports.iter().filter(|(other, _)| crosses(*other));
-            let moved = moved.map(|(other, port)| format!("--moved={other}=127.0.0.1:{port}"));
+            let moved = addresses.iter().filter(|(other, _)| crosses(*other));
+            let moved = moved.map(|(other, address)| format!("--moved={other}={address}"));
             let http = format!("--http=127.0.0.1:{}", http_base_port + id);
             cluster.own_options.insert(id, moved.chain([http]).collect());
         }

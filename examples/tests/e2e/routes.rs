@@ -1,10 +1,11 @@
 //! Clients and servers behind load balancers and slow links.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::proxy::Proxy;
-use crate::support::{Cluster, Process, program, run_program};
+use raft_core::NodeId;
+use raft_net_tcp::{Client, ClientOptions};
+
+use crate::support::{Cluster, Process, Proxy, program, run_program, wait_until};
 
 /// For the client, the addresses that the servers announce lead nowhere.
 const INNER_NETWORK: &str = "--moved=1=127.0.0.1:1,2=127.0.0.1:1,3=127.0.0.1:1,4=127.0.0.1:1";
@@ -55,6 +56,24 @@ fn c8_every_command_works_if_only_one_follower_can_be_reached() {
 }
 
 #[test]
+fn c8_a_client_dials_the_addresses_of_members_only_if_it_was_given_one_of_them() {
+    let mut cluster = Cluster::new(3);
+    let follower = cluster.start_all() % 3 + 1;
+    let addresses =
+        [Proxy::default().forward(ports(&cluster, [follower])), format!("127.0.0.1:{}", cluster.base_port + follower)];
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let options = ClientOptions { deadline: Duration::from_secs(3), ..ClientOptions::default() };
+    let mut clients = addresses.map(|address| Client::new([(Client::ANY_SERVER, address)], options.clone()));
+    let other = NodeId(u32::from(follower) % 3 + 1);
+    for client in &mut clients {
+        wait_until("the members", || runtime.block_on(client.statuses()).len() == 3);
+    }
+    cluster.kill(follower);
+    let [outside, inside] = clients.map(|client| runtime.block_on(client.operator().status(other)));
+    assert!(outside.is_err() && inside.is_ok(), "{outside:?} {inside:?}");
+}
+
+#[test]
 fn a_client_without_a_majority_prints_why_it_waits() {
     let mut cluster = Cluster::new(3);
     cluster.start_server(1);
@@ -70,10 +89,11 @@ fn n12_transfers_that_outlast_the_timeout_of_a_client_complete_and_are_not_repea
     const BYTES: usize = 600_000;
     let cluster = Cluster::storing(1, "0", "0");
     let run = |script: &str| {
-        let link = Proxy { time_per_byte: Duration::from_micros(4), ..Proxy::default() };
+        let link = Proxy::default();
+        link.set_kbit_per_second(2000);
         let peers = format!("--peers=1={}", link.forward(ports(&cluster, [1])));
         cluster.script(1, &[&peers, "--timeout=2s"], script).ok();
-        let bytes = link.bytes.load(Ordering::Relaxed);
+        let bytes = link.bytes();
         assert!((BYTES..BYTES * 5 / 4).contains(&bytes), "{script:.10}: {bytes}");
     };
     run(&format!("put 1 '{}'", "v".repeat(BYTES)));
@@ -85,7 +105,7 @@ fn n12_transfers_that_outlast_the_timeout_of_a_client_complete_and_are_not_repea
 fn n13_servers_and_clients_connect_over_a_long_round_trip() {
     let mut cluster = Cluster::new(2);
     cluster.create_certificates(0);
-    let link = Proxy { round_trip: Duration::from_millis(800), ..Proxy::default() };
+    let link = Proxy::with_round_trip(Duration::from_millis(800));
     let [first, second] = [1, 2].map(|id| format!("--moved={id}={}", link.forward(ports(&cluster, [id]))));
     let servers = [(1, &second), (2, &first)].map(|(id, other)| Process::start(cluster.server_command(id).arg(other)));
     servers.iter().for_each(|server| server.wait_for_log("is connected"));

@@ -73,6 +73,7 @@ fn n14_a_stranger_can_send_only_small_requests() {
         replies
     };
     assert_eq!(replies(&set), "-NOAUTH the command is too long: send the password first\r\n");
+    assert!(replies(&"\r\n".repeat(20_000)).starts_with("-NOAUTH"), "empty commands count too");
     assert!(!replies(&format!("{}AUTH secret\r\nQUIT\r\n", "AUTH guess\r\n".repeat(200))).contains("+OK"));
     assert_eq!(replies(&format!("AUTH secret\r\n{set}QUIT\r\n")), "+OK\r\n".repeat(3));
 }

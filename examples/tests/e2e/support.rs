@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-mod narrow_link;
+mod proxy;
 mod registers;
 
-pub use narrow_link::NarrowLink;
+pub use proxy::Proxy;
 pub use registers::{CheckingClients, KeyLoad};
 
 /// Long enough for a busy machine.

@@ -192,9 +192,14 @@ impl Client {
         statuses
     }
 
+    /// Behind a load balancer or a forwarded port, the client may be in another network. The addresses of the members could lead to
+    /// another cluster there.
     pub(super) fn discover_servers(&mut self, members: &[MemberStatus]) {
-        for (id, address) in members.iter().filter_map(|member| Some((member.id, member.address.as_ref()?))) {
-            self.servers.entry(id).or_insert_with(|| address.clone());
+        let stored = || members.iter().filter_map(|member| Some((member.id, member.address.as_ref()?)));
+        let is_inside =
+            !self.has_address_without_id() || stored().any(|(_, address)| self.addresses_without_id.contains(address));
+        for (id, address) in stored() {
+            self.servers.entry(id).or_insert_with(|| is_inside.then(|| address.clone()));
         }
     }
 }

@@ -3,7 +3,7 @@
 //! | the client has | routes to server N, in this order |
 //! |---|---|
 //! | addresses with ids | its address; a tunnel through each other server |
-//! | an address without an id | a tunnel through that address; the address that the cluster has stored for it |
+//! | an address without an id | a tunnel through that address; its own address, if the first one is that of a member |
 //!
 //! So one reachable server is enough for every request (fault C8). `server/tunnel.rs` has the other side of a tunnel.
 //!
@@ -146,10 +146,12 @@ impl Client {
         let without_id = without_id.take(self.addresses_without_id.len().max(LOAD_BALANCER_ATTEMPTS)).enumerate();
         let mut routes: Vec<Route> =
             without_id.map(|(number, address)| route(address, None, tunnel_to, number)).collect();
-        routes.extend(self.servers.get(&server).map(|address| route(address, Some(server), None, 0)));
+        routes.extend(
+            self.servers.get(&server).and_then(Option::as_ref).map(|address| route(address, Some(server), None, 0)),
+        );
         if tries_tunnels && self.addresses_without_id.is_empty() && !routes.is_empty() {
             let others = self.servers.iter().filter(|(id, _)| **id != server);
-            routes.extend(others.map(|(id, address)| route(address, Some(*id), tunnel_to, 0)));
+            routes.extend(others.filter_map(|(id, address)| Some(route(address.as_ref()?, Some(*id), tunnel_to, 0))));
         }
         routes
     }

@@ -123,7 +123,8 @@ impl Cluster {
     }
 }
 
-const REPAIRED: &str = "repaired: damage in 1 place; 1 blocks from server";
+/// The number of repaired blocks varies, because a slow follower writes several in one frame.
+const REPAIRED: &str = "repaired: damage in 1 place;";
 
 #[tokio::test]
 async fn d14_two_damaged_servers_repair_each_other_without_the_third() {

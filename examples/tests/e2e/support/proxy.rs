@@ -2,21 +2,24 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
+/// Forwards connections without loss. By default, it has no delay and no limit.
 #[derive(Clone, Default)]
 pub struct Proxy {
-    /// In each direction of each connection.
-    pub time_per_byte: Duration,
-    pub round_trip: Duration,
-    /// The sum of both directions.
-    pub bytes: Arc<AtomicUsize>,
+    round_trip: Duration,
+    kbit_per_second: Arc<AtomicUsize>,
+    bytes: Arc<AtomicUsize>,
 }
 
 impl Proxy {
+    pub fn with_round_trip(round_trip: Duration) -> Self {
+        Self { round_trip, ..Self::default() }
+    }
+
     /// Forwards each new connection to the next of these ports. Returns its own address, whose host is in no certificate.
     pub fn forward(&self, ports: impl IntoIterator<Item = u16>) -> String {
         let (listener, ports) = (TcpListener::bind("127.0.0.2:0").unwrap(), Vec::from_iter(ports));
@@ -31,21 +34,39 @@ impl Proxy {
         address
     }
 
+    /// Applies to each direction of each connection, also if it is already open.
+    pub fn set_kbit_per_second(&self, limit: usize) {
+        self.kbit_per_second.store(limit, Relaxed);
+    }
+
+    /// The number of bytes that were forwarded, in both directions.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+
     fn copy(&self, mut source: TcpStream, mut sink: TcpStream) {
         let (proxy, (sender, in_flight)) = (self.clone(), mpsc::channel::<(Instant, Vec<u8>)>());
-        sink.set_nodelay(true).unwrap();
+        drop(sink.set_nodelay(true));
         spawn(move || {
-            let mut buffer = vec![0; 16 << 10];
-            while let Ok(count @ 1..) = source.read(&mut buffer) {
-                proxy.bytes.fetch_add(count, Ordering::Relaxed);
-                sleep(proxy.time_per_byte * count as u32);
-                drop(sender.send((Instant::now() + proxy.round_trip / 2, buffer[..count].to_vec())));
+            let mut buffer = vec![0; 1 << 16];
+            loop {
+                let limit = proxy.kbit_per_second.load(Relaxed);
+                // Each piece needs 8 ms, so the bytes arrive steadily.
+                let piece = if limit == 0 { buffer.len() } else { buffer.len().min(limit) };
+                let Ok(count @ 1..) = source.read(&mut buffer[..piece]) else { break };
+                sleep(Duration::from_micros((count * 8000).checked_div(limit).unwrap_or(0) as u64));
+                proxy.bytes.fetch_add(count, Relaxed);
+                if sender.send((Instant::now() + proxy.round_trip / 2, buffer[..count].to_vec())).is_err() {
+                    break;
+                }
             }
         });
         spawn(move || {
             for (due, bytes) in in_flight {
                 sleep(due.saturating_duration_since(Instant::now()));
-                drop(sink.write_all(&bytes));
+                if sink.write_all(&bytes).is_err() {
+                    break;
+                }
             }
             drop(sink.shutdown(Shutdown::Write));
         });
