@@ -3,7 +3,7 @@ use raft_core::{Config, NodeId, Replica, RequestId, StartError, StateMachine, St
 use super::clocks::Clocks;
 use super::machine::SimMachine;
 use super::releases::Release;
-use super::server::{ServerInput, ServerProcess, SimServer, config};
+use super::server::{Caller, ServerInput, ServerProcess, SimServer, config};
 use super::{ProcessEvent, World, WorldEvent};
 use crate::network::{Outbox, address};
 use crate::plan::ClusterShape;
@@ -155,16 +155,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         {
             self.oracle.delivered(message.from, id);
         }
-        let padding = match &input {
-            ServerInput::Call(_, Call::Command(command) | Call::FencedCommand(command)) if !is_paused => {
-                let Some(padding) = self.padding_for(command.len()) else { return Ok(()) };
-                padding
-            }
-            _ => 0,
-        };
-        let Some(&mut SimServer { boot_id, process: Some(ref mut process), .. }) = self.servers.get_mut(id) else {
-            return Ok(());
-        };
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         if let Some(held) = &mut process.held {
             held.push(input);
             return Ok(());
@@ -195,29 +186,39 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     process.replica.finish_snapshot_task(task);
                 }
             }
-            ServerInput::Call(caller, call) => {
-                process.last_request = process.last_request.saturating_add(1);
-                let request = RequestId(process.last_request);
-                process.requests.insert(request, caller);
-                let fence = matches!(call, Call::FencedCommand(_)).then(|| process.replica.node().current_term());
-                match call {
-                    Call::Command(command) | Call::FencedCommand(command) => {
-                        let (tag, mut command) =
-                            self.submissions.submit((id, boot_id), self.fastest_clock, fence, &command);
-                        command.resize(command.len().saturating_add(padding), 0);
-                        let timeout = command_timeout(&mut self.timeout_rng, &self.plan.shape);
-                        process.commands.insert(request, (tag, self.now + timeout));
-                        match fence {
-                            Some(term) => process.replica.submit_as_leader(request, &command, term),
-                            None => process.replica.submit(request, &command),
-                        }
-                    }
-                    Call::Query(query) => process.replica.query(request, query),
-                }
-            }
+            ServerInput::Call(caller, call) => self.call(id, caller, call),
         }
         self.schedule_poll(id);
         self.after_input(id)
+    }
+
+    fn call(&mut self, id: NodeId, caller: Caller, call: Call) {
+        let padding = match &call {
+            Call::Command(command) | Call::FencedCommand(command) => self.padding_for(command.len()),
+            Call::Query(_) => Some(0),
+        };
+        let (Some(padding), Some(SimServer { boot_id, process: Some(process), .. })) =
+            (padding, self.servers.get_mut(id))
+        else {
+            return;
+        };
+        process.last_request = process.last_request.saturating_add(1);
+        let request = RequestId(process.last_request);
+        process.requests.insert(request, caller);
+        let fence = matches!(call, Call::FencedCommand(_)).then(|| process.replica.node().current_term());
+        match call {
+            Call::Command(command) | Call::FencedCommand(command) => {
+                let (tag, mut command) = self.submissions.submit((id, *boot_id), self.fastest_clock, fence, &command);
+                command.resize(command.len().saturating_add(padding), 0);
+                let timeout = command_timeout(&mut self.timeout_rng, &self.plan.shape);
+                process.commands.insert(request, (tag, self.now + timeout));
+                match fence {
+                    Some(term) => process.replica.submit_as_leader(request, &command, term),
+                    None => process.replica.submit(request, &command),
+                }
+            }
+            Call::Query(query) => process.replica.query(request, query),
+        }
     }
 
     /// A task does all its work at the end of its time.

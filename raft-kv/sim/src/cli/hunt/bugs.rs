@@ -137,10 +137,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("TransferNeverAborted", "E13")
             .effect("A leadership transfer has no timeout: if the target is down, writes are refused forever.")
             .in_file("raft-core/src/transfer.rs")
-            .replace(
-                "if transfer.elapsed < self.disk.timeout(self.config.election_timeout_ticks) {",
-                "if transfer.elapsed > 0 {",
-            ),
+            .replace("if elapsed < timeout.saturating_mul(", "if elapsed > 0 || elapsed < timeout.saturating_mul("),
         SeededBug::new("DiskStallIgnored", "E14")
             .effect("A leader with a stalled disk continues to send heartbeats: no request is answered.")
             .in_file("raft-core/src/state/disk_latency.rs")
