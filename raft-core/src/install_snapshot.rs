@@ -85,11 +85,12 @@ impl<S: Storage> Node<S> {
     }
 
     /// Whether a new snapshot must wait. It would restart a transfer that is making progress, or remove entries that a
-    /// follower needs next.
-    pub(crate) fn must_delay_compaction(&self) -> bool {
+    /// follower needs next. A follower that `lacks_space` only counts once it has accepted a chunk (fault D17).
+    pub(crate) fn must_delay_compaction(&self, lacks_space: impl Fn(NodeId) -> bool) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let (commit_index, timeout) = (self.log.commit_index(), self.config.election_timeout_ticks);
-        leader.followers().iter().any(|(_, progress)| progress.needs_log(commit_index, self.now, timeout))
+        let mut needing = leader.followers().iter().filter(|(_, its)| its.needs_log(commit_index, self.now, timeout));
+        needing.any(|(id, its)| its.snapshot_offset() > 0 || !lacks_space(*id))
     }
 }
 

@@ -127,7 +127,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// A new snapshot must not replace one that a follower or a backup is reading.
     fn may_compact(&self) -> bool {
-        !self.node.must_delay_compaction() && self.node.now >= self.compaction.pinned_until
+        !self.node.must_delay_compaction(|id| self.growth.is_reported_low(id))
+            && self.node.now >= self.compaction.pinned_until
     }
 
     fn may_begin_snapshot(&self) -> bool {

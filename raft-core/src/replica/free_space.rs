@@ -33,6 +33,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn has_space_for(&self, message: &Message) -> bool {
         match &message.body {
+            // After a response to its probe, the leader would send the dropped entries again and again.
+            Body::AppendEntries(probe) if probe.entries.is_empty() => {
+                let is_at_end = probe.prev_log_index == self.node.log.last().index;
+                !(self.is_dropping_data && is_at_end) || (self.has_free_space() && !self.is_saving_space())
+            }
             Body::AppendEntries(append) => {
                 let storage = self.node.storage();
                 let is_new =
@@ -41,7 +46,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 let may_grow =
                     |entry| needs_of_entry::<M>(entry, self.applier.facts.versions).is_ok_and(|it| it.may_grow);
                 let mut new = append.entries.iter().filter(|entry| is_new(entry));
-                if self.has_free_space() { !(self.is_low_alone() && new.any(may_grow)) } else { !new.any(is_command) }
+                if self.has_free_space() {
+                    !(self.is_saving_space() && new.any(may_grow))
+                } else {
+                    !new.any(is_command)
+                }
             }
             Body::InstallSnapshot(chunk) => {
                 let (cancelled, needed) = self.compaction.cancelled;

@@ -39,6 +39,8 @@ pub(super) struct Growth {
     extra_snapshot: (u64, u64),
     /// The shortages that others have reported, each with the tick of its arrival.
     reports: BTreeMap<NodeId, (Refusal, u64)>,
+    /// The tick of the leader's last report, with or without a shortage. A leader with protocol version 15 sends none.
+    leader_reported_at: Option<u64>,
     /// This server's last report.
     reported: Option<Refusal>,
     /// The refusal in the last notice.
@@ -62,10 +64,10 @@ impl Growth {
     /// Reports are only valid between a leader and its followers.
     pub(super) fn forget_reports(&mut self) {
         self.reports.clear();
-        self.reported = None;
+        (self.reported, self.leader_reported_at) = (None, None);
     }
 
-    fn is_reported_low(&self, id: NodeId) -> bool {
+    pub(super) fn is_reported_low(&self, id: NodeId) -> bool {
         matches!(self.reports.get(&id), Some((Refusal::DiskFull, _)))
     }
 
@@ -98,10 +100,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn on_growth_report(&mut self, from: NodeId, shortage: Option<Refusal>) {
         let is_follower = self.as_leader().is_some() && self.node.configuration().is_member(from);
-        match shortage.filter(|_| is_follower || self.node.leader() == Some(from)) {
+        let is_leader = self.node.leader() == Some(from);
+        if is_leader {
+            self.growth.leader_reported_at = Some(self.node.now);
+        }
+        match shortage.filter(|_| is_follower || is_leader) {
             Some(shortage) => self.growth.reports.insert(from, (shortage, self.node.now)),
             None => self.growth.reports.remove(&from),
         };
+        if is_follower && shortage == Some(Refusal::DiskFull) {
+            self.send_cluster_message(from, None, Content::Shortage(self.leader_report()));
+        }
     }
 
     pub(super) fn tick_growth(&mut self) {
@@ -160,10 +169,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn send_growth_report(&mut self, size: u64) {
-        // A shortage of disk space takes precedence, because it decides who accepts entries, and who becomes the leader.
         let report = match self.as_leader() {
-            Some(_) if self.lacks_quorum_with_space() => Some(Refusal::DiskFull),
-            Some(_) => self.growth_refusal(0).filter(|refusal| *refusal != Refusal::DiskFull),
+            Some(_) => self.leader_report(),
             None if self.growth.low_since.is_some() => Some(Refusal::DiskFull),
             None => shortage(size, self.limits.max_state_bytes, false),
         };
@@ -178,6 +185,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         for to in receivers {
             self.send_cluster_message(to, None, Content::Shortage(report));
         }
+    }
+
+    /// A lack of disk space takes precedence over a quota, because it decides whether low followers accept entries.
+    fn leader_report(&self) -> Option<Refusal> {
+        if self.lacks_quorum_with_space() {
+            return Some(Refusal::DiskFull);
+        }
+        self.growth_refusal(0).filter(|refusal| *refusal != Refusal::DiskFull)
     }
 
     /// Remote clients write through the leader. It waits first: compaction may help, or the other disks may become low too.
@@ -198,6 +213,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server's disk is low while the others are a quorum with space.
     pub(super) fn is_low_alone(&self) -> bool {
         self.growth.low_since.is_some() && !self.lacks_quorum_with_space()
+    }
+
+    /// Whether this follower drops entries that may grow the state. That needs a recent report of the leader.
+    pub(super) fn is_saving_space(&self) -> bool {
+        let is_recent = |at| self.node.now.saturating_sub(at) < self.election_timeouts(REPORT_TIMEOUTS);
+        self.is_low_alone() && self.growth.leader_reported_at.is_some_and(is_recent)
     }
 
     /// Only the leader can tell. A follower has its report.

@@ -213,6 +213,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.restart_clock();
         self.forget_activation();
         self.growth.forget_reports();
+        self.is_dropping_data = false;
     }
 
     /// Handles a message that has passed the node's checks of history, settings and term.

@@ -1,8 +1,8 @@
 //! The way back from a full disk or quota (fault D17). The size of the state is its sum.
 
-use raft_core::{Limits, LogIndex, NodeId, Notice, Outcome, Refusal, Storage};
+use raft_core::{Body, Limits, LogIndex, NodeId, Notice, Outcome, Refusal, Storage};
 
-use crate::replica_cluster::{DELETE, ReplicaCluster, notices};
+use crate::replica_cluster::{DELETE, ReplicaCluster, add, notices};
 
 const FULL: Option<Refusal> = Some(Refusal::DiskFull);
 
@@ -145,6 +145,45 @@ fn d17_a_low_follower_accepts_entries_if_the_quorum_needs_it() {
         let delete = cluster.submit(1, DELETE);
         timeouts(&mut cluster, &[1, 3], 9);
         assert_eq!(cluster.reply(delete), "0");
+    }
+}
+
+#[test]
+fn d17_low_followers_accept_the_entries_of_a_leader_that_sends_no_reports() {
+    let mut cluster = cluster(|_, _| ());
+    cluster.is_lost = Some(|message| message.body.protocol() > 15);
+    fill_disks(&mut cluster, &[2, 3]);
+    assert_eq!(refusal(&mut cluster, 1, &[50]), None);
+}
+
+#[test]
+fn d17_a_large_entry_is_not_sent_again_and_again_to_a_follower_that_drops_it() {
+    let mut cluster = cluster(|_, limits| (limits.max_command_bytes, limits.max_queued_bytes) = (9000, 9000));
+    fill_disks(&mut cluster, &[3]);
+    assert_eq!(refusal(&mut cluster, 1, &[1; 8000]), None);
+    cluster.is_lost = Some(|message| matches!(&message.body, Body::AppendEntries(it) if !it.entries.is_empty()));
+    timeouts(&mut cluster, &[1, 2, 3], 9);
+    assert_eq!(cluster.undelivered.len(), 0);
+    cluster.is_lost = None;
+    cluster.servers[2].storage_mut().growth_bytes = u64::MAX;
+    timeouts(&mut cluster, &[1, 2, 3], 3);
+    assert_eq!(cluster.servers[2].machine().sum, 101);
+}
+
+#[test]
+fn d17_a_follower_that_drops_snapshots_does_not_delay_the_compaction_of_the_leader() {
+    // A snapshot is one chunk.
+    let mut cluster = ReplicaCluster::with(3, |config, limits| {
+        (config.tail_entries, limits.snapshot_every_bytes) = (2, Some(700));
+    });
+    cluster.servers.iter().for_each(|server| server.machine().has_size.set(true));
+    let storage = cluster.servers[2].storage_mut();
+    (storage.growth_bytes, storage.free_bytes, storage.is_full) = (0, 0, true);
+    for _ in 0..5 {
+        let before = cluster.servers[0].status().snapshot_index;
+        add(&mut cluster, 1, 40);
+        timeouts(&mut cluster, &[1, 2, 3], 1);
+        assert!(cluster.servers[0].status().snapshot_index > before);
     }
 }
 

@@ -203,6 +203,8 @@ pub struct ReplicaCluster {
     pub undelivered: VecDeque<Message>,
     pub network: VecDeque<Message>,
     pub outcomes: BTreeMap<RequestId, Outcome>,
+    /// Selects further messages that are not delivered.
+    pub is_lost: Option<fn(&Message) -> bool>,
     pub next: u64,
 }
 
@@ -265,7 +267,8 @@ impl ReplicaCluster {
             self.servers.iter_mut().for_each(Replica::poll);
             (1..=self.servers.len() as u32).for_each(|id| self.collect(id));
             let Some(message) = self.network.pop_front() else { return };
-            if self.cut.is_none_or(|cut| message.from.0 != cut && message.to.0 != cut) {
+            let is_lost = self.is_lost.is_some_and(|is_lost| is_lost(&message));
+            if !is_lost && self.cut.is_none_or(|cut| message.from.0 != cut && message.to.0 != cut) {
                 self.deliver(message);
             } else {
                 self.undelivered.push_back(message);

@@ -392,8 +392,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("must_flush: marker.is_some()", "must_flush: false"),
         SeededBug::new("TransferRestarted", "S14")
             .effect("Log compaction does not wait for a transfer: on a narrow link, a follower never catches up.")
-            .in_file("raft-core/src/replica/compaction.rs")
-            .replace("!self.node.must_delay_compaction() &&", "(self.node.must_delay_compaction() || self.node.now > 0) &&"),
+            .in_file("raft-core/src/install_snapshot.rs")
+            .replace("> 0 || !lacks_space(*id))", "> 0 && lacks_space(*id))"),
         SeededBug::new("CopyApplied", "C8")
             .effect("A copy of the last batch applies again: a write is executed twice.")
             .in_file("raft-core/src/origins.rs")
