@@ -8,7 +8,7 @@ use raft_runtime::{Application, Error, LogTime, Rejection, ServerError, TestClus
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, status, three};
+use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, status, three, wait_until};
 
 /// One timer, and how often it has fired.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -64,7 +64,8 @@ async fn a_watch_sees_a_change_that_arrives_in_a_snapshot() {
     assert_eq!(length.next().await.unwrap(), 0);
     leader.add_learner(new.id(), new.address().unwrap()).await.unwrap();
     assert_eq!(timeout(PATIENCE, length.next()).await.unwrap().unwrap(), ENTRIES_BEYOND_THE_TAIL);
-    assert!(status(&new).snapshot_index.0 >= ENTRIES_BEYOND_THE_TAIL);
+    wait_until("the status shows the snapshot", async || status(&new).snapshot_index.0 >= ENTRIES_BEYOND_THE_TAIL)
+        .await;
 }
 
 #[tokio::test]
