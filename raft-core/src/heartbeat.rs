@@ -5,7 +5,8 @@
 //! for an election timeout,
 //!
 //! * no quorum has responded (check-quorum, dissertation §6.2; fault E9), or
-//! * its disk has completed no write (fault E14). A disk that has been slow gets more time (fault E15).
+//! * its disk has completed no write (fault E14). A disk that has been slow gets more time (fault E15). So does one while the
+//!   followers have not stored the entries either: the servers may share a device that pauses, and an election would not help.
 
 use crate::error::Fault;
 use crate::message::{AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse};
@@ -18,7 +19,9 @@ use crate::types::NodeId;
 impl<S: Storage> Node<S> {
     /// Whether this leader can no longer commit entries. Called once per tick.
     pub(crate) fn must_step_down(&self) -> bool {
-        if self.disk.is_stalled(self.config.election_timeout_ticks) {
+        let timeout = self.config.election_timeout_ticks;
+        let has_committed_all = self.log.commit_index() == self.log.last().index;
+        if self.disk.is_stalled(timeout) && (has_committed_all || self.disk.is_beyond_slow(timeout)) {
             mark!(DiskStallStepDown);
             return true;
         }

@@ -58,6 +58,11 @@ impl DiskLatency {
     pub(crate) fn is_stalled(&self, election_timeout: u32) -> bool {
         self.waiting >= self.timeout(election_timeout)
     }
+
+    /// Whether the current write has taken longer than that of the slowest disk which is tolerated.
+    pub(crate) const fn is_beyond_slow(&self, election_timeout: u32) -> bool {
+        self.waiting >= election_timeout.saturating_mul(Self::TIMEOUTS_MAX)
+    }
 }
 
 #[cfg(test)]

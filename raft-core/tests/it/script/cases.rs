@@ -39,6 +39,7 @@ scripts! {
     e12_a_leader_ignores_a_request_to_campaign
     e13_a_leadership_transfer_completes_or_times_out
     e14_a_leader_whose_disk_hangs_steps_down
+    e15_a_pause_of_all_disks_causes_no_election
     e1_a_node_keeps_its_vote_when_it_steps_down
     e2_a_vote_is_sent_only_when_it_is_durable
     e3_only_current_voters_in_the_current_term_are_counted
