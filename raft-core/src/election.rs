@@ -31,7 +31,7 @@ impl<S: Storage> Node<S> {
             return Ok(());
         }
         self.election_elapsed = self.election_elapsed.saturating_add(1);
-        if self.election_elapsed >= self.randomized_election_timeout {
+        if self.election_elapsed >= self.randomized_election_timeout.saturating_add(self.extra_silence_ticks()) {
             self.start_pre_vote()?;
             if let Role::Follower { leader: Some(_) } = self.role {
                 // A server that may not campaign still forgets a leader that no longer sends, so that it refers no

@@ -95,10 +95,10 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Whether a quorum has responded within the last election timeout.
+    /// Whether a quorum has responded within the last election timeout, or somewhat longer on a slow link.
     fn has_active_quorum(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let timeout = u64::from(self.config.election_timeout_ticks);
+        let timeout = u64::from(self.config.election_timeout_ticks.saturating_add(self.extra_silence_ticks()));
         let is_active = |last_active: u64| self.now.saturating_sub(last_active) < timeout;
         self.configurations.current().is_quorum(|voter| {
             voter == self.config.id || leader.recognized(voter).is_some_and(|progress| is_active(progress.last_active))

@@ -27,6 +27,7 @@ use crate::log::{Log, TailSizes};
 use crate::message::{Body, Message};
 use crate::role::Role;
 use crate::settings::OwnSettings;
+use crate::slow_link::SlowTransfers;
 use crate::state::configurations::Configurations;
 use crate::state::disk_identity::DiskIdentity;
 use crate::state::disk_latency::DiskLatency;
@@ -87,6 +88,7 @@ pub struct Node<S> {
     pub(crate) receiving_from: Vec<NodeId>,
     /// See [`is_transferring`](Self::is_transferring).
     pub(crate) transferring_until: u64,
+    pub(crate) slow_transfers: SlowTransfers,
 
     /// Reads that wait until their index is applied.
     pub(crate) confirmed_reads: VecDeque<ConfirmedRead>,
@@ -155,6 +157,7 @@ impl<S: Storage> Node<S> {
             lease_promise_end: 0,
             receiving_from: Vec::new(),
             transferring_until: 0,
+            slow_transfers: SlowTransfers::default(),
             confirmed_reads: VecDeque::new(),
             forwarded_reads: ForwardedReads::default(),
             write_message: None,

@@ -23,7 +23,7 @@ fn n12_only_bytes_from_its_leader_keep_a_follower_from_an_election() {
     let actions = receive_slowly(&mut cluster, 2, 1, 2 * ELECTION_TIMEOUT);
     assert_eq!(sent_to(&actions, 1), vec![Body::Receiving(Incarnation::UNKNOWN); 2 * ELECTION_TIMEOUT as usize]);
     assert_eq!(cluster.node(2).leader(), Some(NodeId(1)));
-    receive_slowly(&mut cluster, 2, 3, 2 * ELECTION_TIMEOUT);
+    receive_slowly(&mut cluster, 2, 3, 5 * ELECTION_TIMEOUT);
     assert_eq!(cluster.node(2).role(), RoleName::PreCandidate);
 }
 
@@ -36,7 +36,27 @@ fn n12_bytes_from_a_follower_keep_a_leader_but_confirm_no_read() {
     assert!(actions.iter().all(|action| matches!(action, Action::Send(_))), "{actions:?}");
     assert!(cluster.node(1).is_transferring());
     cluster.tick(1, ELECTION_TIMEOUT);
-    assert_eq!((cluster.node(1).role(), cluster.node(1).is_transferring()), (RoleName::Follower, false));
+    assert_eq!((cluster.node(1).role(), cluster.node(1).is_transferring()), (RoleName::Leader, false));
+    cluster.tick(1, 3 * ELECTION_TIMEOUT);
+    assert_eq!(cluster.node(1).role(), RoleName::Follower);
+}
+
+#[test]
+fn n12_a_follower_tolerates_a_longer_silence_only_for_some_time_after_a_slow_transfer() {
+    for (transfer_ticks, timeouts_since, role) in [
+        (2, 0, RoleName::PreCandidate),
+        (ELECTION_TIMEOUT, 0, RoleName::Follower),
+        (ELECTION_TIMEOUT, 100, RoleName::PreCandidate),
+    ] {
+        let mut cluster = elected(3);
+        receive_slowly(&mut cluster, 2, 1, transfer_ticks);
+        for _ in 0..timeouts_since * ELECTION_TIMEOUT {
+            (1..=3).for_each(|id| _ = cluster.tick(id, 1));
+            cluster.settle();
+        }
+        cluster.tick(2, 3 * ELECTION_TIMEOUT);
+        assert_eq!(cluster.node(2).role(), role, "{transfer_ticks} ticks, {timeouts_since} timeouts ago");
+    }
 }
 
 #[test]
