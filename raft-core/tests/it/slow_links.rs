@@ -51,7 +51,7 @@ fn n12_a_follower_tolerates_a_longer_silence_only_for_some_time_after_a_slow_tra
         let mut cluster = elected(3);
         receive_slowly(&mut cluster, 2, 1, transfer_ticks);
         for _ in 0..timeouts_since * ELECTION_TIMEOUT {
-            (1..=3).for_each(|id| _ = cluster.tick(id, 1));
+            (1..=3).for_each(|id| cluster.tick(id, 1));
             cluster.settle();
         }
         cluster.tick(2, 3 * ELECTION_TIMEOUT);
