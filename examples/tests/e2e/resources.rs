@@ -1,5 +1,6 @@
 //! Clients that ask for too much work, memory or disk space.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 
 use redis::{Connection, RedisResult, Value, cmd, pipe};
@@ -133,10 +134,16 @@ fn d17_deletes_are_the_way_back_from_full_disks() {
     let mut redis = connect(cluster.redis_port(leader)).unwrap();
     let filler = |id| format!("/proc/{}/root{}/filler", cluster.server(id).child.id(), cluster.data_dir().display());
     let fillers: Vec<String> = (1..=3).filter(|id| *id != leader).map(filler).collect();
-    wait_until("the compactions to end", || cluster.statuses().iter().all(|status| status["disk_full"] == false));
+    wait_until("all disks to have space", || cluster.statuses().iter().all(|status| status["disk_full"] == false));
     cluster.converged();
-    fillers.iter().for_each(|file| assert!(std::fs::write(file, vec![0; 64 << 20]).is_err()));
-    wait_until("the leader to refuse writes", || set(&mut redis, 1, 1).is_err());
+    wait_until("the leader to refuse writes", || {
+        // A compaction may still be running. The other program also takes the space that it frees.
+        for filler in &fillers {
+            let mut file = std::fs::File::options().create(true).append(true).open(filler).unwrap();
+            assert_eq!(std::io::copy(&mut std::io::repeat(0), &mut file).unwrap_err().kind(), ErrorKind::StorageFull);
+        }
+        set(&mut redis, 1, 1).is_err()
+    });
     delete(&mut redis, 0..1);
     fillers.iter().for_each(|file| std::fs::remove_file(file).unwrap());
     wait_until("writes to work again", || set(&mut redis, 0, 500_000).is_ok());
