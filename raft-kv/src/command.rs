@@ -2,10 +2,20 @@
 //!
 //! The type parameter `B` is the type of keys and values: [`Bytes`], or `&[u8]` when the machine reads a command from
 //! the log without copying it.
+//!
+//! Version 2 has added revisions, the history and expiry, with the variants from [`Operation::If`] and [`Query::Range`] on. A cluster
+//! that an older release has created refuses such commands until version 2 is activated.
 
+mod condition;
 mod display;
+mod edit;
+mod error;
 mod limits;
 mod number;
+mod operation;
+mod query;
+mod range;
+mod record;
 mod work;
 
 use std::borrow::Cow;
@@ -15,9 +25,23 @@ use raft_core::session::{SessionCommand, SessionReply};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::codec::{self, ByteField, CodecError};
+use crate::codec::ByteField;
 use crate::literal::Literal;
+pub use condition::{Comparison, Condition, Field};
+pub use edit::Edit;
+pub use error::StoreError;
 pub(crate) use limits::PAIR_LENGTHS_BYTES;
+pub use limits::{
+    HISTORY_BYTES_DEFAULT, HISTORY_BYTES_MAX, KEY_BYTES_MAX, LEASE_KEYS_MAX, QUERIES_MAX, SCAN_BYTES_MAX,
+    SCAN_PAIRS_MAX, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+};
+pub use operation::{Operation, OperationOutcome};
+pub use query::{Query, QueryReply};
+pub use range::{KeyRange, RangePage, RangeQuery, SortBy};
+pub use record::{
+    EventDetail, EventPage, Expiry, KeyEvent, Lease, LeaseId, LeasePage, Lifetime, Record, RecordMeta, StoreStatus,
+};
+pub(crate) use work::{ITEM_WORK, comparison_work};
 
 /// A key of the store. Equal Python literals, such as `1` and `True`, are the same key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,191 +75,6 @@ pub type KvCommand = SessionCommand<Operation>;
 /// The reply to a [`KvCommand`].
 pub type KvReply = SessionReply<OperationOutcome>;
 
-/// A change of the store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(bound(deserialize = "B: ByteField<'de>, List: Deserialize<'de>"))]
-pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
-    /// Stores `value`: [`OperationOutcome::Success`]. An existing key keeps its literal, as in a Python dict.
-    Put {
-        /// The key.
-        key: Key<B>,
-        /// The new value.
-        value: Value<B>,
-    },
-    /// Removes `key`: [`OperationOutcome::Deleted`].
-    Delete {
-        /// The key.
-        key: Key<B>,
-    },
-    /// Stores `new` if the value equals `expected`: [`OperationOutcome::Swapped`] or [`OperationOutcome::NotSwapped`].
-    CompareAndSwap {
-        /// The key.
-        key: Key<B>,
-        /// The expected value.
-        expected: Value<B>,
-        /// The new value.
-        new: Value<B>,
-    },
-    /// Applies all operations: [`OperationOutcome::Transaction`].
-    ///
-    /// If a compare-and-swap does not swap, or a query has an unexpected reply, no operation is applied. Replies to
-    /// queries beyond [`SCAN_BYTES_MAX`] are replaced by [`QueryReply::Malformed`].
-    ///
-    /// A server refuses an operation that scans or compares more than about 25,000 pairs or elements of literals.
-    Transaction {
-        /// At most [`TRANSACTION_OPERATIONS_MAX`], with at most [`TRANSACTION_BYTES_MAX`].
-        operations: List,
-    },
-    /// Adds to a number, or to 0 if the key does not exist: [`OperationOutcome::Added`] or
-    /// [`OperationOutcome::NotAdded`].
-    ///
-    /// The value is a Python int, or a str or bytes that contain one. It keeps its type. A new value is of type bytes.
-    Add {
-        /// The key.
-        key: Key<B>,
-        /// The number to add.
-        amount: i64,
-    },
-    /// Answers a query: [`OperationOutcome::Read`].
-    Read {
-        /// The query.
-        query: Box<SingleQuery>,
-        /// A transaction is undone if it receives another reply.
-        expected: Option<Box<SingleReply>>,
-    },
-    /// Stores `value` on a condition: [`OperationOutcome::PutIf`].
-    PutIf {
-        /// The key.
-        key: Key<B>,
-        /// The new value.
-        value: Value<B>,
-        /// Whether the key must exist, or must not exist.
-        exists: bool,
-    },
-}
-
-/// The result of an [`Operation`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OperationOutcome<List = Vec<SingleOutcome>> {
-    /// The value is stored.
-    Success,
-    /// The key does not exist (any more).
-    Deleted {
-        /// Whether it existed before.
-        existed: bool,
-    },
-    /// The new value is stored.
-    Swapped,
-    /// The value was not the expected one.
-    NotSwapped {
-        /// `None` if the key does not exist.
-        actual: Option<Value>,
-    },
-    /// The result of a transaction.
-    Transaction {
-        /// Whether all operations were applied, or none.
-        committed: bool,
-        /// The outcomes up to the operation that failed, if any.
-        outcomes: List,
-    },
-    /// The sum is stored.
-    Added {
-        /// The new number.
-        sum: i64,
-    },
-    /// The value is not a number, or the sum does not fit in an `i64`.
-    NotAdded,
-    /// The result of a query.
-    Read {
-        /// The reply.
-        reply: SingleReply,
-        /// Whether a transaction may continue.
-        is_expected: bool,
-    },
-    /// The result of a conditional put.
-    PutIf {
-        /// Whether the value is stored.
-        stored: bool,
-    },
-}
-
-/// A query about the store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Query<List = Vec<SingleQuery>> {
-    /// Returns the value of a key.
-    Get {
-        /// The canonical key.
-        #[serde(deserialize_with = "ByteField::read")]
-        key: Bytes,
-    },
-    /// Returns pairs in the order of their canonical keys.
-    Scan {
-        /// Returns only keys that start with these bytes.
-        #[serde(deserialize_with = "ByteField::read_optional")]
-        prefix: Option<Bytes>,
-        /// The last key of the previous page.
-        #[serde(deserialize_with = "ByteField::read_optional")]
-        after: Option<Bytes>,
-        /// The maximum number of pairs, clamped to the range from 1 to [`SCAN_PAIRS_MAX`].
-        limit: u32,
-    },
-    /// Returns the number of keys and sessions.
-    Size,
-    /// Returns the last block that wrote a key.
-    Written {
-        /// The canonical key.
-        #[serde(deserialize_with = "ByteField::read")]
-        key: Bytes,
-    },
-    /// Answers these queries from the same state.
-    Several {
-        /// At most [`QUERIES_MAX`].
-        queries: List,
-    },
-}
-
-/// The reply to a [`Query`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum QueryReply<List = Vec<SingleReply>> {
-    /// The reply to [`Query::Get`].
-    Value {
-        /// `None` if the key does not exist.
-        value: Option<Value>,
-    },
-    /// The reply to [`Query::Scan`].
-    Page {
-        /// At most [`SCAN_BYTES_MAX`], unless there is only one pair.
-        pairs: Vec<Pair>,
-        /// Whether more pairs follow. If so, `pairs` is not empty.
-        more: bool,
-    },
-    /// The reply to [`Query::Size`].
-    Size {
-        /// The number of keys.
-        keys: u64,
-        /// The number of open sessions.
-        sessions: u64,
-    },
-    /// The reply to [`Query::Written`].
-    Written {
-        /// `None` if the key does not exist.
-        height: Option<u64>,
-        /// A checksum of the pair, or 0. After a forced recovery or a restore, another block may have the same height. A
-        /// transaction that expects this reply then still fails if the value differs (fault C6).
-        checksum: u64,
-    },
-    /// The query is invalid.
-    Malformed {
-        /// The reason.
-        what: Cow<'static, str>,
-    },
-    /// The reply to [`Query::Several`].
-    Several {
-        /// The first replies, up to [`SCAN_BYTES_MAX`], but at least one. No scan follows after [`SCAN_PAIRS_MAX`] pairs.
-        replies: List,
-    },
-}
-
 /// An operation in a transaction.
 pub type SingleOperation<B = Bytes> = Operation<B, NoNesting>;
 
@@ -257,46 +96,6 @@ impl<'de> Deserialize<'de> for NoNesting {
         Err(D::Error::custom("a transaction in a transaction, or a list of queries in another one"))
     }
 }
-
-/// The maximum length of a key's canonical bytes, and of its literal: 64 KiB each.
-pub const KEY_BYTES_MAX: usize = 64 << 10;
-
-/// The maximum length of a value: 1 MiB.
-pub const VALUE_BYTES_MAX: usize = 1 << 20;
-
-/// The maximum number of operations in a transaction.
-pub const TRANSACTION_OPERATIONS_MAX: usize = 1024;
-
-/// The maximum size of a transaction: 2 MiB.
-pub const TRANSACTION_BYTES_MAX: usize = 2 << 20;
-
-/// The maximum number of queries in [`Query::Several`].
-pub const QUERIES_MAX: usize = 1024;
-
-/// The maximum number of pairs in a page.
-pub const SCAN_PAIRS_MAX: u32 = 4096;
-
-/// The maximum size of a page, or of the replies to several queries: 1 MiB.
-pub const SCAN_BYTES_MAX: usize = 1 << 20;
-
-macro_rules! impl_codec {
-    ($($name:ident),+) => {$(
-        impl $name {
-            /// Encodes this value.
-            #[must_use]
-            pub fn encode(&self) -> Vec<u8> {
-                codec::encode(self)
-            }
-
-            /// Decodes the result of [`encode`](Self::encode).
-            pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-                codec::decode(bytes)
-            }
-        }
-    )+};
-}
-
-impl_codec!(Query, QueryReply);
 
 impl Key {
     /// The literal, or the canonical bytes if there is none.
@@ -323,6 +122,20 @@ impl Value {
     #[must_use]
     pub fn of_bytes(bytes: &[u8]) -> Self {
         Self(Literal::encode_bytes(bytes).into())
+    }
+
+    /// The bytes that foreign protocols show for an encoded value: those of a bytes literal or a str, or the digits of an int with
+    /// up to 148 of them. Converting larger literals would take too long (fault P6).
+    #[must_use]
+    pub fn text(encoded: &[u8]) -> Option<Cow<'_, [u8]>> {
+        if let Some(bytes) = Literal::decode_bytes(encoded).or_else(|| Literal::decode_str(encoded).map(str::as_bytes))
+        {
+            return Some(bytes.into());
+        }
+        match (encoded.len() <= number::NUMBER_BYTES_MAX).then(|| Literal::decode(encoded))? {
+            Ok(Literal::Int(number)) => Some(number.to_string().into_bytes().into()),
+            _ => None,
+        }
     }
 
     /// Whether two encoded literals are equal in Python. Other values are equal if their bytes are.
@@ -354,40 +167,10 @@ impl Pair {
     }
 }
 
-impl<B> From<SingleOperation<B>> for Operation<B> {
-    fn from(operation: SingleOperation<B>) -> Self {
-        match operation {
-            Operation::Put { key, value } => Self::Put { key, value },
-            Operation::Delete { key } => Self::Delete { key },
-            Operation::CompareAndSwap { key, expected, new } => Self::CompareAndSwap { key, expected, new },
-            Operation::Add { key, amount } => Self::Add { key, amount },
-            Operation::Read { query, expected } => Self::Read { query, expected },
-            Operation::PutIf { key, value, exists } => Self::PutIf { key, value, exists },
-        }
-    }
-}
-
-impl OperationOutcome {
-    /// The outcomes of a transaction, or the single outcome.
-    #[must_use]
-    pub fn into_singles(self) -> Vec<SingleOutcome> {
-        vec![match self {
-            Self::Transaction { outcomes, .. } => return outcomes,
-            Self::Success => OperationOutcome::Success,
-            Self::Deleted { existed } => OperationOutcome::Deleted { existed },
-            Self::Swapped => OperationOutcome::Swapped,
-            Self::NotSwapped { actual } => OperationOutcome::NotSwapped { actual },
-            Self::Added { sum } => OperationOutcome::Added { sum },
-            Self::NotAdded => OperationOutcome::NotAdded,
-            Self::Read { reply, is_expected } => OperationOutcome::Read { reply, is_expected },
-            Self::PutIf { stored } => OperationOutcome::PutIf { stored },
-        }]
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec;
 
     fn key() -> Key {
         Key { canonical: Bytes::from("k"), literal: None }

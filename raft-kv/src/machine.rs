@@ -2,26 +2,45 @@
 //!
 //! With each value, the store records the height of the block that wrote it, so that a client can ask for a proof of
 //! this block (`proof.rs`).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `store.rs` | the changes of single keys, revisions, commit and rollback |
+//! | `operations.rs` | operations, conditions and transactions |
+//! | `queries.rs`, `ranges.rs` | reads, also of earlier revisions and of events |
+//! | `pair_map.rs`, `history.rs`, `timers.rs` | the data structures |
+//! | `snapshot.rs` | the format of snapshots |
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::session::{OperationId, Session, SessionCommand, SessionLimits, SessionTable, malformed};
 use raft_core::{
-    CommandNeeds, DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine, Versions,
+    CommandNeeds, DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader,
+    StateMachine, Versions,
 };
 
 use crate::codec;
-use crate::command::{KvReply, Operation, Pair, Query, QueryReply, Value};
+use crate::command::{KvReply, Operation, Pair, Query, QueryReply, StoreStatus, Value};
 
+mod budget;
 mod canonical_key;
+mod history;
+mod operations;
 mod pair_map;
 mod pair_sum;
 mod queries;
+mod ranges;
 mod snapshot;
-
 mod store;
+mod stored;
+mod timers;
 
-use snapshot::StateHeader;
-use store::{ApplyContext, Store, StoredValue};
+use budget::Budget;
+use operations::Execution;
+use snapshot::{RevisionsHeader, StateHeader};
+use store::Store;
+use stored::StoredValue;
 
 /// A replicated key-value store whose writes are applied exactly once.
 ///
@@ -85,7 +104,7 @@ impl KvMachine {
 
     /// All pairs, in the order of the canonical keys.
     pub fn pairs(&self) -> impl Iterator<Item = Pair> {
-        self.store.pairs.iter().map(store::pair)
+        self.store.pairs.iter().map(|(canonical, slot)| slot.stored.pair(canonical))
     }
 
     /// The value of this canonical key.
@@ -94,29 +113,32 @@ impl KvMachine {
         self.store.get(canonical).map(StoredValue::value)
     }
 
+    /// The revision, the size of the history, and the time.
+    #[must_use]
+    pub fn status(&self) -> StoreStatus {
+        self.store.status()
+    }
+
     /// The open sessions by id.
     pub fn sessions(&self) -> impl Iterator<Item = (u64, &Session)> {
         self.sessions.iter()
     }
 
-    fn write(&mut self, at: &Position, request: &OperationId, acknowledged: u64, operation: Operation<&[u8]>) -> Bytes {
-        if let Some(what) = operation.size_error() {
+    /// `request` is the id of the write in its session, and the last number that the client has acknowledged.
+    fn write(&mut self, at: &Position, request: Option<(&OperationId, u64)>, operation: Operation<&[u8]>) -> Bytes {
+        if let Some(what) = operation.size_error_with(self.store.has_revisions) {
             return malformed(what);
         }
-        let context = self.context(at);
-        self.sessions.apply_once(at, request, acknowledged, || self.store.apply(operation, &context))
-    }
-
-    fn write_directly(&mut self, at: &Position, operation: Operation<&[u8]>) -> Bytes {
-        if let Some(what) = operation.size_error() {
-            return malformed(what);
+        let (sessions, values_equal) = (count(self.sessions.count()), self.values_equal);
+        let execution = Execution { store: &mut self.store, at, sessions, values_equal, budget: Budget::of_command() };
+        match request {
+            Some((request, acknowledged)) => {
+                self.sessions.apply_once(at, request, acknowledged, || execution.run(operation))
+            }
+            None => {
+                KvReply::Done { outcome: execution.run(operation), height: at.index.0, hash: at.digest }.encode().into()
+            }
         }
-        let outcome = self.store.apply(operation, &self.context(at));
-        KvReply::Done { outcome, height: at.index.0, hash: at.digest }.encode().into()
-    }
-
-    fn context(&self, at: &Position) -> ApplyContext {
-        ApplyContext { at: at.index, sessions: count(self.sessions.count()), values_equal: self.values_equal }
     }
 
     fn state_header(&self) -> StateHeader {
@@ -141,9 +163,9 @@ impl StateMachine for KvMachine {
         match codec::decode::<SessionCommand<Operation<&[u8]>>>(command) {
             Ok(SessionCommand::OpenSession { client, nonce }) => self.sessions.open(at, client, nonce),
             Ok(SessionCommand::Write { request, acknowledged, operation }) => {
-                self.write(at, &request, acknowledged, operation)
+                self.write(at, Some((&request, acknowledged)), operation)
             }
-            Ok(SessionCommand::Direct { operation }) => self.write_directly(at, operation),
+            Ok(SessionCommand::Direct { operation }) => self.write(at, None, operation),
             // The decoder's message may differ between versions of this program.
             Err(_) => malformed("not a command"),
         }
@@ -169,6 +191,22 @@ impl StateMachine for KvMachine {
         Versions { oldest: 1, newest: VERSION }
     }
 
+    fn migrate(&mut self, version: u32) {
+        if version == 2 {
+            self.store.begin_revisions();
+        }
+    }
+
+    fn advance(&mut self, _index: LogIndex, time: LogTime) {
+        if self.store.has_revisions {
+            self.store.advance(time);
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.store.timers.next_deadline()
+    }
+
     fn query(&self, query: &[u8]) -> Bytes {
         let reply = match Query::decode(query) {
             Ok(Query::Get { key }) => return codec::encode(&self.answer_get(&key)).into(),
@@ -191,9 +229,11 @@ impl StateMachine for KvMachine {
         Ok(())
     }
 
-    /// The two sums are maintained incrementally, so the cost does not depend on the number of keys.
+    /// The sums are maintained incrementally, so the cost does not depend on the number of keys.
     fn digest(&self) -> Digest {
-        self.state_header().digest(&self.sessions.sum(), &self.store.sum)
+        let revisions =
+            RevisionsHeader::of(&self.store).map(|it| (it, [self.store.timers.sum(), self.store.history.sum()]));
+        self.state_header().digest(&self.sessions.sum(), &self.store.sum, revisions)
     }
 }
 
@@ -205,9 +245,11 @@ fn count(len: usize) -> u64 {
 const MERGED_PER_TICK: usize = 4096;
 
 /// The newest version of the commands, replies and snapshots.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 #[cfg(test)]
 mod model;
+#[cfg(test)]
+mod revision_model;
 #[cfg(test)]
 mod tests;

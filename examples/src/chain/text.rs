@@ -94,6 +94,7 @@ fn operation_json(operation: &Operation) -> Json {
         Operation::PutIf { key, value, exists } => {
             json!({ "operation": "put_if", "key": key_text(key), "value": literal(&value.0), "exists": exists })
         }
+        other => json!({ "operation": format!("{other:?}") }),
     }
 }
 

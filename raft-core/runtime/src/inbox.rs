@@ -188,6 +188,13 @@ impl Inbox {
         self.machine().await?.read(self.timeout, |machine| machine.query(query)).await
     }
 
+    /// Changes after entries were applied, or a snapshot was restored. With [`query_local`](Self::query_local), this gives what
+    /// [`Raft::watch`](crate::Raft::watch) does. Keep it only while you wait for changes, because each one wakes the receiver.
+    #[must_use]
+    pub fn applied(&self) -> watch::Receiver<()> {
+        self.shared.applied.subscribe()
+    }
+
     /// Like [`Raft::check_stoppable`](crate::Raft::check_stoppable), for any member.
     pub async fn check_stoppable(&self, server: NodeId) -> Result<(), Error> {
         self.request(Duration::MAX, |caller| Job::CheckStoppable(server, caller)).await

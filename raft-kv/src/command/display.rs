@@ -18,6 +18,9 @@ impl fmt::Display for OperationOutcome {
                 return write!(f, "committed: {} operations", outcomes.len());
             }
             Self::Transaction { committed: false, outcomes } => {
+                if let Some(error) = self.error() {
+                    return write!(f, "nothing changed: operation {}: {error}", outcomes.len());
+                }
                 return write!(f, "nothing changed: the condition of operation {} is not met", outcomes.len());
             }
             Self::Added { sum } => return write!(f, "added: {sum}"),
@@ -26,6 +29,16 @@ impl fmt::Display for OperationOutcome {
             Self::Read { is_expected: false, .. } => "read: not the expected reply",
             Self::PutIf { stored: true } => "stored",
             Self::PutIf { stored: false } => "not stored: the condition is not met",
+            Self::Checked { holds: true } => "the conditions hold",
+            Self::Checked { holds: false } => "a condition does not hold",
+            Self::Skipped => "skipped",
+            Self::Applied { revision } => return write!(f, "success: revision {revision}"),
+            Self::Edited { length } => return write!(f, "edited: {length} bytes"),
+            Self::DeletedRange { count, more, .. } => {
+                return write!(f, "deleted {count} keys{}", if *more { ", and more remain" } else { "" });
+            }
+            Self::Lease { lease, .. } => return write!(f, "lease {} for {:?}", lease.id, lease.ttl),
+            Self::Failed(error) => return write!(f, "nothing changed: {error}"),
         };
         f.write_str(text)
     }

@@ -2,33 +2,75 @@
 
 use bytes::Bytes;
 
-use super::{
-    KEY_BYTES_MAX, Key, Operation, Pair, SingleOperation, SingleQuery, SingleReply, TRANSACTION_BYTES_MAX,
-    TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
-};
+use super::{Condition, Key, Operation, Pair, SingleOperation, SingleQuery, SingleReply};
+
+/// The maximum length of a key's canonical bytes, and of its literal: 64 KiB each.
+pub const KEY_BYTES_MAX: usize = 64 << 10;
+
+/// The maximum length of a value of type bytes or str: 1.5 MiB.
+pub const TEXT_BYTES_MAX: usize = 3 << 19;
+
+/// The maximum length of an encoded value: such a text, with its type and length.
+pub const VALUE_BYTES_MAX: usize = TEXT_BYTES_MAX + 4;
+
+/// The same while version 1 is active.
+pub(super) const FIRST_VALUE_BYTES_MAX: usize = 1 << 20;
+
+/// The maximum number of operations in a transaction.
+pub const TRANSACTION_OPERATIONS_MAX: usize = 1024;
+
+/// The maximum size of a transaction: 2 MiB.
+pub const TRANSACTION_BYTES_MAX: usize = 2 << 20;
+
+/// The maximum number of queries in [`Query::Several`](super::Query::Several).
+pub const QUERIES_MAX: usize = 1024;
+
+/// The maximum number of pairs in a page.
+pub const SCAN_PAIRS_MAX: u32 = 4096;
+
+/// The maximum size of a page, or of the replies to several queries: 1 MiB.
+pub const SCAN_BYTES_MAX: usize = 1 << 20;
+
+/// The maximum number of keys of a lease, which are all deleted by one entry.
+pub const LEASE_KEYS_MAX: usize = 25_000;
+
+/// The initial limit of the history: 32 MiB.
+pub const HISTORY_BYTES_DEFAULT: u64 = 32 << 20;
+
+/// The highest limit of the history: 1 GiB.
+pub const HISTORY_BYTES_MAX: u64 = 1 << 30;
 
 impl<B: AsRef<[u8]>> Operation<B> {
     /// Returns an error message if the operation is too large.
     #[must_use]
     pub fn size_error(&self) -> Option<&'static str> {
+        self.size_error_with(true)
+    }
+
+    /// Version 1, which has no revisions, has lower limits.
+    pub(crate) fn size_error_with(&self, has_revisions: bool) -> Option<&'static str> {
         let Self::Transaction { operations } = self else {
-            return self.single_size_error();
+            return self.single_size_error(has_revisions);
         };
         if operations.len() > TRANSACTION_OPERATIONS_MAX {
             return Some("the transaction has too many operations: the limit is 1024");
         }
-        let before_condition = operations.iter().rposition(SingleOperation::is_condition).unwrap_or(0);
-        let undone = operations.iter().take(before_condition).filter_map(SingleOperation::key);
-        if undone.count() > UNDONE_MAX {
-            return Some("the transaction has too many writes before a condition: the limit is 128");
+        if !has_revisions {
+            let before_condition = operations.iter().rposition(SingleOperation::is_condition).unwrap_or(0);
+            if operations.iter().take(before_condition).filter_map(SingleOperation::key).count() > FIRST_UNDONE_MAX {
+                return Some("the transaction has too many writes before a condition: the limit is 128");
+            }
         }
         if operations.iter().map(SingleOperation::bytes).fold(0, usize::saturating_add) > TRANSACTION_BYTES_MAX {
             return Some("the transaction is too large: the limit is 2 MiB");
         }
-        operations.iter().find_map(SingleOperation::size_error)
+        if !operations.iter().all(SingleOperation::can_be_undone) {
+            return Some("a transaction cannot change leases or the history");
+        }
+        operations.iter().find_map(|operation| operation.single_size_error(has_revisions))
     }
 
-    /// The keys that the operation may write.
+    /// The single keys that the operation may write.
     pub fn keys(&self) -> impl Iterator<Item = &Key<B>> {
         let operations = if let Self::Transaction { operations } = self { &operations[..] } else { &[] };
         self.key().into_iter().chain(operations.iter().filter_map(SingleOperation::key))
@@ -39,33 +81,42 @@ impl<B: AsRef<[u8]>> SingleOperation<B> {
     /// Returns an error message if the operation is too large.
     #[must_use]
     pub fn size_error(&self) -> Option<&'static str> {
-        self.single_size_error()
+        self.single_size_error(true)
     }
 
     /// Whether this operation can undo a transaction.
-    pub(crate) const fn is_condition(&self) -> bool {
+    const fn is_condition(&self) -> bool {
         matches!(self, Self::CompareAndSwap { .. } | Self::Read { expected: Some(_), .. })
+    }
+
+    const fn can_be_undone(&self) -> bool {
+        use Operation::{Compact, GrantLease, LimitHistory, RenewLease, RevokeLease};
+        !matches!(
+            self,
+            GrantLease { .. } | RenewLease { .. } | RevokeLease { .. } | Compact { .. } | LimitHistory { .. }
+        )
     }
 }
 
-/// Each of these writes keeps the old value in memory, which can have 1 MiB.
-const UNDONE_MAX: usize = 128;
+/// The most writes before a condition while version 1 is active.
+const FIRST_UNDONE_MAX: usize = 128;
 
 impl<B: AsRef<[u8]>, List> Operation<B, List> {
     /// Keys and values have separate limits, because a snapshot combines those of different commands in one record.
-    fn single_size_error(&self) -> Option<&'static str> {
+    fn single_size_error(&self, has_revisions: bool) -> Option<&'static str> {
         let (key, values) = self.parts()?;
         if key.canonical.as_ref().len().max(literal_len(key)) > KEY_BYTES_MAX {
             return Some("the key is too large: the limit is 64 KiB");
         }
-        values
-            .into_iter()
-            .flatten()
-            .any(|value| value.as_ref().len() > VALUE_BYTES_MAX)
-            .then_some("the value is too large: the limit is 1 MiB")
+        let (max, error) = if has_revisions {
+            (VALUE_BYTES_MAX, "the value is too large: the limit is 1.5 MiB")
+        } else {
+            (FIRST_VALUE_BYTES_MAX, "the value is too large: the limit is 1 MiB")
+        };
+        values.into_iter().any(|value| value.len() > max).then_some(error)
     }
 
-    /// The key that is written; `None` for a transaction and a query.
+    /// The key that is written; `None` unless the operation has exactly one.
     #[must_use]
     pub fn key(&self) -> Option<&Key<B>> {
         self.parts().map(|(key, _)| key)
@@ -75,19 +126,32 @@ impl<B: AsRef<[u8]>, List> Operation<B, List> {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let Some((key, values)) = self.parts() else {
-            let Self::Read { query, expected } = self else { return 0 };
-            return query.bytes().saturating_add(expected.as_deref().map_or(0, SingleReply::bytes));
+            return match self {
+                Self::Read { query, expected } => {
+                    query.bytes().saturating_add(expected.as_deref().map_or(0, SingleReply::bytes))
+                }
+                Self::If { conditions, .. } => conditions.iter().map(Condition::bytes).sum(),
+                Self::DeleteRange { keys, .. } => keys.bytes(),
+                _ => 0,
+            };
         };
-        let values = values.into_iter().flatten().map(|value| value.as_ref().len());
+        let values = values.into_iter().map(<[u8]>::len);
         values.fold(key.canonical.as_ref().len().saturating_add(literal_len(key)), usize::saturating_add)
     }
 
-    fn parts(&self) -> Option<(&Key<B>, [Option<&B>; 2])> {
+    /// The key that is written, and the other byte strings.
+    pub(super) fn parts(&self) -> Option<(&Key<B>, [&[u8]; 2])> {
         match self {
-            Self::Put { key, value } | Self::PutIf { key, value, .. } => Some((key, [Some(&value.0), None])),
-            Self::Delete { key } | Self::Add { key, .. } => Some((key, [None, None])),
-            Self::CompareAndSwap { key, expected, new } => Some((key, [Some(&expected.0), Some(&new.0)])),
-            Self::Transaction { .. } | Self::Read { .. } => None,
+            Self::Put { key, value } | Self::PutIf { key, value, .. } | Self::Write { key, value: Some(value), .. } => {
+                Some((key, [value.as_ref(), &[]]))
+            }
+            Self::Delete { key } | Self::Add { key, .. } | Self::Write { key, value: None, .. } => {
+                Some((key, [&[], &[]]))
+            }
+            Self::CompareAndSwap { key, expected, new } => Some((key, [expected.as_ref(), new.as_ref()])),
+            Self::Edit { key, edit } => Some((key, [edit.bytes(), &[]])),
+            Self::Copy { key, source } => Some((key, [source, &[]])),
+            _ => None,
         }
     }
 }
@@ -101,12 +165,16 @@ impl SingleQuery {
         match self {
             Self::Get { key } | Self::Written { key } => key.len(),
             Self::Scan { prefix, after, .. } => [prefix, after].into_iter().flatten().map(Bytes::len).sum(),
-            Self::Size | Self::Several { .. } => 0,
+            Self::Range(range) => range.keys.bytes(),
+            Self::Events { keys, .. } => keys.bytes(),
+            Self::Lease { keys_from, .. } => keys_from.as_ref().map_or(0, Bytes::len),
+            Self::Size | Self::Several { .. } | Self::Leases { .. } | Self::Status => 0,
         }
     }
 }
 
 impl SingleReply {
+    /// The size of a reply of version 1. Later ones count as work instead.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Value { value } => value.as_ref().map_or(0, |value| value.0.len()),
@@ -114,7 +182,7 @@ impl SingleReply {
                 let lengths = pairs.len().saturating_mul(PAIR_LENGTHS_BYTES);
                 pairs.iter().map(Pair::bytes).fold(lengths, usize::saturating_add)
             }
-            Self::Size { .. } | Self::Written { .. } | Self::Malformed { .. } | Self::Several { .. } => 0,
+            _ => 0,
         }
     }
 }

@@ -32,7 +32,7 @@ impl Value {
 }
 
 /// More than the encoded length of every number.
-const NUMBER_BYTES_MAX: usize = 64;
+pub(super) const NUMBER_BYTES_MAX: usize = 64;
 
 /// Refuses other forms of a number, such as `+1` and `01`.
 fn parse_exact(text: &str) -> Option<i64> {

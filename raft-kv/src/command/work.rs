@@ -3,21 +3,29 @@
 //! A server refuses an operation above [`CommandNeeds::WORK_MAX`] before it enters the log. The bound needs no state, so
 //! it also holds when the entry is applied later, and at each replay. The store keeps its side of it:
 //!
-//! * A write, a delete and an undo never copy or hash an old value of more than 1 KiB.
+//! * A put, a delete and an undo never copy or hash an old value.
 //! * A transaction copies at most [`SCAN_BYTES_MAX`] for its queries, and one value for a failed compare-and-swap.
 //! * A scan visits only the pairs that it returns.
 //! * A comparison decodes a stored literal only if it is about as large as the expected one.
+//!
+//! The worst case of most operations of version 2 is far above their usual work. So the store counts their work while it applies them
+//! (`machine/budget.rs`), and undoes a command that exceeds the limit.
 
 use raft_core::CommandNeeds;
 
+use super::limits::FIRST_VALUE_BYTES_MAX;
 use super::{
-    Key, Operation, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleOperation, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+    Condition, Field, Key, Operation, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleOperation, SingleQuery, SingleReply,
+    TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
 };
 use crate::literal::Literal;
 
 #[derive(Default)]
 struct Estimate {
     work: usize,
+    /// The worst case of the work that the store counts.
+    counted_work: usize,
+    needs_revisions: bool,
     returns_values: bool,
     may_return_actual: bool,
     may_grow: bool,
@@ -30,9 +38,11 @@ impl Operation<&[u8]> {
             Self::Transaction { operations } => operations.iter().for_each(|operation| estimate.add(operation)),
             single => estimate.add(single),
         }
-        let Estimate { work, returns_values, may_return_actual, may_grow } = estimate;
+        let Estimate { work, counted_work, needs_revisions, returns_values, may_return_actual, may_grow } = estimate;
         let replies = usize::from(returns_values) * SCAN_BYTES_MAX + usize::from(may_return_actual) * VALUE_BYTES_MAX;
-        CommandNeeds { version: 1, work: work.saturating_add(replies), may_grow }
+        let work = work.saturating_add(replies);
+        let work = work.max(work.saturating_add(counted_work).min(CommandNeeds::WORK_MAX));
+        CommandNeeds { version: if needs_revisions { 2 } else { 1 }, work, may_grow }
     }
 }
 
@@ -46,26 +56,81 @@ impl SingleOperation {
 
 impl Estimate {
     fn add<List>(&mut self, operation: &Operation<&[u8], List>) {
-        let work = match operation {
-            Operation::Put { key, .. } | Operation::PutIf { key, .. } | Operation::Add { key, .. } => key_work(key),
-            Operation::Delete { .. } | Operation::Transaction { .. } => 0,
-            Operation::CompareAndSwap { expected, .. } => {
+        use Operation as Op;
+        let (work, counted) = match operation {
+            Op::Put { key, .. } | Op::PutIf { key, .. } | Op::Add { key, .. } => (key_work(key), None),
+            Op::Delete { .. } | Op::Transaction { .. } => (0, None),
+            Op::CompareAndSwap { expected, .. } => {
                 self.may_return_actual = true;
-                comparison_work(expected.0)
+                (comparison_work(expected.0), None)
             }
-            Operation::Read { query, .. } => {
+            Op::Read { query, expected } => {
                 self.returns_values |= matches!(**query, Query::Get { .. } | Query::Scan { .. });
+                self.needs_revisions |= expected.as_deref().is_some_and(is_of_version_2);
                 let pairs = if let Query::Scan { limit, .. } = **query { limit.clamp(1, SCAN_PAIRS_MAX) } else { 1 };
-                usize::try_from(pairs).unwrap_or(usize::MAX).saturating_mul(ITEM_WORK)
+                (usize::try_from(pairs).unwrap_or(usize::MAX).saturating_mul(ITEM_WORK), counted_work_of(query))
             }
+            Op::If { conditions, .. } => {
+                let literals = conditions
+                    .iter()
+                    .filter_map(|it| if let Field::Value(value) = &it.field { Some(value) } else { None });
+                let counted = conditions.iter().map(condition_work).fold(0, usize::saturating_add);
+                (literals.map(|value| comparison_work(&value.0)).sum(), Some(counted))
+            }
+            Op::Write { key, value: Some(_), .. } => (key_work(key), Some(0)),
+            Op::Write { key, value: None, .. } | Op::Edit { key, .. } | Op::Copy { key, .. } => {
+                (key_work(key), Some(VALUE_BYTES_MAX))
+            }
+            Op::DeleteRange { keys, .. } => (0, Some(if keys.single().is_some() { ITEM_WORK } else { usize::MAX })),
+            Op::GrantLease { .. } | Op::RenewLease { .. } => (0, Some(0)),
+            Op::RevokeLease { .. } | Op::Compact { .. } | Op::LimitHistory { .. } => (0, Some(usize::MAX)),
         };
+        let is_large = |(_, values): (_, [&[u8]; 2])| values.iter().any(|value| value.len() > FIRST_VALUE_BYTES_MAX);
+        self.needs_revisions |= counted.is_some() || operation.parts().is_some_and(is_large);
         self.work = self.work.saturating_add(work);
+        self.counted_work = self.counted_work.saturating_add(counted.unwrap_or(0));
         self.may_grow |= may_grow(operation);
     }
 }
 
+/// The history does not count, because it has a limit of its own.
 const fn may_grow<B, List>(operation: &Operation<B, List>) -> bool {
-    !matches!(operation, Operation::Delete { .. } | Operation::Read { .. })
+    use Operation::{Add, CompareAndSwap, Copy, Edit, GrantLease, Put, PutIf, Write};
+    matches!(
+        operation,
+        Put { .. }
+            | PutIf { .. }
+            | CompareAndSwap { .. }
+            | Add { .. }
+            | Write { value: Some(_), .. }
+            | Edit { .. }
+            | Copy { .. }
+            | GrantLease { .. }
+    )
+}
+
+/// `None` for a query of version 1.
+fn counted_work_of(query: &SingleQuery) -> Option<usize> {
+    match query {
+        Query::Get { .. } | Query::Scan { .. } | Query::Size | Query::Written { .. } | Query::Several { .. } => None,
+        Query::Status | Query::Lease { keys_from: None, .. } => Some(0),
+        Query::Range(range) if range.keys.single().is_some() && range.revision.is_none() => {
+            Some(if range.returns_values() { VALUE_BYTES_MAX } else { 0 })
+        }
+        Query::Range(_) | Query::Events { .. } | Query::Lease { .. } | Query::Leases { .. } => Some(usize::MAX),
+    }
+}
+
+const fn is_of_version_2(reply: &SingleReply) -> bool {
+    use SingleReply as Reply;
+    !matches!(
+        reply,
+        Reply::Value { .. } | Reply::Page { .. } | Reply::Size { .. } | Reply::Written { .. } | Reply::Malformed { .. }
+    )
+}
+
+fn condition_work(condition: &Condition) -> usize {
+    if condition.keys.single().is_some() { ITEM_WORK } else { usize::MAX }
 }
 
 /// Each later write of a key hashes its stored literal again, but need not contain it. So a literal that is far longer than the
@@ -76,7 +141,7 @@ fn key_work(key: &Key<&[u8]>) -> usize {
     excess.saturating_mul(TRANSACTION_OPERATIONS_MAX)
 }
 
-fn comparison_work(expected: &[u8]) -> usize {
+pub(crate) fn comparison_work(expected: &[u8]) -> usize {
     if Literal::is_encoded_text(expected) {
         return 0;
     }
@@ -95,7 +160,7 @@ pub(super) fn may_be_equal(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// The work for a pair of a scan, or for an element of a literal: a few allocations.
-const ITEM_WORK: usize = 256;
+pub(crate) const ITEM_WORK: usize = 256;
 
 /// Both literals are decoded, and then converted to canonical bytes.
 const COPIES_PER_COMPARISON: usize = 4;

@@ -12,7 +12,7 @@ use raft_core::{LogIndex, Term};
 use super::pair_sum::PairSum;
 use super::*;
 use crate::command::OperationOutcome::*;
-use crate::command::{Key, KvCommand, KvReply, OperationOutcome, SingleOperation, SingleOutcome};
+use crate::command::{Key, KvCommand, KvReply, OperationOutcome, RecordMeta, SingleOperation, SingleOutcome};
 use crate::literal::Literal;
 
 /// Refers to earlier steps by their distance from the end.
@@ -245,6 +245,7 @@ impl NaiveMachine {
                 };
                 Read { is_expected: expected.is_none_or(|expected| *expected == reply), reply }
             }
+            other => panic!("{other:?} is not of version 1"),
         }
     }
 
@@ -256,8 +257,9 @@ impl NaiveMachine {
         let Some((pair, height)) = self.pairs.get(key) else {
             return QueryReply::Written { height: None, checksum: 0 };
         };
-        let mut stored = StoredValue::new(pair.key.literal.as_deref(), &pair.value.0, LogIndex(*height));
-        PairSum::default().add(key, &mut stored);
+        let mut stored =
+            StoredValue::new(pair.key.literal.as_deref(), &pair.value.0, LogIndex(*height), RecordMeta::FIRST);
+        stored.hash = PairSum::default().hash(key, &stored);
         QueryReply::Written { height: Some(*height), checksum: stored.checksum() }
     }
 
@@ -287,7 +289,7 @@ fn alike(reply: &KvReply, expected: &KvReply) -> bool {
 
 fn fresh_sum(store: &Store) -> [u8; 16] {
     let mut sum = PairSum::default();
-    store.pairs.iter().for_each(|(canonical, stored)| sum.add_again(canonical, stored));
+    store.pairs.iter().for_each(|(canonical, slot)| sum.add_again(canonical, &slot.stored));
     sum.to_bytes()
 }
 
@@ -413,7 +415,7 @@ proptest! {
     ) {
         let mut store = Store::default();
         for key in &keys {
-            store.insert(key[..].into(), StoredValue::new(None, b"", LogIndex(1)));
+            store.put(&Key { canonical: key, literal: None }, b"", None, LogIndex(1));
         }
         let prefix = prefix.unwrap_or_default();
         let all: Vec<&Vec<u8>> = keys

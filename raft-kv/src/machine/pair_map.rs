@@ -12,12 +12,13 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::iter;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::canonical_key::CanonicalKey;
-use super::store::StoredValue;
+use super::stored::Slot;
 
 #[derive(Debug, Default)]
 pub(super) struct PairMap {
@@ -29,7 +30,7 @@ pub(super) struct PairMap {
     len: usize,
 }
 
-type Pairs = BTreeMap<CanonicalKey, StoredValue>;
+type Pairs = BTreeMap<CanonicalKey, Slot>;
 
 /// Copies the pairs. A clone may live long, as the initial state of a server does, and the changes would grow meanwhile.
 impl Clone for PairMap {
@@ -48,7 +49,7 @@ impl PairMap {
         self.len
     }
 
-    pub(super) fn get(&self, canonical: &[u8]) -> Option<&StoredValue> {
+    pub(super) fn get(&self, canonical: &[u8]) -> Option<&Slot> {
         // Short keys are compared faster as `CanonicalKey` than as slices.
         match CanonicalKey::short(canonical) {
             Some(short) => self.find(&short),
@@ -56,28 +57,30 @@ impl PairMap {
         }
     }
 
-    /// Returns the value, and whether it is new.
-    pub(super) fn get_or_insert_with(
+    /// Stores the result of `create`, which receives the previous slot. Returns the new slot and the previous one.
+    pub(super) fn replace_with(
         &mut self,
         canonical: CanonicalKey,
-        create: impl FnOnce() -> StoredValue,
-    ) -> (&mut StoredValue, bool) {
-        let mut is_new = false;
-        let create = || {
-            is_new = true;
-            create()
-        };
-        let stored = if self.prepare_base(&canonical) {
-            Arc::make_mut(&mut self.base).entry(canonical).or_insert_with(create)
+        create: impl FnOnce(Option<&Slot>) -> Slot,
+    ) -> (Slot, Option<Slot>) {
+        let (entry, in_base) = if self.prepare_base(&canonical) {
+            (Arc::make_mut(&mut self.base).entry(canonical), None)
         } else {
-            let before = self.find_in_base(&canonical).cloned();
-            self.changes.entry(canonical).or_insert_with(|| before.unwrap_or_else(create))
+            let in_base = self.find_in_base(&canonical).cloned();
+            (self.changes.entry(canonical), in_base)
         };
-        self.len = self.len.saturating_add(is_new.into());
-        (stored, is_new)
+        let (new, before) = match entry {
+            Entry::Occupied(mut entry) => {
+                let new = create(Some(entry.get()));
+                (new.clone(), Some(entry.insert(new)))
+            }
+            Entry::Vacant(entry) => (entry.insert(create(in_base.as_ref())).clone(), in_base),
+        };
+        self.len = self.len.saturating_add(before.is_none().into());
+        (new, before)
     }
 
-    pub(super) fn remove(&mut self, canonical: &CanonicalKey) -> Option<StoredValue> {
+    pub(super) fn remove(&mut self, canonical: &CanonicalKey) -> Option<Slot> {
         let removed = if self.prepare_base(canonical) {
             Arc::make_mut(&mut self.base).remove(canonical)
         } else {
@@ -92,7 +95,7 @@ impl PairMap {
     }
 
     /// The pairs from `start` on, in the order of their keys.
-    pub(super) fn range(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&CanonicalKey, &StoredValue)> + use<'_> {
+    pub(super) fn range(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&CanonicalKey, &Slot)> + use<'_> {
         let mut all = self.base.range::<[u8], _>((start, Bound::Unbounded));
         let remaining = iter::from_fn(move || {
             let pair = all.next()?;
@@ -110,7 +113,7 @@ impl PairMap {
         })
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&CanonicalKey, &StoredValue)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&CanonicalKey, &Slot)> {
         self.range(Bound::Unbounded)
     }
 
@@ -146,14 +149,14 @@ impl PairMap {
         true
     }
 
-    fn find<K: Ord + ?Sized>(&self, canonical: &K) -> Option<&StoredValue>
+    fn find<K: Ord + ?Sized>(&self, canonical: &K) -> Option<&Slot>
     where
         CanonicalKey: Borrow<K>,
     {
         self.changes.get(canonical).or_else(|| self.find_in_base(canonical))
     }
 
-    fn find_in_base<K: Ord + ?Sized>(&self, canonical: &K) -> Option<&StoredValue>
+    fn find_in_base<K: Ord + ?Sized>(&self, canonical: &K) -> Option<&Slot>
     where
         CanonicalKey: Borrow<K>,
     {
@@ -191,26 +194,28 @@ mod tests {
     use raft_core::LogIndex;
 
     use super::*;
+    use crate::RecordMeta;
+    use crate::machine::stored::StoredValue;
 
     /// Short and long keys.
     fn key(number: u8) -> CanonicalKey {
         vec![number; usize::from(number % 2) * 30 + 1][..].into()
     }
 
-    fn written_at(index: u64) -> StoredValue {
-        StoredValue::new(None, b"", LogIndex(index))
+    fn written_at(last_change: u64) -> Slot {
+        Slot { stored: StoredValue::new(None, b"", LogIndex(0), RecordMeta::FIRST).into(), last_change }
     }
 
     fn from(map: &PairMap, start: u8) -> Vec<(u8, u64)> {
-        map.range(Bound::Included(&key(start))).map(|(canonical, stored)| (canonical[0], stored.written.0)).collect()
+        map.range(Bound::Included(&key(start))).map(|(canonical, stored)| (canonical[0], stored.last_change)).collect()
     }
 
     #[test]
     fn s13_a_view_shares_the_pairs_and_later_writes_merge_the_changes_in_steps() {
         let mut map = PairMap::default();
-        map.get_or_insert_with(key(0), || written_at(1));
+        map.replace_with(key(0), |_| written_at(1));
         let (view, _clone) = (map.freeze(), map.clone());
-        (1..=20).for_each(|number| _ = map.get_or_insert_with(key(number), || written_at(2)));
+        (1..=20).for_each(|number| _ = map.replace_with(key(number), |_| written_at(2)));
         assert!(Arc::ptr_eq(&map.base, &view.base));
         drop(view);
         let left = [(); 3].map(|()| {
@@ -224,17 +229,17 @@ mod tests {
     fn s13_writes_go_to_the_base_while_a_clone_exists() {
         let initial = PairMap::default();
         let mut map = initial.clone();
-        map.get_or_insert_with(key(0), || written_at(1));
+        map.replace_with(key(0), |_| written_at(1));
         assert_eq!((initial.base.len(), map.base.len(), map.changes.len()), (0, 1, 0));
     }
 
     #[test]
     fn p6_removed_neighbours_are_one_run_that_is_merged_without_a_write() {
         let mut map = PairMap::default();
-        (0..=200).for_each(|number| _ = map.get_or_insert_with(key(number), || written_at(1)));
+        (0..=200).for_each(|number| _ = map.replace_with(key(number), |_| written_at(1)));
         let view = map.freeze();
         (1..200).step_by(2).chain((2..200).step_by(2)).for_each(|number| _ = map.remove(&key(number)));
-        map.get_or_insert_with(key(50), || written_at(2));
+        map.replace_with(key(50), |_| written_at(2));
         let expected = [(0, 1), (50, 2), (200, 1)];
         assert_eq!((map.removed.len(), from(&map, 0), view.iter().count()), (1, expected.into(), 201));
         drop(view);
@@ -256,19 +261,15 @@ mod tests {
                     0 => views.push((map.freeze(), plain.clone())),
                     1 => views.clear(),
                     2 => map.merge(number.into()),
-                    3..10 => prop_assert_eq!(map.remove(&key(number)).map(|old| old.written.0), plain.remove(&number)),
-                    10..16 => {
-                        *map.get_or_insert_with(key(number), StoredValue::default).0 = written_at(index);
-                        plain.insert(number, index);
-                    }
+                    3..10 => prop_assert_eq!(map.remove(&key(number)).map(|old| old.last_change), plain.remove(&number)),
                     _ => {
-                        let (_, is_new) = map.get_or_insert_with(key(number), || written_at(index));
-                        prop_assert_eq!(is_new, *plain.entry(number).or_insert(index) == index);
+                        let (_, before) = map.replace_with(key(number), |_| written_at(index));
+                        prop_assert_eq!(before.map(|old| old.last_change), plain.insert(number, index));
                     }
                 }
                 for (map, plain) in views.iter().map(|(map, plain)| (map, plain)).chain([(&map, &plain)]) {
                     prop_assert_eq!(map.len(), plain.len());
-                    prop_assert_eq!(map.get(&key(number)).map(|stored| &stored.written.0), plain.get(&number));
+                    prop_assert_eq!(map.get(&key(number)).map(|stored| &stored.last_change), plain.get(&number));
                     prop_assert!(from(map, number).into_iter().eq(plain.clone().split_off(&number)));
                 }
             }

@@ -1,17 +1,20 @@
 //! The incremental hash of all pairs in the store, for the digest of the state.
 
-use raft_core::LogIndex;
 use raft_core::session::HashSum;
 
-use super::store::StoredValue;
+use super::stored::StoredValue;
+use crate::command::{Lifetime, RecordMeta};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PairSum(HashSum);
 
 impl PairSum {
-    pub(super) fn add(&mut self, canonical: &[u8], stored: &mut StoredValue) {
-        stored.hash = self.hash(canonical, stored);
-        self.0.add(stored.hash);
+    pub(super) fn hash(&mut self, canonical: &[u8], stored: &StoredValue) -> u128 {
+        self.0.hash(|out| write_pair(canonical, stored, out))
+    }
+
+    pub(super) fn add(&mut self, hash: u128) {
+        self.0.add(hash);
     }
 
     /// Hashes the pair again, so that damaged memory is detected.
@@ -20,24 +23,8 @@ impl PairSum {
         self.0.add(hash);
     }
 
-    /// Undoes [`remove`](Self::remove).
-    pub(super) fn put_back(&mut self, stored: &StoredValue) {
-        self.0.add(stored.hash);
-    }
-
-    pub(super) fn remove(&mut self, stored: &StoredValue) {
-        self.0.remove(stored.hash);
-    }
-
-    pub(super) fn change(&mut self, canonical: &[u8], stored: &mut StoredValue, value: &[u8], at: LogIndex) {
-        self.remove(stored);
-        stored.set_value(value);
-        stored.written = at;
-        self.add(canonical, stored);
-    }
-
-    fn hash(&mut self, canonical: &[u8], stored: &StoredValue) -> u128 {
-        self.0.hash(|out| write_pair(canonical, stored, out))
+    pub(super) fn remove(&mut self, hash: u128) {
+        self.0.remove(hash);
     }
 
     pub(super) fn to_bytes(&self) -> [u8; 16] {
@@ -53,23 +40,33 @@ fn write_pair(canonical: &[u8], stored: &StoredValue, out: &mut Vec<u8>) {
     out.extend_from_slice(canonical);
     out.extend_from_slice(&literal_header);
     out.extend_from_slice(stored.bytes());
+    // The keys of version 1 keep their hashes, so that the migration need not visit them.
+    if stored.meta != RecordMeta::FIRST {
+        let RecordMeta { create_revision, mod_revision, version, lifetime } = stored.meta;
+        out.extend_from_slice([create_revision, mod_revision, version].map(u64::to_le_bytes).as_flattened());
+        if lifetime != Lifetime::Permanent {
+            crate::codec::encode_into(&lifetime, out);
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use raft_core::LogIndex;
+
     use super::*;
 
     type KeyLiteralValue = (&'static str, Option<&'static str>, &'static str);
 
     fn stored((key, literal, value): KeyLiteralValue) -> (&'static [u8], StoredValue) {
-        (key.as_bytes(), StoredValue::new(literal.map(str::as_bytes), value.as_bytes(), LogIndex(7)))
+        (key.as_bytes(), StoredValue::new(literal.map(str::as_bytes), value.as_bytes(), LogIndex(7), RecordMeta::FIRST))
     }
 
     fn sum(pairs: &[KeyLiteralValue]) -> [u8; 16] {
         let mut sum = PairSum::default();
         for pair in pairs {
-            let (key, mut stored) = stored(*pair);
-            sum.add(key, &mut stored);
+            let (key, stored) = stored(*pair);
+            sum.add_again(key, &stored);
         }
         sum.to_bytes()
     }
@@ -80,21 +77,22 @@ mod tests {
         assert_eq!(sum(&[a, b, c]), sum(&[c, a, b]));
         let mut less = PairSum::default();
         let [_, b, _] = [a, b, c].map(|pair| {
-            let (key, mut stored) = stored(pair);
-            less.add(key, &mut stored);
-            stored
+            let (key, stored) = stored(pair);
+            less.add_again(key, &stored);
+            less.hash(key, &stored)
         });
-        less.remove(&b);
+        less.remove(b);
         assert_eq!(less.to_bytes(), sum(&[a, c]));
         assert_eq!(sum(&[]), [0; 16]);
     }
 
     #[test]
     fn any_difference_between_pairs_changes_the_sum() {
-        let mut written_later = PairSum::default();
-        let (key, mut later) = stored(("a", None, "1"));
-        written_later.add(key, &mut later);
-        written_later.change(key, &mut later, b"1", LogIndex(8));
+        let changed = |change: fn(&mut StoredValue)| {
+            let (key, mut stored) = stored(("a", None, "1"));
+            change(&mut stored);
+            PairSum::default().hash(key, &stored).to_le_bytes()
+        };
         let sums = [
             sum(&[("a", None, "1")]),
             sum(&[("ab", Some("cd"), "ef")]),
@@ -105,7 +103,11 @@ mod tests {
             sum(&[("ab", None, "")]),
             sum(&[("a", None, "1"), ("b", None, "2")]),
             sum(&[("a", None, "2"), ("b", None, "1")]),
-            written_later.to_bytes(),
+            changed(|it| it.written = LogIndex(8)),
+            changed(|it| it.meta.create_revision = 2),
+            changed(|it| it.meta.mod_revision = 2),
+            changed(|it| it.meta.version = 2),
+            changed(|it| it.meta.lifetime = Lifetime::Lease(crate::LeaseId(1))),
         ];
         for (at, one) in sums.iter().enumerate() {
             assert!(sums.iter().skip(at + 1).all(|other| one != other), "{at}");

@@ -1,16 +1,32 @@
 //! Answers queries.
 
+use std::ops::Bound;
+
+use bytes::Bytes;
 use serde::Serialize;
 
-use super::store::{Store, StoredValue, owned_value};
+use super::budget::Budget;
+use super::canonical_key::CanonicalKey;
+use super::store::Store;
+use super::stored::{Slot, StoredValue};
 use super::{KvMachine, count};
 use crate::codec;
-use crate::command::{QUERIES_MAX, Query, QueryReply, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleQuery, SingleReply};
+use crate::command::{
+    LeaseId, LeasePage, PAIR_LENGTHS_BYTES, QUERIES_MAX, Query, QueryReply, SCAN_BYTES_MAX, SCAN_PAIRS_MAX,
+    SingleQuery, SingleReply, StoreStatus,
+};
 
 impl KvMachine {
+    /// Answers a query without encoding it, for the closure of `Raft::read` or `Raft::watch`.
+    #[must_use]
+    pub fn read(&self, query: SingleQuery) -> SingleReply {
+        let Ok(reply) = self.store.answer(query, count(self.sessions.count()), &mut Budget::of_query());
+        reply
+    }
+
     /// Returns an encoded [`QueryReply`].
     pub(super) fn answer(&self, query: Query) -> Vec<u8> {
-        let reply = self.store.answer(query, count(self.sessions.count()));
+        let reply = self.store.answer(query, count(self.sessions.count()), &mut Budget::of_query());
         reply.map_or_else(|queries| self.answer_several(queries), |reply: QueryReply| reply.encode())
     }
 
@@ -24,12 +40,18 @@ impl KvMachine {
             return QueryReply::Malformed { what: "too many queries: the limit is 1024".into() }.encode();
         }
         let (mut replies, mut bytes, mut pairs) = (Vec::with_capacity(queries.len()), 0_usize, 0_usize);
+        let mut budget = Budget::of_query();
         for query in queries {
             let Ok(reply) = match query {
                 Query::Get { key } => Ok(self.answer_get(&key)),
                 // Many small pairs take far longer than one large value (fault P6).
                 Query::Scan { .. } if count(pairs) >= SCAN_PAIRS_MAX.into() => break,
-                query => self.store.answer(query, count(self.sessions.count())).map(BorrowedReply::Other),
+                Query::Range(_) | Query::Events { .. } | Query::Lease { .. } | Query::Leases { .. }
+                    if budget.is_exceeded() =>
+                {
+                    break;
+                }
+                query => self.store.answer(query, count(self.sessions.count()), &mut budget).map(BorrowedReply::Other),
             };
             if bytes > 0 && bytes.saturating_add(reply.bytes()) > SCAN_BYTES_MAX {
                 break;
@@ -46,9 +68,14 @@ impl KvMachine {
 
 impl Store {
     /// Returns the list of a [`Query::Several`] as the error, for the caller to answer.
-    pub(super) fn answer<List, Replies>(&self, query: Query<List>, sessions: u64) -> Result<QueryReply<Replies>, List> {
+    pub(super) fn answer<List, Replies>(
+        &self,
+        query: Query<List>,
+        sessions: u64,
+        budget: &mut Budget,
+    ) -> Result<QueryReply<Replies>, List> {
         Ok(match query {
-            Query::Get { key } => QueryReply::Value { value: self.get(&key).map(owned_value) },
+            Query::Get { key } => QueryReply::Value { value: self.get(&key).map(StoredValue::owned_value) },
             Query::Scan { prefix, after, limit } => self.scan(&prefix.unwrap_or_default(), after.as_deref(), limit),
             Query::Written { key } => {
                 let stored = self.get(&key);
@@ -57,7 +84,86 @@ impl Store {
             }
             Query::Size => QueryReply::Size { keys: count(self.pairs.len()), sessions },
             Query::Several { queries } => return Err(queries),
+            Query::Range(range) => {
+                self.range(&range, budget).map_or_else(QueryReply::Failed, |page| QueryReply::Range(page.into()))
+            }
+            Query::Events { keys, from, detail } => {
+                let page = self.events(&keys, from, detail, budget);
+                page.map_or_else(QueryReply::Failed, |page| QueryReply::Events(page.into()))
+            }
+            Query::Lease { id, keys_from } => {
+                QueryReply::Lease(self.lease_page(id, keys_from.as_deref(), budget).into())
+            }
+            Query::Leases { after } => {
+                let leases = self.timers.leases_after(Bound::Excluded(after)).zip(0..SCAN_PAIRS_MAX);
+                QueryReply::Leases(leases.map(|(lease, _)| lease).inspect(|_| budget.reply_with(0)).collect())
+            }
+            Query::Status => QueryReply::Status(self.status().into()),
         })
+    }
+
+    pub(super) fn status(&self) -> StoreStatus {
+        StoreStatus {
+            revision: self.revision(),
+            compact_revision: self.revisions.compacted,
+            history_bytes: count(self.history.bytes()),
+            history_bytes_max: self.revisions.history_bytes_max,
+            now: self.time.now,
+            unix: self.time.unix,
+        }
+    }
+
+    fn lease_page(&self, id: LeaseId, keys_from: Option<&[u8]>, budget: &mut Budget) -> LeasePage {
+        let mut page = LeasePage { lease: self.timers.lease(id), keys: Vec::new(), more: false };
+        let Some((attached, first)) = self.timers.keys_of(id).zip(keys_from) else { return page };
+        for canonical in attached.range::<[u8], _>((Bound::Included(first), Bound::Unbounded)) {
+            page.more = budget.is_exceeded();
+            if page.more {
+                break;
+            }
+            budget.reply_with(canonical.len());
+            page.keys.push(Bytes::copy_from_slice(canonical));
+        }
+        page
+    }
+
+    /// Whether the reply could neither be returned after `read_bytes` of other replies, nor be the expected one. Copies nothing.
+    pub(super) fn is_too_large(&self, query: &SingleQuery, expected: Option<&SingleReply>, read_bytes: usize) -> bool {
+        let bytes = || match query {
+            Query::Get { key } => self.get(key).map_or(0, |stored| stored.value().len()),
+            Query::Scan { prefix, after, limit } => {
+                let (pairs, _) = self.page(prefix.as_deref().unwrap_or_default(), after.as_deref(), *limit);
+                pairs.into_iter().map(|(canonical, stored)| stored.pair_bytes(canonical) + PAIR_LENGTHS_BYTES).sum()
+            }
+            _ => 0,
+        };
+        read_bytes > 0
+            && bytes() > SCAN_BYTES_MAX.saturating_sub(read_bytes).max(expected.map_or(0, SingleReply::bytes))
+    }
+
+    pub(super) fn scan<List>(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> QueryReply<List> {
+        let (pairs, more) = self.page(prefix, after, limit);
+        QueryReply::Page { pairs: pairs.into_iter().map(|(canonical, stored)| stored.pair(canonical)).collect(), more }
+    }
+
+    /// The pairs of a scan, and whether more follow.
+    fn page(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> (Vec<(&CanonicalKey, &StoredValue)>, bool) {
+        let start = match after {
+            Some(after) if after >= prefix => Bound::Excluded(after),
+            _ => Bound::Included(prefix),
+        };
+        let pairs_max = usize::try_from(limit.clamp(1, SCAN_PAIRS_MAX)).unwrap_or(usize::MAX);
+        let (mut pairs, mut bytes) = (Vec::new(), 0_usize);
+        for (canonical, Slot { stored, .. }) in
+            self.pairs.range(start).take_while(|(canonical, _)| canonical.starts_with(prefix))
+        {
+            bytes = bytes.saturating_add(stored.pair_bytes(canonical));
+            if !pairs.is_empty() && (pairs.len() >= pairs_max || bytes > SCAN_BYTES_MAX) {
+                return (pairs, true);
+            }
+            pairs.push((canonical, &**stored));
+        }
+        (pairs, false)
     }
 }
 

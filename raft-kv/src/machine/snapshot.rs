@@ -1,17 +1,37 @@
-//! The format of snapshots: a [`SnapshotHeader`], the sessions in the order of their ids, and the pairs in the order of
-//! their canonical keys. Each record is encoded by `codec.rs`.
+//! The format of snapshots. Each record is encoded by `codec.rs`. While version 1 is active, the marked parts are omitted.
+//!
+//! ```text
+//!     SnapshotHeader
+//!   * RevisionsHeader
+//!     sessions           in the order of their ids
+//!   * leases             in the order of their ids
+//!     pairs              in the order of their canonical keys, each with (*) its revisions and lifetime
+//!   * changes            the newest first, each with the record that it has replaced
+//! ```
+//!
+//! So each record is written once. A restore undoes all changes, and then applies them again.
 
-use raft_core::session::{SessionLimits, SessionSum, SessionTable};
-use raft_core::{Digest, FrozenState, LogIndex, RestoreError, SnapshotError, SnapshotReader, StateMachine as _};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::session::{HashSum, SessionLimits, SessionSum, SessionTable};
+use raft_core::{
+    Digest, FrozenState, LogIndex, LogTime, RestoreError, SnapshotError, SnapshotReader, StateMachine as _,
+};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-use super::KvMachine;
 use super::canonical_key::CanonicalKey;
+use super::history::{Change, hash_change};
 use super::pair_sum::PairSum;
-use super::store::{Store, StoredValue};
-use crate::codec;
+use super::store::{Revisions, Store};
+use super::stored::{Slot, StoredValue};
+use super::timers::hash_lease;
+use super::{KvMachine, count};
+use crate::codec::{self, CodecError};
+use crate::command::{Lease, RecordMeta};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SnapshotHeader {
@@ -28,83 +48,190 @@ pub(super) struct StateHeader {
     pub(super) pairs: u64,
 }
 
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct RevisionsHeader {
+    revisions: Revisions,
+    now: Duration,
+    unix: Duration,
+    leases: u64,
+    changes: u64,
+}
+
+/// The literal of a key, the value, and the height of the block that wrote the value.
+type ValueRecord<'a> = (Option<&'a Bytes>, &'a Bytes, LogIndex);
+
+/// The canonical key, the revision, and the previous record.
+type ChangeRecord<'a> = (&'a Bytes, u64, Option<(ValueRecord<'a>, RecordMeta)>);
+
+/// "kvstate" and, in the highest byte, the version of the format.
+pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x04");
+
+/// The format while version 1 of the state machine is active.
+pub(super) const FIRST_FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x03");
+
 impl StateHeader {
-    /// Does not cover the format of snapshots, so that programs with different formats agree on the digest.
-    pub(super) fn digest(&self, sessions: &SessionSum, pairs: &PairSum) -> Digest {
-        let hasher = Sha256::new().chain_update(codec::encode(self));
-        Digest(hasher.chain_update(sessions.to_bytes()).chain_update(pairs.to_bytes()).finalize().into())
+    /// Does not cover the format of snapshots, so that programs with different formats agree on the digest. `revisions` has the sums
+    /// of the leases and of the changes.
+    pub(super) fn digest(
+        &self,
+        sessions: &SessionSum,
+        pairs: &PairSum,
+        revisions: Option<(RevisionsHeader, [[u8; 16]; 2])>,
+    ) -> Digest {
+        let mut hasher = Sha256::new().chain_update(codec::encode(self)).chain_update(sessions.to_bytes());
+        hasher.update(pairs.to_bytes());
+        revisions.inspect(|revisions| hasher.update(codec::encode(revisions)));
+        Digest(hasher.finalize().into())
     }
 }
 
-/// The canonical key, its literal, the value, and the height of the block that wrote the value.
-type PairRecord<'a> = (((&'a Bytes, Option<&'a Bytes>), &'a Bytes), LogIndex);
-
-fn encode_pair(canonical: &CanonicalKey, stored: &StoredValue, out: &mut Vec<u8>) {
-    let key = (Bytes::new(canonical), stored.literal().map(Bytes::new));
-    let record: PairRecord<'_> = ((key, Bytes::new(stored.value())), stored.written);
-    codec::encode_into(&record, out);
+impl RevisionsHeader {
+    pub(super) fn of(store: &Store) -> Option<Self> {
+        let (LogTime { now, unix }, leases, changes) =
+            (store.time, count(store.timers.lease_count()), store.history.len());
+        store.has_revisions.then_some(Self { revisions: store.revisions, now, unix, leases, changes })
+    }
 }
-
-/// "kvstate" and, in the highest byte, the version of the format.
-pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x03");
 
 /// The stream hashes everything that it writes. If the result is not the digest of the state, the memory is damaged
 /// (fault I12).
 pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
-    let (state, digest, pairs) = (machine.state_header(), machine.digest(), machine.store.pairs.freeze());
+    let store = &machine.store;
+    let (state, header, digest) = (machine.state_header(), RevisionsHeader::of(store), machine.digest());
+    let (pairs, history) = (store.pairs.freeze(), store.history.freeze());
     let sessions: Vec<_> = machine.sessions.shared().collect();
+    let leases: Vec<Lease> = store.timers.leases_after(Bound::Unbounded).collect();
     FrozenState::stream(move |out| {
-        let (mut session_sum, mut pair_sum) = (SessionSum::default(), PairSum::default());
-        let mut record = codec::encode(&SnapshotHeader { format: FORMAT, state });
-        out.append(&record)?;
+        let (mut session_sum, mut pair_sum, mut lease_sum, mut change_sum) =
+            <(SessionSum, PairSum, HashSum, HashSum)>::default();
+        let mut record = Vec::new();
+        let mut write = |encode: &mut dyn FnMut(&mut Vec<u8>)| {
+            record.clear();
+            encode(&mut record);
+            out.append(&record)
+        };
+        let format = if header.is_some() { FORMAT } else { FIRST_FORMAT };
+        write(&mut |out| encode_with(&SnapshotHeader { format, state }, header.as_ref(), out))?;
         for (id, session) in sessions {
             session_sum.add(id, &session);
-            record.clear();
-            session.encode_into(id, &mut record);
-            out.append(&record)?;
+            write(&mut |out| session.encode_into(id, out))?;
         }
-        for (canonical, stored) in pairs.iter() {
+        for lease in leases {
+            let hash = hash_lease(&mut lease_sum, &lease);
+            lease_sum.add(hash);
+            write(&mut |out| _ = codec::encode_into(&lease, out))?;
+        }
+        for (canonical, Slot { stored, .. }) in pairs.iter() {
             pair_sum.add_again(canonical, stored);
-            record.clear();
-            encode_pair(canonical, stored, &mut record);
-            out.append(&record)?;
+            write(&mut |out| {
+                encode_with(&(Bytes::new(canonical), value_record(stored)), header.map(|_| &stored.meta), out)
+            })?;
         }
-        if state.digest(&session_sum, &pair_sum) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
+        for Change { canonical, revision, before, .. } in history.iter().flat_map(|chunk| chunk.iter()).rev() {
+            let before_hash = before.as_ref().map_or(0, |stored| pair_sum.hash(canonical, stored));
+            let hash = hash_change(&mut change_sum, canonical, *revision, before_hash);
+            change_sum.add(hash);
+            let change: ChangeRecord<'_> =
+                (Bytes::new(canonical), *revision, before.as_ref().map(|it| (value_record(it), it.meta)));
+            write(&mut |out| _ = codec::encode_into(&change, out))?;
+        }
+        let revisions = header.map(|header| (header, [lease_sum.to_bytes(), change_sum.to_bytes()]));
+        if state.digest(&session_sum, &pair_sum, revisions) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
     })
 }
 
-/// Accepts only bytes that [`freeze`] can write.
+fn encode_with(record: &impl Serialize, since_version_2: Option<&impl Serialize>, out: &mut Vec<u8>) {
+    codec::encode_into(record, out);
+    since_version_2.inspect(|addition| _ = codec::encode_into(addition, out));
+}
+
+fn value_record(stored: &StoredValue) -> ValueRecord<'_> {
+    (stored.literal().map(Bytes::new), Bytes::new(stored.value()), stored.written)
+}
+
+/// Accepts only bytes that [`freeze`] can write. No memory is reserved for the claimed numbers, which may be wrong (fault N1).
 pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<(Store, SessionTable), RestoreError> {
     let SnapshotHeader { format, state } = snapshot.record(|bytes| codec::decode_next(bytes))?;
-    if format != FORMAT {
-        return Err(RestoreError { what: format_error(format) });
-    }
-    // No memory is reserved for the claimed numbers, which may be wrong (fault N1).
+    let header: Option<RevisionsHeader> = match format {
+        FIRST_FORMAT => None,
+        FORMAT => Some(snapshot.record(|bytes| codec::decode_next(bytes))?),
+        _ => return Err(RestoreError { what: format_error(format) }),
+    };
     let sessions = SessionTable::decode(state.limits, state.opened, state.sessions, snapshot)?;
-    let (mut store, mut previous) = (Store::default(), None);
-    for _ in 0..state.pairs {
-        let (canonical, stored) = snapshot.record(decode_pair)?;
-        if previous.replace(canonical.clone()).is_some_and(|previous| previous >= canonical) {
-            return Err(RestoreError { what: "the keys are not in order".into() });
+    let mut store = Store::default();
+    if let Some(RevisionsHeader { revisions, now, unix, leases, .. }) = header {
+        (store.has_revisions, store.revisions, store.time) = (true, revisions, LogTime { now, unix });
+        require(
+            revisions.removed <= revisions.compacted && revisions.compacted <= revisions.committed,
+            "invalid revisions",
+        )?;
+        let mut previous = None;
+        for _ in 0..leases {
+            let lease: Lease = snapshot.record(|bytes| codec::decode_next(bytes))?;
+            require(previous.replace(lease.id) < Some(lease.id), "the leases are not in order")?;
+            store.timers.set_lease(lease);
         }
-        store.insert(canonical, stored);
     }
-    if !snapshot.is_at_end()? {
-        return Err(RestoreError { what: "unexpected bytes at its end".into() });
+    let mut previous = None;
+    for _ in 0..state.pairs {
+        let (canonical, stored) = snapshot.record(|bytes| decode_pair(bytes, header.is_some(), &mut store.sum))?;
+        require(previous.replace(canonical.clone()).is_none_or(|it| it < canonical), "the keys are not in order")?;
+        store.set(&canonical, Some(Slot { stored, last_change: 0 }));
     }
+    read_history(snapshot, header.map_or(0, |header| header.changes), &mut store)?;
+    require(snapshot.is_at_end()?, "unexpected bytes at its end")?;
     Ok((store, sessions))
 }
 
-fn decode_pair(bytes: &mut &[u8]) -> Result<(CanonicalKey, StoredValue), codec::CodecError> {
-    let (((canonical, literal), value), written): PairRecord<'_> = codec::decode_next(bytes)?;
-    Ok((canonical[..].into(), StoredValue::new(literal.map(|literal| &literal[..]), value, written)))
+fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Store) -> Result<(), RestoreError> {
+    let (mut undone, mut newest) = (Vec::new(), store.revisions.committed);
+    for _ in 0..changes {
+        let (canonical, revision, before) = snapshot.record(|bytes| {
+            let (canonical, revision, before): ChangeRecord<'_> = codec::decode_next(bytes)?;
+            let before = before.map(|(value, meta)| stored_value(canonical, value, meta, &mut store.sum));
+            Ok::<_, CodecError>((CanonicalKey::from(&canonical[..]), revision, before))
+        })?;
+        require(store.revisions.removed < revision && revision <= newest, "the changes are not in order")?;
+        newest = revision;
+        let existed = before.is_some();
+        let after = store.set(&canonical, before.map(|stored| Slot { stored, last_change: 0 }));
+        require(existed || after.is_some(), "a change has no effect")?;
+        undone.push((canonical, revision, after.map(|slot| slot.stored)));
+    }
+    for (canonical, revision, after) in undone.into_iter().rev() {
+        let last_change = store.history.end();
+        let before = store.set(&canonical, after.clone().map(|stored| Slot { stored, last_change }));
+        store.history.push(canonical, revision, before, after);
+    }
+    Ok(())
+}
+
+fn decode_pair(
+    bytes: &mut &[u8],
+    has_meta: bool,
+    sum: &mut PairSum,
+) -> Result<(CanonicalKey, Arc<StoredValue>), CodecError> {
+    let (canonical, value): (&Bytes, ValueRecord<'_>) = codec::decode_next(bytes)?;
+    let meta = if has_meta { codec::decode_next(bytes)? } else { RecordMeta::FIRST };
+    Ok((canonical[..].into(), stored_value(canonical, value, meta, sum)))
+}
+
+fn stored_value(canonical: &[u8], record: ValueRecord<'_>, meta: RecordMeta, sum: &mut PairSum) -> Arc<StoredValue> {
+    let (literal, value, written) = record;
+    let mut stored = StoredValue::new(literal.map(|literal| &literal[..]), value, written, meta);
+    stored.hash = sum.hash(canonical, &stored);
+    stored.into()
+}
+
+fn require(condition: bool, what: &str) -> Result<(), RestoreError> {
+    if condition { Ok(()) } else { Err(RestoreError { what: what.into() }) }
 }
 
 fn format_error(found: u64) -> String {
     let [name @ .., version] = found.to_le_bytes();
     let [expected_name @ .., expected] = FORMAT.to_le_bytes();
     if name == expected_name {
-        format!("its format has version {version}, and this program reads version {expected}")
+        format!("its format has version {version}, and this program reads versions 3 to {expected}")
     } else {
         "it is not a snapshot of the key-value machine".into()
     }

@@ -1,312 +1,223 @@
-//! An ordered map from canonical keys to values, and the operations on it.
+//! An ordered map from canonical keys to records, with its history and its timers.
+//!
+//! This file has the changes of single keys, and keeps all parts consistent. A command makes any number of them, and then ends with
+//! [`commit`](Store::commit) or [`roll_back`](Store::roll_back). `operations.rs` has the commands, and `queries.rs` the reads.
+//!
+//! While version 1 is active, the revision stays at 1, and the history is dropped after each command. The digests and snapshots are then
+//! those of the older releases.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use raft_core::LogIndex;
+use raft_core::{LogIndex, LogTime};
+use serde::{Deserialize, Serialize};
 
-use super::ValueEquality;
 use super::canonical_key::CanonicalKey;
+use super::count;
+use super::history::History;
 use super::pair_map::PairMap;
 use super::pair_sum::PairSum;
-use crate::command::{
-    Key, Operation, OperationOutcome, PAIR_LENGTHS_BYTES, Pair, Query, QueryReply, SCAN_BYTES_MAX, SCAN_PAIRS_MAX,
-    SingleOperation, SingleQuery, SingleReply, Value,
-};
+use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
+use super::timers::Timers;
+use crate::command::{HISTORY_BYTES_DEFAULT, HISTORY_BYTES_MAX, Key, Lease, LeaseId, Lifetime, RecordMeta, StoreError};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Store {
     pub(super) pairs: PairMap,
     /// Invariant: the sum of all `pairs`.
     pub(super) sum: PairSum,
-    /// Invariant: the length of all canonical keys, literals and values.
+    /// Invariant: the sum of the sizes of all `pairs`.
     bytes: usize,
+    pub(super) history: History,
+    /// The number of changes that the current command has made.
+    uncommitted: usize,
+    pub(super) timers: Timers,
+    /// Whether version 2 is active.
+    pub(super) has_revisions: bool,
+    pub(super) revisions: Revisions,
+    pub(super) time: LogTime,
 }
 
-/// The inputs of an operation besides the store.
-pub(super) struct ApplyContext {
-    pub(super) at: LogIndex,
-    pub(super) sessions: u64,
-    pub(super) values_equal: ValueEquality,
+/// Invariant: `removed <= compacted <= committed`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Revisions {
+    /// The revision of the last complete command that has changed a key.
+    pub(super) committed: u64,
+    /// The oldest revision that may be read.
+    pub(super) compacted: u64,
+    /// The history has exactly the changes after this revision.
+    pub(super) removed: u64,
+    pub(super) history_bytes_max: u64,
 }
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct StoredValue {
-    /// The literal, if any, followed by the value: one allocation for both.
-    bytes: StoredBytes,
-    literal_bytes: Option<u32>,
-    pub(super) written: LogIndex,
-    /// The hash in the store's sum, so that removing the pair needs no hashing. 0 until it is in the store.
-    pub(super) hash: u128,
-}
-
-/// Long values are shared, so that a small command cannot cause a long copy for an undo or for a snapshot (fault P6).
-#[derive(Clone, Debug)]
-enum StoredBytes {
-    Short(Box<[u8]>),
-    /// A `Vec` keeps the pointer thin, so that both variants fit into two words.
-    Long(Arc<Vec<u8>>),
-}
-
-impl Default for StoredBytes {
+impl Default for Revisions {
     fn default() -> Self {
-        Self::Short(Box::default())
-    }
-}
-
-impl From<Vec<u8>> for StoredBytes {
-    fn from(bytes: Vec<u8>) -> Self {
-        if bytes.len() <= SHORT_BYTES_MAX { Self::Short(bytes.into()) } else { Self::Long(bytes.into()) }
-    }
-}
-
-impl StoredValue {
-    /// The codec limits the length of a literal, so it fits in a `u32`.
-    pub(super) fn new(literal: Option<&[u8]>, value: &[u8], written: LogIndex) -> Self {
-        let bytes = [literal.unwrap_or_default(), value].concat().into();
-        let literal_bytes = literal.map(|literal| u32::try_from(literal.len()).unwrap_or(u32::MAX));
-        Self { bytes, literal_bytes, written, hash: 0 }
-    }
-
-    pub(super) fn literal(&self) -> Option<&[u8]> {
-        self.literal_bytes.map(|_| self.parts().0)
-    }
-
-    pub(super) fn value(&self) -> &[u8] {
-        self.parts().1
-    }
-
-    pub(super) fn bytes(&self) -> &[u8] {
-        match &self.bytes {
-            StoredBytes::Short(bytes) => bytes,
-            StoredBytes::Long(bytes) => bytes,
-        }
-    }
-
-    pub(super) fn checksum(&self) -> u64 {
-        u64::try_from(self.hash >> 64).unwrap_or_default()
-    }
-
-    pub(super) fn set_value(&mut self, value: &[u8]) {
-        let literal_bytes = self.parts().0.len();
-        let unshared = match &mut self.bytes {
-            StoredBytes::Short(bytes) => Some(&mut bytes[..]),
-            StoredBytes::Long(bytes) => Arc::get_mut(bytes).map(Vec::as_mut_slice),
-        };
-        match unshared.and_then(|bytes| bytes.get_mut(literal_bytes..)) {
-            Some(before) if before.len() == value.len() => before.copy_from_slice(value),
-            _ => self.bytes = [self.parts().0, value].concat().into(),
-        }
-    }
-
-    fn parts(&self) -> (&[u8], &[u8]) {
-        let literal_bytes = self.literal_bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(0);
-        self.bytes().split_at_checked(literal_bytes).unwrap_or_default()
+        Self { committed: 1, compacted: 0, removed: 0, history_bytes_max: HISTORY_BYTES_DEFAULT }
     }
 }
 
 impl Store {
-    /// An estimate of the memory, which is also more than the pairs need in a snapshot.
+    /// An estimate of the memory, which is also more than a snapshot needs.
     pub(super) fn size(&self) -> usize {
-        self.bytes.saturating_add(self.pairs.len().saturating_mul(PAIR_OVERHEAD_BYTES))
+        let leases = self.timers.lease_count().saturating_mul(TIMER_BYTES * 2);
+        self.bytes.saturating_add(self.history.bytes()).saturating_add(leases)
     }
 
-    pub(super) fn apply(&mut self, operation: Operation<&[u8]>, context: &ApplyContext) -> OperationOutcome {
-        self.apply_single(operation, context).unwrap_or_else(|operations| self.apply_transaction(operations, context))
+    /// Includes the changes of the current command.
+    pub(super) fn revision(&self) -> u64 {
+        self.revisions.committed.saturating_add((self.has_revisions && self.uncommitted > 0).into())
     }
 
-    /// Returns the list of a transaction as the error, for the caller to apply.
-    fn apply_single<List, Outcomes>(
-        &mut self,
-        operation: Operation<&[u8], List>,
-        context: &ApplyContext,
-    ) -> Result<OperationOutcome<Outcomes>, List> {
-        let at = context.at;
-        Ok(match operation {
-            Operation::Put { key, value } => {
-                self.put(key, value.0, at);
-                OperationOutcome::Success
-            }
-            Operation::Delete { key } => OperationOutcome::Deleted { existed: self.remove(key.canonical) },
-            Operation::CompareAndSwap { key, expected, new } => match self.get(key.canonical) {
-                Some(stored) if (context.values_equal)(stored.value(), expected.0) => {
-                    self.put(key, new.0, at);
-                    OperationOutcome::Swapped
-                }
-                Some(stored) => {
-                    raft_core::mark!(SwapRefused);
-                    OperationOutcome::NotSwapped { actual: Some(owned_value(stored)) }
-                }
-                None => OperationOutcome::NotSwapped { actual: None },
-            },
-            Operation::Transaction { operations } => return Err(operations),
-            Operation::Add { key, amount } => {
-                let stored = self.get(key.canonical);
-                let Some((sum, value)) = Value::plus(stored.map(StoredValue::value), amount) else {
-                    return Ok(OperationOutcome::NotAdded);
-                };
-                self.put(key, &value.0, at);
-                OperationOutcome::Added { sum }
-            }
-            Operation::Read { query, expected } => {
-                let Ok(reply) = self.answer(*query, context.sessions);
-                OperationOutcome::Read { is_expected: expected.is_none_or(|expected| reply == *expected), reply }
-            }
-            Operation::PutIf { key, value, exists } => {
-                let stored = exists == self.get(key.canonical).is_some();
-                if stored {
-                    self.put(key, value.0, at);
-                }
-                OperationOutcome::PutIf { stored }
-            }
-        })
-    }
-
-    fn apply_transaction(
-        &mut self,
-        operations: Vec<SingleOperation<&[u8]>>,
-        context: &ApplyContext,
-    ) -> OperationOutcome {
-        let mut outcomes = Vec::with_capacity(operations.len());
-        let mut read_bytes = 0_usize;
-        // Only the operations before the last condition may have to be undone.
-        let last = operations.iter().rposition(SingleOperation::is_condition).unwrap_or(0);
-        // One copy per key, not per operation: a short transaction can write a key with a large value many times.
-        let mut originals: BTreeMap<&[u8], Option<StoredValue>> = BTreeMap::new();
-        for (index, operation) in operations.into_iter().enumerate() {
-            if let Some(Key { canonical, .. }) = operation.key().filter(|_| index < last) {
-                originals.entry(canonical).or_insert_with(|| self.get(canonical).cloned());
-            }
-            let Ok(mut outcome) = match &operation {
-                Operation::Read { query, expected } if self.is_too_large(query, expected.as_deref(), read_bytes) => {
-                    Ok(OperationOutcome::Read { reply: TOO_LARGE, is_expected: expected.is_none() })
-                }
-                _ => self.apply_single(operation, context),
-            };
-            if let OperationOutcome::Read { reply, .. } = &mut outcome {
-                let bytes = read_bytes.saturating_add(SingleReply::bytes(reply));
-                if read_bytes > 0 && bytes > SCAN_BYTES_MAX {
-                    *reply = TOO_LARGE;
-                } else {
-                    read_bytes = bytes;
-                }
-            }
-            let has_failed = matches!(
-                outcome,
-                OperationOutcome::NotSwapped { .. } | OperationOutcome::Read { is_expected: false, .. }
-            );
-            outcomes.push(outcome);
-            if has_failed {
-                self.roll_back(originals);
-                return OperationOutcome::Transaction { committed: false, outcomes };
-            }
-        }
-        OperationOutcome::Transaction { committed: true, outcomes }
-    }
-
-    /// Whether the reply could neither be returned after `read_bytes` of other replies, nor be the expected one. Copies nothing.
-    pub(super) fn is_too_large(&self, query: &SingleQuery, expected: Option<&SingleReply>, read_bytes: usize) -> bool {
-        let bytes = || match query {
-            Query::Get { key } => self.get(key).map_or(0, |stored| stored.value().len()),
-            Query::Scan { prefix, after, limit } => {
-                let (pairs, _) = self.page(prefix.as_deref().unwrap_or_default(), after.as_deref(), *limit);
-                pairs.into_iter().map(|(canonical, stored)| pair_bytes(canonical, stored) + PAIR_LENGTHS_BYTES).sum()
-            }
-            Query::Size | Query::Written { .. } | Query::Several { .. } => 0,
-        };
-        read_bytes > 0
-            && bytes() > SCAN_BYTES_MAX.saturating_sub(read_bytes).max(expected.map_or(0, SingleReply::bytes))
-    }
-
-    fn roll_back(&mut self, originals: BTreeMap<&[u8], Option<StoredValue>>) {
-        for (canonical, stored) in originals {
-            self.remove(canonical);
-            if let Some(stored) = stored {
-                self.sum.put_back(&stored);
-                self.insert_summed(canonical.into(), stored);
-            }
+    pub(super) fn begin_revisions(&mut self) {
+        self.has_revisions = true;
+        // The existing keys have revision 1, but no events.
+        if self.pairs.len() > 0 {
+            (self.revisions.compacted, self.revisions.removed) = (1, 1);
         }
     }
 
     pub(super) fn get(&self, canonical: &[u8]) -> Option<&StoredValue> {
-        self.pairs.get(canonical)
+        self.pairs.get(canonical).map(|slot| &*slot.stored)
     }
 
-    fn put(&mut self, Key { canonical, literal }: Key<&[u8]>, value: &[u8], at: LogIndex) {
-        let (stored, is_new) = self.pairs.get_or_insert_with(canonical.into(), || StoredValue::new(literal, value, at));
-        if is_new {
-            self.sum.add(canonical, stored);
-        } else {
-            self.bytes = self.bytes.saturating_sub(pair_bytes(canonical, stored));
-            self.sum.change(canonical, stored, value, at);
-        }
-        self.bytes = self.bytes.saturating_add(pair_bytes(canonical, stored));
+    /// `lifetime` is `None` to keep that of the key.
+    pub(super) fn put(&mut self, key: &Key<&[u8]>, value: &[u8], lifetime: Option<Lifetime>, at: LogIndex) {
+        let (canonical, revision, last_change) =
+            (CanonicalKey::from(key.canonical), self.open_revision(), self.history.end());
+        let (after, before) = self.pairs.replace_with(canonical.clone(), |before| {
+            let before = before.map(|slot| &*slot.stored);
+            let old = before.map(|stored| stored.meta).filter(|_| self.has_revisions);
+            let meta = RecordMeta {
+                create_revision: old.map_or(revision, |old| old.create_revision),
+                mod_revision: revision,
+                version: old.map_or(1, |old| old.version.saturating_add(1)),
+                lifetime: lifetime.or(old.map(|old| old.lifetime)).unwrap_or(Lifetime::Permanent),
+            };
+            let mut stored = StoredValue::new(before.map_or(key.literal, StoredValue::literal), value, at, meta);
+            stored.hash = self.sum.hash(key.canonical, &stored);
+            Slot { stored: Arc::new(stored), last_change }
+        });
+        self.account(&canonical, before.as_ref(), Some(&after.stored));
+        self.history.push(canonical, revision, before, Some(after.stored));
     }
 
-    /// The key must be new.
-    pub(super) fn insert(&mut self, canonical: CanonicalKey, mut stored: StoredValue) {
-        self.sum.add(&canonical, &mut stored);
-        self.insert_summed(canonical, stored);
+    /// Returns whether the key existed.
+    pub(super) fn remove(&mut self, canonical: CanonicalKey) -> bool {
+        let Some(before) = self.set(&canonical, None) else { return false };
+        let revision = self.open_revision();
+        self.history.push(canonical, revision, Some(before), None);
+        true
     }
 
-    fn insert_summed(&mut self, canonical: CanonicalKey, stored: StoredValue) {
-        self.bytes = self.bytes.saturating_add(pair_bytes(&canonical, &stored));
-        self.pairs.get_or_insert_with(canonical, || stored);
-    }
-
-    fn remove(&mut self, canonical: &[u8]) -> bool {
-        let removed = self.pairs.remove(&canonical.into());
-        if let Some(stored) = &removed {
-            self.sum.remove(stored);
-            self.bytes = self.bytes.saturating_sub(pair_bytes(canonical, stored));
-        }
-        removed.is_some()
-    }
-
-    pub(super) fn scan<List>(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> QueryReply<List> {
-        let (pairs, more) = self.page(prefix, after, limit);
-        QueryReply::Page { pairs: pairs.into_iter().map(pair).collect(), more }
-    }
-
-    /// The pairs of a scan, and whether more follow.
-    fn page(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> (Vec<(&CanonicalKey, &StoredValue)>, bool) {
-        let start = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            _ => Bound::Included(prefix),
+    /// Replaces the state of a key without a change in the history. Returns the previous state.
+    pub(super) fn set(&mut self, canonical: &CanonicalKey, slot: Option<Slot>) -> Option<Slot> {
+        let after = slot.as_ref().map(|slot| slot.stored.clone());
+        let before = match slot {
+            Some(slot) => self.pairs.replace_with(canonical.clone(), |_| slot).1,
+            None => self.pairs.remove(canonical),
         };
-        let pairs_max = usize::try_from(limit.clamp(1, SCAN_PAIRS_MAX)).unwrap_or(usize::MAX);
-        let (mut pairs, mut bytes) = (Vec::new(), 0_usize);
-        for (canonical, stored) in self.pairs.range(start).take_while(|(canonical, _)| canonical.starts_with(prefix)) {
-            bytes = bytes.saturating_add(pair_bytes(canonical, stored));
-            if !pairs.is_empty() && (pairs.len() >= pairs_max || bytes > SCAN_BYTES_MAX) {
-                return (pairs, true);
-            }
-            pairs.push((canonical, stored));
+        self.account(canonical, before.as_ref(), after.as_deref());
+        before
+    }
+
+    fn account(&mut self, canonical: &CanonicalKey, before: Option<&Slot>, after: Option<&StoredValue>) {
+        if let Some(Slot { stored, .. }) = before {
+            self.sum.remove(stored.hash);
+            self.bytes = self.bytes.saturating_sub(size_of_pair(canonical, stored));
+            self.timers.remove_key(canonical, stored.meta.lifetime);
         }
-        (pairs, false)
+        if let Some(stored) = after {
+            self.sum.add(stored.hash);
+            self.bytes = self.bytes.saturating_add(size_of_pair(canonical, stored));
+            self.timers.add_key(canonical, stored.meta.lifetime);
+        }
+    }
+
+    /// Counts a change of the current command, and returns its revision.
+    fn open_revision(&mut self) -> u64 {
+        self.uncommitted = self.uncommitted.saturating_add(1);
+        self.revision()
+    }
+
+    pub(super) fn commit(&mut self) {
+        (self.revisions.committed, self.uncommitted) = (self.revision(), 0);
+        if !self.has_revisions {
+            return self.history.remove_until(u64::MAX);
+        }
+        while count(self.history.bytes()) > self.revisions.history_bytes_max
+            && let Some(oldest) = self.history.oldest_revision()
+        {
+            self.history.remove_until(oldest);
+            (self.revisions.compacted, self.revisions.removed) = (oldest, oldest);
+        }
+    }
+
+    pub(super) fn roll_back(&mut self) {
+        for _ in 0..std::mem::take(&mut self.uncommitted) {
+            if let Some(change) = self.history.pop_newest() {
+                self.set(&change.canonical, change.before.map(|stored| Slot { stored, last_change: change.previous }));
+            }
+        }
+    }
+
+    pub(super) fn compact(&mut self, revision: u64) -> Result<(), StoreError> {
+        let Revisions { committed, compacted, .. } = self.revisions;
+        if revision <= compacted {
+            return Err(StoreError::Compacted { oldest: compacted.saturating_add(1) });
+        } else if revision > committed {
+            return Err(StoreError::FutureRevision { newest: committed });
+        }
+        (self.revisions.compacted, self.revisions.removed) = (revision, revision.saturating_sub(1));
+        self.history.remove_until(self.revisions.removed);
+        Ok(())
+    }
+
+    pub(super) fn limit_history(&mut self, bytes: u64) {
+        self.revisions.history_bytes_max = bytes.min(HISTORY_BYTES_MAX);
+    }
+
+    pub(super) fn start_lease(&mut self, id: LeaseId, ttl: std::time::Duration) -> Lease {
+        let lease = Lease { id, ttl, deadline: self.time.now.saturating_add(ttl) };
+        self.timers.set_lease(lease);
+        lease
+    }
+
+    /// Returns the number of deleted keys.
+    pub(super) fn revoke_lease(&mut self, id: LeaseId) -> Result<usize, StoreError> {
+        self.timers.remove_lease(id).ok_or(StoreError::LeaseNotFound(id))?;
+        let keys = self.timers.keys_of(id).cloned().unwrap_or_default();
+        Ok(keys.into_iter().map(|canonical| usize::from(self.remove(canonical))).sum())
+    }
+
+    /// Fires the timers that are due. Each lease has a revision of its own, and the keys with deadlines share one. If there are too
+    /// many, the next entries continue (fault P6).
+    pub(super) fn advance(&mut self, time: LogTime) {
+        self.time = time;
+        let mut expired = 0_usize;
+        while expired < EXPIRED_PER_ENTRY
+            && let Some(id) = self.timers.due_lease(time.now)
+        {
+            expired = expired.saturating_add(self.revoke_lease(id).unwrap_or(0).max(1));
+            self.commit();
+        }
+        for _ in expired..EXPIRED_PER_ENTRY {
+            let Some(canonical) = self.timers.due_key(time.now) else { break };
+            self.remove(canonical);
+        }
+        self.commit();
     }
 }
 
-fn pair_bytes(canonical: &[u8], stored: &StoredValue) -> usize {
-    canonical.len().saturating_add(stored.bytes().len())
+fn size_of_pair(canonical: &[u8], stored: &StoredValue) -> usize {
+    let timer =
+        if stored.meta.lifetime == Lifetime::Permanent { 0 } else { canonical.len().saturating_add(TIMER_BYTES) };
+    stored.pair_bytes(canonical).saturating_add(SLOT_BYTES + STORED_OVERHEAD_BYTES).saturating_add(timer)
 }
 
-pub(super) fn pair((canonical, stored): (&CanonicalKey, &StoredValue)) -> Pair {
-    let literal = stored.literal().map(Bytes::copy_from_slice);
-    Pair { key: Key { canonical: Bytes::copy_from_slice(canonical), literal }, value: owned_value(stored) }
-}
+/// The memory of a key in a node of the tree, which may be only half full.
+const SLOT_BYTES: usize = 80;
 
-pub(super) fn owned_value(stored: &StoredValue) -> Value {
-    Value(Bytes::copy_from_slice(stored.value()))
-}
+/// The same for the index of the timers.
+const TIMER_BYTES: usize = 80;
 
-const SHORT_BYTES_MAX: usize = 1 << 10;
-
-/// The memory of a pair besides its bytes: 72 bytes in a node of the tree, which may be only half full.
-const PAIR_OVERHEAD_BYTES: usize = 144;
-
-const TOO_LARGE: SingleReply =
-    QueryReply::Malformed { what: Cow::Borrowed("the replies are too large: the limit is 1 MiB") };
+/// Takes about two milliseconds.
+const EXPIRED_PER_ENTRY: usize = 4096;

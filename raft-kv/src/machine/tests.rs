@@ -4,14 +4,18 @@ use raft_core::session::{OUTSTANDING_MAX, session_id};
 use raft_core::{LogIndex, SnapshotError, Term};
 use sha2::{Digest as _, Sha256};
 
-use super::snapshot::{FORMAT, SnapshotHeader};
+use super::snapshot::{FIRST_FORMAT, SnapshotHeader};
+use super::stored::Slot;
 use super::*;
 use crate::command::OperationOutcome::{Added, Deleted, NotAdded, NotSwapped, Success, Swapped, Transaction};
 use crate::command::{
     KEY_BYTES_MAX, Key, KvCommand, KvReply, OperationOutcome, QUERIES_MAX, SCAN_BYTES_MAX, SingleOperation,
-    SingleOutcome, SingleQuery, SingleReply, VALUE_BYTES_MAX,
+    SingleOutcome, SingleQuery, SingleReply,
 };
 use crate::literal::Literal;
+
+/// These tests run with version 1, and those in `revision_model.rs` with version 2.
+const VALUE_BYTES_MAX: usize = 1 << 20;
 
 const CLIENT: u64 = 7001;
 
@@ -458,7 +462,7 @@ fn s6_the_error_for_another_snapshot_format_names_it() {
         snapshot[at] = byte;
         KvMachine::default().restore_from(&snapshot).unwrap_err().what
     };
-    assert_eq!(refused(7, 1), "its format has version 1, and this program reads version 3");
+    assert_eq!(refused(7, 1), "its format has version 1, and this program reads versions 3 to 4");
     assert_eq!(refused(0, b'x'), "it is not a snapshot of the key-value machine");
 }
 
@@ -495,7 +499,12 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
     let good = run.machine.encoded();
     let set = |run: &mut Run, value: &str| {
         let canonical = key_of("'b'").canonical[..].into();
-        run.machine.store.pairs.get_or_insert_with(canonical, StoredValue::default).0.set_value(&value_of(value).0);
+        run.machine.store.pairs.replace_with(canonical, |slot| {
+            let Slot { stored, last_change } = slot.unwrap();
+            let mut damaged = StoredValue::new(stored.literal(), &value_of(value).0, stored.written, stored.meta);
+            damaged.hash = stored.hash;
+            Slot { stored: damaged.into(), last_change: *last_change }
+        });
     };
     set(&mut run, "3");
     assert_eq!(run.machine.digest(), intact, "the incremental digest does not notice");
@@ -543,7 +552,7 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
     let pair = |key: &'static str| codec::encode(&(Pair { key: raw_key(key), value: raw_value("v") }, 1_u64));
     let restore = |opened: u64, sessions: &[Vec<u8>], pairs: &[Vec<u8>]| {
         let state = StateHeader { limits, opened, sessions: count(sessions.len()), pairs: count(pairs.len()) };
-        let header = SnapshotHeader { format: FORMAT, state };
+        let header = SnapshotHeader { format: FIRST_FORMAT, state };
         let snapshot = [codec::encode(&header), sessions.concat(), pairs.concat()].concat();
         let mut machine = KvMachine::default();
         let restored = machine.restore_from(&snapshot).map_err(|error| error.what);
@@ -568,7 +577,7 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
         assert!(restore(opened, &sessions, &pairs).is_err(), "{opened} {sessions:?} {pairs:?}");
     }
     let state = StateHeader { limits, opened: 0, sessions: u64::MAX, pairs: u64::MAX };
-    let endless = SnapshotHeader { format: FORMAT, state };
+    let endless = SnapshotHeader { format: FIRST_FORMAT, state };
     assert!(KvMachine::default().restore_from(&codec::encode(&endless)).is_err());
 }
 

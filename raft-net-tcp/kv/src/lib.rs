@@ -17,10 +17,12 @@ mod history;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
+mod local;
 #[allow(missing_docs, reason = "its types are private without the feature `internals`")]
 mod proofs;
 mod resp;
 mod server;
+mod watchers;
 
 pub use client::{KvClient, ScanPage, VerifiedHead};
 pub use error::{HistoryError, KvError, RewrittenHistory};

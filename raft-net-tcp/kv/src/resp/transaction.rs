@@ -117,6 +117,7 @@ impl RedisTransaction {
                     | Operation::Add { key, .. },
                     _,
                 ) => key,
+                _ => continue,
             };
             self.has_seen_created_key |= self.missing.contains(&key.canonical);
         }

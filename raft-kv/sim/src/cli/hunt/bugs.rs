@@ -378,7 +378,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "let before = std::mem::replace(&mut self.store, store);
         for (key, stored) in before.pairs.iter() {
             if self.store.get(key).is_none() {
-                self.store.insert(key.clone(), stored.clone());
+                self.store.set(key, Some(stored.clone()));
             }
         }",
             ),
@@ -610,12 +610,12 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("requests.drain(..);", "requests.drain(..).rev();"),
         SeededBug::new("SwapIgnoresExpected", "I14")
             .effect("Compare-and-swap swaps whatever the current value is: the history of the clients is not linearizable.")
-            .in_file("raft-kv/src/machine/store.rs")
-            .replace("(context.values_equal)(stored.value(), expected.0)", "true"),
+            .in_file("raft-kv/src/machine/operations.rs")
+            .replace("(self.values_equal)(stored.value(), expected)", "true"),
         SeededBug::new("DeleteKeepsKey", "I14")
             .effect("A deleted key still exists: the history of the clients is not linearizable.")
-            .in_file("raft-kv/src/machine/store.rs")
-            .replace("existed: self.remove(key.canonical)", "existed: self.get(key.canonical).is_some()"),
+            .in_file("raft-kv/src/machine/operations.rs")
+            .replace("existed: self.store.remove(key.canonical.into())", "existed: self.store.get(key.canonical).is_some()"),
         SeededBug::new("CommitNotAnnounced", "I17")
             .effect("A heartbeat carries no commit index: without further writes, followers never apply the last entries.")
             .in_file("raft-core/src/node/output.rs")

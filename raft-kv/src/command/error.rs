@@ -1,0 +1,46 @@
+//! Reasons why the store does not apply an operation, or does not answer a query.
+
+use serde::{Deserialize, Serialize};
+
+use super::{LEASE_KEYS_MAX, LeaseId};
+
+/// Why an operation or a query has failed. Nothing was changed, also by the rest of its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum StoreError {
+    /// The history no longer has the revision.
+    #[error("this revision has been compacted: the oldest one is {oldest}")]
+    Compacted {
+        /// The oldest revision with which the request would succeed.
+        oldest: u64,
+    },
+    /// The revision does not exist yet.
+    #[error("this revision is in the future: the newest one is {newest}")]
+    FutureRevision {
+        /// The revision of the store.
+        newest: u64,
+    },
+    /// The operation needs the value of a key that does not exist.
+    #[error("the key does not exist")]
+    KeyNotFound,
+    /// The lease has expired, was revoked, or has never existed.
+    #[error("lease {0} does not exist: it may have expired")]
+    LeaseNotFound(LeaseId),
+    /// Another lease has the requested id.
+    #[error("lease {0} exists already: choose another id")]
+    LeaseExists(LeaseId),
+    /// The lease has [`LEASE_KEYS_MAX`] keys.
+    #[error("lease {0} has {LEASE_KEYS_MAX} keys, which is the limit: use another lease")]
+    LeaseFull(LeaseId),
+    /// The value has no [text](super::Value::text).
+    #[error("the value is a Python literal other than bytes, str or a small int")]
+    NoText,
+    /// The new value would be too large.
+    #[error("the value would be too large: the limit is 1.5 MiB")]
+    TooLarge,
+    /// The command has visited, copied or deleted too much (fault P6).
+    #[error("the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it")]
+    TooMuchWork,
+    /// The store has no history, because it was created by an older release.
+    #[error("the store has no revisions yet: upgrade all servers, and activate version 2")]
+    NoRevisions,
+}

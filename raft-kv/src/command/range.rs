@@ -1,0 +1,219 @@
+//! Reads of a range of keys, at the current or at an earlier revision.
+//!
+//! One query does about a millisecond of work (fault P6). A larger range is read in *slices*, all from the same revision:
+//!
+//! ```
+//! # use raft_kv::{KeyRange, KvMachine, Query, QueryReply, RangePage, RangeQuery};
+//! # let machine = KvMachine::default();
+//! let (mut query, mut all) = (RangeQuery::new(KeyRange::prefix(b"jobs/")), RangePage::default());
+//! while let QueryReply::Range(slice) = machine.read(Query::Range(query.clone().into())) {
+//!     if query.add_slice(*slice, &mut all) {
+//!         break;
+//!     }
+//! }
+//! ```
+
+use std::cmp::Ordering;
+use std::ops::{Bound, RangeInclusive};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Record, RecordMeta, Value};
+
+/// The canonical keys from `start` up to, but without, `end`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct KeyRange {
+    /// The first key.
+    pub start: Bytes,
+    /// `None` if the range has no end.
+    pub end: Option<Bytes>,
+}
+
+/// Selects records: it filters, then sorts, and then limits them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeQuery {
+    /// The keys.
+    pub keys: KeyRange,
+    /// The revision to read; `None` for the current one.
+    pub revision: Option<u64>,
+    /// Only records whose [`create_revision`](RecordMeta::create_revision) is in this range are returned.
+    pub create_revisions: RangeInclusive<u64>,
+    /// The same for the [`mod_revision`](RecordMeta::mod_revision).
+    pub mod_revisions: RangeInclusive<u64>,
+    /// The order. Records that are equal in it are ordered by their keys.
+    pub sort_by: SortBy,
+    /// Whether the greatest record is the first.
+    pub is_descending: bool,
+    /// The most records to return.
+    pub limit: u64,
+    /// Whether the values are omitted.
+    pub keys_only: bool,
+    /// Whether the keys are [counted](RangePage::count) beyond the limit, which visits the whole range.
+    pub counts_all: bool,
+}
+
+/// The field by which records are sorted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SortBy {
+    /// The canonical key.
+    Key,
+    /// [`RecordMeta::version`].
+    Version,
+    /// [`RecordMeta::create_revision`].
+    CreateRevision,
+    /// [`RecordMeta::mod_revision`].
+    ModRevision,
+    /// The [text](Value::text) of the value. The values are returned even if only keys were requested.
+    Value,
+}
+
+/// The result of a [`RangeQuery`], or a slice of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangePage {
+    /// The selected records.
+    pub records: Vec<Record>,
+    /// The number of visited keys, before the filters and the limit.
+    pub count: u64,
+    /// Whether the limit has excluded records.
+    pub more: bool,
+    /// The revision of the store, also if an earlier one was read.
+    pub revision: u64,
+    /// The key with which the next slice begins; `None` after the last slice. A transaction has no slices.
+    pub next_slice: Option<Bytes>,
+}
+
+impl KeyRange {
+    /// All keys.
+    pub const ALL: Self = Self { start: Bytes::new(), end: None };
+
+    /// One key.
+    #[must_use]
+    pub fn key(canonical: &[u8]) -> Self {
+        let end = Bytes::from([canonical, &[0]].concat());
+        Self { start: end.slice(..canonical.len()), end: Some(end) }
+    }
+
+    /// The keys that begin with these bytes.
+    #[must_use]
+    pub fn prefix(prefix: &[u8]) -> Self {
+        let mut end = prefix.to_vec();
+        let last = std::iter::from_fn(|| end.pop()).find_map(|byte| byte.checked_add(1));
+        end.extend(last);
+        Self { start: Bytes::copy_from_slice(prefix), end: last.map(|_| end.into()) }
+    }
+
+    /// Whether a key is in this range.
+    #[must_use]
+    pub fn contains(&self, canonical: &[u8]) -> bool {
+        *canonical >= *self.start && self.ends_after(canonical)
+    }
+
+    /// The key, if this range has room for exactly one.
+    #[must_use]
+    pub fn single(&self) -> Option<&[u8]> {
+        self.end.as_ref()?.strip_suffix(&[0]).filter(|key| *key == self.start)
+    }
+
+    pub(crate) fn ends_after(&self, canonical: &[u8]) -> bool {
+        self.end.as_ref().is_none_or(|end| *canonical < **end)
+    }
+
+    pub(crate) fn start_bound(&self) -> Bound<&[u8]> {
+        Bound::Included(&self.start)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.start.len().saturating_add(self.end.as_ref().map_or(0, Bytes::len))
+    }
+}
+
+impl RangeQuery {
+    /// Selects all current records of these keys, in the order of the keys.
+    #[must_use]
+    pub const fn new(keys: KeyRange) -> Self {
+        Self {
+            keys,
+            revision: None,
+            create_revisions: 0..=u64::MAX,
+            mod_revisions: 0..=u64::MAX,
+            sort_by: SortBy::Key,
+            is_descending: false,
+            limit: u64::MAX,
+            keys_only: false,
+            counts_all: false,
+        }
+    }
+
+    /// Adds the reply to this query to `all`. Returns whether `all` is complete. Otherwise this query now reads the next slice.
+    pub fn add_slice(&mut self, slice: RangePage, all: &mut RangePage) -> bool {
+        let RangePage { mut records, count, more, revision, next_slice } = slice;
+        if all.revision == 0 {
+            all.revision = revision;
+        }
+        (all.count, all.more) = (all.count.saturating_add(count), all.more || more);
+        let added = u64::try_from(records.len()).unwrap_or(u64::MAX);
+        all.records.append(&mut records);
+        if self.is_in_key_order() {
+            self.limit = self.limit.saturating_sub(added);
+        } else if next_slice.is_none() || all.records.len() / 2 > self.records_max() {
+            all.more |= self.sort_and_limit(&mut all.records, |it| (&it.key.canonical, &it.meta, &it.value.0));
+        }
+        let Some(start) = next_slice else { return true };
+        (self.keys.start, self.revision) = (start, self.revision.or(Some(revision)));
+        false
+    }
+
+    pub(crate) fn is_in_key_order(&self) -> bool {
+        self.sort_by == SortBy::Key && !self.is_descending
+    }
+
+    pub(crate) fn records_max(&self) -> usize {
+        usize::try_from(self.limit).unwrap_or(usize::MAX)
+    }
+
+    pub(crate) fn returns_values(&self) -> bool {
+        !self.keys_only || self.sort_by == SortBy::Value
+    }
+
+    pub(crate) fn selects(&self, meta: &RecordMeta) -> bool {
+        self.create_revisions.contains(&meta.create_revision) && self.mod_revisions.contains(&meta.mod_revision)
+    }
+
+    /// `fields` returns the canonical key, the revisions and the value. Returns whether the limit has excluded records.
+    pub(crate) fn sort_and_limit<R>(
+        &self,
+        records: &mut Vec<R>,
+        fields: fn(&R) -> (&[u8], &RecordMeta, &[u8]),
+    ) -> bool {
+        records.sort_by(|one, other| {
+            let ((key, meta, value), (other_key, other_meta, other_value)) = (fields(one), fields(other));
+            let order: Ordering = match self.sort_by {
+                SortBy::Key => key.cmp(other_key),
+                SortBy::Version => meta.version.cmp(&other_meta.version),
+                SortBy::CreateRevision => meta.create_revision.cmp(&other_meta.create_revision),
+                SortBy::ModRevision => meta.mod_revision.cmp(&other_meta.mod_revision),
+                SortBy::Value => Value::text(value).cmp(&Value::text(other_value)),
+            };
+            if self.is_descending { order.reverse() } else { order }.then_with(|| key.cmp(other_key))
+        });
+        let has_more = records.len() > self.records_max();
+        records.truncate(self.records_max());
+        has_more
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_ends_after_its_last_byte_that_can_be_increased() {
+        let end = |prefix: &[u8]| KeyRange::prefix(prefix).end.map(|end| end.to_vec());
+        assert_eq!(
+            [end(b"ab"), end(b"a\xff\xff"), end(b"\xff"), end(b"")],
+            [Some(b"ac".into()), Some(b"b".into()), None, None]
+        );
+        assert_eq!([KeyRange::key(b"a").single(), KeyRange::prefix(b"a").single()], [Some(&b"a"[..]), None]);
+    }
+}

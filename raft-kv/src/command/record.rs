@@ -1,0 +1,188 @@
+//! The state of a key, and its changes.
+//!
+//! The store has a *revision*, which begins at 1. Each command that changes keys increases it by one, and so does each expiry.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::LogTime;
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Value};
+
+/// A key with its value, at one revision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// The key.
+    pub key: Key,
+    /// The value. It has no bytes if only [keys](super::RangeQuery::keys_only) were requested.
+    pub value: Value,
+    /// The revisions and the lifetime.
+    pub meta: RecordMeta,
+}
+
+/// The part of a [`Record`] that the store maintains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordMeta {
+    /// The revision that created the key. It is a fencing token for a lock on this key.
+    pub create_revision: u64,
+    /// The revision of the last write.
+    pub mod_revision: u64,
+    /// The number of writes since the creation, including that one.
+    pub version: u64,
+    /// When the store deletes the key.
+    pub lifetime: Lifetime,
+}
+
+/// When the store deletes a key by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lifetime {
+    /// Never.
+    Permanent,
+    /// When this lease expires or is revoked.
+    Lease(LeaseId),
+    /// At a deadline.
+    Until {
+        /// In [log time](LogTime::now).
+        deadline: Duration,
+        /// The date that was meant, since 1970. Time without a leader delays the deadline beyond it.
+        unix: Duration,
+    },
+}
+
+/// The [`Lifetime`] that a write gives to its key. If that has already ended, the write deletes the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Expiry {
+    /// The key is permanent.
+    Never,
+    /// The lifetime does not change. A new key is permanent.
+    Keep,
+    /// The key is attached to this lease.
+    Lease(LeaseId),
+    /// The key expires after this time.
+    After(Duration),
+    /// The key expires at this time since 1970, by the clock of the leader that receives the write.
+    At(Duration),
+}
+
+/// Identifies a lease. It is never 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct LeaseId(pub u64);
+
+/// A timer that deletes all its keys in one revision, unless it is renewed in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    /// Its id.
+    pub id: LeaseId,
+    /// The time from a renewal to the deadline.
+    pub ttl: Duration,
+    /// In [log time](LogTime::now).
+    pub deadline: Duration,
+}
+
+/// A change of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyEvent {
+    /// The revision of the change.
+    pub revision: u64,
+    /// The key.
+    pub key: Key,
+    /// `None` if the key was deleted.
+    pub new: Option<Record>,
+    /// `None` if the key was created, or if [previous records](EventDetail::PreviousValues) were not requested.
+    pub previous: Option<Record>,
+}
+
+/// The records that a [`KeyEvent`] contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EventDetail {
+    /// The new record, without its value.
+    Keys,
+    /// The new record.
+    Values,
+    /// The new record and the previous one.
+    PreviousValues,
+}
+
+/// The reply to [`Query::Events`](super::Query::Events).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventPage {
+    /// In the order of the changes. A revision is never split.
+    pub events: Vec<KeyEvent>,
+    /// The revision at which the next query continues. The page is the last one so far if this is above `revision`.
+    pub next: u64,
+    /// The revision of the store.
+    pub revision: u64,
+}
+
+/// The reply to [`Query::Lease`](super::Query::Lease).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeasePage {
+    /// `None` if the lease does not exist.
+    pub lease: Option<Lease>,
+    /// The canonical keys that are attached to it, in order.
+    pub keys: Vec<Bytes>,
+    /// Whether more keys follow.
+    pub more: bool,
+}
+
+/// The reply to [`Query::Status`](super::Query::Status).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreStatus {
+    /// The revision of the last change. In a transaction, this includes its earlier operations.
+    pub revision: u64,
+    /// The oldest revision that can be read; 0 before the first compaction.
+    pub compact_revision: u64,
+    /// The size of the history: its events with their previous records.
+    pub history_bytes: u64,
+    /// The limit of `history_bytes`.
+    pub history_bytes_max: u64,
+    /// The [log time](LogTime::now) of the last entry.
+    pub now: Duration,
+    /// The leader's wall clock at that entry, since 1970.
+    pub unix: Duration,
+}
+
+impl RecordMeta {
+    /// That of every key which was written before version 2 was active.
+    pub(crate) const FIRST: Self =
+        Self { create_revision: 1, mod_revision: 1, version: 1, lifetime: Lifetime::Permanent };
+}
+
+impl Lifetime {
+    /// The lease that the key is attached to.
+    #[must_use]
+    pub const fn lease(self) -> Option<LeaseId> {
+        if let Self::Lease(id) = self { Some(id) } else { None }
+    }
+}
+
+impl Expiry {
+    pub(crate) fn resolve(self, before: Lifetime, time: LogTime) -> Lifetime {
+        let until = |ttl, unix| Lifetime::Until { deadline: time.now.saturating_add(ttl), unix };
+        match self {
+            Self::Never => Lifetime::Permanent,
+            Self::Keep => before,
+            Self::Lease(id) => Lifetime::Lease(id),
+            Self::After(ttl) => until(ttl, time.unix.saturating_add(ttl)),
+            Self::At(unix) => until(unix.saturating_sub(time.unix), unix),
+        }
+    }
+}
+
+impl StoreStatus {
+    /// Estimates the time until a deadline. Log time advances only with entries, so this also needs the caller's wall clock, since
+    /// 1970. Use the result only for display.
+    #[must_use]
+    pub const fn remaining(&self, deadline: Duration, wall_clock: Duration) -> Duration {
+        deadline.saturating_sub(self.now).saturating_sub(wall_clock.saturating_sub(self.unix))
+    }
+}
+
+/// In hexadecimal, as `etcdctl` shows it.
+impl fmt::Display for LeaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}

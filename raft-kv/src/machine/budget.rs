@@ -1,0 +1,51 @@
+//! Counts the work of a command or a query, in the units of [`CommandNeeds::work`] (fault P6).
+//!
+//! The count depends only on the replicated state, so every server stops a command at the same point.
+
+use raft_core::CommandNeeds;
+
+use crate::command::{ITEM_WORK, StoreError};
+
+pub(super) struct Budget {
+    spent: usize,
+    limit: usize,
+}
+
+impl Budget {
+    pub(super) const fn of_command() -> Self {
+        Self { spent: 0, limit: CommandNeeds::WORK_MAX }
+    }
+
+    /// About a millisecond.
+    pub(super) const fn of_query() -> Self {
+        Self { spent: 0, limit: CommandNeeds::WORK_MAX / 8 }
+    }
+
+    pub(super) const fn spend(&mut self, work: usize) {
+        self.spent = self.spent.saturating_add(work);
+    }
+
+    /// A key or a change is looked at.
+    pub(super) const fn visit(&mut self) {
+        self.spend(VISIT_WORK);
+    }
+
+    /// An item of this size becomes part of a reply. It is copied, encoded and sent.
+    pub(super) const fn reply_with(&mut self, bytes: usize) {
+        self.spend(bytes.saturating_mul(3).saturating_add(ITEM_WORK));
+    }
+
+    pub(super) const fn is_exceeded(&self) -> bool {
+        self.spent > self.limit
+    }
+
+    pub(super) const fn has_room_for(&self, work: usize) -> bool {
+        self.spent.saturating_add(work) <= self.limit
+    }
+
+    pub(super) const fn check(&self) -> Result<(), StoreError> {
+        if self.is_exceeded() { Err(StoreError::TooMuchWork) } else { Ok(()) }
+    }
+}
+
+const VISIT_WORK: usize = 48;

@@ -1,0 +1,333 @@
+//! Applies operations and transactions to the store.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::ops::Range;
+use std::time::Duration;
+
+use raft_core::Position;
+
+use super::budget::Budget;
+use super::canonical_key::CanonicalKey;
+use super::store::Store;
+use super::stored::StoredValue;
+use super::{ValueEquality, count};
+use crate::command::{
+    Condition, Edit, Expiry, Field, ITEM_WORK, Key, KeyRange, LEASE_KEYS_MAX, LeaseId, Lifetime, Operation,
+    OperationOutcome, QueryReply, SCAN_BYTES_MAX, SingleOperation, SingleOutcome, SingleQuery, SingleReply, StoreError,
+    Value, comparison_work,
+};
+
+/// One command while it is applied.
+pub(super) struct Execution<'a> {
+    pub(super) store: &'a mut Store,
+    pub(super) at: &'a Position,
+    pub(super) sessions: u64,
+    pub(super) values_equal: ValueEquality,
+    pub(super) budget: Budget,
+}
+
+impl Execution<'_> {
+    pub(super) fn run(mut self, operation: Operation<&[u8]>) -> OperationOutcome {
+        let outcome = match operation {
+            Operation::Transaction { operations } => self.transaction(operations),
+            single => self.single(single).unwrap_or_else(OperationOutcome::Failed),
+        };
+        if matches!(outcome, OperationOutcome::Failed(_) | OperationOutcome::Transaction { committed: false, .. }) {
+            self.store.roll_back();
+        }
+        self.store.commit();
+        outcome
+    }
+
+    fn transaction(&mut self, operations: Vec<SingleOperation<&[u8]>>) -> OperationOutcome {
+        let mut outcomes = Vec::with_capacity(operations.len());
+        let mut read_bytes = 0_usize;
+        // The branches that were not selected, and have not ended yet.
+        let mut skipped: Vec<Range<u64>> = Vec::new();
+        for (index, operation) in (0_u64..).zip(operations) {
+            skipped.retain(|branch| branch.end > index);
+            let result = match operation {
+                _ if skipped.iter().any(|branch| branch.contains(&index)) => Ok(OperationOutcome::Skipped),
+                Operation::If { conditions, then, otherwise } => self.check(&conditions).map(|holds| {
+                    let middle = index + 1 + u64::from(then);
+                    skipped.push(if holds { middle..middle + u64::from(otherwise) } else { index + 1..middle });
+                    OperationOutcome::Checked { holds }
+                }),
+                Operation::Read { query, expected } => {
+                    self.read_within_limit(*query, expected.as_deref(), &mut read_bytes)
+                }
+                operation => self.single(operation),
+            };
+            let outcome = result.unwrap_or_else(OperationOutcome::Failed);
+            let has_failed = matches!(
+                outcome,
+                OperationOutcome::NotSwapped { .. }
+                    | OperationOutcome::Read { is_expected: false, .. }
+                    | OperationOutcome::Failed(_)
+            );
+            outcomes.push(outcome);
+            if has_failed {
+                return OperationOutcome::Transaction { committed: false, outcomes };
+            }
+        }
+        OperationOutcome::Transaction { committed: true, outcomes }
+    }
+
+    fn single<List, Outcomes>(
+        &mut self,
+        operation: Operation<&[u8], List>,
+    ) -> Result<OperationOutcome<Outcomes>, StoreError> {
+        let outcome = match operation {
+            Operation::Put { key, value } => {
+                self.put(&key, value.0);
+                OperationOutcome::Success
+            }
+            Operation::Delete { key } => OperationOutcome::Deleted { existed: self.store.remove(key.canonical.into()) },
+            Operation::CompareAndSwap { key, expected, new } => self.swap(&key, expected.0, new.0),
+            // The callers have taken it apart.
+            Operation::Transaction { .. } => OperationOutcome::Skipped,
+            Operation::Add { key, amount } => {
+                match Value::plus(self.store.get(key.canonical).map(StoredValue::value), amount) {
+                    Some((sum, value)) => {
+                        self.store.put(&key, &value.0, None, self.at.index);
+                        OperationOutcome::Added { sum }
+                    }
+                    None => OperationOutcome::NotAdded,
+                }
+            }
+            Operation::Read { query, expected } => self.read(*query, expected.as_deref())?,
+            Operation::PutIf { key, value, exists } => {
+                let stored = exists == self.store.get(key.canonical).is_some();
+                if stored {
+                    self.put(&key, value.0);
+                }
+                OperationOutcome::PutIf { stored }
+            }
+            Operation::If { conditions, .. } => OperationOutcome::Checked { holds: self.check(&conditions)? },
+            Operation::Write { key, value, expiry } => self.write(&key, value, expiry).map(|()| self.applied())?,
+            Operation::Edit { key, edit } => OperationOutcome::Edited { length: self.edit(&key, &edit)? },
+            Operation::Copy { key, source } => self.copy(&key, &source).map(|()| self.applied())?,
+            Operation::DeleteRange { keys, may_be_partial } => self.delete_range(&keys, may_be_partial)?,
+            Operation::GrantLease { id, ttl } => {
+                let id = id.filter(|id| id.0 != 0).unwrap_or_else(|| self.unused_lease_id());
+                self.store.timers.lease(id).map_or(Ok(()), |_| Err(StoreError::LeaseExists(id)))?;
+                self.start_lease(id, ttl)
+            }
+            Operation::RenewLease { id } => {
+                let ttl = self.store.timers.lease(id).ok_or(StoreError::LeaseNotFound(id))?.ttl;
+                self.start_lease(id, ttl)
+            }
+            Operation::RevokeLease { id } => self.store.revoke_lease(id).map(|_| self.applied())?,
+            Operation::Compact { revision } => self.store.compact(revision).map(|()| self.applied())?,
+            Operation::LimitHistory { bytes } => {
+                self.store.limit_history(bytes);
+                self.applied()
+            }
+        };
+        self.budget.check().map(|()| outcome)
+    }
+
+    fn applied<Outcomes>(&self) -> OperationOutcome<Outcomes> {
+        OperationOutcome::Applied { revision: self.store.revision() }
+    }
+
+    fn put(&mut self, key: &Key<&[u8]>, value: &[u8]) {
+        self.store.put(key, value, Some(Lifetime::Permanent), self.at.index);
+    }
+
+    fn swap<Outcomes>(&mut self, key: &Key<&[u8]>, expected: &[u8], new: &[u8]) -> OperationOutcome<Outcomes> {
+        match self.store.get(key.canonical) {
+            Some(stored) if (self.values_equal)(stored.value(), expected) => {
+                self.put(key, new);
+                OperationOutcome::Swapped
+            }
+            Some(stored) => {
+                raft_core::mark!(SwapRefused);
+                OperationOutcome::NotSwapped { actual: Some(stored.owned_value()) }
+            }
+            None => OperationOutcome::NotSwapped { actual: None },
+        }
+    }
+
+    fn write(&mut self, key: &Key<&[u8]>, value: Option<Value<&[u8]>>, expiry: Expiry) -> Result<(), StoreError> {
+        let lifetime = (expiry != Expiry::Keep).then(|| expiry.resolve(Lifetime::Permanent, self.store.time));
+        if let Some(value) = value {
+            return self.store_with(key, value.0, lifetime);
+        }
+        let stored = self.store.pairs.get(key.canonical).ok_or(StoreError::KeyNotFound)?.stored.clone();
+        self.budget.spend(stored.value().len());
+        self.store_with(key, stored.value(), lifetime)
+    }
+
+    fn copy(&mut self, key: &Key<&[u8]>, source: &[u8]) -> Result<(), StoreError> {
+        let stored = self.store.pairs.get(source).ok_or(StoreError::KeyNotFound)?.stored.clone();
+        self.budget.spend(stored.value().len());
+        self.store_with(key, stored.value(), Some(stored.meta.lifetime))
+    }
+
+    fn store_with(&mut self, key: &Key<&[u8]>, value: &[u8], lifetime: Option<Lifetime>) -> Result<(), StoreError> {
+        match lifetime {
+            Some(Lifetime::Until { deadline, .. }) if deadline <= self.store.time.now => {
+                self.store.remove(key.canonical.into());
+                return Ok(());
+            }
+            Some(Lifetime::Lease(id)) => {
+                self.store.timers.lease(id).ok_or(StoreError::LeaseNotFound(id))?;
+                let attached = self.store.timers.keys_of(id);
+                if attached.is_some_and(|keys| keys.len() >= LEASE_KEYS_MAX && !keys.contains(key.canonical)) {
+                    return Err(StoreError::LeaseFull(id));
+                }
+            }
+            _ => {}
+        }
+        self.store.put(key, value, lifetime, self.at.index);
+        Ok(())
+    }
+
+    /// Returns the new length.
+    fn edit(&mut self, key: &Key<&[u8]>, edit: &Edit) -> Result<u64, StoreError> {
+        let text = self.store.get(key.canonical).map(|stored| Value::text(stored.value()).ok_or(StoreError::NoText));
+        let edited = edit.apply(text.transpose()?.as_deref())?;
+        self.budget.spend(edited.len());
+        self.store.put(key, &Value::of_bytes(&edited).0, None, self.at.index);
+        Ok(count(edited.len()))
+    }
+
+    fn delete_range<Outcomes>(
+        &mut self,
+        keys: &KeyRange,
+        may_be_partial: bool,
+    ) -> Result<OperationOutcome<Outcomes>, StoreError> {
+        let work = |canonical: &CanonicalKey| canonical.len().saturating_add(ITEM_WORK);
+        let all = self.store.pairs.range(keys.start_bound()).map(|(canonical, _)| canonical);
+        let mut all = all.take_while(|canonical| keys.ends_after(canonical)).peekable();
+        let mut selected = Vec::new();
+        while let Some(canonical) = all.next_if(|canonical| self.budget.has_room_for(work(canonical))) {
+            self.budget.spend(work(canonical));
+            selected.push(canonical.clone());
+        }
+        let (count, more) = (count(selected.len()), { all }.next().is_some());
+        if more && !may_be_partial {
+            return Err(StoreError::TooMuchWork);
+        }
+        selected.into_iter().for_each(|canonical| _ = self.store.remove(canonical));
+        Ok(OperationOutcome::DeletedRange { count, more, revision: self.store.revision() })
+    }
+
+    fn start_lease<Outcomes>(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome<Outcomes> {
+        OperationOutcome::Lease { lease: self.store.start_lease(id, ttl), revision: self.store.revision() }
+    }
+
+    /// Depends on the wall clock, so that a cluster that was restored from a backup does not give out the ids of lost leases (fault C6).
+    fn unused_lease_id(&self) -> LeaseId {
+        let seed =
+            (self.at.index.0 << 20 | u64::from(self.at.number)) ^ self.store.time.unix.as_secs().rotate_right(24);
+        let candidates =
+            (0_u64..).map(|attempt| LeaseId(seed.wrapping_add(attempt).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1));
+        { candidates }.find(|id| id.0 != 0 && self.store.timers.lease(*id).is_none()).unwrap_or(LeaseId(1))
+    }
+
+    fn read<Outcomes>(
+        &mut self,
+        query: SingleQuery,
+        expected: Option<&SingleReply>,
+    ) -> Result<OperationOutcome<Outcomes>, StoreError> {
+        let Ok(reply) = self.store.answer(query, self.sessions, &mut self.budget);
+        // This also fails for a reply that is only a slice.
+        self.budget.check()?;
+        match reply {
+            QueryReply::Failed(error) => Err(error),
+            reply => {
+                Ok(OperationOutcome::Read { is_expected: expected.is_none_or(|expected| reply == *expected), reply })
+            }
+        }
+    }
+
+    /// `read_bytes` is the size of the earlier replies in the transaction.
+    fn read_within_limit(
+        &mut self,
+        query: SingleQuery,
+        expected: Option<&SingleReply>,
+        read_bytes: &mut usize,
+    ) -> Result<SingleOutcome, StoreError> {
+        if self.store.is_too_large(&query, expected, *read_bytes) {
+            return Ok(OperationOutcome::Read { reply: TOO_LARGE, is_expected: expected.is_none() });
+        }
+        let mut outcome = self.read(query, expected)?;
+        if let OperationOutcome::Read { reply, .. } = &mut outcome {
+            let bytes = read_bytes.saturating_add(reply.bytes());
+            let is_counted = reply.bytes() > 0 || !self.store.has_revisions;
+            if *read_bytes > 0 && bytes > SCAN_BYTES_MAX && is_counted {
+                *reply = TOO_LARGE;
+            } else {
+                *read_bytes = bytes;
+            }
+        }
+        Ok(outcome)
+    }
+
+    fn check(&mut self, conditions: &[Condition]) -> Result<bool, StoreError> {
+        for condition in conditions {
+            if !self.store.holds(condition, self.values_equal, &mut self.budget)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Store {
+    fn holds(&self, condition: &Condition, equal: ValueEquality, budget: &mut Budget) -> Result<bool, StoreError> {
+        let Condition { keys, comparison, field, ignores_own_writes } = condition;
+        let revision = if *ignores_own_writes { self.revisions.committed } else { self.revision() };
+        let work = match field {
+            Field::Value(value) => comparison_work(&value.0).saturating_add(value.0.len()),
+            Field::Text(text) => text.len(),
+            _ => 0,
+        };
+        let mut is_missing = true;
+        for key in self.keys_at(keys, revision) {
+            let Some(stored) = self.record_at(key, revision, budget) else { continue };
+            is_missing = false;
+            budget.spend(work);
+            budget.check()?;
+            if !comparison.holds(self.compare(stored, field, equal)) {
+                return Ok(false);
+            }
+        }
+        budget.check()?;
+        Ok(!is_missing || self.compare_missing(keys, field).is_some_and(|order| comparison.holds(Some(order))))
+    }
+
+    fn compare(&self, stored: &StoredValue, field: &Field, equal: ValueEquality) -> Option<Ordering> {
+        let meta = stored.meta;
+        let date = |lifetime| if let Lifetime::Until { unix, .. } = lifetime { unix.as_millis() } else { u128::MAX };
+        match field {
+            Field::Version(version) => Some(meta.version.cmp(version)),
+            Field::CreateRevision(revision) => Some(meta.create_revision.cmp(revision)),
+            Field::ModRevision(revision) | Field::LastChange(revision) => Some(meta.mod_revision.cmp(revision)),
+            Field::Lease(id) => Some(meta.lifetime.lease().unwrap_or(LeaseId(0)).cmp(id)),
+            Field::Value(value) => equal(stored.value(), &value.0).then_some(Ordering::Equal),
+            Field::Text(text) => Value::text(stored.value()).map(|own: Cow<'_, [u8]>| own[..].cmp(text)),
+            Field::Expiry(expiry) => Some(date(meta.lifetime).cmp(&date(expiry.resolve(meta.lifetime, self.time)))),
+        }
+    }
+
+    fn compare_missing(&self, keys: &KeyRange, field: &Field) -> Option<Ordering> {
+        match field {
+            Field::Version(number)
+            | Field::CreateRevision(number)
+            | Field::ModRevision(number)
+            | Field::Lease(LeaseId(number)) => Some(0.cmp(number)),
+            Field::LastChange(revision) => {
+                let deleted = keys.single().and_then(|canonical| self.history.deletion_revision(canonical));
+                Some(deleted.unwrap_or(self.revisions.removed).cmp(revision))
+            }
+            Field::Value(_) | Field::Text(_) | Field::Expiry(_) => None,
+        }
+    }
+}
+
+const TOO_LARGE: SingleReply =
+    QueryReply::Malformed { what: Cow::Borrowed("the replies are too large: the limit is 1 MiB") };

@@ -1,0 +1,141 @@
+//! Reads ranges of keys, at any revision in the history, and the events of that history.
+
+use std::iter;
+
+use bytes::Bytes;
+
+use super::budget::Budget;
+use super::canonical_key::CanonicalKey;
+use super::history::Change;
+use super::store::Store;
+use super::stored::StoredValue;
+use crate::command::{EventDetail, EventPage, KeyEvent, KeyRange, RangePage, RangeQuery, StoreError};
+
+/// A key that exists, or whose deletion is in the history.
+#[derive(Clone, Copy)]
+pub(super) struct KnownKey<'a> {
+    canonical: &'a CanonicalKey,
+    current: Option<&'a StoredValue>,
+    last_change: u64,
+}
+
+impl Store {
+    /// Ends the slice once the budget is exceeded.
+    pub(super) fn range(&self, query: &RangeQuery, budget: &mut Budget) -> Result<RangePage, StoreError> {
+        let revision = query.revision.map_or(Ok(self.revision()), |revision| self.check_readable(revision))?;
+        let (mut page, mut selected) = (RangePage { revision: self.revision(), ..RangePage::default() }, Vec::new());
+        for key in self.keys_at(&query.keys, revision) {
+            if budget.is_exceeded() {
+                page.next_slice = Some(Bytes::copy_from_slice(key.canonical));
+                break;
+            }
+            let Some(stored) = self.record_at(key, revision, budget) else { continue };
+            page.count = page.count.saturating_add(1);
+            if !query.selects(&stored.meta) {
+                continue;
+            }
+            if query.limit == 0 || (query.is_in_key_order() && selected.len() >= query.records_max()) {
+                page.more = true;
+                if query.counts_all { continue } else { break }
+            }
+            count_record(key.canonical, stored, query.returns_values(), budget);
+            selected.push((key.canonical, stored));
+        }
+        if !query.is_in_key_order() {
+            page.more |=
+                query.sort_and_limit(&mut selected, |(canonical, stored)| (canonical, &stored.meta, stored.value()));
+        }
+        page.records =
+            selected.into_iter().map(|(canonical, stored)| stored.record(canonical, query.returns_values())).collect();
+        Ok(page)
+    }
+
+    fn check_readable(&self, revision: u64) -> Result<u64, StoreError> {
+        if revision > self.revisions.committed {
+            Err(StoreError::FutureRevision { newest: self.revisions.committed })
+        } else if revision < self.revisions.compacted {
+            Err(StoreError::Compacted { oldest: self.revisions.compacted })
+        } else {
+            Ok(revision)
+        }
+    }
+
+    /// The keys in the range that may have existed at this revision, in order.
+    pub(super) fn keys_at<'a>(&'a self, keys: &'a KeyRange, revision: u64) -> impl Iterator<Item = KnownKey<'a>> {
+        let existing = self.pairs.range(keys.start_bound());
+        let mut existing = existing
+            .map(|(canonical, slot)| KnownKey { canonical, current: Some(&slot.stored), last_change: slot.last_change })
+            .peekable();
+        let deleted =
+            (revision < self.revision()).then(|| self.history.deleted_from(keys.start_bound())).into_iter().flatten();
+        let mut deleted =
+            deleted.map(|(canonical, last_change)| KnownKey { canonical, current: None, last_change }).peekable();
+        let merged = iter::from_fn(move || {
+            let is_first = |key: &KnownKey<'_>| existing.peek().is_none_or(|other| key.canonical < other.canonical);
+            deleted.next_if(is_first).or_else(|| existing.next())
+        });
+        merged.take_while(|key| keys.ends_after(key.canonical))
+    }
+
+    pub(super) fn record_at<'a>(
+        &'a self,
+        key: KnownKey<'a>,
+        revision: u64,
+        budget: &mut Budget,
+    ) -> Option<&'a StoredValue> {
+        budget.visit();
+        if key.current.is_some_and(|stored| stored.meta.mod_revision <= revision) {
+            return key.current;
+        }
+        self.history.record_at(revision, key.current, key.last_change, budget)
+    }
+
+    /// Ends the page with the first revision that exceeds the budget.
+    pub(super) fn events(
+        &self,
+        keys: &KeyRange,
+        from: u64,
+        detail: EventDetail,
+        budget: &mut Budget,
+    ) -> Result<EventPage, StoreError> {
+        if !self.has_revisions {
+            return Err(StoreError::NoRevisions);
+        } else if from.max(1) <= self.revisions.removed {
+            return Err(StoreError::Compacted { oldest: self.revisions.removed.saturating_add(1) });
+        }
+        let revision = self.revisions.committed;
+        let mut page = EventPage { events: Vec::new(), next: from.max(revision.saturating_add(1)), revision };
+        let mut previous_revision = None;
+        for change in self.history.since(from).take_while(|change| change.revision <= revision) {
+            if previous_revision.replace(change.revision).is_some_and(|it| it < change.revision) && budget.is_exceeded()
+            {
+                page.next = change.revision;
+                break;
+            }
+            budget.visit();
+            if keys.contains(&change.canonical) {
+                page.events.extend(event(change, detail, budget));
+            }
+        }
+        Ok(page)
+    }
+}
+
+fn event(change: &Change, detail: EventDetail, budget: &mut Budget) -> Option<KeyEvent> {
+    let Change { canonical, revision, before, after, .. } = change;
+    let mut record = |stored: &StoredValue| {
+        count_record(canonical, stored, detail != EventDetail::Keys, budget);
+        stored.record(canonical, detail != EventDetail::Keys)
+    };
+    let (new, previous) = (
+        after.as_deref().map(&mut record),
+        before.as_deref().filter(|_| detail == EventDetail::PreviousValues).map(&mut record),
+    );
+    let key = new.as_ref().map_or_else(|| Some(before.as_ref()?.owned_key(canonical)), |new| Some(new.key.clone()))?;
+    budget.reply_with(canonical.len());
+    Some(KeyEvent { revision: *revision, key, new, previous })
+}
+
+fn count_record(canonical: &[u8], stored: &StoredValue, with_value: bool, budget: &mut Budget) {
+    budget.reply_with(stored.pair_bytes(canonical).saturating_sub(if with_value { 0 } else { stored.value().len() }));
+}

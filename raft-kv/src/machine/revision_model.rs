@@ -1,0 +1,537 @@
+//! Compares version 2 of the machine with a naive model that keeps a copy of all keys for each revision.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proptest::prelude::*;
+use raft_core::Term;
+
+use super::*;
+use crate::command::{
+    Comparison, Condition, Edit, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, LEASE_KEYS_MAX, Lease, LeaseId,
+    Lifetime, OperationOutcome, RangePage, RangeQuery, Record, RecordMeta, SingleOperation, SingleOutcome, SortBy,
+    StoreError, TEXT_BYTES_MAX,
+};
+
+type Records = BTreeMap<Bytes, Record>;
+
+#[derive(Clone, Debug)]
+enum Step {
+    Apply(Operation),
+    Wait(u64),
+    Restore,
+    /// Begins a snapshot, which stays open during the later steps.
+    Freeze,
+}
+
+#[derive(Clone, Default)]
+struct Model {
+    /// The keys at each revision from 1 on.
+    states: Vec<Records>,
+    current: Records,
+    events: Vec<KeyEvent>,
+    leases: BTreeMap<LeaseId, Lease>,
+    time: LogTime,
+}
+
+struct Run {
+    machine: KvMachine,
+    index: u64,
+    time: LogTime,
+}
+
+impl Run {
+    fn new() -> Self {
+        let mut machine = KvMachine::default();
+        machine.migrate(2);
+        Self { machine, index: 0, time: LogTime::default() }
+    }
+
+    fn apply(&mut self, operation: Operation) -> OperationOutcome {
+        self.index += 1;
+        let at = Position { index: LogIndex(self.index), term: Term(1), number: 0, digest: None };
+        let reply = KvReply::decode(&self.machine.apply(&at, &KvCommand::Direct { operation }.encode())).unwrap();
+        let KvReply::Done { outcome, .. } = reply else { panic!("{reply:?}") };
+        outcome
+    }
+
+    fn wait(&mut self, seconds: u64) {
+        self.time.now += Duration::from_secs(seconds);
+        self.time.unix += Duration::from_secs(seconds);
+        self.machine.advance(LogIndex(self.index), self.time);
+    }
+
+    fn fill(&mut self, keys: std::ops::Range<u32>, expiry: Expiry) {
+        let writes: Vec<_> = keys.map(|number| write(&number.to_be_bytes(), b"v", expiry)).collect();
+        for operations in writes.chunks(1000) {
+            assert_eq!(self.apply(Operation::Transaction { operations: operations.into() }).error(), None);
+        }
+    }
+
+    /// Calls `between` after each slice.
+    fn range(&mut self, mut query: RangeQuery, mut between: impl FnMut(&mut Self)) -> Result<RangePage, StoreError> {
+        let mut all = RangePage::default();
+        loop {
+            match self.machine.read(Query::Range(query.clone().into())) {
+                QueryReply::Range(slice) => {
+                    if query.add_slice(*slice, &mut all) {
+                        return Ok(all);
+                    }
+                }
+                QueryReply::Failed(error) => return Err(error),
+                other => panic!("{other:?}"),
+            }
+            between(self);
+        }
+    }
+
+    fn events(&self, keys: &KeyRange, mut from: u64) -> Result<Vec<KeyEvent>, StoreError> {
+        let mut events = Vec::new();
+        while from <= self.machine.status().revision {
+            match self.machine.read(Query::Events {
+                keys: keys.clone(),
+                from,
+                detail: crate::EventDetail::PreviousValues,
+            }) {
+                QueryReply::Events(page) => {
+                    assert!(
+                        page.next > from && page.events.iter().all(|event| (from..page.next).contains(&event.revision))
+                    );
+                    from = page.next;
+                    events.extend(page.events);
+                }
+                QueryReply::Failed(error) => return Err(error),
+                other => panic!("{other:?}"),
+            }
+        }
+        Ok(events)
+    }
+}
+
+impl Model {
+    fn revision(&self) -> u64 {
+        self.events.last().map_or(1, |event| event.revision)
+    }
+
+    fn set(&mut self, key: &Key, new: Option<(Value, Lifetime)>) {
+        let (revision, previous) = (count(self.states.len()) + 1, self.current.remove(&key.canonical));
+        let (create_revision, version) =
+            previous.as_ref().map_or((revision, 1), |it| (it.meta.create_revision, it.meta.version + 1));
+        let meta = |lifetime| RecordMeta { create_revision, mod_revision: revision, version, lifetime };
+        let new = new.map(|(value, lifetime)| Record { key: key.clone(), value, meta: meta(lifetime) });
+        self.current.extend(new.clone().map(|record| (key.canonical.clone(), record)));
+        if new.is_some() || previous.is_some() {
+            self.events.push(KeyEvent { revision, key: key.clone(), new, previous });
+        }
+    }
+
+    fn remove_all(&mut self, is_meant: impl Fn(&Record) -> bool) -> u64 {
+        let keys: Vec<Key> = self.current.values().filter(|it| is_meant(it)).map(|it| it.key.clone()).collect();
+        keys.iter().for_each(|key| self.set(key, None));
+        count(keys.len())
+    }
+
+    fn commit(&mut self) {
+        if self.revision() > count(self.states.len()) {
+            self.states.push(self.current.clone());
+        }
+    }
+
+    fn advance(&mut self, time: LogTime) {
+        self.time = time;
+        while let Some(lease) = self.leases.values().filter(|it| it.deadline <= time.now).min_by_key(|it| it.deadline) {
+            self.apply(&Operation::RevokeLease { id: lease.id });
+        }
+        let deadline = |it: &Record| {
+            if let Lifetime::Until { deadline, .. } = it.meta.lifetime { deadline } else { Duration::MAX }
+        };
+        while let Some(due) = self.current.values().filter(|it| deadline(it) <= time.now).min_by_key(|it| deadline(it))
+        {
+            self.set(&due.key.clone(), None);
+        }
+        self.commit();
+    }
+
+    fn apply(&mut self, operation: &Operation) -> Vec<SingleOutcome> {
+        let (before, mut outcomes) = (self.clone(), Vec::new());
+        let result = match operation {
+            Operation::Transaction { operations } => self.run(operations, &mut outcomes),
+            single => self.single(single).map(|outcome| outcomes.push(outcome)),
+        };
+        if let Err(error) = result {
+            *self = before;
+            outcomes.push(OperationOutcome::Failed(error));
+        }
+        self.commit();
+        outcomes
+    }
+
+    fn run(&mut self, mut operations: &[SingleOperation], outcomes: &mut Vec<SingleOutcome>) -> Result<(), StoreError> {
+        while let Some(operation) = operations.split_off_first() {
+            let Operation::If { conditions, then, otherwise } = operation else {
+                outcomes.push(self.single(operation)?);
+                continue;
+            };
+            let holds = conditions.iter().all(|condition| self.holds(condition));
+            outcomes.push(OperationOutcome::Checked { holds });
+            for (length, is_selected) in [(then, holds), (otherwise, !holds)] {
+                let branch = operations.split_off(..*length as usize).unwrap();
+                if is_selected {
+                    self.run(branch, outcomes)?;
+                } else {
+                    outcomes.extend(branch.iter().map(|_| OperationOutcome::Skipped));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn holds(&self, condition: &Condition) -> bool {
+        let state = if condition.ignores_own_writes { self.states.last().unwrap() } else { &self.current };
+        let mut records: Vec<_> =
+            state.values().filter(|it| condition.keys.contains(&it.key.canonical)).map(Some).collect();
+        if records.is_empty() {
+            records.push(None);
+        }
+        records.into_iter().all(|record| {
+            let number = |field: fn(RecordMeta) -> u64| record.map_or(0, |it| field(it.meta));
+            let order = match &condition.field {
+                Field::Version(version) => number(|meta| meta.version).cmp(version),
+                Field::CreateRevision(revision) => number(|meta| meta.create_revision).cmp(revision),
+                Field::ModRevision(revision) => number(|meta| meta.mod_revision).cmp(revision),
+                Field::Lease(id) => number(|meta| meta.lifetime.lease().map_or(0, |id| id.0)).cmp(&id.0),
+                Field::Text(_) if record.is_none() => return false,
+                Field::Text(text) => Value::text(&record.unwrap().value.0).unwrap()[..].cmp(text),
+                other => panic!("{other:?}"),
+            };
+            condition.comparison.holds(Some(order))
+        })
+    }
+
+    fn single<List: std::fmt::Debug>(
+        &mut self,
+        operation: &Operation<Bytes, List>,
+    ) -> Result<SingleOutcome, StoreError> {
+        let old = operation.key().and_then(|key| self.current.get(&key.canonical)).cloned();
+        let lifetime = old.as_ref().map_or(Lifetime::Permanent, |old| old.meta.lifetime);
+        match operation {
+            Operation::Write { key, value, expiry } => {
+                let value = value.clone().or(old.map(|old| old.value)).ok_or(StoreError::KeyNotFound)?;
+                match expiry.resolve(lifetime, self.time) {
+                    Lifetime::Lease(id) if !self.leases.contains_key(&id) => return Err(StoreError::LeaseNotFound(id)),
+                    Lifetime::Until { deadline, .. } if deadline <= self.time.now => self.set(key, None),
+                    lifetime => self.set(key, Some((value, lifetime))),
+                }
+            }
+            Operation::Edit { key, edit: Edit::Append(bytes) } => {
+                let text =
+                    [&old.map_or(Vec::new(), |old| Value::text(&old.value.0).unwrap().into())[..], bytes].concat();
+                self.set(key, Some((Value::of_bytes(&text), lifetime)));
+                return Ok(OperationOutcome::Edited { length: count(text.len()) });
+            }
+            Operation::Copy { key, source } => {
+                let source = self.current.get(source).ok_or(StoreError::KeyNotFound)?.clone();
+                self.set(key, Some((source.value, source.meta.lifetime)));
+            }
+            Operation::DeleteRange { keys, .. } => {
+                let count = self.remove_all(|it| keys.contains(&it.key.canonical));
+                return Ok(OperationOutcome::DeletedRange { count, more: false, revision: self.revision() });
+            }
+            Operation::GrantLease { id: Some(id), .. } if self.leases.contains_key(id) => {
+                return Err(StoreError::LeaseExists(*id));
+            }
+            Operation::GrantLease { id: Some(id), ttl } => return Ok(self.start_lease(*id, *ttl)),
+            Operation::RenewLease { id } => {
+                return Ok(self.start_lease(*id, self.leases.get(id).ok_or(StoreError::LeaseNotFound(*id))?.ttl));
+            }
+            Operation::RevokeLease { id } => {
+                self.leases.remove(id).ok_or(StoreError::LeaseNotFound(*id))?;
+                self.remove_all(|it| it.meta.lifetime == Lifetime::Lease(*id));
+            }
+            Operation::Compact { .. } | Operation::LimitHistory { .. } => {}
+            other => panic!("{other:?}"),
+        }
+        Ok(OperationOutcome::Applied { revision: self.revision() })
+    }
+
+    fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> SingleOutcome {
+        let lease = Lease { id, ttl, deadline: self.time.now + ttl };
+        self.leases.insert(id, lease);
+        OperationOutcome::Lease { lease, revision: self.revision() }
+    }
+}
+
+fn write<List>(key: &[u8], value: &[u8], expiry: Expiry) -> Operation<Bytes, List> {
+    Operation::Write { key: Key::of_bytes(key), value: Some(Value::of_bytes(value)), expiry }
+}
+
+fn key() -> impl Strategy<Value = Key> {
+    prop::sample::select(vec!["a", "b", "ba", "c", "a key that is too long to be stored inline"])
+        .prop_map(|it| Key::of_bytes(it.as_bytes()))
+}
+
+fn keys() -> impl Strategy<Value = KeyRange> {
+    let between = (key(), prop::option::of(key()))
+        .prop_map(|(start, end)| KeyRange { start: start.canonical, end: end.map(|it| it.canonical) });
+    prop_oneof![3 => key().prop_map(|key| KeyRange::key(&key.canonical)), 1 => between]
+}
+
+fn lease() -> impl Strategy<Value = LeaseId> {
+    (1..3_u64).prop_map(LeaseId)
+}
+
+fn text() -> impl Strategy<Value = Bytes> {
+    prop::collection::vec(0..2_u8, 0..3).prop_map(Bytes::from)
+}
+
+fn single() -> impl Strategy<Value = SingleOperation> {
+    let seconds = |max| (0..max).prop_map(Duration::from_secs);
+    let expiry = prop_oneof![
+        4 => Just(Expiry::Never), 2 => Just(Expiry::Keep), 2 => lease().prop_map(Expiry::Lease),
+        1 => seconds(9_u64).prop_map(Expiry::After), 1 => seconds(40).prop_map(Expiry::At)
+    ];
+    let value = prop::option::weighted(0.9, text().prop_map(|text| Value::of_bytes(&text)));
+    prop_oneof![
+        6 => (key(), value, expiry).prop_map(|(key, value, expiry)| Operation::Write { key, value, expiry }),
+        1 => (key(), text()).prop_map(|(key, text)| Operation::Edit { key, edit: Edit::Append(text) }),
+        1 => (key(), key()).prop_map(|(key, source)| Operation::Copy { key, source: source.canonical }),
+        3 => keys().prop_map(|keys| Operation::DeleteRange { keys, may_be_partial: false }),
+    ]
+}
+
+fn transaction() -> impl Strategy<Value = Vec<SingleOperation>> {
+    use Comparison::{Equal, Greater, Less, NotEqual};
+    let field = prop_oneof![
+        (0..3_u64).prop_map(Field::Version),
+        (0..20_u64).prop_map(Field::CreateRevision),
+        (0..20_u64).prop_map(Field::ModRevision),
+        lease().prop_map(Field::Lease),
+        text().prop_map(Field::Text)
+    ];
+    let condition =
+        (keys(), prop::sample::select(vec![Equal, NotEqual, Less, Greater]), field, any::<bool>()).prop_map(
+            |(keys, comparison, field, ignores_own_writes)| Condition { keys, comparison, field, ignores_own_writes },
+        );
+    let conditions = prop::collection::vec(condition, 0..3).boxed();
+    prop::collection::vec(single(), 0..3).prop_recursive(2, 12, 3, move |inner| {
+        (inner.clone(), conditions.clone(), inner.clone(), inner.clone(), inner).prop_map(
+            |(before, conditions, then, otherwise, after)| {
+                [before, SingleOperation::branch(conditions, then, otherwise), after].concat()
+            },
+        )
+    })
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let operation = prop_oneof![
+        10 => single().prop_map(Operation::from),
+        6 => transaction().prop_map(|operations| Operation::Transaction { operations }),
+        3 => (lease(), 1..9_u64).prop_map(|(id, ttl)| Operation::GrantLease { id: Some(id), ttl: Duration::from_secs(ttl) }),
+        1 => lease().prop_map(|id| Operation::RenewLease { id }),
+        1 => lease().prop_map(|id| Operation::RevokeLease { id }),
+        1 => (0..20_u64).prop_map(|revision| Operation::Compact { revision }),
+        1 => (0..20_000_u64).prop_map(|bytes| Operation::LimitHistory { bytes }),
+    ];
+    prop_oneof![20 => operation.prop_map(Step::Apply), 3 => (0..4_u64).prop_map(Step::Wait), 1 => Just(Step::Restore), 1 => Just(Step::Freeze)]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.div_ceil(2), ..ProptestConfig::default() })]
+
+    #[test]
+    fn revisions_events_and_leases_behave_like_the_naive_model(steps in prop::collection::vec(step(), 0..60), keys in keys()) {
+        let (mut run, mut never_restored, mut frozen) = (Run::new(), Run::new(), Vec::new());
+        let mut model = Model { states: vec![Records::new()], ..Model::default() };
+        // The steps then cross the end of a chunk.
+        for run in [&mut run, &mut never_restored] {
+            let padding = vec![write(b"a", b"", Expiry::Never); 240];
+            let delete = Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false };
+            let operation = Operation::Transaction { operations: padding.into_iter().chain([delete]).collect() };
+            run.apply(operation.clone());
+            if model.events.is_empty() {
+                model.apply(&operation);
+            }
+        }
+        for step in steps {
+            match step {
+                Step::Apply(operation) => {
+                    let (outcome, expected) = (run.apply(operation.clone()), model.apply(&operation));
+                    prop_assert_eq!(&outcome, &never_restored.apply(operation.clone()));
+                    if !matches!(operation, Operation::Compact { .. }) {
+                        prop_assert_eq!(outcome.into_singles(), expected);
+                    }
+                }
+                Step::Wait(seconds) => {
+                    [&mut run, &mut never_restored].into_iter().for_each(|run| run.wait(seconds));
+                    model.advance(run.time);
+                }
+                Step::Restore => run.machine.restore_from(&run.machine.encoded()).unwrap(),
+                Step::Freeze => frozen.push((run.machine.snapshot(), never_restored.machine.encoded())),
+            }
+            prop_assert_eq!((run.machine.digest(), run.machine.size()), (never_restored.machine.digest(), never_restored.machine.size()));
+        }
+        let status = run.machine.status();
+        prop_assert!(status.revision == model.revision() && status.history_bytes <= status.history_bytes_max);
+        for (revision, state) in (1..).zip(&model.states) {
+            let found = run.range(RangeQuery { revision: Some(revision), ..RangeQuery::new(keys.clone()) }, |_| ());
+            let expected = state.values().filter(|it| keys.contains(&it.key.canonical)).cloned().collect();
+            let compacted = StoreError::Compacted { oldest: status.compact_revision };
+            prop_assert_eq!(found.map(|page| page.records), if revision < status.compact_revision { Err(compacted) } else { Ok(expected) });
+            let events = model.events.iter().filter(|it| it.revision >= revision && keys.contains(&it.key.canonical));
+            match run.events(&keys, revision) {
+                Ok(found) => prop_assert_eq!(found, events.cloned().collect::<Vec<_>>()),
+                Err(_) => prop_assert!(revision <= status.compact_revision),
+            }
+        }
+        for (snapshot, expected) in frozen {
+            prop_assert_eq!(snapshot.into_bytes().unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn n2_a_damaged_snapshot_with_a_history_is_refused_or_is_another_state(
+        operations in prop::collection::vec(single(), 0..20), at_byte in any::<prop::sample::Index>(), bits in 1_u8..
+    ) {
+        let mut run = Run::new();
+        run.apply(Operation::GrantLease { id: Some(LeaseId(1)), ttl: Duration::from_secs(3) });
+        operations.into_iter().for_each(|operation| _ = run.apply(operation.into()));
+        let (digest, mut damaged) = (run.machine.digest(), run.machine.encoded());
+        *at_byte.get_mut(&mut damaged) ^= bits;
+        if run.machine.restore_from(&damaged).is_ok() {
+            prop_assert_ne!(run.machine.digest(), digest);
+            run.wait(99);
+            prop_assert!(run.machine.snapshot().into_bytes().is_ok());
+        }
+    }
+}
+
+#[test]
+fn p6_a_large_range_is_read_in_slices_from_one_revision() {
+    let mut run = Run::new();
+    run.fill(0..12_000, Expiry::Never);
+    let all = RangeQuery { counts_all: true, ..RangeQuery::new(KeyRange::ALL) };
+    let expected = run.range(all.clone(), |_| ()).unwrap().records;
+    let newest = RangeQuery { sort_by: SortBy::ModRevision, is_descending: true, limit: 3, ..all.clone() };
+    let page = run.range(newest, |_| ()).unwrap();
+    assert_eq!((&page.records[..], page.count, page.more), (&expected[11_000..11_003], 12_000, true));
+
+    let mut slices = 0;
+    let page = run.range(RangeQuery { limit: 11_000, ..all }, |run| {
+        slices += 1;
+        run.apply(Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false });
+        run.fill(11_000..13_000, Expiry::Never);
+    });
+    let page = page.unwrap();
+    assert!(slices >= 3 && page.records == expected[..11_000], "{slices}");
+    assert_eq!((page.count, page.more, page.revision), (12_000, true, 13));
+}
+
+#[test]
+fn p6_a_command_that_touches_too_much_is_undone() {
+    let mut run = Run::new();
+    run.fill(0..40_000, Expiry::Never);
+    let digest = run.machine.digest();
+    let read = Operation::Read { query: Query::Range(RangeQuery::new(KeyRange::ALL).into()).into(), expected: None };
+    let delete = |may_be_partial| Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial };
+    let large = write(b"large", &[7; TEXT_BYTES_MAX], Expiry::Never);
+    let touch = Operation::Write { key: Key::of_bytes(b"large"), value: None, expiry: Expiry::Keep };
+    for costly in [vec![read], vec![delete(false)], vec![touch; 6]] {
+        let operations = [vec![large.clone()], costly].concat();
+        assert_eq!(run.apply(Operation::Transaction { operations }).error(), Some(StoreError::TooMuchWork));
+        assert_eq!(run.machine.digest(), digest);
+    }
+    for is_more in [true, false] {
+        assert!(
+            matches!(run.apply(delete(true).into()), OperationOutcome::DeletedRange { more, .. } if more == is_more)
+        );
+    }
+    assert!(run.machine.is_empty());
+}
+
+#[test]
+fn p6_many_keys_expire_in_several_entries_but_those_of_a_lease_in_one_revision() {
+    let (mut run, id, ttl) = (Run::new(), LeaseId(7), Duration::from_secs(5));
+    let keys = u32::try_from(LEASE_KEYS_MAX).unwrap();
+    run.apply(Operation::GrantLease { id: Some(id), ttl });
+    run.fill(0..keys, Expiry::Lease(id));
+    assert_eq!(run.apply(write(b"k", b"", Expiry::Lease(id))).error(), Some(StoreError::LeaseFull(id)));
+    run.fill(keys..keys + 5000, Expiry::After(ttl));
+    let revision = run.machine.status().revision;
+    let left = [4, 1, 0, 0].map(|seconds| {
+        run.wait(seconds);
+        (run.machine.len(), run.machine.status().revision - revision, run.machine.next_deadline())
+    });
+    assert_eq!(left, [(30_000, 0, Some(ttl)), (5000, 1, Some(ttl)), (904, 2, Some(ttl)), (0, 3, None)]);
+}
+
+#[test]
+fn d17_the_history_stays_within_its_limit_and_a_delete_frees_space() {
+    let mut run = Run::new();
+    run.apply(Operation::LimitHistory { bytes: 100_000 });
+    (0..100_u8).for_each(|key| _ = run.apply(write(&[key], &[7; 10_000], Expiry::Never)));
+    let (full, status) = (run.machine.size().unwrap(), run.machine.status());
+    assert!((90_000..=100_000).contains(&status.history_bytes) && status.compact_revision == 92, "{status:?}");
+    assert_eq!(run.events(&KeyRange::ALL, 92), Err(StoreError::Compacted { oldest: 93 }));
+    run.apply(Operation::Delete { key: Key::of_bytes(&[0]) });
+    assert!(run.machine.size().unwrap() < full - 10_000);
+    assert!(run.machine.size().unwrap() >= count(run.machine.encoded().len()));
+    run.apply(Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false });
+    assert_eq!(run.machine.size(), Some(0));
+}
+
+#[test]
+fn a_compaction_keeps_the_reads_and_the_deletions_at_its_revision() {
+    let mut run = Run::new();
+    run.fill(0..1, Expiry::Never);
+    run.apply(Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false });
+    let errors = [4, 3, 3].map(|revision| run.apply(Operation::Compact { revision }).error());
+    assert_eq!(
+        errors,
+        [Some(StoreError::FutureRevision { newest: 3 }), None, Some(StoreError::Compacted { oldest: 4 })]
+    );
+    assert!(matches!(&run.events(&KeyRange::ALL, 3).unwrap()[..], [KeyEvent { new: None, previous: Some(_), .. }]));
+    assert_eq!(run.events(&KeyRange::ALL, 2), Err(StoreError::Compacted { oldest: 3 }));
+    let reads = [2, 3].map(|revision| {
+        run.range(RangeQuery { revision: Some(revision), ..RangeQuery::new(KeyRange::ALL) }, |_| ()).is_ok()
+    });
+    assert_eq!(reads, [false, true]);
+}
+
+#[test]
+fn the_last_change_of_a_missing_key_is_its_deletion_or_the_end_of_the_lost_history() {
+    let mut run = Run::new();
+    let key = Key::of_bytes(b"k");
+    let is_unchanged = |run: &mut Run, since: u64| {
+        let conditions = vec![Condition::new(&key.canonical, Comparison::Less, Field::LastChange(since + 1))];
+        run.apply(Operation::If { conditions, then: 0, otherwise: 0 }) == OperationOutcome::Checked { holds: true }
+    };
+    assert!(is_unchanged(&mut run, 1));
+    run.apply(write(b"k", b"", Expiry::Never));
+    run.apply(Operation::Delete { key: key.clone() });
+    assert_eq!([2, 3].map(|since| is_unchanged(&mut run, since)), [false, true]);
+    run.apply(Operation::LimitHistory { bytes: 0 });
+    assert_eq!([2, 3].map(|since| is_unchanged(&mut run, since)), [false, true]);
+}
+
+#[test]
+fn v2_the_keys_of_version_1_have_revision_1_and_new_commands_need_version_2() {
+    let mut run = Run { machine: KvMachine::default(), ..Run::new() };
+    let put = |bytes| Operation::Put { key: Key::of_bytes(b"k"), value: Value::of_bytes(&vec![7; bytes]) };
+    (0..3).for_each(|bytes| _ = run.apply(put(bytes)));
+    assert_eq!(run.events(&KeyRange::ALL, 1), Err(StoreError::NoRevisions));
+    run.machine.migrate(2);
+    run.apply(put(TEXT_BYTES_MAX));
+    let [KeyEvent { previous: Some(previous), new: Some(new), .. }] = &run.events(&KeyRange::ALL, 2).unwrap()[..]
+    else {
+        panic!()
+    };
+    assert_eq!(
+        (previous.meta, new.meta),
+        (RecordMeta::FIRST, RecordMeta { mod_revision: 2, version: 2, ..RecordMeta::FIRST })
+    );
+    assert_eq!(run.events(&KeyRange::ALL, 1), Err(StoreError::Compacted { oldest: 2 }));
+
+    let status = Operation::Read { query: Query::Status.into(), expected: None };
+    let needs = |operation| KvMachine::check_command(&KvCommand::Direct { operation }.encode()).unwrap().version;
+    assert_eq!([put(1000), put(1 << 20), write(b"k", b"", Expiry::Never), status].map(needs), [1, 2, 2, 2]);
+}

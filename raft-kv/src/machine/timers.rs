@@ -1,0 +1,99 @@
+//! The leases, and the keys that expire. Only the leases are state of their own: the rest is derived from the pairs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+use raft_core::session::HashSum;
+
+use super::canonical_key::CanonicalKey;
+use crate::codec;
+use crate::command::{Lease, LeaseId, Lifetime};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Timers {
+    leases: BTreeMap<LeaseId, Lease>,
+    /// Invariant: the sum of all `leases`.
+    sum: HashSum,
+    lease_deadlines: BTreeSet<(Duration, LeaseId)>,
+    /// Invariant: no set is empty.
+    attached: BTreeMap<LeaseId, BTreeSet<CanonicalKey>>,
+    key_deadlines: BTreeSet<(Duration, CanonicalKey)>,
+}
+
+impl Timers {
+    pub(super) fn lease(&self, id: LeaseId) -> Option<Lease> {
+        self.leases.get(&id).copied()
+    }
+
+    pub(super) fn leases_after(&self, start: Bound<LeaseId>) -> impl Iterator<Item = Lease> {
+        self.leases.range((start, Bound::Unbounded)).map(|(_, lease)| *lease)
+    }
+
+    pub(super) fn lease_count(&self) -> usize {
+        self.leases.len()
+    }
+
+    pub(super) fn sum(&self) -> [u8; 16] {
+        self.sum.to_bytes()
+    }
+
+    /// Replaces the lease with the same id.
+    pub(super) fn set_lease(&mut self, lease: Lease) {
+        self.remove_lease(lease.id);
+        self.leases.insert(lease.id, lease);
+        self.lease_deadlines.insert((lease.deadline, lease.id));
+        let hash = hash_lease(&mut self.sum, &lease);
+        self.sum.add(hash);
+    }
+
+    /// Its keys stay attached until they are deleted.
+    pub(super) fn remove_lease(&mut self, id: LeaseId) -> Option<Lease> {
+        let lease = self.leases.remove(&id)?;
+        self.lease_deadlines.remove(&(lease.deadline, id));
+        let hash = hash_lease(&mut self.sum, &lease);
+        self.sum.remove(hash);
+        Some(lease)
+    }
+
+    pub(super) fn keys_of(&self, id: LeaseId) -> Option<&BTreeSet<CanonicalKey>> {
+        self.attached.get(&id)
+    }
+
+    pub(super) fn add_key(&mut self, canonical: &CanonicalKey, lifetime: Lifetime) {
+        match lifetime {
+            Lifetime::Permanent => {}
+            Lifetime::Lease(id) => _ = self.attached.entry(id).or_default().insert(canonical.clone()),
+            Lifetime::Until { deadline, .. } => _ = self.key_deadlines.insert((deadline, canonical.clone())),
+        }
+    }
+
+    pub(super) fn remove_key(&mut self, canonical: &CanonicalKey, lifetime: Lifetime) {
+        match lifetime {
+            Lifetime::Permanent => {}
+            Lifetime::Lease(id) => {
+                if self.attached.get_mut(&id).is_some_and(|keys| keys.remove(canonical) && keys.is_empty()) {
+                    self.attached.remove(&id);
+                }
+            }
+            Lifetime::Until { deadline, .. } => _ = self.key_deadlines.remove(&(deadline, canonical.clone())),
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Duration> {
+        let (lease, key) = (self.lease_deadlines.first().map(|it| it.0), self.key_deadlines.first().map(|it| it.0));
+        lease.into_iter().chain(key).min()
+    }
+
+    pub(super) fn due_lease(&self, now: Duration) -> Option<LeaseId> {
+        self.lease_deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, id)| *id)
+    }
+
+    pub(super) fn due_key(&self, now: Duration) -> Option<CanonicalKey> {
+        self.key_deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, canonical)| canonical.clone())
+    }
+}
+
+pub(super) fn hash_lease(sum: &mut HashSum, lease: &Lease) -> u128 {
+    sum.hash(|out| _ = codec::encode_into(lease, out))
+}

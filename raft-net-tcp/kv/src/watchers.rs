@@ -1,0 +1,247 @@
+//! Follows the changes of a range of keys on this server.
+//!
+//! A watcher is only a position in the history of the store, which is the same on every server. So it has no gaps and no repeats, also
+//! after a snapshot, and a slow one needs no queue. It fails once the history no longer has its position.
+//!
+//! A watcher that has read everything is *idle*. One dispatcher reads the keys of all changes, and wakes only the idle watchers that they
+//! concern. These skip the revisions in between, so a watcher of quiet keys never falls behind.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_kv::{EventDetail, EventPage, KeyRange, Query, QueryReply, StoreError};
+use raft_net_tcp::{Error, Rejection};
+use tokio::sync::Notify;
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::sleep;
+
+use crate::local::{Consistency, LocalError, LocalStore, unexpected_reply};
+
+#[derive(Debug)]
+pub(crate) struct Watcher {
+    store: LocalStore,
+    dispatcher: Arc<Dispatcher>,
+    id: u64,
+    keys: KeyRange,
+    detail: EventDetail,
+    /// The first revision whose events were not returned yet.
+    next: u64,
+    woken: Arc<Notify>,
+}
+
+/// Runs while there are watchers.
+#[derive(Debug)]
+pub(crate) struct Dispatcher {
+    registry: Arc<Mutex<Registry>>,
+    _task: JoinSet<()>,
+}
+
+#[derive(Debug, Default)]
+struct Registry {
+    /// The idle watchers have no events up to this revision.
+    dispatched: u64,
+    watchers: BTreeMap<u64, Registration>,
+    /// The watchers of single keys.
+    by_key: BTreeMap<Bytes, BTreeSet<u64>>,
+    of_ranges: BTreeMap<u64, KeyRange>,
+    last_id: u64,
+}
+
+#[derive(Debug)]
+struct Registration {
+    state: WatcherState,
+    woken: Arc<Notify>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WatcherState {
+    Idle,
+    /// It has no events before this revision.
+    Reading {
+        from: u64,
+    },
+}
+
+impl LocalStore {
+    /// Watches from the revision `from` on, or with `None`, from the next change on this server. Also returns the current revision.
+    pub(crate) async fn watch(
+        &self,
+        keys: KeyRange,
+        from: Option<u64>,
+        detail: EventDetail,
+    ) -> Result<(Watcher, u64), LocalError> {
+        let revision = self.status(Consistency::Local).await?.revision;
+        let dispatcher = self.start_dispatcher(revision);
+        let (next, woken) = (from.unwrap_or(revision.saturating_add(1)), Arc::<Notify>::default());
+        let id = lock(&dispatcher.registry).add(&keys, woken.clone());
+        Ok((Watcher { store: self.clone(), dispatcher, id, keys, detail, next, woken }, revision))
+    }
+
+    fn start_dispatcher(&self, revision: u64) -> Arc<Dispatcher> {
+        let mut running = lock(&self.dispatcher);
+        running.upgrade().unwrap_or_else(|| {
+            let (registry, mut task) =
+                (Arc::new(Mutex::new(Registry { dispatched: revision, ..Registry::default() })), JoinSet::new());
+            task.spawn(self.clone().dispatch(registry.clone()));
+            let dispatcher = Arc::new(Dispatcher { registry, _task: task });
+            *running = Arc::downgrade(&dispatcher);
+            dispatcher
+        })
+    }
+
+    async fn dispatch(self, registry: Arc<Mutex<Registry>>) {
+        let (mut applied, mut status) = (self.inbox.applied(), self.inbox.status());
+        loop {
+            applied.mark_unchanged();
+            let from = lock(&registry).dispatched.saturating_add(1);
+            match self.events(&KeyRange::ALL, from, EventDetail::Keys).await {
+                Ok(page) => {
+                    lock(&registry).dispatch(&page);
+                    if page.next <= page.revision {
+                        yield_now().await;
+                        continue;
+                    }
+                }
+                Err(LocalError::Store(StoreError::Compacted { oldest })) => {
+                    lock(&registry).wake_all(oldest.saturating_sub(1));
+                    continue;
+                }
+                // Each watcher then gets the error itself.
+                Err(_) => lock(&registry).wake_all(0),
+            }
+            // The status also changes when the server halts or stops.
+            tokio::select! {
+                Ok(()) = applied.changed() => {}
+                Ok(()) = status.changed() => {}
+                else => return,
+            }
+        }
+    }
+
+    async fn events(&self, keys: &KeyRange, from: u64, detail: EventDetail) -> Result<EventPage, LocalError> {
+        match self.query(&Query::Events { keys: keys.clone(), from, detail }, Consistency::Local).await? {
+            QueryReply::Events(page) => Ok(*page),
+            _ => Err(unexpected_reply()),
+        }
+    }
+}
+
+impl Watcher {
+    /// Waits for events, also while the server is repaired. Dropping the future loses none.
+    pub(crate) async fn next(&mut self) -> Result<EventPage, LocalError> {
+        loop {
+            while lock(&self.dispatcher.registry).is_idle(self.id) {
+                self.woken.notified().await;
+            }
+            let before = self.next;
+            match self.read().await {
+                Ok(page) if !page.events.is_empty() => return Ok(page),
+                Ok(_) if lock(&self.dispatcher.registry).is_idle(self.id) => {}
+                Ok(page) if page.next > before => yield_now().await,
+                // This server has an older state than before, or none.
+                Ok(_) | Err(LocalError::Server(Error::NotApplied(Rejection::Recovering))) => sleep(RETRY_PAUSE).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns the next page without waiting for events. All events before [`EventPage::next`] have then been returned.
+    pub(crate) async fn read(&mut self) -> Result<EventPage, LocalError> {
+        self.next = self.next.max(lock(&self.dispatcher.registry).start_reading(self.id));
+        let page = self.store.events(&self.keys, self.next, self.detail).await?;
+        self.next = page.next;
+        if page.next > page.revision {
+            lock(&self.dispatcher.registry).become_idle(self.id, page.next);
+        }
+        Ok(page)
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        lock(&self.dispatcher.registry).remove(self.id, &self.keys);
+    }
+}
+
+impl Registry {
+    fn add(&mut self, keys: &KeyRange, woken: Arc<Notify>) -> u64 {
+        self.last_id = self.last_id.saturating_add(1);
+        self.watchers.insert(self.last_id, Registration { state: WatcherState::Reading { from: 0 }, woken });
+        if keys.single().is_some() {
+            self.by_key.entry(keys.start.clone()).or_default().insert(self.last_id);
+        } else {
+            self.of_ranges.insert(self.last_id, keys.clone());
+        }
+        self.last_id
+    }
+
+    fn remove(&mut self, id: u64, keys: &KeyRange) {
+        self.watchers.remove(&id);
+        self.of_ranges.remove(&id);
+        if self.by_key.get_mut(&keys.start).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+            self.by_key.remove(&keys.start);
+        }
+    }
+
+    fn is_idle(&self, id: u64) -> bool {
+        self.watchers.get(&id).is_some_and(|watcher| watcher.state == WatcherState::Idle)
+    }
+
+    /// Returns a revision before which the watcher has no new events.
+    fn start_reading(&mut self, id: u64) -> u64 {
+        let Some(watcher) = self.watchers.get_mut(&id) else { return 0 };
+        let from =
+            if let WatcherState::Reading { from } = watcher.state { from } else { self.dispatched.saturating_add(1) };
+        watcher.state = WatcherState::Reading { from };
+        from
+    }
+
+    /// Has no effect if the dispatcher has already passed the revision `next`.
+    fn become_idle(&mut self, id: u64, next: u64) {
+        if let Some(watcher) = self.watchers.get_mut(&id).filter(|_| next > self.dispatched) {
+            watcher.state = WatcherState::Idle;
+        }
+    }
+
+    fn dispatch(&mut self, page: &EventPage) {
+        for event in &page.events {
+            for id in self.by_key.get(&event.key.canonical).into_iter().flatten() {
+                self.watchers.entry(*id).and_modify(|watcher| watcher.wake(event.revision));
+            }
+        }
+        // Sorting first keeps many ranges and many events from multiplying (fault P4).
+        let keys: BTreeSet<&[u8]> =
+            page.events.iter().filter(|_| !self.of_ranges.is_empty()).map(|it| &it.key.canonical[..]).collect();
+        let first = self.dispatched.saturating_add(1);
+        for (id, range) in self.of_ranges.iter().filter(|_| !keys.is_empty()) {
+            if keys.range(&range.start[..]..).next().is_some_and(|key| range.contains(key)) {
+                self.watchers.entry(*id).and_modify(|watcher| watcher.wake(first));
+            }
+        }
+        self.dispatched = page.next.saturating_sub(1);
+    }
+
+    /// The dispatcher cannot read the next changes. It continues after the revision `lost`.
+    fn wake_all(&mut self, lost: u64) {
+        let first = self.dispatched.saturating_add(1);
+        self.watchers.values_mut().for_each(|watcher| watcher.wake(first));
+        self.dispatched = self.dispatched.max(lost);
+    }
+}
+
+impl Registration {
+    fn wake(&mut self, from: u64) {
+        if self.state == WatcherState::Idle {
+            self.state = WatcherState::Reading { from };
+            self.woken.notify_one();
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
