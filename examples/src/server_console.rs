@@ -60,6 +60,7 @@ fn operation_text(operation: &Operation) -> String {
             let condition = if *exists { "exists" } else { "does not exist" };
             format!("put {} {} if the key {condition}", key_text(key), literal(&value.0))
         }
+        other => format!("{other:?}"),
     }
 }
 
