@@ -10,6 +10,7 @@ mod condition;
 mod display;
 mod edit;
 mod error;
+mod float;
 mod limits;
 mod number;
 mod operation;
@@ -28,7 +29,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::codec::ByteField;
 use crate::literal::Literal;
 pub use condition::{Comparison, Condition, Field};
-pub use edit::Edit;
+pub use edit::{Edit, EditError};
 pub use error::StoreError;
 pub(crate) use limits::PAIR_LENGTHS_BYTES;
 pub use limits::{

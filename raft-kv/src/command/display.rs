@@ -34,6 +34,7 @@ impl fmt::Display for OperationOutcome {
             Self::Skipped => "skipped",
             Self::Applied { revision } => return write!(f, "success: revision {revision}"),
             Self::Edited { length } => return write!(f, "edited: {length} bytes"),
+            Self::NotEdited(error) => return write!(f, "not changed: {error}"),
             Self::DeletedRange { count, more, .. } => {
                 return write!(f, "deleted {count} keys{}", if *more { ", and more remain" } else { "" });
             }

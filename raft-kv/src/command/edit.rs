@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{StoreError, TEXT_BYTES_MAX};
+use super::{TEXT_BYTES_MAX, float};
 
 /// A change of the [text](super::Value::text) of a value. The result is of type bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,26 +17,55 @@ pub enum Edit {
         /// The new bytes.
         bytes: Bytes,
     },
+    /// Adds this decimal number to the one in the text, or to 0, with 64 significant bits. Both have at most 400 bytes, and an exponent
+    /// of at most 400.
+    AddFloat(Bytes),
+}
+
+/// Why a value cannot be changed. Unlike a [`StoreError`](super::StoreError), it does not undo a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum EditError {
+    /// The value has no [text](super::Value::text).
+    #[error("the value is a Python literal other than bytes, str or a small int")]
+    NoText,
+    /// The new value would be too large.
+    #[error("the value would be too large: the limit is 1.5 MiB")]
+    TooLarge,
+    /// The sum of an [`Operation::Add`](super::Operation::Add) does not fit in an `i64`.
+    #[error("the sum is not a 64-bit integer")]
+    Overflow,
+    /// The value or the argument of an [`Edit::AddFloat`] is not a decimal number.
+    #[error("the value or the increment is not a decimal number")]
+    NotFloat,
+    /// Their sum is infinite, or has more than 400 bytes.
+    #[error("the sum is too large")]
+    NotFinite,
 }
 
 impl Edit {
     /// `text` is `None` for a missing key.
-    pub(crate) fn apply(&self, text: Option<&[u8]>) -> Result<Vec<u8>, StoreError> {
-        let text = text.unwrap_or_default();
+    pub(crate) fn apply(&self, text: Option<&[u8]>) -> Result<Vec<u8>, EditError> {
+        let old = text.unwrap_or_default();
         match self {
-            Self::Append(bytes) => overwrite(text, text.len(), bytes),
-            Self::Overwrite { offset, bytes } => overwrite(text, usize::try_from(*offset).unwrap_or(usize::MAX), bytes),
+            Self::Append(bytes) => overwrite(old, old.len(), bytes),
+            Self::Overwrite { offset, bytes } => overwrite(old, usize::try_from(*offset).unwrap_or(usize::MAX), bytes),
+            Self::AddFloat(amount) => float::add(text.unwrap_or(b"0"), amount),
         }
     }
 
+    /// The work besides copying the value.
+    pub(crate) const fn work(&self) -> usize {
+        if matches!(self, Self::AddFloat(_)) { float::WORK } else { 0 }
+    }
+
     pub(super) fn bytes(&self) -> &Bytes {
-        let (Self::Append(bytes) | Self::Overwrite { bytes, .. }) = self;
+        let (Self::Append(bytes) | Self::Overwrite { bytes, .. } | Self::AddFloat(bytes)) = self;
         bytes
     }
 }
 
-fn overwrite(text: &[u8], offset: usize, bytes: &[u8]) -> Result<Vec<u8>, StoreError> {
-    let end = offset.checked_add(bytes.len()).filter(|end| *end <= TEXT_BYTES_MAX).ok_or(StoreError::TooLarge)?;
+fn overwrite(text: &[u8], offset: usize, bytes: &[u8]) -> Result<Vec<u8>, EditError> {
+    let end = offset.checked_add(bytes.len()).filter(|end| *end <= TEXT_BYTES_MAX).ok_or(EditError::TooLarge)?;
     let mut edited = text.to_vec();
     edited.resize(end.max(text.len()), 0);
     edited.splice(offset..end, bytes.iter().copied());

@@ -31,12 +31,6 @@ pub enum StoreError {
     /// The lease has [`LEASE_KEYS_MAX`] keys.
     #[error("lease {0} has {LEASE_KEYS_MAX} keys, which is the limit: use another lease")]
     LeaseFull(LeaseId),
-    /// The value has no [text](super::Value::text).
-    #[error("the value is a Python literal other than bytes, str or a small int")]
-    NoText,
-    /// The new value would be too large.
-    #[error("the value would be too large: the limit is 1.5 MiB")]
-    TooLarge,
     /// The command has visited, copied or deleted too much (fault P6).
     #[error("the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it")]
     TooMuchWork,

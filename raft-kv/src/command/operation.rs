@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Condition, Edit, Expiry, Key, KeyRange, Lease, LeaseId, SingleOperation, SingleOutcome, SingleQuery, SingleReply,
-    StoreError, Value,
+    Condition, Edit, EditError, Expiry, Key, KeyRange, Lease, LeaseId, SingleOperation, SingleOutcome, SingleQuery,
+    SingleReply, StoreError, Value,
 };
 use crate::codec::ByteField;
 
@@ -48,8 +48,8 @@ pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
         /// At most [`TRANSACTION_OPERATIONS_MAX`](super::TRANSACTION_OPERATIONS_MAX), with at most [`TRANSACTION_BYTES_MAX`](super::TRANSACTION_BYTES_MAX).
         operations: List,
     },
-    /// Adds to a number, or to 0 if the key does not exist: [`OperationOutcome::Added`] or
-    /// [`OperationOutcome::NotAdded`].
+    /// Adds to a number, or to 0 if the key does not exist: [`OperationOutcome::Added`],
+    /// [`OperationOutcome::NotAdded`] or [`EditError::Overflow`].
     ///
     /// The value is a Python int, or a str or bytes that contain one. It keeps its type and its expiry. A new value is of type bytes.
     Add {
@@ -93,7 +93,7 @@ pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
         /// The new lifetime.
         expiry: Expiry,
     },
-    /// Changes a part of a value, and keeps its expiry: [`OperationOutcome::Edited`].
+    /// Changes a part of a value, and keeps its expiry: [`OperationOutcome::Edited`] or [`OperationOutcome::NotEdited`].
     Edit {
         /// The key, which is created if it does not exist.
         key: Key<B>,
@@ -172,7 +172,7 @@ pub enum OperationOutcome<List = Vec<SingleOutcome>> {
         /// The new number.
         sum: i64,
     },
-    /// The value is not a number, or the sum does not fit in an `i64`.
+    /// The value is not a number. Version 1 also returns this instead of [`EditError::Overflow`].
     NotAdded,
     /// The result of a query.
     Read {
@@ -221,6 +221,8 @@ pub enum OperationOutcome<List = Vec<SingleOutcome>> {
     },
     /// Nothing is changed.
     Failed(StoreError),
+    /// The value is unchanged. A transaction continues.
+    NotEdited(EditError),
 }
 
 impl<B> From<SingleOperation<B>> for Operation<B> {
@@ -280,6 +282,7 @@ impl OperationOutcome {
             Self::DeletedRange { count, more, revision } => OperationOutcome::DeletedRange { count, more, revision },
             Self::Lease { lease, revision } => OperationOutcome::Lease { lease, revision },
             Self::Failed(error) => OperationOutcome::Failed(error),
+            Self::NotEdited(error) => OperationOutcome::NotEdited(error),
         }]
     }
 }

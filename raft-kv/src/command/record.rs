@@ -142,6 +142,10 @@ pub struct StoreStatus {
     pub now: Duration,
     /// The leader's wall clock at that entry, since 1970.
     pub unix: Duration,
+    /// The earliest deadline of a key or a lease, in log time.
+    pub next_deadline: Option<Duration>,
+    /// Whether version 2 is active.
+    pub has_revisions: bool,
 }
 
 impl RecordMeta {

@@ -13,7 +13,7 @@ use super::store::Store;
 use super::stored::StoredValue;
 use super::{ValueEquality, count};
 use crate::command::{
-    Condition, Edit, Expiry, Field, ITEM_WORK, Key, KeyRange, LEASE_KEYS_MAX, LeaseId, Lifetime, Operation,
+    Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, LEASE_KEYS_MAX, LeaseId, Lifetime, Operation,
     OperationOutcome, QueryReply, SCAN_BYTES_MAX, SingleOperation, SingleOutcome, SingleQuery, SingleReply, StoreError,
     Value, comparison_work,
 };
@@ -87,15 +87,7 @@ impl Execution<'_> {
             Operation::CompareAndSwap { key, expected, new } => self.swap(&key, expected.0, new.0),
             // The callers have taken it apart.
             Operation::Transaction { .. } => OperationOutcome::Skipped,
-            Operation::Add { key, amount } => {
-                match Value::plus(self.store.get(key.canonical).map(StoredValue::value), amount) {
-                    Some((sum, value)) => {
-                        self.store.put(&key, &value.0, None, self.at.index);
-                        OperationOutcome::Added { sum }
-                    }
-                    None => OperationOutcome::NotAdded,
-                }
-            }
+            Operation::Add { key, amount } => self.add(&key, amount),
             Operation::Read { query, expected } => self.read(*query, expected.as_deref())?,
             Operation::PutIf { key, value, exists } => {
                 let stored = exists == self.store.get(key.canonical).is_some();
@@ -106,7 +98,9 @@ impl Execution<'_> {
             }
             Operation::If { conditions, .. } => OperationOutcome::Checked { holds: self.check(&conditions)? },
             Operation::Write { key, value, expiry } => self.write(&key, value, expiry).map(|()| self.applied())?,
-            Operation::Edit { key, edit } => OperationOutcome::Edited { length: self.edit(&key, &edit)? },
+            Operation::Edit { key, edit } => self
+                .edit(&key, &edit)
+                .map_or_else(OperationOutcome::NotEdited, |length| OperationOutcome::Edited { length }),
             Operation::Copy { key, source } => self.copy(&key, &source).map(|()| self.applied())?,
             Operation::DeleteRange { keys, may_be_partial } => self.delete_range(&keys, may_be_partial)?,
             Operation::GrantLease { id, ttl } => {
@@ -134,6 +128,20 @@ impl Execution<'_> {
 
     fn put(&mut self, key: &Key<&[u8]>, value: &[u8]) {
         self.store.put(key, value, Some(Lifetime::Permanent), self.at.index);
+    }
+
+    fn add<Outcomes>(&mut self, key: &Key<&[u8]>, amount: i64) -> OperationOutcome<Outcomes> {
+        let before = self.store.get(key.canonical).map(StoredValue::value);
+        match Value::plus(before, amount) {
+            Some((sum, value)) => {
+                self.store.put(key, &value.0, None, self.at.index);
+                OperationOutcome::Added { sum }
+            }
+            None if self.store.has_revisions && Value::plus(before, 0).is_some() => {
+                OperationOutcome::NotEdited(EditError::Overflow)
+            }
+            None => OperationOutcome::NotAdded,
+        }
     }
 
     fn swap<Outcomes>(&mut self, key: &Key<&[u8]>, expected: &[u8], new: &[u8]) -> OperationOutcome<Outcomes> {
@@ -186,8 +194,9 @@ impl Execution<'_> {
     }
 
     /// Returns the new length.
-    fn edit(&mut self, key: &Key<&[u8]>, edit: &Edit) -> Result<u64, StoreError> {
-        let text = self.store.get(key.canonical).map(|stored| Value::text(stored.value()).ok_or(StoreError::NoText));
+    fn edit(&mut self, key: &Key<&[u8]>, edit: &Edit) -> Result<u64, EditError> {
+        self.budget.spend(edit.work());
+        let text = self.store.get(key.canonical).map(|stored| Value::text(stored.value()).ok_or(EditError::NoText));
         let edited = edit.apply(text.transpose()?.as_deref())?;
         self.budget.spend(edited.len());
         self.store.put(key, &Value::of_bytes(&edited).0, None, self.at.index);

@@ -110,6 +110,8 @@ impl Store {
             history_bytes_max: self.revisions.history_bytes_max,
             now: self.time.now,
             unix: self.time.unix,
+            next_deadline: self.timers.next_deadline(),
+            has_revisions: self.has_revisions,
         }
     }
 
