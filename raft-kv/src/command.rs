@@ -129,8 +129,7 @@ impl Value {
     /// up to 148 of them. Converting larger literals would take too long (fault P6).
     #[must_use]
     pub fn text(encoded: &[u8]) -> Option<Cow<'_, [u8]>> {
-        if let Some(bytes) = Literal::decode_bytes(encoded).or_else(|| Literal::decode_str(encoded).map(str::as_bytes))
-        {
+        if let Some(bytes) = Literal::decode_text(encoded) {
             return Some(bytes.into());
         }
         match (encoded.len() <= number::NUMBER_BYTES_MAX).then(|| Literal::decode(encoded))? {

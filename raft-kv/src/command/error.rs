@@ -29,7 +29,7 @@ pub enum StoreError {
     #[error("lease {0} exists already: choose another id")]
     LeaseExists(LeaseId),
     /// The lease has [`LEASE_KEYS_MAX`] keys.
-    #[error("lease {0} has {LEASE_KEYS_MAX} keys, which is the limit: use another lease")]
+    #[error("lease {0} is full: the limit is {LEASE_KEYS_MAX} keys, or fewer long ones; use another lease")]
     LeaseFull(LeaseId),
     /// The command has visited, copied or deleted too much (fault P6).
     #[error("the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it")]

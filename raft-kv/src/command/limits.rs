@@ -31,7 +31,7 @@ pub const SCAN_PAIRS_MAX: u32 = 4096;
 /// The maximum size of a page, or of the replies to several queries: 1 MiB.
 pub const SCAN_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum number of keys of a lease, which are all deleted by one entry.
+/// The maximum number of keys of a lease, which are all deleted by one entry. A key counts once more for each 256 bytes.
 pub const LEASE_KEYS_MAX: usize = 25_000;
 
 /// The initial limit of the history: 32 MiB.

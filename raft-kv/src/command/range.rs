@@ -13,6 +13,7 @@
 //! }
 //! ```
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::{Bound, RangeInclusive};
 
@@ -186,19 +187,23 @@ impl RangeQuery {
         records: &mut Vec<R>,
         fields: fn(&R) -> (&[u8], &RecordMeta, &[u8]),
     ) -> bool {
-        records.sort_by(|one, other| {
-            let ((key, meta, value), (other_key, other_meta, other_value)) = (fields(one), fields(other));
+        // Converting a number to text for each comparison would take too long (fault P6).
+        let is_by_value = self.sort_by == SortBy::Value;
+        let text = |record: &R| is_by_value.then(|| Value::text(fields(record).2)).flatten().map(Cow::into_owned);
+        let mut sorted: Vec<_> = records.drain(..).map(|record| (text(&record), record)).collect();
+        sorted.sort_by(|(text, one), (other_text, other)| {
+            let ((key, meta, _), (other_key, other_meta, _)) = (fields(one), fields(other));
             let order: Ordering = match self.sort_by {
                 SortBy::Key => key.cmp(other_key),
                 SortBy::Version => meta.version.cmp(&other_meta.version),
                 SortBy::CreateRevision => meta.create_revision.cmp(&other_meta.create_revision),
                 SortBy::ModRevision => meta.mod_revision.cmp(&other_meta.mod_revision),
-                SortBy::Value => Value::text(value).cmp(&Value::text(other_value)),
+                SortBy::Value => text.cmp(other_text),
             };
             if self.is_descending { order.reverse() } else { order }.then_with(|| key.cmp(other_key))
         });
-        let has_more = records.len() > self.records_max();
-        records.truncate(self.records_max());
+        let has_more = sorted.len() > self.records_max();
+        records.extend(sorted.into_iter().take(self.records_max()).map(|(_, record)| record));
         has_more
     }
 }
@@ -206,6 +211,16 @@ impl RangeQuery {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_are_sorted_by_their_text() {
+        let value = |text| crate::literal::Literal::parse(text).unwrap().encode();
+        let mut records = vec![("a", value("10")), ("b", value("None")), ("d", value("'9'")), ("c", value("b'9'"))];
+        let query =
+            RangeQuery { sort_by: SortBy::Value, is_descending: true, limit: 3, ..RangeQuery::new(KeyRange::ALL) };
+        assert!(query.sort_and_limit(&mut records, |(key, value)| (key.as_bytes(), &RecordMeta::FIRST, value)));
+        assert_eq!(records.iter().map(|(key, _)| *key).collect::<String>(), "cda");
+    }
 
     #[test]
     fn a_prefix_ends_after_its_last_byte_that_can_be_increased() {

@@ -58,6 +58,13 @@ impl Literal {
         std::str::from_utf8(decoder.bytes().ok().filter(|_| decoder.rest.is_empty())?).ok()
     }
 
+    /// The content of an encoded str or bytes literal. It does not validate UTF-8, so it takes constant time.
+    pub(crate) fn decode_text(encoded: &[u8]) -> Option<&[u8]> {
+        let [STR | BYTES, rest @ ..] = encoded else { return None };
+        let mut decoder = Decoder { rest, length: encoded.len() };
+        decoder.bytes().ok().filter(|_| decoder.rest.is_empty())
+    }
+
     /// Whether these bytes begin like a str or a bytes literal. Such a literal equals no literal with another encoding.
     pub(crate) const fn is_encoded_text(encoded: &[u8]) -> bool {
         matches!(encoded, [STR | BYTES, ..])

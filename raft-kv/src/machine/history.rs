@@ -121,15 +121,12 @@ impl History {
         Some(self.chunks.front()?.front()?.revision)
     }
 
-    /// Removes the changes up to and including this revision.
-    pub(super) fn remove_until(&mut self, revision: u64) {
-        while self.oldest_revision().is_some_and(|oldest| oldest <= revision)
-            && let Some(change) = self.chunks.front_mut().and_then(|chunk| Arc::make_mut(chunk).pop_front())
-        {
-            self.chunks.pop_front_if(|chunk| chunk.is_empty());
-            self.forget(&change, self.first);
-            self.first = self.first.saturating_add(1);
-        }
+    pub(super) fn pop_oldest(&mut self) -> Option<Change> {
+        let change = Arc::make_mut(self.chunks.front_mut()?).pop_front()?;
+        self.chunks.pop_front_if(|chunk| chunk.is_empty());
+        self.forget(&change, self.first);
+        self.first = self.first.saturating_add(1);
+        Some(change)
     }
 
     fn forget(&mut self, change: &Change, number: u64) {
@@ -163,6 +160,7 @@ impl History {
     ) -> Option<&'a StoredValue> {
         while let Some(change) = self.get(last_change).filter(|change| change.revision > revision) {
             (current, last_change) = (change.before.as_deref(), change.previous);
+            raft_core::mark!(EarlierRecordRead);
             budget.visit();
         }
         current

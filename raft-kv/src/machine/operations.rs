@@ -9,11 +9,11 @@ use raft_core::Position;
 
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
-use super::store::Store;
+use super::store::{Store, TRIMMED_PER_ENTRY};
 use super::stored::StoredValue;
 use super::{ValueEquality, count};
 use crate::command::{
-    Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, LEASE_KEYS_MAX, LeaseId, Lifetime, Operation,
+    Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, LeaseId, Lifetime, Operation,
     OperationOutcome, QueryReply, SCAN_BYTES_MAX, SingleOperation, SingleOutcome, SingleQuery, SingleReply, StoreError,
     Value, comparison_work,
 };
@@ -29,6 +29,8 @@ pub(super) struct Execution<'a> {
 
 impl Execution<'_> {
     pub(super) fn run(mut self, operation: Operation<&[u8]>) -> OperationOutcome {
+        // Otherwise each command of a batch would remove a part of a large excess.
+        let trimmed = if self.store.has_excess_history() { 0 } else { TRIMMED_PER_ENTRY };
         let outcome = match operation {
             Operation::Transaction { operations } => self.transaction(operations),
             single => self.single(single).unwrap_or_else(OperationOutcome::Failed),
@@ -36,7 +38,7 @@ impl Execution<'_> {
         if matches!(outcome, OperationOutcome::Failed(_) | OperationOutcome::Transaction { committed: false, .. }) {
             self.store.roll_back();
         }
-        self.store.commit();
+        self.store.commit(trimmed);
         outcome
     }
 
@@ -182,8 +184,7 @@ impl Execution<'_> {
             }
             Some(Lifetime::Lease(id)) => {
                 self.store.timers.lease(id).ok_or(StoreError::LeaseNotFound(id))?;
-                let attached = self.store.timers.keys_of(id);
-                if attached.is_some_and(|keys| keys.len() >= LEASE_KEYS_MAX && !keys.contains(key.canonical)) {
+                if !self.store.timers.has_room_for(id, &key.canonical.into()) {
                     return Err(StoreError::LeaseFull(id));
                 }
             }
@@ -292,11 +293,13 @@ impl Store {
         let revision = if *ignores_own_writes { self.revisions.committed } else { self.revision() };
         let work = match field {
             Field::Value(value) => comparison_work(&value.0).saturating_add(value.0.len()),
-            Field::Text(text) => text.len(),
+            Field::Text(text) => text.len().saturating_add(ITEM_WORK),
             _ => 0,
         };
         let mut is_missing = true;
+        budget.spend(ITEM_WORK);
         for key in self.keys_at(keys, revision) {
+            budget.check()?;
             let Some(stored) = self.record_at(key, revision, budget) else { continue };
             is_missing = false;
             budget.spend(work);

@@ -3,6 +3,7 @@
 use std::iter;
 
 use bytes::Bytes;
+use raft_core::mark;
 
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
@@ -26,6 +27,7 @@ impl Store {
         let (mut page, mut selected) = (RangePage { revision: self.revision(), ..RangePage::default() }, Vec::new());
         for key in self.keys_at(&query.keys, revision) {
             if budget.is_exceeded() {
+                mark!(RangeSliced);
                 page.next_slice = Some(Bytes::copy_from_slice(key.canonical));
                 break;
             }
@@ -51,6 +53,7 @@ impl Store {
     }
 
     fn check_readable(&self, revision: u64) -> Result<u64, StoreError> {
+        self.check_has_history()?;
         if revision > self.revisions.committed {
             Err(StoreError::FutureRevision { newest: self.revisions.committed })
         } else if revision < self.revisions.compacted {
@@ -98,9 +101,9 @@ impl Store {
         detail: EventDetail,
         budget: &mut Budget,
     ) -> Result<EventPage, StoreError> {
-        if !self.has_revisions {
-            return Err(StoreError::NoRevisions);
-        } else if from.max(1) <= self.revisions.removed {
+        self.check_has_history()?;
+        if from.max(1) <= self.revisions.removed {
+            mark!(WatcherBehind);
             return Err(StoreError::Compacted { oldest: self.revisions.removed.saturating_add(1) });
         }
         let revision = self.revisions.committed;
@@ -109,6 +112,7 @@ impl Store {
         for change in self.history.since(from).take_while(|change| change.revision <= revision) {
             if previous_revision.replace(change.revision).is_some_and(|it| it < change.revision) && budget.is_exceeded()
             {
+                mark!(EventsPaged);
                 page.next = change.revision;
                 break;
             }

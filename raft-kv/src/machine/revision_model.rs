@@ -465,6 +465,56 @@ fn p6_many_keys_expire_in_several_entries_but_those_of_a_lease_in_one_revision()
 }
 
 #[test]
+fn p6_long_keys_count_several_times_in_a_lease_and_in_an_expiry() {
+    let (mut run, id, ttl) = (Run::new(), LeaseId(7), Duration::from_secs(5));
+    let long = |number: u8, expiry| write(&vec![number; 255 * 256], b"", expiry);
+    run.apply(Operation::GrantLease { id: Some(id), ttl: ttl * 2 });
+    let attached = (1..=120).filter(|number| run.apply(long(*number, Expiry::Lease(id))).error().is_none()).count();
+    assert_eq!(attached, LEASE_KEYS_MAX / 256);
+    (1..=20).for_each(|number| _ = run.apply(long(number, Expiry::After(ttl))));
+    assert_eq!(run.apply(long(120, Expiry::Lease(id))).error(), None);
+    run.wait(5);
+    assert_eq!(run.machine.len(), attached + 1 - 4096 / 256);
+}
+
+#[test]
+fn p6_a_long_history_is_removed_in_several_entries_also_after_a_restore() {
+    let mut filled = Run::new();
+    filled.fill(0..40_000, Expiry::Never);
+    for operation in [Operation::Compact { revision: 41 }, Operation::LimitHistory { bytes: 300_000 }] {
+        let mut run = Run { machine: filled.machine.clone(), ..filled };
+        let step = count(store::TRIMMED_PER_ENTRY);
+        run.apply(operation);
+        run.apply(Operation::Delete { key: Key::of_bytes(b"missing") });
+        assert_eq!(run.machine.store.history.len(), 40_000 - step);
+        assert!(matches!(run.events(&KeyRange::ALL, 18), Err(StoreError::Compacted { .. })));
+        let digest = run.machine.digest();
+        run.machine.restore_from(&run.machine.encoded()).unwrap();
+        assert_eq!(run.machine.digest(), digest);
+        let left = [(); 2].map(|()| {
+            run.wait(0);
+            (run.machine.store.history.len(), run.machine.next_deadline())
+        });
+        assert_eq!(left, [(40_000 - 2 * step, Some(Duration::ZERO)), (1000, None)]);
+        assert_eq!(run.events(&KeyRange::ALL, 41).unwrap().len(), 1000);
+    }
+}
+
+#[test]
+fn p6_conditions_on_missing_keys_count_as_work() {
+    let conditions = vec![Condition::exists(b"missing", false); 40_000];
+    let outcome = Run::new().apply(Operation::If { conditions, then: 0, otherwise: 0 });
+    assert_eq!(outcome.error(), Some(StoreError::TooMuchWork));
+}
+
+#[test]
+fn a_new_cluster_can_be_watched_before_its_first_entry() {
+    let mut run = Run { machine: KvMachine::default(), ..Run::new() };
+    assert_eq!(run.events(&KeyRange::ALL, 1), Ok(Vec::new()));
+    assert!(run.range(RangeQuery { revision: Some(1), ..RangeQuery::new(KeyRange::ALL) }, |_| ()).is_ok());
+}
+
+#[test]
 fn d17_the_history_stays_within_its_limit_and_a_delete_frees_space() {
     let mut run = Run::new();
     run.apply(Operation::LimitHistory { bytes: 100_000 });
@@ -519,6 +569,9 @@ fn v2_the_keys_of_version_1_have_revision_1_and_new_commands_need_version_2() {
     let put = |bytes| Operation::Put { key: Key::of_bytes(b"k"), value: Value::of_bytes(&vec![7; bytes]) };
     (0..3).for_each(|bytes| _ = run.apply(put(bytes)));
     assert_eq!(run.events(&KeyRange::ALL, 1), Err(StoreError::NoRevisions));
+    // Later slices of a range could be from another state.
+    let first = RangeQuery { revision: Some(1), ..RangeQuery::new(KeyRange::ALL) };
+    assert_eq!(run.range(first, |_| ()), Err(StoreError::NoRevisions));
     run.machine.migrate(2);
     run.apply(put(TEXT_BYTES_MAX));
     let [KeyEvent { previous: Some(previous), new: Some(new), .. }] = &run.events(&KeyRange::ALL, 2).unwrap()[..]

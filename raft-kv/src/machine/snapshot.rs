@@ -149,7 +149,7 @@ fn value_record(stored: &StoredValue) -> ValueRecord<'_> {
     (stored.literal().map(Bytes::new), Bytes::new(stored.value()), stored.written)
 }
 
-/// Accepts only bytes that [`freeze`] can write. No memory is reserved for the claimed numbers, which may be wrong (fault N1).
+/// Accepts only states that [`freeze`] can write. No memory is reserved for the claimed numbers, which may be wrong (fault N1).
 pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<(Store, SessionTable), RestoreError> {
     let SnapshotHeader { format, state } = snapshot.record(|bytes| codec::decode_next(bytes))?;
     let header: Option<RevisionsHeader> = match format {
@@ -191,7 +191,7 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
             let before = before.map(|(value, meta)| stored_value(canonical, value, meta, &mut store.sum));
             Ok::<_, CodecError>((CanonicalKey::from(&canonical[..]), revision, before))
         })?;
-        require(store.revisions.removed < revision && revision <= newest, "the changes are not in order")?;
+        require(revision <= newest, "the changes are not in order")?;
         newest = revision;
         let existed = before.is_some();
         let after = store.set(&canonical, before.map(|stored| Slot { stored, last_change: 0 }));
@@ -199,6 +199,7 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
         undone.push((canonical, revision, after.map(|slot| slot.stored)));
     }
     for (canonical, revision, after) in undone.into_iter().rev() {
+        raft_core::mark!(ChangeRestored);
         let last_change = store.history.end();
         let before = store.set(&canonical, after.clone().map(|stored| Slot { stored, last_change }));
         store.history.push(canonical, revision, before, after);

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use raft_core::{LogIndex, LogTime};
+use raft_core::{LogIndex, LogTime, mark};
 use serde::{Deserialize, Serialize};
 
 use super::canonical_key::CanonicalKey;
@@ -17,7 +17,7 @@ use super::history::History;
 use super::pair_map::PairMap;
 use super::pair_sum::PairSum;
 use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
-use super::timers::Timers;
+use super::timers::{Timers, weight};
 use crate::command::{HISTORY_BYTES_DEFAULT, HISTORY_BYTES_MAX, Key, Lease, LeaseId, Lifetime, RecordMeta, StoreError};
 
 #[derive(Clone, Debug, Default)]
@@ -44,7 +44,7 @@ pub(super) struct Revisions {
     pub(super) committed: u64,
     /// The oldest revision that may be read.
     pub(super) compacted: u64,
-    /// The history has exactly the changes after this revision.
+    /// The history has all changes after this revision. Earlier ones are removed in steps, and are not read meanwhile.
     pub(super) removed: u64,
     pub(super) history_bytes_max: u64,
 }
@@ -71,6 +71,7 @@ impl Store {
         self.has_revisions = true;
         // The existing keys have revision 1, but no events.
         if self.pairs.len() > 0 {
+            mark!(KeysMigrated);
             (self.revisions.compacted, self.revisions.removed) = (1, 1);
         }
     }
@@ -138,22 +139,35 @@ impl Store {
         self.revision()
     }
 
-    pub(super) fn commit(&mut self) {
-        (self.revisions.committed, self.uncommitted) = (self.revision(), 0);
-        if !self.has_revisions {
-            return self.history.remove_until(u64::MAX);
+    /// Removes at most as many excess changes as the command has made, and `extra` more. The next entries continue (fault P6).
+    pub(super) fn commit(&mut self, extra: usize) {
+        self.revisions.committed = self.revision();
+        for _ in 0..std::mem::take(&mut self.uncommitted).saturating_add(extra) {
+            let Some(oldest) = self.has_excess_history().then(|| self.history.pop_oldest()).flatten() else { return };
+            if self.has_revisions && oldest.revision > self.revisions.removed {
+                mark!(HistoryTrimmed);
+                (self.revisions.compacted, self.revisions.removed) = (oldest.revision, oldest.revision);
+            }
         }
-        while count(self.history.bytes()) > self.revisions.history_bytes_max
-            && let Some(oldest) = self.history.oldest_revision()
-        {
-            self.history.remove_until(oldest);
-            (self.revisions.compacted, self.revisions.removed) = (oldest, oldest);
-        }
+    }
+
+    /// Whether the oldest change is compacted, or exceeds the limit.
+    pub(super) fn has_excess_history(&self) -> bool {
+        let Revisions { removed, history_bytes_max, .. } = self.revisions;
+        self.history.oldest_revision().is_some_and(|oldest| {
+            !self.has_revisions || oldest <= removed || count(self.history.bytes()) > history_bytes_max
+        })
+    }
+
+    /// A new cluster migrates with its first entry. Until then, its store is empty and must already accept watchers.
+    pub(super) fn check_has_history(&self) -> Result<(), StoreError> {
+        if self.has_revisions || self.pairs.len() == 0 { Ok(()) } else { Err(StoreError::NoRevisions) }
     }
 
     pub(super) fn roll_back(&mut self) {
         for _ in 0..std::mem::take(&mut self.uncommitted) {
             if let Some(change) = self.history.pop_newest() {
+                mark!(ChangeUndone);
                 self.set(&change.canonical, change.before.map(|stored| Slot { stored, last_change: change.previous }));
             }
         }
@@ -167,7 +181,6 @@ impl Store {
             return Err(StoreError::FutureRevision { newest: committed });
         }
         (self.revisions.compacted, self.revisions.removed) = (revision, revision.saturating_sub(1));
-        self.history.remove_until(self.revisions.removed);
         Ok(())
     }
 
@@ -181,11 +194,13 @@ impl Store {
         lease
     }
 
-    /// Returns the number of deleted keys.
+    /// Returns the [`weight`] of the deleted keys.
     pub(super) fn revoke_lease(&mut self, id: LeaseId) -> Result<usize, StoreError> {
         self.timers.remove_lease(id).ok_or(StoreError::LeaseNotFound(id))?;
         let keys = self.timers.keys_of(id).cloned().unwrap_or_default();
-        Ok(keys.into_iter().map(|canonical| usize::from(self.remove(canonical))).sum())
+        let deleted = keys.iter().map(weight).sum();
+        keys.into_iter().for_each(|canonical| _ = self.remove(canonical));
+        Ok(deleted)
     }
 
     /// Fires the timers that are due. Each lease has a revision of its own, and the keys with deadlines share one. If there are too
@@ -196,14 +211,18 @@ impl Store {
         while expired < EXPIRED_PER_ENTRY
             && let Some(id) = self.timers.due_lease(time.now)
         {
+            mark!(LeaseExpired);
             expired = expired.saturating_add(self.revoke_lease(id).unwrap_or(0).max(1));
-            self.commit();
+            self.commit(0);
         }
-        for _ in expired..EXPIRED_PER_ENTRY {
-            let Some(canonical) = self.timers.due_key(time.now) else { break };
+        while expired < EXPIRED_PER_ENTRY
+            && let Some(canonical) = self.timers.due_key(time.now)
+        {
+            mark!(KeyExpired);
+            expired = expired.saturating_add(weight(&canonical));
             self.remove(canonical);
         }
-        self.commit();
+        self.commit(TRIMMED_PER_ENTRY);
     }
 }
 
@@ -219,5 +238,8 @@ const SLOT_BYTES: usize = 80;
 /// The same for the index of the timers.
 const TIMER_BYTES: usize = 80;
 
-/// Takes about two milliseconds.
+/// The [`weight`] of the keys. Takes about two milliseconds.
 const EXPIRED_PER_ENTRY: usize = 4096;
+
+/// Freeing a change is faster than making one.
+pub(super) const TRIMMED_PER_ENTRY: usize = 4 * EXPIRED_PER_ENTRY;

@@ -8,7 +8,7 @@ use raft_core::session::HashSum;
 
 use super::canonical_key::CanonicalKey;
 use crate::codec;
-use crate::command::{Lease, LeaseId, Lifetime};
+use crate::command::{ITEM_WORK, LEASE_KEYS_MAX, Lease, LeaseId, Lifetime};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
@@ -17,8 +17,15 @@ pub(super) struct Timers {
     sum: HashSum,
     lease_deadlines: BTreeSet<(Duration, LeaseId)>,
     /// Invariant: no set is empty.
-    attached: BTreeMap<LeaseId, BTreeSet<CanonicalKey>>,
+    attached: BTreeMap<LeaseId, AttachedKeys>,
     key_deadlines: BTreeSet<(Duration, CanonicalKey)>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct AttachedKeys {
+    keys: BTreeSet<CanonicalKey>,
+    /// Invariant: the sum of the weights of all `keys`.
+    weight: usize,
 }
 
 impl Timers {
@@ -57,13 +64,23 @@ impl Timers {
     }
 
     pub(super) fn keys_of(&self, id: LeaseId) -> Option<&BTreeSet<CanonicalKey>> {
-        self.attached.get(&id)
+        self.attached.get(&id).map(|attached| &attached.keys)
+    }
+
+    pub(super) fn has_room_for(&self, id: LeaseId, canonical: &CanonicalKey) -> bool {
+        self.attached.get(&id).is_none_or(|attached| {
+            attached.weight.saturating_add(weight(canonical)) <= LEASE_KEYS_MAX || attached.keys.contains(canonical)
+        })
     }
 
     pub(super) fn add_key(&mut self, canonical: &CanonicalKey, lifetime: Lifetime) {
         match lifetime {
             Lifetime::Permanent => {}
-            Lifetime::Lease(id) => _ = self.attached.entry(id).or_default().insert(canonical.clone()),
+            Lifetime::Lease(id) => {
+                let attached = self.attached.entry(id).or_default();
+                attached.keys.insert(canonical.clone());
+                attached.weight = attached.weight.saturating_add(weight(canonical));
+            }
             Lifetime::Until { deadline, .. } => _ = self.key_deadlines.insert((deadline, canonical.clone())),
         }
     }
@@ -72,7 +89,10 @@ impl Timers {
         match lifetime {
             Lifetime::Permanent => {}
             Lifetime::Lease(id) => {
-                if self.attached.get_mut(&id).is_some_and(|keys| keys.remove(canonical) && keys.is_empty()) {
+                let Some(attached) = self.attached.get_mut(&id) else { return };
+                attached.keys.remove(canonical);
+                attached.weight = attached.weight.saturating_sub(weight(canonical));
+                if attached.keys.is_empty() {
                     self.attached.remove(&id);
                 }
             }
@@ -92,6 +112,11 @@ impl Timers {
     pub(super) fn due_key(&self, now: Duration) -> Option<CanonicalKey> {
         self.key_deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, canonical)| canonical.clone())
     }
+}
+
+/// The work of deleting a key, compared with that for a short one. A long key is copied and hashed (fault P6).
+pub(super) fn weight(canonical: &CanonicalKey) -> usize {
+    canonical.len() / ITEM_WORK + 1
 }
 
 pub(super) fn hash_lease(sum: &mut HashSum, lease: &Lease) -> u128 {
