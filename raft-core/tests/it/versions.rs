@@ -9,7 +9,7 @@ use raft_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::digest;
-use crate::servers::{Servers, add};
+use crate::servers::{Servers, add, address};
 
 /// A command is the version that it needs. The state lists all commands and migrations.
 struct Release {
@@ -171,6 +171,14 @@ fn v2_a_server_that_is_too_old_cannot_join() {
     assert_eq!(servers.role(1, 4), None);
     servers.join(4);
     assert_eq!(servers.call(2, add(4)), Outcome::Done);
+}
+
+#[test]
+fn v2_a_learner_can_be_added_before_it_runs() {
+    let mut servers = activated();
+    assert_eq!(servers.call(2, ClusterRequest::AddLearner { id: NodeId(4), address: address(4) }), Outcome::Done);
+    servers.join(4);
+    assert_events(&mut servers, 2, &["command 1", "migration 2"]);
 }
 
 #[test]

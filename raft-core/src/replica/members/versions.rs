@@ -22,6 +22,8 @@ use crate::version::{PendingUpgrade, Versions};
 pub(super) struct VersionReports {
     /// With the tick at which each was received.
     reports: BTreeMap<NodeId, (Versions, u64)>,
+    /// The servers that are to be added, and have not responded, with the tick at which each was first asked.
+    asked: BTreeMap<NodeId, u64>,
     /// The last activation that this server has appended in its current term as the leader.
     activation: LogIndex,
 }
@@ -57,6 +59,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn record_versions(&mut self, from: NodeId, versions: Versions) {
+        self.members.versions.asked.remove(&from);
         let reports = &mut self.members.versions.reports;
         if reports.len() < REPORTS_MAX || self.node.configuration().is_member(from) {
             reports.insert(from, (versions, self.node.now));
@@ -66,6 +69,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn tick_versions(&mut self) {
         let (id, now, lifetime) = (self.node.config.id, self.node.now, self.election_timeouts(REPORT_TIMEOUTS));
         self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
+        self.members.versions.asked.retain(|_, asked| now.saturating_sub(*asked) < lifetime);
         if self.may_activate() && now.saturating_sub(1).is_multiple_of(self.election_timeouts(1)) {
             for to in self.node.configuration().members().into_iter().filter(|to| *to != id) {
                 self.send_cluster_message(to, self.contact(id), Content::AskVersions);
@@ -99,12 +103,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.propose([stamp.put_on(Batch::default().into_payload())].into());
     }
 
-    /// Checks on the leader that a new member supports the active version. No release is too old for version 1, so a server
-    /// can then be added before it runs.
+    /// Checks on the leader that a new member supports the active version. A server can be added before it runs: at once with
+    /// version 1, for which no release is too old, and otherwise after it has not responded for an election timeout.
     pub(super) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
         self.check_no_activation()?;
+        let is_overdue = |asked: &u64| self.node.now.saturating_sub(*asked) >= self.election_timeouts(1);
+        let is_silent = self.members.versions.asked.get(&id).is_some_and(is_overdue);
         match self.check_support(id, self.active_version()) {
-            Err(Refusal::UnknownVersions { .. }) if self.active_version() == 1 => Ok(()),
+            Err(Refusal::UnknownVersions { .. }) if self.active_version() == 1 || is_silent => Ok(()),
             result => result,
         }
     }
@@ -120,6 +126,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 if request.member() == Some(id) {
                     let contact = Contact { id, address: request.address().into(), recorded_at: LogIndex(0) };
                     self.members.contacts.insert(&contact, false, self.node.now);
+                    if self.members.versions.asked.len() < REPORTS_MAX {
+                        self.members.versions.asked.entry(id).or_insert(self.node.now);
+                    }
                 }
                 self.send_cluster_message(id, self.contact(self.node.config.id), Content::AskVersions);
             }
