@@ -137,13 +137,14 @@ impl Client {
     /// Together they may have [`requests_max`](crate::ConnectionLimits::requests_max) pending requests.
     #[must_use]
     pub fn share(&mut self) -> Self {
-        Self { pool: Some(self.pool.get_or_insert_default().clone()), ..self.unconnected() }
+        self.pool.get_or_insert_default();
+        self.clone()
     }
 
     /// Returns another client that uses only servers which pass `check`.
     #[must_use]
     pub fn with_check(&self, check: Arc<dyn ServerCheck>) -> Self {
-        Self { check: Some(check), pool: self.pool.clone(), ..self.unconnected() }
+        Self { check: Some(check), ..self.clone() }
     }
 
     /// Returns another client that may change the members and read the log.
@@ -366,6 +367,14 @@ impl Client {
 
     fn search(&self, deadline: Instant) -> LeaderSearch {
         LeaderSearch::new(self.options.attempt_max, deadline)
+    }
+}
+
+impl Clone for Client {
+    /// Returns a client with the same servers and options, and a session of its own. It opens its own connections, unless this client
+    /// [shares](Self::share) them.
+    fn clone(&self) -> Self {
+        Self { pool: self.pool.clone(), ..self.unconnected() }
     }
 }
 

@@ -3,15 +3,46 @@
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, codec};
 use raft_kv::proof::{BlockProof, ChainHead, ProofError};
-use raft_kv::{Key, Operation, OperationOutcome, Pair, Query, QueryReply, Value};
+use raft_kv::{
+    Condition, Expiry, Key, KeyRange, Operation, OperationOutcome, Pair, Query, QueryReply, RangePage, RangeQuery,
+    SingleOperation, SingleOutcome, StoreError, StoreStatus, Value,
+};
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 
 use crate::error::{HistoryError, KvError};
 use crate::history::{History, missing_proof};
 use crate::proofs::{ProofRequest, ProofResponse};
 
+mod lease;
+mod lock;
+mod watch;
+
+pub use lease::KeptLease;
+pub use lock::Lock;
+pub use watch::{KeyHistory, Watch};
+
 /// A client of the key-value machine. Each write is applied exactly once, and each read is linearizable.
-#[derive(Debug)]
+///
+/// It sends one request at a time. Give each task a [clone](Client::clone). [`Watch`] and [`Lock`] have further examples.
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// use raft_kv::{Condition, Expiry, Key, Operation, Value};
+/// use raft_net_kv::KvClient;
+/// use raft_net_tcp::{Client, ClientOptions};
+///
+/// # async fn example() -> Result<(), raft_net_kv::KvError> {
+/// let mut client = KvClient::new(Client::new([(Client::ANY_SERVER, "127.0.0.1:8001")], ClientOptions::default()));
+/// let (key, value) = (Key::of_bytes(b"session"), Value::of_bytes(b"ada"));
+/// client.put_with(key.clone(), value, Expiry::After(Duration::from_secs(30))).await?;
+///
+/// let exists = Condition::exists(&key.canonical, true);
+/// let was_open = client.transaction(vec![exists], vec![Operation::Delete { key }], vec![]).await?.value.holds;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
 pub struct KvClient {
     client: Client,
     history: History,
@@ -24,6 +55,17 @@ pub struct ScanPage {
     pub pairs: Vec<Pair>,
     /// Whether there are more pairs.
     pub more: bool,
+}
+
+/// The result of a [transaction](KvClient::transaction).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TransactionOutcome {
+    /// Whether the conditions hold, so that the first branch was applied.
+    pub holds: bool,
+    /// One per operation of the branch that was applied.
+    pub outcomes: Vec<SingleOutcome>,
+    /// The revision of the store afterwards.
+    pub revision: u64,
 }
 
 /// A head that continues the trusted one.
@@ -61,9 +103,30 @@ impl KvClient {
         self.write(Operation::Put { key, value }).await
     }
 
+    /// Stores `value` under `key` until it expires. Returns the revision of this change.
+    pub async fn put_with(&mut self, key: Key, value: Value, expiry: Expiry) -> Result<ClientResponse<u64>, KvError> {
+        self.apply(Operation::Write { key, value: Some(value), expiry }).await
+    }
+
     /// Deletes `key`.
     pub async fn delete(&mut self, key: Key) -> Result<ClientResponse<OperationOutcome>, KvError> {
         self.write(Operation::Delete { key }).await
+    }
+
+    /// Deletes all keys in a range, and returns their number. About 25,000 keys are deleted per revision. After an error, the first ones
+    /// may be gone.
+    pub async fn delete_range(&mut self, keys: KeyRange) -> Result<ClientResponse<u64>, KvError> {
+        let mut total = 0_u64;
+        loop {
+            let response = self.write(Operation::DeleteRange { keys: keys.clone(), may_be_partial: true }).await?;
+            let OperationOutcome::DeletedRange { count, more, .. } = response.value else {
+                return Err(ClientError::UnexpectedReply.into());
+            };
+            total = total.saturating_add(count);
+            if !more {
+                return select(response, |_| Some(total));
+            }
+        }
     }
 
     /// Stores `new` if the current value is `expected`.
@@ -76,13 +139,56 @@ impl KvClient {
         self.write(Operation::CompareAndSwap { key, expected, new }).await
     }
 
+    /// Applies `then` if all conditions hold, and else `otherwise`: atomically, and with one revision.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write). A compare-and-swap that does not swap [undoes](KvError::Undone) the transaction.
+    pub async fn transaction(
+        &mut self,
+        conditions: Vec<Condition>,
+        then: Vec<SingleOperation>,
+        otherwise: Vec<SingleOperation>,
+    ) -> Result<ClientResponse<TransactionOutcome>, KvError> {
+        let (then_len, mut operations) = (then.len(), SingleOperation::branch(conditions, then, otherwise));
+        operations.push(Operation::Read { query: Query::Status.into(), expected: None });
+        let response = self.write(Operation::Transaction { operations }).await?;
+        if matches!(response.value, OperationOutcome::Transaction { committed: false, .. }) {
+            return Err(KvError::Undone);
+        }
+        select(response, |outcome| match &outcome.into_singles()[..] {
+            [
+                OperationOutcome::Checked { holds },
+                branches @ ..,
+                OperationOutcome::Read { reply: QueryReply::Status(status), .. },
+            ] => {
+                let (then, otherwise) = branches.split_at_checked(then_len)?;
+                let outcomes = if *holds { then } else { otherwise }.to_vec();
+                Some(TransactionOutcome { holds: *holds, outcomes, revision: status.revision })
+            }
+            _ => None,
+        })
+    }
+
+    /// Removes the history before `revision`. Returns the revision of the store.
+    pub async fn compact(&mut self, revision: u64) -> Result<ClientResponse<u64>, KvError> {
+        self.apply(Operation::Compact { revision }).await
+    }
+
+    /// Sets the size above which the history loses its oldest revisions. Returns the revision of the store. A server lowers a limit that
+    /// is above a sixteenth of its quota or disk.
+    pub async fn limit_history(&mut self, bytes: u64) -> Result<ClientResponse<u64>, KvError> {
+        self.apply(Operation::LimitHistory { bytes }).await
+    }
+
     /// Applies an operation.
     ///
     /// # Errors
     /// The operation was not applied. If [`KvError::is_unknown`] holds, it may have been, or may still be until this
     /// client's next write.
     pub async fn write(&mut self, operation: Operation) -> Result<ClientResponse<OperationOutcome>, KvError> {
-        self.client.write(&operation).await.map_err(|error| self.history.explain(error))
+        let response: ClientResponse<OperationOutcome> =
+            self.client.write(&operation).await.map_err(|error| self.history.explain(error))?;
+        response.value.error().map_or(Ok(response), |error| Err(error.into()))
     }
 
     /// Reads the value under a canonical key.
@@ -91,7 +197,26 @@ impl KvClient {
         self.query(&Query::Get { key: canonical }, found).await
     }
 
-    /// Reads up to `limit` pairs whose canonical keys begin with `prefix` and are greater than `after`.
+    /// Reads records, with their revisions. A large range takes several requests, which all read the same revision.
+    pub async fn range(&mut self, mut query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
+        let mut all = RangePage::default();
+        loop {
+            let found = |reply| if let QueryReply::Range(slice) = reply { Some(*slice) } else { None };
+            let mut response = self.query(&Query::Range(query.clone().into()), found).await?;
+            if query.add_slice(std::mem::take(&mut response.value), &mut all) {
+                return Ok(ClientResponse { value: all, ..response });
+            }
+        }
+    }
+
+    /// Returns the revision of the store, and the size of its history.
+    pub async fn store_status(&mut self) -> Result<ClientResponse<StoreStatus>, KvError> {
+        self.query(&Query::Status, |reply| if let QueryReply::Status(status) = reply { Some(*status) } else { None })
+            .await
+    }
+
+    /// Reads up to `limit` pairs whose canonical keys begin with `prefix` and are greater than `after`. Unlike [`range`](Self::range), this
+    /// also works before version 2 is active.
     pub async fn scan(
         &mut self,
         prefix: Option<Bytes>,
@@ -148,6 +273,12 @@ impl KvClient {
         Err(HistoryError::InvalidProof { server, error }.into())
     }
 
+    /// Writes an operation whose outcome is a revision.
+    async fn apply(&mut self, operation: Operation) -> Result<ClientResponse<u64>, KvError> {
+        let found = |outcome| if let OperationOutcome::Applied { revision } = outcome { Some(revision) } else { None };
+        select(self.write(operation).await?, found)
+    }
+
     /// `found` returns `None` for a reply that does not match the query.
     async fn query<T>(
         &mut self,
@@ -155,15 +286,18 @@ impl KvClient {
         found: impl FnOnce(QueryReply) -> Option<T>,
     ) -> Result<ClientResponse<T>, KvError> {
         let response = self.client.query(&query.encode()).await.map_err(|error| self.history.explain(error))?;
-        let ClientResponse { server, index, hash, value } = response;
-        match QueryReply::decode(&value) {
+        match QueryReply::decode(&response.value) {
+            // The server is of a release without version 2.
+            Ok(QueryReply::Malformed { what }) if what == "not a query" => Err(StoreError::NoRevisions.into()),
             Ok(QueryReply::Malformed { what }) => Err(ClientError::Malformed { what: what.into_owned() }.into()),
-            reply => Ok(ClientResponse {
-                server,
-                index,
-                hash,
-                value: reply.ok().and_then(found).ok_or(ClientError::UnexpectedReply)?,
-            }),
+            Ok(QueryReply::Failed(error)) => Err(error.into()),
+            reply => select(response, |_| reply.ok().and_then(found)),
         }
     }
+}
+
+/// `found` returns `None` for a value that does not match the request.
+fn select<T, U>(response: ClientResponse<T>, found: impl FnOnce(T) -> Option<U>) -> Result<ClientResponse<U>, KvError> {
+    let ClientResponse { server, index, hash, value } = response;
+    Ok(ClientResponse { server, index, hash, value: found(value).ok_or(ClientError::UnexpectedReply)? })
 }

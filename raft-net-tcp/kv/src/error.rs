@@ -2,6 +2,7 @@
 
 use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::{ChainHead, NoProof, ProofError};
+use raft_kv::{LeaseId, StoreError};
 use raft_net_tcp::ClientError;
 
 /// Why a request failed. Nothing was changed, unless [`is_unknown`](Self::is_unknown) holds.
@@ -13,6 +14,29 @@ pub enum KvError {
     /// The history of a server could not be verified.
     #[error(transparent)]
     History(#[from] HistoryError),
+    /// The store cannot apply the operation, or cannot answer the query.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A compare-and-swap or an expected reply in a transaction did not match.
+    #[error("nothing was changed: an operation of the transaction did not find the value that it expects")]
+    Undone,
+    /// A watch has missed changes, because the history no longer has them.
+    #[error(
+        "the watch has fallen behind the history: it needs revision {next}, but the oldest one is {oldest}. Read the keys again, \
+         and watch from the next revision"
+    )]
+    WatchBehind {
+        /// The first revision that the watch has not returned.
+        next: u64,
+        /// The oldest revision that can be watched.
+        oldest: u64,
+    },
+    /// A lease could not be renewed in time.
+    #[error("lease {0} was revoked, or may have expired because it could not be renewed: its keys and locks are lost")]
+    LeaseLost(LeaseId),
+    /// The key of a lock's holder or contender no longer exists.
+    #[error("the lock is lost: its key was deleted, or its lease has ended")]
+    LockLost,
 }
 
 impl KvError {

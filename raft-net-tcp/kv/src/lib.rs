@@ -2,8 +2,8 @@
 //! so they also show how to add a client or a protocol to a server.
 //!
 //! * [`spawn`] starts a server with all of them.
-//! * [`KvClient`] reads and writes keys, and verifies the history of the cluster.
-//! * [`serve_proofs`] lets a server answer these verifications.
+//! * [`KvClient`] reads, writes and [watches](Watch) keys, holds [locks](Lock), and verifies the history of the cluster.
+//! * [`serve_watches_and_proofs`] lets a server answer these watches and verifications.
 //! * [`serve_redis`] opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault N7". `docs/FAULTS.md` in the repository
@@ -13,19 +13,22 @@
 
 mod client;
 mod error;
+mod extension;
 mod history;
+mod history_limit;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
 mod local;
+mod long_poll;
 #[allow(missing_docs, reason = "its types are private without the feature `internals`")]
 mod proofs;
 mod resp;
 mod server;
 mod watchers;
 
-pub use client::{KvClient, ScanPage, VerifiedHead};
+pub use client::{KeptLease, KeyHistory, KvClient, Lock, ScanPage, TransactionOutcome, VerifiedHead, Watch};
 pub use error::{HistoryError, KvError, RewrittenHistory};
-pub use proofs::serve_proofs;
+pub use extension::serve_watches_and_proofs;
 pub use resp::serve_redis;
 pub use server::spawn;

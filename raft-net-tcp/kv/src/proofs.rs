@@ -8,7 +8,7 @@ use std::sync::Arc;
 use raft_core::{LogIndex, codec};
 use raft_kv::proof::{BlockProof, ChainHead, ChainSource, NoProof, PrefixProof, Prover};
 use raft_kv::{BlockLog, FileDisk};
-use raft_net_tcp::{Error, Inbox, Tcp};
+use raft_net_tcp::{Error, Inbox};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -31,20 +31,10 @@ pub enum ProofResponse {
 }
 
 #[derive(Clone)]
-struct Proofs {
+pub(crate) struct Proofs {
     inbox: Inbox,
     /// The lock admits one user per iteration of the event loop.
     prover: Arc<Mutex<Prover>>,
-}
-
-/// Lets the server with this inbox prove its history to a [`KvClient`](crate::KvClient). Its storage must be
-/// [`BlockFiles`](raft_net_tcp::BlockFiles), and must have every block since the first: log compaction must keep them in the
-/// archive.
-pub fn serve_proofs(tcp: &Tcp, inbox: &Inbox) {
-    let proofs = Proofs { inbox: inbox.clone(), prover: Arc::default() };
-    let following = proofs.clone();
-    inbox.spawn(|| following.follow_chain());
-    tcp.extend(move |request| proofs.clone().respond(codec::decode(request).ok()));
 }
 
 impl ProofResponse {
@@ -55,6 +45,13 @@ impl ProofResponse {
 }
 
 impl Proofs {
+    pub(crate) fn start(inbox: &Inbox) -> Self {
+        let proofs = Self { inbox: inbox.clone(), prover: Arc::default() };
+        let following = proofs.clone();
+        inbox.spawn(|| following.follow_chain());
+        proofs
+    }
+
     async fn follow_chain(self) {
         let mut status = self.inbox.status();
         while status.changed().await.is_ok() {
@@ -66,7 +63,7 @@ impl Proofs {
         }
     }
 
-    async fn respond(self, request: Option<ProofRequest>) -> Result<Vec<u8>, Error> {
+    pub(crate) async fn respond(self, request: Option<ProofRequest>) -> Result<Vec<u8>, Error> {
         let proved = self.with_prover(move |prover, source, _| match request.ok_or(NoProof::NotServed)? {
             ProofRequest::Head { since } => {
                 let head = prover.head()?;

@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use raft_kv::KvMachine;
 use raft_net_tcp::{Inbox, Options, Raft, Raw, ServerError, Tcp};
 
-use crate::{serve_proofs, serve_redis};
+use crate::history_limit::limit_history;
+use crate::local::LocalStore;
+use crate::{extension, serve_redis};
 
-/// Starts a server with the block log that [proves its history](serve_proofs), and returns at once, as
+/// Starts a server with the block log that [serves watches and proofs](crate::serve_watches_and_proofs), and returns at once, as
 /// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does. With `redis_port`, it also [serves Redis clients](serve_redis) on
 /// that port of its own IP address.
 pub fn spawn(
@@ -21,7 +23,10 @@ pub fn spawn(
     let opened = tcp.clone();
     let transport = move |inbox: Inbox| {
         let transport = opened.open(inbox.clone())?;
-        serve_proofs(&opened, &inbox);
+        let store = LocalStore::new(inbox.clone());
+        extension::extend(&opened, &store);
+        let limited = store.clone();
+        inbox.spawn(|| limit_history(limited));
         if let (Some(port), Some(own)) = (redis_port, opened.local_address()) {
             serve_redis(&opened, &inbox, SocketAddr::new(own.ip(), port), password.as_deref())?;
         }

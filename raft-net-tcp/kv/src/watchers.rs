@@ -245,3 +245,83 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use raft_kv::{Key, KeyEvent};
+
+    use super::*;
+
+    /// Idle watchers of these keys, with ids from 1, after revision 10.
+    fn idle(ranges: &[KeyRange]) -> Registry {
+        let mut registry = Registry { dispatched: 10, ..Registry::default() };
+        for keys in ranges {
+            let id = registry.add(keys, Arc::default());
+            registry.become_idle(id, 11);
+        }
+        registry
+    }
+
+    fn page(changes: &[(u64, &'static str)], next: u64) -> EventPage {
+        let event = |(revision, key): &(u64, &'static str)| {
+            let key = Key { canonical: Bytes::from(*key), literal: None };
+            KeyEvent { revision: *revision, key, new: None, previous: None }
+        };
+        EventPage { events: changes.iter().map(event).collect(), next, revision: next - 1 }
+    }
+
+    fn woken(registry: &Registry) -> Vec<u64> {
+        registry.watchers.keys().copied().filter(|id| !registry.is_idle(*id)).collect()
+    }
+
+    #[test]
+    fn a_change_wakes_only_the_watchers_of_its_key() {
+        let between = KeyRange { start: "ab".into(), end: Some("c".into()) };
+        let mut registry =
+            idle(&[KeyRange::key(b"a"), KeyRange::key(b"aa"), KeyRange::prefix(b"a"), between, KeyRange::ALL]);
+        registry.dispatch(&page(&[], 11));
+        assert!(woken(&registry).is_empty());
+        registry.dispatch(&page(&[(11, "c"), (12, "aa")], 13));
+        assert_eq!(woken(&registry), [2, 3, 5]);
+    }
+
+    #[test]
+    fn a_woken_watcher_skips_other_revisions_but_none_of_its_own() {
+        let mut registry = idle(&[KeyRange::key(b"a"), KeyRange::prefix(b"a"), KeyRange::key(b"quiet")]);
+        registry.dispatch(&page(&[(11, "x")], 12));
+        registry.dispatch(&page(&[(12, "x"), (13, "a"), (14, "a")], 15));
+        registry.dispatch(&page(&[(15, "a")], 16));
+        assert_eq!([1, 2, 3].map(|id| registry.start_reading(id)), [13, 12, 16]);
+    }
+
+    #[test]
+    fn a_watcher_does_not_become_idle_after_the_dispatcher_has_passed_it() {
+        let mut registry = idle(&[KeyRange::key(b"a")]);
+        assert_eq!(registry.start_reading(1), 11);
+        registry.dispatch(&page(&[(11, "a")], 12));
+        registry.become_idle(1, 11);
+        assert_eq!((registry.is_idle(1), registry.start_reading(1)), (false, 11));
+        registry.become_idle(1, 12);
+        assert!(registry.is_idle(1));
+    }
+
+    #[test]
+    fn no_watcher_skips_the_revisions_that_the_dispatcher_has_missed() {
+        let mut registry = idle(&[KeyRange::key(b"a"), KeyRange::ALL]);
+        registry.wake_all(20);
+        assert_eq!((woken(&registry), registry.dispatched), (vec![1, 2], 20));
+        assert_eq!([1, 2].map(|id| registry.start_reading(id)), [11, 11]);
+    }
+
+    #[test]
+    fn a_removed_watcher_leaves_nothing_behind() {
+        let ranges = [KeyRange::key(b"a"), KeyRange::prefix(b"a"), KeyRange::key(b"a")];
+        let mut registry = idle(&ranges);
+        registry.remove(1, &ranges[0]);
+        registry.remove(2, &ranges[1]);
+        registry.dispatch(&page(&[(11, "a")], 12));
+        assert_eq!(woken(&registry), [3]);
+        registry.remove(3, &ranges[2]);
+        assert!(registry.watchers.is_empty() && registry.by_key.is_empty() && registry.of_ranges.is_empty());
+    }
+}

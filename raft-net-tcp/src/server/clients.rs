@@ -316,7 +316,7 @@ impl ClientTask {
     /// A query whose response does not fit is refused, because the client can repeat it.
     fn respond(&mut self, response: Response) -> Result<(), CloseReason> {
         let overloaded = Response { number: response.number, body: ResponseBody::Refused(Refusal::Overloaded) };
-        let is_query = matches!(response.body, ResponseBody::Answered { .. });
+        let is_query = matches!(response.body, ResponseBody::Answered { .. } | ResponseBody::Extension(_));
         let is_done = self.is_closing
             || self.output.push(FrameKind::Response, &response)
             || is_query && self.output.push(FrameKind::Response, &overloaded);

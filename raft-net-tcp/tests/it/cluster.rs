@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::{NodeId, RoleName};
 use raft_kv::{ClusterId, Key, KvMachine, LogOptions, Value};
-use raft_net_kv::{KvClient, serve_proofs};
+use raft_net_kv::{KvClient, serve_watches_and_proofs};
 use raft_net_tcp::internals::handshake::{HandshakeError, Role};
 use raft_net_tcp::internals::protocol::RequestBody;
 use raft_net_tcp::internals::{ClientConnection, Identity};
@@ -61,14 +61,14 @@ impl Cluster {
         Self::of(ids, create)
     }
 
-    /// Three servers that serve proofs, each with a block log in a subdirectory.
+    /// Three servers that serve watches and proofs, each with a block log in a subdirectory.
     pub(crate) fn with_files(dir: &Path, log_options: LogOptions, tune: fn(&mut Options)) -> Self {
         let dir = dir.to_owned();
         let create: CreateServer = Box::new(move |mut options, log| {
             tune(&mut options);
             (options.files.dir, options.files.log) = (dir.join(options.raft.id.to_string()), log_options);
             let running = Running::start(options.clone(), options.files, log);
-            serve_proofs(&running.tcp, running.raft.inbox());
+            serve_watches_and_proofs(&running.tcp, running.raft.inbox());
             running
         });
         Self::of(1..=3, create)

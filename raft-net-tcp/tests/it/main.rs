@@ -6,6 +6,7 @@
 mod blocks;
 mod cluster;
 mod connection_pool;
+mod coordination;
 mod disk;
 mod embedding;
 mod failover;

@@ -1,0 +1,29 @@
+//! The requests of a [`KvClient`](crate::KvClient) to one particular server.
+
+use raft_core::codec;
+use raft_net_tcp::{Inbox, Tcp};
+
+use crate::local::LocalStore;
+use crate::long_poll::LongPolls;
+use crate::proofs::Proofs;
+
+/// Lets the server with this inbox serve the watches of a [`KvClient`](crate::KvClient), and prove its history.
+///
+/// For proofs, its storage must be [`BlockFiles`](raft_net_tcp::BlockFiles), and must have every block since the first: log compaction
+/// must keep them in the archive.
+pub fn serve_watches_and_proofs(tcp: &Tcp, inbox: &Inbox) {
+    extend(tcp, &LocalStore::new(inbox.clone()));
+}
+
+pub(crate) fn extend(tcp: &Tcp, store: &LocalStore) {
+    let (polls, proofs) = (LongPolls::new(store.clone()), Proofs::start(&store.inbox));
+    tcp.extend(move |request| {
+        let (poll, proofs, proof_request) = (polls.respond(request), proofs.clone(), codec::decode(request).ok());
+        async move {
+            match poll {
+                Some(poll) => poll.await,
+                None => proofs.respond(proof_request).await,
+            }
+        }
+    });
+}
