@@ -79,7 +79,7 @@ pub fn main(args: &BenchArgs) -> ExitCode {
             LoadError::Setup(_) => Exit::Usage,
         }
     });
-    ExitCode::from(exit as u8)
+    exit.into()
 }
 
 fn run(args: &BenchArgs) -> Result<Exit, LoadError<KvError>> {

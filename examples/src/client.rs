@@ -9,8 +9,8 @@ use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use tokio::runtime::Runtime;
 
-use crate::client_command::{self, ClientCommand};
-use crate::execute::{CommandOutput, Exit, execute};
+use crate::client_command::{self, ClientCommand, UsageError, time};
+use crate::execute::{CommandOutput, CommandSource, Console, Exit, execute_in};
 use crate::options::{CLIENT_MAX, SharedArgs, TlsArgs};
 use crate::terminal::{CommandInput, print_client_log, print_error, print_line};
 
@@ -52,25 +52,23 @@ enum ClientOutputFormat {
 }
 
 const AFTER_HELP: &str = "\
-Commands: get <key>, put <key> <value>, del <key>, cas <key> <expected> <new>, scan [prefix] [limit], verify,
-  prove <key>, status, members, add <id> <host:port> [learner], promote <id>, remove <id>, transfer <id>,
+Commands: get <key>, put <key> <value>, del <key>, cas <key> <expected> <new>, scan [prefix] [limit],
+  txn if <conditions> then <commands>, watch [key], history [key], compact <revision>, lease ..., lock <name> -- <command>,
+  verify, prove <key>, status, members, add <id> <host:port> [learner], promote <id>, remove <id>, transfer <id>,
   stoppable <id>, activate <version>, snapshot, backup <file>, help, exit
+Their options, such as get <key> --at <revision> and put <key> <value> --ttl <time>: client 1 help
 Keys and values are Python literals. The shell removes one level of quotes: client 1 put \"'key'\" 5
 Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could be reached, 4 timed out with an unknown
-  outcome: the command may have been executed";
-
-fn time(text: &str) -> Result<Duration, humantime::DurationError> {
-    text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text))
-}
+  outcome: the command may have been executed. lock exits with the code of its program, or with 4 if it has stopped it";
 
 /// Runs a client. Exits with the code of the first command that failed.
 #[must_use]
 pub fn main(args: &ClientArgs) -> ExitCode {
     match run(args) {
-        Ok(exit) => ExitCode::from(exit as u8),
+        Ok(exit) => exit.into(),
         Err(error) => {
             print_error(&format!("client {}: {error}", args.id));
-            ExitCode::from(Exit::Usage as u8)
+            Exit::Usage.into()
         }
     }
 }
@@ -85,12 +83,15 @@ fn run(args: &ClientArgs) -> Result<Exit, String> {
     let runtime = crate::runtime()?;
     print_client_log();
     if !args.command.is_empty() {
-        return Ok(run_line(args, &runtime, &mut client, args.command.join(" ").as_bytes())?.unwrap_or(Exit::Ok));
+        let (line, parsed) = (args.command.join(" "), ClientCommand::parse_words(&args.command));
+        let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_bytes(), parsed)?;
+        return Ok(exit.unwrap_or(Exit::Ok));
     }
     let mut input = CommandInput::open(&format!("client {}> ", args.id), client_command::NAMES.to_vec())?;
     let mut first_failure = Exit::Ok;
     while let Some(line) = input.next_line()? {
-        let Some(exit) = run_line(args, &runtime, &mut client, &line)? else { break };
+        let parsed = ClientCommand::parse_bytes(&line);
+        let Some(exit) = run_line(args, &runtime, &mut client, input.source(), &line, parsed)? else { break };
         if exit != Exit::Ok && !input.is_terminal() {
             first_failure = if first_failure == Exit::Ok { exit } else { first_failure };
             if !args.keep_going {
@@ -102,15 +103,23 @@ fn run(args: &ClientArgs) -> Result<Exit, String> {
 }
 
 /// Returns `None` if the client is to end.
-fn run_line(args: &ClientArgs, runtime: &Runtime, client: &mut KvClient, line: &[u8]) -> Result<Option<Exit>, String> {
+fn run_line(
+    args: &ClientArgs,
+    runtime: &Runtime,
+    client: &mut KvClient,
+    source: CommandSource,
+    line: &[u8],
+    parsed: Result<Option<ClientCommand>, UsageError>,
+) -> Result<Option<Exit>, String> {
     let old_head = client.trusted_head();
-    let output = match ClientCommand::parse_bytes(line) {
+    let console = Console { source, is_json: args.output == ClientOutputFormat::Json };
+    let output = match parsed {
         Ok(None) => return Ok(Some(Exit::Ok)),
         Ok(Some(ClientCommand::Exit)) => return Ok(None),
         Ok(Some(ClientCommand::Help)) if args.output == ClientOutputFormat::Repr => {
             return Ok(print_line(client_command::HELP).then_some(Exit::Ok));
         }
-        Ok(Some(command)) => runtime.block_on(execute(client, &command)),
+        Ok(Some(command)) => runtime.block_on(execute_in(console, client, &command)),
         Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(line), &error),
     };
     if let (Some(note), ClientOutputFormat::Repr) = (&output.note, args.output) {

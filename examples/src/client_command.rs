@@ -1,26 +1,78 @@
-//! Parser for the commands of `client`: a name, then Python literals, with or without spaces between and inside them.
+//! Parser for the commands of `client`: a name, then Python literals, with or without spaces between and inside them. Options
+//! follow the literals.
 
 use raft_core::NodeId;
-use raft_kv::literal::{Literal, LiteralError};
+use raft_kv::literal::Literal;
+use raft_kv::{Condition, Expiry, KeyRange, RangeQuery, SingleOperation};
+
+mod arguments;
+mod keys;
+mod leases;
+mod transaction;
+
+use arguments::Arguments;
+pub(crate) use arguments::time;
+pub use leases::{LeaseCommand, LockCommand};
 
 /// A command of `client`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ClientCommand {
     /// `get <key>`
-    Get(Literal),
+    Get {
+        /// The key.
+        key: Literal,
+        /// An earlier revision.
+        at: Option<u64>,
+        /// Whether the revisions of the key are shown.
+        details: bool,
+    },
     /// `put <key> <value>`
-    Put(Literal, Literal),
+    Put(Literal, Literal, Expiry),
     /// `del <key>`
     Del(Literal),
+    /// `del <key> --prefix`, `del <key> --end <key>`
+    DelRange(KeyRange),
     /// `cas <key> <expected> <new>`
     Cas(Literal, Literal, Literal),
     /// `scan [prefix] [limit]`
     Scan {
         /// Only keys with this prefix: a string or bytes.
         prefix: Option<Literal>,
-        /// Maximum number of pairs; `u32::MAX` without a limit.
-        limit: u32,
+        /// The range within that prefix, the order and the limit.
+        query: Box<RangeQuery>,
+        /// Whether the revisions of the keys are shown.
+        details: bool,
     },
+    /// `watch [key]`
+    Watch {
+        /// The key as it was typed.
+        key: Option<Literal>,
+        /// That key, or a range that begins with it.
+        keys: KeyRange,
+        /// The first revision.
+        from: Option<u64>,
+        /// It ends after this number of changes.
+        limit: u64,
+    },
+    /// `history [key]`
+    History(Option<Literal>),
+    /// `history --limit-mib <n>`, in bytes
+    LimitHistory(u64),
+    /// `compact <revision>`
+    Compact(u64),
+    /// `txn if <conditions> then <commands> else <commands>`
+    Transaction {
+        /// All must hold.
+        conditions: Vec<Condition>,
+        /// The operations if they do.
+        then: Vec<SingleOperation>,
+        /// The operations if they do not.
+        otherwise: Vec<SingleOperation>,
+    },
+    /// `lease ...`
+    Lease(LeaseCommand),
+    /// `lock <name> -- <command>`
+    Lock(LockCommand),
     /// `verify`
     Verify,
     /// `prove <key>`
@@ -59,12 +111,18 @@ pub enum ClientCommand {
 pub struct UsageError(pub String);
 
 /// The names of all commands, for tab completion.
-pub const NAMES: [&str; 19] = [
+pub const NAMES: [&str; 25] = [
     "get",
     "put",
     "del",
     "cas",
     "scan",
+    "txn",
+    "watch",
+    "history",
+    "compact",
+    "lease",
+    "lock",
     "verify",
     "prove",
     "status",
@@ -84,10 +142,38 @@ pub const NAMES: [&str; 19] = [
 /// Output of `help`.
 pub const HELP: &str = "\
 get <key>                   print the value of a key
+  --at <revision>           as it was at this revision; each change of the store has the next revision
+  --details                 with its revisions, version and expiry
 put <key> <value>           set the value of a key
+  --ttl <time>              delete the key after this time, such as 30s or 5min
+  --lease <id>              delete the key when this lease ends
 del <key>                   delete a key
+  --prefix                  and all keys that begin with it
+  --end <key>               and all later keys before this one
 cas <key> <expected> <new>  set the value to <new> if it is <expected>
 scan [prefix] [limit]       list keys and values in order, up to the limit
+  --start <key> --end <key> only keys from the start on, and before the end
+  --sort <field> --reverse  ordered by key, value, version, created or modified; the greatest first
+  --count                   print only the number of keys
+  --at <revision> --details as for get
+txn if <conditions> then <commands> [else <commands>]
+                            atomically: txn if 'a' == 1 and missing 'b' then put 'b' 2; del 'a' else get 'a'
+                            conditions: <key> == <value>, exists <key>, missing <key>, lease <key> == <id>,
+                            version|created|modified <key> == <number>; also with !=, and for numbers < and >
+txn <commands>              run several of get, put and del atomically: txn put 'a' 1; put 'b' 2
+watch [key]                 print each change of a key, or of all keys, until Ctrl-C
+  --prefix, --end <key>     of a range, as for del
+  --from <revision>         beginning with this revision, which may be in the past
+  --limit <number>          end after this number of changes
+history <key>               list the earlier values of a key, with their revisions
+history                     show the oldest and the newest revision, and the size of the history
+  --limit-mib <number>      set the size above which the history loses its oldest revisions
+compact <revision>          remove the history before this revision
+lease grant <time>          create a lease, which deletes its keys unless it is renewed in this time
+lease renew|revoke|show <id>, lease list
+lock <name> -- <command>    wait for a lock, run a program, and release the lock. The program finds a fencing
+                            token in $RAFT_LOCK_TOKEN, and is stopped before the lock can be lost
+  --ttl <time>              before the --: the lock of a failed client is free after this time (default: 10s)
 verify                      check that the cluster still has the history that this client has seen
 prove <key>                 print a proof of the block (log entry) that last wrote a key; `chain check` verifies it
 status                      show the role, term and log of each server
@@ -116,15 +202,19 @@ impl ClientCommand {
         let end = line.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(line.len());
         let (name, rest) = line.split_at(end);
         let command = match name {
-            "get" => literals(rest, "get <key>").map(|[key]| Self::Get(key)),
-            "put" => literals(rest, "put <key> <value>").map(|[key, value]| Self::Put(key, value)),
-            "del" => literals(rest, "del <key>").map(|[key]| Self::Del(key)),
-            "cas" => {
-                literals(rest, "cas <key> <expected> <new>").map(|[key, expected, new]| Self::Cas(key, expected, new))
-            }
-            "scan" => scan(rest),
+            "get" => all_of(rest, "get <key>", keys::get),
+            "put" => all_of(rest, "put <key> <value>", keys::put),
+            "del" => all_of(rest, "del <key>", keys::del),
+            "cas" => all_of(rest, "cas <key> <expected> <new>", keys::cas),
+            "scan" => all_of(rest, SCAN_USAGE, keys::scan),
+            "txn" => all_of(rest, transaction::USAGE, transaction::transaction),
+            "watch" => all_of(rest, "watch [key] [--prefix] [--from <revision>]", keys::watch),
+            "history" => all_of(rest, "history [key]", keys::history),
+            "compact" => all_of(rest, "compact <revision>", |it| it.positive().map(Self::Compact)),
+            "lease" => all_of(rest, leases::LEASE_USAGE, leases::lease),
+            "lock" => leases::lock(Arguments::new(rest, leases::LOCK_USAGE)).map(Self::Lock),
             "verify" => without_arguments(rest, Self::Verify),
-            "prove" => literals(rest, "prove <key>").map(|[key]| Self::Prove(key)),
+            "prove" => all_of(rest, "prove <key>", |it| it.literal().map(Self::Prove)),
             "status" => without_arguments(rest, Self::Status),
             "members" => without_arguments(rest, Self::Members),
             "add" => add(rest),
@@ -160,15 +250,33 @@ impl ClientCommand {
         Self::parse(std::str::from_utf8(line).map_err(not_utf8)?)
     }
 
+    /// Like [`parse`](Self::parse), for the arguments of a program. Those after `lock <name> --` stay as they are.
+    pub fn parse_words(words: &[String]) -> Result<Option<Self>, UsageError> {
+        let mut command = Self::parse(&words.join(" "))?;
+        if let Some(Self::Lock(lock)) = &mut command
+            && let Some([_, program, arguments @ ..]) =
+                words.iter().position(|it| it == "--").and_then(|at| words.get(at..))
+        {
+            (lock.program, lock.arguments) = (program.clone(), arguments.into());
+        }
+        Ok(command)
+    }
+
     /// The name of the command.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
-            Self::Get(_) => "get",
+            Self::Get { .. } => "get",
             Self::Put(..) => "put",
-            Self::Del(_) => "del",
+            Self::Del(_) | Self::DelRange(_) => "del",
             Self::Cas(..) => "cas",
             Self::Scan { .. } => "scan",
+            Self::Transaction { .. } => "txn",
+            Self::Watch { .. } => "watch",
+            Self::History(_) | Self::LimitHistory(_) => "history",
+            Self::Compact(_) => "compact",
+            Self::Lease(_) => "lease",
+            Self::Lock(_) => "lock",
             Self::Verify => "verify",
             Self::Prove(_) => "prove",
             Self::Status => "status",
@@ -187,37 +295,17 @@ impl ClientCommand {
     }
 }
 
-/// Parses exactly `N` literals.
-fn literals<const N: usize>(text: &str, usage: &str) -> Result<[Literal; N], UsageError> {
-    let mut rest = text.trim_start();
-    let mut found = Vec::with_capacity(N);
-    while !rest.is_empty() && found.len() <= N {
-        let (literal, after) = Literal::parse_prefix(rest).map_err(|error| invalid_literal(&error, usage))?;
-        found.push(literal);
-        rest = after.trim_start();
-    }
-    found.try_into().map_err(|_| UsageError(format!("usage: {usage}")))
-}
+const SCAN_USAGE: &str = "scan [prefix] [limit], where the prefix is a string or bytes, and the limit a number from 1";
 
-fn invalid_literal(error: &LiteralError, usage: &str) -> UsageError {
-    UsageError(format!("{error} (usage: {usage})"))
-}
-
-fn scan(text: &str) -> Result<ClientCommand, UsageError> {
-    const USAGE: &str = "scan [prefix] [limit], where the prefix is a string or bytes, and the limit a number from 1";
-    let usage = || UsageError(format!("usage: {USAGE}"));
-    let text = text.trim();
-    let is_limit = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let (prefix, rest) = if text.is_empty() || is_limit(text) {
-        (None, text)
-    } else {
-        match Literal::parse_prefix(text).map_err(|error| invalid_literal(&error, USAGE))? {
-            (prefix @ (Literal::Str(_) | Literal::Bytes(_)), rest) => (Some(prefix), rest.trim()),
-            _ => return Err(usage()),
-        }
-    };
-    let limit = if rest.is_empty() { Some(u32::MAX) } else { rest.parse().ok().filter(|n| is_limit(rest) && *n > 0) };
-    Ok(ClientCommand::Scan { prefix, limit: limit.ok_or_else(usage)? })
+/// Fails if `parse` does not read all of `text`.
+fn all_of(
+    text: &str,
+    usage: &'static str,
+    parse: fn(&mut Arguments<'_>) -> Result<ClientCommand, UsageError>,
+) -> Result<ClientCommand, UsageError> {
+    let mut arguments = Arguments::new(text, usage);
+    let command = parse(&mut arguments)?;
+    arguments.end().map(|()| command)
 }
 
 fn add(text: &str) -> Result<ClientCommand, UsageError> {
@@ -261,20 +349,27 @@ mod tests {
 
     #[test]
     fn literals_may_contain_spaces() {
-        let expected = ClientCommand::Put(literal("{'key1': 'val1'}"), literal("[1, (2, 3), None]"));
+        let expected = ClientCommand::Put(literal("{'key1': 'val1'}"), literal("[1, (2, 3), None]"), Expiry::Never);
         assert_eq!(parse("put {'key1': 'val1'} [1, (2, 3), None]"), expected);
         assert_eq!(parse("  put {'key1': 'val1'}[1,(2,3),None]  "), expected);
-        assert_eq!(parse("get \"a string\""), ClientCommand::Get(literal("'a string'")));
+        assert_eq!(
+            parse("get \"a string\""),
+            ClientCommand::Get { key: literal("'a string'"), at: None, details: false }
+        );
         assert_eq!(parse("prove (1, 2)"), ClientCommand::Prove(literal("(1, 2)")));
         assert_eq!(parse("cas 'a' 1 2"), ClientCommand::Cas(literal("'a'"), literal("1"), literal("2")));
     }
 
     #[test]
     fn scan_takes_an_optional_prefix_and_an_optional_limit() {
-        let scan = |prefix: Option<&str>, limit| ClientCommand::Scan { prefix: prefix.map(literal), limit };
-        assert_eq!(parse("scan"), scan(None, u32::MAX));
+        let scan = |prefix: Option<&str>, limit| {
+            let keys = prefix.map_or(KeyRange::ALL, |prefix| KeyRange::prefix(&literal(prefix).key()));
+            let query = RangeQuery { limit, ..RangeQuery::new(keys) }.into();
+            ClientCommand::Scan { prefix: prefix.map(literal), query, details: false }
+        };
+        assert_eq!(parse("scan"), scan(None, u64::MAX));
         assert_eq!(parse("scan 7"), scan(None, 7));
-        assert_eq!(parse("scan 'us er'"), scan(Some("'us er'"), u32::MAX));
+        assert_eq!(parse("scan 'us er'"), scan(Some("'us er'"), u64::MAX));
         assert_eq!(parse("scan b'a' 3"), scan(Some("b'a'"), 3));
         for wrong in ["scan 0", "scan [1]", "scan 'a' 'b'", "scan 'a' 0", "scan 99999999999"] {
             assert!(ClientCommand::parse(wrong).is_err(), "{wrong}");
@@ -308,6 +403,51 @@ mod tests {
         assert_eq!(error("verify 'a'"), "verify takes no arguments");
         assert_eq!(error("activate 0"), "usage: activate <version>, for example: activate 2");
         assert_eq!(error("prove"), "usage: prove <key>");
+    }
+
+    #[test]
+    fn options_follow_the_literals_and_are_not_taken_from_strings() {
+        let ttl = Expiry::After(std::time::Duration::from_secs(90));
+        for line in ["put '--ttl' -1 --ttl 90", "put '--ttl' -1 --ttl=1m30s"] {
+            assert_eq!(parse(line), ClientCommand::Put(literal("'--ttl'"), literal("-1"), ttl));
+        }
+        assert_eq!(
+            parse("get 1 --details --at 5"),
+            ClientCommand::Get { key: literal("1"), at: Some(5), details: true }
+        );
+        for (line, error) in [
+            ("put 1 2 --ttl", "expected a time"),
+            ("put 1 2 --ttl 0", "0 is not a time"),
+            ("put 1 2 --ttl 1 --lease 2", "--lease is not possible here"),
+            ("get 1 --atom 5", "--atom is not possible here"),
+            ("del 1 --prefix", "a prefix must be"),
+            ("watch --prefix", "--prefix is not possible here"),
+            ("history --limit-mib 1025", "the history can have at most 1024 MiB"),
+            ("txn if 1 < 2 then get 1", "values and leases have no order"),
+            ("txn if exists 1 get 1", "expected `and` or `then`"),
+            ("txn get 1 else get 2", "usage: txn"),
+            ("txn scan", "expected get, put or del"),
+            ("lock job true", "usage: lock"),
+            ("lock -- -- true", "usage: lock"),
+            ("lock job --ttl 1 -- true", "--ttl must be at least 2s"),
+        ] {
+            let found = ClientCommand::parse(line).unwrap_err().0;
+            assert!(found.starts_with(error), "{line}: {found}");
+        }
+    }
+
+    #[test]
+    fn the_command_of_a_lock_is_a_line_for_the_shell_or_a_list_of_arguments() {
+        let parts = |command| match command {
+            ClientCommand::Lock(lock) => (lock.name, [vec![lock.program], lock.arguments].concat().join("|")),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(parts(parse("lock b'a b' -- echo 'x y'; ls")), (b"a b".into(), "sh|-c|echo 'x y'; ls".into()));
+        let words = ["lock", "backup", "--ttl", "5", "--", "echo", "x y", "--"].map(String::from);
+        assert_eq!(
+            parts(ClientCommand::parse_words(&words).unwrap().unwrap()),
+            (b"backup".into(), "echo|x y|--".into())
+        );
     }
 
     #[test]

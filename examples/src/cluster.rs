@@ -8,7 +8,7 @@ use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 
 use crate::client_command::{self, ClientCommand};
-use crate::execute::{CommandOutput, Exit, execute, status_text, unreachable};
+use crate::execute::{CommandOutput, Console, Exit, execute_in, status_text, unreachable};
 use crate::options::{CLIENT_MAX, SharedArgs};
 use crate::processes::ServerProcesses;
 use crate::terminal::{CommandInput, print_error, print_line};
@@ -77,9 +77,15 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
         print_line("Try: put 'greeting' 'hello', get 'greeting', failProcess 1, failLink 2 3, print blockchain, help");
     }
     crate::terminal::print_client_log();
-    let mut failures = 0_u32;
+    let (console, mut failures) = (Console { source: input.source(), is_json: false }, 0_u32);
     while let Some(line) = input.next_line()? {
-        match runtime.block_on(run_line(&String::from_utf8_lossy(&line), &args.shared, &mut client, &processes)) {
+        match runtime.block_on(run_line(
+            &String::from_utf8_lossy(&line),
+            console,
+            &args.shared,
+            &mut client,
+            &processes,
+        )) {
             Some(Exit::Ok) => {}
             Some(_) => failures = failures.saturating_add(1),
             None => break,
@@ -90,7 +96,13 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
 }
 
 /// Returns `None` if the demo is to end.
-async fn run_line(line: &str, shared: &SharedArgs, client: &mut KvClient, processes: &SharedProcesses) -> Option<Exit> {
+async fn run_line(
+    line: &str,
+    console: Console,
+    shared: &SharedArgs,
+    client: &mut KvClient,
+    processes: &SharedProcesses,
+) -> Option<Exit> {
     let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
         [name @ ("failProcess" | "kill" | "start" | "pause" | "resume"), ref arguments @ ..] => {
             change_process(name, arguments, shared, &mut processes.lock())
@@ -100,7 +112,7 @@ async fn run_line(line: &str, shared: &SharedArgs, client: &mut KvClient, proces
         }
         ["print", ref arguments @ ..] => print(arguments, shared, client, processes).await,
         ["servers"] => Ok(server_list(client, processes).await),
-        _ => return run_client_command(line, client).await,
+        _ => return run_client_command(line, console, client).await,
     };
     match result {
         Ok(text) => print_line(&text).then_some(Exit::Ok),
@@ -170,14 +182,14 @@ fn server_id(word: &str, shared: &SharedArgs) -> Result<u16, String> {
 }
 
 /// The output also names the server that replied, and the block.
-async fn run_client_command(line: &str, client: &mut KvClient) -> Option<Exit> {
+async fn run_client_command(line: &str, console: Console, client: &mut KvClient) -> Option<Exit> {
     let output = match ClientCommand::parse(line) {
         Ok(None) => return Some(Exit::Ok),
         Ok(Some(ClientCommand::Exit)) => return None,
         Ok(Some(ClientCommand::Help)) => {
             return print_line(&format!("{}\n{HELP}", client_command::HELP)).then_some(Exit::Ok);
         }
-        Ok(Some(command)) => execute(client, &command).await,
+        Ok(Some(command)) => execute_in(console, client, &command).await,
         Err(error) => CommandOutput::usage_error(line, &error),
     };
     let origin = output.origin.map_or_else(String::new, |(server, height)| {

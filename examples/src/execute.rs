@@ -2,18 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::process::ExitCode;
 
 use raft_core::{Digest, LogIndex, MemberRole, MemberStatus, NodeId, PendingUpgrade, Refusal, RoleName};
-use raft_kv::literal::Literal;
-use raft_kv::{OperationOutcome, Pair, Value};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{BackupError, ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
 use serde_json::{Value as Json, json};
 
 use crate::client_command::{ClientCommand, UsageError};
-use crate::server_console::{self, key_text, literal};
 
 mod history;
+mod keys;
+mod leases;
+mod lock;
+mod revisions;
 
 /// Result of a command.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,19 +34,54 @@ pub struct CommandOutput {
 
 type CommandResult = Result<CommandOutput, KvError>;
 
+/// The surroundings of the commands that print or read by themselves.
+#[derive(Clone, Copy, Debug)]
+pub struct Console {
+    /// The origin of the command.
+    pub source: CommandSource,
+    /// Whether the output is JSON.
+    pub is_json: bool,
+}
+
+/// The origin of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandSource {
+    /// The arguments of the program.
+    Arguments,
+    /// Standard input, which is no terminal.
+    Script,
+    /// A terminal.
+    Prompt,
+}
+
 /// Exit codes of `client`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// Success.
-    Ok = 0,
+    Ok,
     /// The command failed and had no effect.
-    Failed = 1,
+    Failed,
     /// The command is invalid.
-    Usage = 2,
+    Usage,
     /// No leader could be reached. The command had no effect.
-    Unreachable = 3,
+    Unreachable,
     /// Timed out: the command may have been executed.
-    Unknown = 4,
+    Unknown,
+    /// The program of `lock` has failed with this code.
+    Program(u8),
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(match exit {
+            Exit::Ok => 0,
+            Exit::Failed => 1,
+            Exit::Usage => 2,
+            Exit::Unreachable => 3,
+            Exit::Unknown => 4,
+            Exit::Program(code) => code,
+        })
+    }
 }
 
 impl From<&KvError> for Exit {
@@ -64,9 +101,9 @@ impl From<&KvError> for Exit {
                     refusal: HandshakeRefusal::NotCertified | HandshakeRefusal::WrongVersion { .. },
                     ..
                 },
-            )
-            | KvError::History(_) => Self::Failed,
-            _ => Self::Unreachable,
+            ) => Self::Failed,
+            KvError::Client(_) => Self::Unreachable,
+            _ => Self::Failed,
         }
     }
 }
@@ -75,26 +112,49 @@ impl From<&KvError> for Exit {
 pub const MISSING: &str = "KEY_DOES_NOT_EXIST";
 
 /// Executes `command`. The caller handles `Help` and `Exit`.
-pub async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
-    let failed = |error: KvError| CommandOutput::error(command.name(), &error.to_string(), Exit::from(&error));
-    try_execute(client, command).await.unwrap_or_else(failed)
+pub async fn execute_in(console: Console, client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
+    let result = match command {
+        ClientCommand::Watch { key, keys, from, limit } => {
+            revisions::watch(client, (key.as_ref(), keys), *from, *limit, console).await
+        }
+        ClientCommand::Lock(command) => lock::run(client, command, console.source).await,
+        _ => try_execute(client, command).await,
+    };
+    result.unwrap_or_else(|error| failure(command, &error))
+}
+
+/// The same without `Watch` and `Lock`, which need a console.
+pub(crate) async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
+    try_execute(client, command).await.unwrap_or_else(|error| failure(command, &error))
+}
+
+fn failure(command: &ClientCommand, error: &KvError) -> CommandOutput {
+    CommandOutput::error(command.name(), &error.to_string(), error.into())
 }
 
 async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandResult {
     let name = command.name();
     Ok(match command {
-        ClientCommand::Get(key) => {
-            let answer = client.get(key.key().into()).await?;
-            let text = value_text(answer.value.as_ref());
-            let fields = json!({"found": answer.value.is_some(), "result": text});
-            CommandOutput::ok(name, text, fields).with_origin(&answer)
+        ClientCommand::Get { key, at, details } => keys::get(client, key, *at, *details).await?,
+        ClientCommand::Put(key, value, expiry) => keys::put(client, key, value, *expiry).await?,
+        ClientCommand::Del(key) => {
+            let answer = client.delete(key.into()).await?;
+            keys::written(client, name, key, &answer).await
         }
-        ClientCommand::Put(key, value) => written(name, &client.put(key.into(), value.into()).await?),
-        ClientCommand::Del(key) => written(name, &client.delete(key.into()).await?),
+        ClientCommand::DelRange(range) => keys::delete_range(client, range).await?,
         ClientCommand::Cas(key, expected, new) => {
-            written(name, &client.compare_and_swap(key.into(), expected.into(), new.into()).await?)
+            let answer = client.compare_and_swap(key.into(), expected.into(), new.into()).await?;
+            keys::written(client, name, key, &answer).await
         }
-        ClientCommand::Scan { prefix, limit } => scan(client, prefix.as_ref(), *limit).await?,
+        ClientCommand::Scan { prefix, query, details } => keys::scan(client, prefix.as_ref(), query, *details).await?,
+        ClientCommand::Transaction { conditions, then, otherwise } => {
+            keys::transaction(client, conditions, then, otherwise).await?
+        }
+        ClientCommand::History(Some(key)) => revisions::key_history(client, key).await?,
+        ClientCommand::History(None) => revisions::summary(client).await?,
+        ClientCommand::LimitHistory(bytes) => revisions::limit(client, *bytes).await?,
+        ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
+        ClientCommand::Lease(command) => leases::lease(client, *command).await?,
         ClientCommand::Verify => history::verify(client).await?,
         ClientCommand::Prove(key) => history::prove(client, key).await?,
         ClientCommand::Status => status(client).await,
@@ -122,11 +182,15 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         }
         ClientCommand::Activate(version) => {
             client.cluster().operator().activate(*version).await?;
+            // A higher one may be active already.
+            let version = client.cluster().members().await.map_or(*version, |status| status.version.max(*version));
             CommandOutput::ok(name, format!("version {version} is active"), json!({}))
         }
         ClientCommand::Snapshot => snapshot(client).await?,
         ClientCommand::Backup(path) => backup(client, path).await?,
-        ClientCommand::Help | ClientCommand::Exit => CommandOutput::ok(name, String::new(), json!({})),
+        ClientCommand::Watch { .. } | ClientCommand::Lock(_) | ClientCommand::Help | ClientCommand::Exit => {
+            CommandOutput::ok(name, String::new(), json!({}))
+        }
     })
 }
 
@@ -148,56 +212,16 @@ impl CommandOutput {
         Self { json, text: String::new(), note: Some(format!("{name}: {error}")), origin: None, exit }
     }
 
+    fn with_hint(mut self, hint: &str) -> Self {
+        self.json = merged(self.json, json!({"hint": hint}));
+        self.note = Some(self.note.map_or_else(|| format!("note: {hint}"), |note| format!("{note}\nnote: {hint}")));
+        self
+    }
+
     fn with_origin<T>(mut self, answer: &ClientResponse<T>) -> Self {
         self.origin = Some((answer.server, answer.index.0));
         self
     }
-}
-
-fn value_text(value: Option<&Value>) -> String {
-    value.map_or_else(|| MISSING.into(), |value| literal(&value.0))
-}
-
-fn written(name: &str, answer: &ClientResponse<OperationOutcome>) -> CommandOutput {
-    let failed = |error: String| CommandOutput::error(name, &error, Exit::Failed).with_origin(answer);
-    let result = match &answer.value {
-        OperationOutcome::Success | OperationOutcome::Swapped | OperationOutcome::Deleted { existed: true } => {
-            "success"
-        }
-        OperationOutcome::Deleted { existed: false } => MISSING,
-        OperationOutcome::NotSwapped { actual } => {
-            return failed(format!("the value was not changed: it is {}", value_text(actual.as_ref())));
-        }
-        // Only the operations of Redis clients have other outcomes.
-        other => return failed(other.to_string()),
-    };
-    let fields = json!({"result": result, "height": answer.index.0, "hash": hash(answer.hash)});
-    CommandOutput::ok(name, result.into(), fields).with_origin(answer)
-}
-
-async fn scan(client: &mut KvClient, prefix: Option<&Literal>, limit: u32) -> CommandResult {
-    let prefix = prefix.map(|prefix| prefix.key().into());
-    let mut answer = client.scan(prefix.clone(), None, limit).await?;
-    // A reply contains about 1 MiB at most.
-    while let Some(last) = answer.value.pairs.last().filter(|_| answer.value.more)
-        && let left @ 1.. = limit.saturating_sub(u32::try_from(answer.value.pairs.len()).unwrap_or(u32::MAX))
-    {
-        let page = client.scan(prefix.clone(), Some(last.key.canonical.clone()), left).await?;
-        answer.value.pairs.extend(page.value.pairs);
-        answer.value.more = page.value.more;
-    }
-    let pairs = &answer.value.pairs;
-    let text: Vec<String> = pairs.iter().map(server_console::pair).collect();
-    let json_pair = |pair: &Pair| json!([key_text(&pair.key), literal(&pair.value.0)]);
-    let result: Vec<Json> = pairs.iter().map(json_pair).collect();
-    let fields = json!({"result": result, "more": answer.value.more});
-    let mut output = CommandOutput::ok("scan", text.join("\n"), fields).with_origin(&answer);
-    output.note = match (answer.value.more, pairs.len()) {
-        (true, n) => Some(format!("scan: there are more keys than the limit of {n}. To list all, give no limit")),
-        (false, 0) => Some("scan: no keys found".into()),
-        (false, _) => None,
-    };
-    Ok(output)
 }
 
 async fn status(client: &mut KvClient) -> CommandOutput {

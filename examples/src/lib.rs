@@ -4,7 +4,7 @@
 //! | program | modules |
 //! |---|---|
 //! | `server` | [`server`], [`settings`] (options), [`server_console`] (blocks as text), [`monitoring`] |
-//! | `client` | [`client`], [`client_command`] (parser), [`execute`] |
+//! | `client` | [`client`], [`client_command`] (parser), [`execute`], [`watchdog`] (for `lock`) |
 //! | `client bench` | [`mod@bench`], [`load_generator`] |
 //! | `cluster`, the demo | [`cluster`], [`processes`], [`web`] (its live page) |
 //! | `chain` | [`chain`] |
@@ -29,7 +29,9 @@ pub mod processes;
 pub mod server;
 pub mod server_console;
 pub mod settings;
+mod signals;
 pub mod terminal;
+pub mod watchdog;
 pub mod web;
 
 use http_server::serve_http;

@@ -18,6 +18,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use raft_core::{NodeId, Readiness, RoleName, Status};
+use raft_kv::StoreStatus;
 use raft_net_tcp::{ClientOptions, Rejection, ServerStatus};
 use tokio::time::sleep;
 
@@ -36,7 +37,9 @@ pub(crate) fn start(address: SocketAddr, server: Server, client: ClientOptions) 
     let all_metrics = async move |server: State<Server>| {
         let raft = server.raft.status().borrow().clone();
         let quota = server.raft.inbox().options().limits.max_state_bytes;
-        status(server).await.map(|status| metrics(&status, raft.as_ref(), quota) + &rendered.render())
+        let status = status(server.clone()).await?;
+        let store = server.raft.read_local(|store| store.status()).await.ok();
+        HttpResult::Ok(metrics(&status, raft.as_ref(), store, quota) + &rendered.render())
     };
     let (page, observe) = read_only::page(server.clone(), client);
     let router = Router::new()
@@ -98,7 +101,7 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 const DURATION_BUCKETS: [f64; 14] =
     [0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192];
 
-fn metrics(status: &ServerStatus, raft: Option<&Status>, quota: Option<u64>) -> String {
+fn metrics(status: &ServerStatus, raft: Option<&Status>, store: Option<StoreStatus>, quota: Option<u64>) -> String {
     let mut text = String::new();
     let mut add = |name: &str, kind: &str, help: &str, values: Vec<(String, u64)>| {
         text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
@@ -126,6 +129,10 @@ fn metrics(status: &ServerStatus, raft: Option<&Status>, quota: Option<u64>) -> 
         add("raft_state_quota_bytes", "gauge", "This server's quota for it.", quota.map(one).unwrap_or_default());
         let is_refused = one(growth_refusal.is_some().into());
         add("raft_growth_is_refused", "gauge", "1 if writes that add data are refused.", is_refused);
+    }
+    if let Some(StoreStatus { revision, history_bytes, .. }) = store {
+        add("raft_store_revision", "counter", "The revision of the last change.", one(revision));
+        add("raft_store_history_bytes", "gauge", "The part of the state that is its history.", one(history_bytes));
     }
     add("raft_log_last_index", "counter", "The last block in the log.", one(status.last_index.0));
     add("raft_log_durable_index", "counter", "The last durable block.", one(status.persisted_index.0));

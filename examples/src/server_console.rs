@@ -2,7 +2,11 @@
 
 use raft_core::{Commands, Configuration, Digest, Entry, LogIndex, StateDigest};
 use raft_kv::literal::Literal;
-use raft_kv::{GENESIS_KIND, Genesis, Key, KvCommand, Operation, Pair, Query, SingleQuery};
+use raft_kv::{GENESIS_KIND, Genesis, Key, KvCommand, Pair};
+
+mod operations;
+
+pub(crate) use operations::{canonical_text, date_text, operation_text, query_text};
 
 /// A block as text.
 #[must_use]
@@ -43,40 +47,6 @@ pub fn request(command: &[u8]) -> String {
     }
 }
 
-fn operation_text(operation: &Operation) -> String {
-    match operation {
-        Operation::Put { key, value } => format!("put {} {}", key_text(key), literal(&value.0)),
-        Operation::Delete { key } => format!("del {}", key_text(key)),
-        Operation::CompareAndSwap { key, expected, new } => {
-            format!("cas {} {} {}", key_text(key), literal(&expected.0), literal(&new.0))
-        }
-        Operation::Transaction { operations } => {
-            let operations: Vec<String> = operations.iter().map(|one| operation_text(&one.clone().into())).collect();
-            format!("transaction: {}", operations.join("; "))
-        }
-        Operation::Add { key, amount } => format!("add {} {amount}", key_text(key)),
-        Operation::Read { query, .. } => query_text(query),
-        Operation::PutIf { key, value, exists } => {
-            let condition = if *exists { "exists" } else { "does not exist" };
-            format!("put {} {} if the key {condition}", key_text(key), literal(&value.0))
-        }
-        other => format!("{other:?}"),
-    }
-}
-
-/// A query in a transaction.
-#[must_use]
-pub fn query_text(query: &SingleQuery) -> String {
-    // Only Redis clients send such queries, so the keys are bytes: their canonical form has one byte in front.
-    let key = |canonical: &[u8]| Literal::Bytes(canonical.get(1..).unwrap_or_default().into()).to_string();
-    match query {
-        Query::Get { key: canonical } => format!("get {}", key(canonical)),
-        Query::Written { key: canonical } => format!("last write of {}", key(canonical)),
-        Query::Scan { .. } => "scan".into(),
-        _ => "size".into(),
-    }
-}
-
 /// A key and its value.
 #[must_use]
 pub fn pair(pair: &Pair) -> String {
@@ -98,7 +68,7 @@ pub fn literal(bytes: &[u8]) -> String {
 mod tests {
     use raft_core::session::OperationId;
     use raft_core::{Batch, Payload, Term};
-    use raft_kv::Value;
+    use raft_kv::{Operation, Value};
 
     use super::*;
 

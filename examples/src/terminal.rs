@@ -14,6 +14,8 @@ use rustyline::history::DefaultHistory;
 use rustyline::validate::Validator;
 use rustyline::{Context, Editor, Helper};
 
+use crate::execute::CommandSource;
+
 /// Standard input as a source of commands.
 pub enum CommandInput {
     /// A terminal: a prompt with history and completion.
@@ -48,6 +50,12 @@ impl CommandInput {
     #[must_use]
     pub const fn is_terminal(&self) -> bool {
         matches!(self, Self::Terminal { .. })
+    }
+
+    /// The origin of its commands.
+    #[must_use]
+    pub const fn source(&self) -> CommandSource {
+        if self.is_terminal() { CommandSource::Prompt } else { CommandSource::Script }
     }
 
     /// The next line, which need not be UTF-8; `None` at the end of the input. Ctrl-C discards the line being typed.

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::client_command::ClientCommand;
-use crate::execute::{MISSING, execute};
+use crate::execute::{Exit, MISSING, execute};
 use crate::options::{CLIENT_MAX, SharedArgs};
 use crate::processes::ServerProcesses;
 use crate::server::DELAY_MS_MAX;
@@ -170,7 +170,7 @@ impl WebPage {
         let mut client = idle.map_or_else(|| self.shared.client(CLIENT_MAX, options).map(KvClient::new), Ok)?;
         let output = execute(&mut client, &command).await;
         lock(&self.idle_clients).push(client);
-        if let Some(error) = output.note {
+        if let Some(error) = output.note.filter(|_| output.exit != Exit::Ok) {
             return Err(error);
         }
         let ms = start.elapsed().as_secs_f64() * 1000.0;

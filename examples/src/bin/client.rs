@@ -4,10 +4,13 @@ use std::process::ExitCode;
 
 use raft_examples::settings::parse_client;
 use raft_examples::terminal::exit_code;
-use raft_examples::{bench, client};
+use raft_examples::{bench, client, watchdog};
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    if arguments.first().is_some_and(|argument| argument == watchdog::ARGUMENT) {
+        return watchdog::main();
+    }
     if arguments.first().is_some_and(|argument| argument == "bench") {
         // clap shows the first argument as the name of the program.
         let arguments = std::iter::once("client bench".into()).chain(arguments.into_iter().skip(1));

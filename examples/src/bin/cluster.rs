@@ -4,12 +4,15 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use raft_examples::terminal::finish;
-use raft_examples::{cluster, processes};
+use raft_examples::{cluster, processes, watchdog};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
     if arguments.next_if(|argument| argument == processes::SERVE).is_some() {
         return processes::serve(arguments);
+    }
+    if arguments.next_if(|argument| argument == watchdog::ARGUMENT).is_some() {
+        return watchdog::main();
     }
     finish("cluster", cluster::run(&cluster::ClusterArgs::parse()))
 }

@@ -6,7 +6,7 @@ use raft_kv::{GENESIS_KIND, Genesis, KvCommand, Operation, Pair};
 use serde_json::{Value as Json, json};
 
 use crate::execute::merged;
-use crate::server_console::{self, key_text, literal};
+use crate::server_console::{self, canonical_text, key_text, literal, operation_text};
 
 /// The format is that of the server's command `print blockchain`.
 pub(super) fn block(block: &FoundBlock) -> String {
@@ -74,6 +74,8 @@ fn transaction(command: &KvCommand) -> Json {
 }
 
 fn operation_json(operation: &Operation) -> Json {
+    let described =
+        |name: &str, fields| merged(json!({ "operation": name, "text": operation_text(operation) }), fields);
     match operation {
         Operation::Put { key, value } => {
             json!({ "operation": "put", "key": key_text(key), "value": literal(&value.0) })
@@ -94,7 +96,20 @@ fn operation_json(operation: &Operation) -> Json {
         Operation::PutIf { key, value, exists } => {
             json!({ "operation": "put_if", "key": key_text(key), "value": literal(&value.0), "exists": exists })
         }
-        other => json!({ "operation": format!("{other:?}") }),
+        Operation::If { then, otherwise, .. } => described("if", json!({ "then": then, "else": otherwise })),
+        Operation::Write { key, value, .. } => {
+            described("put", json!({ "key": key_text(key), "value": value.as_ref().map(|value| literal(&value.0)) }))
+        }
+        Operation::Edit { key, .. } => described("edit", json!({ "key": key_text(key) })),
+        Operation::Copy { key, source } => {
+            described("copy", json!({ "key": key_text(key), "source": canonical_text(source) }))
+        }
+        Operation::DeleteRange { .. } => described("del_range", json!({})),
+        Operation::GrantLease { ttl, .. } => described("grant_lease", json!({ "ttl": ttl.as_secs_f64() })),
+        Operation::RenewLease { id } => described("renew_lease", json!({ "lease": id.to_string() })),
+        Operation::RevokeLease { id } => described("revoke_lease", json!({ "lease": id.to_string() })),
+        Operation::Compact { revision } => described("compact", json!({ "revision": revision })),
+        Operation::LimitHistory { bytes } => described("limit_history", json!({ "bytes": bytes })),
     }
 }
 

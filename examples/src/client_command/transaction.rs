@@ -1,0 +1,87 @@
+//! The command `txn`.
+//!
+//! ```text
+//! transaction := operations | 'if' condition ('and' condition)* 'then' operations ['else' operations]
+//! operations  := operation (';' operation)*
+//! operation   := 'get' key | 'put' key value [--ttl time | --lease id] | 'del' key [--prefix | --end key]
+//! condition   := 'exists' key | 'missing' key | key ('==' | '!=') value | 'lease' key ('==' | '!=') id
+//!              | ('version' | 'created' | 'modified') key ('==' | '!=' | '<' | '>') number
+//! ```
+
+use raft_kv::{Comparison, Condition, Expiry, Field, Operation, Query, SingleOperation};
+
+use super::arguments::Arguments;
+use super::{ClientCommand, UsageError, keys};
+
+pub(super) const USAGE: &str = "txn [if <conditions> then] <commands> [else <commands>], for example: txn if 'a' == 1 then put 'a' 2; del 'b' else get 'a'";
+
+pub(super) fn transaction(arguments: &mut Arguments<'_>) -> Result<ClientCommand, UsageError> {
+    let mut conditions = Vec::new();
+    if arguments.eat("if") {
+        conditions = separated(arguments, "and", condition)?;
+        if !arguments.eat("then") {
+            return Err(arguments.error_with("expected `and` or `then` after a condition"));
+        }
+    }
+    let then = separated(arguments, ";", operation)?;
+    let has_else = !conditions.is_empty() && arguments.eat("else");
+    let otherwise = if has_else { separated(arguments, ";", operation)? } else { Vec::new() };
+    Ok(ClientCommand::Transaction { conditions, then, otherwise })
+}
+
+fn separated<T>(
+    arguments: &mut Arguments<'_>,
+    separator: &str,
+    item: fn(&mut Arguments<'_>) -> Result<T, UsageError>,
+) -> Result<Vec<T>, UsageError> {
+    let mut items = vec![item(arguments)?];
+    while arguments.eat(separator) {
+        items.push(item(arguments)?);
+    }
+    Ok(items)
+}
+
+fn operation(arguments: &mut Arguments<'_>) -> Result<SingleOperation, UsageError> {
+    if arguments.eat("get") {
+        Ok(Operation::Read { query: Query::Get { key: arguments.literal()?.key().into() }.into(), expected: None })
+    } else if arguments.eat("put") {
+        let (key, value) = ((&arguments.literal()?).into(), (&arguments.literal()?).into());
+        Ok(match keys::expiry(arguments)? {
+            Expiry::Never => Operation::Put { key, value },
+            expiry => Operation::Write { key, value: Some(value), expiry },
+        })
+    } else if arguments.eat("del") {
+        let key = arguments.literal()?;
+        Ok(match keys::range_from(&key, arguments)? {
+            Some(keys) => Operation::DeleteRange { keys, may_be_partial: false },
+            None => Operation::Delete { key: (&key).into() },
+        })
+    } else {
+        Err(arguments.error_with("expected get, put or del"))
+    }
+}
+
+fn condition(arguments: &mut Arguments<'_>) -> Result<Condition, UsageError> {
+    let name =
+        ["exists", "missing", "version", "created", "modified", "lease"].into_iter().find(|it| arguments.eat(it));
+    let key = arguments.literal()?.key();
+    if let Some(name @ ("exists" | "missing")) = name {
+        return Ok(Condition::exists(&key, name == "exists"));
+    }
+    let operator = OPERATORS.into_iter().find(|(symbol, _)| arguments.eat(symbol));
+    let (_, comparison) = operator.ok_or_else(|| arguments.error_with("expected ==, !=, < or > after the key"))?;
+    let field = match name {
+        Some("version") => Field::Version(arguments.number()?),
+        Some("created") => Field::CreateRevision(arguments.number()?),
+        Some("modified") => Field::ModRevision(arguments.number()?),
+        _ if matches!(comparison, Comparison::Less | Comparison::Greater) => {
+            return Err(UsageError("values and leases have no order: compare them with == or !=".into()));
+        }
+        Some(_) => Field::Lease(arguments.lease()?),
+        None => Field::Value((&arguments.literal()?).into()),
+    };
+    Ok(Condition::new(&key, comparison, field))
+}
+
+const OPERATORS: [(&str, Comparison); 4] =
+    [("==", Comparison::Equal), ("!=", Comparison::NotEqual), ("<", Comparison::Less), (">", Comparison::Greater)];

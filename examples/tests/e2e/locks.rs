@@ -1,0 +1,89 @@
+//! `lock <name> -- <command>`.
+
+use rustix::process::Signal;
+
+use crate::support::{Cluster, Process, run_program, wait_for, wait_until};
+
+fn start_lock(cluster: &Cluster, ttl: &str, script: &str) -> Process {
+    let words = ["--timeout=60s", "-o", "repr", "lock", "job", "--ttl", ttl, "--", "sh", "-c", script];
+    Process::start(cluster.client_command(2).args(words).current_dir(cluster.dir.path()))
+}
+
+fn first_line(process: &Process) -> String {
+    wait_for("the command to start", || process.output().first().cloned())
+}
+
+fn wait_for_contenders(cluster: &Cluster, count: u64) {
+    wait_until("the contenders", || cluster.client(1, &["scan b'job/' --count"]).ok()["result"] == count);
+}
+
+/// Prints the id of a grandchild of the client, which ignores SIGTERM.
+const STUBBORN: &str = "trap '' TERM; sleep 600 & echo $!; wait";
+
+fn is_running(pid: &str) -> bool {
+    std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+#[test]
+fn the_command_gets_its_arguments_input_and_token_and_its_status_is_passed_on() {
+    let cluster = Cluster::start(1);
+    let script = "echo \"$1\" $(cat) $RAFT_LOCK_TOKEN $RAFT_LOCK_KEY; exit 7";
+    let words = ["-o", "repr", "lock", "job", "--", "sh", "-c", script, "sh", "two  blanks"];
+    run_program(cluster.client_command(1).args(words), "input").code(7).prints("two  blanks input 2 b'job/");
+    cluster.client(1, &["lock", "job", "--", "no-such-program"]).code(127).prints("cannot start no-such-program");
+    let lines = cluster.script(1, &[], "lock 'job' -- cat\nscan\nlease list\n").code(0).lines();
+    assert!(
+        lines[0]["token"] == 6 && lines[1..].iter().all(|line| line["result"] == serde_json::json!([])),
+        "{lines:?}"
+    );
+}
+
+#[test]
+fn contenders_take_turns_in_order_although_the_leader_is_killed() {
+    let mut cluster = Cluster::start(3);
+    let script = "mkdir held && echo $RAFT_LOCK_TOKEN && read line; rmdir held";
+    let start = |count| (start_lock(&cluster, "8s", script), wait_for_contenders(&cluster, count)).0;
+    let [first, mut impatient, second, third] = [1, 2, 3, 4].map(start);
+    impatient.signal(Signal::INT);
+    assert_eq!(impatient.wait().code(), Some(130));
+    wait_for_contenders(&cluster, 3);
+
+    cluster.kill(cluster.leader());
+    // This key outlives the leases, unless they are renewed.
+    cluster.client(1, &["--timeout=60s", "put 'timer' 0 --ttl 8s"]).ok();
+    wait_until("the timer", || cluster.client(1, &["--timeout=60s", "get 'timer'"]).ok()["found"] == false);
+    for (mut holder, token) in [(first, "2"), (second, "4"), (third, "5")] {
+        assert_eq!(first_line(&holder), token);
+        holder.send("");
+        assert!(holder.wait().success(), "{holder:?}");
+    }
+}
+
+#[test]
+fn the_command_is_stopped_if_the_lease_cannot_be_renewed_or_the_key_is_deleted() {
+    let cluster = Cluster::start(1);
+    let assert_stopped = |ttl, cause: &dyn Fn()| {
+        let mut holder = start_lock(&cluster, ttl, STUBBORN);
+        let pid = first_line(&holder);
+        cause();
+        assert_eq!(holder.wait().code(), Some(4));
+        holder.wait_for_log("the command was stopped");
+        wait_until("the command to end", || !is_running(&pid));
+    };
+    assert_stopped("1h", &|| drop(cluster.client(1, &["del b'job/' --prefix"]).ok()));
+    assert_stopped("3s", &|| cluster.server(1).signal(Signal::STOP));
+}
+
+#[test]
+fn the_command_of_a_killed_or_suspended_client_ends_before_the_next_one_starts() {
+    let cluster = Cluster::start(1);
+    for signal in [Signal::KILL, Signal::STOP] {
+        let holder = start_lock(&cluster, "3s", STUBBORN);
+        let pid = first_line(&holder);
+        holder.signal(signal);
+        let mut next = start_lock(&cluster, "10s", "echo started");
+        first_line(&next);
+        assert!(!is_running(&pid), "{signal:?}");
+        assert!(next.wait().success());
+    }
+}
