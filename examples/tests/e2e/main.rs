@@ -28,6 +28,8 @@ mod members;
 mod narrow_links;
 mod readme;
 mod redis_clients;
+mod redis_differential;
+mod redis_keys;
 mod redis_tools;
 mod resources;
 mod revisions;

@@ -268,7 +268,7 @@ fn n2_invalid_input_closes_only_its_own_connection() {
     for (sent, expected) in [
         ("PING\r\nQUIT\r\nPING\r\n", "+PONG\r\n+OK\r\n"),
         ("set k v\r\n*1\r\n:1\r\nPING\r\n", "+OK\r\n-ERR Protocol error: expected '$', got ':'\r\n"),
-        ("get k\r\n*3000\r\n", "$1\r\nv\r\n-ERR Protocol error: invalid multibulk length\r\n"),
+        ("get k\r\n*3x\r\n", "$1\r\nv\r\n-ERR Protocol error: invalid multibulk length\r\n"),
         ("POST / HTTP/1.1\r\nHost: x\r\n\r\nset k w\r\n", ""),
         ("get 'k\r\nset k w\r\n", "-ERR Protocol error: unbalanced quotes in request\r\n"),
         ("nope\r\nget k\r\nquit\r\n", "-ERR unknown command 'nope', with args beginning with: \r\n$1\r\nv\r\n+OK\r\n"),

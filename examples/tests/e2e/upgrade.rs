@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
+use crate::redis_keys::assert_first_commands_work;
 use crate::support::{Cluster, run_program, wait_for, wait_until};
 
 #[test]
@@ -14,7 +15,7 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
     let programs = |name| PathBuf::from(std::env::var_os(name).expect("set by .ci/upgrade"));
     let (old, new) = (programs("OLD_PROGRAMS"), programs("NEW_PROGRAMS"));
     let mut cluster = Cluster::new(3);
-    cluster.programs = old.clone();
+    (cluster.programs, cluster.redis) = (old.clone(), true);
     cluster.start_all();
     cluster.client(1, &["put", "0", "0"]).ok();
     let (mut put, is_done) = (cluster.client_command(2), AtomicBool::new(false));
@@ -29,6 +30,7 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
         wait_until("the status to name the old servers", || {
             status(&cluster, 1)["upgrade"]["blocked_by"] == json!([2, 3])
         });
+        assert_first_commands_work(cluster.redis_port(1));
         cluster.client(1, &["activate", &version]).code(1).prints("does not support version");
 
         cluster.client(1, &["snapshot"]).ok();

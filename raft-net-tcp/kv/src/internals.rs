@@ -5,14 +5,14 @@ use bytes::Bytes;
 pub use crate::proofs::{ProofRequest, ProofResponse};
 use crate::resp::parser::{RespParser, copy_words};
 
-/// Parses Redis commands until the first error.
+/// Parses Redis commands until the first error. Omits those that exceed a limit.
 pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Bytes>>, Option<String>) {
     let (mut parser, mut commands) = (RespParser::default(), Vec::new());
     for piece in pieces {
         parser.read_buffer().extend_from_slice(piece);
         loop {
-            match parser.next(copy_words) {
-                Ok(Some(words)) => commands.push(words),
+            match parser.next(|words| words.ok().map(copy_words)) {
+                Ok(Some(words)) => commands.extend(words),
                 Ok(None) => break,
                 Err(error) => return (commands, Some(error.to_string())),
             }

@@ -52,14 +52,31 @@ impl LocalStore {
     }
 
     pub(crate) async fn query(&self, query: &Query, consistency: Consistency) -> Result<QueryReply, LocalError> {
+        self.ask(&query.encode(), consistency).await
+    }
+
+    async fn ask(&self, query: &[u8], consistency: Consistency) -> Result<QueryReply, LocalError> {
         let reply = match consistency {
-            Consistency::Linearizable => self.inbox.query(&query.encode()).await?.2,
-            Consistency::Local => self.inbox.query_local(&query.encode()).await?,
+            Consistency::Linearizable => self.inbox.query(query).await?.2,
+            Consistency::Local => self.inbox.query_local(query).await?,
         };
         match QueryReply::decode(&reply) {
             Ok(QueryReply::Failed(error)) => Err(error.into()),
             Ok(QueryReply::Malformed { what }) => Err(invalid(&what)),
             reply => reply.map_err(|_| unexpected_reply()),
+        }
+    }
+
+    /// Answers the first queries from one state, and at least one of them.
+    #[cfg(feature = "redis")]
+    pub(crate) async fn several(
+        &self,
+        queries: &[&raft_kv::SingleQuery],
+        consistency: Consistency,
+    ) -> Result<Vec<raft_kv::SingleReply>, LocalError> {
+        match self.ask(&codec::encode(&Query::Several { queries }), consistency).await? {
+            QueryReply::Several { replies } if !replies.is_empty() => Ok(replies),
+            _ => Err(unexpected_reply()),
         }
     }
 

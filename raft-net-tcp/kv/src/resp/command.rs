@@ -1,21 +1,27 @@
 //! Translates Redis commands into operations and queries, and their results into replies.
+//!
+//! The functions in `strings.rs`, `keys.rs` and `expiry.rs` check the arguments in the order in which Redis does, so that a command
+//! with several mistakes gets the same error.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 use raft_kv::literal::Literal;
-use raft_kv::{
-    Key, Pair, QUERIES_MAX, SingleOperation as Operation, SingleOutcome as OperationOutcome, SingleQuery as Query,
-    SingleReply as QueryReply, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, Value,
-};
-use smallvec::SmallVec;
 
 use super::command_table::{self, CommandSpec};
 use super::cursors::ScanCursors;
-use super::glob::{self, Glob, PATTERN_BYTES_MAX};
-use super::parser::copy_words;
-use super::reply_buffer::ReplyBuffer;
+use super::parser::{SkippedCommand, copy_words};
 use super::transaction::TransactionCommand;
+
+pub(super) mod expiry;
+pub(super) mod keys;
+pub(super) mod lcs;
+mod read;
+pub(super) mod strings;
+mod write;
+
+pub(super) use read::ReadCommand;
+pub(super) use write::WriteCommand;
 
 #[derive(Debug)]
 pub(super) enum RedisCommand {
@@ -23,380 +29,134 @@ pub(super) enum RedisCommand {
     Read(ReadCommand),
     Write(WriteCommand),
     Transaction(TransactionCommand),
+    /// The command is unknown, has a wrong number of words, or exceeds a limit. Between `MULTI` and `EXEC`, it aborts the transaction.
     Refused(String),
+    /// An argument is invalid. Between `MULTI` and `EXEC`, the command is queued, and only it fails.
+    Invalid(ErrorText),
     /// A malicious web page could send commands in the body of an HTTP request, so the connection closes.
     Http,
 }
 
+/// A known command with a valid number of words.
+pub(super) struct Call<'a> {
+    spec: &'static CommandSpec,
+    /// The first one is the name.
+    words: &'a [&'a [u8]],
+    cursors: &'a ScanCursors,
+}
+
+/// The error becomes a [`RedisCommand::Invalid`].
+pub(super) type Translation = Result<RedisCommand, ErrorText>;
+
+pub(super) type ErrorText = Cow<'static, str>;
+
 /// Most commands have one key, and then need no allocation for a list.
-pub(super) type OneOrMore<T> = SmallVec<[T; 1]>;
-
-#[derive(Debug)]
-pub(super) struct ReadCommand {
-    pub(super) queries: OneOrMore<Query>,
-    form: ReadReplyForm,
-}
-
-#[derive(Debug)]
-enum ReadReplyForm {
-    /// `GET`.
-    Value,
-    /// `MGET`.
-    Values,
-    /// `EXISTS`.
-    Count,
-    /// `DBSIZE`.
-    Size,
-    /// `SCAN`, with an optional pattern.
-    Page(Option<Bytes>),
-}
-
-#[derive(Debug)]
-pub(super) struct WriteCommand {
-    pub(super) operations: OneOrMore<Operation>,
-    form: WriteReplyForm,
-}
-
-#[derive(Debug)]
-enum WriteReplyForm {
-    /// `SET`, `MSET`.
-    Ok,
-    /// `SET` with `NX` or `XX`.
-    OkOrNull,
-    /// `SET` with `GET`.
-    OldValue,
-    /// `DEL`.
-    Count,
-    /// `INCR`, `DECR`, `INCRBY`, `DECRBY`.
-    Sum,
-    /// `CAS`.
-    Swap,
-}
+pub(super) type OneOrMore<T> = smallvec::SmallVec<[T; 1]>;
 
 impl RedisCommand {
     pub(super) fn parse(words: &[&[u8]], cursors: &ScanCursors) -> Self {
         let name = words.first().copied().unwrap_or_default();
-        if [&b"post"[..], b"host:"].iter().any(|http| name.eq_ignore_ascii_case(http)) {
-            return Self::Http;
-        }
-        let Some(spec) = command_table::find(name) else { return Self::Refused(unknown_command(words)) };
-        if !spec.accepts_length(words.len()) {
-            let error = format!("ERR wrong number of arguments for '{}' command", spec.name);
-            return match spec.name {
-                "watch" => Self::Transaction(TransactionCommand::RefusedWatch(error)),
-                _ => Self::Refused(error),
-            };
-        }
-        let arguments = words.get(1..).unwrap_or_default();
-        let command = match spec.name {
-            "get" => read(ReadReplyForm::Value, arguments.iter().copied().map(get)),
-            "mget" => read(ReadReplyForm::Values, arguments.iter().copied().map(get)),
-            "exists" => read(ReadReplyForm::Count, arguments.iter().copied().map(written)),
-            "dbsize" => read(ReadReplyForm::Size, [Query::Size]),
-            "scan" => scan(arguments, cursors),
-            "set" => set(arguments),
-            "mset" => mset(arguments),
-            "del" => {
-                write(WriteReplyForm::Count, arguments.iter().map(|key| Operation::Delete { key: Key::of_bytes(key) }))
+        match command_table::find(name) {
+            Some(spec) if spec.accepts_length(words.len()) => {
+                (spec.translate)(&Call { spec, words, cursors }).unwrap_or_else(Self::Invalid)
             }
-            "incr" => add(arguments, 1),
-            "decr" => add(arguments, -1),
-            "incrby" => amount(arguments).and_then(|amount| add(arguments, amount)),
-            "decrby" => amount(arguments).and_then(|amount| add(arguments, amount.checked_neg().ok_or(NOT_INTEGER)?)),
-            "cas" => cas(arguments),
-            "multi" => return Self::Transaction(TransactionCommand::Multi),
-            "exec" => return Self::Transaction(TransactionCommand::Exec),
-            "discard" => return Self::Transaction(TransactionCommand::Discard),
-            "unwatch" => return Self::Transaction(TransactionCommand::Unwatch),
-            "watch" => {
-                return Self::Transaction(TransactionCommand::Watch(arguments.iter().copied().map(written).collect()));
-            }
-            _ => return Self::Server(spec, copy_words(words)),
-        };
-        command.unwrap_or_else(|error| Self::Refused(error.into()))
-    }
-}
-
-impl ReadCommand {
-    /// The part of [`QUERIES_MAX`] that it takes in a batch. A short cursor may stand for a key of 64 KiB (fault P6).
-    pub(super) fn weight(&self) -> usize {
-        if matches!(self.form, ReadReplyForm::Page(_)) { SCAN_WEIGHT } else { self.queries.len() }
+            Some(spec) => Self::refused(name, spec.length_error()),
+            None => Self::refused(name, command_table::unsupported(name).unwrap_or_else(|| unknown_command(words))),
+        }
     }
 
-    /// Whether other tasks need a turn after the reply: to compare a pattern with long keys can take 1 ms (fault P4).
-    pub(super) const fn is_slow(&self) -> bool {
-        matches!(self.form, ReadReplyForm::Page(Some(_)))
+    pub(super) fn skipped(command: &SkippedCommand) -> Self {
+        Self::refused(&command.name, format!("ERR {}", command.limit))
     }
 
-    pub(super) fn reply(&self, replies: &[QueryReply], cursors: &mut ScanCursors, out: &mut ReplyBuffer) {
-        if let Some(what) = replies.iter().find_map(error_in) {
-            return out.error(&format!("ERR {what}"));
-        }
-        match &self.form {
-            ReadReplyForm::Value => match replies.first() {
-                Some(QueryReply::Value { value }) => value_or_null(value.as_ref(), out),
-                _ => out.error(UNEXPECTED_REPLY),
-            },
-            ReadReplyForm::Values => {
-                out.array(replies.len());
-                for found in replies {
-                    match found {
-                        QueryReply::Value { value: Some(value) } => match text(value) {
-                            Some(text) => out.bulk(&text),
-                            None => out.null(),
-                        },
-                        _ => out.null(),
-                    }
-                }
-            }
-            ReadReplyForm::Count => {
-                out.integer(count(replies.iter(), |reply| {
-                    matches!(reply, QueryReply::Written { height: Some(_), .. })
-                }));
-            }
-            ReadReplyForm::Size => match replies.first() {
-                Some(QueryReply::Size { keys, .. }) => out.integer(i64::try_from(*keys).unwrap_or(i64::MAX)),
-                _ => out.error(UNEXPECTED_REPLY),
-            },
-            ReadReplyForm::Page(pattern) => match replies.first() {
-                Some(QueryReply::Page { pairs, more }) => page(pairs, *more, pattern.as_deref(), cursors, out),
-                _ => out.error(UNEXPECTED_REPLY),
-            },
+    fn refused(name: &[u8], error: String) -> Self {
+        let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
+        if is("post") || is("host:") {
+            Self::Http
+        } else if is("watch") {
+            Self::Transaction(TransactionCommand::RefusedWatch(error))
+        } else if is("exec") {
+            Self::Transaction(TransactionCommand::RefusedExec(error))
+        } else {
+            Self::Refused(error)
         }
     }
 }
 
-impl WriteCommand {
-    /// `CAS` and queries cannot be grouped: if they fail, the whole transaction is undone.
-    pub(super) const fn can_be_grouped(&self) -> bool {
-        !matches!(self.form, WriteReplyForm::Swap | WriteReplyForm::OldValue)
+impl<'a> Call<'a> {
+    /// For a command that does not use the state machine.
+    pub(super) fn for_server(&self) -> Translation {
+        Ok(RedisCommand::Server(self.spec, copy_words(self.words)))
     }
 
-    pub(super) fn may_grow(&self) -> bool {
-        self.operations.iter().any(Operation::may_grow)
+    pub(super) fn word(&self, position: usize) -> &'a [u8] {
+        self.words.get(position).copied().unwrap_or_default()
     }
 
-    pub(super) fn reply(&self, outcomes: &[OperationOutcome], out: &mut ReplyBuffer) {
-        match (&self.form, outcomes.first()) {
-            (WriteReplyForm::Ok, _) | (WriteReplyForm::OkOrNull, Some(OperationOutcome::PutIf { stored: true })) => {
-                out.simple("OK");
-            }
-            (WriteReplyForm::OkOrNull, Some(OperationOutcome::PutIf { stored: false })) => out.null(),
-            (WriteReplyForm::OldValue, Some(OperationOutcome::Read { reply: QueryReply::Value { value }, .. })) => {
-                value_or_null(value.as_ref(), out);
-            }
-            (WriteReplyForm::OldValue, Some(OperationOutcome::Read { reply: QueryReply::Malformed { what }, .. })) => {
-                out.error(&format!("ERR the value was stored, but {what}"));
-            }
-            (WriteReplyForm::Count, _) => {
-                out.integer(count(outcomes.iter(), |done| matches!(done, OperationOutcome::Deleted { existed: true })));
-            }
-            (WriteReplyForm::Sum, Some(OperationOutcome::Added { sum })) => out.integer(*sum),
-            (WriteReplyForm::Sum, Some(OperationOutcome::NotAdded)) => out.error(NOT_INTEGER),
-            (WriteReplyForm::Swap, Some(OperationOutcome::Swapped)) => out.integer(1),
-            (WriteReplyForm::Swap, Some(OperationOutcome::NotSwapped { .. })) => out.integer(0),
-            _ => out.error(UNEXPECTED_REPLY),
-        }
+    pub(super) fn words_from(&self, position: usize) -> &'a [&'a [u8]] {
+        self.words.get(position..).unwrap_or_default()
     }
 }
 
-fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = Query>) -> Result<RedisCommand, &'static str> {
-    let queries: OneOrMore<Query> = queries.into_iter().collect();
-    if queries.len() > QUERIES_MAX {
-        return Err("ERR too many keys: a read can have at most 1024, split it");
-    }
-    Ok(RedisCommand::Read(ReadCommand { queries, form }))
+/// Like Redis, refuses other forms of a number, such as `+1`, `01` and `-0`.
+pub(super) fn integer(word: &[u8]) -> Result<i64, &'static str> {
+    let text = str::from_utf8(word).ok().filter(|text| text.len() <= 20).ok_or(NOT_INTEGER)?;
+    text.parse().ok().filter(|number: &i64| itoa::Buffer::new().format(*number) == text).ok_or(NOT_INTEGER)
 }
 
-fn write(form: WriteReplyForm, operations: impl IntoIterator<Item = Operation>) -> Result<RedisCommand, &'static str> {
-    let operations: OneOrMore<Operation> = operations.into_iter().collect();
-    // Otherwise the machine would refuse the whole transaction, with the commands of the same batch.
-    let sizes = operations.iter().map(Operation::bytes);
-    if operations.len() > TRANSACTION_OPERATIONS_MAX || sizes.fold(0, usize::saturating_add) > TRANSACTION_BYTES_MAX {
-        return Err("ERR the command is too large: a write can have at most 1024 keys and 2 MiB, split it");
-    }
-    if operations.iter().any(|operation| operation.size_error().is_some()) {
-        return Err("ERR the key or value is too large: a key must be smaller than 64 KiB, and a value than 1 MiB");
-    }
-    Ok(RedisCommand::Write(WriteCommand { operations, form }))
-}
-
-fn get(key: &[u8]) -> Query {
-    Query::Get { key: canonical(key) }
-}
-
-fn written(key: &[u8]) -> Query {
-    Query::Written { key: canonical(key) }
-}
-
-fn set(arguments: &[&[u8]]) -> Result<RedisCommand, &'static str> {
-    let [key, value, options @ ..] = arguments else { return Err(SET_SYNTAX) };
-    let (mut exists, mut returns_old) = (None, false);
-    for option in options {
-        match &option.to_ascii_lowercase()[..] {
-            b"nx" if exists.is_none() => exists = Some(false),
-            b"xx" if exists.is_none() => exists = Some(true),
-            b"get" => returns_old = true,
-            _ => return Err(SET_SYNTAX),
-        }
-    }
-    let (form, operation) = match exists {
-        None => (WriteReplyForm::Ok, put(key, value)),
-        Some(exists) => {
-            let (key, value) = (Key::of_bytes(key), Value::of_bytes(value));
-            (WriteReplyForm::OkOrNull, Operation::PutIf { key, value, exists })
-        }
-    };
-    if returns_old {
-        return write(
-            WriteReplyForm::OldValue,
-            [Operation::Read { query: get(key).into(), expected: None }, operation],
-        );
-    }
-    write(form, [operation])
-}
-
-fn mset(arguments: &[&[u8]]) -> Result<RedisCommand, &'static str> {
-    let (pairs, rest) = arguments.as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err("ERR wrong number of arguments for 'mset' command");
-    }
-    write(WriteReplyForm::Ok, pairs.iter().map(|[key, value]| put(key, value)))
-}
-
-fn put(key: &[u8], value: &[u8]) -> Operation {
-    Operation::Put { key: Key::of_bytes(key), value: Value::of_bytes(value) }
-}
-
-fn cas(arguments: &[&[u8]]) -> Result<RedisCommand, &'static str> {
-    let [key, expected, new] = arguments else { return Err("ERR syntax error: use CAS key expected new") };
-    let (expected, new) = (Value::of_bytes(expected), Value::of_bytes(new));
-    write(WriteReplyForm::Swap, [Operation::CompareAndSwap { key: Key::of_bytes(key), expected, new }])
-}
-
-fn add(arguments: &[&[u8]], amount: i64) -> Result<RedisCommand, &'static str> {
-    let key = arguments.first().map(|key| Key::of_bytes(key)).ok_or("ERR syntax error")?;
-    write(WriteReplyForm::Sum, [Operation::Add { key, amount }])
-}
-
-fn amount(arguments: &[&[u8]]) -> Result<i64, &'static str> {
-    arguments.get(1).and_then(|word| number(word)).ok_or(NOT_INTEGER)
-}
-
-fn scan(arguments: &[&[u8]], cursors: &ScanCursors) -> Result<RedisCommand, &'static str> {
-    let (mut pattern, mut limit) = (None, SCAN_COUNT);
-    let (options, rest) = arguments.get(1..).unwrap_or_default().as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err(SCAN_SYNTAX);
-    }
-    for [option, value] in options {
-        match &option.to_ascii_lowercase()[..] {
-            b"match" if value.len() <= PATTERN_BYTES_MAX => pattern = Some(Bytes::copy_from_slice(value)),
-            b"match" => return Err("ERR the pattern is too long: at most 256 bytes"),
-            b"count" => {
-                let count = number(value).filter(|count: &i64| *count > 0).ok_or(NOT_INTEGER)?;
-                limit = u32::try_from(count).unwrap_or(u32::MAX);
-            }
-            _ => return Err(SCAN_SYNTAX),
-        }
-    }
-    let after = match arguments.first().and_then(|word| number::<u64>(word)) {
-        Some(0) => None,
-        Some(cursor) => Some(cursors.get(cursor).ok_or(UNKNOWN_CURSOR)?),
-        None => return Err("ERR invalid cursor"),
-    };
-    let prefix = canonical(pattern.as_deref().map(glob::prefix).unwrap_or_default());
-    read(ReadReplyForm::Page(pattern), [Query::Scan { prefix: Some(prefix), after, limit }])
-}
-
-fn error_in(reply: &QueryReply) -> Option<&str> {
-    if let QueryReply::Malformed { what } = reply { Some(what) } else { None }
-}
-
-fn value_or_null(value: Option<&Value>, out: &mut ReplyBuffer) {
-    match value.map(text) {
-        Some(Some(text)) => out.bulk(&text),
-        Some(None) => out.error(WRONG_TYPE),
-        None => out.null(),
+/// Accepts only the number 0.
+pub(super) fn check_database(word: &[u8]) -> Result<(), &'static str> {
+    match i32::try_from(integer(word)?) {
+        Ok(0) => Ok(()),
+        Ok(_) => Err("ERR DB index is out of range"),
+        Err(_) => Err("ERR value is out of range, value must between -2147483648 and 2147483647"),
     }
 }
 
-/// Compares the pattern with at least one key. If the page would take too long, the next one continues it.
-fn page(pairs: &[Pair], more: bool, pattern: Option<&[u8]>, cursors: &mut ScanCursors, out: &mut ReplyBuffer) {
-    let mut bytes = 0_usize;
-    let compared = pairs.iter().take_while(|pair| {
-        let continues = pattern.is_none() || bytes < MATCHED_BYTES_MAX;
-        bytes = bytes.saturating_add(pair.key.canonical.len());
-        continues
-    });
-    let all = pairs.len();
-    let pairs = pairs.get(..compared.count()).unwrap_or_default();
-    let last = pairs.last().filter(|_| more || pairs.len() < all);
-    let cursor = last.map_or(0, |pair| cursors.insert(pair.key.canonical.clone()));
-    // The query returns only keys that are bytes, so skip the type tag.
-    let keys = pairs.iter().filter_map(|pair| pair.key.canonical.get(1..));
-    let glob = pattern.map(Glob::new);
-    let keys: Vec<&[u8]> = keys.filter(|key| glob.as_ref().is_none_or(|glob| glob.matches(key))).collect();
-    out.array(2);
-    out.bulk(cursor.to_string().as_bytes());
-    out.array(keys.len());
-    keys.into_iter().for_each(|key| out.bulk(key));
-}
-
-fn canonical(key: &[u8]) -> Bytes {
+pub(super) fn canonical(key: &[u8]) -> Bytes {
     Literal::key_of_bytes(key).into()
 }
 
-fn text(value: &Value) -> Option<Cow<'_, [u8]>> {
-    if let Some(bytes) = Literal::decode_bytes(&value.0) {
-        return Some(bytes.into());
-    }
-    if let Some(text) = Literal::decode_str(&value.0) {
-        return Some(text.as_bytes().into());
-    }
-    match (value.0.len() <= DECODED_BYTES_MAX).then(|| Literal::decode(&value.0))? {
-        Ok(Literal::Int(number)) => Some(number.to_string().into_bytes().into()),
-        _ => None,
-    }
+/// Reverses [`canonical`], which puts a type tag in front.
+pub(super) fn key_name(canonical: &[u8]) -> &[u8] {
+    canonical.get(1..).unwrap_or_default()
 }
 
-fn number<N: std::str::FromStr>(word: &[u8]) -> Option<N> {
-    std::str::from_utf8(word).ok()?.parse().ok()
+/// The name of an option, for a `match`. A word that is longer than all options stays so.
+fn option(word: &[u8]) -> smallvec::SmallVec<[u8; 16]> {
+    word.iter().take(16).map(u8::to_ascii_lowercase).collect()
 }
 
-fn count<T>(all: impl Iterator<Item = T>, matches: impl Fn(&T) -> bool) -> i64 {
-    i64::try_from(all.filter(matches).count()).unwrap_or(i64::MAX)
+/// The start of a word, for an error.
+fn show(word: &[u8], bytes_max: usize) -> String {
+    word.get(..bytes_max).unwrap_or(word).escape_ascii().to_string()
 }
 
 fn unknown_command(words: &[&[u8]]) -> String {
-    let show = |word: &&[u8]| word.get(..word.len().min(128)).unwrap_or_default().escape_ascii().to_string();
-    let name = words.first().map(show).unwrap_or_default();
-    let arguments: Vec<String> = words.iter().skip(1).take(8).map(|word| format!("'{}'", show(word))).collect();
-    format!("ERR unknown command '{name}', with args beginning with: {}", arguments.join(" "))
+    let mut arguments = String::new();
+    for word in words.iter().skip(1) {
+        let Some(room @ 1..) = SHOWN_BYTES_MAX.checked_sub(arguments.len()) else { break };
+        arguments += &format!("'{}' ", show(word, room));
+    }
+    let name = show(words.first().copied().unwrap_or_default(), SHOWN_BYTES_MAX);
+    format!("ERR unknown command '{name}', with args beginning with: {arguments}")
 }
 
-const SCAN_COUNT: u32 = 10;
+const SHOWN_BYTES_MAX: usize = 128;
 
-const SCAN_WEIGHT: usize = QUERIES_MAX / 16;
-
-/// The time of a comparison depends only on the length of the key. These bytes take less than a millisecond.
-const MATCHED_BYTES_MAX: usize = 48 << 10;
-
-/// Decoding a large container, or printing a large int, would block the event loop (fault P6).
-const DECODED_BYTES_MAX: usize = 64;
-
+const SYNTAX: &str = "ERR syntax error";
 const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
-const SET_SYNTAX: &str = "ERR syntax error: use SET key value [NX | XX] [GET], this server has no expiration";
-const SCAN_SYNTAX: &str = "ERR syntax error: use SCAN cursor [MATCH pattern] [COUNT count]";
 const WRONG_TYPE: &str =
     "WRONGTYPE the value is a Python literal other than bytes, str or a small int: read it with client get";
-const UNKNOWN_CURSOR: &str =
-    "ERR unknown cursor: it has expired, or is from another server or before a restart: start again with 0";
 pub(super) const UNEXPECTED_REPLY: &str =
     "ERR unexpected reply of the state machine: check that all servers have the same version";
 
 #[cfg(test)]
 mod tests {
+    use raft_core::StateMachine as _;
+    use raft_kv::{Key, KvCommand, KvMachine, Operation, Pair, Query, QueryReply, SingleReply, Value};
+
+    use super::super::reply_buffer::ReplyBuffer;
     use super::*;
 
     fn parse(line: &str) -> RedisCommand {
@@ -407,44 +167,60 @@ mod tests {
     fn error(line: &str) -> String {
         match parse(line) {
             RedisCommand::Refused(error) => error,
+            RedisCommand::Invalid(error) => error.into(),
             other => panic!("{other:?}"),
         }
     }
 
-    fn reply(line: &str, replies: &[QueryReply]) -> String {
+    fn reply(line: &str, replies: &[SingleReply]) -> String {
         let RedisCommand::Read(read) = parse(line) else { panic!("{line}") };
         let mut out = ReplyBuffer::default();
         read.reply(replies, &mut ScanCursors::new(0), &mut out);
         String::from_utf8(out.unwritten().to_vec()).unwrap()
     }
 
-    fn value(literal: &str) -> QueryReply {
+    fn value(literal: &str) -> SingleReply {
         QueryReply::Value { value: Some(Value::from(&Literal::parse(literal).unwrap())) }
     }
 
     #[test]
     fn invalid_commands_are_refused_with_the_errors_of_redis() {
         for (line, expected) in [
-            ("nope a b", "ERR unknown command 'nope', with args beginning with: 'a' 'b'"),
+            ("nope a b", "ERR unknown command 'nope', with args beginning with: 'a' 'b' "),
             ("get", "ERR wrong number of arguments for 'get' command"),
             ("get a b", "ERR wrong number of arguments for 'get' command"),
             ("MSET a b c", "ERR wrong number of arguments for 'mset' command"),
-            ("set a b EX 10", SET_SYNTAX),
-            ("set a b NX XX", SET_SYNTAX),
+            ("set a b EX 0", "ERR invalid expire time in 'set' command"),
+            ("set a b NX XX", SYNTAX),
             ("incrby a x", NOT_INTEGER),
-            ("decrby a -9223372036854775808", NOT_INTEGER),
+            ("incrby a +5", NOT_INTEGER),
+            ("decrby a -9223372036854775808", "ERR decrement would overflow"),
             ("scan x", "ERR invalid cursor"),
-            ("scan 7", UNKNOWN_CURSOR),
-            ("scan 0 COUNT 0", NOT_INTEGER),
-            ("scan 0 MATCH", SCAN_SYNTAX),
+            ("scan 0 COUNT 0", SYNTAX),
+            ("scan 0 MATCH", SYNTAX),
+            ("LPUSH a b", "ERR unknown command 'lpush': this server has only strings, and no lists"),
         ] {
             assert_eq!(error(line), expected, "{line}");
         }
+        assert!(error("scan 7").starts_with("ERR unknown cursor"));
         assert!(error(&format!("del {}", "k ".repeat(1025).trim())).starts_with("ERR the command is too large"));
-        assert!(error(&format!("incr {}", "k".repeat(64 << 10))).starts_with("ERR the key or value is too large"));
-        assert!(error(&format!("set k {}", "v".repeat(1 << 20))).starts_with("ERR the key or value is too large"));
+        assert!(error(&format!("incr {}", "k".repeat(64 << 10))).starts_with("ERR the key is too large"));
+        assert!(error(&format!("set k {}", "v".repeat((3 << 19) + 1))).starts_with("ERR the value is too large"));
         assert!(error("\n\r").starts_with("ERR unknown command '\\n\\r'"));
         assert!(matches!(parse("POST / HTTP/1.1"), RedisCommand::Http));
+    }
+
+    #[test]
+    fn v2_the_commands_of_the_previous_release_need_only_version_1() {
+        let version = |line: &str| {
+            let RedisCommand::Write(write) = parse(line) else { panic!("{line}") };
+            let operation = Operation::Transaction { operations: write.operations.to_vec() };
+            KvMachine::check_command(&KvCommand::Direct { operation }.encode()).unwrap().version
+        };
+        for line in ["set k v", "set k v NX GET", "set k v XX", "del k l", "mset k v l w", "decrby k 2", "cas k v w"] {
+            assert_eq!(version(line), 1, "{line}");
+        }
+        assert_eq!(version("set k v EX 1"), 2);
     }
 
     #[test]
@@ -461,6 +237,13 @@ mod tests {
         assert_eq!(reply("get k", &[QueryReply::Value { value: None }]), "$-1\r\n");
         assert!(reply("get k", &[value("[1]")]).starts_with("-WRONGTYPE "));
         assert_eq!(reply("mget k l", &[value("[1]"), value("1")]), "*2\r\n$-1\r\n$1\r\n1\r\n");
+    }
+
+    #[test]
+    fn p6_long_values_are_not_compared() {
+        let text = |bytes| value(&format!("'{}'", "a".repeat(bytes)));
+        assert_eq!(reply("lcs k l LEN", &[text(1000), text(1000)]), ":1000\r\n");
+        assert!(reply("lcs k l", &[text(1000), text(1001)]).starts_with("-ERR the values are too long"));
     }
 
     #[test]

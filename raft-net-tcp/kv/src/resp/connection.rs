@@ -3,28 +3,32 @@
 //! Consecutive writes, or consecutive reads, are executed as one batch. A batch starts only after the previous one is
 //! complete, so a client reads its own writes.
 
-use std::collections::VecDeque;
 use std::future::{Future as _, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Instant;
 
-use raft_kv::{QUERIES_MAX, SingleOperation, SingleQuery, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use bytes::Bytes;
 use raft_net_tcp::{AcceptedSocket, ConnectionLimits};
 use tokio::io::AsyncReadExt as _;
 use tokio::task::coop::consume_budget;
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::command::{OneOrMore, ReadCommand, RedisCommand, WriteCommand};
+use super::RedisServer;
+use super::command::RedisCommand;
+use super::command_table::CommandSpec;
 use super::open_connections::ConnectionUsage;
 use super::parser::{ProtocolError, READ_BYTES, RespParser};
 use super::read_ahead::ReadAhead;
 use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
-use super::transaction::{RedisTransaction, TransactionCommand};
-use super::{RedisServer, WriteError};
+use super::store::error_reply;
+use super::transaction::RedisTransaction;
+
+mod batches;
+mod transactions;
 
 pub(super) struct RedisConnection {
     server: Rc<RedisServer>,
@@ -188,9 +192,12 @@ impl RedisConnection {
         Ok(())
     }
 
+    fn buffered_bytes(&self) -> usize {
+        self.read_ahead.len() + self.parser.unparsed_bytes() + self.transaction.bytes() + self.replies.unwritten().len()
+    }
+
     async fn check_memory(&mut self) -> Result<(), ConnectionClosed> {
-        let input = self.read_ahead.len() + self.parser.unparsed_bytes() + self.transaction.bytes();
-        if self.socket.count_buffers(input + self.replies.unwritten().len()) {
+        if self.socket.count_buffers(self.buffered_bytes()) {
             return Ok(());
         }
         self.replies.error("ERR the server has no memory for this command: try again later");
@@ -208,50 +215,12 @@ impl RedisConnection {
         if self.next_command.is_some() {
             return Ok(self.next_command.take());
         }
-        self.parser.next(|words| self.server_commands.permit(RedisCommand::parse(words, &self.server.cursors.borrow())))
-    }
-
-    fn group_reads(&mut self, first: ReadCommand) -> VecDeque<ReadCommand> {
-        let mut count = first.weight();
-        let mut reads = VecDeque::from([first]);
-        // The parser repeats an error, so the next batch reports it.
-        while let Ok(Some(command)) = self.next_command() {
-            match command {
-                RedisCommand::Read(read) if count.saturating_add(read.weight()) <= QUERIES_MAX => {
-                    count = count.saturating_add(read.weight());
-                    reads.push_back(read);
-                }
-                other => {
-                    self.next_command = Some(other);
-                    break;
-                }
-            }
-        }
-        reads
-    }
-
-    fn group_writes(&mut self, first: WriteCommand) -> Vec<WriteCommand> {
-        let size = |write: &WriteCommand| -> usize { write.operations.iter().map(SingleOperation::bytes).sum() };
-        let (mut count, mut bytes) = (first.operations.len(), size(&first));
-        let (can_be_grouped, mut writes) = (first.can_be_grouped(), vec![first]);
-        while can_be_grouped && let Ok(Some(command)) = self.next_command() {
-            match command {
-                RedisCommand::Write(write)
-                    if write.can_be_grouped()
-                        && count.saturating_add(write.operations.len()) <= TRANSACTION_OPERATIONS_MAX
-                        && bytes.saturating_add(size(&write)) <= TRANSACTION_BYTES_MAX =>
-                {
-                    count = count.saturating_add(write.operations.len());
-                    bytes = bytes.saturating_add(size(&write));
-                    writes.push(write);
-                }
-                other => {
-                    self.next_command = Some(other);
-                    break;
-                }
-            }
-        }
-        writes
+        self.parser.next(|words| {
+            self.server_commands.permit(match words {
+                Ok(words) => RedisCommand::parse(words, &self.server.cursors.borrow()),
+                Err(skipped) => RedisCommand::skipped(skipped),
+            })
+        })
     }
 
     /// Executes the batch that begins with this command.
@@ -262,16 +231,18 @@ impl RedisConnection {
             Ok(RedisCommand::Transaction(command)) => Box::pin(self.control_transaction(command)).await,
             Ok(command) if self.transaction.is_open() && !is_quit => self.transaction.queue(command, &mut self.replies),
             Ok(RedisCommand::Read(first)) => self.read(first).await?,
-            Ok(RedisCommand::Write(first)) => self.write(first).await,
-            Ok(RedisCommand::Server(spec, _)) if spec.name == "info" => match Box::pin(self.server.info()).await {
-                Ok(info) => self.replies.bulk(info.text().as_bytes()),
+            Ok(RedisCommand::Write(write)) if write.is_flush() => match Box::pin(self.server.delete_all()).await {
+                Ok(()) => self.replies.simple("OK"),
                 Err(error) => self.replies.error(&error),
             },
+            Ok(RedisCommand::Write(first)) => self.write(first).await,
             Ok(RedisCommand::Server(spec, words)) => {
-                if self.server_commands.execute(spec, &words, &mut self.replies) {
+                Box::pin(self.execute_on_server(spec, &words)).await;
+                if is_quit {
                     return self.close().await;
                 }
             }
+            Ok(RedisCommand::Invalid(error)) => self.replies.error(&error),
             Ok(RedisCommand::Refused(error)) => self.replies.error(&error),
             Err(error) => {
                 self.replies.error(&format!("ERR {error}"));
@@ -281,122 +252,13 @@ impl RedisConnection {
         Ok(())
     }
 
-    async fn control_transaction(&mut self, command: TransactionCommand) {
-        let result = match (command, self.transaction.is_open()) {
-            (TransactionCommand::Multi, false) => {
-                self.transaction.open();
-                Ok(())
-            }
-            (TransactionCommand::Exec, true) => return self.execute_transaction().await,
-            (TransactionCommand::Discard, true) | (TransactionCommand::Unwatch, false) => {
-                self.transaction = RedisTransaction::default();
-                Ok(())
-            }
-            (TransactionCommand::Watch(queries), false) => return self.watch(queries).await,
-            (TransactionCommand::RefusedWatch(error), _) => {
-                return self.transaction.refuse_watch(&error, &mut self.replies);
-            }
-            (TransactionCommand::Exec, false) => Err("ERR EXEC without MULTI"),
-            (TransactionCommand::Discard, false) => Err("ERR DISCARD without MULTI"),
-            (TransactionCommand::Multi, true) => Err("ERR MULTI calls can not be nested"),
-            (TransactionCommand::Watch(_), true) => {
-                return self.transaction.refuse_watch("ERR WATCH inside MULTI is not allowed", &mut self.replies);
-            }
-            (command @ TransactionCommand::Unwatch, true) => {
-                return self.transaction.queue(RedisCommand::Transaction(command), &mut self.replies);
-            }
-        };
-        match result {
-            Ok(()) => self.replies.simple("OK"),
-            Err(error) => self.replies.error(error),
+    async fn execute_on_server(&mut self, spec: &CommandSpec, words: &[Bytes]) {
+        if spec.name != "info" {
+            return self.server_commands.execute(spec, words, &mut self.replies);
         }
-    }
-
-    async fn watch(&mut self, queries: Vec<SingleQuery>) {
-        let replies = self.server.read(queries.iter().collect()).await;
-        match replies.and_then(|replies| Ok(self.transaction.watch(queries, replies)?)) {
-            Ok(()) => self.replies.simple("OK"),
-            Err(error) => self.transaction.refuse_watch(&error, &mut self.replies),
-        }
-    }
-
-    async fn execute_transaction(&mut self) {
-        let mut transaction = core::mem::take(&mut self.transaction);
-        match transaction.operations() {
-            Ok(None) => self.replies.null_array(),
-            Ok(Some(operations)) => match self.server.execute(operations, transaction.bytes()).await {
-                Ok(outcome) => transaction.reply(outcome, &self.server.cursors, &mut self.replies).await,
-                Err(error) => self.replies.error(&error),
-            },
-            Err(error) => self.replies.error(error),
-        }
-    }
-
-    /// A response of limited size may answer only the first queries, so the others are sent again.
-    async fn read(&mut self, first: ReadCommand) -> Result<(), ConnectionClosed> {
-        let mut reads = self.group_reads(first);
-        while let Some(first) = reads.front() {
-            let queries = reads.iter().flat_map(|read| &read.queries).collect();
-            let replies = match self.server.read(queries).await {
-                Ok(replies) => replies,
-                Err(error) => {
-                    reads.iter().for_each(|_| self.replies.error(&error));
-                    break;
-                }
-            };
-            if replies.len() < first.queries.len() {
-                self.replies.error("ERR the values are too large for one reply: read fewer keys at once");
-                reads.pop_front();
-                continue;
-            }
-            let mut rest = &replies[..];
-            while let Some(read) = reads.pop_front_if(|read| read.queries.len() <= rest.len()) {
-                let own = rest.split_off(..read.queries.len()).unwrap_or_default();
-                self.transaction.on_read(&read.queries, own);
-                read.reply(own, &mut self.server.cursors.borrow_mut(), &mut self.replies);
-                if read.is_slow() {
-                    yield_now().await;
-                }
-            }
-            if !reads.is_empty() {
-                drop(replies);
-                self.flush().await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn write(&mut self, first: WriteCommand) {
-        let writes = self.group_writes(first);
-        let outcomes = match self.server.write(writes.iter().flat_map(|write| &write.operations).collect()).await {
-            Ok(outcomes) => outcomes,
-            Err(error) => return Box::pin(self.fail_writes(&writes, &error)).await,
-        };
-        let mut rest = &outcomes[..];
-        for write in &writes {
-            let own = rest.split_off(..write.operations.len()).unwrap_or_default();
-            self.transaction.on_write(&write.operations, own);
-            write.reply(own, &mut self.replies);
-        }
-    }
-
-    /// A delete needs no space, even if it was grouped with commands that do (fault D17).
-    async fn fail_writes(&mut self, writes: &[WriteCommand], error: &WriteError) {
-        let is_repeated = |write: &WriteCommand| error.lacks_space && !write.may_grow();
-        let deletes: OneOrMore<_> = writes.iter().filter(|it| is_repeated(it)).flat_map(|it| &it.operations).collect();
-        let repeated = if deletes.is_empty() { Ok(Vec::new()) } else { self.server.write(deletes).await };
-        let mut rest = repeated.as_deref();
-        for write in writes {
-            let outcomes = match &mut rest {
-                _ if !is_repeated(write) => Err(error),
-                Ok(rest) => Ok(rest.split_off(..write.operations.len()).unwrap_or_default()),
-                Err(error) => Err(*error),
-            };
-            self.transaction.on_write(&write.operations, outcomes.unwrap_or_default());
-            match outcomes {
-                Ok(outcomes) => write.reply(outcomes, &mut self.replies),
-                Err(error) => self.replies.error(&error.reply),
-            }
+        match self.server.info().await {
+            Ok(info) => self.replies.bulk(info.text().as_bytes()),
+            Err(error) => self.replies.error(&error_reply(&error)),
         }
     }
 }

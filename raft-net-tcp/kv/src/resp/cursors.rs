@@ -11,6 +11,8 @@ pub(super) struct ScanCursors {
     first: u64,
     keys: VecDeque<Bytes>,
     bytes: usize,
+    /// The canonical key at which the next `RANDOMKEY` begins.
+    pub(super) after_random_key: Option<Bytes>,
 }
 
 impl ScanCursors {
@@ -18,7 +20,7 @@ impl ScanCursors {
     pub(super) fn new(run: u32) -> Self {
         // Numbers stay below 2^53, which every client can represent. 0 is reserved for the start of a scan.
         let first = (u64::from(run >> 12) << 32).saturating_add(1);
-        Self { first, keys: VecDeque::new(), bytes: 0 }
+        Self { first, keys: VecDeque::new(), bytes: 0, after_random_key: None }
     }
 
     pub(super) fn insert(&mut self, canonical: Bytes) -> u64 {

@@ -6,12 +6,12 @@
 //! ```
 //!
 //! Memory grows only with received bytes and not with announced lengths (fault N1), arrays cannot nest, and a command
-//! that arrives in many small reads is parsed only once.
+//! that arrives in many small reads is parsed only once. A command that exceeds a limit is skipped without being stored.
 
 use std::ops::Range;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use raft_kv::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use raft_kv::{TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use raft_net_tcp::AcceptedSocket;
 use smallvec::SmallVec;
 
@@ -27,13 +27,42 @@ pub(crate) struct RespParser {
     /// The number of words in the array, once its header is parsed.
     array_len: Option<usize>,
     words: Vec<Range<usize>>,
+    skipping: Option<(SkippedCommand, Rest)>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SkippedCommand {
+    /// The start of its first word.
+    pub(super) name: Vec<u8>,
+    pub(super) limit: SizeLimit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum SizeLimit {
+    #[error("the line is too long: the limit is 64 KiB, send the command as an array")]
+    Line,
+    #[error("the command has too many arguments: the limit is 2048, split it")]
+    Words,
+    #[error("an argument is too large: the limit is 1.5 MiB for a value, and 64 KiB for a key")]
+    Word,
+    #[error("the command is too large: the limit is 2 MiB, split it")]
+    Command,
+}
+
+/// The part of a skipped command that is still to come.
+#[derive(Clone, Copy, Debug)]
+enum Rest {
+    Line,
+    /// The bytes of the current word with its line end, and then further words.
+    Array {
+        bytes: usize,
+        words: usize,
+    },
 }
 
 /// After an error the start of the next command is unknown, so the connection must close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolError {
-    #[error("Protocol error: too big inline request")]
-    LongLine,
     #[error("Protocol error: unbalanced quotes in request")]
     Quotes,
     #[error("Protocol error: invalid multibulk length")]
@@ -44,8 +73,6 @@ pub(crate) enum ProtocolError {
     BulkLength,
     #[error("Protocol error: expected CRLF after a bulk string")]
     BulkEnd,
-    #[error("Protocol error: the command is too long: at most {COMMAND_BYTES_MAX} bytes, split it")]
-    LongCommand,
 }
 
 impl RespParser {
@@ -61,23 +88,29 @@ impl RespParser {
     }
 
     /// Passes the words of the next complete command, at least one, to `translate`.
-    pub(crate) fn next<T>(&mut self, translate: impl Fn(&[&[u8]]) -> T) -> Result<Option<T>, ProtocolError> {
+    pub(crate) fn next<T>(
+        &mut self,
+        translate: impl Fn(Result<&[&[u8]], &SkippedCommand>) -> T,
+    ) -> Result<Option<T>, ProtocolError> {
         // Redis ignores empty commands, and so does this server.
-        let translate = |words: SmallVec<[&[u8]; 4]>| (!words.is_empty()).then(|| translate(&words));
+        let translate_words = |words: SmallVec<[&[u8]; 4]>| (!words.is_empty()).then(|| translate(Ok(&words)));
         loop {
-            let command = if self.bytes.first() == Some(&b'*') {
-                if !self.parse_array()? {
-                    return Ok(None);
-                }
-                translate(self.words.drain(..).filter_map(|word| self.bytes.get(word)).collect())
+            if self.skipping.is_some() {
+                return Ok(self.skip()?.map(|command| translate(Err(&command))));
+            }
+            let complete = if self.bytes.first() == Some(&b'*') {
+                self.parse_array()?
+                    .then(|| translate_words(self.words.drain(..).filter_map(|word| self.bytes.get(word)).collect()))
             } else {
-                let Some(words) = self.parse_line()? else { return Ok(None) };
-                translate(words.iter().map(Bytes::as_ref).collect())
+                self.parse_line()?.map(|words| translate_words(words.iter().map(Bytes::as_ref).collect()))
             };
+            if complete.is_none() && self.skipping.is_none() {
+                return Ok(None);
+            }
             self.bytes.advance(self.at);
             (self.at, self.array_len) = (0, None);
-            if command.is_some() {
-                return Ok(command);
+            if let Some(Some(command)) = complete {
+                return Ok(Some(command));
             }
         }
     }
@@ -86,30 +119,71 @@ impl RespParser {
     fn parse_array(&mut self) -> Result<bool, ProtocolError> {
         if self.array_len.is_none() {
             let Some((length, end)) = self.parse_length(ProtocolError::ArrayLength)? else { return Ok(false) };
-            let length = usize::try_from(length.max(0)).ok().filter(|length| *length <= WORDS_MAX);
-            (self.array_len, self.at) = (Some(length.ok_or(ProtocolError::ArrayLength)?), end);
+            let length = usize::try_from(length.max(0)).map_err(|_| ProtocolError::ArrayLength)?;
+            (self.array_len, self.at) = (Some(length), end);
         }
-        while self.array_len != Some(self.words.len()) {
-            let Some(word) = self.parse_word()? else { return Ok(false) };
-            self.at = word.end.saturating_add(2);
+        while let Some(array_len) = self.array_len.filter(|length| *length > self.words.len()) {
+            let Some(word) = self.parse_word_header()? else { return Ok(false) };
+            if let Some(limit) = self.exceeded_limit(array_len, &word) {
+                let rest = Rest::Array { bytes: 0, words: array_len - self.words.len() };
+                let name = self.words.drain(..).next().and_then(|name| self.bytes.get(name)).unwrap_or_default();
+                let name = name.iter().take(NAME_BYTES_MAX).copied().collect();
+                self.skipping = Some((SkippedCommand { name, limit }, rest));
+                return Ok(false);
+            }
+            match self.bytes.get(word.end..word.end.saturating_add(2)) {
+                Some(b"\r\n") => self.at = word.end.saturating_add(2),
+                Some(_) => return Err(ProtocolError::BulkEnd),
+                None => return Ok(false),
+            }
             self.words.push(word);
         }
         Ok(true)
     }
 
-    fn parse_word(&self) -> Result<Option<Range<usize>>, ProtocolError> {
+    /// Returns the position of the next word, which may not have arrived yet.
+    fn parse_word_header(&self) -> Result<Option<Range<usize>>, ProtocolError> {
         if let Some(got) = self.bytes.get(self.at).filter(|got| **got != b'$') {
             return Err(ProtocolError::NoBulk { got: *got });
         }
         let Some((length, start)) = self.parse_length(ProtocolError::BulkLength)? else { return Ok(None) };
-        let length = usize::try_from(length).ok().filter(|length| *length <= WORD_BYTES_MAX);
-        let end = start.saturating_add(length.ok_or(ProtocolError::BulkLength)?);
-        match self.bytes.get(end..end.saturating_add(2)) {
-            _ if end > COMMAND_BYTES_MAX => Err(ProtocolError::LongCommand),
-            Some(b"\r\n") => Ok(Some(start..end)),
-            Some(_) => Err(ProtocolError::BulkEnd),
-            None => Ok(None),
+        Ok(Some(start..start.saturating_add(usize::try_from(length).map_err(|_| ProtocolError::BulkLength)?)))
+    }
+
+    fn exceeded_limit(&self, array_len: usize, word: &Range<usize>) -> Option<SizeLimit> {
+        if word.len() > WORD_BYTES_MAX {
+            Some(SizeLimit::Word)
+        } else if word.end > COMMAND_BYTES_MAX {
+            Some(SizeLimit::Command)
+        } else {
+            // The name is needed first: a refused `WATCH` has an effect (fault C7).
+            (array_len > WORDS_MAX && !self.words.is_empty()).then_some(SizeLimit::Words)
         }
+    }
+
+    /// Discards the received part of the skipped command. Returns that command after its last byte.
+    fn skip(&mut self) -> Result<Option<SkippedCommand>, ProtocolError> {
+        while let Some((_, rest)) = self.skipping {
+            let (count, next) = match rest {
+                Rest::Array { bytes: 0, words: 0 } => break,
+                _ if self.bytes.is_empty() => return Ok(None),
+                Rest::Array { bytes: 0, words } => {
+                    let Some(word) = self.parse_word_header()? else { return Ok(None) };
+                    (word.start, Rest::Array { bytes: word.len().saturating_add(2), words: words - 1 })
+                }
+                Rest::Array { bytes, words } => {
+                    let count = bytes.min(self.bytes.len());
+                    (count, Rest::Array { bytes: bytes - count, words })
+                }
+                Rest::Line => match self.bytes.iter().position(|byte| *byte == b'\n') {
+                    Some(end) => (end + 1, Rest::Array { bytes: 0, words: 0 }),
+                    None => (self.bytes.len(), Rest::Line),
+                },
+            };
+            self.bytes.advance(count);
+            self.skipping.iter_mut().for_each(|(_, rest)| *rest = next);
+        }
+        Ok(self.skipping.take().map(|(command, _)| command))
     }
 
     /// Returns the number after `*` or `$`, and the start of the next line.
@@ -128,12 +202,23 @@ impl RespParser {
     fn parse_line(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         self.at += self.bytes.iter().skip(self.at).take_while(|byte| **byte != b'\n').count();
         if self.at > LINE_BYTES_MAX {
-            return Err(ProtocolError::LongLine);
+            self.skip_line(SizeLimit::Line);
+            return Ok(None);
         }
         let Some(line) = self.bytes.get(..=self.at) else { return Ok(None) };
-        let words = inline::words(line).filter(|words| words.len() <= WORDS_MAX).ok_or(ProtocolError::Quotes)?;
+        let words = inline::words(line).ok_or(ProtocolError::Quotes)?;
+        if words.len() > WORDS_MAX {
+            self.skip_line(SizeLimit::Words);
+            return Ok(None);
+        }
         self.at = line.len();
         Ok(Some(words))
+    }
+
+    fn skip_line(&mut self, limit: SizeLimit) {
+        let name = self.bytes.iter().take(LINE_BYTES_MAX).copied().skip_while(|byte| !byte.is_ascii_alphabetic());
+        let name = name.take_while(u8::is_ascii_alphabetic).take(NAME_BYTES_MAX).collect();
+        self.skipping = Some((SkippedCommand { name, limit }, Rest::Line));
     }
 }
 
@@ -141,9 +226,13 @@ pub(crate) fn copy_words(words: &[&[u8]]) -> Vec<Bytes> {
     words.iter().copied().map(Bytes::copy_from_slice).collect()
 }
 
-pub(super) const WORDS_MAX: usize = 1025;
+/// `MSET` with the most pairs.
+const WORDS_MAX: usize = 2 * TRANSACTION_OPERATIONS_MAX + 1;
 
-pub(super) const WORD_BYTES_MAX: usize = VALUE_BYTES_MAX;
+const WORD_BYTES_MAX: usize = TEXT_BYTES_MAX;
+
+/// Longer than the name of each command.
+const NAME_BYTES_MAX: usize = 32;
 
 /// Bytes per command, including lengths and line ends.
 const COMMAND_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + (64 << 10);
@@ -164,16 +253,22 @@ mod tests {
     use super::super::reply_buffer::ReplyBuffer;
     use super::*;
 
+    /// A skipped command becomes its name and its limit.
+    fn copy(words: Result<&[&[u8]], &SkippedCommand>) -> Vec<Bytes> {
+        words
+            .map_or_else(|skipped| vec![skipped.name.clone().into(), format!("{:?}", skipped.limit).into()], copy_words)
+    }
+
     fn parse<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
         let (mut parser, mut commands) = (RespParser::default(), Vec::new());
         for piece in pieces {
             parser.read_buffer().extend_from_slice(piece);
             loop {
-                match parser.next(copy_words) {
+                match parser.next(copy) {
                     Ok(Some(words)) => commands.push(words),
                     Ok(None) => break,
                     Err(error) => {
-                        assert_eq!(parser.next(copy_words), Err(error));
+                        assert_eq!(parser.next(copy), Err(error));
                         return (commands, Some(error));
                     }
                 }
@@ -201,27 +296,52 @@ mod tests {
 
     #[test]
     fn n2_invalid_bytes_are_refused_with_the_reason() {
-        for bytes in ["*x\r\n", "*+1\r\n", "*1 \r\n", "*1026\r\n", "*1\rx", "*99999999999999999999\r\n", "*\r\n"] {
+        for bytes in ["*x\r\n", "*+1\r\n", "*1 \r\n", "*1\rx", "*99999999999999999999\r\n", "*\r\n"] {
             assert_eq!(error(bytes.as_bytes()), Some(ProtocolError::ArrayLength), "{bytes}");
         }
-        for bytes in ["*1\r\n$-1\r\n", "*1\r\n$x\r\n", "*1\r\n$1048577\r\n", "*1\r\n$1111111111111111111111111"] {
+        for bytes in [
+            "*1\r\n$-1\r\n",
+            "*1\r\n$x\r\n",
+            "*9999\r\n$1\r\na\r\n$1\r\nb\r\n$x\r\n",
+            "*1\r\n$1111111111111111111111111",
+        ] {
             assert_eq!(error(bytes.as_bytes()), Some(ProtocolError::BulkLength), "{bytes}");
         }
         // A nested array.
         assert_eq!(error(b"*1\r\n*1\r\n$1\r\na\r\n"), Some(ProtocolError::NoBulk { got: b'*' }));
         assert_eq!(error(b"*1\r\n$1\r\nab\r\n"), Some(ProtocolError::BulkEnd));
         assert_eq!(error(b"get 'a\r\n"), Some(ProtocolError::Quotes));
-        assert_eq!(error(&[b'a'; LINE_BYTES_MAX]), None);
-        assert_eq!(error(&[b'a'; LINE_BYTES_MAX + 1]), Some(ProtocolError::LongLine));
     }
 
     #[test]
-    fn n5_the_size_of_a_command_is_limited_in_addition_to_that_of_its_words() {
-        let word = [b"$1048576\r\n", &[b'x'; WORD_BYTES_MAX][..], b"\r\n"].concat();
-        let mut stream = [b"*5\r\n", &word[..], &word].concat();
-        assert_eq!(error(&stream), None);
-        stream.extend_from_slice(b"$1048576\r\n");
-        assert_eq!(error(&stream), Some(ProtocolError::LongCommand));
+    fn n5_a_command_beyond_a_limit_is_skipped_without_being_stored() {
+        let array = |count: usize, bytes: usize| {
+            format!(
+                "*{}\r\n$3\r\nDEL\r\n{}",
+                count + 1,
+                format!("${bytes}\r\n{}\r\n", "\n".repeat(bytes)).repeat(count)
+            )
+        };
+        let line = |count: usize, bytes: usize| format!("DEL{}\n", format!(" {}", "x".repeat(bytes)).repeat(count));
+        for (largest, too_large, limit) in [
+            (array(1, WORD_BYTES_MAX), array(1, WORD_BYTES_MAX + 1), "Word"),
+            (array(2, 1 << 20), array(3, 1 << 20), "Command"),
+            (array(2048, 1), array(2049, 1), "Words"),
+            (line(2048, 1), line(2049, 1), "Words"),
+            (line(1, LINE_BYTES_MAX - 4), line(1, LINE_BYTES_MAX - 3), "Line"),
+        ] {
+            let stream = format!("{largest}{too_large}PING\r\n");
+            for piece in [999, stream.len()] {
+                let (commands, error) = parse(stream.as_bytes().chunks(piece));
+                assert!(error.is_none() && commands[0][1] != limit, "{limit}");
+                assert_eq!(commands[1..], [words(&["DEL", limit]), words(&["PING"])]);
+            }
+        }
+        for start in ["*1\r\n$999999999\r\n", "GET "] {
+            let mut parser = RespParser::default();
+            parser.read_buffer().extend_from_slice(&[start.as_bytes(), &[b'x'; 99_999]].concat());
+            assert_eq!((parser.next(copy), parser.unparsed_bytes()), (Ok(None), 0));
+        }
     }
 
     fn commands() -> impl Strategy<Value = Vec<Vec<Vec<u8>>>> {

@@ -28,7 +28,7 @@ impl ReplyBuffer {
         self.line(b'-', &text.replace(['\r', '\n'], " "));
     }
 
-    pub(super) fn integer(&mut self, number: i64) {
+    pub(super) fn integer(&mut self, number: impl itoa::Integer) {
         self.number(b':', number);
     }
 
@@ -36,6 +36,13 @@ impl ReplyBuffer {
         self.number(b'$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
+    }
+
+    pub(super) fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
+        match bytes {
+            Some(bytes) => self.bulk(bytes),
+            None => self.null(),
+        }
     }
 
     pub(super) fn null(&mut self) {
@@ -55,6 +62,10 @@ impl ReplyBuffer {
     /// The header of a map. The caller appends `len` names, each followed by its value.
     pub(super) fn map(&mut self, len: usize) {
         if self.is_version_3 { self.number(b'%', len) } else { self.array(len.saturating_mul(2)) }
+    }
+
+    pub(super) fn append(&mut self, other: &Self) {
+        self.bytes.extend_from_slice(other.unwritten());
     }
 
     fn number(&mut self, kind: u8, number: impl itoa::Integer) {

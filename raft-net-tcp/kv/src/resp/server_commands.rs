@@ -6,7 +6,8 @@ use bytes::Bytes;
 use raft_core::{Readiness, RoleName, Status};
 use subtle::ConstantTimeEq as _;
 
-use super::command::RedisCommand;
+use super::command::expiry::wall_clock;
+use super::command::{RedisCommand, check_database};
 use super::command_table::{self, COMMANDS, CommandSpec};
 use super::glob::Glob;
 use super::reply_buffer::ReplyBuffer;
@@ -49,8 +50,7 @@ impl ServerCommands {
         }
     }
 
-    /// Returns whether the connection must close.
-    pub(super) fn execute(&mut self, spec: &CommandSpec, words: &[Bytes], out: &mut ReplyBuffer) -> bool {
+    pub(super) fn execute(&mut self, spec: &CommandSpec, words: &[Bytes], out: &mut ReplyBuffer) {
         let arguments = words.get(1..).unwrap_or_default();
         match (spec.name, arguments) {
             ("ping", []) => out.simple("PONG"),
@@ -62,9 +62,14 @@ impl ServerCommands {
             ("config", _) => config(arguments, out),
             ("client", _) => self.client(arguments, out),
             ("hello", _) => self.hello(arguments, out),
-            _ => out.error(&format!("ERR wrong number of arguments for '{}' command", spec.name)),
+            ("select", [database]) => confirm(check_database(database), out),
+            ("time", _) => {
+                let now = wall_clock();
+                out.array(2);
+                [now.as_secs(), now.subsec_micros().into()].iter().for_each(|it| out.bulk(it.to_string().as_bytes()));
+            }
+            _ => out.error(&spec.length_error()),
         }
-        spec.is_quit()
     }
 
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<(), &'static str> {
@@ -79,7 +84,7 @@ impl ServerCommands {
 
     fn client(&mut self, arguments: &[Bytes], out: &mut ReplyBuffer) {
         match (&first_lowercase(arguments)[..], arguments.get(1..).unwrap_or_default()) {
-            (b"id", []) => out.integer(i64::try_from(self.connection_id).unwrap_or(i64::MAX)),
+            (b"id", []) => out.integer(self.connection_id),
             (b"setname", [name]) => confirm(self.set_name(name), out),
             (b"getname", []) if self.client_name.is_empty() => out.null(),
             (b"getname", []) => out.bulk(&self.client_name),
@@ -120,14 +125,14 @@ impl ServerCommands {
         }
         out.is_version_3 = is_version_3;
         out.map(7);
-        for (name, value) in [("server", "raft-kv"), ("version", env!("CARGO_PKG_VERSION"))] {
+        for (name, value) in [("server", "raft-kv"), ("version", REDIS_VERSION)] {
             out.bulk(name.as_bytes());
             out.bulk(value.as_bytes());
         }
         out.bulk(b"proto");
         out.integer(if is_version_3 { 3 } else { 2 });
         out.bulk(b"id");
-        out.integer(i64::try_from(self.connection_id).unwrap_or(i64::MAX));
+        out.integer(self.connection_id);
         for (name, value) in [("mode", "standalone"), ("role", "master")] {
             out.bulk(name.as_bytes());
             out.bulk(value.as_bytes());
@@ -146,11 +151,15 @@ impl ServerInfo {
         let lines = [
             "# Server".into(),
             format!("raft_kv_version:{}", env!("CARGO_PKG_VERSION")),
+            format!("redis_version:{REDIS_VERSION}"),
             "redis_mode:standalone".into(),
             format!("server_id:{}", status.id),
             String::new(),
             "# Clients".into(),
             format!("connected_clients:{clients}"),
+            String::new(),
+            "# Persistence".into(),
+            "loading:0".into(),
             String::new(),
             "# Replication".into(),
             "role:master".into(),
@@ -179,7 +188,7 @@ fn command(arguments: &[Bytes], out: &mut ReplyBuffer) {
             out.array(COMMANDS.len());
             COMMANDS.iter().for_each(|spec| spec.describe(out));
         }
-        b"count" => out.integer(i64::try_from(COMMANDS.len()).unwrap_or(i64::MAX)),
+        b"count" => out.integer(COMMANDS.len()),
         b"info" => {
             out.array(rest.len());
             for name in rest {
@@ -223,6 +232,9 @@ fn first_lowercase(words: &[Bytes]) -> Vec<u8> {
     words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default()
 }
 
+/// Client libraries choose their commands by this version.
+const REDIS_VERSION: &str = "7.0.0";
+
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 
 const NAME_BYTES_MAX: usize = 256;
@@ -245,8 +257,8 @@ mod tests {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let spec = command_table::find(&first_lowercase(&words)).unwrap();
         let mut out = ReplyBuffer::default();
-        let closes = commands.execute(spec, &words, &mut out);
-        (String::from_utf8(out.unwritten().to_vec()).unwrap(), closes)
+        commands.execute(spec, &words, &mut out);
+        (String::from_utf8(out.unwritten().to_vec()).unwrap(), spec.is_quit())
     }
 
     #[test]
@@ -256,6 +268,8 @@ mod tests {
             ("PING", "+PONG\r\n"),
             ("ping x", "$1\r\nx\r\n"),
             ("echo x", "$1\r\nx\r\n"),
+            ("select 0", "+OK\r\n"),
+            ("select 1", "-ERR DB index is out of range\r\n"),
             ("client id", ":7\r\n"),
             ("client getname", "$-1\r\n"),
             ("client setname me", "+OK\r\n"),
@@ -274,7 +288,11 @@ mod tests {
         assert!(execute(&mut commands, "hello 2 SETNAME you").0.starts_with("*14\r\n$6\r\nserver\r\n"));
         assert_eq!(execute(&mut commands, "client getname").0, "$3\r\nyou\r\n");
         assert!(execute(&mut commands, "hello 3").0.starts_with("%7\r\n$6\r\nserver\r\n"));
-        assert!(execute(&mut commands, "command").0.starts_with("*27\r\n*6\r\n$3\r\nget\r\n:2\r\n"));
+        assert!(
+            execute(&mut commands, "command")
+                .0
+                .starts_with(&format!("*{}\r\n*6\r\n$3\r\nget\r\n:2\r\n", COMMANDS.len()))
+        );
         assert_eq!(execute(&mut commands, "quit"), ("+OK\r\n".into(), true));
     }
 

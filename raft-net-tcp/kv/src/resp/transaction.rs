@@ -3,18 +3,18 @@
 //! Between `MULTI` and `EXEC`, commands are only queued. `EXEC` submits them as one transaction of the state machine,
 //! which first checks that no watched key has been written since `WATCH`. If a `WATCH` has failed, `EXEC` fails too, because a
 //! client may not look at the reply to `WATCH` (fault C7).
+//!
+//! The check of an existing key compares its block and its checksum. A revision would not do: after a restore, it is used again (fault C6).
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raft_kv::{
-    Operation, OperationOutcome, SingleOperation, SingleOutcome, SingleQuery, SingleReply, TRANSACTION_BYTES_MAX,
-    TRANSACTION_OPERATIONS_MAX,
+    Comparison, Condition, Field, Operation, OperationOutcome, SingleOperation, SingleOutcome, SingleQuery,
+    SingleReply, StoreStatus, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
 };
-use tokio::task::yield_now;
 
 use super::command::{OneOrMore, RedisCommand};
-use super::cursors::ScanCursors;
 use super::reply_buffer::ReplyBuffer;
 
 #[derive(Clone, Debug)]
@@ -26,6 +26,8 @@ pub(super) enum TransactionCommand {
     Watch(Vec<SingleQuery>),
     /// A `WATCH` that gets this error.
     RefusedWatch(String),
+    /// An `EXEC` that gets this error, and discards the transaction.
+    RefusedExec(String),
     Unwatch,
 }
 
@@ -40,7 +42,9 @@ pub(super) struct RedisTransaction {
     /// A command could not be queued, so `EXEC` must fail.
     has_error: bool,
     has_failed_watch: bool,
-    /// Watched keys that did not exist. The state machine cannot tell whether such a key was created and deleted again.
+    /// For each watched key that did not exist: it was not created and deleted again. The commands are in a branch with these conditions.
+    never_created: Vec<Condition>,
+    /// The same keys while version 1 is active, which has no history for such a condition.
     missing: BTreeSet<Bytes>,
     /// The client has written one of the `missing` keys, or has read it while it existed.
     has_seen_created_key: bool,
@@ -60,7 +64,12 @@ impl RedisTransaction {
     }
 
     /// `replies` are the present replies to `queries`.
-    pub(super) fn watch(&mut self, queries: Vec<SingleQuery>, replies: Vec<SingleReply>) -> Result<(), &'static str> {
+    pub(super) fn watch(
+        &mut self,
+        queries: Vec<SingleQuery>,
+        replies: Vec<SingleReply>,
+        status: &StoreStatus,
+    ) -> Result<(), &'static str> {
         if queries.len() != replies.len() || !replies.iter().all(|reply| matches!(reply, SingleReply::Written { .. })) {
             return Err(super::command::UNEXPECTED_REPLY);
         }
@@ -73,8 +82,16 @@ impl RedisTransaction {
         let checks = checks
             .map(|(query, reply)| Operation::Read { query: query.into(), expected: Some(reply.into()) })
             .collect();
-        self.watched = self.watched.saturating_add(self.add(checks)?);
-        self.missing.extend(missing);
+        // A condition contains its key twice.
+        let condition_bytes = missing.iter().map(|key| 2 * key.len() + 1).sum();
+        self.watched = self.watched.saturating_add(self.add(checks, condition_bytes)?);
+        if status.has_revisions {
+            let next_revision = Field::LastChange(status.revision.saturating_add(1));
+            let conditions = missing.iter().map(|key| Condition::new(key, Comparison::Less, next_revision.clone()));
+            self.never_created.extend(conditions);
+        } else {
+            self.missing.extend(missing);
+        }
         Ok(())
     }
 
@@ -123,37 +140,40 @@ impl RedisTransaction {
         }
     }
 
-    /// Returns the number of added operations.
-    fn add(&mut self, operations: Vec<SingleOperation>) -> Result<usize, &'static str> {
-        let added = operations.len();
-        let bytes = operations.iter().map(SingleOperation::bytes).fold(self.bytes, usize::saturating_add);
-        // `UNWATCH` has no operation, but a place in the queue.
+    pub(super) fn check_room(&self, operations: usize, bytes: usize) -> Result<(), &'static str> {
+        // Some commands have no operation, but a place in the queue.
         let is_full = self.queue.as_ref().is_some_and(|queue| queue.len() >= TRANSACTION_OPERATIONS_MAX);
-        if is_full
-            || self.operations.len().saturating_add(added) > TRANSACTION_OPERATIONS_MAX
-            || bytes > TRANSACTION_BYTES_MAX
-        {
-            return Err("ERR the transaction is too large: it can have at most 1024 keys and 2 MiB, split it");
+        let operations = self.operations.len() + usize::from(self.has_branch()) + operations;
+        if is_full || operations > TRANSACTION_OPERATIONS_MAX || self.bytes + bytes > TRANSACTION_BYTES_MAX {
+            return Err("ERR the transaction is too large: it can have at most 1024 operations and 2 MiB, split it");
         }
-        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Returns the number of added operations.
+    fn add(&mut self, operations: Vec<SingleOperation>, other_bytes: usize) -> Result<usize, &'static str> {
+        let (added, bytes) = (operations.len(), operations.iter().map(SingleOperation::bytes).sum::<usize>());
+        self.check_room(added, bytes + other_bytes)?;
+        self.bytes += bytes + other_bytes;
         self.operations.extend(operations);
         Ok(added)
     }
 
     pub(super) fn queue(&mut self, mut command: RedisCommand, out: &mut ReplyBuffer) {
-        let operations = match &mut command {
+        let (operations, other_bytes) = match &mut command {
             RedisCommand::Read(read) => {
-                read.queries.drain(..).map(|query| Operation::Read { query: query.into(), expected: None }).collect()
+                let reads = read.queries.drain(..).map(|query| Operation::Read { query: query.into(), expected: None });
+                (reads.collect(), 0)
             }
-            RedisCommand::Write(write) => write.operations.drain(..).collect(),
-            RedisCommand::Transaction(TransactionCommand::Unwatch) => Vec::new(),
+            RedisCommand::Write(write) => (write.operations.drain(..).collect(), 0),
+            RedisCommand::Server(_, words) => (Vec::new(), words.iter().map(|it| it.len() + size_of::<Bytes>()).sum()),
             RedisCommand::Refused(error) => return self.refuse(error, out),
-            _ => return self.refuse("ERR this command is not supported between MULTI and EXEC", out),
+            RedisCommand::Invalid(_) | RedisCommand::Transaction(_) | RedisCommand::Http => (Vec::new(), 0),
         };
         if self.has_error {
             return out.simple("QUEUED");
         }
-        match self.add(operations) {
+        match self.add(operations, other_bytes) {
             Ok(count) => {
                 self.queue.get_or_insert_default().push((command, count));
                 out.simple("QUEUED");
@@ -176,41 +196,31 @@ impl RedisTransaction {
         if self.has_failed_watch {
             return Err("EXECABORT Transaction discarded because WATCH has failed: begin again with WATCH");
         }
-        let operations = core::mem::take(&mut self.operations);
+        let mut operations = core::mem::take(&mut self.operations);
+        if self.has_branch() {
+            let commands = operations.split_off(self.watched);
+            operations.extend(SingleOperation::branch(self.never_created.clone(), commands, Vec::new()));
+        }
         Ok((!self.has_seen_created_key).then_some(operations))
     }
 
-    /// Writes the reply to `EXEC`.
-    pub(super) async fn reply(
-        self,
-        outcome: OperationOutcome,
-        cursors: &std::cell::RefCell<ScanCursors>,
-        out: &mut ReplyBuffer,
-    ) {
-        let mut outcomes = match outcome {
-            OperationOutcome::Transaction { committed: true, outcomes } => outcomes.into_iter().skip(self.watched),
-            OperationOutcome::Transaction { .. } => return out.null_array(),
-            _ => return out.error(super::command::UNEXPECTED_REPLY),
-        };
-        let queue = self.queue.unwrap_or_default();
-        out.array(queue.len());
-        for (command, operations) in queue {
-            let own: Vec<SingleOutcome> = outcomes.by_ref().take(operations).collect();
-            match command {
-                RedisCommand::Write(write) => write.reply(&own, out),
-                RedisCommand::Read(read) => {
-                    let replies = own.into_iter().filter_map(|outcome| match outcome {
-                        OperationOutcome::Read { reply, .. } => Some(reply),
-                        _ => None,
-                    });
-                    read.reply(&replies.collect::<Vec<_>>(), &mut cursors.borrow_mut(), out);
-                    if read.is_slow() {
-                        yield_now().await;
-                    }
-                }
-                _ => out.simple("OK"),
-            }
+    /// Returns each queued command with its outcomes, or `None` if nothing was applied.
+    pub(super) fn results(self, outcome: OperationOutcome) -> Option<Vec<(RedisCommand, Vec<SingleOutcome>)>> {
+        let OperationOutcome::Transaction { committed: true, outcomes } = outcome else { return None };
+        let mut outcomes = outcomes.into_iter().skip(self.watched);
+        if self.has_branch() && outcomes.next() != Some(OperationOutcome::Checked { holds: true }) {
+            return None;
         }
+        Some(
+            self.queue?
+                .into_iter()
+                .map(|(command, count)| (command, outcomes.by_ref().take(count).collect()))
+                .collect(),
+        )
+    }
+
+    const fn has_branch(&self) -> bool {
+        !self.never_created.is_empty()
     }
 }
 

@@ -1,0 +1,143 @@
+//! The Redis port where a comparison with Redis does not reach: time, failovers, large data and limits.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use redis::{Connection, Value, cmd, pipe};
+
+use crate::redis_clients::{cluster, connect};
+use crate::support::{Cluster, run_program, wait_for, wait_until};
+
+fn single_server() -> (Cluster, Connection) {
+    let mut cluster = Cluster::new(1);
+    cluster.redis = true;
+    cluster.start_all();
+    let connection = connect(cluster.redis_port(1)).unwrap();
+    (cluster, connection)
+}
+
+#[test]
+fn a_key_never_expires_early_and_is_not_read_after_its_deadline() {
+    let cluster = cluster();
+    let ttl = Duration::from_millis(30);
+    let mut late_reads = 0;
+    for round in 0..24 {
+        let [writer, reader] = &mut [round, round / 3].map(|id| connect(cluster.redis_port(id % 3 + 1)).unwrap());
+        let sent = Instant::now();
+        cmd("SET").arg("k").arg(1).arg("PX").arg(30).exec(writer).unwrap();
+        let acknowledged = Instant::now();
+        loop {
+            let is_late = acknowledged.elapsed() > ttl + Duration::from_millis(1);
+            if !cmd("EXISTS").arg("k").query::<bool>(reader).unwrap() {
+                break;
+            }
+            late_reads += u32::from(is_late);
+            assert!(sent.elapsed() < Duration::from_secs(60), "the key does not expire");
+        }
+        assert!(sent.elapsed() >= ttl, "{:?}", sent.elapsed());
+    }
+    // An election would delay the deadline. Otherwise there are no late reads.
+    assert!(late_reads < 12, "{late_reads}");
+}
+
+#[test]
+fn an_expiry_survives_a_failover_and_fails_a_watch() {
+    let mut cluster = cluster();
+    let leader = cluster.leader();
+    let [one, other] = &mut [(); 2].map(|()| connect(cluster.redis_port(leader % 3 + 1)).unwrap());
+    pipe().set_ex("long", 1, 1000).set_ex("short", 1, 2).cmd("WATCH").arg("short").exec(one).unwrap();
+    cluster.kill(leader);
+    wait_until("the key to expire", || cmd("EXISTS").arg("short").query(other) == Ok(0));
+    assert_eq!(pipe().atomic().set("short", 2).query(one), Ok(Value::Nil));
+    let ttl: u32 = cmd("TTL").arg("long").query(one).unwrap();
+    assert!((900..1000).contains(&ttl), "{ttl}");
+}
+
+#[test]
+fn exec_notices_a_watched_key_that_was_created_and_deleted_again() {
+    let (cluster, mut one) = single_server();
+    let other = &mut connect(cluster.redis_port(1)).unwrap();
+    for (written, commits) in [("k", false), ("other", true)] {
+        cmd("WATCH").arg("k").exec(&mut one).unwrap();
+        pipe().set(written, 1).del(written).exec(other).unwrap();
+        assert_eq!(pipe().atomic().get("k").query::<Value>(&mut one).unwrap() != Value::Nil, commits);
+    }
+}
+
+#[test]
+fn p6_keys_and_flushdb_work_on_more_keys_than_one_command_may_touch() {
+    let (cluster, mut redis) = single_server();
+    cluster.client(1, &["put", "'a str'", "1"]).ok();
+    let names: Vec<String> = (0..36_000).map(|number| format!("k{number:05}")).collect();
+    for names in names.chunks(1024) {
+        cmd("MSET").arg(Vec::from_iter(names.iter().map(|name| (name, 1)))).exec(&mut redis).unwrap();
+    }
+    assert!(cmd("KEYS").arg("*").query::<Vec<String>>(&mut redis).unwrap() == names);
+    assert_eq!(cmd("KEYS").arg("k*999").query::<Vec<String>>(&mut redis).unwrap().len(), 36);
+    let picked: BTreeSet<String> = (0..20).map(|_| cmd("RANDOMKEY").query(&mut redis).unwrap()).collect();
+    assert!(picked.len() == 20 && picked.iter().all(|name| names.contains(name)), "{picked:?}");
+    for (command, expected) in [(cmd("KEYS").arg("*"), "outside of MULTI"), (&mut cmd("FLUSHDB"), "25,000 keys")] {
+        let error = pipe().atomic().add_command(command.clone()).exec(&mut redis).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(36_001));
+    cmd("FLUSHALL").exec(&mut redis).unwrap();
+    assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(1), "only the key that is not bytes");
+}
+
+#[test]
+fn n5_a_command_beyond_a_limit_gets_an_error_and_the_connection_stays_open() {
+    let (_cluster, mut redis) = single_server();
+    let largest = vec![7_u8; 3 << 19];
+    cmd("SET").arg("k").arg(&largest).exec(&mut redis).unwrap();
+    for (command, expected) in [
+        (cmd("SET").arg("k").arg(vec![7_u8; 5 << 20]), "1.5 MiB"),
+        (cmd("APPEND").arg("k").arg("x"), "1.5 MiB"),
+        (cmd("SETRANGE").arg("k").arg(1_u64 << 40).arg("x"), "1.5 MiB"),
+        (cmd("MSET").arg("k").arg(&largest).arg("l").arg(&largest), "2 MiB"),
+        (cmd("MGET").arg("k").arg("k"), "1 MiB"),
+        (cmd("DEL").arg(vec!["k"; 1025]), "1024 keys"),
+        (cmd("WATCH").arg(vec!["k"; 9999]), "2048"),
+    ] {
+        let error = command.exec(&mut redis).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    let refused = pipe().atomic().del("k").exec(&mut redis).unwrap_err().to_string();
+    assert!(refused.contains("WATCH has failed"), "{refused}");
+    assert!(cmd("GET").arg("k").query::<Vec<u8>>(&mut redis).unwrap() == largest);
+}
+
+#[test]
+fn p6_pipelined_writes_succeed_although_they_are_too_much_work_together() {
+    let (_cluster, mut redis) = single_server();
+    cmd("SET").arg("k").arg(vec![7_u8; 1 << 20]).exec(&mut redis).unwrap();
+    let mut appends = pipe();
+    (0..10).for_each(|_| _ = appends.append("k", "x"));
+    assert_eq!(appends.query(&mut redis), Ok(Vec::from_iter((1..=10).map(|added| (1 << 20) + added))));
+    let refused = appends.atomic().exec(&mut redis).unwrap_err().to_string();
+    assert!(refused.contains("too much data"), "{refused}");
+    assert_eq!(cmd("STRLEN").arg("k").query(&mut redis), Ok((1 << 20) + 10));
+}
+
+/// For the test of rolling upgrades, while version 1 is active.
+pub fn assert_first_commands_work(port: u16) {
+    let [one, other] = &mut [port; 2].map(|port| connect(port).unwrap());
+    wait_for("a leader", || pipe().del("n").mset(&[("a", 1), ("b", 2)]).exec(one).ok());
+    cmd("WATCH").arg("a").arg("n").exec(one).unwrap();
+    assert_eq!(pipe().atomic().incr("b", 1).get("a").query(one), Ok((3, 1)));
+
+    cmd("WATCH").arg("n").exec(one).unwrap();
+    cmd("SET").arg("n").arg(5).exec(other).unwrap();
+    assert_eq!(cmd("GET").arg("n").query(one), Ok(5));
+    cmd("DEL").arg("n").exec(other).unwrap();
+    assert_eq!(pipe().atomic().set("n", 6).query(one), Ok(Value::Nil));
+}
+
+#[test]
+#[ignore = "needs Python with the packages django, flask-session and redis"]
+fn django_and_flask_session_work_with_their_defaults() {
+    let cluster = cluster();
+    let ports = (1..=3).map(|id| cluster.redis_port(id).to_string());
+    run_program(Command::new("python3").arg("-").args(ports), include_str!("redis_keys/applications.py")).code(0);
+}

@@ -1,0 +1,188 @@
+//! Commands about keys, whatever their values are.
+
+use bytes::Bytes;
+use raft_kv::{Condition, Key, KeyRange, Operation, Pair, Query, RangePage, RangeQuery, SingleQuery};
+use rand::seq::IndexedRandom as _;
+
+use super::read::{ReadReplyForm, read};
+use super::write::{WriteReplyForm, only_if, write};
+use super::{Call, RedisCommand, SYNTAX, Translation, canonical, check_database, integer, key_name, option};
+use crate::resp::cursors::ScanCursors;
+use crate::resp::glob::{self, Glob, PATTERN_BYTES_MAX};
+use crate::resp::reply_buffer::ReplyBuffer;
+use crate::resp::transaction::TransactionCommand;
+
+pub(in crate::resp) fn del(call: &Call<'_>) -> Translation {
+    write(WriteReplyForm::Count, call.words_from(1).iter().map(|name| Operation::Delete { key: Key::of_bytes(name) }))
+}
+
+pub(in crate::resp) fn exists(call: &Call<'_>) -> Translation {
+    read(ReadReplyForm::Count, call.words_from(1).iter().copied().map(written))
+}
+
+pub(in crate::resp) fn type_of(call: &Call<'_>) -> Translation {
+    read(ReadReplyForm::Type, [written(call.word(1))])
+}
+
+pub(in crate::resp) fn watch(call: &Call<'_>) -> Translation {
+    Ok(RedisCommand::Transaction(TransactionCommand::Watch(call.words_from(1).iter().copied().map(written).collect())))
+}
+
+pub(in crate::resp) fn rename(call: &Call<'_>, may_replace: bool) -> Translation {
+    let (source, target) = (Key::of_bytes(call.word(1)), Key::of_bytes(call.word(2)));
+    let (has_source, lacks_target) =
+        (Condition::exists(&source.canonical, true), Condition::exists(&target.canonical, false));
+    let operations = if source == target {
+        Vec::new()
+    } else {
+        vec![Operation::Copy { key: target, source: source.canonical.clone() }, Operation::Delete { key: source }]
+    };
+    if may_replace {
+        return write(WriteReplyForm::Rename, only_if([has_source], operations));
+    }
+    write(WriteReplyForm::RenameIfMissing, only_if([has_source], only_if([lacks_target], operations)))
+}
+
+pub(in crate::resp) fn copy(call: &Call<'_>) -> Translation {
+    let (mut options, mut may_replace) = (call.words_from(3), false);
+    while let Some(word) = options.split_off_first() {
+        match &option(word)[..] {
+            b"replace" => may_replace = true,
+            b"db" => check_database(options.split_off_first().ok_or(SYNTAX)?)?,
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    let (source, key) = (canonical(call.word(1)), Key::of_bytes(call.word(2)));
+    if source == key.canonical {
+        return Err(SAME_OBJECT.into());
+    }
+    let lacks_target = (!may_replace).then(|| Condition::exists(&key.canonical, false));
+    let conditions = lacks_target.into_iter().chain([Condition::exists(&source, true)]);
+    write(WriteReplyForm::Flag, only_if(conditions, [Operation::Copy { key, source }]))
+}
+
+/// Always fails, because there is only one database.
+pub(in crate::resp) fn move_to(call: &Call<'_>) -> Translation {
+    Err(check_database(call.word(2)).err().unwrap_or(SAME_OBJECT).into())
+}
+
+pub(in crate::resp) fn dbsize(_: &Call<'_>) -> Translation {
+    read(ReadReplyForm::Size, [Query::Size])
+}
+
+pub(in crate::resp) fn flush(call: &Call<'_>) -> Translation {
+    match call.words_from(1) {
+        [] => {}
+        [mode] if matches!(&option(mode)[..], b"sync" | b"async") => {}
+        _ => return Err(SYNTAX.into()),
+    }
+    write(WriteReplyForm::Flush, [Operation::DeleteRange { keys: all(), may_be_partial: false }])
+}
+
+pub(in crate::resp) fn keys(call: &Call<'_>) -> Translation {
+    let pattern = pattern(call.word(1))?;
+    let query = names_in(KeyRange::prefix(&canonical(glob::prefix(&pattern))), u64::MAX);
+    read(ReadReplyForm::Keys(pattern), [query])
+}
+
+/// For `KEYS` in a transaction, which has no slices.
+pub(super) fn reply_with_all(page: &RangePage, pattern: &[u8], out: &mut ReplyBuffer) {
+    if page.next_slice.is_some() {
+        return out.error("ERR too many keys for a transaction: send KEYS outside of MULTI");
+    }
+    reply_with_matches(page.records.iter().map(|record| &record.key), Some(pattern), out);
+}
+
+pub(in crate::resp) fn scan(call: &Call<'_>) -> Translation {
+    let cursor = str::from_utf8(call.word(1)).ok().and_then(|cursor| cursor.parse::<u64>().ok());
+    let cursor = cursor.ok_or("ERR invalid cursor")?;
+    let (mut matching, mut limit, mut has_strings) = (None, SCAN_COUNT, true);
+    for words in call.words_from(2).chunks(2) {
+        let [name, value] = words else { return Err(SYNTAX.into()) };
+        match &option(name)[..] {
+            b"match" => matching = Some(pattern(value)?),
+            b"count" => match integer(value)? {
+                ..1 => return Err(SYNTAX.into()),
+                count => limit = u32::try_from(count).unwrap_or(u32::MAX),
+            },
+            b"type" => has_strings = value.eq_ignore_ascii_case(b"string"),
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    let after = if cursor == 0 { None } else { Some(call.cursors.get(cursor).ok_or(UNKNOWN_CURSOR)?) };
+    let prefix = Some(canonical(matching.as_deref().map(glob::prefix).unwrap_or_default()));
+    read(ReadReplyForm::Page { pattern: matching, has_strings }, [Query::Scan { prefix, after, limit }])
+}
+
+/// Compares the pattern with at least one key. If the page would take too long, the next one continues it.
+pub(super) fn reply_with_page(
+    pairs: &[Pair],
+    more: bool,
+    pattern: Option<&[u8]>,
+    cursors: &mut ScanCursors,
+    out: &mut ReplyBuffer,
+) {
+    let mut bytes = 0_usize;
+    let compared = pairs.iter().take_while(|pair| {
+        let continues = pattern.is_none() || bytes < MATCHED_BYTES_MAX;
+        bytes = bytes.saturating_add(pair.key.canonical.len());
+        continues
+    });
+    let all = pairs.len();
+    let pairs = pairs.get(..compared.count()).unwrap_or_default();
+    let last = pairs.last().filter(|_| more || pairs.len() < all);
+    let cursor = last.map_or(0, |pair| cursors.insert(pair.key.canonical.clone()));
+    out.array(2);
+    out.bulk(cursor.to_string().as_bytes());
+    reply_with_matches(pairs.iter().map(|pair| &pair.key), pattern, out);
+}
+
+/// The store cannot find the n-th key. So each call picks one of the keys that follow the previous pick, or else the first key.
+pub(in crate::resp) fn randomkey(call: &Call<'_>) -> Translation {
+    let following = call.cursors.after_random_key.clone().map_or_else(all, |start| KeyRange { start, ..all() });
+    read(ReadReplyForm::RandomKey, [names_in(all(), 1), names_in(following, RANDOM_CHOICES)])
+}
+
+pub(super) fn reply_with_random(first: &RangePage, next: &RangePage, cursors: &mut ScanCursors, out: &mut ReplyBuffer) {
+    let key = next.records.choose(&mut rand::rng()).or(first.records.first()).map(|record| &record.key.canonical);
+    cursors.after_random_key = key.and_then(|key| KeyRange::key(key).end);
+    out.bulk_or_null(key.map(|key| key_name(key)));
+}
+
+/// The keys that Redis clients can name: those of type bytes.
+pub(in crate::resp) fn all() -> KeyRange {
+    KeyRange::prefix(&canonical(b""))
+}
+
+/// Reads records without their values.
+pub(in crate::resp) fn names_in(keys: KeyRange, limit: u64) -> SingleQuery {
+    Query::Range(RangeQuery { keys_only: true, limit, ..RangeQuery::new(keys) }.into())
+}
+
+pub(super) fn written(name: &[u8]) -> SingleQuery {
+    Query::Written { key: canonical(name) }
+}
+
+fn pattern(word: &[u8]) -> Result<Bytes, &'static str> {
+    let is_short = word.len() <= PATTERN_BYTES_MAX;
+    is_short.then(|| Bytes::copy_from_slice(word)).ok_or("ERR the pattern is too long: at most 256 bytes")
+}
+
+fn reply_with_matches<'a>(keys: impl Iterator<Item = &'a Key>, pattern: Option<&[u8]>, out: &mut ReplyBuffer) {
+    let glob = pattern.map(Glob::new);
+    let names = keys.map(|key| key_name(&key.canonical));
+    let names: Vec<&[u8]> = names.filter(|name| glob.as_ref().is_none_or(|glob| glob.matches(name))).collect();
+    out.array(names.len());
+    names.into_iter().for_each(|name| out.bulk(name));
+}
+
+const SCAN_COUNT: u32 = 10;
+
+const RANDOM_CHOICES: u64 = 16;
+
+/// The time of a comparison depends only on the length of the key. These bytes take less than a millisecond.
+const MATCHED_BYTES_MAX: usize = 48 << 10;
+
+const SAME_OBJECT: &str = "ERR source and destination objects are the same";
+const UNKNOWN_CURSOR: &str =
+    "ERR unknown cursor: it has expired, or is from another server or before a restart: start again with 0";

@@ -1,0 +1,152 @@
+//! Commands that only read, and their replies.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use raft_kv::{QUERIES_MAX, QueryReply, SingleQuery, SingleReply, Value};
+
+use super::expiry::TimeFormat;
+use super::lcs::LcsOptions;
+use super::{ErrorText, OneOrMore, RedisCommand, Translation, UNEXPECTED_REPLY, WRONG_TYPE, keys};
+use crate::resp::cursors::ScanCursors;
+use crate::resp::reply_buffer::ReplyBuffer;
+
+#[derive(Debug)]
+pub(in crate::resp) struct ReadCommand {
+    pub(in crate::resp) queries: OneOrMore<SingleQuery>,
+    form: ReadReplyForm,
+}
+
+#[derive(Debug)]
+pub(super) enum ReadReplyForm {
+    /// `GET`.
+    Value,
+    /// `MGET`.
+    Values,
+    /// `STRLEN`.
+    Length,
+    /// `GETRANGE`, with the first and the last position.
+    Part(i64, i64),
+    Lcs(LcsOptions),
+    /// `EXISTS`, `TOUCH`.
+    Count,
+    Type,
+    /// `GETEX` with an invalid time, which Redis checks only if the key exists.
+    ErrorOrNull(ErrorText),
+    /// `TTL`, `PTTL`, `EXPIRETIME`, `PEXPIRETIME`.
+    Expiry(TimeFormat),
+    /// `DBSIZE`.
+    Size,
+    /// `SCAN`. It returns no keys if another type than strings was requested.
+    Page {
+        pattern: Option<Bytes>,
+        has_strings: bool,
+    },
+    /// `KEYS`, with its pattern.
+    Keys(Bytes),
+    RandomKey,
+}
+
+pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = SingleQuery>) -> Translation {
+    let queries: OneOrMore<SingleQuery> = queries.into_iter().collect();
+    if queries.len() > QUERIES_MAX {
+        return Ok(RedisCommand::Refused("ERR too many keys: a read can have at most 1024, split it".into()));
+    }
+    Ok(RedisCommand::Read(ReadCommand { queries, form }))
+}
+
+impl ReadCommand {
+    /// The part of [`QUERIES_MAX`] that it takes in a batch. A short cursor may stand for a key of 64 KiB (fault P6).
+    pub(in crate::resp) fn weight(&self) -> usize {
+        match self.form {
+            ReadReplyForm::Page { .. } | ReadReplyForm::RandomKey => QUERIES_MAX / 16,
+            ReadReplyForm::Keys(_) => QUERIES_MAX,
+            _ => self.queries.len(),
+        }
+    }
+
+    /// Whether other tasks need a turn after the reply, which can take a few milliseconds (fault P4).
+    pub(in crate::resp) const fn is_slow(&self) -> bool {
+        use ReadReplyForm::{Keys, Lcs, Page};
+        matches!(self.form, Page { pattern: Some(_), .. } | Keys(_) | Lcs(_))
+    }
+
+    /// The pattern, if this is `KEYS`.
+    pub(in crate::resp) const fn keys_pattern(&self) -> Option<&Bytes> {
+        if let ReadReplyForm::Keys(pattern) = &self.form { Some(pattern) } else { None }
+    }
+
+    pub(in crate::resp) fn reply(&self, replies: &[SingleReply], cursors: &mut ScanCursors, out: &mut ReplyBuffer) {
+        use QueryReply::{Page, Range, Size, Status, Written};
+        use ReadReplyForm as Form;
+        if let Some(what) = replies.iter().find_map(error_in) {
+            return out.error(&format!("ERR {what}"));
+        }
+        let exists = |reply: &SingleReply| matches!(reply, Written { height: Some(_), .. });
+        match (&self.form, replies) {
+            (Form::Value, [reply]) => value_or_null(reply, out),
+            (Form::Values, _) => {
+                out.array(replies.len());
+                replies.iter().for_each(|reply| out.bulk_or_null(text(reply).ok().flatten().as_deref()));
+            }
+            (Form::Length, [reply]) => with_text(reply, out, |text, out| out.integer(text.len())),
+            (Form::Part(first, last), [reply]) => {
+                with_text(reply, out, |text, out| out.bulk(part(text, *first, *last)))
+            }
+            (Form::Lcs(options), [one, other]) => with_text(one, out, |one, out| {
+                with_text(other, out, |other, out| options.reply(one, other, out));
+            }),
+            (Form::Count, _) => out.integer(replies.iter().filter(|reply| exists(reply)).count()),
+            (Form::Type, [reply]) => out.simple(if exists(reply) { "string" } else { "none" }),
+            (Form::ErrorOrNull(error), [reply]) if exists(reply) => out.error(error),
+            (Form::ErrorOrNull(_), [_]) => out.null(),
+            (Form::Expiry(format), [Range(page), Status(status)]) => {
+                out.integer(page.records.first().map_or(-2, |record| format.show(record.meta.lifetime, status)));
+            }
+            (Form::Size, [Size { keys, .. }]) => out.integer(*keys),
+            (Form::Page { pattern, has_strings }, [Page { pairs, more }]) => {
+                let (pairs, more) = if *has_strings { (&pairs[..], *more) } else { (&[][..], false) };
+                keys::reply_with_page(pairs, more, pattern.as_deref(), cursors, out);
+            }
+            (Form::Keys(pattern), [Range(page)]) => keys::reply_with_all(page, pattern, out),
+            (Form::RandomKey, [Range(first), Range(next)]) => keys::reply_with_random(first, next, cursors, out),
+            _ => out.error(UNEXPECTED_REPLY),
+        }
+    }
+}
+
+fn error_in(reply: &SingleReply) -> Option<&str> {
+    if let QueryReply::Malformed { what } = reply { Some(what) } else { None }
+}
+
+pub(super) fn value_or_null(reply: &SingleReply, out: &mut ReplyBuffer) {
+    match text(reply) {
+        Ok(text) => out.bulk_or_null(text.as_deref()),
+        Err(error) => out.error(error),
+    }
+}
+
+/// A missing key counts as empty.
+fn with_text(reply: &SingleReply, out: &mut ReplyBuffer, then: impl FnOnce(&[u8], &mut ReplyBuffer)) {
+    match text(reply) {
+        Ok(text) => then(text.as_deref().unwrap_or_default(), out),
+        Err(error) => out.error(error),
+    }
+}
+
+fn text(reply: &SingleReply) -> Result<Option<Cow<'_, [u8]>>, &'static str> {
+    let QueryReply::Value { value } = reply else { return Err(UNEXPECTED_REPLY) };
+    value.as_ref().map(|value| Value::text(&value.0).ok_or(WRONG_TYPE)).transpose()
+}
+
+/// Negative positions count from the end.
+fn part(text: &[u8], first: i64, last: i64) -> &[u8] {
+    if last < first && first < 0 {
+        return &[];
+    }
+    let index = |position: i64| {
+        let distance = usize::try_from(position.unsigned_abs()).unwrap_or(usize::MAX);
+        if position < 0 { text.len().saturating_sub(distance) } else { distance }
+    };
+    text.get(index(first)..index(last).saturating_add(1).min(text.len())).unwrap_or_default()
+}

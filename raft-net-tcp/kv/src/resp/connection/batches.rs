@@ -1,0 +1,168 @@
+//! Executes consecutive reads as one query, and consecutive writes as one transaction.
+
+use std::collections::VecDeque;
+
+use raft_kv::{
+    QUERIES_MAX, Query, QueryReply, RangePage, RangeQuery, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+};
+use tokio::task::yield_now;
+
+use super::{ConnectionClosed, RedisConnection};
+use crate::local::{Consistency, LocalError};
+use crate::resp::command::{ReadCommand, RedisCommand, UNEXPECTED_REPLY, WriteCommand, key_name};
+use crate::resp::glob::Glob;
+use crate::resp::reply_buffer::ReplyBuffer;
+use crate::resp::store::{error_reply, is_invalid, lacks_space};
+
+impl RedisConnection {
+    /// A response of limited size may answer only the first queries, so the others are sent again.
+    pub(super) async fn read(&mut self, first: ReadCommand) -> Result<(), ConnectionClosed> {
+        let mut reads = self.group_reads(first);
+        while let Some(first) = reads.front() {
+            let queries = reads.iter().flat_map(|read| &read.queries).collect();
+            let replies = match self.server.read(queries).await {
+                Ok(replies) => replies,
+                Err(error) => {
+                    reads.iter().for_each(|_| self.replies.error(&error_reply(&error)));
+                    break;
+                }
+            };
+            if replies.len() < first.queries.len() {
+                self.replies.error("ERR the values are too large for one reply: the limit is 1 MiB, read fewer keys");
+                reads.pop_front();
+                continue;
+            }
+            let mut rest = &replies[..];
+            while let Some(read) = reads.pop_front_if(|read| read.queries.len() <= rest.len()) {
+                let own = rest.split_off(..read.queries.len()).unwrap_or_default();
+                self.transaction.on_read(&read.queries, own);
+                if let (Some(pattern), [Query::Range(query)], [QueryReply::Range(slice)]) =
+                    (read.keys_pattern(), &read.queries[..], own)
+                {
+                    let listed = Box::pin(self.list_keys(pattern, (**query).clone(), (**slice).clone())).await;
+                    listed.unwrap_or_else(|error| self.replies.error(&error));
+                } else {
+                    read.reply(own, &mut self.server.cursors.borrow_mut(), &mut self.replies);
+                }
+                if read.is_slow() {
+                    yield_now().await;
+                }
+            }
+            if !reads.is_empty() {
+                drop(replies);
+                self.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn group_reads(&mut self, first: ReadCommand) -> VecDeque<ReadCommand> {
+        let mut count = first.weight();
+        let mut reads = VecDeque::from([first]);
+        // The parser repeats an error, so the next batch reports it.
+        while let Ok(Some(command)) = self.next_command() {
+            match command {
+                RedisCommand::Read(read) if count.saturating_add(read.weight()) <= QUERIES_MAX => {
+                    count = count.saturating_add(read.weight());
+                    reads.push_back(read);
+                }
+                other => {
+                    self.next_command = Some(other);
+                    break;
+                }
+            }
+        }
+        reads
+    }
+
+    /// Replies to `KEYS`, beginning with its first slice. Keeps only the matching names, and lets other tasks run (faults N5, P4).
+    async fn list_keys(&mut self, pattern: &[u8], mut query: RangeQuery, mut slice: RangePage) -> Result<(), String> {
+        let (glob, mut names, mut count) = (Glob::new(pattern), ReplyBuffer::default(), 0);
+        loop {
+            let mut page = RangePage::default();
+            let is_complete = query.add_slice(slice, &mut page);
+            for name in page.records.iter().map(|it| key_name(&it.key.canonical)).filter(|name| glob.matches(name)) {
+                names.bulk(name);
+                count += 1;
+            }
+            let bytes = names.unwritten().len();
+            if bytes > KEYS_BYTES_MAX {
+                return Err("ERR too many keys: the limit of the reply is 64 MiB, use SCAN".into());
+            } else if !self.socket.count_buffers(self.buffered_bytes() + bytes) {
+                return Err("TRYAGAIN the server has no memory for so many keys: retry, or use SCAN".into());
+            } else if is_complete {
+                self.replies.array(count);
+                self.replies.append(&names);
+                return Ok(());
+            }
+            yield_now().await;
+            slice = match self.server.store.query(&Query::Range(query.clone().into()), Consistency::Local).await {
+                Ok(QueryReply::Range(slice)) => *slice,
+                Ok(_) => return Err(UNEXPECTED_REPLY.into()),
+                Err(error) => return Err(error_reply(&error)),
+            };
+        }
+    }
+
+    pub(super) async fn write(&mut self, first: WriteCommand) {
+        let writes = self.group_writes(first);
+        if let Err(error) = self.apply_writes(&writes).await {
+            Box::pin(self.fail_writes(&writes, error)).await;
+        }
+    }
+
+    fn group_writes(&mut self, first: WriteCommand) -> Vec<WriteCommand> {
+        let (mut count, mut bytes) = (first.operations.len(), first.bytes());
+        let (can_be_grouped, mut writes) = (first.can_be_grouped(), vec![first]);
+        while can_be_grouped && let Ok(Some(command)) = self.next_command() {
+            match command {
+                RedisCommand::Write(write)
+                    if write.can_be_grouped()
+                        && count.saturating_add(write.operations.len()) <= TRANSACTION_OPERATIONS_MAX
+                        && bytes.saturating_add(write.bytes()) <= TRANSACTION_BYTES_MAX =>
+                {
+                    count = count.saturating_add(write.operations.len());
+                    bytes = bytes.saturating_add(write.bytes());
+                    writes.push(write);
+                }
+                other => {
+                    self.next_command = Some(other);
+                    break;
+                }
+            }
+        }
+        writes
+    }
+
+    async fn apply_writes(&mut self, writes: &[WriteCommand]) -> Result<(), LocalError> {
+        let outcomes = self.server.write(writes.iter().flat_map(|write| &write.operations).collect()).await?;
+        let mut rest = &outcomes[..];
+        for write in writes {
+            let own = rest.split_off(..write.operations.len()).unwrap_or_default();
+            self.transaction.on_write(&write.operations, own);
+            write.reply(own, &mut self.replies);
+        }
+        Ok(())
+    }
+
+    /// Repeats each half of a group that was refused for only some of its commands, or for their total work. A delete, for example,
+    /// needs no space (fault D17).
+    async fn fail_writes(&mut self, writes: &[WriteCommand], error: LocalError) {
+        let may_pass = is_invalid(&error) || lacks_space(&error) && !writes.iter().all(WriteCommand::may_grow);
+        if writes.len() > 1 && may_pass {
+            for half in writes.chunks(writes.len().div_ceil(2)) {
+                if let Err(error) = self.apply_writes(half).await {
+                    Box::pin(self.fail_writes(half, error)).await;
+                }
+            }
+            return;
+        }
+        let reply = error_reply(&error);
+        for write in writes {
+            self.transaction.on_write(&write.operations, &[]);
+            self.replies.error(&reply);
+        }
+    }
+}
+
+const KEYS_BYTES_MAX: usize = 64 << 20;

@@ -1,0 +1,106 @@
+//! Executes `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. [`RedisTransaction`] has their state.
+
+use raft_kv::{OperationOutcome, SingleOutcome, SingleQuery};
+use tokio::task::yield_now;
+
+use super::RedisConnection;
+use crate::local::Consistency;
+use crate::resp::command::{RedisCommand, UNEXPECTED_REPLY};
+use crate::resp::store::error_reply;
+use crate::resp::transaction::{RedisTransaction, TransactionCommand};
+
+impl RedisConnection {
+    pub(super) async fn control_transaction(&mut self, command: TransactionCommand) {
+        let result = match (command, self.transaction.is_open()) {
+            (TransactionCommand::Multi, false) => {
+                self.transaction.open();
+                Ok(())
+            }
+            (TransactionCommand::Exec, true) => {
+                return self.execute_transaction().await.unwrap_or_else(|error| self.replies.error(&error));
+            }
+            (TransactionCommand::Discard, true) | (TransactionCommand::Unwatch, false) => {
+                self.transaction = RedisTransaction::default();
+                Ok(())
+            }
+            (TransactionCommand::Watch(queries), false) => match self.watch(queries).await {
+                Ok(()) => Ok(()),
+                Err(error) => return self.transaction.refuse_watch(&error, &mut self.replies),
+            },
+            (TransactionCommand::RefusedWatch(error), _) => {
+                return self.transaction.refuse_watch(&error, &mut self.replies);
+            }
+            (TransactionCommand::RefusedExec(error), _) => {
+                self.transaction = RedisTransaction::default();
+                let reason = error.trim_start_matches("ERR ");
+                return self.replies.error(&format!("EXECABORT Transaction discarded because of: {reason}"));
+            }
+            (TransactionCommand::Exec, false) => Err("ERR EXEC without MULTI"),
+            (TransactionCommand::Discard, false) => Err("ERR DISCARD without MULTI"),
+            (TransactionCommand::Multi, true) => Err("ERR MULTI calls can not be nested"),
+            (TransactionCommand::Watch(_), true) => {
+                return self.transaction.refuse_watch("ERR WATCH inside MULTI is not allowed", &mut self.replies);
+            }
+            (command @ TransactionCommand::Unwatch, true) => {
+                return self.transaction.queue(RedisCommand::Transaction(command), &mut self.replies);
+            }
+        };
+        match result {
+            Ok(()) => self.replies.simple("OK"),
+            Err(error) => self.replies.error(error),
+        }
+    }
+
+    /// The status may be of a later state than the replies. The watch of the missing keys then begins there, which is still before the
+    /// client receives the reply.
+    async fn watch(&mut self, queries: Vec<SingleQuery>) -> Result<(), String> {
+        self.transaction.check_room(queries.len(), 0)?;
+        let replies = self.server.read(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
+        let status = self.server.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
+        Ok(self.transaction.watch(queries, replies, &status)?)
+    }
+
+    async fn execute_transaction(&mut self) -> Result<(), String> {
+        let mut transaction = core::mem::take(&mut self.transaction);
+        let results = match transaction.operations()? {
+            Some(operations) => {
+                let outcome = self.server.execute(operations, transaction.bytes()).await;
+                transaction.results(outcome.map_err(|error| error_reply(&error))?)
+            }
+            None => None,
+        };
+        let Some(results) = results else {
+            self.replies.null_array();
+            return Ok(());
+        };
+        self.replies.array(results.len());
+        for (command, outcomes) in results {
+            self.reply_to_queued(command, outcomes).await;
+        }
+        Ok(())
+    }
+
+    async fn reply_to_queued(&mut self, command: RedisCommand, outcomes: Vec<SingleOutcome>) {
+        match command {
+            RedisCommand::Write(write) => write.reply(&outcomes, &mut self.replies),
+            RedisCommand::Read(read) => {
+                let replies = outcomes.into_iter().filter_map(|outcome| match outcome {
+                    OperationOutcome::Read { reply, .. } => Some(reply),
+                    _ => None,
+                });
+                read.reply(&replies.collect::<Vec<_>>(), &mut self.server.cursors.borrow_mut(), &mut self.replies);
+                if read.is_slow() {
+                    yield_now().await;
+                }
+            }
+            RedisCommand::Server(spec, words) => {
+                self.execute_on_server(spec, &words).await;
+                yield_now().await;
+            }
+            RedisCommand::Invalid(error) => self.replies.error(&error),
+            // `UNWATCH`, which has no effect after the checks.
+            RedisCommand::Transaction(_) => self.replies.simple("OK"),
+            RedisCommand::Refused(_) | RedisCommand::Http => self.replies.error(UNEXPECTED_REPLY),
+        }
+    }
+}

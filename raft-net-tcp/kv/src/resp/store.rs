@@ -1,0 +1,146 @@
+//! The requests that the connections send to the store.
+
+use raft_core::{Bytes, Refusal};
+use raft_kv::{
+    KeyRange, Lifetime, Operation, OperationOutcome, Query, QueryReply, SingleOperation, SingleOutcome, SingleQuery,
+    SingleReply, StoreError, StoreStatus,
+};
+use raft_net_tcp::{Error, Rejection, ServerError};
+use serde::Serialize;
+
+use super::command::expiry::wall_clock;
+use super::command::{OneOrMore, keys};
+use super::server_commands::ServerInfo;
+use super::{RedisServer, transaction};
+use crate::local::{Consistency, LocalError};
+
+impl RedisServer {
+    pub(super) async fn info(&self) -> Result<ServerInfo, LocalError> {
+        let status = self.store.inbox.inspect(|server| server.status()).await?;
+        let size = self.store.query(&Query::Size, Consistency::Local).await;
+        let keys = if let Ok(QueryReply::Size { keys, .. }) = size { keys } else { 0 };
+        Ok(ServerInfo { status, keys, clients: self.open.len() })
+    }
+
+    pub(super) async fn write(
+        &self,
+        operations: OneOrMore<&SingleOperation>,
+    ) -> Result<Vec<SingleOutcome>, LocalError> {
+        let operation = match &operations[..] {
+            [one] => BorrowedOperation::Single(one),
+            operations => BorrowedOperation::Transaction(Operation::Transaction { operations }),
+        };
+        let bytes = operations.iter().map(|operation| operation.bytes().saturating_add(OPERATION_BYTES)).sum();
+        self.store.write(&operation, bytes).await.map(OperationOutcome::into_singles)
+    }
+
+    /// Deletes the keys with as many commands as the limit on their work requires (fault P6). Returns the reply to an error.
+    pub(super) async fn delete_all(&self) -> Result<(), String> {
+        let operation: Operation = Operation::DeleteRange { keys: keys::all(), may_be_partial: true };
+        let mut has_deleted = false;
+        loop {
+            match self.store.write(&operation, OPERATION_BYTES).await {
+                Ok(OperationOutcome::DeletedRange { more: true, .. }) => has_deleted = true,
+                Ok(_) => return Ok(()),
+                Err(error) if has_deleted => return Err(format!("UNKNOWN only some keys were deleted, then: {error}")),
+                Err(error) => return Err(error_reply(&error)),
+            }
+        }
+    }
+
+    /// A transaction that only reads is a query, so that it does not enter the log (fault P6).
+    pub(super) async fn execute(
+        &self,
+        operations: Vec<SingleOperation>,
+        bytes: usize,
+    ) -> Result<OperationOutcome, LocalError> {
+        let Some(queries) = transaction::only_queries(&operations) else {
+            let operation: Operation = Operation::Transaction { operations };
+            return self.store.write(&operation, bytes).await;
+        };
+        let replies = if queries.is_empty() { Vec::new() } else { self.read(queries).await? };
+        Ok(transaction::outcome_of_reads(&operations, replies))
+    }
+
+    /// Returns at least one reply, and as many more as fit into a response. All are from the same state.
+    ///
+    /// A key expires with the first entry after its deadline, which may be a tick away. If the wall clock shows that a key is overdue,
+    /// an empty write makes the leader check that at once. So the clock of this server never decides that a key has expired.
+    pub(super) async fn read(&self, queries: OneOrMore<&SingleQuery>) -> Result<Vec<SingleReply>, LocalError> {
+        let replies = self.store.several(&queries, Consistency::Linearizable).await?;
+        let status = self.store.status(Consistency::Local).await?;
+        if !status.next_deadline.is_some_and(|deadline| is_overdue(deadline, &status)) {
+            return Ok(replies);
+        }
+        let answered = queries.get(..replies.len()).unwrap_or_default();
+        Ok(Box::pin(self.read_after_expiry(answered, &status)).await.unwrap_or(replies))
+    }
+
+    /// Returns `None` if the queries concern no overdue key. After an error, the first replies are still linearizable.
+    async fn read_after_expiry(&self, queries: &[&SingleQuery], status: &StoreStatus) -> Option<Vec<SingleReply>> {
+        let keys = queries.iter().filter(|query| !matches!(query, Query::Status)).map(|query| match query {
+            Query::Get { key } | Query::Written { key } => Some(&key[..]),
+            Query::Range(range) => range.keys.single(),
+            _ => None,
+        });
+        // A query of many keys is assumed to include the overdue one.
+        let records: Option<Vec<_>> = keys.map(|key| Some(keys::names_in(KeyRange::key(key?), 1))).collect();
+        if let Some(records) = records {
+            let replies = self.store.several(&Vec::from_iter(&records), Consistency::Local).await.ok()?;
+            let pages =
+                replies.iter().filter_map(|it| if let QueryReply::Range(page) = it { Some(page) } else { None });
+            pages.flat_map(|page| &page.records).find(|record| {
+                matches!(record.meta.lifetime, Lifetime::Until { deadline, .. } if is_overdue(deadline, status))
+            })?;
+        }
+        self.write(OneOrMore::new()).await.ok()?;
+        self.store.several(queries, Consistency::Local).await.ok()
+    }
+}
+
+fn is_overdue(deadline: std::time::Duration, status: &StoreStatus) -> bool {
+    status.remaining(deadline, wall_clock()).is_zero()
+}
+
+/// The first word is a code that clients act on, see `docs/OPERATIONS.md`.
+pub(super) fn error_reply(error: &LocalError) -> String {
+    let code = match error {
+        LocalError::Server(Error::OutcomeUnknown | Error::ReplyLost) => "UNKNOWN",
+        LocalError::Store(StoreError::Compacted { .. }) => {
+            return "TRYAGAIN too much was written while the keys were read: retry, or use SCAN".into();
+        }
+        _ if matches!(refusal(error), Some(Refusal::QuotaExceeded { .. })) => "OOM",
+        LocalError::Server(Error::Stopped(ServerError::Halted(_))) => "ERR",
+        _ if is_invalid(error) => "ERR",
+        _ => "TRYAGAIN",
+    };
+    format!("{code} {error}")
+}
+
+/// Whether nothing was applied, because of an operation in the request.
+pub(super) fn is_invalid(error: &LocalError) -> bool {
+    use Refusal::{InactiveVersion, TooLarge, TooMuchWork, Undecodable};
+    use Rejection::{Invalid, Panicked};
+    matches!(error, LocalError::Store(_) | LocalError::Server(Error::NotApplied(Invalid { .. } | Panicked { .. })))
+        || matches!(refusal(error), Some(TooLarge { .. } | TooMuchWork | Undecodable | InactiveVersion { .. }))
+}
+
+/// Whether a write was refused because a disk or the quota is full.
+pub(super) fn lacks_space(error: &LocalError) -> bool {
+    matches!(refusal(error), Some(Refusal::DiskFull | Refusal::QuotaExceeded { .. }))
+}
+
+const fn refusal(error: &LocalError) -> Option<&Refusal> {
+    if let LocalError::Server(Error::NotApplied(Rejection::Refused(refusal))) = error { Some(refusal) } else { None }
+}
+
+/// The encoding of an operation needs about this many bytes besides its key and its value.
+const OPERATION_BYTES: usize = 48;
+
+/// Has the encoding of an [`Operation`].
+#[derive(Serialize)]
+#[serde(untagged)]
+enum BorrowedOperation<'a> {
+    Single(&'a SingleOperation),
+    Transaction(Operation<Bytes, &'a [&'a SingleOperation]>),
+}
