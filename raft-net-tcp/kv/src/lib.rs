@@ -4,7 +4,7 @@
 //! * [`spawn`] starts a server with all of them.
 //! * [`KvClient`] reads, writes and [watches](Watch) keys, holds [locks](Lock), and verifies the history of the cluster.
 //! * [`serve_watches_and_proofs`] lets a server answer these watches and verifications.
-//! * [`serve_redis`] opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
+//! * `serve_redis` (feature `redis`) opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault N7". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -23,6 +23,7 @@ mod local;
 mod long_poll;
 #[allow(missing_docs, reason = "its types are private without the feature `internals`")]
 mod proofs;
+#[cfg(feature = "redis")]
 mod resp;
 mod server;
 mod watchers;
@@ -30,5 +31,6 @@ mod watchers;
 pub use client::{KeptLease, KeyHistory, KvClient, Lock, ScanPage, TransactionOutcome, VerifiedHead, Watch};
 pub use error::{HistoryError, KvError, RewrittenHistory};
 pub use extension::serve_watches_and_proofs;
+#[cfg(feature = "redis")]
 pub use resp::serve_redis;
 pub use server::spawn;

@@ -5,13 +5,15 @@ use std::net::SocketAddr;
 use raft_kv::KvMachine;
 use raft_net_tcp::{Inbox, Options, Raft, Raw, ServerError, Tcp};
 
+use crate::extension;
 use crate::history_limit::limit_history;
 use crate::local::LocalStore;
-use crate::{extension, serve_redis};
+#[cfg(feature = "redis")]
+use crate::serve_redis;
 
 /// Starts a server with the block log that [serves watches and proofs](crate::serve_watches_and_proofs), and returns at once, as
-/// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does. With `redis_port`, it also [serves Redis clients](serve_redis) on
-/// that port of its own IP address.
+/// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does. With `redis_port`, it also serves Redis clients on
+/// that port of its own IP address, which needs the feature `redis`.
 pub fn spawn(
     mut options: Options,
     redis_port: Option<u16>,
@@ -33,4 +35,9 @@ pub fn spawn(
         Ok(transport)
     };
     Ok((Raft::builder(options.raft).storage(options.files).transport(transport).spawn(Raw::default())?, tcp))
+}
+
+#[cfg(not(feature = "redis"))]
+fn serve_redis(_: &Tcp, _: &Inbox, _: SocketAddr, _: Option<&str>) -> Result<(), &'static str> {
+    Err("this server was built without a port for Redis clients: enable the feature `redis` of raft-net-kv")
 }
