@@ -29,7 +29,8 @@ fn random_commands_get_the_replies_of_redis() {
     let _redis = Process::start(redis.current_dir(cluster.dir.path()));
     wait_until("Redis to listen", || TcpStream::connect(("127.0.0.1", ports[1])).is_ok());
 
-    let config = Config { failure_persistence: None, max_shrink_time: 30_000, ..Config::default() };
+    let cases = std::env::var("PROPTEST_CASES").map_or(100, |cases| cases.parse().unwrap());
+    let config = Config { cases, failure_persistence: None, max_shrink_time: 30_000, ..Config::default() };
     let pipelines = vec((0..3_usize, pipeline()), 1..25);
     let result = TestRunner::new(config).run(&pipelines, |pipelines| {
         let mut clients = [(); 3].map(|()| ClientPair::new(ports));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use redis::{Connection, Value, cmd, pipe};
+use redis::{Connection, Pipeline, Value, cmd, pipe};
 
 use crate::redis_clients::{cluster, connect};
 use crate::support::{Cluster, run_program, wait_for, wait_until};
@@ -15,6 +15,13 @@ fn single_server() -> (Cluster, Connection) {
     cluster.start_all();
     let connection = connect(cluster.redis_port(1)).unwrap();
     (cluster, connection)
+}
+
+/// An atomic pipeline would hide the text of the error.
+fn error_of_exec(commands: &Pipeline, connection: &mut Connection) -> String {
+    cmd("MULTI").exec(connection).unwrap();
+    commands.exec(connection).unwrap();
+    cmd("EXEC").exec(connection).unwrap_err().to_string()
 }
 
 #[test]
@@ -78,7 +85,7 @@ fn p6_keys_and_flushdb_work_on_more_keys_than_one_command_may_touch() {
     let picked: BTreeSet<String> = (0..20).map(|_| cmd("RANDOMKEY").query(&mut redis).unwrap()).collect();
     assert!(picked.len() == 20 && picked.iter().all(|name| names.contains(name)), "{picked:?}");
     for (command, expected) in [(cmd("KEYS").arg("*"), "outside of MULTI"), (&mut cmd("FLUSHDB"), "25,000 keys")] {
-        let error = pipe().atomic().add_command(command.clone()).exec(&mut redis).unwrap_err().to_string();
+        let error = error_of_exec(pipe().add_command(command.clone()), &mut redis);
         assert!(error.contains(expected), "{error}");
     }
     assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(36_001));
@@ -103,7 +110,7 @@ fn n5_a_command_beyond_a_limit_gets_an_error_and_the_connection_stays_open() {
         let error = command.exec(&mut redis).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
-    let refused = pipe().atomic().del("k").exec(&mut redis).unwrap_err().to_string();
+    let refused = error_of_exec(pipe().del("k"), &mut redis);
     assert!(refused.contains("WATCH has failed"), "{refused}");
     assert!(cmd("GET").arg("k").query::<Vec<u8>>(&mut redis).unwrap() == largest);
 }
@@ -115,7 +122,7 @@ fn p6_pipelined_writes_succeed_although_they_are_too_much_work_together() {
     let mut appends = pipe();
     (0..10).for_each(|_| _ = appends.append("k", "x"));
     assert_eq!(appends.query(&mut redis), Ok(Vec::from_iter((1..=10).map(|added| (1 << 20) + added))));
-    let refused = appends.atomic().exec(&mut redis).unwrap_err().to_string();
+    let refused = error_of_exec(&appends, &mut redis);
     assert!(refused.contains("too much data"), "{refused}");
     assert_eq!(cmd("STRLEN").arg("k").query(&mut redis), Ok((1 << 20) + 10));
 }

@@ -4,7 +4,6 @@ use raft_kv::{OperationOutcome, SingleOutcome, SingleQuery};
 use tokio::task::yield_now;
 
 use super::RedisConnection;
-use crate::local::Consistency;
 use crate::resp::command::{RedisCommand, UNEXPECTED_REPLY};
 use crate::resp::store::error_reply;
 use crate::resp::transaction::{RedisTransaction, TransactionCommand};
@@ -56,7 +55,7 @@ impl RedisConnection {
     async fn watch(&mut self, queries: Vec<SingleQuery>) -> Result<(), String> {
         self.transaction.check_room(queries.len(), 0)?;
         let replies = self.server.read(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
-        let status = self.server.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
+        let status = self.server.status_with_version().await.map_err(|error| error_reply(&error))?;
         Ok(self.transaction.watch(queries, replies, &status)?)
     }
 
