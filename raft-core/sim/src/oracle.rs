@@ -25,7 +25,7 @@
 //! | 18 | one history | A message from another history changes no server with data. An empty server that has reached one with data creates no cluster. |
 //! | 19 | acknowledged writes stay | An acknowledged write remains on every disk that had it, until the operator erases the disk. |
 //! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. A fenced command applies only in its term. |
-//! | 21 | log time | An entry has the same time and version on all servers. Log time never goes back, and never advances faster than the fastest clock. When all faults have ended, timers fire. |
+//! | 21 | log time | An entry has the same time and version on all servers. Log time never goes back, and never advances faster than the fastest clock of a leader. When all faults have ended, timers fire. |
 //! | 22 | versions | A leader activates a version only if all members have run a release that supports it. Until then, no server stops because of its release. |
 //! | 23 | readiness | A ready server has applied everything that was committed before it started. When all faults have ended, all members become ready. |
 //!

@@ -13,7 +13,7 @@ pub use typed::TypedWorkload;
 /// A response may never arrive, because the network delays, duplicates and loses messages.
 pub trait Workload {
     /// Whether the checks allow for writes that an operator discards. Otherwise the simulation skips wiped majorities,
-    /// forced recoveries and restores. Such a workload must send no commands that are fenced or need an upgrade.
+    /// forced recoveries and restores. It also skips them during an upgrade. Such a workload must send no fenced commands.
     const SURVIVES_RECOVERY: bool = false;
 
     /// Wakes a client: at the beginning of the run, and at each time in [`ClientContext::wake_at`].
@@ -46,7 +46,8 @@ pub trait Workload {
     }
 
     /// The operator has begun a new history with this state, which may lack acknowledged writes. All calls and responses
-    /// on the network are lost. The commands after entry `snapshot` will be reported as [`applied`](Self::applied) again.
+    /// on the network are lost. The commands after entry `snapshot` will be reported as [`applied`](Self::applied) again, and so
+    /// will their times. `state` has applied these commands, but without timers and migrations.
     fn recovered(&mut self, now: Time, snapshot: LogIndex, state: &impl StateMachine) {
         let _ = (now, snapshot, state);
     }

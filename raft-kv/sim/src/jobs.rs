@@ -1,4 +1,4 @@
-//! A job queue with what the key-value machine lacks: timers, two releases, and a state on disk.
+//! A job queue on the typed API: with timers, two releases, and a state in memory or on disk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};

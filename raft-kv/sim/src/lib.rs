@@ -13,7 +13,8 @@
 //!
 //! * [`SimDisk`], a [`Disk`](raft_kv::Disk) in memory with every fault of a real one.
 //! * [`KvWorkload`], the clients of the key-value machine, with a [`model`] to check their histories.
-//! * The command `raft-sim`, which runs many seeds or replays one. [Some seeds](draw_plan) run a job queue instead.
+//! * The command `raft-sim`, which runs many seeds or replays one. [Some seeds](draw_plan) have clients with watches,
+//!   leases and locks, and some run a job queue instead.
 //!
 //! To test a change of the configuration, replace a part of the simulation:
 //!
@@ -31,13 +32,16 @@
 //! assert_eq!(report.failure, None);
 //! ```
 
+mod coordination;
 mod disk;
 mod jobs;
 mod kv_workload;
 pub mod model;
+mod release;
 mod simulation;
 
 pub use disk::SimDisk;
 pub use kv_workload::KvWorkload;
 pub use raft_core_sim::*;
+pub use release::KvRelease;
 pub use simulation::{KvSimulation, draw_plan, kv_simulation, open_block_log, run_plan};

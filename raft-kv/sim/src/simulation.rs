@@ -3,10 +3,11 @@ use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, StorageConfig};
 use raft_kv::{BlockLog, ClusterId, KvMachine, LogOptions, Value};
 
-use crate::{KvWorkload, SimDisk, jobs};
+use crate::coordination::CoordinationWorkload;
+use crate::{KvRelease, KvWorkload, SimDisk, jobs};
 
 /// A simulation of the key-value machine on its block log.
-pub type KvSimulation = Simulation<KvMachine, BlockLog<SimDisk>, KvWorkload>;
+pub type KvSimulation = Simulation<KvRelease, BlockLog<SimDisk>, KvWorkload>;
 
 /// Creates a simulation of the key-value store.
 ///
@@ -16,15 +17,23 @@ pub type KvSimulation = Simulation<KvMachine, BlockLog<SimDisk>, KvWorkload>;
 /// ```
 #[must_use]
 pub fn kv_simulation() -> KvSimulation {
-    let machine = || KvMachine::new(SESSIONS, Value::same_literal);
-    Simulation::new(machine, |plan| KvWorkload::new(plan.seed, plan.shape.clients)).storage(open_block_log)
+    Simulation::new(|| KvRelease::new(machine()), |plan| KvWorkload::new(plan.seed, plan.shape.clients))
+        .storage(open_block_log)
 }
 
-/// Draws the plan of a seed, as the command `raft-sim` does. Seeds that end in 4 or 9 run a job queue with timers and a rolling
-/// upgrade: the former in memory, the latter on disk. All others run the key-value store.
+/// Draws the plan of a seed, as the command `raft-sim` does. Its last digit selects the application:
+///
+/// | digit | application |
+/// |---|---|
+/// | 2, 7 | the key-value store, with clients that use transactions, ranges, watches, leases and locks |
+/// | 3 | the same, during a rolling upgrade from version 1 |
+/// | 4, 9 | a job queue with timers and a rolling upgrade: the former in memory, the latter on disk |
+/// | others | the key-value store, with the sessions of [`KvWorkload`] |
 #[must_use]
 pub fn draw_plan(seed: u64) -> RunPlan {
     let (mut plan, application) = match seed % 10 {
+        2 | 7 => (RunPlan::draw(seed), COORDINATION),
+        3 => (upgraded_coordination().plan(seed), UPGRADED_COORDINATION),
         4 => (jobs::in_memory().plan(seed), JOBS_IN_MEMORY),
         9 => (jobs::on_disk().plan(seed), JOBS_ON_DISK),
         _ => return RunPlan::draw(seed),
@@ -37,6 +46,8 @@ pub fn draw_plan(seed: u64) -> RunPlan {
 #[must_use]
 pub fn run_plan(plan: RunPlan, with_trace: bool) -> Report {
     match plan.shape.application.as_deref() {
+        Some(COORDINATION) => coordination().run_plan(plan, with_trace),
+        Some(UPGRADED_COORDINATION) => upgraded_coordination().run_plan(plan, with_trace),
         Some(JOBS_IN_MEMORY) => jobs::in_memory().storage(open_block_log).run_plan(plan, with_trace),
         Some(JOBS_ON_DISK) => jobs::on_disk().storage(open_block_log).run_plan(plan, with_trace),
         _ => kv_simulation().run_plan(plan, with_trace),
@@ -53,6 +64,22 @@ pub fn open_block_log(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<
     BlockLog::open_or_create(disk, CLUSTER, configuration.clone(), *incarnation, options)
         .map_err(|error| error.to_string())
 }
+
+fn coordination() -> Simulation<KvRelease, BlockLog<SimDisk>, CoordinationWorkload> {
+    kv_simulation().workload(CoordinationWorkload::new)
+}
+
+fn upgraded_coordination() -> Simulation<KvRelease, BlockLog<SimDisk>, CoordinationWorkload> {
+    coordination().old_release(|| KvRelease::old(machine()))
+}
+
+fn machine() -> KvMachine {
+    KvMachine::new(SESSIONS, Value::same_literal)
+}
+
+const COORDINATION: &str = "coordination";
+
+const UPGRADED_COORDINATION: &str = "coordination with an upgrade";
 
 const JOBS_IN_MEMORY: &str = "jobs in memory";
 

@@ -1,7 +1,8 @@
 //! Invariant 21: log time is the same on all servers, never goes back, and is never early.
 //!
-//! The *fastest clock* is an imaginary one, which at each moment runs as fast as the fastest monotonic clock of any server. If a
-//! command sets a timer, at least its duration must pass on that clock between the submission and the entry that fires it.
+//! The *fastest clock* is an imaginary one, which at each moment runs as fast as the fastest monotonic clock of any leader. If a
+//! command sets a timer, at least its duration must pass on that clock between the submission and the entry that fires it. The clock
+//! stands still while no server leads, so a failover must not shorten a timer.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{StateMachine, Storage};
+use raft_core::{RoleName, StateMachine, Storage};
 use rand::RngExt;
 
 use super::World;
@@ -36,7 +36,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let passed = Duration::from_nanos(micros.saturating_mul(server.clock.into()));
             server.clocks.monotonic += passed;
             server.clocks.unix += passed;
-            longest = longest.max(passed);
+            if server.replica().is_some_and(|replica| replica.node().role() == RoleName::Leader) {
+                longest = longest.max(passed);
+            }
         }
         self.fastest_clock += longest;
     }

@@ -46,8 +46,10 @@ struct Backup {
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     /// Returns `false` if the fault is skipped.
     pub(super) fn begin_disaster(&mut self, survivor: NodeId, fault: &InjectedFault) -> Result<bool, Failure> {
-        // The log of a database has no snapshot for a backup.
-        let may_recover = W::SURVIVES_RECOVERY && (self.simulation.machine)().durable().is_none();
+        // The log of a database has no snapshot for a backup. The checks of an upgrade assume that the version never goes back.
+        let may_recover = W::SURVIVES_RECOVERY
+            && self.simulation.old_machine.is_none()
+            && (self.simulation.machine)().durable().is_none();
         let is_quiet = may_recover && self.disaster.is_none() && self.servers.iter().all(|other| !other.is_lost);
         let Some(replica) = self.servers.get(survivor).and_then(|server| server.replica()).filter(|_| is_quiet) else {
             return Ok(false);

@@ -38,7 +38,7 @@ fn plans() -> Vec<PathBuf> {
 
 #[test]
 fn equal_plans_give_equal_runs() {
-    for seed in [1, 4, 9] {
+    for seed in [1, 2, 4, 9] {
         let plan = short(seed);
         let (first, second) = (run_plan(plan.clone(), true), run_plan(plan, false));
         assert_eq!(first.fingerprint, second.fingerprint, "seed {seed}: recording a trace changes the run");

@@ -2,6 +2,7 @@
 //! also checks that the situation really occurred, so that it cannot pass by accident.
 
 mod applications;
+mod coordination;
 mod disks;
 mod narrow_links;
 mod processes;
@@ -11,11 +12,10 @@ mod states;
 mod watching;
 
 use raft_core::{NodeId, RoleName, Term};
-use raft_kv::KvMachine;
 use raft_sim::plan::{FaultTarget, RunPlan};
-use raft_sim::{Report, SimDisk, Simulation, Time, TraceEntry, TraceEvent, Workload, kv_simulation};
+use raft_sim::{KvRelease, Report, SimDisk, Simulation, Time, TraceEntry, TraceEvent, Workload, kv_simulation};
 
-type SimulationWith<W> = Simulation<KvMachine, raft_kv::BlockLog<SimDisk>, W>;
+type SimulationWith<W> = Simulation<KvRelease, raft_kv::BlockLog<SimDisk>, W>;
 
 /// A small cluster: elections take 0.2 to 0.4 s, links and disks about a millisecond. Clients are busy for ten seconds.
 fn world(voters: u32) -> RunPlan {
@@ -48,6 +48,11 @@ fn run_in(simulation: &SimulationWith<impl Workload>, plan: RunPlan) -> Observed
 /// Like [`run`], but the target of a fault need not exist.
 fn run_whatever_happens(simulation: &SimulationWith<impl Workload>, plan: RunPlan) -> ObservedRun {
     observe(simulation.run_plan(plan, true))
+}
+
+fn run_application(application: &str, mut plan: RunPlan) -> ObservedRun {
+    plan.shape.application = Some(application.into());
+    observe(raft_sim::run_plan(plan, true))
 }
 
 fn observe(report: Report) -> ObservedRun {

@@ -616,6 +616,30 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A deleted key still exists: the history of the clients is not linearizable.")
             .in_file("raft-kv/src/machine/operations.rs")
             .replace("existed: self.store.remove(key.canonical.into())", "existed: self.store.get(key.canonical).is_some()"),
+        SeededBug::new("RollbackKeepsWrites", "I14")
+            .effect("A transaction that fails keeps its earlier writes: it is not atomic.")
+            .in_file("raft-kv/src/machine/operations.rs")
+            .replace("self.store.roll_back();", "if self.sessions > 0 { self.store.roll_back(); }"),
+        SeededBug::new("RevisionPerChange", "I14")
+            .effect("Each deleted key has a revision of its own: the keys of a lease do not disappear together.")
+            .in_file("raft-kv/src/machine/store.rs")
+            .replace("for_each(|canonical| _ = self.remove(canonical));", "for_each(|canonical| { self.remove(canonical); self.commit(0); });"),
+        SeededBug::new("WatcherSkipsLostEvents", "I14")
+            .effect("A watcher that is just behind the history gets no error: it misses the events of one revision.")
+            .in_file("raft-kv/src/machine/ranges.rs")
+            .replace("from.max(1) <= self.revisions.removed", "from.max(1) < self.revisions.removed"),
+        SeededBug::new("PageSkipsRevision", "I14")
+            .effect("A full page of events continues one revision too late: the watcher has a gap.")
+            .in_file("raft-kv/src/machine/ranges.rs")
+            .replace("page.next = change.revision;", "page.next = change.revision + 1;"),
+        SeededBug::new("SlicesOfTwoRevisions", "I14")
+            .effect("Each slice of a range reads the current revision: the result is no state that has ever existed.")
+            .in_file("raft-kv/src/command/range.rs")
+            .replace("self.revision.or(Some(revision))", "self.revision"),
+        SeededBug::new("RestoreForgetsLinks", "I14")
+            .effect("A restored key has no link to its last change: only that server reads earlier revisions wrongly.")
+            .in_file("raft-kv/src/machine/snapshot.rs")
+            .replace("let last_change = store.history.end();", "let last_change = 0;"),
         SeededBug::new("CommitNotAnnounced", "I17")
             .effect("A heartbeat carries no commit index: without further writes, followers never apply the last entries.")
             .in_file("raft-core/src/node/output.rs")
@@ -631,6 +655,22 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader measures log time on its wall clock: when that jumps, timers fire early.")
             .in_file("raft-core/src/replica/timers.rs")
             .replace("get_or_insert(monotonic);", "get_or_insert(unix);\n            let monotonic = unix.max(monotonic.min(unix));"),
+        SeededBug::new("ElectionCountsAsTime", "I21")
+            .effect("Log time includes a part of the time without a leader: a failover shortens each lease.")
+            .in_file("raft-core/src/replica/timers.rs")
+            .replace("get_or_insert(monotonic);", "get_or_insert(monotonic.saturating_sub(Duration::from_millis(50)));"),
+        SeededBug::new("LeaseExpiresEarly", "I21")
+            .effect("A lease expires 100 ms before its deadline: two clients may hold the same lock.")
+            .in_file("raft-kv/src/machine/store.rs")
+            .replace("due_lease(time.now)", "due_lease(time.now + std::time::Duration::from_millis(100))"),
+        SeededBug::new("OldDeadlineStays", "I21")
+            .effect("A key keeps its old timer when it is overwritten: a permanent value expires.")
+            .in_file("raft-kv/src/machine/store.rs")
+            .replace("self.account(&canonical, before.as_ref(), Some(&after.stored));", "self.account(&canonical, before.as_ref(), Some(&after.stored));\n        before.iter().for_each(|old| self.timers.add_key(&canonical, old.stored.meta.lifetime));"),
+        SeededBug::new("LeaseHasNoTimer", "I21")
+            .effect("The store reports only the deadlines of keys: in an idle cluster a lease never expires.")
+            .in_file("raft-kv/src/machine/timers.rs")
+            .replace("lease.into_iter().chain(key).min()", "lease.and(key).or(key)"),
         SeededBug::new("TimerWaitsForCommand", "I21")
             .effect("A leader appends no entry for a timer: in an idle cluster it never fires.")
             .in_file("raft-core/src/replica/writes.rs")

@@ -1,17 +1,11 @@
-//! The job queue: rolling upgrades, and a state on disk.
+//! Rolling upgrades, and a state on disk.
 
 use raft_core::ClusterRequest;
 use raft_sim::plan::InjectedFault;
-use raft_sim::run_plan;
 
 use super::*;
 
 const DOWN: Time = Time::millis(100);
-
-fn run_jobs(application: &str, mut plan: RunPlan) -> ObservedRun {
-    plan.shape.application = Some(application.into());
-    observe(run_plan(plan, true))
-}
 
 #[test]
 fn v2_a_version_is_activated_only_after_the_last_upgrade_and_a_rollback_works_until_then() {
@@ -28,19 +22,22 @@ fn v2_a_version_is_activated_only_after_the_last_upgrade_and_a_rollback_works_un
         activate,
     ];
     let plan = faults.into_iter().zip(1..).fold(world(3), |plan, (fault, at)| plan.with(Time::secs(at), fault));
-    for application in ["jobs in memory", "jobs on disk"] {
-        let observed = run_jobs(application, plan.clone());
+    for application in ["jobs in memory", "jobs on disk", "coordination with an upgrade"] {
+        let observed = run_application(application, plan.clone());
         assert_eq!(observed.report.faults.values().sum::<u64>(), 8, "{:?}", observed.report.faults);
         assert!(!observed.notices(NodeId(1), "SnapshotInstalled").is_empty());
         let activations: Vec<_> = (1..=3).flat_map(|id| observed.notices(NodeId(id), "activates version 2")).collect();
         assert!(matches!(activations[..], [(at, _)] if at > Time::secs(7)), "{activations:?}");
+        if application.starts_with("coordination") {
+            assert!(observed.client_events("NoRevisions") > 0 && observed.client_events("success: revision") > 0);
+        }
     }
 }
 
 #[test]
 fn s12_an_io_error_halts_one_server_which_then_continues_from_its_database() {
     let plan = compacting(world(3)).with(Time::secs(3), InjectedFault::FailedDatabase { target: server(2), calls: 1 });
-    let observed = run_jobs("jobs on disk", plan);
+    let observed = run_application("jobs on disk", plan);
     assert_eq!([1, 2, 3].map(|id| observed.when(halted(NodeId(id))).len()), [0, 1, 0]);
     assert!(observed.commits_between(NodeId(2), Time::secs(5), Time::secs(9)) > 0);
 }

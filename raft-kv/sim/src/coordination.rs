@@ -1,0 +1,175 @@
+//! Simulated clients that coordinate through the store: with transactions, ranges, watches, leases, expiry and a lock.
+//!
+//! They write without sessions, like the etcd and Redis ports. So a call that the network duplicates is applied twice, and possibly late.
+//!
+//! | file | check |
+//! |---|---|
+//! | `reference.rs` | A naive store applies the log too. Each command has its reply there. So revisions grow by one, transactions are atomic, and all keys of a lease go in one revision. |
+//! | `reads.rs` | A range equals the state that the events give for its revision. A watcher receives exactly the events of its keys. A revision is reported as compacted only if it may be. |
+//! | `promises.rs` | No lease or key expires before its time has passed since the request was sent. Fencing tokens increase, and lock holders do not overlap. |
+//! | `client.rs` | Revisions agree with the order in real time. A counter loses no increment. At the end, all leases and keys expire without further commands, and each watcher catches up. |
+//!
+//! The simulator itself checks that time without a leader does not count, so that a failover revokes no lease (invariant 21).
+
+mod client;
+mod mix;
+mod promises;
+mod reads;
+mod reference;
+mod replies;
+
+use bytes::Bytes;
+use raft_core::{LogIndex, LogTime, NodeId, Outcome, Position, StateMachine};
+use raft_core_sim::plan::RunPlan;
+use raft_core_sim::{ClientContext, Time, Workload, rng};
+
+use client::{Coordinator, CoordinatorStep};
+use mix::TaskMix;
+use promises::{FastestClock, Promises};
+use reference::ReferenceStore;
+
+#[derive(Debug)]
+pub(crate) struct CoordinationWorkload {
+    clients: Vec<Coordinator>,
+    shared: Observations,
+    /// The inputs of the reference store, from which it is rebuilt after a forced recovery.
+    log: Vec<(LogIndex, LogInput)>,
+    /// The last command in `log`.
+    last_command: Option<(LogIndex, u32)>,
+}
+
+/// The state that all clients share.
+#[derive(Debug)]
+struct Observations {
+    mix: TaskMix,
+    store: ReferenceStore,
+    clock: FastestClock,
+    promises: Promises,
+    /// The highest revision that a client has received.
+    revision: u64,
+    is_finishing: bool,
+    completed: u64,
+    /// The clients stop after it, so it is their last event in the trace.
+    error: Option<String>,
+}
+
+#[derive(Debug)]
+enum LogInput {
+    Time { time: LogTime, migrates: bool },
+    Command { command: Bytes, reply: Bytes },
+}
+
+impl CoordinationWorkload {
+    pub(crate) fn new(plan: &RunPlan) -> Self {
+        let shared = Observations {
+            mix: TaskMix::draw(&mut rng(plan.seed, "coordination")),
+            store: ReferenceStore::new(),
+            clock: FastestClock::of(plan),
+            promises: Promises::default(),
+            revision: 1,
+            is_finishing: false,
+            completed: 0,
+            error: None,
+        };
+        let clients = (0..plan.shape.clients).map(|_| Coordinator::new()).collect();
+        Self { clients, shared, log: Vec::new(), last_command: None }
+    }
+
+    fn follow(&mut self, index: LogIndex, input: LogInput) {
+        match &input {
+            LogInput::Time { time, migrates } => self.shared.store.advance(index, *time, *migrates),
+            LogInput::Command { command, reply } => {
+                if let Err(what) = self.shared.store.apply(command, reply) {
+                    self.shared.error.get_or_insert(format!("entry {index}: {what}"));
+                }
+            }
+        }
+        self.log.push((index, input));
+    }
+
+    fn step(
+        &mut self,
+        number: u32,
+        io: &mut ClientContext<'_>,
+        act: impl FnOnce(&mut CoordinatorStep<'_, '_>) -> Result<(), String>,
+    ) {
+        let client = (number as usize).checked_sub(1).and_then(|index| self.clients.get_mut(index));
+        let Some(client) = client.filter(|_| self.shared.error.is_none()) else { return };
+        let mut step = CoordinatorStep { client, shared: &mut self.shared, io };
+        match act(&mut step) {
+            Ok(()) => step.continue_work(),
+            Err(what) => {
+                io.record(|| what.clone());
+                self.shared.error = Some(format!("client {number} at {}: {what}", io.now));
+            }
+        }
+    }
+}
+
+impl Workload for CoordinationWorkload {
+    const SURVIVES_RECOVERY: bool = true;
+
+    fn wake(&mut self, client: u32, io: &mut ClientContext<'_>) {
+        self.step(client, io, |_| Ok(()));
+    }
+
+    fn receive_response(
+        &mut self,
+        client: u32,
+        server: NodeId,
+        call: u64,
+        outcome: Outcome,
+        io: &mut ClientContext<'_>,
+    ) {
+        self.step(client, io, |step| step.receive(server, call, outcome));
+    }
+
+    fn advanced(&mut self, index: LogIndex, time: LogTime, migrated_to: Option<u32>) {
+        self.follow(index, LogInput::Time { time, migrates: migrated_to.is_some() });
+    }
+
+    /// The simulator compares the replies of the other servers with that of the first.
+    fn applied(&mut self, _: NodeId, at: &Position, command: &[u8], reply: &[u8]) -> Result<(), String> {
+        if self.last_command < Some((at.index, at.number)) {
+            self.last_command = Some((at.index, at.number));
+            let (command, reply) = (Bytes::copy_from_slice(command), Bytes::copy_from_slice(reply));
+            self.follow(at.index, LogInput::Command { command, reply });
+        }
+        Ok(())
+    }
+
+    /// Revisions may go back, so the clients begin again.
+    fn recovered(&mut self, _: Time, snapshot: LogIndex, _: &impl StateMachine) {
+        self.shared.error = self.check().err();
+        (self.shared.store, self.shared.promises, self.shared.revision) =
+            (ReferenceStore::new(), Promises::default(), 1);
+        self.clients.fill_with(Coordinator::new);
+        self.last_command = Some((snapshot, u32::MAX));
+        for (index, input) in std::mem::take(&mut self.log).into_iter().take_while(|(index, _)| *index <= snapshot) {
+            self.follow(index, input);
+        }
+    }
+
+    fn finish(&mut self) {
+        self.shared.is_finishing = true;
+    }
+
+    fn begin_last(&mut self) {
+        self.clients.iter_mut().for_each(Coordinator::begin_last);
+    }
+
+    fn pending(&self) -> usize {
+        if self.shared.error.is_some() { 0 } else { self.clients.iter().map(Coordinator::pending).sum() }
+    }
+
+    fn completed(&self) -> u64 {
+        self.shared.completed
+    }
+
+    fn check(&self) -> Result<(), String> {
+        self.shared.error.clone().map_or_else(|| self.shared.promises.check(&self.shared.store.expiries), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests;

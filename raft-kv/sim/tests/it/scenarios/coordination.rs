@@ -1,0 +1,53 @@
+//! Leases, locks and watches across failovers and snapshots. The workload checks each reply.
+
+use std::collections::BTreeSet;
+
+use raft_sim::plan::InjectedFault;
+
+use super::*;
+
+/// The leases that were renewed in this time.
+fn renewed(observed: &ObservedRun, from: Time, until: Time) -> BTreeSet<&str> {
+    let ids = observed.between(from, until).filter_map(|entry| match &entry.event {
+        TraceEvent::Client { words, .. } => Some(words.strip_prefix("renew lease ")?.split_once(": lease")?.0),
+        _ => None,
+    });
+    ids.collect()
+}
+
+#[test]
+fn a_lease_that_is_renewed_survives_a_failover_and_an_outage_longer_than_its_ttl() {
+    let (at, down) = (Time::secs(4), Time::secs(4));
+    for targets in [vec![FaultTarget::Leader], vec![server(1), server(2), server(3)]] {
+        let mut plan = world(3);
+        (plan.shape.clients, plan.shape.think) = (8, Time::millis(100));
+        let plan = targets.into_iter().fold(plan, |plan, target| plan.with(at, InjectedFault::Crash { target, down }));
+        let observed = run_application("coordination", plan);
+        let (before, after) = (renewed(&observed, Time::ZERO, at), renewed(&observed, at + down, Time::secs(10)));
+        assert!(observed.leaders().len() > 1 && !before.is_disjoint(&after), "{before:?} {after:?}");
+        assert_eq!(observed.client_events("loses lease"), 0);
+    }
+}
+
+#[test]
+fn watchers_and_lock_holders_continue_on_servers_that_start_from_snapshots() {
+    let mut plan = compacting(world(3));
+    plan.shape.limits.max_chunk_bytes = 1_000;
+    for (id, second) in [(1, 2), (2, 4), (3, 6)] {
+        plan = plan.with(Time::secs(second), InjectedFault::Crash { target: server(id), down: Time::millis(1_500) });
+    }
+    let observed = run_application("coordination", plan);
+    assert!((1..=3).any(|id| !observed.notices(NodeId(id), "SnapshotReceived").is_empty()));
+    for text in ["events before revision", "Failed(Compacted", "write with token"] {
+        assert!(observed.client_events(text) > 0, "{text}");
+    }
+}
+
+#[test]
+fn the_clients_begin_again_after_a_restore_that_loses_revisions() {
+    let isolation = InjectedFault::Isolate { target: server(3), lasts: Time::secs(2) };
+    let restore = InjectedFault::Restore { target: server(3), down: Time::millis(200) };
+    let plan = compacting(world(3)).with(Time::secs(3), isolation).with(Time::millis(4_500), restore);
+    let observed = run_application("coordination", plan);
+    assert_eq!(observed.report.faults.get("restore"), Some(&1), "{:?}", observed.report.faults);
+}
