@@ -1,51 +1,88 @@
-//! Target: commands and queries of clients. The state machine must reply to each, deterministically, and restoring its
-//! snapshot must give the same state.
+//! Target: commands and queries of clients. The state machine must reply to each, deterministically, and a machine that is restored from
+//! its snapshots must behave like one that never was.
+
+use std::time::Duration;
 
 use raft_core::session::{OperationId, SessionLimits};
-use raft_core::{Digest, LogIndex, Position, StateMachine as _, Term};
+use raft_core::{Bytes, Digest, LogIndex, LogTime, Position, StateMachine as _, Term};
 use raft_kv::literal::Literal;
-use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, Query, QueryReply, Value};
+use raft_kv::{
+    Comparison, Condition, Edit, EventDetail, Expiry, Field, Key, KeyRange, KvCommand, KvMachine, KvReply, LeaseId,
+    Operation, Query, QueryReply, RangeQuery, SingleOperation, SortBy, Value,
+};
 
 use crate::input::{FuzzInput, sized};
-
 use crate::snapshot::encode;
+
+const COMMAND: u8 = 0;
+const QUERY: u8 = 1;
+/// Its bytes are milliseconds. The first such step also activates version 2.
+const WAIT: u8 = 2;
+const RESTORE: u8 = 3;
+
+/// A short edit can create a value of 1.5 MiB.
+const STATE_BYTES_MAX: u64 = 8 << 20;
 
 fn machine() -> KvMachine {
     KvMachine::new(SessionLimits { sessions_max: 3, reply_bytes_max: 300 }, Value::same_literal)
 }
 
-/// Input: for each request whether it is a query, its length, and its bytes.
+/// Input: for each step its kind, a length, and as many bytes.
 pub fn run(input: &[u8]) {
-    let mut input = FuzzInput(input);
-    let (mut one, mut other) = (machine(), machine());
-    let mut index = 0;
-    while !input.is_empty() && index < 100 {
-        index += 1;
-        let (is_query, bytes) = (input.number(1) % 2 == 1, input.sized());
-        if is_query {
-            query(&one, bytes);
-            continue;
-        }
-        if let Ok(command) = KvCommand::decode(bytes) {
-            assert_eq!(KvCommand::decode(&command.encode()), Ok(command));
-        }
-        let at = Position { index: LogIndex(index), term: Term(1), number: 0, digest: Some(Digest([1; 32])) };
-        let reply = one.apply(&at, bytes);
-        assert_eq!(other.apply(&at, bytes), reply);
-        KvReply::decode(&reply).expect("a valid reply");
-    }
-    assert_eq!(one.digest(), other.digest());
-    let snapshot = encode(&one);
-    let mut restored = machine();
-    restored.restore(&mut snapshot[..].into()).expect("a valid snapshot");
-    assert_eq!((encode(&restored), restored.digest()), (snapshot, one.digest()));
+    final_state(input);
 }
 
-fn query(machine: &KvMachine, bytes: &[u8]) {
+pub(crate) fn final_state(input: &[u8]) -> KvMachine {
+    let mut input = FuzzInput(input);
+    let (mut one, mut restored) = (machine(), machine());
+    let (mut index, mut version, mut time) = (0, 1, LogTime::default());
+    while !input.is_empty() && index < 100 && one.size() < Some(STATE_BYTES_MAX) {
+        index += 1;
+        match (input.number(1) as u8 % 4, input.sized()) {
+            // A server never applies a command before its version.
+            (COMMAND, bytes) if KvMachine::check_command(bytes).is_ok_and(|needs| needs.version > version) => {}
+            (COMMAND, bytes) => assert_eq!(apply(&mut one, index, bytes), apply(&mut restored, index, bytes)),
+            (QUERY, bytes) => assert_eq!(query(&one, bytes), query(&restored, bytes)),
+            (WAIT, bytes) => {
+                let passed = Duration::from_millis(FuzzInput(bytes).number(4));
+                time = LogTime { now: time.now + passed, unix: time.unix + passed };
+                for machine in [&mut one, &mut restored] {
+                    (version + 1..=2).for_each(|version| machine.migrate(version));
+                    machine.advance(LogIndex(index), time);
+                }
+                version = 2;
+            }
+            _ => restored.restore(&mut encode(&restored)[..].into()).expect("a valid snapshot"),
+        }
+        let facts = |machine: &KvMachine| (machine.digest(), machine.size(), machine.next_deadline());
+        assert_eq!(facts(&one), facts(&restored));
+    }
+    let snapshot = encode(&one);
+    restored.restore(&mut snapshot[..].into()).expect("a valid snapshot");
+    assert_eq!((encode(&restored), restored.digest()), (snapshot, one.digest()));
+    one
+}
+
+fn apply(machine: &mut KvMachine, index: u64, bytes: &[u8]) -> Bytes {
+    if let Ok(command) = KvCommand::decode(bytes) {
+        assert_eq!(KvCommand::decode(&command.encode()), Ok(command));
+    }
+    let at = Position { index: LogIndex(index), term: Term(1), number: 0, digest: Some(Digest([1; 32])) };
+    let before = machine.status().revision;
+    let reply = machine.apply(&at, bytes);
+    let may_change = match KvReply::decode(&reply).expect("a valid reply") {
+        KvReply::Done { outcome, .. } => outcome.error().is_none(),
+        _ => false,
+    };
+    assert!((before..=before + u64::from(may_change)).contains(&machine.status().revision));
+    reply
+}
+
+fn query(machine: &KvMachine, bytes: &[u8]) -> QueryReply {
     if let Ok(query) = Query::decode(bytes) {
         assert_eq!(Query::decode(&query.encode()), Ok(query));
     }
-    QueryReply::decode(&machine.query(bytes)).expect("a valid reply");
+    QueryReply::decode(&machine.query(bytes)).expect("a valid reply")
 }
 
 /// Opens a session of client 7 in entry 1, and returns its id.
@@ -58,6 +95,10 @@ pub fn open_session(machine: &mut KvMachine) -> u64 {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
+    vec![seed_of_version_1(), seed_of_version_2()]
+}
+
+fn seed_of_version_1() -> Vec<u8> {
     let key = Key::from(&Literal::Str("key".into()));
     let [one, two] = [1, 2].map(|n| Value::from(&Literal::Int(n.into())));
     let session = open_session(&mut KvMachine::default());
@@ -79,12 +120,50 @@ pub fn seeds() -> Vec<Vec<u8>> {
         Query::Size,
         Query::Written { key: key.canonical.clone() },
     ];
+    steps(commands.map(|bytes| (COMMAND, bytes)).into_iter().chain(queries.map(|query| (QUERY, query.encode()))))
+}
+
+/// It ends with a lease, keys that expire, and a history.
+pub(crate) fn seed_of_version_2() -> Vec<u8> {
+    let (key, id, ttl) = (|name| Key::of_bytes(&[name]), LeaseId(5), Duration::from_millis(200));
+    let write = |name, expiry| SingleOperation::Write { key: key(name), value: Some(Value::of_bytes(b"1")), expiry };
+    let conditions = [Field::ModRevision(9), Field::LastChange(9), Field::Text("2".into())]
+        .map(|field| Condition::new(&key(1).canonical, Comparison::Less, field));
+    let read = Operation::Read { query: Query::Range(RangeQuery::new(KeyRange::ALL).into()).into(), expected: None };
+    let delete = Operation::DeleteRange { keys: KeyRange::key(&key(1).canonical), may_be_partial: false };
+    let operations = [
+        Operation::GrantLease { id: Some(id), ttl },
+        Operation::GrantLease { id: None, ttl: ttl / 4 },
+        write(1, Expiry::Lease(id)).into(),
+        write(2, Expiry::After(ttl)).into(),
+        write(3, Expiry::At(ttl / 4)).into(),
+        Operation::Edit { key: key(2), edit: Edit::Overwrite { offset: 3, bytes: "x".into() } },
+        Operation::Copy { key: key(4), source: key(1).canonical },
+        Operation::Transaction { operations: SingleOperation::branch(conditions.into(), vec![delete], vec![read]) },
+        Operation::Transaction { operations: vec![write(1, Expiry::Keep), write(2, Expiry::Lease(LeaseId(6)))] },
+        Operation::RenewLease { id },
+        Operation::RevokeLease { id: LeaseId(6) },
+        Operation::Compact { revision: 3 },
+        Operation::LimitHistory { bytes: 3000 },
+    ];
+    let earlier = RangeQuery { revision: Some(4), sort_by: SortBy::Value, limit: 2, ..RangeQuery::new(KeyRange::ALL) };
+    let queries = [
+        Query::Range(earlier.into()),
+        Query::Events { keys: KeyRange::ALL, from: 3, detail: EventDetail::PreviousValues },
+        Query::Lease { id, keys_from: Some(Bytes::new()) },
+        Query::Several { queries: vec![Query::Leases { after: LeaseId(0) }, Query::Status] },
+    ];
+    let command = |operation| (COMMAND, KvCommand::Direct { operation }.encode());
+    let upgrade = [command(Operation::Put { key: key(0), value: Value::of_bytes(b"old") }), (WAIT, vec![1])];
+    let later = [(RESTORE, Vec::new()), (WAIT, vec![100])].into_iter().chain(queries.map(|it| (QUERY, it.encode())));
+    steps(upgrade.into_iter().chain(operations.map(command)).chain(later))
+}
+
+fn steps(steps: impl Iterator<Item = (u8, Vec<u8>)>) -> Vec<u8> {
     let mut seed = Vec::new();
-    for (is_query, bytes) in
-        commands.map(|bytes| (0, bytes)).into_iter().chain(queries.map(|query| (1, query.encode())))
-    {
-        seed.push(is_query);
+    for (kind, bytes) in steps {
+        seed.push(kind);
         sized(&bytes, &mut seed);
     }
-    vec![seed]
+    seed
 }

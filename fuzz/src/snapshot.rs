@@ -1,13 +1,14 @@
 //! Target: the file of an installed snapshot, and the state in it, which the state machine restores.
 
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use raft_core::session::OperationId;
 use raft_core::{
-    Bytes, Digest, LogIndex, Position, SnapshotReader, StateMachine as _, Storage as _, StorageError, Term,
+    Bytes, Digest, LogIndex, LogTime, Position, SnapshotReader, StateMachine as _, Storage as _, StorageError, Term,
 };
 use raft_kv::literal::Literal;
-use raft_kv::{Key, KvCommand, KvMachine, Operation, Value};
+use raft_kv::{EventDetail, Key, KeyRange, KvCommand, KvMachine, Operation, Query, RangeQuery, Value};
 
 use crate::checksums;
 use crate::log::{self, Files};
@@ -47,14 +48,27 @@ fn open(bytes: Vec<u8>) {
     log::check_append(log, &contents);
 }
 
-/// A state that can be restored must equal the next snapshot.
+/// A state that can be restored must equal the next snapshot, and must be usable.
 fn restore(bytes: &[u8]) {
     let mut machine = KvMachine::default();
     // Short chunks, so that records span several of them.
     let mut chunks = bytes.chunks(61).map(Bytes::copy_from_slice);
-    if machine.restore(&mut SnapshotReader::new(|| Ok(chunks.next().unwrap_or_default()))).is_ok() {
-        assert_eq!(encode(&machine), bytes);
+    if machine.restore(&mut SnapshotReader::new(|| Ok(chunks.next().unwrap_or_default()))).is_err() {
+        return;
     }
+    let encoded = encode(&machine);
+    if encoded != bytes {
+        // Only version 2 has durations, whose decoder carries excess nanoseconds into the seconds.
+        assert!(bytes.starts_with(b"kvstate\x04") && encoded.len() == bytes.len());
+        let digest = machine.digest();
+        machine.restore(&mut encoded[..].into()).expect("a valid snapshot");
+        assert_eq!((encode(&machine), machine.digest()), (encoded, digest));
+    }
+    let oldest = machine.status().compact_revision;
+    let _ = machine.read(Query::Range(RangeQuery { revision: Some(oldest), ..RangeQuery::new(KeyRange::ALL) }.into()));
+    let _ = machine.read(Query::Events { keys: KeyRange::ALL, from: oldest, detail: EventDetail::PreviousValues });
+    machine.advance(LogIndex(10), LogTime { now: Duration::MAX, unix: Duration::MAX });
+    encode(&machine);
 }
 
 pub(crate) fn encode(machine: &KvMachine) -> Vec<u8> {
@@ -70,7 +84,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let operation = Operation::Put { key: Key::from(&key), value: Value::from(&value) };
     let request = OperationId { client: 7, session, number: 1 };
     machine.apply(&at(2), &KvCommand::Write { request, acknowledged: 0, operation }.encode());
-    [(0, file.clone()), (1, file.clone()), (2, encode(&machine))]
+    let with_history = crate::requests::final_state(&crate::requests::seed_of_version_2());
+    [(0, file.clone()), (1, file.clone()), (2, encode(&machine)), (2, encode(&with_history))]
         .map(|(kind, bytes)| [&[kind][..], &bytes[..]].concat())
         .into()
 }
