@@ -146,7 +146,9 @@ impl CoordinatorStep<'_, '_> {
     }
 
     pub(super) fn send(&mut self, task: Task) {
-        let goes_anywhere = chance(self.io.rng, if matches!(task, Task::Watch(_)) { 500 } else { 150 });
+        // The last tasks have a deadline, so they stay with a server that answers.
+        let permille = if matches!(task, Task::Watch(_)) { 500 } else { 150 };
+        let goes_anywhere = self.client.last.is_none() && chance(self.io.rng, permille);
         let server =
             if goes_anywhere { NodeId(self.io.rng.random_range(1..=self.io.servers)) } else { self.client.server };
         self.send_to(server, task);
