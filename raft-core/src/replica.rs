@@ -1,6 +1,6 @@
 //! The connection between a [`Node`], its storage, its state machine and its clients.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -131,6 +131,8 @@ pub struct Replica<S, T, M> {
     clock: LeaderClock,
     own_writes: OwnWrites,
     forwarded_writes: ForwardedWrites,
+    /// The commit index that each follower was sent last. `None` unless the replica [announces](Self::announcing_commits) them.
+    announced: Option<BTreeMap<NodeId, LogIndex>>,
     catch_up: CatchUp,
     /// The role at the last change of the leader.
     was_leader: bool,
@@ -193,6 +195,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             tasks: None,
             limits,
             own_writes,
+            announced: None,
             forwarded_writes: ForwardedWrites::default(),
             catch_up: CatchUp::Unknown,
             was_leader: false,
@@ -346,7 +349,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     self.handle(Event::Persisted(durable));
                 }
                 Ok(_) => {
-                    self.announce_commits_to_origins();
+                    self.announce_commits();
                     return true;
                 }
                 Err(error) => {

@@ -10,6 +10,7 @@
 //! table that skips copies (`origins.rs`) with the node.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -26,6 +27,7 @@ use crate::message::{Body, Forward};
 use crate::node::Node;
 use crate::notice::Notice;
 use crate::request::{Outcome, RequestId};
+use crate::role::Role;
 use crate::state_machine::{CommandNeeds, StateMachine};
 use crate::storage::Storage;
 use crate::transport::Transport;
@@ -47,6 +49,15 @@ pub(super) enum CatchUp {
 pub(super) const CATCH_UP_READ: ReadId = ReadId(0);
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// As the leader, this server sends a heartbeat to each follower as soon as that has further committed entries. So followers apply
+    /// them without delay. Unlike [`Config::announce_commits`](crate::Config::announce_commits), this includes followers that
+    /// acknowledge an entry after the quorum.
+    #[must_use]
+    pub fn announcing_commits(mut self) -> Self {
+        self.announced = Some(BTreeMap::new());
+        self
+    }
+
     /// Submits a command, on any server. A later [`poll`](Self::poll) proposes it, or forwards it to the leader. It waits
     /// while there is no leader, until it is [cancelled](Self::cancel).
     pub fn submit(&mut self, request: RequestId, command: &[u8]) {
@@ -184,10 +195,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// An origin replies only after it has applied its batch, so it must not wait for the next heartbeat.
-    pub(super) fn announce_commits_to_origins(&mut self) {
+    pub(super) fn announce_commits(&mut self) {
         while let Some(origin) = self.forwarded_writes.next_to_announce(|origin| self.node.commit_index_for(origin)) {
-            self.send(|node| node.send_heartbeat(origin));
+            if self.announced.is_none() {
+                self.send(|node| node.send_heartbeat(origin));
+            }
         }
+        while let Some(follower) = self.next_follower_to_announce() {
+            self.send(|node| node.send_heartbeat(follower));
+        }
+    }
+
+    fn next_follower_to_announce(&mut self) -> Option<NodeId> {
+        let (Some(announced), Role::Leader(leader)) = (&mut self.announced, &self.node.role) else { return None };
+        leader.followers().iter().map(|(follower, _)| *follower).find(|follower| {
+            let commit_index = self.node.commit_index_for(*follower);
+            announced.insert(*follower, commit_index).unwrap_or_default() < commit_index
+        })
     }
 
     pub(super) fn tick_writes(&mut self) {
@@ -208,6 +232,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.own_writes.send_all_again();
         self.forwarded_writes = ForwardedWrites::default();
+        self.announced.iter_mut().for_each(BTreeMap::clear);
         self.catch_up = CatchUp::Unknown;
         self.lag.reset();
         self.restart_clock();

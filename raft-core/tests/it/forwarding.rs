@@ -70,6 +70,19 @@ fn a_follower_replies_to_writes_without_waiting_for_a_tick() {
 }
 
 #[test]
+fn a_leader_that_announces_commits_lets_all_followers_apply_without_a_tick() {
+    for (announces, expected) in [(false, [1, 0, 0]), (true, [1, 1, 1])] {
+        let mut cluster = cluster();
+        if announces {
+            cluster.servers = cluster.servers.drain(..).map(Replica::announcing_commits).collect();
+        }
+        cluster.submit(1, &[1]);
+        cluster.settle();
+        assert_eq!(cluster.servers.iter().map(|server| server.machine().sum).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn c8_lost_repeated_and_reordered_batches_apply_once_and_in_order() {
     let mut cluster = cluster();
     let ((first, early), (second, late)) = (cluster.forward(1), cluster.forward(10));
