@@ -161,15 +161,19 @@ impl Tcp {
     /// a task to serve it. Until that function returns, the connection is [anonymous](AnonymousConnections), and has the
     /// [deadline of a handshake](ConnectionLimits::handshake_deadline).
     ///
+    /// With TLS, the port selects the first of `protocols` that the client offers (ALPN). Only some protocols need this, such as `h2`.
+    ///
     /// # Errors
     /// The address is in use, or [exposed](TcpOptions::check_exposure).
     pub fn listen<A: Fn(AcceptedSocket) -> F + 'static, F: Future<Output = ()> + 'static>(
         &self,
         inbox: &Inbox,
         address: SocketAddr,
+        protocols: &'static [&'static str],
         start: impl FnOnce() -> A + Send + 'static,
     ) -> Result<(), TcpError> {
         let (mut listener, buffers) = (self.bind(address)?, self.0.buffers.clone());
+        listener.protocols = protocols;
         listener.limits.handshakes_max = listener.limits.handshakes_max.saturating_mul(options::FURTHER_PORT_SHARES);
         inbox.spawn(move || {
             let authenticate = start();

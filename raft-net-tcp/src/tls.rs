@@ -54,11 +54,15 @@ pub enum CertificateOwner {
 }
 
 /// With TLS, also returns the owner of the other side's certificate.
-pub(crate) async fn accept(tls: Option<&Tls>, socket: TcpStream) -> io::Result<(Socket, Option<CertificateOwner>)> {
+pub(crate) async fn accept(
+    tls: Option<&Tls>,
+    socket: TcpStream,
+    protocols: &[&str],
+) -> io::Result<(Socket, Option<CertificateOwner>)> {
     socket.set_nodelay(true)?;
     match tls {
         None => Ok((Box::new(socket), None)),
-        Some(tls) => tls.accept(socket).await.map(|(socket, owner)| (socket, Some(owner))),
+        Some(tls) => tls.accept(socket, protocols).await.map(|(socket, owner)| (socket, Some(owner))),
     }
 }
 
@@ -112,7 +116,7 @@ impl Tls {
         match *self {}
     }
 
-    async fn accept(&self, _: TcpStream) -> io::Result<(Socket, CertificateOwner)> {
+    async fn accept(&self, _: TcpStream, _: &[&str]) -> io::Result<(Socket, CertificateOwner)> {
         match *self {}
     }
 

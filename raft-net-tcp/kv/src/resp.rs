@@ -56,7 +56,7 @@ struct RedisServer {
 /// The address is in use, or [exposed](raft_net_tcp::TcpOptions::check_exposure). A password does not replace TLS.
 pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr, password: Option<&str>) -> Result<(), TcpError> {
     let (limits, store, password) = (tcp.limits(), LocalStore::new(inbox.clone()), password.map(Arc::from));
-    tcp.listen(inbox, address, move || {
+    tcp.listen(inbox, address, &[], move || {
         let (cursors, open) = (RefCell::new(ScanCursors::new(rand::random())), OpenConnections::default());
         let (server, last_id) = (Rc::new(RedisServer { limits, store, password, cursors, open }), Cell::new(0));
         move |socket| {

@@ -23,6 +23,8 @@ pub(super) struct Listener {
     pub(super) address: SocketAddr,
     socket: TcpListener,
     tls: Option<Tls>,
+    /// For ALPN.
+    pub(super) protocols: &'static [&'static str],
     pub(super) limits: ConnectionLimits,
 }
 
@@ -31,9 +33,11 @@ impl Listener {
         let bind = || {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             socket.set_reuseaddr(true)?;
+            // Accepted sockets inherit this. It ends the connections of vanished clients that only wait, such as watchers.
+            socket.set_keepalive(true)?;
             socket.bind(address)?;
             let socket = socket.listen(BACKLOG)?;
-            Ok(Self { address: socket.local_addr()?, socket, tls, limits })
+            Ok(Self { address: socket.local_addr()?, socket, tls, protocols: &[], limits })
         };
         bind().map_err(|source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => TcpError::AddressInUse { address },
@@ -47,8 +51,8 @@ impl Listener {
         self,
         handshake: impl Fn(Socket, Option<CertificateOwner>) -> H + 'static,
     ) {
-        let Self { socket: listener, tls, limits: ConnectionLimits { handshakes_max, handshake_deadline, .. }, .. } =
-            self;
+        let Self { socket: listener, tls, protocols, limits, .. } = self;
+        let ConnectionLimits { handshakes_max, handshake_deadline, .. } = limits;
         let shared = Rc::new((tls, handshake, RefCell::new(LogLimit::default())));
         let mut handshakes = AnonymousConnections::new(handshakes_max);
         loop {
@@ -66,7 +70,7 @@ impl Listener {
             let task = spawn_local(async move {
                 let (tls, handshake, log_limit) = &*shared;
                 let identified = timeout(handshake_deadline, async {
-                    let (socket, owner) = tls::accept(tls.as_ref(), socket).await?;
+                    let (socket, owner) = tls::accept(tls.as_ref(), socket, protocols).await?;
                     handshake(socket, owner).await
                 });
                 match identified.await.unwrap_or(Err(HandshakeError::Deadline)) {

@@ -87,8 +87,12 @@ impl Credentials {
         Ok(Self { owner, rejection, expiry, authority_expiry, acceptor, connector })
     }
 
-    pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<(Socket, CertificateOwner)> {
-        let socket = self.acceptor.accept_with(socket, |tls| tls.set_buffer_limit(BUFFER_BYTES_MAX)).await?;
+    pub(super) async fn accept(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<(Socket, CertificateOwner)> {
+        let mut config = rustls::ServerConfig::clone(self.acceptor.config());
+        config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().into()).collect();
+        let socket = TlsAcceptor::from(Arc::new(config))
+            .accept_with(socket, |tls| tls.set_buffer_limit(BUFFER_BYTES_MAX))
+            .await?;
         let certificate = socket.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let owner = certificate.and_then(owner);
         let owner = owner.ok_or_else(|| io::Error::other("the certificate names no server, operator or client"))?;

@@ -111,8 +111,8 @@ impl Tls {
         lock(&self.0.credentials).clone()
     }
 
-    pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<(Socket, CertificateOwner)> {
-        self.credentials().accept(socket).await
+    pub(super) async fn accept(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<(Socket, CertificateOwner)> {
+        self.credentials().accept(socket, protocols).await
     }
 
     pub(super) async fn connect(
