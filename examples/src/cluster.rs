@@ -9,7 +9,7 @@ use raft_net_tcp::ClientOptions;
 
 use crate::client_command::{self, ClientCommand};
 use crate::execute::{CommandOutput, Console, Exit, execute_in, status_text, unreachable};
-use crate::options::{CLIENT_MAX, SharedArgs};
+use crate::options::{CLIENT_MAX, SharedArgs, etcd_port};
 use crate::processes::ServerProcesses;
 use crate::terminal::{CommandInput, print_error, print_line};
 use crate::web::{self, SharedProcesses};
@@ -26,6 +26,10 @@ pub struct ClusterArgs {
     /// Accept Redis clients: server N listens for them on this port plus N
     #[arg(long, value_name = "PORT")]
     resp_base_port: Option<u16>,
+    /// Accept etcd clients: server 1 listens for them on this port, and the others on the following ones. Needs a build with
+    /// --features etcd
+    #[arg(long, value_name = "PORT", value_parser = etcd_port)]
+    etcd_port: Option<u16>,
     /// Show the cluster in a browser, at http://127.0.0.1:PORT [default: 9000 if the input is a terminal]
     #[arg(long, value_name = "PORT")]
     http: Option<u16>,
@@ -59,10 +63,13 @@ pub fn run(args: &ClusterArgs) -> Result<(), String> {
     }
     let mut client = KvClient::new(args.shared.client(CLIENT_MAX, ClientOptions::default())?);
     let runtime = crate::runtime()?;
-    let mut processes = ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port)?;
+    let mut processes = ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port, args.etcd_port)?;
     let SharedArgs { servers, base_port, .. } = args.shared;
     let [first, last] = [1, servers].map(|id| base_port.saturating_add(id));
     print_line(&format!("{servers} servers on ports {first} to {last}, files in {}", args.data_dir.display()));
+    if let Some(first) = args.etcd_port {
+        print_line(&format!("etcd clients on ports {first} to {}", first.saturating_add(servers - 1)));
+    }
     print_line(&runtime.block_on(wait_for_leader(&mut client, &mut processes))?);
     let processes = SharedProcesses::new(processes);
     let commands = client_command::NAMES.into_iter().chain(COMMANDS).collect();

@@ -71,6 +71,15 @@ pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
     port_of(text).map(|_| text.into()).map_err(|error| error.to_string())
 }
 
+pub(crate) fn etcd_port(text: &str) -> Result<u16, String> {
+    if !cfg!(feature = "etcd") {
+        return Err(
+            "this program was built without the etcd port. Build it with: cargo build --release --features etcd".into(),
+        );
+    }
+    text.parse().ok().filter(|port| *port > 0).ok_or_else(|| "a port is a number from 1 to 65535".into())
+}
+
 /// The highest id of a client.
 pub const CLIENT_MAX: u16 = 999;
 

@@ -29,6 +29,8 @@ pub struct ServerProcesses {
     data_dir: PathBuf,
     /// Server N accepts Redis clients on this port + N.
     resp_base_port: Option<u16>,
+    /// The port of server 1 for etcd clients. The others follow it.
+    etcd_port: Option<u16>,
     /// The artificial delay of each message.
     pub(crate) delay_ms: u16,
     /// By id. [`running`](Self::running) removes those that have ended.
@@ -64,9 +66,17 @@ pub fn serve(mut arguments: impl Iterator<Item = String>) -> ExitCode {
 
 impl ServerProcesses {
     /// Starts all servers.
-    pub fn start(shared: &SharedArgs, data_dir: &Path, resp_base_port: Option<u16>) -> Result<Self, String> {
+    pub fn start(
+        shared: &SharedArgs,
+        data_dir: &Path,
+        resp_base_port: Option<u16>,
+        etcd_port: Option<u16>,
+    ) -> Result<Self, String> {
         if resp_base_port.is_some_and(|base| base.checked_add(shared.servers).is_none()) {
             return Err("--resp-base-port is too high: a port would be above 65535".into());
+        }
+        if etcd_port.is_some_and(|first| first.checked_add(shared.servers - 1).is_none()) {
+            return Err("--etcd-port is too high: a port would be above 65535".into());
         }
         // Without this check, the demo could find the leader of another cluster on these ports.
         for (_, address) in &shared.addresses()? {
@@ -82,6 +92,7 @@ impl ServerProcesses {
             shared: shared.clone(),
             data_dir: data_dir.into(),
             resp_base_port,
+            etcd_port,
             delay_ms: 0,
             servers: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -233,6 +244,7 @@ impl ServerProcesses {
             .arg("--data-dir")
             .arg(&self.data_dir)
             .args(self.resp_base_port.map(|base| format!("--resp-port={}", base.saturating_add(id))))
+            .args(self.etcd_port.map(|first| format!("--etcd-port={}", first.saturating_add(id - 1))))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log)

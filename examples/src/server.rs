@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use raft_core::{Mismatch, NodeId, SharedSettings, StartError};
 use raft_kv::{KvMachine, OpenError};
+use raft_net_kv::FrontEnds;
 use raft_net_tcp::{
     BackupError, ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, Tls, port_of,
 };
@@ -22,7 +23,7 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFi
 use tracing_subscriber::registry::{LookupSpan, Scope};
 
 use crate::monitoring;
-use crate::options::{SharedArgs, TlsArgs, host_and_port};
+use crate::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
 use crate::terminal::print_line;
 
 mod commands;
@@ -83,6 +84,9 @@ pub struct ServerArgs {
     /// this machine can read the command line
     #[arg(long, value_name = "PASSWORD")]
     pub(crate) resp_password: Option<String>,
+    /// Accept etcd clients on this port, with gRPC and JSON. Their keys and values are bytes. Needs a build with --features etcd
+    #[arg(long, value_name = "PORT", value_parser = etcd_port)]
+    pub(crate) etcd_port: Option<u16>,
     /// Serve a read-only page of the cluster, /livez, /readyz, /stoppable, /status and /metrics (for Prometheus) on this
     /// address, for example 127.0.0.1:9001
     #[arg(long, value_name = "IP:PORT")]
@@ -217,7 +221,9 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     // Registered first, so that a signal during the start stops the server cleanly.
     let stop = stop_signal();
     let (cluster, tls) = (args.shared.cluster.clone(), options.tcp.tls.clone());
-    let spawned = raft_net_kv::spawn(options, args.resp_port, args.resp_password.clone());
+    let front_ends =
+        FrontEnds { redis_port: args.resp_port, redis_password: args.resp_password.clone(), etcd_port: args.etcd_port };
+    let spawned = raft_net_kv::spawn(options, front_ends);
     let server = spawned.map(|(raft, tcp)| Server { raft, tcp }).map_err(|error| explain(args, &error))?;
     server.raft.inbox().spawn(memory::return_free_memory);
     if let Some(address) = args.http {

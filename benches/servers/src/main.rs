@@ -3,7 +3,7 @@
 //! Unit: requests per second, latency in microseconds, CPU time in microseconds per request. Run: `benches/servers/run`
 //!
 //! One load generator measures three of our servers, three members of etcd, and one Redis server, all with durable
-//! writes.
+//! writes. The same gRPC client drives etcd and our etcd port, and also measures the delay of watches.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -20,6 +20,9 @@ use serde_json::json;
 
 mod etcd;
 mod redis;
+mod watchers;
+
+use watchers::{Keys, WatchRound};
 
 /// Compare our servers with etcd and Redis. Prints the medians of all repetitions, and the throughput of ours relative
 /// to the others.
@@ -29,7 +32,7 @@ struct ServersArgs {
     #[arg(long, value_name = "FILE", default_value = "target/release/server")]
     server: PathBuf,
     /// Systems to measure
-    #[arg(long = "who", value_delimiter = ',', default_value = "raft,shared,etcd,redis")]
+    #[arg(long = "who", value_delimiter = ',', default_value = "raft,shared,grpc,etcd,redis")]
     systems: Vec<System>,
     /// Number of concurrent clients; each number is measured in a round of its own
     #[arg(long, value_name = "N,N", value_delimiter = ',', default_value = "1,16,64,256")]
@@ -40,9 +43,12 @@ struct ServersArgs {
     /// Number of different keys
     #[arg(long, default_value_t = 10_000)]
     keys: u32,
-    /// Fraction of requests that are reads, from 0 to 1
-    #[arg(long, default_value_t = 0.0)]
-    read_ratio: f64,
+    /// Fraction of requests that are linearizable reads, from 0 to 1; each fraction is measured in a round of its own
+    #[arg(long, value_name = "R,R", value_delimiter = ',', default_value = "0,1")]
+    read_ratio: Vec<f64>,
+    /// Number of watchers, for the systems with gRPC; 0 omits these rounds
+    #[arg(long, default_value_t = 1000)]
+    watchers: usize,
     /// Measured time per round, in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
@@ -63,6 +69,8 @@ enum System {
     Raft,
     /// Our servers, with shared connections, like etcd
     Shared,
+    /// Our servers, through their port for etcd clients
+    Grpc,
     Etcd,
     Redis,
 }
@@ -72,6 +80,7 @@ impl System {
         match self {
             Self::Raft => "ours, 3 servers",
             Self::Shared => "ours, 64 clients per connection",
+            Self::Grpc => "ours, gRPC",
             Self::Etcd => "etcd, 3 members",
             Self::Redis => "Redis, 1 server",
         }
@@ -80,6 +89,7 @@ impl System {
     const fn base_port(self) -> u16 {
         match self {
             Self::Raft | Self::Shared => 27_100,
+            Self::Grpc => 27_150,
             Self::Etcd => 27_200,
             Self::Redis => 27_300,
         }
@@ -88,6 +98,13 @@ impl System {
     fn commands(self, args: &ServersArgs, dir: &Path) -> Vec<Command> {
         match self {
             Self::Raft | Self::Shared => processes::commands(&args.server, 3, self.base_port(), dir),
+            Self::Grpc => {
+                let mut commands = Self::Raft.commands(args, dir);
+                for (command, port) in commands.iter_mut().zip(self.base_port() + 1..) {
+                    command.arg(format!("--etcd-port={port}"));
+                }
+                commands
+            }
             Self::Etcd => etcd::commands(dir, self.base_port()),
             Self::Redis => vec![redis::command(dir, self.base_port())],
         }
@@ -96,7 +113,7 @@ impl System {
     async fn round(self, load: &LoadGenerator, clients: usize, fills: bool) -> Result<LoadRound> {
         match self {
             Self::Raft | Self::Shared => measured(load, self.ours(clients), fills).await,
-            Self::Etcd => measured(load, etcd::targets(self.base_port(), clients).await?, fills).await,
+            Self::Grpc | Self::Etcd => measured(load, etcd::targets(self.base_port(), clients).await?, fills).await,
             Self::Redis => measured(load, redis::targets(self.base_port(), clients).await?, fills).await,
         }
     }
@@ -115,9 +132,9 @@ impl System {
     /// Returns the variant of our servers whose clients connect in the same way.
     fn compared_with(self, args: &ServersArgs) -> Option<Self> {
         match self {
-            Self::Etcd => [Self::Shared, Self::Raft].into_iter().find(|ours| args.systems.contains(ours)),
+            Self::Etcd => [Self::Grpc, Self::Shared, Self::Raft].into_iter().find(|ours| args.systems.contains(ours)),
             Self::Redis => Some(Self::Raft),
-            Self::Raft | Self::Shared => None,
+            Self::Raft | Self::Shared | Self::Grpc => None,
         }
     }
 }
@@ -140,43 +157,64 @@ async fn main() -> ExitCode {
 
 async fn run(args: &ServersArgs) -> Result<()> {
     let probe = LoadGenerator { value_bytes: 1, keys: 1, measured: Duration::from_millis(100), ..Default::default() };
-    let mut rounds: Vec<(System, LoadRound)> = Vec::new();
+    let (mut rounds, mut watch_rounds) = (Vec::new(), Vec::new());
     for repetition in 1..=args.repeat {
         for system in &args.systems {
             let dir = temporary_dir(&args.dir)?;
             let responds = async || system.round(&probe, 1, false).await.map(drop);
             let servers = Processes::start(system.commands(args, dir.path()), responds).await.context(system.name())?;
-            let load = LoadGenerator {
-                value_bytes: args.size,
-                keys: args.keys,
-                read_ratio: args.read_ratio,
-                warm_up: Duration::from_secs(1),
-                measured: Duration::from_secs(args.seconds),
-                pids: servers.pids().collect(),
-            };
-            for (at, clients) in args.clients.iter().enumerate() {
-                let round = system.round(&load, *clients, at == 0 && args.read_ratio > 0.0).await?;
-                eprintln!("{}, repetition {repetition} of {}\n{}", system.name(), args.repeat, round.lines());
-                rounds.push((*system, round));
+            let measured = Duration::from_secs(args.seconds);
+            for read_ratio in args.read_ratio.iter().copied() {
+                let (warm_up, pids) = (Duration::from_secs(1), servers.pids().collect());
+                let load = LoadGenerator { value_bytes: args.size, keys: args.keys, read_ratio, warm_up, measured, pids };
+                for (at, clients) in args.clients.iter().enumerate() {
+                    let round = system.round(&load, *clients, at == 0 && read_ratio > 0.0).await?;
+                    eprintln!("{}, repetition {repetition} of {}\n{}", system.name(), args.repeat, round.lines());
+                    rounds.push((*system, read_ratio, round));
+                }
+            }
+            for keys in Keys::ALL.into_iter().filter(|_| matches!(system, System::Grpc | System::Etcd) && args.watchers > 0) {
+                let round = watchers::round(system.base_port(), args.watchers, keys, &vec![7; args.size], measured).await?;
+                eprintln!("{}: {round:?}", system.name());
+                watch_rounds.push((*system, round));
             }
         }
     }
-    print_table(args, &rounds);
-    let all = rounds.iter().map(|(system, round)| json!({"who": system.name(), "round": round.json()}));
-    write(args.json.as_deref(), format!("{:#}", all.collect::<serde_json::Value>()))
+    for read_ratio in &args.read_ratio {
+        print_table(args, *read_ratio, &rounds);
+    }
+    print_watches(args, &watch_rounds);
+    let loads = rounds.iter().map(|(system, ratio, round)| json!({"who": system.name(), "read_ratio": ratio, "round": round.json()}));
+    let watches = watch_rounds.iter().map(|(system, WatchRound { keys, p50_us, p99_us })| {
+        json!({"who": system.name(), "watchers": args.watchers, "keys": keys.name(), "p50_us": p50_us, "p99_us": p99_us})
+    });
+    write(args.json.as_deref(), format!("{:#}", loads.chain(watches).collect::<serde_json::Value>()))
 }
 
-fn print_table(args: &ServersArgs, rounds: &[(System, LoadRound)]) {
-    println!("medians of {} rounds of {} s, values of {} bytes\n", args.repeat, args.seconds, args.size);
+fn print_watches(args: &ServersArgs, rounds: &[(System, WatchRound)]) {
+    if !rounds.is_empty() {
+        println!("| {} watchers | system | put to event, p50 us | p99 us |\n|---|---|---|---|", args.watchers);
+    }
+    for (keys, system) in Keys::ALL.into_iter().flat_map(|keys| args.systems.iter().map(move |system| (keys, system))) {
+        let repetitions = rounds.iter().filter(|(one, round)| one == system && round.keys == keys);
+        let (p50, p99): (Vec<f64>, Vec<f64>) = repetitions.map(|(_, round)| (round.p50_us, round.p99_us)).unzip();
+        if !p50.is_empty() {
+            println!("| {} | {} | {:.0} | {:.0} |", keys.name(), system.name(), median(&p50), median(&p99));
+        }
+    }
+}
+
+fn print_table(args: &ServersArgs, read_ratio: f64, rounds: &[(System, f64, LoadRound)]) {
+    println!("medians of {} rounds of {} s, values of {} bytes, read ratio {read_ratio}\n", args.repeat, args.seconds, args.size);
     println!("| clients | system | per second | p50 us | p99 us | CPU us per request, all servers | ours / this |");
     println!("|---|---|---|---|---|---|---|");
     for (clients, kind) in args.clients.iter().flat_map(|clients| ["puts", "gets"].map(|kind| (*clients, kind))) {
-        let figures = |(_, round): &(System, LoadRound)| {
+        let figures = |(.., round): &(System, f64, LoadRound)| {
             let (_, LoadSummary { per_second, p50_us, p99_us, .. }) = round.summaries().find(|it| it.0 == kind)?;
             Some([per_second, p50_us as f64, p99_us as f64, round.cpu_us.iter().sum()])
         };
         let medians = |system: System| {
-            let repetitions = rounds.iter().filter(|(one, round)| *one == system && round.clients == clients);
+            let repetitions = rounds.iter().filter(|(one, ratio, round)| (*one, *ratio, round.clients) == (system, read_ratio, clients));
             let rows: Vec<[f64; 4]> = repetitions.filter_map(figures).collect();
             let of_column = |column: usize| median(&rows.iter().map(|row| row[column]).collect::<Vec<_>>());
             (!rows.is_empty()).then(|| std::array::from_fn(of_column))
@@ -188,4 +226,5 @@ fn print_table(args: &ServersArgs, rounds: &[(System, LoadRound)]) {
             println!("| {clients} {kind} | {name} | {per_second:.0} | {p50:.0} | {p99:.0} | {cpu:.1} | {ratio} |");
         }
     }
+    println!();
 }

@@ -77,3 +77,11 @@ fn the_demo_names_the_data_directory_if_it_has_files_of_another_cluster() {
     run_program(&mut demo_command(&cluster), "").code(0);
     run_program(demo_command(&cluster).arg("--servers=5"), "").code(1).logs("another --data-dir");
 }
+
+#[test]
+#[cfg(not(feature = "etcd"))]
+fn a_build_without_the_etcd_port_says_how_to_get_it() {
+    for command in [&mut program("cluster"), program("server").arg("1")] {
+        run_program(command.arg("--etcd-port=2379"), "").code(2).logs("cargo build --release --features etcd");
+    }
+}

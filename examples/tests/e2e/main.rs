@@ -17,6 +17,8 @@ mod conditions;
 mod damage;
 mod demo;
 mod embedding;
+#[cfg(feature = "etcd")]
+mod etcd;
 mod failures;
 mod histories;
 mod history;

@@ -5,6 +5,9 @@ use bytes::Bytes;
 pub use crate::proofs::{ProofRequest, ProofResponse};
 use crate::resp::parser::{RespParser, copy_words};
 
+#[cfg(feature = "etcd")]
+pub mod etcd;
+
 /// Parses Redis commands until the first error. Omits those that exceed a limit.
 pub fn read_resp<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<Bytes>>, Option<String>) {
     let (mut parser, mut commands) = (RespParser::default(), Vec::new());

@@ -5,6 +5,7 @@
 //! * [`KvClient`] reads, writes and [watches](Watch) keys, holds [locks](Lock), and verifies the history of the cluster.
 //! * [`serve_watches_and_proofs`] lets a server answer these watches and verifications.
 //! * `serve_redis` (feature `redis`) opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
+//! * [`FrontEnds::etcd_port`] (feature `etcd`) is a port for etcd clients. Its gauge is `raft_network_etcd_connections`.
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault N7". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -13,6 +14,8 @@
 
 mod client;
 mod error;
+#[cfg(feature = "etcd")]
+mod etcd;
 mod extension;
 mod history;
 mod history_limit;
@@ -21,6 +24,8 @@ mod history_limit;
 pub mod internals;
 mod local;
 mod long_poll;
+#[cfg(any(feature = "etcd", feature = "redis"))]
+mod open_connections;
 #[allow(missing_docs, reason = "its types are private without the feature `internals`")]
 mod proofs;
 #[cfg(feature = "redis")]
@@ -33,4 +38,4 @@ pub use error::{HistoryError, KvError, RewrittenHistory};
 pub use extension::serve_watches_and_proofs;
 #[cfg(feature = "redis")]
 pub use resp::serve_redis;
-pub use server::spawn;
+pub use server::{FrontEnds, spawn};

@@ -4,10 +4,9 @@ use std::sync::{Arc, Mutex, Weak};
 
 use raft_core::codec;
 use raft_core::session::DIRECT_PREFIX;
-use raft_kv::{KvReply, OperationOutcome, Query, QueryReply, RangePage, RangeQuery, StoreError, StoreStatus};
+use raft_kv::{KvReply, OperationOutcome, Query, QueryReply, StoreError, StoreStatus};
 use raft_net_tcp::{Error, Inbox, Rejection};
 use serde::Serialize;
-use tokio::task::yield_now;
 
 use crate::watchers::Dispatcher;
 
@@ -85,26 +84,6 @@ impl LocalStore {
             return Err(unexpected_reply());
         };
         Ok(*status)
-    }
-
-    /// Reads all slices. Other tasks run between them (fault P4).
-    pub(crate) async fn range(
-        &self,
-        mut query: RangeQuery,
-        mut consistency: Consistency,
-    ) -> Result<RangePage, LocalError> {
-        let mut all = RangePage::default();
-        loop {
-            let QueryReply::Range(slice) = self.query(&Query::Range(query.clone().into()), consistency).await? else {
-                return Err(unexpected_reply());
-            };
-            if query.add_slice(*slice, &mut all) {
-                return Ok(all);
-            }
-            // The first slice has fixed the revision.
-            consistency = Consistency::Local;
-            yield_now().await;
-        }
     }
 }
 

@@ -28,7 +28,6 @@ mod connection;
 mod cursors;
 mod glob;
 mod inline;
-mod open_connections;
 pub(crate) mod parser;
 mod read_ahead;
 mod reply_buffer;
@@ -38,7 +37,8 @@ mod transaction;
 
 use connection::RedisConnection;
 use cursors::ScanCursors;
-use open_connections::OpenConnections;
+
+use crate::open_connections::OpenConnections;
 
 struct RedisServer {
     limits: ConnectionLimits,
@@ -57,7 +57,8 @@ struct RedisServer {
 pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr, password: Option<&str>) -> Result<(), TcpError> {
     let (limits, store, password) = (tcp.limits(), LocalStore::new(inbox.clone()), password.map(Arc::from));
     tcp.listen(inbox, address, &[], move || {
-        let (cursors, open) = (RefCell::new(ScanCursors::new(rand::random())), OpenConnections::default());
+        let (cursors, open) =
+            (RefCell::new(ScanCursors::new(rand::random())), OpenConnections::new("raft_network_redis_connections"));
         let (server, last_id) = (Rc::new(RedisServer { limits, store, password, cursors, open }), Cell::new(0));
         move |socket| {
             last_id.update(|id| id + 1);

@@ -3,34 +3,50 @@
 use std::net::SocketAddr;
 
 use raft_kv::KvMachine;
-use raft_net_tcp::{Inbox, Options, Raft, Raw, ServerError, Tcp};
+use raft_net_tcp::{ClientOptions, Inbox, Options, Raft, Raw, ServerError, Tcp};
 
+#[cfg(feature = "etcd")]
+use crate::etcd::serve_etcd;
 use crate::extension;
 use crate::history_limit::limit_history;
 use crate::local::LocalStore;
 #[cfg(feature = "redis")]
 use crate::serve_redis;
 
+/// The ports for foreign protocols, on the IP address of the server. By default there are none.
+#[derive(Clone, Default)]
+pub struct FrontEnds {
+    /// The port for Redis clients. It needs the feature `redis`.
+    pub redis_port: Option<u16>,
+    /// Redis clients must send this with `AUTH`.
+    pub redis_password: Option<String>,
+    /// The port for the clients of etcd v3, with gRPC and JSON. It needs the feature `etcd`. Open it on all servers: a leader without
+    /// it does not [announce commits](raft_net_tcp::RaftOptions::announce_commits), which delays the watches on its followers.
+    pub etcd_port: Option<u16>,
+}
+
 /// Starts a server with the block log that [serves watches and proofs](crate::serve_watches_and_proofs), and returns at once, as
-/// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does. With `redis_port`, it also serves Redis clients on
-/// that port of its own IP address, which needs the feature `redis`.
-pub fn spawn(
-    mut options: Options,
-    redis_port: Option<u16>,
-    password: Option<String>,
-) -> Result<(Raft<Raw<KvMachine>>, Tcp), ServerError> {
+/// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does.
+pub fn spawn(mut options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<KvMachine>>, Tcp), ServerError> {
+    let FrontEnds { redis_port, redis_password, etcd_port } = front_ends;
     // The commands of this state machine are short.
     options.raft.apply_on_event_loop = true;
+    options.raft.announce_commits |= etcd_port.is_some();
+    let (cluster, tls) = (options.raft.cluster.clone(), options.tcp.tls.clone());
     let tcp = Tcp::new(options.tcp);
     let opened = tcp.clone();
     let transport = move |inbox: Inbox| {
         let transport = opened.open(inbox.clone())?;
         let store = LocalStore::new(inbox.clone());
-        extension::extend(&opened, &store);
+        extension::extend(&opened, &store, etcd_port);
         let limited = store.clone();
         inbox.spawn(|| limit_history(limited));
-        if let (Some(port), Some(own)) = (redis_port, opened.local_address()) {
-            serve_redis(&opened, &inbox, SocketAddr::new(own.ip(), port), password.as_deref())?;
+        let address = |port: Option<u16>| Some(SocketAddr::new(opened.local_address()?.ip(), port?));
+        if let Some(address) = address(redis_port) {
+            serve_redis(&opened, &inbox, address, redis_password.as_deref())?;
+        }
+        if let Some(address) = address(etcd_port) {
+            serve_etcd(&opened, &store, address, ClientOptions { cluster, tls, ..ClientOptions::default() })?;
         }
         Ok(transport)
     };
@@ -40,4 +56,9 @@ pub fn spawn(
 #[cfg(not(feature = "redis"))]
 fn serve_redis(_: &Tcp, _: &Inbox, _: SocketAddr, _: Option<&str>) -> Result<(), &'static str> {
     Err("this server was built without a port for Redis clients: enable the feature `redis` of raft-net-kv")
+}
+
+#[cfg(not(feature = "etcd"))]
+fn serve_etcd(_: &Tcp, _: &LocalStore, _: SocketAddr, _: ClientOptions) -> Result<(), &'static str> {
+    Err("this server was built without a port for etcd clients: enable the feature `etcd` of raft-net-kv")
 }

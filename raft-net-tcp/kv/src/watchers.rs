@@ -28,6 +28,8 @@ pub(crate) struct Watcher {
     detail: EventDetail,
     /// The first revision whose events were not returned yet.
     next: u64,
+    /// Whether this server had an older state at the last read than the dispatcher has seen.
+    is_stalled: bool,
     woken: Arc<Notify>,
 }
 
@@ -76,7 +78,7 @@ impl LocalStore {
         let dispatcher = self.start_dispatcher(revision);
         let (next, woken) = (from.unwrap_or(revision.saturating_add(1)), Arc::<Notify>::default());
         let id = lock(&dispatcher.registry).add(&keys, woken.clone());
-        Ok((Watcher { store: self.clone(), dispatcher, id, keys, detail, next, woken }, revision))
+        Ok((Watcher { store: self.clone(), dispatcher, id, keys, detail, next, is_stalled: false, woken }, revision))
     }
 
     fn start_dispatcher(&self, revision: u64) -> Arc<Dispatcher> {
@@ -132,28 +134,51 @@ impl Watcher {
     /// Waits for events, also while the server is repaired. Dropping the future loses none.
     pub(crate) async fn next(&mut self) -> Result<EventPage, LocalError> {
         loop {
-            while lock(&self.dispatcher.registry).is_idle(self.id) {
-                self.woken.notified().await;
-            }
-            let before = self.next;
+            self.changed().await;
             match self.read().await {
                 Ok(page) if !page.events.is_empty() => return Ok(page),
-                Ok(_) if lock(&self.dispatcher.registry).is_idle(self.id) => {}
-                Ok(page) if page.next > before => yield_now().await,
-                // This server has an older state than before, or none.
-                Ok(_) | Err(LocalError::Server(Error::NotApplied(Rejection::Recovering))) => sleep(RETRY_PAUSE).await,
+                Ok(_) => yield_now().await,
+                Err(LocalError::Server(Error::NotApplied(Rejection::Recovering))) => sleep(RETRY_PAUSE).await,
                 Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Ends when a read may return events, or when the watcher is dropped.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let (registry, id, woken, is_stalled) =
+            (self.dispatcher.registry.clone(), self.id, self.woken.clone(), self.is_stalled);
+        async move {
+            if is_stalled {
+                sleep(RETRY_PAUSE).await;
+            }
+            while lock(&registry).is_idle(id) {
+                woken.notified().await;
             }
         }
     }
 
     /// Returns the next page without waiting for events. All events before [`EventPage::next`] have then been returned.
     pub(crate) async fn read(&mut self) -> Result<EventPage, LocalError> {
+        self.read_until(u64::MAX).await
+    }
+
+    /// Like [`read`](Self::read), but leaves the events after the revision `last` for a later call.
+    pub(crate) async fn read_until(&mut self, last: u64) -> Result<EventPage, LocalError> {
         self.next = self.next.max(lock(&self.dispatcher.registry).start_reading(self.id));
-        let page = self.store.events(&self.keys, self.next, self.detail).await?;
+        let mut page = self.store.events(&self.keys, self.next, self.detail).await?;
+        let count = page.events.partition_point(|event| event.revision <= last);
+        page.next = page.events.get(count).map_or(page.next, |later| later.revision);
+        page.events.truncate(count);
         self.next = page.next;
-        if page.next > page.revision {
-            lock(&self.dispatcher.registry).become_idle(self.id, page.next);
+        let is_at_end = page.next > page.revision;
+        let mut registry = lock(&self.dispatcher.registry);
+        if is_at_end {
+            registry.become_idle(self.id, page.next);
+        }
+        self.is_stalled = is_at_end && !registry.is_idle(self.id);
+        if !registry.is_idle(self.id) {
+            self.woken.notify_one();
         }
         Ok(page)
     }
@@ -162,6 +187,7 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         lock(&self.dispatcher.registry).remove(self.id, &self.keys);
+        self.woken.notify_one();
     }
 }
 

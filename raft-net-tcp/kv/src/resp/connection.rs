@@ -19,13 +19,13 @@ use tokio::time::{Sleep, sleep, timeout};
 use super::RedisServer;
 use super::command::RedisCommand;
 use super::command_table::CommandSpec;
-use super::open_connections::ConnectionUsage;
 use super::parser::{ProtocolError, READ_BYTES, RespParser};
 use super::read_ahead::ReadAhead;
 use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::store::error_reply;
 use super::transaction::RedisTransaction;
+use crate::open_connections::ConnectionUsage;
 
 mod batches;
 mod transactions;

@@ -1,4 +1,4 @@
-//! The open connections of Redis clients.
+//! The open connections of the clients on the port of a foreign protocol.
 //!
 //! If there are too many, the one that has been idle for longest is closed. So idle clients cannot lock out others (fault N7).
 
@@ -10,25 +10,31 @@ use std::time::{Duration, Instant};
 use metrics::gauge;
 use tokio::task::AbortHandle;
 
-#[derive(Debug, Default)]
-pub(super) struct OpenConnections {
+#[derive(Debug)]
+pub(crate) struct OpenConnections {
+    /// The name of the metric for their number.
+    gauge: &'static str,
     connections: RefCell<BTreeMap<u64, Rc<ConnectionUsage>>>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ConnectionUsage {
+pub(crate) struct ConnectionUsage {
     /// The last input. `None` while a command is executed, or replies are not sent yet.
-    pub(super) idle_since: Cell<Option<Instant>>,
+    pub(crate) idle_since: Cell<Option<Instant>>,
     task: OnceCell<AbortHandle>,
 }
 
 impl OpenConnections {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn new(gauge: &'static str) -> Self {
+        Self { gauge, connections: RefCell::default() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
         self.connections.borrow().len()
     }
 
     /// Returns `false` if there are `max` connections, and none of them is idle.
-    pub(super) fn make_room(&self, max: usize, now: Instant) -> bool {
+    pub(crate) fn make_room(&self, max: usize, now: Instant) -> bool {
         if self.len() < max {
             return true;
         }
@@ -44,27 +50,27 @@ impl OpenConnections {
         oldest.inspect(|id| self.remove(*id)).is_some()
     }
 
-    pub(super) fn insert(&self, id: u64) -> Rc<ConnectionUsage> {
+    pub(crate) fn insert(&self, id: u64) -> Rc<ConnectionUsage> {
         let usage = Rc::<ConnectionUsage>::default();
         self.connections.borrow_mut().insert(id, usage.clone());
         self.record_number();
         usage
     }
 
-    pub(super) fn set_task(&self, id: u64, task: AbortHandle) {
+    pub(crate) fn set_task(&self, id: u64, task: AbortHandle) {
         if let Some(usage) = self.connections.borrow().get(&id) {
             // It is set only once.
             let _ = usage.task.set(task);
         }
     }
 
-    pub(super) fn remove(&self, id: u64) {
+    pub(crate) fn remove(&self, id: u64) {
         self.connections.borrow_mut().remove(&id);
         self.record_number();
     }
 
     fn record_number(&self) {
-        gauge!("raft_network_redis_connections").set(u32::try_from(self.len()).unwrap_or(u32::MAX));
+        gauge!(self.gauge).set(u32::try_from(self.len()).unwrap_or(u32::MAX));
     }
 }
 
@@ -79,7 +85,7 @@ mod tests {
 
     #[tokio::test]
     async fn n7_the_connection_that_is_idle_for_longest_makes_room_for_a_new_one() {
-        let (open, start) = (OpenConnections::default(), Instant::now());
+        let (open, start) = (OpenConnections::new("test"), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
         let tasks: Vec<_> = (0..3).map(|_| tokio::spawn(std::future::pending::<()>())).collect();
         for (id, idle_since) in [(0, None), (1, Some(after(2))), (2, Some(after(1)))] {

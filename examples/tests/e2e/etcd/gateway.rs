@@ -1,0 +1,56 @@
+//! The JSON gateway, as Patroni uses it.
+
+use std::io::{BufRead as _, BufReader};
+
+use serde_json::{Value, json};
+
+use super::EtcdCluster;
+use crate::support::http;
+
+/// Returns the status, and the messages of the chunked body.
+fn request(cluster: &EtcdCluster, request: &str, body: &Value) -> (u16, impl Iterator<Item = Value> + use<>) {
+    let stream = http(cluster.port(1), request, "null", &body.to_string()).unwrap();
+    stream.set_read_timeout(Some(std::time::Duration::from_secs(60))).unwrap();
+    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+    let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
+    (status, lines.filter(|line| line.starts_with('{')).map(|line| serde_json::from_str(&line).unwrap()))
+}
+
+#[test]
+fn the_gateway_speaks_the_json_of_etcd() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let post = |path: &str, body: Value| {
+        let (status, mut messages) = request(&cluster, &format!("POST /v3/{path}"), &body);
+        let mut message = messages.next().unwrap();
+        message.as_object_mut().unwrap().remove("header");
+        (status, message)
+    };
+    let version = request(&cluster, "GET /version", &json!({})).1.next().unwrap();
+    assert_eq!(version, json!({"etcdserver": "3.5.16", "etcdcluster": "3.5.0"}));
+    assert_eq!(post("lease/grant", json!({"TTL": 600, "ID": "7"})), (200, json!({"ID": "7", "TTL": "600"})));
+    let (_, mut watch) = request(&cluster, "POST /v3/watch", &json!({"create_request": {"key": "aw=="}}));
+    assert_eq!(watch.next().unwrap()["result"]["created"], true);
+
+    let create = json!({
+        "compare": [{"key": "aw==", "target": "CREATE", "create_revision": 0}],
+        "success": [{"request_put": {"key": "aw==", "value": "dg==", "lease": "7"}}],
+    });
+    assert_eq!(post("kv/txn", create.clone()).1["succeeded"], true);
+    assert_eq!(post("kv/txn", create), (200, json!({})));
+    let pair = json!({"key": "aw==", "create_revision": "2", "mod_revision": "2", "version": "1", "value": "dg==", "lease": "7"});
+    assert_eq!(post("kv/range", json!({"key": "aw=="})), (200, json!({"kvs": [pair], "count": "1"})));
+    assert_eq!(post("lease/keepalive", json!({"ID": "7"})).1["result"]["TTL"], "600");
+    assert_eq!(post("kv/deleterange", json!({"key": "aw=="})), (200, json!({"deleted": "1"})));
+    let events: Vec<Value> =
+        watch.flat_map(|line| line["result"]["events"].as_array().unwrap().clone()).take(2).collect();
+    assert_eq!(events, [json!({"kv": pair}), json!({"type": "DELETE", "kv": {"key": "aw==", "mod_revision": "3"}})]);
+
+    assert_eq!(post("lease/keepalive", json!({"ID": "8"})).1["result"].get("TTL"), None);
+    let text = "etcdserver: requested lease not found";
+    assert_eq!(
+        post("kv/put", json!({"key": "aw==", "lease": 8})),
+        (404, json!({"error": text, "code": 5, "message": text}))
+    );
+    assert_eq!(post("kv/put", json!({"key": "?"})).1["message"], "key: expected a string in base64");
+    assert_eq!(post("auth/authenticate", json!({})).0, 501);
+}

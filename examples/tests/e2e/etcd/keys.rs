@@ -1,0 +1,148 @@
+//! Reads, writes, limits and the members. `differential.rs` covers the details of the service KV.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use super::*;
+use crate::demo::demo_command;
+use crate::support::{Process, wait_until};
+
+#[tokio::test]
+async fn a_follower_has_applied_a_write_when_it_replies_and_other_clients_see_bytes() {
+    let cluster = EtcdCluster::start(3, &[]);
+    let follower = cluster.connect(cluster.roles()[1]).await;
+    for revision in 2..20 {
+        assert_eq!(follower.put("k", &revision.to_string()).await, revision);
+        assert_eq!(
+            follower.range(RangeRequest { serializable: true, ..prefix("k") }).await.kvs[0].mod_revision,
+            revision
+        );
+    }
+    assert_eq!(cluster.servers.client(1, &["get", "b'k'"]).ok()["result"], "b'19'");
+    cluster.servers.script(1, &[], "put 'hidden' 1\nput b'n' 12\nput b's' 'text'\n").code(0);
+    let all = follower.range(RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() }).await;
+    let pairs: Vec<_> = all.kvs.iter().map(|pair| [&pair.key, &pair.value]).collect();
+    assert_eq!(pairs, [["k", "19"], ["n", "12"], ["s", "text"]]);
+}
+
+#[tokio::test]
+async fn p6_a_transaction_that_only_reads_does_not_enter_the_log() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    etcd.put("k", "v").await;
+    let index = async || etcd.0.call::<StatusResponse>(STATUS, &()).await.unwrap().raft_index;
+    let compare = vec![Compare { key: "k".into(), version: 1, ..Default::default() }];
+    let success = vec![RequestOp { request_range: Some(prefix("k")), ..Default::default() }];
+    let (request, before) = (TxnRequest { compare, success, failure: Vec::new() }, index().await);
+    for _ in 0..200 {
+        let response: TxnResponse = etcd.0.call(TXN, &request).await.unwrap();
+        assert_eq!(response.responses[0].response_range.as_ref().unwrap().kvs[0].value, "v");
+    }
+    cluster.servers.converged();
+    assert!(index().await < before + 5);
+}
+
+#[tokio::test]
+async fn p6_a_large_range_can_be_read_but_not_deleted_at_once() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    for batch in 0..250 {
+        let put = |n| RequestOp { request_put: Some(put(&format!("k{batch:03}{n:03}"), "v")), ..Default::default() };
+        etcd.0
+            .call::<()>(TXN, &TxnRequest { success: (0..128).map(put).collect(), ..Default::default() })
+            .await
+            .unwrap();
+    }
+    let all = etcd.range(RangeRequest { sort_order: SortOrder::Descend as i32, ..prefix("k") }).await;
+    assert!(all.count == 32_000 && all.kvs.len() == 32_000 && all.kvs.is_sorted_by(|a, b| a.key > b.key));
+    let page = etcd.range(RangeRequest { limit: 10_000, revision: 201, ..prefix("k") }).await;
+    assert_eq!((page.kvs.len(), page.count, page.more, page.header.unwrap().revision), (10_000, 25_600, true, 251));
+
+    let delete = async |keys| {
+        let RangeRequest { key, range_end, .. } = prefix(keys);
+        etcd.0.call::<DeleteRangeResponse>(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: false }).await
+    };
+    assert!(failure(delete("k").await).starts_with("ResourceExhausted: the command touches too much data"));
+    assert_eq!(delete("k0").await.unwrap().deleted, 12_800);
+    assert_eq!(delete("k").await.unwrap().deleted, 19_200);
+}
+
+#[tokio::test]
+async fn requests_have_the_size_limits_of_etcd_and_the_quota_raises_an_alarm() {
+    let cluster = EtcdCluster::start(1, &["--quota-mib=4"]);
+    let etcd = cluster.connect(1).await;
+    let put_bytes = async |bytes| etcd.0.call::<()>(PUT, &put("k", &"v".repeat(bytes))).await;
+    let alarms = async || etcd.0.call::<AlarmResponse>("/etcdserverpb.Maintenance/Alarm", &()).await.unwrap().alarms;
+    assert_eq!(failure(put_bytes(3 << 19).await), "InvalidArgument: etcdserver: request is too large");
+    assert!(failure(put_bytes(3 << 20).await).starts_with("ResourceExhausted: grpc: received message larger than max"));
+    assert_eq!(alarms().await, []);
+    put_bytes((3 << 19) - 100).await.unwrap();
+    assert_eq!(etcd.range(prefix("k")).await.kvs[0].value.len(), (3 << 19) - 100);
+    let refused = in_time(async {
+        loop {
+            if let refused @ Err(_) = put_bytes(1 << 20).await {
+                break refused;
+            }
+        }
+    });
+    assert_eq!(failure(refused.await), "ResourceExhausted: etcdserver: mvcc: database space exceeded");
+    in_time(async { while alarms().await != [AlarmMember { member_id: 1, alarm: AlarmType::NoSpace as i32 }] {} })
+        .await;
+    assert_eq!(etcd.0.call::<()>("/etcdserverpb.KV/RangeStream", &()).await.unwrap_err().code(), Code::Unimplemented);
+}
+
+#[tokio::test]
+async fn n5_responses_that_a_client_does_not_read_are_limited() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let (greedy, other) = (cluster.connect(1).await, cluster.connect(1).await);
+    other.put("large", &"v".repeat(1 << 20)).await;
+    let mut unread = Vec::new();
+    for _ in 0..260 {
+        unread.push(greedy.0.open(RANGE).await.unwrap());
+        unread.last_mut().unwrap().send(&prefix("large")).unwrap();
+    }
+    let read = async || greedy.0.call::<()>(RANGE, &prefix("large")).await;
+    in_time(async { while !read().await.is_err_and(|error| error.code() == Code::ResourceExhausted) {} }).await;
+    assert_eq!(other.range(prefix("large")).await.count, 1);
+    drop(unread);
+    in_time(async { while read().await.is_err() {} }).await;
+}
+
+#[tokio::test]
+async fn n14_connections_without_a_request_do_not_displace_clients() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    etcd.put("k", "v").await;
+    let mut endless = TcpStream::connect(("127.0.0.1", cluster.port(1))).unwrap();
+    endless.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    drop(endless.write_all(&[b'x'; 20_000]));
+    let closed = endless.read(&mut [0]);
+    assert!(matches!(closed.map_err(|error| error.kind()), Ok(0) | Err(std::io::ErrorKind::ConnectionReset)));
+    let _silent: Vec<_> = (0..300).map(|_| TcpStream::connect(("127.0.0.1", cluster.port(1))).unwrap()).collect();
+    assert_eq!((etcd.put("k", "v").await, cluster.connect(1).await.put("k", "v").await), (3, 4));
+}
+
+#[tokio::test]
+async fn the_member_list_has_the_etcd_port_of_each_server() {
+    let cluster = EtcdCluster::start(3, &[]);
+    let (etcd, leader) = (cluster.connect(2).await, cluster.servers.leader());
+    let expected: Vec<_> = (1..=3).map(|id| vec![format!("http://127.0.0.1:{}", cluster.port(id))]).collect();
+    let urls = async || {
+        let list: MemberListResponse = etcd.0.call("/etcdserverpb.Cluster/MemberList", &()).await.unwrap();
+        list.members.into_iter().map(|member| member.client_urls).collect::<Vec<_>>()
+    };
+    in_time(async { while urls().await != expected {} }).await;
+    let status: StatusResponse = etcd.0.call(STATUS, &()).await.unwrap();
+    assert_eq!((status.leader, status.header.unwrap().member_id, &status.version[..]), (leader.into(), 2, "3.5.16"));
+}
+
+#[tokio::test]
+async fn the_demo_has_an_etcd_port_per_server() {
+    let (cluster, first) = (Cluster::new(3), free_ports(3) + 1);
+    let demo = Process::start(demo_command(&cluster).arg(format!("--etcd-port={first}")));
+    wait_until("a leader", || demo.output().iter().any(|line| line.contains(" leads ")));
+    for port in first..first + 3 {
+        wait_until("the port to open", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+        Etcd(EtcdClient::connect(port).await.unwrap()).put("k", "v").await;
+    }
+}

@@ -1,0 +1,90 @@
+//! Leases, and the locks and elections on top of them.
+
+use std::time::Instant;
+
+use tokio::time::sleep;
+
+use super::*;
+
+const LOCK: &str = "/v3lockpb.Lock/Lock";
+const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
+
+#[tokio::test]
+async fn a_lease_survives_a_failover_while_it_is_renewed_and_then_expires_in_one_revision() {
+    let mut cluster = EtcdCluster::start(3, &[]);
+    let [leader, follower, _] = cluster.roles();
+    let etcd = cluster.connect(follower).await;
+    let (id, start) = (etcd.grant(1).await, Instant::now());
+    for key in ["k1", "k2"] {
+        etcd.0.call::<()>(PUT, &PutRequest { lease: id, ..put(key, "v") }).await.unwrap();
+    }
+    let (mut watch, mut renewals) = (etcd.watch("k", 0).await, etcd.0.open(KEEP_ALIVE).await.unwrap());
+    let mut renew = async || {
+        renewals.send(&LeaseRef { id }).unwrap();
+        in_time(renewals.next::<LeaseResponse>()).await.unwrap().unwrap().ttl
+    };
+    cluster.servers.kill(leader);
+    let mut renewed = start;
+    while renewed < start + Duration::from_secs(3) {
+        sleep(Duration::from_millis(200)).await;
+        renewed = Instant::now();
+        assert_eq!(renew().await, 2);
+    }
+    let events = next_response(&mut watch).await.events;
+    assert!(renewed.elapsed() >= Duration::from_secs(2), "it has expired early");
+    let deleted: Vec<_> = events.iter().map(|event| (event.kind, event.kv.as_ref().unwrap().mod_revision)).collect();
+    assert_eq!(deleted, [(EventType::Delete as i32, 4); 2]);
+    assert_eq!(renew().await, 0);
+}
+
+async fn wait_for_keys(etcd: &Etcd, keys: &str, count: i64) {
+    in_time(async { while etcd.range(prefix(keys)).await.count != count {} }).await;
+}
+
+#[tokio::test]
+async fn a_lock_passes_to_the_oldest_candidate_that_still_waits() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let (etcd, mut candidates) = (cluster.connect(1).await, Vec::new());
+    for count in 1..=4 {
+        let (lease, mut call) = (etcd.grant(600).await, etcd.0.open(LOCK).await.unwrap());
+        call.send(&CampaignRequest { name: "job".into(), lease, ..Default::default() }).unwrap();
+        wait_for_keys(&etcd, "job/", count).await;
+        candidates.push((lease, call));
+    }
+    let [(lease, mut holder), cancelled, (expired, mut too_late), (_, mut next)] = candidates.try_into().unwrap();
+    let key = in_time(holder.next::<LockResponse>()).await.unwrap().unwrap().key;
+    assert_eq!(key, format!("job/{lease:x}"));
+    drop(cancelled);
+    etcd.0.call::<()>(REVOKE, &LeaseRef { id: expired }).await.unwrap();
+    wait_for_keys(&etcd, "job/", 2).await;
+    let unlocked: HeaderResponse = etcd.0.call("/v3lockpb.Lock/Unlock", &UnlockRequest { key }).await.unwrap();
+    let locked = in_time(next.next::<LockResponse>()).await.unwrap().unwrap();
+    assert_eq!(locked.header.unwrap().revision, unlocked.header.unwrap().revision);
+    assert_eq!(failure(in_time(too_late.next::<()>()).await), "Unknown: mutex: session is expired");
+}
+
+#[tokio::test]
+async fn an_observer_sees_each_leader_and_each_proclamation() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let (etcd, name) = (cluster.connect(1).await, LeaderRequest { name: "chair".into() });
+    let leader = async || etcd.0.call::<LeaderResponse>("/v3electionpb.Election/Leader", &name).await;
+    assert_eq!(failure(leader().await), "Unknown: election: no leader");
+    let campaign = |lease, value: &'static str| CampaignRequest { name: "chair".into(), lease, value: value.into() };
+    let first: CampaignResponse = etcd.0.call(CAMPAIGN, &campaign(etcd.grant(600).await, "a")).await.unwrap();
+    let mut observer = etcd.0.open("/v3electionpb.Election/Observe").await.unwrap();
+    observer.send(&name).unwrap();
+    let mut observed = async || in_time(observer.next::<LeaderResponse>()).await.unwrap().unwrap().kv.unwrap().value;
+    assert_eq!(observed().await, "a");
+
+    let mut second = etcd.0.open(CAMPAIGN).await.unwrap();
+    second.send(&campaign(0, "c")).unwrap();
+    wait_for_keys(&etcd, "chair/", 2).await;
+    let proclamation = ProclaimRequest { leader: first.leader.clone(), value: "b".into() };
+    let proclaim = async || etcd.0.call::<()>("/v3electionpb.Election/Proclaim", &proclamation).await;
+    proclaim().await.unwrap();
+    etcd.0.call::<()>("/v3electionpb.Election/Resign", &ResignRequest { leader: first.leader.clone() }).await.unwrap();
+    let second = in_time(second.next::<CampaignResponse>()).await.unwrap().unwrap();
+    assert!(second.leader.unwrap().rev > first.leader.unwrap().rev);
+    assert_eq!(failure(proclaim().await), "Unknown: election: not leader");
+    assert_eq!([observed().await, observed().await, leader().await.unwrap().kv.unwrap().value], ["b", "c", "c"]);
+}

@@ -1,0 +1,144 @@
+//! Unmodified programs against three of our servers. `examples/tests/etcd-clients` does the same for Traefik and Patroni.
+
+use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::EtcdCluster;
+use crate::support::{Process, free_ports, run, run_program, wait_for, wait_until, wait_within};
+
+fn endpoints(cluster: &EtcdCluster) -> String {
+    let scheme = if cluster.servers.tls { "https" } else { "http" };
+    [1, 2, 3].map(|id| format!("{scheme}://127.0.0.1:{}", cluster.port(id))).join(",")
+}
+
+#[test]
+#[ignore = "needs etcdctl"]
+fn etcdctl_works_with_tls() {
+    let mut cluster = EtcdCluster::new(3);
+    cluster.servers.create_certificates(1);
+    cluster.servers.start_all();
+    let etcdctl = |words: &str| {
+        let mut command = Command::new("etcdctl");
+        command.current_dir(cluster.servers.certificates()).args(["--endpoints", &endpoints(&cluster)]);
+        command.args(["--cacert=ca.pem", "--cert=client-1.pem", "--key=client-1.key"]).args(words.split(' '));
+        command
+    };
+    let ran = |words: &str| run_program(&mut etcdctl(words), "").code(0);
+    ran("put k v").prints("OK");
+    ran("get k").prints("k\nv\n");
+    run_program(&mut etcdctl("txn"), "value(\"k\") = \"v\"\n\nput k w\n\n\n").code(0).prints("SUCCESS");
+    let lease = ran("lease grant 600").stdout.split(' ').nth(1).unwrap().to_owned();
+    ran(&format!("put leased v --lease={lease}"));
+    ran(&format!("lease timetolive {lease} --keys")).prints("attached keys([leased])");
+    ran(&format!("lease keep-alive {lease} --once")).prints("TTL(600)");
+    ran("lease list").prints(&lease);
+    ran("lock job echo locked").prints("locked");
+    wait_until("all ports to be known", || ran("member list").stdout.matches("https://").count() == 6);
+    let health = ran("endpoint health --cluster");
+    assert_eq!((health.stdout + &health.stderr).matches(" is healthy").count(), 3);
+    ran("endpoint status").prints("3.5.16");
+
+    let has_line = |process: &Process, line: &str| process.output().iter().any(|printed| printed == line);
+    let (watch, first) =
+        (Process::start(&mut etcdctl("watch k --rev=1")), Process::start(&mut etcdctl("elect chair a")));
+    wait_until("the events and the first leader", || has_line(&watch, "w") && has_line(&first, "a"));
+    let second = Process::start(&mut etcdctl("elect chair b"));
+    wait_until("the second candidate", || ran("get chair/ --prefix").stdout.contains("\nb\n"));
+    assert!(second.output().is_empty());
+    first.signal(Signal::INT);
+    wait_until("the second leader", || has_line(&second, "b"));
+}
+
+struct Kubernetes {
+    port: u16,
+    _server: Process,
+}
+
+impl Kubernetes {
+    fn start(cluster: &EtcdCluster) -> Self {
+        let (dir, port) = (cluster.servers.dir.path(), free_ports(1) + 1);
+        run("openssl", &format!("genrsa -out {} 2048", dir.join("sa.key").display()));
+        std::fs::write(dir.join("tokens.csv"), "demo,admin,1,system:masters").unwrap();
+        let options = format!(
+            "--etcd-servers={} --secure-port={port} --cert-dir=. --bind-address=127.0.0.1 --advertise-address=127.0.0.1 \
+             --endpoint-reconciler-type=none --token-auth-file=tokens.csv --service-account-issuer=https://localhost \
+             --service-account-key-file=sa.key --service-account-signing-key-file=sa.key",
+            endpoints(cluster)
+        );
+        let server = Process::start(Command::new("kube-apiserver").current_dir(dir).args(options.split(' ')));
+        let kubernetes = Self { port, _server: server };
+        let is_ready = || run_program(&mut kubernetes.curl("/readyz"), "").status.success().then_some(());
+        wait_within(std::time::Duration::from_secs(180), "kube-apiserver to start", is_ready);
+        kubernetes
+    }
+
+    fn curl(&self, path: &str) -> Command {
+        let mut command = Command::new("curl");
+        command.args(["--silent", "--fail", "--insecure", "--no-buffer", "--noproxy", "*"]);
+        command.args(["--header", "Authorization: Bearer demo", &format!("https://127.0.0.1:{}{path}", self.port)]);
+        command
+    }
+
+    /// Returns `None` if the request has failed, or its outcome is unknown.
+    fn request(&self, method: &str, path: &str, body: &Value) -> Option<Value> {
+        let kind = format!("Content-Type: application/{}json", if method == "PATCH" { "merge-patch+" } else { "" });
+        let mut command = self.curl(&format!("{OBJECTS}{path}"));
+        let ran = run_program(command.args(["--request", method, "--header", &kind, "--data", &body.to_string()]), "");
+        ran.status.success().then(|| serde_json::from_str(&ran.stdout).unwrap())
+    }
+}
+
+const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
+
+fn version(object: &Value) -> u64 {
+    object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
+}
+
+#[test]
+#[ignore = "needs kube-apiserver"]
+fn kubernetes_loses_no_update_and_no_event_when_the_leader_is_killed() {
+    let mut cluster = EtcdCluster::start(3, &[]);
+    let kubernetes = Kubernetes::start(&cluster);
+    let create = |name: String| kubernetes.request("POST", "", &json!({"metadata": {"name": name}}));
+    let first = version(&wait_for("the namespace", || create("shared".into())));
+    let watch = Process::start(&mut kubernetes.curl(&format!("{OBJECTS}?watch=true&resourceVersion={first}")));
+    let acknowledged = std::sync::Mutex::new(Vec::new());
+    let count = || acknowledged.lock().unwrap().len();
+    let (stop, stopped) = std::sync::mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        let (kubernetes, acknowledged) = (&kubernetes, &acknowledged);
+        scope.spawn(move || {
+            for n in (0..).take_while(|_| stopped.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty)) {
+                let changed = kubernetes.request("PATCH", "/shared", &json!({"data": {format!("n{n}"): "set"}}));
+                let created = create(format!("object-{n}"));
+                acknowledged.lock().unwrap().extend(changed.into_iter().chain(created));
+            }
+        });
+        let progress = |before: usize| wait_until("further updates", || count() >= before + 20);
+        for _ in 0..2 {
+            progress(count());
+            let leader = cluster.servers.leader();
+            cluster.servers.kill(leader);
+            progress(count());
+            cluster.servers.start_server(leader);
+        }
+        drop(stop);
+    });
+
+    let acknowledged = acknowledged.into_inner().unwrap();
+    let events = || -> Vec<Value> {
+        watch.output().iter().map(|line| serde_json::from_str::<Value>(line).unwrap()["object"].take()).collect()
+    };
+    wait_until("the last event", || events().contains(acknowledged.last().unwrap()));
+    let (events, stored) = (events(), kubernetes.request("GET", "", &json!({})).unwrap());
+    assert!(events.is_sorted_by(|one, next| version(one) < version(next)), "events are repeated or out of order");
+    for object in &acknowledged {
+        assert!(events.contains(object), "no event for {object}");
+        let items = stored["items"].as_array().unwrap();
+        let stored = items.iter().find(|it| it["metadata"]["uid"] == object["metadata"]["uid"]).expect("a lost object");
+        let mut data = object["data"].as_object().into_iter().flatten();
+        assert!(data.all(|(key, value)| stored["data"][key] == *value), "a lost update: {object}");
+    }
+}

@@ -1,0 +1,169 @@
+//! Watches have no gaps and no repeats, whatever happens to their server.
+
+use std::time::Instant;
+
+use rustix::process::Signal;
+
+use super::*;
+
+/// Returns the revisions of the events, up to `last`.
+async fn revisions_until(call: &mut EtcdCall, last: i64) -> Vec<i64> {
+    let mut revisions = Vec::new();
+    while revisions.last() < Some(&last) {
+        let response = next_response(call).await;
+        assert!(!response.canceled, "{response:?}");
+        revisions.extend(response.events.into_iter().map(|event| event.kv.unwrap().mod_revision));
+    }
+    revisions
+}
+
+fn request_progress(call: &mut EtcdCall) {
+    call.send(&WatchRequest { progress_request: Some(()), ..Default::default() }).unwrap();
+}
+
+#[tokio::test]
+async fn a_watch_continues_across_a_failover_and_fails_without_a_leader() {
+    let mut cluster = EtcdCluster::start(3, &[]);
+    let [leader, follower, other] = cluster.roles();
+    let (mut etcd, writer) = (cluster.connect(follower).await, cluster.connect(other).await);
+    etcd.0.metadata.insert("hasleader", "true".parse().unwrap());
+    let (mut watch, mut last) = (etcd.watch("k", 0).await, 0);
+    for n in 0..40 {
+        if n == 20 {
+            cluster.servers.kill(leader);
+        }
+        last = writer.put("k", "v").await;
+    }
+    assert_eq!(revisions_until(&mut watch, last).await, Vec::from_iter(2..=41));
+    cluster.servers.kill(other);
+    assert_eq!(failure(in_time(watch.next::<()>()).await), "Unavailable: etcdserver: no leader");
+    assert_eq!(failure(etcd.0.call::<()>(RANGE, &prefix("k")).await), "Unavailable: etcdserver: no leader");
+}
+
+#[tokio::test]
+async fn watches_on_followers_do_not_wait_for_heartbeats() {
+    let cluster = EtcdCluster::start(3, &["--election-timeout-ms=3000"]);
+    let [leader, one, other] = cluster.roles();
+    let writer = cluster.connect(leader).await;
+    let mut watches =
+        [cluster.connect(one).await.watch("k", 0).await, cluster.connect(other).await.watch("k", 0).await];
+    let mut delays = Vec::new();
+    for _ in 0..11 {
+        let (revision, start) = (writer.put("k", "v").await, Instant::now());
+        for watch in &mut watches {
+            revisions_until(watch, revision).await;
+        }
+        delays.push(start.elapsed());
+    }
+    delays.sort();
+    assert!(delays[5] < Duration::from_millis(100), "a tick has 200 ms: {delays:?}");
+}
+
+#[tokio::test]
+async fn a_watch_continues_after_its_server_has_installed_a_snapshot() {
+    let cluster = EtcdCluster::start(3, &["--snapshot-mib=1"]);
+    let [leader, follower, _] = cluster.roles();
+    let (writer, mut watch) = (cluster.connect(leader).await, cluster.connect(follower).await.watch("k", 0).await);
+    let mut expected = vec![writer.put("k", "v").await];
+    let peers = [1, 2, 3].into_iter().filter(|id| *id != follower).map(|id| cluster.servers.base_port + id);
+    let set_links = |command: &str| {
+        for port in peers.clone() {
+            cluster.servers.server(follower).console(format!("{command} {port}"), |line| line.contains("the link"));
+        }
+    };
+    set_links("failLink");
+    for _ in 0..24 {
+        writer.put("filler", &"v".repeat(500_000)).await;
+        expected.push(writer.put("k", "v").await);
+    }
+    set_links("fixLink");
+    expected.push(writer.put("k", "v").await);
+    assert_eq!(revisions_until(&mut watch, *expected.last().unwrap()).await, expected);
+    cluster.servers.server(follower).wait_for_log("received a snapshot");
+}
+
+#[tokio::test]
+async fn a_slow_watcher_is_told_that_it_has_fallen_behind_and_a_quiet_one_does_not() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let (etcd, writer) = (cluster.connect(1).await, cluster.connect(1).await);
+    let (mut slow, mut quiet) = (etcd.watch("k", 0).await, etcd.watch("quiet", 0).await);
+    for _ in 0..40 {
+        writer.put("k", &"v".repeat(1 << 20)).await;
+    }
+    let mut next = 2;
+    let end = loop {
+        let response = next_response(&mut slow).await;
+        for event in &response.events {
+            assert_eq!(event.kv.as_ref().unwrap().mod_revision, next);
+            next += 1;
+        }
+        if response.canceled {
+            break response;
+        }
+    };
+    assert!(next < 10 && end.compact_revision > next, "{next}: {end:?}");
+    assert_eq!(revisions_until(&mut quiet, writer.put("quiet", "v").await).await, [42]);
+}
+
+#[tokio::test]
+async fn a_compaction_keeps_the_events_of_its_revision() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    etcd.put("k", "old").await;
+    etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    etcd.0.call::<()>(COMPACT, &CompactionRequest { revision: 3 }).await.unwrap();
+    let Event { kind, kv, prev_kv } = next_response(&mut etcd.watch("k", 3).await).await.events.remove(0);
+    assert_eq!((kind, kv.unwrap().mod_revision, prev_kv.unwrap().value), (EventType::Delete as i32, 3, "old".into()));
+    let response = next_response(&mut etcd.watch("k", 2).await).await;
+    assert_eq!((response.canceled, response.compact_revision), (true, 3));
+}
+
+#[tokio::test]
+async fn a_progress_report_follows_exactly_the_events_up_to_its_revision() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let (etcd, writer) = (cluster.connect(1).await, cluster.connect(1).await);
+    let mut call = etcd.watch("k", 2).await;
+    for id in 1..20 {
+        assert_eq!(create_watch(&mut call, watch_of("k", 2)).await, id);
+    }
+    let writing = tokio::spawn(async move { while writer.put("k", "v").await > 0 {} });
+    let mut last = [1; 20];
+    while last[0] < 100 {
+        request_progress(&mut call);
+        let revision = loop {
+            let response = next_response(&mut call).await;
+            let Ok(id) = usize::try_from(response.watch_id) else { break response.header.unwrap().revision };
+            for event in response.events {
+                last[id] += 1;
+                assert_eq!(event.kv.unwrap().mod_revision, last[id]);
+            }
+        };
+        assert_eq!(last, [revision; 20]);
+    }
+    writing.abort();
+}
+
+#[tokio::test]
+async fn watches_on_one_stream_have_their_own_ids_filters_and_notifications() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    let mut call = etcd.0.open(WATCH).await.unwrap();
+    let no_puts = WatchCreateRequest { watch_id: 7, filters: vec![0], progress_notify: true, ..watch_of("k", 0) };
+    assert_eq!(
+        [create_watch(&mut call, no_puts.clone()).await, create_watch(&mut call, watch_of("k", 9)).await],
+        [7, 0]
+    );
+    // The second watch begins in the future, so a client must not resume after the current revision.
+    request_progress(&mut call);
+    call.send(&WatchRequest { create_request: Some(no_puts), ..Default::default() }).unwrap();
+    assert!(next_response(&mut call).await.cancel_reason.contains("duplicate watch ID"));
+    call.send(&WatchRequest { cancel_request: Some(WatchCancelRequest { watch_id: 0 }), ..Default::default() })
+        .unwrap();
+    let cancelled = next_response(&mut call).await;
+    assert_eq!((cancelled.watch_id, cancelled.canceled), (0, true));
+    let revision = etcd.put("k", "v").await;
+    let WatchResponse { watch_id, header, events, .. } = next_response(&mut call).await;
+    assert_eq!((watch_id, header.unwrap().revision, events), (7, revision, Vec::new()));
+    cluster.servers.server(1).signal(Signal::TERM);
+    in_time(async { while call.next::<()>().await.is_ok() {} }).await;
+}

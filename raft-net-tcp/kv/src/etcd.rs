@@ -1,0 +1,151 @@
+//! Server for the clients of etcd v3: gRPC and the JSON gateway on one port.
+//!
+//! | layer | files | contents |
+//! |---|---|---|
+//! | connections | `connection.rs`, `grpc.rs`, `gateway.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
+//! | calls | `call.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
+//! | services | `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs` | translation to operations and queries |
+//!
+//! This file routes a call to its service. Everything runs on the thread of the server, except the work on large responses.
+//!
+//! Keys and values are bytes literals. `docs/LIMITS.md` lists the differences from etcd.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use raft_net_tcp::{ClientOptions, ConnectionLimits, Tcp, TcpError};
+use tokio::task::spawn_blocking;
+use tonic::Status;
+use tracing::info;
+
+mod call;
+mod cluster;
+mod connection;
+mod error;
+mod gateway;
+pub(crate) mod grpc;
+mod json;
+mod kv;
+mod lease;
+mod lock;
+#[allow(missing_docs, reason = "etcd's rpc.proto documents them, and they are private without the feature `internals`")]
+pub(crate) mod messages;
+mod txn;
+mod watch;
+
+use call::Call;
+use cluster::ClusterView;
+use connection::Reservation;
+
+use crate::local::LocalStore;
+use crate::open_connections::OpenConnections;
+
+struct EtcdServer {
+    store: LocalStore,
+    cluster: ClusterView,
+    limits: ConnectionLimits,
+    open: OpenConnections,
+}
+
+/// The context in which the services handle one call.
+struct Handler {
+    server: Rc<EtcdServer>,
+    /// The results that are not encoded yet.
+    memory: Reservation,
+}
+
+/// Serves etcd's clients on `address`. `peers` are the options with which this server asks the other members for their ports.
+pub(crate) fn serve_etcd(
+    tcp: &Tcp,
+    store: &LocalStore,
+    address: SocketAddr,
+    peers: ClientOptions,
+) -> Result<(), TcpError> {
+    let (limits, own_store) = (tcp.limits(), store.clone());
+    // A client that offers both protocols, such as curl, wants the gateway.
+    tcp.listen(&store.inbox, address, &["http/1.1", "h2"], move || {
+        let cluster = ClusterView::start(&own_store.inbox, address.port(), peers);
+        let open = OpenConnections::new("raft_network_etcd_connections");
+        let server = Rc::new(EtcdServer { store: own_store, cluster, limits, open });
+        move |socket| connection::admit(server.clone(), socket)
+    })?;
+    info!("listens on {address} for etcd clients");
+    Ok(())
+}
+
+impl Handler {
+    /// `method` is the path of gRPC. With `needs_leader`, the call fails once this server has had no leader for a while.
+    async fn handle(&self, method: &str, needs_leader: bool, mut call: Call) {
+        let result = tokio::select! {
+            biased;
+            () = self.server.cluster.leader_lost(), if needs_leader => Err(error::no_leader()),
+            result = self.route(method, &mut call) => result,
+        };
+        call.output.finish(result).await;
+    }
+
+    /// The state of the rarer calls is boxed, because the task of each call has room for the largest one.
+    async fn route(&self, method: &str, call: &mut Call) -> Result<(), Status> {
+        match method {
+            "/etcdserverpb.KV/Range" => self.unary(call, Self::range).await,
+            "/etcdserverpb.KV/Put" => self.unary(call, Self::put).await,
+            _ => Box::pin(self.route_others(method, call)).await,
+        }
+    }
+
+    async fn route_others(&self, method: &str, call: &mut Call) -> Result<(), Status> {
+        match method {
+            "/etcdserverpb.KV/DeleteRange" => self.unary(call, Self::delete_range).await,
+            "/etcdserverpb.KV/Txn" => self.unary(call, Self::txn).await,
+            "/etcdserverpb.KV/Compact" => self.unary(call, Self::compact).await,
+            "/etcdserverpb.Watch/Watch" => self.watch(call).await,
+            "/etcdserverpb.Lease/LeaseGrant" => self.unary(call, Self::grant).await,
+            "/etcdserverpb.Lease/LeaseRevoke" => self.unary(call, Self::revoke).await,
+            "/etcdserverpb.Lease/LeaseKeepAlive" => self.keep_alive(call).await,
+            "/etcdserverpb.Lease/LeaseTimeToLive" => self.unary(call, Self::time_to_live).await,
+            "/etcdserverpb.Lease/LeaseLeases" => self.unary(call, Self::leases).await,
+            "/etcdserverpb.Cluster/MemberList" => self.unary(call, Self::member_list).await,
+            "/etcdserverpb.Maintenance/Status" => self.unary(call, Self::status).await,
+            "/etcdserverpb.Maintenance/Alarm" => self.unary(call, Self::alarm).await,
+            "/v3lockpb.Lock/Lock" => self.unary(call, Self::lock).await,
+            "/v3lockpb.Lock/Unlock" => self.unary(call, Self::unlock).await,
+            "/v3electionpb.Election/Campaign" => self.unary(call, Self::campaign).await,
+            "/v3electionpb.Election/Proclaim" => self.unary(call, Self::proclaim).await,
+            "/v3electionpb.Election/Leader" => self.unary(call, Self::leader).await,
+            "/v3electionpb.Election/Observe" => self.observe(call).await,
+            "/v3electionpb.Election/Resign" => self.unary(call, Self::resign).await,
+            _ => Err(error::unimplemented(method)),
+        }
+    }
+
+    /// Stops `respond` if the client cancels the call.
+    async fn unary<Q: call::Wire, A: call::Wire>(
+        &self,
+        Call { input, output }: &mut Call,
+        respond: impl AsyncFnOnce(&Self, Q) -> Result<A, Status>,
+    ) -> Result<(), Status> {
+        let request = input.only().await?;
+        let response = tokio::select! {
+            biased;
+            response = respond(self, request) => response?,
+            cancelled = output.cancelled() => return Err(cancelled),
+        };
+        output.send(response, &self.memory).await
+    }
+
+    fn header(&self, revision: u64) -> Option<messages::ResponseHeader> {
+        Some(self.server.cluster.header(revision))
+    }
+}
+
+/// Slow work runs on another thread, so that it delays no heartbeat (fault P4).
+async fn off_event_loop_if<R: Send + 'static>(
+    is_slow: bool,
+    work: impl FnOnce() -> R + Send + 'static,
+) -> Result<R, Status> {
+    if is_slow {
+        spawn_blocking(work).await.map_err(|error| Status::unavailable(error.to_string()))
+    } else {
+        Ok(work())
+    }
+}

@@ -1,0 +1,169 @@
+//! MemberList, Status and Alarm, and the view of the cluster that all calls share.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use raft_core::{MemberRole, MemberStatus, NodeId};
+use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection};
+use tokio::sync::{Mutex, watch};
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::kv::signed;
+use super::messages::{
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Member, MemberListResponse, ResponseHeader,
+    StatusResponse,
+};
+use super::{Handler, error};
+use crate::extension::ETCD_PORT;
+use crate::local::{Consistency, LocalError};
+
+pub(super) struct ClusterView {
+    id: NodeId,
+    status: watch::Receiver<Option<raft_core::Status>>,
+    /// Whether this server has had no leader for longer than an election usually takes.
+    is_leaderless: watch::Receiver<bool>,
+    peers: ClientOptions,
+    /// The lock lets only one call ask the members.
+    ports: Mutex<MemberPorts>,
+}
+
+struct MemberPorts {
+    /// A member that does not respond keeps its last port.
+    by_member: BTreeMap<NodeId, u16>,
+    asked: Option<Instant>,
+}
+
+impl Handler {
+    pub(super) async fn member_list(&self, (): ()) -> Result<MemberListResponse, Status> {
+        let (cluster, (status, revision)) = (&self.server.cluster, self.own_status().await?);
+        let ports = cluster.ports_of(&status.members).await;
+        let scheme = if cluster.peers.tls.is_some() { "https" } else { "http" };
+        let member = |MemberStatus { id, role, address }: &MemberStatus| {
+            let host = address.as_ref().and_then(|address| Some(address.rsplit_once(':')?.0));
+            Member {
+                id: id.0.into(),
+                name: format!("server-{id}"),
+                peer_urls: address.iter().map(|address| format!("{scheme}://{address}")).collect(),
+                client_urls: Vec::from_iter(
+                    host.zip(ports.get(id)).map(|(host, port)| format!("{scheme}://{host}:{port}")),
+                ),
+                is_learner: is_learner(*role),
+            }
+        };
+        Ok(MemberListResponse { header: self.header(revision), members: status.members.iter().map(member).collect() })
+    }
+
+    pub(super) async fn status(&self, (): ()) -> Result<StatusResponse, Status> {
+        let (status, revision) = self.own_status().await?;
+        let no_leader = status.leader.is_none().then(|| error::no_leader().message().to_owned());
+        let no_space = lacks_space(&status).then(|| format!("memberID:{} alarm:NOSPACE ", status.id));
+        let size = signed(status.state_bytes.unwrap_or(0));
+        Ok(StatusResponse {
+            header: self.header(revision),
+            version: SERVER_VERSION.into(),
+            db_size: size,
+            leader: status.leader.map_or(0, |id| id.0.into()),
+            raft_index: status.commit_index.0,
+            raft_term: status.term.0,
+            raft_applied_index: status.last_applied.0,
+            errors: no_leader.into_iter().chain(no_space).collect(),
+            db_size_in_use: size,
+            is_learner: status.members.iter().any(|member| member.id == status.id && is_learner(member.role)),
+        })
+    }
+
+    pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+        if request.action != AlarmAction::Get as i32 {
+            return Err(error::unimplemented("changing alarms: NOSPACE ends by itself once there is space"));
+        }
+        let (status, revision) = self.own_status().await?;
+        let alarm = AlarmMember { member_id: status.id.0.into(), alarm: AlarmType::NoSpace as i32 };
+        let is_listed = lacks_space(&status) && request.alarm != AlarmType::Corrupt as i32;
+        Ok(AlarmResponse { header: self.header(revision), alarms: Vec::from_iter(is_listed.then_some(alarm)) })
+    }
+
+    /// Also returns the revision. Needs no leader.
+    async fn own_status(&self) -> Result<(raft_core::Status, u64), LocalError> {
+        let revision = self.server.store.status(Consistency::Local).await?.revision;
+        let status = self.server.cluster.status.borrow().clone();
+        Ok((status.ok_or(Error::NotApplied(Rejection::Recovering))?, revision))
+    }
+}
+
+impl ClusterView {
+    pub(super) fn start(inbox: &Inbox, port: u16, peers: ClientOptions) -> Self {
+        let (id, (sender, is_leaderless)) = (inbox.options().id, watch::channel(false));
+        spawn_local(follow_leader(inbox.status(), inbox.options().election_timeout * LEADERLESS_TIMEOUTS, sender));
+        let ports = Mutex::new(MemberPorts { by_member: [(id, port)].into(), asked: None });
+        Self {
+            id,
+            status: inbox.status(),
+            is_leaderless,
+            peers: ClientOptions { deadline: ASK_TIME_MAX, ..peers },
+            ports,
+        }
+    }
+
+    pub(super) fn header(&self, revision: u64) -> ResponseHeader {
+        let (cluster_id, raft_term) = self.status.borrow().as_ref().map_or((0, 0), |it| (it.history.0, it.term.0));
+        ResponseHeader { cluster_id, member_id: self.id.0.into(), revision: signed(revision), raft_term }
+    }
+
+    pub(super) async fn leader_lost(&self) {
+        drop(self.is_leaderless.clone().wait_for(|is_leaderless| *is_leaderless).await);
+    }
+
+    /// The configuration has only the addresses for servers, so each member is asked for its etcd port.
+    async fn ports_of(&self, members: &[MemberStatus]) -> BTreeMap<NodeId, u16> {
+        let mut ports = self.ports.lock().await;
+        if ports.asked.is_none_or(|asked| asked.elapsed() >= ASK_INTERVAL) {
+            let others = members.iter().filter(|member| member.id != self.id);
+            let answers = join_all(others.map(|member| self.ask_for_port(member))).await;
+            ports.by_member.extend(answers.into_iter().flatten());
+            ports.asked = Some(Instant::now());
+        }
+        ports.by_member.clone()
+    }
+
+    async fn ask_for_port(&self, member: &MemberStatus) -> Option<(NodeId, u16)> {
+        let mut client = Client::new([(member.id, member.address.as_ref()?)], self.peers.clone());
+        let response = client.ask(member.id, ETCD_PORT.as_bytes()).await.ok()?;
+        Some((member.id, str::from_utf8(&response).ok()?.strip_prefix(ETCD_PORT)?.parse().ok()?))
+    }
+}
+
+/// An ordinary failover must not end the watches: Kubernetes would list all objects again.
+async fn follow_leader(
+    mut status: watch::Receiver<Option<raft_core::Status>>,
+    grace_period: Duration,
+    is_leaderless: watch::Sender<bool>,
+) {
+    let has_leader = |status: &Option<raft_core::Status>| status.as_ref().is_some_and(|it| it.leader.is_some());
+    while status.wait_for(|status| !has_leader(status)).await.is_ok() {
+        if timeout(grace_period, status.wait_for(has_leader)).await.is_err() {
+            is_leaderless.send_replace(true);
+            drop(status.wait_for(has_leader).await);
+            is_leaderless.send_replace(false);
+        }
+    }
+}
+
+fn lacks_space(status: &raft_core::Status) -> bool {
+    !status.has_free_space || status.growth_refusal.as_ref().is_some_and(error::lacks_space)
+}
+
+const fn is_learner(role: MemberRole) -> bool {
+    !matches!(role, MemberRole::Voter | MemberRole::Leaving)
+}
+
+/// The release whose behaviour this port follows. Clients select features by it.
+pub(super) const SERVER_VERSION: &str = "3.5.16";
+pub(super) const CLUSTER_VERSION: &str = "3.5.0";
+
+const LEADERLESS_TIMEOUTS: u32 = 6;
+
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
+const ASK_TIME_MAX: Duration = Duration::from_millis(500);

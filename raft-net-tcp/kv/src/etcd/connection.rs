@@ -1,0 +1,213 @@
+//! A connection of an etcd client, and its share of the memory of all clients (fault N5).
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use bytes::{Buf, Bytes};
+use raft_net_tcp::AcceptedSocket;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::{EtcdServer, Handler, gateway, grpc};
+use crate::open_connections::ConnectionUsage;
+
+pub(super) struct Connection {
+    pub(super) server: Rc<EtcdServer>,
+    socket: RefCell<AcceptedSocket>,
+    usage: Rc<ConnectionUsage>,
+    /// Invariant: the sum of all reservations.
+    reserved_bytes: Cell<usize>,
+    /// Invariant: the remaining bytes of all payloads.
+    unsent_bytes: Cell<usize>,
+    /// Whether a part of a payload was sent since the last check.
+    has_sent: Cell<bool>,
+}
+
+/// Memory that counts towards the budget until this value is dropped. A connection without reservations is idle.
+pub(super) struct Reservation {
+    pub(super) connection: Rc<Connection>,
+    bytes: Cell<usize>,
+}
+
+/// An encoded message. It counts towards the budget while the HTTP library holds it.
+pub(super) struct Payload {
+    bytes: Bytes,
+    memory: Reservation,
+}
+
+/// The socket for the HTTP library. Its input begins with the bytes that were read to select the protocol.
+pub(super) struct SharedSocket {
+    connection: Rc<Connection>,
+    head: Bytes,
+}
+
+/// Waits for the head of the first request, and then starts the task of the connection. Only then does it count as a client (fault N14).
+pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
+    let Some(head) = read_head(&mut socket).await else { return };
+    if !server.open.make_room(server.limits.port_clients_max, Instant::now()) {
+        return;
+    }
+    let id = rand::random();
+    let usage = server.open.insert(id);
+    usage.idle_since.set(Some(Instant::now()));
+    let (reserved_bytes, unsent_bytes, has_sent) = Default::default();
+    let connection =
+        Connection { server: server.clone(), socket: socket.into(), usage, reserved_bytes, unsent_bytes, has_sent };
+    let task = spawn_local(async move {
+        let connection = Rc::new(connection);
+        let socket = SharedSocket { connection: connection.clone(), head };
+        let is_grpc = socket.head.starts_with(b"PRI * HTTP/2.0");
+        let serve = async {
+            if is_grpc { grpc::serve(&connection, socket).await } else { gateway::serve(&connection, socket).await }
+        };
+        tokio::select! {
+            () = serve => {}
+            () = connection.stalled() => {}
+        }
+        connection.server.open.remove(id);
+    });
+    server.open.set_task(id, task.abort_handle());
+}
+
+/// An empty line ends the head of HTTP/1.1, and also the first part of the preface of HTTP/2.
+async fn read_head(socket: &mut AcceptedSocket) -> Option<Bytes> {
+    let (mut head, mut searched) = (Vec::with_capacity(512), 0);
+    while !head.get(searched..)?.windows(4).any(|bytes| bytes == b"\r\n\r\n") {
+        searched = head.len().saturating_sub(3);
+        let room = HEAD_BYTES_MAX.saturating_sub(head.len());
+        socket.take(room as u64).read_buf(&mut head).await.ok().filter(|count| *count > 0)?;
+    }
+    Some(head.into())
+}
+
+impl Connection {
+    pub(super) fn reservation(self: &Rc<Self>) -> Reservation {
+        Reservation { connection: self.clone(), bytes: Cell::new(0) }
+    }
+
+    pub(super) fn handler(self: &Rc<Self>) -> Handler {
+        Handler { server: self.server.clone(), memory: self.reservation() }
+    }
+
+    /// Ends when the client has stopped reading large responses. A slow watcher has only a small one, so it stays connected.
+    async fn stalled(&self) {
+        let (limits, mut was_full) = (&self.server.limits, false);
+        loop {
+            sleep(limits.client_stall_max).await;
+            let is_full = self.unsent_bytes.get() > limits.client_queue_bytes_max;
+            if !self.has_sent.take() && was_full && is_full {
+                return;
+            }
+            was_full = is_full;
+        }
+    }
+
+    fn set_reserved(&self, bytes: usize) -> bool {
+        self.reserved_bytes.set(bytes);
+        self.usage.idle_since.set((bytes == 0).then(Instant::now));
+        self.socket.borrow_mut().count_buffers(bytes)
+    }
+}
+
+impl Reservation {
+    pub(super) fn grow(&self, bytes: usize) -> Result<(), Status> {
+        self.bytes.update(|own| own.saturating_add(bytes));
+        if self.connection.set_reserved(self.connection.reserved_bytes.get().saturating_add(bytes)) {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(
+            "the requests, responses and watches of all clients need too much memory: read large ranges with a limit, or retry later",
+        ))
+    }
+
+    pub(super) fn shrink(&self, bytes: usize) {
+        let bytes = bytes.min(self.bytes.get());
+        if bytes > 0 {
+            self.bytes.update(|own| own - bytes);
+            self.connection.set_reserved(self.connection.reserved_bytes.get().saturating_sub(bytes));
+        }
+    }
+
+    pub(super) fn release(&self) {
+        self.shrink(usize::MAX);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+impl Payload {
+    pub(super) fn new(connection: &Rc<Connection>, bytes: Vec<u8>) -> Result<Self, Status> {
+        let payload = Self::uncounted(connection, bytes);
+        payload.memory.grow(payload.bytes.len()).map(|()| payload)
+    }
+
+    /// For a short text that must be sent even if the budget is used up.
+    pub(super) fn uncounted(connection: &Rc<Connection>, bytes: Vec<u8>) -> Self {
+        connection.unsent_bytes.update(|unsent| unsent.saturating_add(bytes.len()));
+        Self { bytes: bytes.into(), memory: connection.reservation() }
+    }
+}
+
+impl Buf for Payload {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+        self.memory.connection.unsent_bytes.update(|unsent| unsent.saturating_sub(count));
+        self.memory.connection.has_sent.set(true);
+    }
+}
+
+impl Drop for Payload {
+    fn drop(&mut self) {
+        self.memory.connection.unsent_bytes.update(|unsent| unsent.saturating_sub(self.bytes.len()));
+    }
+}
+
+impl AsyncRead for SharedSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.head.is_empty() {
+            return Pin::new(&mut *self.connection.socket.borrow_mut()).poll_read(context, buffer);
+        }
+        let count = self.head.len().min(buffer.remaining());
+        buffer.put_slice(&self.head.split_to(count));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for SharedSocket {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.connection.socket.borrow_mut()).poll_write(context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.connection.socket.borrow_mut()).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.connection.socket.borrow_mut()).poll_shutdown(context)
+    }
+}
+
+/// The headers of a request, in both protocols.
+pub(super) const HEAD_BYTES_MAX: usize = 16 << 10;

@@ -1,0 +1,78 @@
+//! The errors of calls. Clients recognize those of etcd by their exact text.
+
+use raft_core::Refusal;
+use raft_kv::StoreError;
+use raft_net_tcp::{Error, Rejection};
+use tonic::{Code, Status};
+
+use crate::local::LocalError;
+
+impl From<LocalError> for Status {
+    fn from(error: LocalError) -> Self {
+        match error {
+            LocalError::Store(error) => of_store(error),
+            LocalError::Server(Error::OutcomeUnknown | Error::ReplyLost) => {
+                etcd(Code::Unavailable, "request timed out")
+            }
+            LocalError::Server(Error::NotApplied(Rejection::Timeout)) => no_leader(),
+            LocalError::Server(Error::NotApplied(Rejection::Refused(refusal))) => of_refusal(&refusal),
+            LocalError::Server(Error::NotApplied(Rejection::Invalid { what })) => Self::invalid_argument(what),
+            LocalError::Server(error) => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
+pub(super) fn of_store(error: StoreError) -> Status {
+    match error {
+        StoreError::Compacted { .. } => etcd(Code::OutOfRange, "mvcc: required revision has been compacted"),
+        StoreError::FutureRevision { .. } => etcd(Code::OutOfRange, "mvcc: required revision is a future revision"),
+        StoreError::KeyNotFound => invalid("key not found"),
+        StoreError::LeaseNotFound(_) => etcd(Code::NotFound, "requested lease not found"),
+        StoreError::LeaseExists(_) => etcd(Code::FailedPrecondition, "lease already exists"),
+        StoreError::LeaseFull(_) | StoreError::TooMuchWork => Status::resource_exhausted(error.to_string()),
+        _ => Status::failed_precondition(error.to_string()),
+    }
+}
+
+fn of_refusal(refusal: &Refusal) -> Status {
+    match refusal {
+        _ if lacks_space(refusal) => etcd(Code::ResourceExhausted, "mvcc: database space exceeded"),
+        Refusal::Overloaded => etcd(Code::ResourceExhausted, "too many requests"),
+        Refusal::TooLarge { .. } => too_large(),
+        Refusal::TooMuchWork => Status::resource_exhausted(refusal.to_string()),
+        Refusal::InactiveVersion { .. } => of_store(StoreError::NoRevisions),
+        _ => Status::unavailable(refusal.to_string()),
+    }
+}
+
+pub(super) const fn lacks_space(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::DiskFull | Refusal::QuotaExceeded { .. })
+}
+
+pub(super) fn no_leader() -> Status {
+    etcd(Code::Unavailable, "no leader")
+}
+
+pub(super) fn too_large() -> Status {
+    invalid("request is too large")
+}
+
+pub(super) fn too_many_operations() -> Status {
+    invalid("too many operations in txn request")
+}
+
+pub(super) fn cancelled() -> Status {
+    Status::cancelled("the client has cancelled the call")
+}
+
+pub(super) fn unimplemented(what: &str) -> Status {
+    Status::unimplemented(format!("this server does not implement {what}"))
+}
+
+pub(super) fn invalid(text: &str) -> Status {
+    etcd(Code::InvalidArgument, text)
+}
+
+pub(super) fn etcd(code: Code, text: &str) -> Status {
+    Status::new(code, format!("etcdserver: {text}"))
+}

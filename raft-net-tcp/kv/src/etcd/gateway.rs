@@ -1,0 +1,212 @@
+//! The JSON gateway: the same calls as POST requests of HTTP/1.1. A stream of responses has one per line.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use bytes::{Buf as _, Bytes};
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use hyper::body::{Body, Frame, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use serde_json::{Deserializer, Value, json};
+use tokio::sync::mpsc;
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::call::{Call, FIELDS_MAX, Input, Output, Wire, reserve_call};
+use super::cluster::{CLUSTER_VERSION, SERVER_VERSION};
+use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
+use super::error;
+use super::grpc::MESSAGE_BYTES_MAX;
+
+pub(super) struct JsonInput {
+    /// The rest of the body.
+    body: Bytes,
+    _memory: Reservation,
+}
+
+pub(super) struct JsonOutput {
+    connection: Rc<Connection>,
+    /// The status of the first line becomes that of the response.
+    lines: mpsc::Sender<(StatusCode, Payload)>,
+    pub(super) is_stream: bool,
+}
+
+struct Lines {
+    first: Option<Payload>,
+    rest: mpsc::Receiver<(StatusCode, Payload)>,
+}
+
+pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket) {
+    let service = service_fn(|request| respond(connection.clone(), request));
+    // Without `writev`, the library would copy each response into a buffer that the budget does not count.
+    let served =
+        http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).writev(true).serve_connection(TokioIo::new(socket), service);
+    drop(served.await);
+}
+
+async fn respond(connection: Rc<Connection>, request: Request<Incoming>) -> Result<Response<Lines>, Infallible> {
+    let (lines, mut rest) = mpsc::channel(1);
+    spawn_local(handle(request, JsonOutput { connection, lines, is_stream: false }));
+    let (status, first) = rest.recv().await.unzip();
+    let mut response = Response::new(Lines { first, rest });
+    *response.status_mut() = status.unwrap_or(StatusCode::OK);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(response)
+}
+
+async fn handle(request: Request<Incoming>, output: JsonOutput) {
+    let ((head, body), connection) = (request.into_parts(), output.connection.clone());
+    if head.method == Method::GET && head.uri.path() == "/version" {
+        let version = json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION});
+        return output.send_last(StatusCode::OK, &version).await;
+    }
+    let needs_leader = head.headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
+    let method = grpc_method(head.uri.path()).filter(|_| head.method == Method::POST);
+    let method = method.ok_or_else(|| error::unimplemented(&format!("{} {}", head.method, head.uri.path())));
+    match JsonInput::read(&connection, body).await.and_then(|input| Ok((method?, input))) {
+        Ok((method, input)) => {
+            let call = Call { input: Input::Json(input), output: Output::Json(output) };
+            connection.handler().handle(method, needs_leader, call).await;
+        }
+        Err(error) => output.fail(&error).await,
+    }
+}
+
+fn grpc_method(path: &str) -> Option<&'static str> {
+    Some(match path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))? {
+        "kv/range" => "/etcdserverpb.KV/Range",
+        "kv/put" => "/etcdserverpb.KV/Put",
+        "kv/deleterange" => "/etcdserverpb.KV/DeleteRange",
+        "kv/txn" => "/etcdserverpb.KV/Txn",
+        "kv/compaction" => "/etcdserverpb.KV/Compact",
+        "watch" => "/etcdserverpb.Watch/Watch",
+        "lease/grant" => "/etcdserverpb.Lease/LeaseGrant",
+        "lease/revoke" | "kv/lease/revoke" => "/etcdserverpb.Lease/LeaseRevoke",
+        "lease/keepalive" => "/etcdserverpb.Lease/LeaseKeepAlive",
+        "lease/timetolive" | "kv/lease/timetolive" => "/etcdserverpb.Lease/LeaseTimeToLive",
+        "lease/leases" | "kv/lease/leases" => "/etcdserverpb.Lease/LeaseLeases",
+        "cluster/member/list" => "/etcdserverpb.Cluster/MemberList",
+        "maintenance/status" => "/etcdserverpb.Maintenance/Status",
+        "maintenance/alarm" => "/etcdserverpb.Maintenance/Alarm",
+        "lock/lock" => "/v3lockpb.Lock/Lock",
+        "lock/unlock" => "/v3lockpb.Lock/Unlock",
+        "election/campaign" => "/v3electionpb.Election/Campaign",
+        "election/proclaim" => "/v3electionpb.Election/Proclaim",
+        "election/leader" => "/v3electionpb.Election/Leader",
+        "election/observe" => "/v3electionpb.Election/Observe",
+        "election/resign" => "/v3electionpb.Election/Resign",
+        _ => return None,
+    })
+}
+
+pub(super) fn line<A: Wire>(message: &A, length: usize) -> Vec<u8> {
+    enclose("", message, length, "")
+}
+
+pub(super) fn line_of_stream<A: Wire>(message: &A, length: usize) -> Vec<u8> {
+    enclose("{\"result\":", message, length, "}\n")
+}
+
+/// `length` is that of the message in protobuf.
+fn enclose<A: Wire>(before: &str, message: &A, length: usize, after: &str) -> Vec<u8> {
+    let mut line = Vec::with_capacity(length / 3 * 4 + 256);
+    line.extend(before.bytes());
+    message.write(&[], &mut line);
+    line.extend(after.bytes());
+    line
+}
+
+impl JsonInput {
+    async fn read(connection: &Rc<Connection>, mut body: Incoming) -> Result<Self, Status> {
+        let (memory, mut all) = (reserve_call(connection)?, Vec::new());
+        let stall_max = connection.server.limits.client_stall_max;
+        let incomplete = || Status::invalid_argument("the request is incomplete");
+        let mut fields = 0;
+        while let Some(frame) = timeout(stall_max, poll_fn(|context| Pin::new(&mut body).poll_frame(context)))
+            .await
+            .map_err(|_| incomplete())?
+        {
+            let data = frame.map_err(|_| incomplete())?.into_data().unwrap_or_default();
+            // Base64 has none of these characters.
+            fields += data.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
+            if all.len() + data.len() > MESSAGE_BYTES_MAX / 3 * 4 {
+                return Err(error::too_large());
+            } else if fields > FIELDS_MAX {
+                return Err(error::too_many_operations());
+            }
+            memory.grow(data.len())?;
+            all.extend_from_slice(&data);
+        }
+        Ok(Self { body: all.into(), _memory: memory })
+    }
+
+    pub(super) fn next<Q: Wire>(&mut self) -> Result<Option<Q>, Status> {
+        let mut values = Deserializer::from_slice(&self.body).into_iter::<Value>();
+        let Some(value) = values.next() else { return Ok(None) };
+        let length = values.byte_offset();
+        self.body.advance(length);
+        let request = value.map_err(|error| error.to_string()).and_then(|value| Q::read(value, &[]));
+        request.map(Some).map_err(Status::invalid_argument)
+    }
+}
+
+impl JsonOutput {
+    pub(super) async fn send(&self, line: Payload) -> Result<(), Status> {
+        self.lines.send((StatusCode::OK, line)).await.map_err(|_| error::cancelled())
+    }
+
+    pub(super) async fn closed(&self) {
+        self.lines.closed().await;
+    }
+
+    pub(super) async fn fail(self, error: &Status) {
+        let (status, code, text) = (http_status(error.code()), error.code() as i32, error.message());
+        let body = if self.is_stream {
+            let name = status.canonical_reason();
+            json!({"error": {"grpc_code": code, "http_code": status.as_u16(), "message": text, "http_status": name}})
+        } else {
+            json!({"error": text, "code": code, "message": text})
+        };
+        self.send_last(status, &body).await;
+    }
+
+    async fn send_last(self, status: StatusCode, body: &Value) {
+        let line = format!("{body}{}", if self.is_stream { "\n" } else { "" });
+        drop(self.lines.send((status, Payload::uncounted(&self.connection, line.into()))).await);
+    }
+}
+
+impl Body for Lines {
+    type Data = Payload;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Payload>, Infallible>>> {
+        let line = match self.first.take() {
+            Some(first) => Some(first),
+            None => std::task::ready!(self.rest.poll_recv(context)).map(|(_, line)| line),
+        };
+        Poll::Ready(line.map(|line| Ok(Frame::data(line))))
+    }
+}
+
+const fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

@@ -1,0 +1,199 @@
+//! gRPC over HTTP/2. Each call has a task of its own.
+//!
+//! This file frames the messages itself, because the server of `tonic` neither counts its buffers, nor lets another thread encode.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use h2::server::{Builder, SendResponse};
+use h2::{RecvStream, SendStream};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use tokio::task::coop::consume_budget;
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::call::{Call, Input, Output, reserve_call};
+use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
+use super::error;
+
+pub(super) struct GrpcInput {
+    stream: RecvStream,
+    /// The received bytes that were not returned yet.
+    buffer: BytesMut,
+    memory: Reservation,
+    /// The size of the previous message, which is in use until the next one is requested.
+    returned_bytes: usize,
+}
+
+pub(super) struct GrpcOutput {
+    respond: SendResponse<Payload>,
+    /// `None` until the headers are sent.
+    stream: Option<SendStream<Payload>>,
+}
+
+pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket) {
+    let calls_max = connection.server.limits.requests_max;
+    let handshake = Builder::new()
+        .max_concurrent_streams(u32::try_from(calls_max).unwrap_or(u32::MAX))
+        .max_pending_accept_reset_streams(calls_max)
+        .max_header_list_size(HEAD_BYTES_MAX as u32)
+        .initial_connection_window_size(2 * WINDOW_BYTES)
+        .initial_window_size(WINDOW_BYTES)
+        .max_send_buffer_size(SEND_BUFFER_BYTES)
+        .handshake(socket);
+    let Ok(mut calls) = handshake.await else { return };
+    while let Some(Ok((request, respond))) = calls.accept().await {
+        let output = GrpcOutput { respond, stream: None };
+        match reserve_call(connection) {
+            Ok(memory) => drop(spawn_local(handle(request, output, memory))),
+            Err(error) => output.finish(Err(error)),
+        }
+        consume_budget().await;
+    }
+}
+
+async fn handle(request: Request<RecvStream>, output: GrpcOutput, memory: Reservation) {
+    let (head, stream) = request.into_parts();
+    let needs_leader = head.headers.get(HAS_LEADER).is_some_and(|value| value == "true");
+    drop(head.headers);
+    let handler = memory.connection.handler();
+    let input = GrpcInput { stream, buffer: BytesMut::new(), memory, returned_bytes: 0 };
+    handler
+        .handle(head.uri.path(), needs_leader, Call { input: Input::Grpc(input), output: Output::Grpc(output) })
+        .await;
+}
+
+/// `length` is that of the encoded message.
+pub(crate) fn frame<A: prost::Message>(message: &A, length: usize) -> Vec<u8> {
+    let mut frame = Vec::with_capacity(PREFIX_BYTES + length);
+    frame.push(0);
+    frame.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+    // A vector always has room.
+    let _ = message.encode(&mut frame);
+    frame
+}
+
+impl GrpcInput {
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        self.memory.shrink(std::mem::take(&mut self.returned_bytes));
+        loop {
+            if let Some(message) = self.take_message()? {
+                return Ok(Some(message));
+            }
+            let stall_max = self.memory.connection.server.limits.client_stall_max;
+            let received = if self.buffer.is_empty() {
+                self.stream.data().await
+            } else {
+                timeout(stall_max, self.stream.data()).await.map_err(|_| incomplete())?
+            };
+            let Some(data) = received.transpose().map_err(|_| error::cancelled())? else {
+                return if self.buffer.is_empty() { Ok(None) } else { Err(incomplete()) };
+            };
+            self.memory.grow(data.len())?;
+            self.stream.flow_control().release_capacity(data.len()).map_err(|_| error::cancelled())?;
+            self.buffer.extend_from_slice(&data);
+            consume_budget().await;
+        }
+    }
+
+    fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(([is_compressed, length @ ..], rest)) = self.buffer.split_first_chunk::<PREFIX_BYTES>() else {
+            return Ok(None);
+        };
+        let length = u32::from_be_bytes(*length) as usize;
+        if *is_compressed != 0 {
+            return Err(error::unimplemented("compression"));
+        } else if length > MESSAGE_BYTES_MAX {
+            let text = format!("grpc: received message larger than max ({length} vs. {MESSAGE_BYTES_MAX})");
+            return Err(Status::resource_exhausted(text));
+        } else if rest.len() < length {
+            return Ok(None);
+        }
+        self.returned_bytes = PREFIX_BYTES + length;
+        let mut message = if self.buffer.len() == self.returned_bytes {
+            // This also frees the capacity of the buffer.
+            std::mem::take(&mut self.buffer)
+        } else {
+            self.buffer.split_to(self.returned_bytes)
+        };
+        message.advance(PREFIX_BYTES);
+        Ok(Some(message.freeze()))
+    }
+}
+
+impl GrpcOutput {
+    pub(super) fn begin(&mut self) -> Result<(), Status> {
+        self.stream = Some(self.respond.send_response(response_head(), false).map_err(|_| error::cancelled())?);
+        Ok(())
+    }
+
+    pub(super) async fn send(&mut self, payload: Payload) -> Result<(), Status> {
+        match &mut self.stream {
+            None => self.begin()?,
+            Some(stream) => {
+                stream.reserve_capacity(1);
+                while stream.capacity() == 0 {
+                    poll_fn(|context| stream.poll_capacity(context))
+                        .await
+                        .and_then(Result::ok)
+                        .ok_or_else(error::cancelled)?;
+                }
+            }
+        }
+        self.stream.as_mut().and_then(|stream| stream.send_data(payload, false).ok()).ok_or_else(error::cancelled)
+    }
+
+    pub(super) async fn reset(&mut self) {
+        let reset = poll_fn(|context| match &mut self.stream {
+            Some(stream) => stream.poll_reset(context),
+            None => self.respond.poll_reset(context),
+        });
+        drop(reset.await);
+    }
+
+    /// Errors are ignored: they mean that the client is gone.
+    pub(super) fn finish(mut self, result: Result<(), Status>) {
+        let add_status = |headers: &mut HeaderMap| match result {
+            Ok(()) => drop(headers.insert(GRPC_STATUS, OK)),
+            Err(error) => drop(error.add_header(headers)),
+        };
+        if let Some(mut stream) = self.stream {
+            let mut trailers = HeaderMap::new();
+            add_status(&mut trailers);
+            drop(stream.send_trailers(trailers));
+        } else {
+            let mut head = response_head();
+            add_status(head.headers_mut());
+            drop(self.respond.send_response(head, true));
+        }
+    }
+}
+
+fn response_head() -> Response<()> {
+    let mut head = Response::new(());
+    head.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/grpc") });
+    head
+}
+
+fn incomplete() -> Status {
+    Status::invalid_argument("the request is incomplete")
+}
+
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+const OK: HeaderValue = HeaderValue::from_static("0");
+
+/// A flag for compression, and the length.
+const PREFIX_BYTES: usize = 5;
+
+/// As in etcd.
+pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 20;
+
+/// The input that a client may send before its call reads it. The budget does not count it.
+const WINDOW_BYTES: u32 = 128 << 10;
+
+/// A stream takes no further response while this much of it is unsent.
+const SEND_BUFFER_BYTES: usize = 64 << 10;

@@ -1,0 +1,174 @@
+//! The services Lock and Election, with the keys that etcd's clients use when they lock by themselves.
+//!
+//! Each candidate creates the key `NAME/LEASE`. The key with the lowest creation revision holds the lock, and that revision is the fencing
+//! token. A candidate watches only its predecessor, so a release wakes one of them.
+
+use bytes::Bytes;
+use raft_kv::{
+    Comparison, Condition, EventDetail, Field, KeyRange, Operation, OperationOutcome, Query, QueryReply, RangeQuery,
+    Record, SingleOperation, SortBy, StoreError,
+};
+use tokio::task::yield_now;
+use tonic::Status;
+
+use super::Handler;
+use super::call::Call;
+use super::kv::{key_prefix, key_range, key_value, signed};
+use super::messages::{
+    CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest, HeaderResponse, LeaderKey,
+    LeaderRequest, LeaderResponse, LeaseGrantRequest, LockResponse, ProclaimRequest, PutRequest, RequestOp,
+    ResignRequest, TxnRequest, TxnResponse, UnlockRequest,
+};
+use crate::local::{Consistency, LocalError, LocalStore, unexpected_reply};
+
+/// Deletes the key of a candidate whose call ends while it waits, unless a later call has written it again.
+struct Candidacy {
+    store: LocalStore,
+    /// `None` once the candidate has won.
+    record: Option<Record>,
+}
+
+impl Handler {
+    pub(super) async fn lock(&self, request: CampaignRequest) -> Result<LockResponse, Status> {
+        let CampaignResponse { header, leader } =
+            self.campaign(CampaignRequest { value: Bytes::new(), ..request }).await?;
+        Ok(LockResponse { header, key: leader.unwrap_or_default().key })
+    }
+
+    pub(super) async fn unlock(&self, UnlockRequest { key }: UnlockRequest) -> Result<HeaderResponse, Status> {
+        Ok(HeaderResponse { header: self.delete_range(DeleteRangeRequest { key, ..Default::default() }).await?.header })
+    }
+
+    pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
+        let CampaignRequest { name, mut lease, value } = request;
+        if lease == 0 {
+            lease = self.grant(LeaseGrantRequest { ttl: DEFAULT_TTL_SECONDS, id: 0 }).await?.id;
+        }
+        let sign = if lease < 0 { "-" } else { "" };
+        let key = Bytes::from([&name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
+        let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() }.operation()?;
+        let own = self.enter_queue(put, key_range(&key, b""), candidates(&name)).await?;
+        let rev = signed(own.meta.create_revision);
+        // The lease may have expired during the wait.
+        let current = self.read_range(RangeQuery::new(key_range(&key, b"")), Consistency::Linearizable).await?;
+        if current.records.first().is_none_or(|record| record.meta.create_revision != own.meta.create_revision) {
+            return Err(Status::unknown("mutex: session is expired"));
+        }
+        Ok(CampaignResponse {
+            header: self.header(current.revision),
+            leader: Some(LeaderKey { name, key, rev, lease }),
+        })
+    }
+
+    pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Result<HeaderResponse, Status> {
+        let leader = request.leader.ok_or_else(missing_leader)?;
+        let put =
+            PutRequest { key: leader.key.clone(), value: request.value, lease: leader.lease, ..Default::default() };
+        let response = self.as_leader(leader, RequestOp { request_put: Some(put), ..RequestOp::default() }).await?;
+        if response.succeeded {
+            Ok(HeaderResponse { header: response.header })
+        } else {
+            Err(Status::unknown("election: not leader"))
+        }
+    }
+
+    pub(super) async fn resign(&self, request: ResignRequest) -> Result<HeaderResponse, Status> {
+        let leader = request.leader.ok_or_else(missing_leader)?;
+        let delete = DeleteRangeRequest { key: leader.key.clone(), ..Default::default() };
+        let response = self.as_leader(leader, RequestOp { request_delete_range: Some(delete), ..RequestOp::default() });
+        Ok(HeaderResponse { header: response.await?.header })
+    }
+
+    pub(super) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, Status> {
+        let mut page = self.read_range(oldest(candidates(&request.name)), Consistency::Linearizable).await?;
+        let leader = page.records.pop().ok_or_else(|| Status::unknown("election: no leader"))?;
+        Ok(LeaderResponse { header: self.header(page.revision), kv: Some(key_value(leader)) })
+    }
+
+    /// Sends each new leader and each proclamation, in order.
+    pub(super) async fn observe(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
+        let keys = candidates(&input.only::<LeaderRequest>().await?.name);
+        output.begin_stream()?;
+        let store = &self.server.store;
+        let start = store.status(Consistency::Linearizable).await?.revision;
+        let (mut watcher, _) = store.watch(keys.clone(), Some(start.saturating_add(1)), EventDetail::Keys).await?;
+        let (mut revisions, mut sent) = (vec![start], None);
+        loop {
+            for revision in revisions {
+                let query = RangeQuery { revision: Some(revision), ..oldest(keys.clone()) };
+                let leader = self.read_range(query, Consistency::Local).await?.records.pop();
+                if let Some(leader) = leader.filter(|leader| sent.replace(leader.meta) != Some(leader.meta)) {
+                    let response = LeaderResponse { header: self.header(revision), kv: Some(key_value(leader)) };
+                    output.send(response, &self.memory).await?;
+                }
+                self.memory.release();
+                yield_now().await;
+            }
+            revisions = tokio::select! {
+                page = watcher.next() => page?.events.iter().map(|event| event.revision).collect(),
+                cancelled = output.cancelled() => return Err(cancelled),
+            };
+            revisions.dedup();
+        }
+    }
+
+    /// Writes the key of a candidate, and waits until all older keys of the `queue` are deleted. Returns its record.
+    async fn enter_queue(&self, put: SingleOperation, key: KeyRange, queue: KeyRange) -> Result<Record, Status> {
+        let read = Query::Range(RangeQuery { keys_only: true, ..RangeQuery::new(key) }.into());
+        let operations = vec![put, Operation::Read { query: read.into(), expected: None }];
+        let own = match self.write(Operation::Transaction { operations }).await?.into_singles().pop() {
+            Some(OperationOutcome::Read { reply: QueryReply::Range(mut page), .. }) => page.records.pop(),
+            _ => None,
+        };
+        let (own, store) = (own.ok_or_else(unexpected_reply)?, &self.server.store);
+        let mut candidacy = Candidacy { store: store.clone(), record: Some(own.clone()) };
+        let create_revisions = 0..=own.meta.create_revision.saturating_sub(1);
+        let predecessor = RangeQuery { create_revisions, is_descending: true, keys_only: true, ..oldest(queue) };
+        // This server has applied the write, and no older key can appear later. So local reads suffice.
+        loop {
+            let mut page = self.read_range(predecessor.clone(), Consistency::Local).await?;
+            self.memory.release();
+            let Some(record) = page.records.pop() else { break };
+            let (keys, from) = (KeyRange::key(&record.key.canonical), page.revision.saturating_add(1));
+            match store.watch(keys, Some(from), EventDetail::Keys).await?.0.next().await {
+                Ok(_) | Err(LocalError::Store(StoreError::Compacted { .. })) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        candidacy.record = None;
+        Ok(own)
+    }
+
+    async fn as_leader(&self, leader: LeaderKey, operation: RequestOp) -> Result<TxnResponse, Status> {
+        // A missing key has the creation revision 0.
+        let (target, create_revision) = (CompareTarget::Create as i32, if leader.rev == 0 { -1 } else { leader.rev });
+        let compare = vec![Compare { key: leader.key, target, create_revision, ..Compare::default() }];
+        self.txn(TxnRequest { compare, success: vec![operation], failure: Vec::new() }).await
+    }
+}
+
+impl Drop for Candidacy {
+    fn drop(&mut self) {
+        let Some(Record { key, meta, .. }) = self.record.take() else { return };
+        let is_unchanged = Condition::new(&key.canonical, Comparison::Equal, Field::ModRevision(meta.mod_revision));
+        let operations = SingleOperation::branch(vec![is_unchanged], vec![Operation::Delete { key }], Vec::new());
+        let (store, operation): (_, Operation) = (self.store.clone(), Operation::Transaction { operations });
+        // If this fails, the key remains until its lease ends.
+        self.store.inbox.spawn(move || async move { drop(store.write(&operation, 0).await) });
+    }
+}
+
+fn candidates(name: &[u8]) -> KeyRange {
+    key_prefix(&[name, b"/"].concat())
+}
+
+fn oldest(keys: KeyRange) -> RangeQuery {
+    RangeQuery { sort_by: SortBy::CreateRevision, limit: 1, ..RangeQuery::new(keys) }
+}
+
+fn missing_leader() -> Status {
+    Status::unknown("\"leader\" field must be provided")
+}
+
+/// For a candidate without a lease, as in etcd.
+const DEFAULT_TTL_SECONDS: i64 = 60;

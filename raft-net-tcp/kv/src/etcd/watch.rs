@@ -1,0 +1,235 @@
+//! Watch: one stream with any number of watches.
+//!
+//! The task of the stream reads one page of events at a time, and only when the client has room for it. So a slow client needs no queue.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use raft_kv::{EventDetail, KeyEvent, StoreError};
+use tokio::task::coop::consume_budget;
+use tokio::task::yield_now;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tonic::Status;
+
+use super::Handler;
+use super::call::{Call, Output};
+use super::connection::Reservation;
+use super::kv::{key_bytes, key_range, key_value, signed, unsigned};
+use super::messages::{Event, EventType, KeyValue, WatchCreateRequest, WatchFilter, WatchRequest, WatchResponse};
+use crate::local::{Consistency, LocalError};
+use crate::watchers::Watcher;
+
+struct WatchStream<'a> {
+    handler: &'a Handler,
+    output: &'a mut Output,
+    watches: BTreeMap<i64, Watch>,
+    /// One future per watch, which returns its id and its number when it may have events.
+    changed: FuturesUnordered<LocalBoxFuture<'static, (i64, u64)>>,
+    /// The next id for a watch whose client has not chosen one.
+    next_id: i64,
+    created: u64,
+}
+
+struct Watch {
+    watcher: Watcher,
+    /// Distinguishes it from a cancelled watch with the same id.
+    number: u64,
+    /// The client has requested no earlier revision, or has received it.
+    resumes_at: u64,
+    sends_puts: bool,
+    sends_deletes: bool,
+    notifies_progress: bool,
+    /// Whether it has sent events since the last periodic notification.
+    has_sent: bool,
+    _memory: Reservation,
+}
+
+impl Handler {
+    pub(super) async fn watch(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
+        output.begin_stream()?;
+        let (watches, changed) = Default::default();
+        let mut stream = WatchStream { handler: self, output, watches, changed, next_id: 0, created: 0 };
+        let mut timer = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut has_requests = true;
+        while has_requests || !stream.watches.is_empty() {
+            tokio::select! {
+                request = input.next(), if has_requests => match request? {
+                    Some(request) => stream.handle(request).await?,
+                    None => has_requests = false,
+                },
+                Some((id, number)) = stream.changed.next() => {
+                    if stream.watches.get(&id).is_some_and(|watch| watch.number == number) {
+                        stream.send_page(id, u64::MAX).await?;
+                        stream.wait_for_change(id);
+                    }
+                }
+                _ = timer.tick() => stream.notify_quiet_watches().await?,
+                cancelled = stream.output.cancelled() => return Err(cancelled),
+            }
+            consume_budget().await;
+        }
+        Ok(())
+    }
+}
+
+impl WatchStream<'_> {
+    async fn handle(&mut self, request: WatchRequest) -> Result<(), Status> {
+        if let Some(request) = request.create_request {
+            self.create(request).await
+        } else if let Some(request) = request.cancel_request.filter(|it| self.watches.remove(&it.watch_id).is_some()) {
+            let revision = self.revision().await?;
+            self.send(revision, WatchResponse { watch_id: request.watch_id, canceled: true, ..Default::default() })
+                .await
+        } else if request.progress_request.is_some() {
+            self.report_progress().await
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
+        let keys = key_range(if request.key.is_empty() { &[0] } else { &request.key }, &request.range_end);
+        let memory = self.handler.memory.connection.reservation();
+        let refusal = if keys.end.as_ref().is_some_and(|end| *end <= keys.start) {
+            Some("mvcc: watcher range is empty".into())
+        } else if request.watch_id != 0 && self.watches.contains_key(&request.watch_id) {
+            Some("mvcc: duplicate watch ID provided on the WatchStream".into())
+        } else {
+            let reserved = memory.grow(WATCH_BYTES + 2 * (request.key.len() + request.range_end.len()));
+            reserved.err().map(|error| error.message().to_owned())
+        };
+        if let Some(cancel_reason) = refusal {
+            let refused =
+                WatchResponse { watch_id: NO_ID, created: true, canceled: true, cancel_reason, ..Default::default() };
+            let revision = self.revision().await?;
+            return self.send(revision, refused).await;
+        }
+        let from = (request.start_revision != 0).then(|| unsigned(request.start_revision));
+        let detail = if request.prev_kv { EventDetail::PreviousValues } else { EventDetail::Values };
+        let (watcher, revision) = self.handler.server.store.watch(keys, from, detail).await?;
+        let id = if request.watch_id == 0 { self.unused_id() } else { request.watch_id };
+        let sends = |filter| !request.filters.contains(&(filter as i32));
+        self.created += 1;
+        let watch = Watch {
+            watcher,
+            number: self.created,
+            resumes_at: from.unwrap_or(revision.saturating_add(1)),
+            sends_puts: sends(WatchFilter::NoPut),
+            sends_deletes: sends(WatchFilter::NoDelete),
+            notifies_progress: request.progress_notify,
+            has_sent: false,
+            _memory: memory,
+        };
+        self.watches.insert(id, watch);
+        self.wait_for_change(id);
+        self.send(revision, WatchResponse { watch_id: id, created: true, ..Default::default() }).await
+    }
+
+    fn unused_id(&mut self) -> i64 {
+        let id = (self.next_id..).find(|id| !self.watches.contains_key(id)).unwrap_or_default();
+        self.next_id = id + 1;
+        id
+    }
+
+    fn wait_for_change(&mut self, id: i64) {
+        if let Some(watch) = self.watches.get(&id) {
+            let (changed, number) = (watch.watcher.changed(), watch.number);
+            self.changed.push(Box::pin(async move {
+                changed.await;
+                (id, number)
+            }));
+        }
+    }
+
+    /// Sends the next events up to the revision `last`. Returns whether further ones up to it may exist.
+    async fn send_page(&mut self, id: i64, last: u64) -> Result<bool, Status> {
+        let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
+        let page = match watch.watcher.read_until(last).await {
+            Err(LocalError::Store(StoreError::Compacted { oldest })) => {
+                self.watches.remove(&id);
+                let (revision, compact_revision) = (self.revision().await?, signed(oldest));
+                let cancelled = WatchResponse { watch_id: id, canceled: true, compact_revision, ..Default::default() };
+                return self.send(revision, cancelled).await.map(|()| false);
+            }
+            page => page?,
+        };
+        let is_sent = |it: &KeyEvent| if it.new.is_some() { watch.sends_puts } else { watch.sends_deletes };
+        let events: Vec<Event> = page.events.into_iter().filter(is_sent).map(event).collect();
+        if !events.is_empty() {
+            let revision = page.revision.min(last).min(page.next.saturating_sub(1));
+            (watch.has_sent, watch.resumes_at) = (true, revision.saturating_add(1));
+            self.send(revision, WatchResponse { watch_id: id, events, ..Default::default() }).await?;
+        }
+        if page.next <= page.revision {
+            yield_now().await;
+        }
+        Ok(page.next <= last.min(page.revision))
+    }
+
+    /// Sends all events up to `revision`, and no later ones. Returns whether the client may resume the watch after it.
+    async fn catch_up(&mut self, id: i64, revision: u64) -> Result<bool, Status> {
+        while self.send_page(id, revision).await? {}
+        consume_budget().await;
+        Ok(self.watches.get(&id).is_none_or(|watch| watch.resumes_at <= revision.saturating_add(1)))
+    }
+
+    /// A client resumes its watches after the reported revision. So there is no report while a watch begins later than that.
+    async fn report_progress(&mut self) -> Result<(), Status> {
+        let (revision, mut may_report) = (self.revision().await?, true);
+        for id in self.watches.keys().copied().collect::<Vec<_>>() {
+            may_report &= self.catch_up(id, revision).await?;
+        }
+        if may_report {
+            self.send(revision, WatchResponse { watch_id: NO_ID, ..Default::default() }).await
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn notify_quiet_watches(&mut self) -> Result<(), Status> {
+        let revision = self.revision().await?;
+        let quiet = self
+            .watches
+            .iter_mut()
+            .filter_map(|(id, watch)| (!std::mem::take(&mut watch.has_sent) && watch.notifies_progress).then_some(*id));
+        for id in quiet.collect::<Vec<_>>() {
+            if self.catch_up(id, revision).await? && self.watches.contains_key(&id) {
+                self.send(revision, WatchResponse { watch_id: id, ..Default::default() }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn revision(&self) -> Result<u64, Status> {
+        Ok(self.handler.server.store.status(Consistency::Local).await?.revision)
+    }
+
+    /// Clients resume their watches only after the error Unavailable.
+    async fn send(&mut self, revision: u64, response: WatchResponse) -> Result<(), Status> {
+        let response = WatchResponse { header: self.handler.header(revision), ..response };
+        self.output.send(response, &self.handler.memory).await.map_err(|error| Status::unavailable(error.message()))
+    }
+}
+
+fn event(KeyEvent { revision, key, new, previous }: KeyEvent) -> Event {
+    let (kind, kv) = match new {
+        Some(record) => (EventType::Put, key_value(record)),
+        None => {
+            let kv = KeyValue { key: key_bytes(&key.canonical), mod_revision: signed(revision), ..KeyValue::default() };
+            (EventType::Delete, kv)
+        }
+    };
+    Event { kind: kind as i32, kv: Some(kv), prev_kv: previous.map(key_value) }
+}
+
+/// The id of a response that concerns all watches, or none.
+const NO_ID: i64 = -1;
+
+/// The memory of a watch without its keys.
+const WATCH_BYTES: usize = 1 << 10;
+
+/// Far shorter than in etcd, so that a quiet watch can resume on another server although the history is bounded.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,0 +1,105 @@
+//! A small gRPC client for the tests and benchmarks, which works with etcd and with our servers.
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use h2::client::{Builder, ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
+use http::uri::{Authority, Scheme};
+use http::{HeaderMap, HeaderValue, Request, Uri, header};
+use prost::Message;
+use tokio::net::TcpStream;
+pub use tonic::{Code, Status};
+
+use crate::etcd::grpc::frame;
+pub use crate::etcd::messages::*;
+
+/// Clones share the connection.
+#[derive(Clone, Debug)]
+pub struct EtcdClient {
+    requests: SendRequest<Bytes>,
+    /// Further headers of each call.
+    pub metadata: HeaderMap,
+}
+
+/// A call in progress. Dropping it cancels the call.
+#[derive(Debug)]
+pub struct EtcdCall {
+    requests: SendStream<Bytes>,
+    head: ResponseFuture,
+    responses: Option<RecvStream>,
+    buffer: BytesMut,
+}
+
+impl EtcdClient {
+    /// Connects to a port of this machine.
+    pub async fn connect(port: u16) -> Result<Self, Status> {
+        let socket = TcpStream::connect(("127.0.0.1", port)).await.map_err(unavailable)?;
+        socket.set_nodelay(true).map_err(unavailable)?;
+        let handshake = Builder::new().initial_connection_window_size(16 << 20).handshake(socket);
+        let (requests, connection) = handshake.await.map_err(unavailable)?;
+        tokio::spawn(connection);
+        Ok(Self { requests, metadata: HeaderMap::new() })
+    }
+
+    /// A call with one request and one response. `method` is a path such as `/etcdserverpb.KV/Put`.
+    pub async fn call<A: Message + Default>(&self, method: &'static str, request: &impl Message) -> Result<A, Status> {
+        let mut call = self.open(method).await?;
+        call.requests.send_data(frame(request, request.encoded_len()).into(), true).map_err(unavailable)?;
+        let response = call.next().await?.ok_or_else(|| Status::internal("the call has no response"))?;
+        call.next::<()>().await.map(|_| response)
+    }
+
+    /// Begins a call with any number of messages.
+    pub async fn open(&self, method: &'static str) -> Result<EtcdCall, Status> {
+        let uri = Uri::builder().scheme(Scheme::HTTP).authority(Authority::from_static("localhost"));
+        let mut request =
+            Request::post(uri.path_and_query(method).build().map_err(unavailable)?).body(()).map_err(unavailable)?;
+        request.headers_mut().clone_from(&self.metadata);
+        request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
+        let mut sender = self.requests.clone().ready().await.map_err(unavailable)?;
+        let (head, requests) = sender.send_request(request, false).map_err(unavailable)?;
+        Ok(EtcdCall { requests, head, responses: None, buffer: BytesMut::new() })
+    }
+}
+
+impl EtcdCall {
+    /// Queues a request.
+    pub fn send(&mut self, request: &impl Message) -> Result<(), Status> {
+        self.requests.send_data(frame(request, request.encoded_len()).into(), false).map_err(unavailable)
+    }
+
+    /// Returns `None` after the last response. Dropping the future loses nothing.
+    pub async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Status> {
+        let responses = match &mut self.responses {
+            Some(responses) => responses,
+            none => {
+                let (head, responses) = (&mut self.head).await.map_err(unavailable)?.into_parts();
+                check(&head.headers)?;
+                none.insert(responses)
+            }
+        };
+        loop {
+            if let Some(([_, length @ ..], rest)) = self.buffer.split_first_chunk::<5>()
+                && let length = u32::from_be_bytes(*length) as usize
+                && rest.len() >= length
+            {
+                self.buffer.advance(5);
+                return A::decode(self.buffer.split_to(length).freeze()).map(Some).map_err(unavailable);
+            }
+            let Some(data) = responses.data().await.transpose().map_err(unavailable)? else {
+                return check(&responses.trailers().await.map_err(unavailable)?.unwrap_or_default()).map(|()| None);
+            };
+            responses.flow_control().release_capacity(data.len()).map_err(unavailable)?;
+            self.buffer.extend_from_slice(&data);
+        }
+    }
+}
+
+fn check(headers: &HeaderMap) -> Result<(), Status> {
+    let is_ok = headers.get("grpc-status").is_none_or(|code| code == "0");
+    if is_ok { Ok(()) } else { Status::from_header_map(headers).map_or(Ok(()), Err) }
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
+}
