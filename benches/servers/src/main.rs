@@ -166,15 +166,19 @@ async fn run(args: &ServersArgs) -> Result<()> {
             let measured = Duration::from_secs(args.seconds);
             for read_ratio in args.read_ratio.iter().copied() {
                 let (warm_up, pids) = (Duration::from_secs(1), servers.pids().collect());
-                let load = LoadGenerator { value_bytes: args.size, keys: args.keys, read_ratio, warm_up, measured, pids };
+                let load =
+                    LoadGenerator { value_bytes: args.size, keys: args.keys, read_ratio, warm_up, measured, pids };
                 for (at, clients) in args.clients.iter().enumerate() {
                     let round = system.round(&load, *clients, at == 0 && read_ratio > 0.0).await?;
                     eprintln!("{}, repetition {repetition} of {}\n{}", system.name(), args.repeat, round.lines());
                     rounds.push((*system, read_ratio, round));
                 }
             }
-            for keys in Keys::ALL.into_iter().filter(|_| matches!(system, System::Grpc | System::Etcd) && args.watchers > 0) {
-                let round = watchers::round(system.base_port(), args.watchers, keys, &vec![7; args.size], measured).await?;
+            for keys in
+                Keys::ALL.into_iter().filter(|_| matches!(system, System::Grpc | System::Etcd) && args.watchers > 0)
+            {
+                let round =
+                    watchers::round(system.base_port(), args.watchers, keys, &vec![7; args.size], measured).await?;
                 eprintln!("{}: {round:?}", system.name());
                 watch_rounds.push((*system, round));
             }
@@ -184,7 +188,9 @@ async fn run(args: &ServersArgs) -> Result<()> {
         print_table(args, *read_ratio, &rounds);
     }
     print_watches(args, &watch_rounds);
-    let loads = rounds.iter().map(|(system, ratio, round)| json!({"who": system.name(), "read_ratio": ratio, "round": round.json()}));
+    let loads = rounds
+        .iter()
+        .map(|(system, ratio, round)| json!({"who": system.name(), "read_ratio": ratio, "round": round.json()}));
     let watches = watch_rounds.iter().map(|(system, WatchRound { keys, p50_us, p99_us })| {
         json!({"who": system.name(), "watchers": args.watchers, "keys": keys.name(), "p50_us": p50_us, "p99_us": p99_us})
     });
@@ -205,7 +211,10 @@ fn print_watches(args: &ServersArgs, rounds: &[(System, WatchRound)]) {
 }
 
 fn print_table(args: &ServersArgs, read_ratio: f64, rounds: &[(System, f64, LoadRound)]) {
-    println!("medians of {} rounds of {} s, values of {} bytes, read ratio {read_ratio}\n", args.repeat, args.seconds, args.size);
+    println!(
+        "medians of {} rounds of {} s, values of {} bytes, read ratio {read_ratio}\n",
+        args.repeat, args.seconds, args.size
+    );
     println!("| clients | system | per second | p50 us | p99 us | CPU us per request, all servers | ours / this |");
     println!("|---|---|---|---|---|---|---|");
     for (clients, kind) in args.clients.iter().flat_map(|clients| ["puts", "gets"].map(|kind| (*clients, kind))) {
@@ -214,7 +223,9 @@ fn print_table(args: &ServersArgs, read_ratio: f64, rounds: &[(System, f64, Load
             Some([per_second, p50_us as f64, p99_us as f64, round.cpu_us.iter().sum()])
         };
         let medians = |system: System| {
-            let repetitions = rounds.iter().filter(|(one, ratio, round)| (*one, *ratio, round.clients) == (system, read_ratio, clients));
+            let repetitions = rounds
+                .iter()
+                .filter(|(one, ratio, round)| (*one, *ratio, round.clients) == (system, read_ratio, clients));
             let rows: Vec<[f64; 4]> = repetitions.filter_map(figures).collect();
             let of_column = |column: usize| median(&rows.iter().map(|row| row[column]).collect::<Vec<_>>());
             (!rows.is_empty()).then(|| std::array::from_fn(of_column))

@@ -43,7 +43,13 @@ impl Keys {
     }
 }
 
-pub(crate) async fn round(base_port: u16, watchers: usize, keys: Keys, value: &[u8], time: Duration) -> Result<WatchRound> {
+pub(crate) async fn round(
+    base_port: u16,
+    watchers: usize,
+    keys: Keys,
+    value: &[u8],
+    time: Duration,
+) -> Result<WatchRound> {
     let ((sender, mut arrivals), mut streams) = (unbounded_channel(), JoinSet::new());
     for (stream, server) in (0..STREAMS).zip((1..=3).cycle()) {
         let mut call = etcd::connect(base_port + server).await?.open("/etcdserverpb.Watch/Watch").await?;
@@ -60,13 +66,15 @@ pub(crate) async fn round(base_port: u16, watchers: usize, keys: Keys, value: &[
         let sent = Instant::now();
         writer.put(keys.key(watcher).as_bytes(), value).await?;
         for _ in 0..if keys == Keys::Shared { watchers } else { 1 } {
-            let arrival: Instant = timeout(EVENT_DEADLINE, arrivals.recv()).await.ok().flatten().context("an event is missing")?;
+            let arrival: Instant =
+                timeout(EVENT_DEADLINE, arrivals.recv()).await.ok().flatten().context("an event is missing")?;
             ensure!(arrival >= sent, "an event is repeated");
             delays.extend((sent >= start + WARM_UP).then(|| arrival - sent));
         }
     }
     delays.sort();
-    let percentile = |percent: usize| delays.get(delays.len() * percent / 100).map_or(f64::NAN, |it| it.as_secs_f64() * 1e6);
+    let percentile =
+        |percent: usize| delays.get(delays.len() * percent / 100).map_or(f64::NAN, |it| it.as_secs_f64() * 1e6);
     Ok(WatchRound { keys, p50_us: percentile(50), p99_us: percentile(99) })
 }
 

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use raft_net_tcp::{ClientOptions, ConnectionLimits, Tcp, TcpError};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 use tracing::info;
@@ -143,9 +144,15 @@ async fn off_event_loop_if<R: Send + 'static>(
     is_slow: bool,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, Status> {
-    if is_slow {
-        spawn_blocking(work).await.map_err(|error| Status::unavailable(error.to_string()))
-    } else {
-        Ok(work())
+    /// More threads would take the processors from the event loop.
+    static THREADS: Semaphore = Semaphore::const_new(2);
+    if !is_slow {
+        return Ok(work());
     }
+    let thread = THREADS.acquire().await;
+    let finished = spawn_blocking(move || {
+        let _thread = thread;
+        work()
+    });
+    finished.await.map_err(|error| Status::unavailable(error.to_string()))
 }

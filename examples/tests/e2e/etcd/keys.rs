@@ -79,11 +79,10 @@ async fn requests_have_the_size_limits_of_etcd_and_the_quota_raises_an_alarm() {
     put_bytes((3 << 19) - 100).await.unwrap();
     assert_eq!(etcd.range(prefix("k")).await.kvs[0].value.len(), (3 << 19) - 100);
     let refused = in_time(async {
-        loop {
-            if let refused @ Err(_) = put_bytes(1 << 20).await {
-                break refused;
-            }
+        for n in 0..100 {
+            etcd.0.call::<()>(PUT, &put(&n.to_string(), &"v".repeat(1 << 20))).await?;
         }
+        Ok(())
     });
     assert_eq!(failure(refused.await), "ResourceExhausted: etcdserver: mvcc: database space exceeded");
     in_time(async { while alarms().await != [AlarmMember { member_id: 1, alarm: AlarmType::NoSpace as i32 }] {} })

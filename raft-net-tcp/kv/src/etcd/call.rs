@@ -68,7 +68,13 @@ impl Output {
             Self::Json(JsonOutput { is_stream: false, .. }) => gateway::line,
             Self::Json(_) => gateway::line_of_stream,
         };
-        let encoded = off_event_loop_if(length > ENCODED_ON_LOOP_BYTES_MAX, move || encode(&response, length)).await?;
+        let is_large = length > ENCODED_ON_LOOP_BYTES_MAX;
+        if is_large {
+            // It may have to wait for a thread.
+            memory.release();
+            memory.grow(length)?;
+        }
+        let encoded = off_event_loop_if(is_large, move || encode(&response, length)).await?;
         memory.release();
         let payload = Payload::new(&memory.connection, encoded)?;
         match self {
