@@ -59,7 +59,7 @@ fn random_requests_have_the_same_responses_as_in_etcd() {
 /// Returns a line per step, and one with all events.
 async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
     let (start, mut lines) = (etcd.put("start", "").await, Vec::new());
-    let mut watch = etcd.watch("\0", start + 1).await;
+    let mut watch = etcd.watch("", start + 1).await;
     for mut step in steps.iter().cloned() {
         let current = etcd.range(prefix("start")).await.header.unwrap().revision;
         match &mut step {
@@ -76,6 +76,12 @@ async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
     let (end, mut events) = (etcd.put("end", "").await, Vec::<Event>::new());
     while events.last().is_none_or(|event| event.kv.as_ref().unwrap().mod_revision < end) {
         events.extend(next_response(&mut watch).await.events);
+    }
+    // The previous value differs if one transaction writes a key twice.
+    let mut changed = std::collections::BTreeSet::new();
+    for Event { kv, prev_kv, .. } in &mut events {
+        prev_kv.take_if(|_| kv.as_ref().is_some_and(|kv| changed.contains(&(kv.mod_revision, kv.key.clone()))));
+        changed.extend(kv.as_ref().map(|kv| (kv.mod_revision, kv.key.clone())));
     }
     lines.push(format!("{events:?}"));
     etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key: "end".into(), ..Default::default() }).await.unwrap();

@@ -96,12 +96,12 @@ async fn n5_responses_that_a_client_does_not_read_are_limited() {
     let (greedy, other) = (cluster.connect(1).await, cluster.connect(1).await);
     other.put("large", &"v".repeat(1 << 20)).await;
     let mut unread = Vec::new();
-    for _ in 0..260 {
+    for _ in 0..300 {
         unread.push(greedy.0.open(RANGE).await.unwrap());
         unread.last_mut().unwrap().send(&prefix("large")).unwrap();
     }
     let read = async || greedy.0.call::<()>(RANGE, &prefix("large")).await;
-    in_time(async { while !read().await.is_err_and(|error| error.code() == Code::ResourceExhausted) {} }).await;
+    assert_eq!(in_time(unread[299].next::<()>()).await.unwrap_err().code(), Code::ResourceExhausted);
     assert_eq!(other.range(prefix("large")).await.count, 1);
     drop(unread);
     in_time(async { while read().await.is_err() {} }).await;
