@@ -149,7 +149,7 @@ pub(crate) fn seed_of_version_2() -> Vec<u8> {
     let earlier = RangeQuery { revision: Some(4), sort_by: SortBy::Value, limit: 2, ..RangeQuery::new(KeyRange::ALL) };
     let queries = [
         Query::Range(earlier.into()),
-        Query::Events { keys: KeyRange::ALL, from: 3, detail: EventDetail::PreviousValues },
+        Query::Events { keys: KeyRange::ALL, from: 3, skip: 1, detail: EventDetail::PreviousValues },
         Query::Lease { id, keys_from: Some(Bytes::new()) },
         Query::Several { queries: vec![Query::Leases { after: LeaseId(0) }, Query::Status] },
     ];

@@ -66,7 +66,7 @@ fn restore(bytes: &[u8]) {
     }
     let oldest = machine.status().compact_revision;
     let _ = machine.read(Query::Range(RangeQuery { revision: Some(oldest), ..RangeQuery::new(KeyRange::ALL) }.into()));
-    let _ = machine.read(Query::Events { keys: KeyRange::ALL, from: oldest, detail: EventDetail::PreviousValues });
+    let _ = machine.read(Query::Events { keys: KeyRange::ALL, from: oldest, skip: 0, detail: EventDetail::PreviousValues });
     machine.advance(LogIndex(10), LogTime { now: Duration::MAX, unix: Duration::MAX });
     encode(&machine);
 }

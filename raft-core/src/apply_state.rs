@@ -47,7 +47,7 @@ pub struct ApplyState {
 pub(crate) struct AdmittedBatch {
     previous_version: u32,
     pub(crate) version: u32,
-    time: LogTime,
+    pub(crate) time: LogTime,
 }
 
 impl ApplyState {

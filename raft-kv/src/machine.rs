@@ -204,7 +204,7 @@ impl StateMachine for KvMachine {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        if self.store.has_excess_history() { Some(Duration::ZERO) } else { self.store.timers.next_deadline() }
+        self.store.next_deadline()
     }
 
     fn query(&self, query: &[u8]) -> Bytes {

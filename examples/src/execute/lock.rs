@@ -127,6 +127,8 @@ impl Program {
                 error = &mut lost => break error,
                 status = &mut ended => {
                     if Instant::now() < deadline {
+                        // Its children must not outlive the lock.
+                        self.signal(Signal::KILL);
                         return Ok(status.ok().flatten());
                     }
                     // This process was suspended, and the watchdog has killed the program.

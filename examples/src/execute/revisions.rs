@@ -44,7 +44,14 @@ pub(super) async fn watch(
 /// Ends with the revision that reaches the limit, or when nobody reads the output. Returns the next revision.
 async fn print_events(watch: &mut Watch, mut limit: u64, is_json: bool) -> Result<u64, KvError> {
     loop {
-        let events = watch.next().await?;
+        let events = match watch.next().await {
+            Ok(events) => events,
+            Err(error @ KvError::WatchBehind { .. }) => return Err(error),
+            Err(error) => {
+                print_error(&format!("watch: to continue without a gap, use --from {}", watch.next_revision()));
+                return Err(error);
+            }
+        };
         for revision in events.chunk_by(|one, next| one.revision == next.revision) {
             let line = |event| match is_json {
                 true => merged(json!({"command": "watch", "ok": true}), event_json(event)).to_string(),
@@ -53,7 +60,7 @@ async fn print_events(watch: &mut Watch, mut limit: u64, is_json: bool) -> Resul
             let is_printed = print_line(&revision.iter().map(line).collect::<Vec<_>>().join("\n"));
             limit = limit.saturating_sub(revision.len() as u64);
             if let Some(last) = revision.last().filter(|_| limit == 0 || !is_printed) {
-                return Ok(last.revision.saturating_add(1));
+                return Ok(last.revision.saturating_add(is_printed.into()));
             }
         }
     }

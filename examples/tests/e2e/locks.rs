@@ -25,6 +25,14 @@ fn is_running(pid: &str) -> bool {
 }
 
 #[test]
+fn the_children_of_the_command_do_not_outlive_the_lock() {
+    let cluster = Cluster::start(1);
+    let client = start_lock(&cluster, "30s", "sleep 600 & echo $!");
+    let child = first_line(&client);
+    wait_until("the child to end", || !is_running(&child));
+}
+
+#[test]
 fn the_command_gets_its_arguments_input_and_token_and_its_status_is_passed_on() {
     let cluster = Cluster::start(1);
     let script = "echo \"$1\" $(cat) $RAFT_LOCK_TOKEN $RAFT_LOCK_KEY; exit 7";

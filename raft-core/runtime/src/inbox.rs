@@ -180,12 +180,12 @@ impl Inbox {
     /// entry that the state includes, the digest of that entry, and the answer.
     pub async fn query(&self, query: &[u8]) -> Result<(LogIndex, Option<Digest>, Bytes), Error> {
         let ConfirmedState { machine, index, digest } = self.confirm().await?;
-        Ok((index, digest, machine.read(self.timeout, |machine| machine.query(query)).await?))
+        Ok((index, digest, machine.answer(self.timeout, query).await?))
     }
 
     /// Like [`Raft::read_local`](crate::Raft::read_local), for a query of the [`StateMachine`](raft_core::StateMachine).
     pub async fn query_local(&self, query: &[u8]) -> Result<Bytes, Error> {
-        self.machine().await?.read(self.timeout, |machine| machine.query(query)).await
+        self.machine().await?.answer(self.timeout, query).await
     }
 
     /// Changes after entries were applied, or a snapshot was restored. With [`query_local`](Self::query_local), this gives what

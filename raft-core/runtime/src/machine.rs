@@ -5,6 +5,7 @@
 //! next batch then leaves it a moment, so that slow commands do not starve it.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -17,6 +18,7 @@ use raft_core::{
     RestoreError, SnapshotReader, StateMachine, Versions,
 };
 use tokio::sync::Notify;
+use tokio::task::yield_now;
 
 use crate::error::{Error, Rejection, ServerError};
 
@@ -85,6 +87,31 @@ impl<M: ?Sized> MachineLock<M> {
             Err(TryLockError::Poisoned(_)) => Ok(Err(ServerError::Panicked.into())),
             Err(TryLockError::WouldBlock) => Err(read),
         }
+    }
+}
+
+impl<M: StateMachine + ?Sized> MachineLock<M> {
+    /// Answers the query of a remote client. That usually happens on the thread of the event loop, and many queries can become ready
+    /// at once. So they share a time limit, after which the other tasks run first (fault P6).
+    pub(crate) async fn answer(&self, timeout: Option<Duration>, query: &[u8]) -> Result<Bytes, Error> {
+        thread_local! {
+            /// The number of the current turn, and the time that its queries have taken.
+            static TURN: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
+        }
+        while let (turn, spent) = TURN.get()
+            && spent > QUERY_TIME_PER_TURN
+        {
+            yield_now().await;
+            if TURN.get().0 == turn {
+                TURN.set((turn.wrapping_add(1), Duration::ZERO));
+            }
+        }
+        let timed = |machine: &M| {
+            let (start, reply) = (Instant::now(), machine.query(query));
+            TURN.set((TURN.get().0, TURN.get().1.saturating_add(start.elapsed())));
+            reply
+        };
+        self.read(timeout, timed).await
     }
 }
 
@@ -213,3 +240,5 @@ fn panicked(panic: &(dyn Any + Send)) -> Error {
 const WAIT_MAX: Duration = Duration::from_millis(10);
 
 const READERS_PAUSE: Duration = Duration::from_millis(1);
+
+const QUERY_TIME_PER_TURN: Duration = Duration::from_millis(2);

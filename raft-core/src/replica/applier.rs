@@ -15,7 +15,7 @@ use crate::event::Event;
 use crate::message::SnapshotMeta;
 use crate::request::{Outcome, Reply};
 use crate::snapshot_stream::{Frozen, SnapshotReader};
-use crate::state_machine::{Position, RestoreError, StateMachine};
+use crate::state_machine::{CommandNeeds, Position, RestoreError, StateMachine};
 use crate::types::{Digest, Entry, LogIndex, Payload};
 use crate::version::Versions;
 
@@ -99,6 +99,12 @@ impl<M: StateMachine> Applier<M> {
         }
         if let (Payload::Command(payload), Some(batch)) = (&entry.payload, batch) {
             batch.begin(entry.index, &mut self.machine);
+            // A state machine fires many timers in a series of entries without commands. Each of them is slow (fault P6).
+            if Commands::of(payload).next().is_none()
+                && self.machine.next_deadline().is_some_and(|at| at <= batch.time.now)
+            {
+                *work = CommandNeeds::WORK_MAX / 4;
+            }
             let mut requests = requests.drain(..);
             for ((condition, command), number) in Commands::of(payload).with_conditions().zip(0..) {
                 let outcome = if let Some(refusal) = condition.and_then(|it| batch.refusal(it, entry.term)) {

@@ -32,7 +32,9 @@ pub enum StoreError {
     #[error("lease {0} is full: the limit is {LEASE_KEYS_MAX} keys, or fewer long ones; use another lease")]
     LeaseFull(LeaseId),
     /// The command has visited, copied or deleted too much (fault P6).
-    #[error("the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it")]
+    #[error(
+        "the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it into smaller ranges"
+    )]
     TooMuchWork,
     /// The store has no history, because it was created by an older release.
     #[error("the store has no revisions yet: upgrade all servers, and activate version 2")]

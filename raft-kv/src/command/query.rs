@@ -52,6 +52,8 @@ pub enum Query<List = Vec<SingleQuery>> {
         keys: KeyRange,
         /// The first revision, which may be in the future.
         from: u64,
+        /// The number of events of that revision to omit: [`EventPage::skip`], or 0.
+        skip: u32,
         /// The contents of the events.
         detail: EventDetail,
     },

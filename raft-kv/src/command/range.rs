@@ -185,7 +185,7 @@ impl RangeQuery {
     pub(crate) fn sort_and_limit<R>(
         &self,
         records: &mut Vec<R>,
-        fields: fn(&R) -> (&[u8], &RecordMeta, &[u8]),
+        fields: impl Fn(&R) -> (&[u8], &RecordMeta, &[u8]),
     ) -> bool {
         // Converting a number to text for each comparison would take too long (fault P6).
         let is_by_value = self.sort_by == SortBy::Value;

@@ -108,10 +108,13 @@ pub enum EventDetail {
 /// The reply to [`Query::Events`](super::Query::Events).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventPage {
-    /// In the order of the changes. A revision is never split.
+    /// In the order of the changes.
     pub events: Vec<KeyEvent>,
     /// The revision at which the next query continues. The page is the last one so far if this is above `revision`.
     pub next: u64,
+    /// 0 if the page ends with a whole revision. Otherwise the revision `next` is too large for one page, and this is the number of
+    /// its events so far. The pages of such a revision contain no other.
+    pub skip: u32,
     /// The revision of the store.
     pub revision: u64,
 }
@@ -136,7 +139,7 @@ pub struct StoreStatus {
     pub compact_revision: u64,
     /// The size of the history: its events with their previous records.
     pub history_bytes: u64,
-    /// The limit of `history_bytes`.
+    /// The limit of `history_bytes`. A revision above half of it adds its own size for one second, so that watchers can read it.
     pub history_bytes_max: u64,
     /// The [log time](LogTime::now) of the last entry.
     pub now: Duration,

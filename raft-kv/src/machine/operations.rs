@@ -154,6 +154,9 @@ impl Execution<'_> {
             }
             Some(stored) => {
                 raft_core::mark!(SwapRefused);
+                if self.store.has_revisions {
+                    self.budget.reply_with(stored.value().len());
+                }
                 OperationOutcome::NotSwapped { actual: Some(stored.owned_value()) }
             }
             None => OperationOutcome::NotSwapped { actual: None },
@@ -244,6 +247,10 @@ impl Execution<'_> {
         expected: Option<&SingleReply>,
     ) -> Result<OperationOutcome<Outcomes>, StoreError> {
         let Ok(reply) = self.store.answer(query, self.sessions, &mut self.budget);
+        // Together with the replies of version 2, those of version 1 must fit into a frame.
+        if self.store.has_revisions && reply.bytes() > 0 {
+            self.budget.reply_with(reply.bytes());
+        }
         // This also fails for a reply that is only a slice.
         self.budget.check()?;
         match reply {

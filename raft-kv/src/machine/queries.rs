@@ -87,8 +87,8 @@ impl Store {
             Query::Range(range) => {
                 self.range(&range, budget).map_or_else(QueryReply::Failed, |page| QueryReply::Range(page.into()))
             }
-            Query::Events { keys, from, detail } => {
-                let page = self.events(&keys, from, detail, budget);
+            Query::Events { keys, from, skip, detail } => {
+                let page = self.events(&keys, (from, skip), detail, budget);
                 page.map_or_else(QueryReply::Failed, |page| QueryReply::Events(page.into()))
             }
             Query::Lease { id, keys_from } => {

@@ -93,11 +93,11 @@ impl Store {
         self.history.record_at(revision, key.current, key.last_change, budget)
     }
 
-    /// Ends the page with the first revision that exceeds the budget.
+    /// Ends the page once the budget is exceeded. Only the revision `from` can be split.
     pub(super) fn events(
         &self,
         keys: &KeyRange,
-        from: u64,
+        (from, skip): (u64, u32),
         detail: EventDetail,
         budget: &mut Budget,
     ) -> Result<EventPage, StoreError> {
@@ -107,18 +107,29 @@ impl Store {
             return Err(StoreError::Compacted { oldest: self.revisions.removed.saturating_add(1) });
         }
         let revision = self.revisions.committed;
-        let mut page = EventPage { events: Vec::new(), next: from.max(revision.saturating_add(1)), revision };
-        let mut previous_revision = None;
+        if from > revision {
+            return Ok(EventPage { events: Vec::new(), next: from, skip, revision });
+        }
+        let mut page = EventPage { events: Vec::new(), next: revision.saturating_add(1), skip: 0, revision };
+        // The events of the revision `from` so far, including the omitted ones.
+        let mut found = 0_u32;
         for change in self.history.since(from).take_while(|change| change.revision <= revision) {
-            if previous_revision.replace(change.revision).is_some_and(|it| it < change.revision) && budget.is_exceeded()
-            {
+            let is_later = change.revision > from;
+            if budget.is_exceeded() && (is_later || found > skip) || is_later && skip > 0 {
                 mark!(EventsPaged);
                 page.next = change.revision;
+                if is_later {
+                    page.events.retain(|event| event.revision < change.revision);
+                } else {
+                    page.skip = found;
+                }
                 break;
             }
-            budget.visit();
-            if keys.contains(&change.canonical) {
-                page.events.extend(event(change, detail, budget));
+            let is_watched = keys.contains(&change.canonical);
+            found = found.saturating_add((is_watched && !is_later).into());
+            if is_later || found > skip {
+                budget.visit();
+                page.events.extend(is_watched.then(|| event(change, detail, budget)).flatten());
             }
         }
         Ok(page)

@@ -86,18 +86,14 @@ impl Run {
     }
 
     fn events(&self, keys: &KeyRange, mut from: u64) -> Result<Vec<KeyEvent>, StoreError> {
-        let mut events = Vec::new();
+        let (mut events, mut skip, detail) = (Vec::new(), 0, crate::EventDetail::PreviousValues);
         while from <= self.machine.status().revision {
-            match self.machine.read(Query::Events {
-                keys: keys.clone(),
-                from,
-                detail: crate::EventDetail::PreviousValues,
-            }) {
+            match self.machine.read(Query::Events { keys: keys.clone(), from, skip, detail }) {
                 QueryReply::Events(page) => {
-                    assert!(
-                        page.next > from && page.events.iter().all(|event| (from..page.next).contains(&event.revision))
-                    );
-                    from = page.next;
+                    let revisions = if page.skip > 0 || skip > 0 { from..from + 1 } else { from..page.next };
+                    assert!(page.events.iter().all(|event| revisions.contains(&event.revision)));
+                    assert!((page.next, page.skip) > (from, skip) && crate::codec::encode(&page).len() < 1 << 20);
+                    (from, skip) = (page.next, page.skip);
                     events.extend(page.events);
                 }
                 QueryReply::Failed(error) => return Err(error),
@@ -370,6 +366,11 @@ proptest! {
             }
             prop_assert_eq!((run.machine.digest(), run.machine.size()), (never_restored.machine.digest(), never_restored.machine.size()));
         }
+        // Twice, because an expiry can begin another grace period.
+        for _ in 0..2 {
+            run.wait(4);
+            model.advance(run.time);
+        }
         let status = run.machine.status();
         prop_assert!(status.revision == model.revision() && status.history_bytes <= status.history_bytes_max);
         for (revision, state) in (1..).zip(&model.states) {
@@ -481,10 +482,15 @@ fn p6_long_keys_count_several_times_in_a_lease_and_in_an_expiry() {
 fn p6_a_long_history_is_removed_in_several_entries_also_after_a_restore() {
     let mut filled = Run::new();
     filled.fill(0..40_000, Expiry::Never);
-    for operation in [Operation::Compact { revision: 41 }, Operation::LimitHistory { bytes: 300_000 }] {
+    for (operation, has_grace_period) in
+        [(Operation::Compact { revision: 41 }, true), (Operation::LimitHistory { bytes: 300_000 }, false)]
+    {
         let mut run = Run { machine: filled.machine.clone(), ..filled };
         let step = count(store::TRIMMED_PER_ENTRY);
         run.apply(operation);
+        if has_grace_period {
+            run.wait(1);
+        }
         run.apply(Operation::Delete { key: Key::of_bytes(b"missing") });
         assert_eq!(run.machine.store.history.len(), 40_000 - step);
         assert!(matches!(run.events(&KeyRange::ALL, 18), Err(StoreError::Compacted { .. })));
@@ -526,7 +532,36 @@ fn d17_the_history_stays_within_its_limit_and_a_delete_frees_space() {
     assert!(run.machine.size().unwrap() < full - 10_000);
     assert!(run.machine.size().unwrap() >= count(run.machine.encoded().len()));
     run.apply(Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false });
+    run.wait(1);
     assert_eq!(run.machine.size(), Some(0));
+}
+
+#[test]
+fn p6_a_revision_above_the_limit_of_the_history_can_be_read_in_pages_for_a_second() {
+    let mut run = Run::new();
+    run.apply(Operation::LimitHistory { bytes: 100_000 });
+    (0..200_u8).for_each(|key| _ = run.apply(write(&[key], &[7; 10_000], Expiry::Never)));
+    run.apply(Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false });
+    run.apply(write(b"later", b"", Expiry::Never));
+    run.machine.restore_from(&run.machine.encoded()).unwrap();
+    let keys = |events: Vec<KeyEvent>| events.into_iter().map(|event| event.key).collect::<Vec<_>>();
+    let deleted = (0..200_u8).map(|key| Key::of_bytes(&[key]));
+    let expected = [Key::of_bytes(&[199])].into_iter().chain(deleted).chain([Key::of_bytes(b"later")]);
+    assert_eq!(run.events(&KeyRange::ALL, 201).map(keys), Ok(expected.collect()));
+    assert_eq!(run.machine.next_deadline(), Some(Duration::from_secs(1)));
+    run.wait(1);
+    assert_eq!(run.events(&KeyRange::ALL, 202), Err(StoreError::Compacted { oldest: 203 }));
+    assert!(run.machine.status().history_bytes <= 100_000 && run.machine.next_deadline().is_none());
+}
+
+#[test]
+fn n5_the_replies_of_a_transaction_fit_into_a_frame() {
+    let mut run = Run::new();
+    [b"a", b"b", b"c"].into_iter().for_each(|key| _ = run.apply(write(key, &vec![7; 1_300_000], Expiry::Never)));
+    let (key, others) = (Key::of_bytes(b"a").canonical, KeyRange { start: Key::of_bytes(b"b").canonical, end: None });
+    let reads = [Query::Get { key }, Query::Range(RangeQuery::new(others).into())];
+    let operations = reads.map(|query| Operation::Read { query: query.into(), expected: None }).into();
+    assert_eq!(run.apply(Operation::Transaction { operations }).error(), Some(StoreError::TooMuchWork));
 }
 
 #[test]
@@ -540,6 +575,8 @@ fn a_compaction_keeps_the_reads_and_the_deletions_at_its_revision() {
         [Some(StoreError::FutureRevision { newest: 3 }), None, Some(StoreError::Compacted { oldest: 4 })]
     );
     assert!(matches!(&run.events(&KeyRange::ALL, 3).unwrap()[..], [KeyEvent { new: None, previous: Some(_), .. }]));
+    assert_eq!(run.events(&KeyRange::ALL, 2).map(|events| events.len()), Ok(2), "watchers have a grace period");
+    run.wait(1);
     assert_eq!(run.events(&KeyRange::ALL, 2), Err(StoreError::Compacted { oldest: 3 }));
     let reads = [2, 3].map(|revision| {
         run.range(RangeQuery { revision: Some(revision), ..RangeQuery::new(KeyRange::ALL) }, |_| ()).is_ok()

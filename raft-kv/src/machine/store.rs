@@ -3,10 +3,14 @@
 //! This file has the changes of single keys, and keeps all parts consistent. A command makes any number of them, and then ends with
 //! [`commit`](Store::commit) or [`roll_back`](Store::roll_back). `operations.rs` has the commands, and `queries.rs` the reads.
 //!
+//! Watchers read the history after a batch of commands is applied. So a compaction and a large revision each get a grace period, in which
+//! the history keeps its changes. Otherwise they would end all watches, also those that are up to date.
+//!
 //! While version 1 is active, the revision stays at 1, and the history is dropped after each command. The digests and snapshots are then
 //! those of the older releases.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_core::{LogIndex, LogTime, mark};
 use serde::{Deserialize, Serialize};
@@ -30,6 +34,8 @@ pub(super) struct Store {
     pub(super) history: History,
     /// The number of changes that the current command has made.
     uncommitted: usize,
+    /// The size of the history before these changes.
+    committed_history_bytes: usize,
     pub(super) timers: Timers,
     /// Whether version 2 is active.
     pub(super) has_revisions: bool,
@@ -47,11 +53,35 @@ pub(super) struct Revisions {
     /// The history has all changes after this revision. Earlier ones are removed in steps, and are not read meanwhile.
     pub(super) removed: u64,
     pub(super) history_bytes_max: u64,
+    /// The size of a recent large revision, and the log time until which the history may exceed its limit by that.
+    allowance: Option<(u64, Duration)>,
+    /// The log time at which the removal of the compacted changes begins.
+    removal_at: Option<Duration>,
 }
 
 impl Default for Revisions {
     fn default() -> Self {
-        Self { committed: 1, compacted: 0, removed: 0, history_bytes_max: HISTORY_BYTES_DEFAULT }
+        Self {
+            committed: 1,
+            compacted: 0,
+            removed: 0,
+            history_bytes_max: HISTORY_BYTES_DEFAULT,
+            allowance: None,
+            removal_at: None,
+        }
+    }
+}
+
+impl Revisions {
+    fn allowed_bytes(&self) -> u64 {
+        self.allowance.map_or(0, |(bytes, _)| bytes)
+    }
+
+    fn end_grace_periods(&mut self, now: Duration) {
+        self.allowance.take_if(|(_, until)| *until <= now);
+        if self.removal_at.take_if(|at| *at <= now).is_some() {
+            self.removed = self.removed.max(self.compacted.saturating_sub(1));
+        }
     }
 }
 
@@ -135,28 +165,45 @@ impl Store {
 
     /// Counts a change of the current command, and returns its revision.
     fn open_revision(&mut self) -> u64 {
+        if self.uncommitted == 0 {
+            self.committed_history_bytes = self.history.bytes();
+        }
         self.uncommitted = self.uncommitted.saturating_add(1);
         self.revision()
     }
 
     /// Removes at most as many excess changes as the command has made, and `extra` more. The next entries continue (fault P6).
     pub(super) fn commit(&mut self, extra: usize) {
-        self.revisions.committed = self.revision();
+        if self.revision() > self.revisions.committed {
+            self.revisions.committed = self.revision();
+            let bytes = count(self.history.bytes().saturating_sub(self.committed_history_bytes));
+            if bytes > self.revisions.history_bytes_max / 2 && bytes >= self.revisions.allowed_bytes() {
+                self.revisions.allowance = Some((bytes, self.time.now.saturating_add(GRACE_PERIOD)));
+            }
+        }
         for _ in 0..std::mem::take(&mut self.uncommitted).saturating_add(extra) {
             let Some(oldest) = self.has_excess_history().then(|| self.history.pop_oldest()).flatten() else { return };
             if self.has_revisions && oldest.revision > self.revisions.removed {
                 mark!(HistoryTrimmed);
-                (self.revisions.compacted, self.revisions.removed) = (oldest.revision, oldest.revision);
+                self.revisions.removed = oldest.revision;
+                self.revisions.compacted = self.revisions.compacted.max(oldest.revision);
             }
         }
     }
 
     /// Whether the oldest change is compacted, or exceeds the limit.
     pub(super) fn has_excess_history(&self) -> bool {
-        let Revisions { removed, history_bytes_max, .. } = self.revisions;
+        let bytes_max = self.revisions.history_bytes_max.saturating_add(self.revisions.allowed_bytes());
         self.history.oldest_revision().is_some_and(|oldest| {
-            !self.has_revisions || oldest <= removed || count(self.history.bytes()) > history_bytes_max
+            !self.has_revisions || oldest <= self.revisions.removed || count(self.history.bytes()) > bytes_max
         })
+    }
+
+    /// The log time at which [`advance`](Self::advance) has work.
+    pub(super) fn next_deadline(&self) -> Option<Duration> {
+        let Revisions { allowance, removal_at, .. } = self.revisions;
+        let excess = self.has_excess_history().then_some(Duration::ZERO);
+        [excess, allowance.map(|(_, until)| until), removal_at, self.timers.next_deadline()].into_iter().flatten().min()
     }
 
     /// A new cluster migrates with its first entry. Until then, its store is empty and must already accept watchers.
@@ -180,7 +227,8 @@ impl Store {
         } else if revision > committed {
             return Err(StoreError::FutureRevision { newest: committed });
         }
-        (self.revisions.compacted, self.revisions.removed) = (revision, revision.saturating_sub(1));
+        self.revisions.compacted = revision;
+        self.revisions.removal_at = Some(self.time.now.saturating_add(GRACE_PERIOD));
         Ok(())
     }
 
@@ -188,7 +236,7 @@ impl Store {
         self.revisions.history_bytes_max = bytes.min(HISTORY_BYTES_MAX);
     }
 
-    pub(super) fn start_lease(&mut self, id: LeaseId, ttl: std::time::Duration) -> Lease {
+    pub(super) fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> Lease {
         let lease = Lease { id, ttl, deadline: self.time.now.saturating_add(ttl) };
         self.timers.set_lease(lease);
         lease
@@ -207,6 +255,7 @@ impl Store {
     /// many, the next entries continue (fault P6).
     pub(super) fn advance(&mut self, time: LogTime) {
         self.time = time;
+        self.revisions.end_grace_periods(time.now);
         let mut expired = 0_usize;
         while expired < EXPIRED_PER_ENTRY
             && let Some(id) = self.timers.due_lease(time.now)
@@ -231,6 +280,8 @@ fn size_of_pair(canonical: &[u8], stored: &StoredValue) -> usize {
         if stored.meta.lifetime == Lifetime::Permanent { 0 } else { canonical.len().saturating_add(TIMER_BYTES) };
     stored.pair_bytes(canonical).saturating_add(SLOT_BYTES + STORED_OVERHEAD_BYTES).saturating_add(timer)
 }
+
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The memory of a key in a node of the tree, which may be only half full.
 const SLOT_BYTES: usize = 80;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{Readiness, Refusal, codec};
-use raft_kv::{EventDetail, EventPage, KeyEvent, KeyRange, Record, StoreError};
+use raft_kv::{EventDetail, EventPage, KeyRange, StoreError};
 use raft_net_tcp::{Error, Rejection};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,13 +21,11 @@ pub(crate) struct PollRequest {
     pub(crate) detail: EventDetail,
     pub(crate) from: u64,
     /// The number of events of the revision `from` that the client has already.
-    pub(crate) received: usize,
+    pub(crate) skip: u32,
     /// Whether the server waits for events, up to [`POLL_WAIT`].
     pub(crate) waits: bool,
 }
 
-/// Unlike other pages, this one may end with the first events of the revision [`next`](EventPage::next): a whole revision may not
-/// fit into a response.
 pub(crate) type PollResponse = Result<EventPage, StoreError>;
 
 #[derive(Clone)]
@@ -60,43 +58,23 @@ impl LongPolls {
 }
 
 async fn poll(store: &LocalStore, request: PollRequest) -> Result<EventPage, LocalError> {
-    let PollRequest { keys, detail, from, received, waits } = request;
-    let (mut watcher, _) = store.watch(keys, Some(from), detail).await?;
-    if !waits {
-        return Ok(part_of(watcher.read().await?, received));
+    let PollRequest { keys, detail, from, skip, waits } = request;
+    let (mut watcher, revision) = store.watch(keys, Some(from), detail).await?;
+    watcher.skip = skip;
+    // The rest of a revision may be empty.
+    if !waits || skip > 0 && from <= revision {
+        return watcher.read().await;
     }
-    let page = match timeout(POLL_WAIT, watcher.next()).await {
-        Ok(page) => page?,
+    match timeout(POLL_WAIT, watcher.next()).await {
+        Ok(page) => page,
         // A server that is cut off from the leader has no events either. The client must turn to another one.
-        Err(_) if !is_ready(store) => return Err(Error::from(Rejection::Timeout).into()),
-        Err(_) => watcher.read().await?,
-    };
-    Ok(part_of(page, received))
+        Err(_) if !is_ready(store) => Err(Error::from(Rejection::Timeout).into()),
+        Err(_) => watcher.read().await,
+    }
 }
 
 fn is_ready(store: &LocalStore) -> bool {
     store.inbox.status().borrow().as_ref().is_some_and(|status| status.readiness == Readiness::Ready)
-}
-
-/// Omits the first `received` events, and those that do not fit into the response.
-fn part_of(mut page: EventPage, received: usize) -> EventPage {
-    page.events.drain(..received.min(page.events.len()));
-    let mut bytes = 0_usize;
-    let fitting = page.events.iter().take_while(|event| {
-        bytes = bytes.saturating_add(event_bytes(event));
-        bytes <= RESPONSE_BYTES
-    });
-    let count = fitting.count().max(1);
-    page.next = page.events.get(count).map_or(page.next, |omitted| omitted.revision);
-    page.events.truncate(count);
-    page
-}
-
-/// At least the size of its encoding.
-fn event_bytes(KeyEvent { key, new, previous, .. }: &KeyEvent) -> usize {
-    let key_bytes = key.canonical.len() + key.literal_or_canonical().len() + RECORD_OVERHEAD_BYTES;
-    let record_bytes = |record: &Record| key_bytes + record.value.0.len();
-    key_bytes + new.iter().chain(previous).map(record_bytes).sum::<usize>()
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
@@ -114,12 +92,6 @@ const TAG: &[u8] = b"poll";
 
 /// After this time without events, the server responds anyway. So the client notices a server that hangs.
 pub(crate) const POLL_WAIT: Duration = Duration::from_secs(2);
-
-/// A single event may be larger, but still fits into a frame.
-const RESPONSE_BYTES: usize = 1 << 20;
-
-/// The lengths, revisions and lifetime of an encoded record.
-const RECORD_OVERHEAD_BYTES: usize = 80;
 
 /// For all clients together (fault N7).
 const PENDING_BYTES_MAX: usize = 64 << 20;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_kv::{EventDetail, EventPage, KeyRange, Query, QueryReply, StoreError};
+use raft_kv::{EventDetail, EventPage, KeyRange, Query, QueryReply, StoreError, StoreStatus};
 use raft_net_tcp::{Error, Rejection};
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, yield_now};
@@ -26,8 +26,12 @@ pub(crate) struct Watcher {
     id: u64,
     keys: KeyRange,
     detail: EventDetail,
-    /// The first revision whose events were not returned yet.
+    /// The first revision whose events were not all returned yet.
     next: u64,
+    /// The number of its events that were returned.
+    pub(crate) skip: u32,
+    /// The oldest revision when the watch began. The history keeps earlier ones for a moment, but only for earlier watchers.
+    compacted: u64,
     /// Whether this server had an older state at the last read than the dispatcher has seen.
     is_stalled: bool,
     woken: Arc<Notify>,
@@ -74,11 +78,15 @@ impl LocalStore {
         from: Option<u64>,
         detail: EventDetail,
     ) -> Result<(Watcher, u64), LocalError> {
-        let revision = self.status(Consistency::Local).await?.revision;
+        let StoreStatus { revision, compact_revision: compacted, .. } = self.status(Consistency::Local).await?;
         let dispatcher = self.start_dispatcher(revision);
         let (next, woken) = (from.unwrap_or(revision.saturating_add(1)), Arc::<Notify>::default());
         let id = lock(&dispatcher.registry).add(&keys, woken.clone());
-        Ok((Watcher { store: self.clone(), dispatcher, id, keys, detail, next, is_stalled: false, woken }, revision))
+        let store = self.clone();
+        Ok((
+            Watcher { store, dispatcher, id, keys, detail, next, skip: 0, compacted, is_stalled: false, woken },
+            revision,
+        ))
     }
 
     fn start_dispatcher(&self, revision: u64) -> Arc<Dispatcher> {
@@ -98,7 +106,7 @@ impl LocalStore {
         loop {
             applied.mark_unchanged();
             let from = lock(&registry).dispatched.saturating_add(1);
-            match self.events(&KeyRange::ALL, from, EventDetail::Keys).await {
+            match self.changed_keys(from).await {
                 Ok(page) => {
                     lock(&registry).dispatch(&page);
                     if page.next <= page.revision {
@@ -122,8 +130,24 @@ impl LocalStore {
         }
     }
 
-    async fn events(&self, keys: &KeyRange, from: u64, detail: EventDetail) -> Result<EventPage, LocalError> {
-        match self.query(&Query::Events { keys: keys.clone(), from, detail }, Consistency::Local).await? {
+    /// Returns whole revisions.
+    async fn changed_keys(&self, from: u64) -> Result<EventPage, LocalError> {
+        let mut page = self.events(&KeyRange::ALL, (from, 0), EventDetail::Keys).await?;
+        while page.skip > 0 {
+            let mut rest = self.events(&KeyRange::ALL, (page.next, page.skip), EventDetail::Keys).await?;
+            page.events.append(&mut rest.events);
+            page = EventPage { events: page.events, ..rest };
+        }
+        Ok(page)
+    }
+
+    async fn events(
+        &self,
+        keys: &KeyRange,
+        (from, skip): (u64, u32),
+        detail: EventDetail,
+    ) -> Result<EventPage, LocalError> {
+        match self.query(&Query::Events { keys: keys.clone(), from, skip, detail }, Consistency::Local).await? {
             QueryReply::Events(page) => Ok(*page),
             _ => Err(unexpected_reply()),
         }
@@ -166,11 +190,18 @@ impl Watcher {
     /// Like [`read`](Self::read), but leaves the events after the revision `last` for a later call.
     pub(crate) async fn read_until(&mut self, last: u64) -> Result<EventPage, LocalError> {
         self.next = self.next.max(lock(&self.dispatcher.registry).start_reading(self.id));
-        let mut page = self.store.events(&self.keys, self.next, self.detail).await?;
+        if self.next.max(1) < self.compacted {
+            // This fails with a later revision if the history has lost that one too.
+            self.store.events(&self.keys, (self.compacted, 0), EventDetail::Keys).await?;
+            return Err(StoreError::Compacted { oldest: self.compacted }.into());
+        }
+        let mut page = self.store.events(&self.keys, (self.next, self.skip), self.detail).await?;
         let count = page.events.partition_point(|event| event.revision <= last);
-        page.next = page.events.get(count).map_or(page.next, |later| later.revision);
+        if let Some(later) = page.events.get(count) {
+            (page.next, page.skip) = (later.revision, self.skip);
+        }
         page.events.truncate(count);
-        self.next = page.next;
+        (self.next, self.skip) = (page.next, page.skip);
         let is_at_end = page.next > page.revision;
         let mut registry = lock(&self.dispatcher.registry);
         if is_at_end {
@@ -293,7 +324,7 @@ mod tests {
             let key = Key { canonical: Bytes::from(*key), literal: None };
             KeyEvent { revision: *revision, key, new: None, previous: None }
         };
-        EventPage { events: changes.iter().map(event).collect(), next, revision: next - 1 }
+        EventPage { events: changes.iter().map(event).collect(), next, skip: 0, revision: next - 1 }
     }
 
     fn woken(registry: &Registry) -> Vec<u64> {

@@ -101,7 +101,7 @@ async fn n5_responses_that_a_client_does_not_read_are_limited() {
         unread.last_mut().unwrap().send(&prefix("large")).unwrap();
     }
     let read = async || greedy.0.call::<()>(RANGE, &prefix("large")).await;
-    assert_eq!(in_time(unread[299].next::<()>()).await.unwrap_err().code(), Code::ResourceExhausted);
+    assert!(failure(in_time(unread[299].next::<()>()).await).contains("need too much memory"));
     assert_eq!(other.range(prefix("large")).await.count, 1);
     drop(unread);
     in_time(async { while read().await.is_err() {} }).await;

@@ -119,6 +119,39 @@ async fn a_compaction_keeps_the_events_of_its_revision() {
 }
 
 #[tokio::test]
+async fn a_revision_above_the_limit_of_the_history_and_a_compaction_end_no_watch() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let etcd = cluster.connect(1).await;
+    for key in 0..8 {
+        etcd.put(&format!("k{key}"), &"v".repeat(100_000)).await;
+    }
+    cluster.servers.client(1, &["history --limit-mib 0"]).ok();
+    let (mut busy, mut quiet) = (etcd.watch("k", 0).await, etcd.watch("quiet", 0).await);
+    let RangeRequest { key, range_end, .. } = prefix("k");
+    etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: false }).await.unwrap();
+    assert_eq!(next_response(&mut busy).await.events.len(), 8, "a revision is one response");
+    cluster.servers.client(1, &["history --limit-mib 1"]).ok();
+    let compact = async |revision| etcd.0.call::<()>(COMPACT, &CompactionRequest { revision }).await;
+    let (.., compacted) = tokio::join!(etcd.put("a", ""), etcd.put("b", ""), compact(12));
+    compacted.unwrap();
+    assert_eq!(revisions_until(&mut quiet, etcd.put("quiet", "v").await).await, [13]);
+}
+
+#[tokio::test]
+async fn a_connection_can_have_thousands_of_watches_and_renewals() {
+    let cluster = EtcdCluster::start(1, &[]);
+    let (etcd, mut watches) = (cluster.connect(1).await, Vec::new());
+    for _ in 0..1100 {
+        watches.push(in_time(etcd.watch("k", 0)).await);
+    }
+    let (id, mut renewals) = (etcd.grant(600).await, etcd.0.open(KEEP_ALIVE).await.unwrap());
+    (0..2000).for_each(|_| renewals.send(&LeaseRef { id }).unwrap());
+    for _ in 0..2000 {
+        assert_eq!(in_time(renewals.next::<LeaseResponse>()).await.unwrap().unwrap().ttl, 600);
+    }
+}
+
+#[tokio::test]
 async fn a_progress_report_follows_exactly_the_events_up_to_its_revision() {
     let cluster = EtcdCluster::start(1, &[]);
     let (etcd, writer) = (cluster.connect(1).await, cluster.connect(1).await);

@@ -162,8 +162,8 @@ impl CoordinatorStep<'_, '_> {
             Task::Fenced { token } => command(if_token(*token, write(GUARDED, *token, Expiry::Never))),
             Task::ReadCounter => query(Query::Range(counter_query().into()), 1),
             Task::Range { rest, .. } => query(Query::Range(rest.clone()), self.copies()),
-            Task::Watch(WatchPosition { keys, from, detail }) => {
-                query(Query::Events { keys: keys.clone(), from: *from, detail: *detail }, self.copies())
+            Task::Watch(WatchPosition { keys, from, skip, detail }) => {
+                query(Query::Events { keys: keys.clone(), from: *from, skip: *skip, detail: *detail }, self.copies())
             }
         };
         self.io.record(|| format!("{} to server {server}", task.name()));

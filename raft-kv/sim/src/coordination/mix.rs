@@ -144,7 +144,7 @@ impl Draw<'_> {
 
     pub(super) fn watcher(&mut self) -> WatchPosition {
         let detail = self.pick([EventDetail::Keys, EventDetail::Values, EventDetail::PreviousValues]);
-        WatchPosition { keys: self.read_keys(), from: self.revision(), detail }
+        WatchPosition { keys: self.read_keys(), from: self.revision(), skip: 0, detail }
     }
 
     fn condition(&mut self) -> Condition {

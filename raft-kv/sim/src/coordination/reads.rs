@@ -13,6 +13,7 @@ use super::reference::{Records, ReferenceStore, in_range};
 pub(super) struct WatchPosition {
     pub(super) keys: KeyRange,
     pub(super) from: u64,
+    pub(super) skip: u32,
     pub(super) detail: EventDetail,
 }
 
@@ -35,19 +36,25 @@ impl ReferenceStore {
     }
 
     pub(super) fn check_events(&self, watcher: &WatchPosition, page: &EventPage) -> Result<(), String> {
-        let WatchPosition { keys, from, detail } = watcher;
-        let may_be_next = if *from <= page.revision { from + 1..=page.revision + 1 } else { *from..=*from };
+        let WatchPosition { keys, from, skip, detail } = watcher;
+        let has_progress = match page.skip {
+            _ if *from > page.revision => (page.next, page.skip) == (*from, *skip),
+            0 => (from + 1..=page.revision + 1).contains(&page.next),
+            _ => page.next == *from && page.skip > *skip,
+        };
         let events = self.events.iter().skip(self.events.partition_point(|event| event.revision < *from));
         let expected: Vec<KeyEvent> = events
-            .take_while(|event| event.revision < page.next)
+            .take_while(|event| event.revision < page.next + u64::from(page.skip > 0))
             .filter(|event| contains(keys, &event.key.canonical))
+            .take(if page.skip > 0 { page.skip as usize } else { usize::MAX })
+            .skip(*skip as usize)
             .map(|event| KeyEvent {
                 new: event.new.as_ref().map(|new| returned(new, *detail == EventDetail::Keys)),
                 previous: event.previous.clone().filter(|_| *detail == EventDetail::PreviousValues),
                 ..event.clone()
             })
             .collect();
-        if may_be_next.contains(&page.next) && page.events == expected {
+        if has_progress && page.events == expected {
             return Ok(());
         }
         Err(format!("the watcher {watcher:?} receives {page:?} instead of {expected:?}"))

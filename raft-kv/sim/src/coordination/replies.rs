@@ -116,11 +116,11 @@ impl CoordinatorStep<'_, '_> {
             (Task::Watch(watcher), QueryReply::Events(page)) => {
                 store.check_events(&watcher, &page)?;
                 let has_seen_all = page.revision == store.revision && page.next > page.revision && !store.has_timers();
-                self.watched(WatchPosition { from: page.next, ..watcher }, has_seen_all);
+                self.watched(WatchPosition { from: page.next, skip: page.skip, ..watcher }, has_seen_all);
             }
             (Task::Watch(watcher), QueryReply::Failed(error)) if store.may_fail(error, watcher.from, true, known) => {
                 let from = if let StoreError::Compacted { oldest } = error { oldest } else { watcher.from };
-                self.watched(WatchPosition { from, ..watcher }, error == StoreError::NoRevisions);
+                self.watched(WatchPosition { from, skip: 0, ..watcher }, error == StoreError::NoRevisions);
             }
             (task, reply) => return Err(format!("{} has the reply {reply:?}", task.name())),
         }

@@ -57,7 +57,7 @@ impl KvClient {
     pub async fn watch(&mut self, keys: KeyRange, from: Option<u64>, detail: EventDetail) -> Result<Watch, KvError> {
         let ClientResponse { server, value: status, .. } = self.store_status().await?;
         let from = from.unwrap_or(status.revision.saturating_add(1));
-        let request = PollRequest { keys, detail, from, received: 0, waits: true };
+        let request = PollRequest { keys, detail, from, skip: 0, waits: true };
         let source = Some(Source::new(server, self.clone()));
         Ok(Watch { template: self.clone(), source, request, incomplete: Vec::new() })
     }
@@ -75,7 +75,8 @@ impl KvClient {
                 // The history of a busy store loses revisions all the time. So each attempt begins further from its start.
                 Err(KvError::WatchBehind { oldest, .. }) => {
                     history = KeyHistory { events: Vec::new(), complete_since: oldest.saturating_add(margin) };
-                    (watch.request.from, watch.incomplete) = (history.complete_since, Vec::new());
+                    (watch.request.from, watch.request.skip, watch.incomplete) =
+                        (history.complete_since, 0, Vec::new());
                     margin = margin.saturating_mul(4).max(16);
                 }
                 Err(error) => return Err(error),
@@ -113,12 +114,11 @@ impl Watch {
 
     /// Returns the revisions that the next response completes.
     async fn poll(&mut self) -> Result<Vec<KeyEvent>, KvError> {
-        self.request.received = self.incomplete.len();
         let page = self.ask().await?.map_err(|error| match error {
             StoreError::Compacted { oldest } => KvError::WatchBehind { next: self.request.from, oldest },
             error => error.into(),
         })?;
-        self.request.from = page.next;
+        (self.request.from, self.request.skip) = (page.next, page.skip);
         self.incomplete.extend(page.events);
         let complete = self.incomplete.partition_point(|event| event.revision < page.next);
         Ok(self.incomplete.drain(..complete).collect())

@@ -1,10 +1,11 @@
 //! MemberList, Status and Alarm, and the view of the cluster that all calls share.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use raft_core::{MemberRole, MemberStatus, NodeId};
+use raft_core::{MemberRole, MemberStatus, NodeId, Readiness};
 use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection};
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_local;
@@ -25,6 +26,8 @@ pub(super) struct ClusterView {
     status: watch::Receiver<Option<raft_core::Status>>,
     /// Whether this server has had no leader for longer than an election usually takes.
     is_leaderless: watch::Receiver<bool>,
+    /// Whether this server has caught up with a leader since it started.
+    was_ready: Cell<bool>,
     peers: ClientOptions,
     /// The lock lets only one call ask the members.
     ports: Mutex<MemberPorts>,
@@ -102,6 +105,7 @@ impl ClusterView {
             id,
             status: inbox.status(),
             is_leaderless,
+            was_ready: false.into(),
             peers: ClientOptions { deadline: ASK_TIME_MAX, ..peers },
             ports,
         }
@@ -110,6 +114,17 @@ impl ClusterView {
     pub(super) fn header(&self, revision: u64) -> ResponseHeader {
         let (cluster_id, raft_term) = self.status.borrow().as_ref().map_or((0, 0), |it| (it.history.0, it.term.0));
         ResponseHeader { cluster_id, member_id: self.id.0.into(), revision: signed(revision), raft_term }
+    }
+
+    /// Like etcd, a restarted server answers no local read from its old state.
+    pub(super) async fn caught_up(&self) -> Result<(), Status> {
+        if !self.was_ready.get() {
+            let is_ready =
+                |it: &Option<raft_core::Status>| it.as_ref().is_some_and(|it| it.readiness == Readiness::Ready);
+            let wait = async { timeout(CATCH_UP_WAIT, self.status.clone().wait_for(is_ready)).await.is_ok() };
+            Box::pin(wait).await.then(|| self.was_ready.set(true)).ok_or_else(error::no_leader)?;
+        }
+        Ok(())
     }
 
     pub(super) async fn leader_lost(&self) {
@@ -164,6 +179,8 @@ pub(super) const SERVER_VERSION: &str = "3.5.16";
 pub(super) const CLUSTER_VERSION: &str = "3.5.0";
 
 const LEADERLESS_TIMEOUTS: u32 = 6;
+
+const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
 
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 const ASK_TIME_MAX: Duration = Duration::from_millis(500);

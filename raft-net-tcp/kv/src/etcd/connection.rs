@@ -116,12 +116,13 @@ impl Connection {
 }
 
 impl Reservation {
+    /// Fails with Unavailable: after any other error, clients would give up their watches, or take a write for refused.
     pub(super) fn grow(&self, bytes: usize) -> Result<(), Status> {
         self.bytes.update(|own| own.saturating_add(bytes));
         if self.connection.set_reserved(self.connection.reserved_bytes.get().saturating_add(bytes)) {
             return Ok(());
         }
-        Err(Status::resource_exhausted(
+        Err(Status::unavailable(
             "the requests, responses and watches of all clients need too much memory: read large ranges with a limit, or retry later",
         ))
     }
@@ -148,7 +149,10 @@ impl Drop for Reservation {
 impl Payload {
     pub(super) fn new(connection: &Rc<Connection>, bytes: Vec<u8>) -> Result<Self, Status> {
         let payload = Self::uncounted(connection, bytes);
-        payload.memory.grow(payload.bytes.len()).map(|()| payload)
+        match payload.memory.grow(payload.bytes.len()) {
+            Err(error) if payload.bytes.len() > ALWAYS_SENT_BYTES_MAX => Err(error),
+            _ => Ok(payload),
+        }
     }
 
     /// For a short text that must be sent even if the budget is used up.
@@ -208,6 +212,9 @@ impl AsyncWrite for SharedSocket {
         Pin::new(&mut *self.connection.socket.borrow_mut()).poll_shutdown(context)
     }
 }
+
+/// The response to a plain write is not refused, because that would hide its outcome.
+const ALWAYS_SENT_BYTES_MAX: usize = 256;
 
 /// The headers of a request, in both protocols.
 pub(super) const HEAD_BYTES_MAX: usize = 16 << 10;

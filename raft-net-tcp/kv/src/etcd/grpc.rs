@@ -35,10 +35,10 @@ pub(super) struct GrpcOutput {
 }
 
 pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket) {
-    let calls_max = connection.server.limits.requests_max;
     let handshake = Builder::new()
-        .max_concurrent_streams(u32::try_from(calls_max).unwrap_or(u32::MAX))
-        .max_pending_accept_reset_streams(calls_max)
+        .max_concurrent_streams(CALLS_MAX)
+        .max_pending_accept_reset_streams(connection.server.limits.requests_max)
+        .data_frame_budget(SMALL_FRAMES_BUDGET)
         .max_header_list_size(HEAD_BYTES_MAX as u32)
         .initial_connection_window_size(2 * WINDOW_BYTES)
         .initial_window_size(WINDOW_BYTES)
@@ -191,6 +191,12 @@ const PREFIX_BYTES: usize = 5;
 
 /// As in etcd.
 pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 20;
+
+/// A client waits without an error at this limit, so the memory budget should end first.
+const CALLS_MAX: u32 = 1 << 17;
+
+/// `h2` closes a connection whose unread small frames exceed this, at up to 256 each. A client renews all its leases at once.
+const SMALL_FRAMES_BUDGET: usize = 4 << 20;
 
 /// The input that a client may send before its call reads it. The budget does not count it.
 const WINDOW_BYTES: u32 = 128 << 10;

@@ -23,6 +23,9 @@ use crate::local::{Consistency, unexpected_reply};
 impl Handler {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         let consistency = if request.serializable { Consistency::Local } else { Consistency::Linearizable };
+        if request.serializable {
+            self.server.cluster.caught_up().await?;
+        }
         let page = self.read_range(request.query()?, consistency).await?;
         self.convert_range(&request, page).await
     }
@@ -56,10 +59,17 @@ impl Handler {
         mut consistency: Consistency,
     ) -> Result<RangePage, Status> {
         let (mut all, is_sorted) = (RangePage::default(), query.sort_by != SortBy::Key || query.is_descending);
+        let mut all_bytes = 0;
         loop {
             let slice = self.read_slice(&query, consistency).await?;
-            let size = |record: &Record| record.key.canonical.len() + record.value.0.len() + RECORD_BYTES;
-            self.memory.grow(slice.records.iter().map(size).sum())?;
+            let bytes: usize = slice.records.iter().map(record_bytes).sum();
+            // Clients repeat a call after Unavailable, but a large range would fail again.
+            self.memory.grow(bytes).map_err(|error| Status::resource_exhausted(error.message()))?;
+            all_bytes += bytes;
+            // A client with a limit asks for the rest. Kubernetes cannot lower its limit.
+            if all_bytes > PAGE_BYTES_MAX && !is_sorted && query.limit < u64::MAX / 2 {
+                query.limit = slice.records.len() as u64;
+            }
             let is_slow = is_sorted && all.records.len() > RECORDS_ON_LOOP_MAX;
             let is_complete;
             (is_complete, query, all) =
@@ -180,6 +190,10 @@ pub(super) fn key_value(Record { key, value: Value(value), meta }: Record) -> Ke
     }
 }
 
+pub(super) fn record_bytes(record: &Record) -> usize {
+    record.key.canonical.len() + record.value.0.len() + RECORD_BYTES
+}
+
 /// Reverses [`Literal::key_of_bytes`], which puts one byte in front.
 pub(super) fn key_bytes(canonical: &Bytes) -> Bytes {
     canonical.slice(canonical.len().min(1)..)
@@ -232,6 +246,9 @@ pub(super) fn signed(number: u64) -> i64 {
 
 /// Sorting or converting so many takes about a millisecond.
 const RECORDS_ON_LOOP_MAX: usize = 4096;
+
+/// A range with a limit ends after this size.
+const PAGE_BYTES_MAX: usize = 64 << 20;
 
 /// A record counts with about its size in a response.
 const RECORD_BYTES: usize = 64;

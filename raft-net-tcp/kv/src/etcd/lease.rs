@@ -46,6 +46,8 @@ impl Handler {
                     None => has_requests = false,
                 },
                 Some(response) = renewals.next() => output.send(response?, &self.memory).await?,
+                // The client must turn to another server before its leases expire there.
+                () = self.server.cluster.leader_lost(), if !renewals.is_empty() => return Err(error::no_leader()),
                 cancelled = output.cancelled() => return Err(cancelled),
             }
         }
@@ -54,7 +56,7 @@ impl Handler {
 
     async fn renew(&self, id: i64) -> Result<LeaseResponse, Status> {
         let (store, memory) = (&self.server.store, self.memory.connection.reservation());
-        memory.grow(RENEWAL_BYTES).map_err(|error| Status::unavailable(error.message()))?;
+        memory.grow(RENEWAL_BYTES)?;
         let operation: Operation = Operation::RenewLease { id: lease_id(id) };
         match store.write(&operation, size_of::<Operation>()).await {
             Err(LocalError::Store(StoreError::LeaseNotFound(_))) => {

@@ -88,6 +88,7 @@ impl Handler {
         let mut reads = request.success.iter().chain(&request.failure).peekable();
         let is_local = reads.peek().is_some() && reads.all(is_serializable);
         let consistency = if is_local { Consistency::Local } else { Consistency::Linearizable };
+        self.server.cluster.caught_up().await?;
         let revision = self.server.store.status(consistency).await?.revision;
         Ok(TxnResponse { header: self.header(revision), ..self.read_at(request, revision).await? })
     }
@@ -252,7 +253,10 @@ fn written_keys(branch: &[RequestOp]) -> Result<WrittenKeys<'_>, Status> {
 
 impl<'a> WrittenKeys<'a> {
     fn put(&mut self, key: &'a Bytes) -> Result<(), Status> {
-        let is_deleted = self.deletes.iter().any(|(start, end)| key == *start || (*start..*end).contains(&key));
+        let is_deleted = self
+            .deletes
+            .iter()
+            .any(|(start, end)| if end.is_empty() { key == *start } else { (*start..*end).contains(&key) });
         if self.puts.insert(key) && !is_deleted {
             Ok(())
         } else {

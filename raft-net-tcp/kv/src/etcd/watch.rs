@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use raft_kv::{EventDetail, KeyEvent, StoreError};
+use raft_kv::{EventDetail, EventPage, KeyEvent, StoreError};
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -16,7 +16,7 @@ use tonic::Status;
 use super::Handler;
 use super::call::{Call, Output};
 use super::connection::Reservation;
-use super::kv::{key_bytes, key_range, key_value, signed, unsigned};
+use super::kv::{key_bytes, key_range, key_value, record_bytes, signed, unsigned};
 use super::messages::{Event, EventType, KeyValue, WatchCreateRequest, WatchFilter, WatchRequest, WatchResponse};
 use crate::local::{Consistency, LocalError};
 use crate::watchers::Watcher;
@@ -41,6 +41,8 @@ struct Watch {
     sends_puts: bool,
     sends_deletes: bool,
     notifies_progress: bool,
+    /// The revision of the last events. Older Go clients would receive them twice after a notification with that revision.
+    last_sent: Option<u64>,
     /// Whether it has sent events since the last periodic notification.
     has_sent: bool,
     _memory: Reservation,
@@ -48,6 +50,7 @@ struct Watch {
 
 impl Handler {
     pub(super) async fn watch(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
+        self.server.cluster.caught_up().await?;
         output.begin_stream()?;
         let (watches, changed) = Default::default();
         let mut stream = WatchStream { handler: self, output, watches, changed, next_id: 0, created: 0 };
@@ -120,6 +123,7 @@ impl WatchStream<'_> {
             sends_puts: sends(WatchFilter::NoPut),
             sends_deletes: sends(WatchFilter::NoDelete),
             notifies_progress: request.progress_notify,
+            last_sent: None,
             has_sent: false,
             _memory: memory,
         };
@@ -147,7 +151,7 @@ impl WatchStream<'_> {
     /// Sends the next events up to the revision `last`. Returns whether further ones up to it may exist.
     async fn send_page(&mut self, id: i64, last: u64) -> Result<bool, Status> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
-        let page = match watch.watcher.read_until(last).await {
+        let page = match whole_revisions(&mut watch.watcher, last, &self.handler.memory).await? {
             Err(LocalError::Store(StoreError::Compacted { oldest })) => {
                 self.watches.remove(&id);
                 let (revision, compact_revision) = (self.revision().await?, signed(oldest));
@@ -160,9 +164,10 @@ impl WatchStream<'_> {
         let events: Vec<Event> = page.events.into_iter().filter(is_sent).map(event).collect();
         if !events.is_empty() {
             let revision = page.revision.min(last).min(page.next.saturating_sub(1));
-            (watch.has_sent, watch.resumes_at) = (true, revision.saturating_add(1));
+            (watch.has_sent, watch.resumes_at, watch.last_sent) = (true, revision.saturating_add(1), Some(revision));
             self.send(revision, WatchResponse { watch_id: id, events, ..Default::default() }).await?;
         }
+        self.handler.memory.release();
         if page.next <= page.revision {
             yield_now().await;
         }
@@ -196,7 +201,9 @@ impl WatchStream<'_> {
             .iter_mut()
             .filter_map(|(id, watch)| (!std::mem::take(&mut watch.has_sent) && watch.notifies_progress).then_some(*id));
         for id in quiet.collect::<Vec<_>>() {
-            if self.catch_up(id, revision).await? && self.watches.contains_key(&id) {
+            if self.catch_up(id, revision).await?
+                && self.watches.get(&id).is_some_and(|it| it.last_sent != Some(revision))
+            {
                 self.send(revision, WatchResponse { watch_id: id, ..Default::default() }).await?;
             }
         }
@@ -207,10 +214,30 @@ impl WatchStream<'_> {
         Ok(self.handler.server.store.status(Consistency::Local).await?.revision)
     }
 
-    /// Clients resume their watches only after the error Unavailable.
     async fn send(&mut self, revision: u64, response: WatchResponse) -> Result<(), Status> {
         let response = WatchResponse { header: self.handler.header(revision), ..response };
-        self.output.send(response, &self.handler.memory).await.map_err(|error| Status::unavailable(error.message()))
+        self.output.send(response, &self.handler.memory).await
+    }
+}
+
+/// A response has whole revisions. The outer error is a lack of memory for that.
+async fn whole_revisions(
+    watcher: &mut Watcher,
+    last: u64,
+    memory: &Reservation,
+) -> Result<Result<EventPage, LocalError>, Status> {
+    let mut events = Vec::new();
+    loop {
+        let mut page = match watcher.read_until(last).await {
+            Ok(page) => page,
+            error => return Ok(error),
+        };
+        if page.skip == 0 {
+            page.events.splice(..0, events);
+            return Ok(Ok(page));
+        }
+        memory.grow(page.events.iter().flat_map(|it| it.new.iter().chain(&it.previous)).map(record_bytes).sum())?;
+        events.append(&mut page.events);
     }
 }
 
