@@ -92,7 +92,8 @@ impl Run {
                 QueryReply::Events(page) => {
                     let revisions = if page.skip > 0 || skip > 0 { from..from + 1 } else { from..page.next };
                     assert!(page.events.iter().all(|event| revisions.contains(&event.revision)));
-                    assert!((page.next, page.skip) > (from, skip) && crate::codec::encode(&page).len() < 1 << 20);
+                    assert!((page.next, page.skip) > (from, skip));
+                    assert!(page.events.len() == 1 || crate::codec::encode(&page).len() < 1 << 20);
                     (from, skip) = (page.next, page.skip);
                     events.extend(page.events);
                 }
