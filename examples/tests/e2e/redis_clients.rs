@@ -316,7 +316,7 @@ fn n5_replies_to_a_pipeline_of_large_reads_are_sent_in_parts() {
 #[test]
 fn n5_commands_without_keys_count_towards_the_size_of_a_transaction() {
     let cluster = cluster();
-    let sent = format!("MULTI\r\n{}EXEC\r\nQUIT\r\n", "UNWATCH\r\n".repeat(1025));
+    let sent = format!("MULTI\r\n{}EXEC\r\nQUIT\r\n", "UNWATCH\r\n".repeat(4097));
     let replies = String::from_utf8(exchange(cluster.redis_port(1), sent.as_bytes(), None)).unwrap();
     assert!(replies.contains("the transaction is too large") && replies.contains("EXECABORT"));
 }

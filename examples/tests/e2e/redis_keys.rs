@@ -103,9 +103,9 @@ fn n5_a_command_beyond_a_limit_gets_an_error_and_the_connection_stays_open() {
         (cmd("APPEND").arg("k").arg("x"), "1.5 MiB"),
         (cmd("SETRANGE").arg("k").arg(1_u64 << 40).arg("x"), "1.5 MiB"),
         (cmd("MSET").arg("k").arg(&largest).arg("l").arg(&largest), "2 MiB"),
-        (cmd("MGET").arg("k").arg("k"), "1 MiB"),
-        (cmd("DEL").arg(vec!["k"; 1025]), "1024 keys"),
-        (cmd("WATCH").arg(vec!["k"; 9999]), "2048"),
+        (cmd("MGET").arg(vec!["k"; 50]), "64 MiB"),
+        (cmd("DEL").arg(vec!["k"; 4097]), "4096 keys"),
+        (cmd("WATCH").arg(vec!["k"; 9999]), "8192"),
     ] {
         let error = command.exec(&mut redis).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
@@ -113,6 +113,17 @@ fn n5_a_command_beyond_a_limit_gets_an_error_and_the_connection_stays_open() {
     let refused = error_of_exec(pipe().del("k"), &mut redis);
     assert!(refused.contains("WATCH has failed"), "{refused}");
     assert!(cmd("GET").arg("k").query::<Vec<u8>>(&mut redis).unwrap() == largest);
+}
+
+#[test]
+fn a_thousand_keys_can_be_written_with_an_expiry_and_read_at_once() {
+    let (_cluster, mut redis) = single_server();
+    let (pairs, mut transaction): (Vec<_>, _) = ((0..1200).map(|key| (key, vec![7_u8; 1000])).collect(), pipe());
+    transaction.atomic().mset(&pairs);
+    pairs.iter().for_each(|(key, _)| _ = transaction.expire(key, 600));
+    transaction.exec(&mut redis).unwrap();
+    let values: Vec<Option<Vec<u8>>> = cmd("MGET").arg(Vec::from_iter(0..1201)).query(&mut redis).unwrap();
+    assert!(values.into_iter().eq(pairs.into_iter().map(|(_, value)| Some(value)).chain([None])));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 
 use redis::{Connection, RedisResult, Value, cmd, pipe};
+use rustix::process::Signal;
 
 use crate::redis_clients::connect;
 use crate::support::{Cluster, free_ports, http, wait_until};
@@ -72,7 +73,23 @@ fn d17_the_quota_refuses_each_write_that_adds_data_and_no_delete() {
     redis.send_packed_command(&pipeline).unwrap();
     let replies = [(); 3].map(|()| redis.recv_response().unwrap());
     assert!(matches!(replies, [Value::Int(0), Value::ServerError(_), Value::Int(1)]), "{replies:?}");
-    set(&mut redis, 9, 9).unwrap();
+    wait_until("writes to work again", || set(&mut redis, 9, 9).is_ok());
+}
+
+#[test]
+fn d17_short_commands_that_create_large_values_stop_near_the_quota() {
+    let mut cluster = Cluster::new(1);
+    cluster.options = vec!["--quota-mib=16"];
+    let (cluster, mut redis) = start(cluster);
+    let mut writers: Vec<_> = (0..60).map(|_| connect(cluster.redis_port(1)).unwrap()).collect();
+    cluster.server(1).signal(Signal::STOP);
+    for (key, writer) in writers.iter_mut().enumerate() {
+        writer.send_packed_command(&cmd("SETRANGE").arg(key).arg(1_500_000).arg("x").get_packed_command()).unwrap();
+    }
+    cluster.server(1).signal(Signal::CONT);
+    writers.iter_mut().for_each(|writer| drop(writer.recv_response().unwrap()));
+    let keys: usize = cmd("DBSIZE").query(&mut redis).unwrap();
+    assert!((5..20).contains(&keys), "{keys}");
 }
 
 #[test]

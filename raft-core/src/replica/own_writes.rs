@@ -52,6 +52,12 @@ impl OwnWrites {
         self.bytes
     }
 
+    /// The [work](CommandNeeds::work) of all waiting commands.
+    pub(super) fn work(&self) -> usize {
+        let unsent = self.unsent.iter().map(|(.., work)| *work);
+        unsent.chain(self.sent.iter().map(|(.., work)| *work)).fold(0, usize::saturating_add)
+    }
+
     pub(super) fn unsent_commands(&self) -> impl Iterator<Item = &[u8]> {
         self.unsent.iter().flat_map(|(batch, ..)| batch.commands())
     }

@@ -108,11 +108,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Whether a command of this size fits into [`Limits::max_queued_bytes`](crate::Limits::max_queued_bytes). Otherwise
-    /// [`submit`](Self::submit) refuses it as [`Overloaded`](Refusal::Overloaded). Always `true` if no command waits.
+    /// [`submit`](Self::submit) refuses it as [`Overloaded`](Refusal::Overloaded). Always `true` if no command waits. Near the quota,
+    /// the work of the waiting commands is limited too.
     #[must_use]
-    pub const fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_room(&self, bytes: usize) -> bool {
         let waiting = self.own_writes.bytes();
-        waiting == 0 || waiting.saturating_add(Batch::cost(&[])).saturating_add(bytes) <= self.limits.max_queued_bytes
+        let fits = waiting.saturating_add(Batch::cost(&[])).saturating_add(bytes) <= self.limits.max_queued_bytes;
+        waiting == 0 || fits && !self.may_outgrow_quota()
     }
 
     /// Ends the waiting requests for which `is_cancelled` returns `true`, for example after a timeout. It visits all

@@ -17,7 +17,10 @@ pub const VALUE_BYTES_MAX: usize = TEXT_BYTES_MAX + 4;
 pub(super) const FIRST_VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum number of operations in a transaction.
-pub const TRANSACTION_OPERATIONS_MAX: usize = 1024;
+pub const TRANSACTION_OPERATIONS_MAX: usize = 4096;
+
+/// The same while version 1 is active.
+pub(super) const FIRST_OPERATIONS_MAX: usize = 1024;
 
 /// The maximum size of a transaction: 2 MiB.
 pub const TRANSACTION_BYTES_MAX: usize = 2 << 20;
@@ -52,8 +55,10 @@ impl<B: AsRef<[u8]>> Operation<B> {
         let Self::Transaction { operations } = self else {
             return self.single_size_error(has_revisions);
         };
-        if operations.len() > TRANSACTION_OPERATIONS_MAX {
+        if !has_revisions && operations.len() > FIRST_OPERATIONS_MAX {
             return Some("the transaction has too many operations: the limit is 1024");
+        } else if operations.len() > TRANSACTION_OPERATIONS_MAX {
+            return Some("the transaction has too many operations: the limit is 4096");
         }
         if !has_revisions {
             let before_condition = operations.iter().rposition(SingleOperation::is_condition).unwrap_or(0);

@@ -4,7 +4,8 @@
 //! it also holds when the entry is applied later, and at each replay. The store keeps its side of it:
 //!
 //! * A put, a delete and an undo never copy or hash an old value.
-//! * A transaction copies at most [`SCAN_BYTES_MAX`] for its queries, and one value for a failed compare-and-swap.
+//! * A transaction copies at most [`SCAN_BYTES_MAX`] for its queries, and one value for a failed compare-and-swap. Version 2 counts
+//!   both as work instead, which allows about twice as much.
 //! * A scan visits only the pairs that it returns.
 //! * A comparison decodes a stored literal only if it is about as large as the expected one.
 //!
@@ -13,7 +14,7 @@
 
 use raft_core::CommandNeeds;
 
-use super::limits::FIRST_VALUE_BYTES_MAX;
+use super::limits::{FIRST_OPERATIONS_MAX, FIRST_VALUE_BYTES_MAX};
 use super::{
     Condition, Field, Key, Operation, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleOperation, SingleQuery, SingleReply,
     TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
@@ -35,7 +36,10 @@ impl Operation<&[u8]> {
     pub(crate) fn needs(&self) -> CommandNeeds {
         let mut estimate = Estimate::default();
         match self {
-            Self::Transaction { operations } => operations.iter().for_each(|operation| estimate.add(operation)),
+            Self::Transaction { operations } => {
+                estimate.needs_revisions = operations.len() > FIRST_OPERATIONS_MAX;
+                operations.iter().for_each(|operation| estimate.add(operation));
+            }
             single => estimate.add(single),
         }
         let Estimate { work, counted_work, needs_revisions, returns_values, may_return_actual, may_grow } = estimate;

@@ -29,6 +29,7 @@ pub(super) struct Execution<'a> {
 
 impl Execution<'_> {
     pub(super) fn run(mut self, operation: Operation<&[u8]>) -> OperationOutcome {
+        self.expire_keys_of(&operation);
         // Otherwise each command of a batch would remove a part of a large excess.
         let trimmed = if self.store.has_excess_history() { 0 } else { TRIMMED_PER_ENTRY };
         let outcome = match operation {
@@ -40,6 +41,21 @@ impl Execution<'_> {
         }
         self.store.commit(trimmed);
         outcome
+    }
+
+    /// If many keys are due at once, they expire in several entries. A write must not find or revive one of them meanwhile.
+    fn expire_keys_of(&mut self, operation: &Operation<&[u8]>) {
+        let now = self.store.time.now;
+        if self.store.timers.due_key(now).is_none() {
+            return;
+        }
+        for key in operation.keys() {
+            let lifetime = self.store.get(key.canonical).map(|stored| stored.meta.lifetime);
+            if matches!(lifetime, Some(Lifetime::Until { deadline, .. }) if deadline <= now) {
+                self.store.remove(key.canonical.into());
+            }
+        }
+        self.store.commit(0);
     }
 
     fn transaction(&mut self, operations: Vec<SingleOperation<&[u8]>>) -> OperationOutcome {
@@ -56,7 +72,7 @@ impl Execution<'_> {
                     skipped.push(if holds { middle..middle + u64::from(otherwise) } else { index + 1..middle });
                     OperationOutcome::Checked { holds }
                 }),
-                Operation::Read { query, expected } => {
+                Operation::Read { query, expected } if !self.store.has_revisions => {
                     self.read_within_limit(*query, expected.as_deref(), &mut read_bytes)
                 }
                 operation => self.single(operation),
@@ -247,7 +263,7 @@ impl Execution<'_> {
         expected: Option<&SingleReply>,
     ) -> Result<OperationOutcome<Outcomes>, StoreError> {
         let Ok(reply) = self.store.answer(query, self.sessions, &mut self.budget);
-        // Together with the replies of version 2, those of version 1 must fit into a frame.
+        // All replies together must fit into a frame.
         if self.store.has_revisions && reply.bytes() > 0 {
             self.budget.reply_with(reply.bytes());
         }
@@ -261,7 +277,7 @@ impl Execution<'_> {
         }
     }
 
-    /// `read_bytes` is the size of the earlier replies in the transaction.
+    /// Version 1 replaces a reply that is too large, and applies the transaction. `read_bytes` is the size of the earlier replies.
     fn read_within_limit(
         &mut self,
         query: SingleQuery,
@@ -274,8 +290,7 @@ impl Execution<'_> {
         let mut outcome = self.read(query, expected)?;
         if let OperationOutcome::Read { reply, .. } = &mut outcome {
             let bytes = read_bytes.saturating_add(reply.bytes());
-            let is_counted = reply.bytes() > 0 || !self.store.has_revisions;
-            if *read_bytes > 0 && bytes > SCAN_BYTES_MAX && is_counted {
+            if *read_bytes > 0 && bytes > SCAN_BYTES_MAX {
                 *reply = TOO_LARGE;
             } else {
                 *read_bytes = bytes;

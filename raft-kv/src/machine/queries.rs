@@ -53,7 +53,7 @@ impl KvMachine {
                 }
                 query => self.store.answer(query, count(self.sessions.count()), &mut budget).map(BorrowedReply::Other),
             };
-            if bytes > 0 && bytes.saturating_add(reply.bytes()) > SCAN_BYTES_MAX {
+            if bytes > 0 && reply.bytes() > 0 && bytes.saturating_add(reply.bytes()) > SCAN_BYTES_MAX {
                 break;
             }
             bytes = bytes.saturating_add(reply.bytes());

@@ -467,6 +467,17 @@ fn p6_many_keys_expire_in_several_entries_but_those_of_a_lease_in_one_revision()
 }
 
 #[test]
+fn a_write_does_not_revive_a_key_whose_expiry_waits_for_a_later_entry() {
+    let mut run = Run::new();
+    run.fill(0..5000, Expiry::After(Duration::from_secs(1)));
+    run.wait(1);
+    let key = Key::of_bytes(&4999_u32.to_be_bytes());
+    assert!(run.machine.value(&key.canonical).is_some());
+    let persist = Operation::Write { key, value: None, expiry: Expiry::Never };
+    assert_eq!(run.apply(persist).error(), Some(StoreError::KeyNotFound));
+}
+
+#[test]
 fn p6_long_keys_count_several_times_in_a_lease_and_in_an_expiry() {
     let (mut run, id, ttl) = (Run::new(), LeaseId(7), Duration::from_secs(5));
     let long = |number: u8, expiry| write(&vec![number; 255 * 256], b"", expiry);
@@ -563,6 +574,13 @@ fn n5_the_replies_of_a_transaction_fit_into_a_frame() {
     let reads = [Query::Get { key }, Query::Range(RangeQuery::new(others).into())];
     let operations = reads.map(|query| Operation::Read { query: query.into(), expected: None }).into();
     assert_eq!(run.apply(Operation::Transaction { operations }).error(), Some(StoreError::TooMuchWork));
+    let take = |key: Key| {
+        let query = Query::Get { key: key.canonical.clone() }.into();
+        [Operation::Read { query, expected: None }, Operation::Delete { key }]
+    };
+    let operations = [b"a", b"b", b"c"].into_iter().flat_map(|key| take(Key::of_bytes(key))).collect();
+    assert_eq!(run.apply(Operation::Transaction { operations }).error(), Some(StoreError::TooMuchWork));
+    assert_eq!(run.machine.len(), 3, "no value is deleted without being returned");
 }
 
 #[test]

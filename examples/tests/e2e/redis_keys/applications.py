@@ -18,7 +18,7 @@ assert cache.get("page") == {"title": "home"}
 assert cache.add("lock", 1) and not cache.add("lock", 2)
 assert cache.incr("lock", 5) == 6 and cache.decr("lock") == 5
 assert cache.touch("lock", 60) and cache.touch("lock", None) and not cache.touch("missing")
-many = {f"key{number}": number for number in range(100)}
+many = {f"key{number}": "v" * number for number in range(1300)}
 cache.set_many(many)
 assert cache.get_many([*many, "missing"]) == many
 cache.delete_many(many)

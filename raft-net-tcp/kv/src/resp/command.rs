@@ -203,7 +203,7 @@ mod tests {
             assert_eq!(error(line), expected, "{line}");
         }
         assert!(error("scan 7").starts_with("ERR unknown cursor"));
-        assert!(error(&format!("del {}", "k ".repeat(1025).trim())).starts_with("ERR the command is too large"));
+        assert!(error(&format!("del {}", "k ".repeat(4097).trim())).starts_with("ERR the command is too large"));
         assert!(error(&format!("incr {}", "k".repeat(64 << 10))).starts_with("ERR the key is too large"));
         assert!(error(&format!("set k {}", "v".repeat((3 << 19) + 1))).starts_with("ERR the value is too large"));
         assert!(error("\n\r").starts_with("ERR unknown command '\\n\\r'"));

@@ -193,15 +193,24 @@ impl RedisConnection {
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.read_ahead.len() + self.parser.unparsed_bytes() + self.transaction.bytes() + self.replies.unwritten().len()
+        self.read_ahead.len()
+            + self.parser.unparsed_bytes()
+            + self.transaction.memory_bytes()
+            + self.replies.unwritten().len()
     }
 
     async fn check_memory(&mut self) -> Result<(), ConnectionClosed> {
         if self.socket.count_buffers(self.buffered_bytes()) {
             return Ok(());
         }
-        self.replies.error("ERR the server has no memory for this command: try again later");
-        self.write_now().await.and(Err(ConnectionClosed))
+        self.replies
+            .error("ERR the buffers of all clients exceed their limit of memory: use fewer connections, or retry");
+        self.write_now().await?;
+        // Without the buffers, the connection can wait until the client has read the error.
+        (self.read_ahead, self.parser, self.replies, self.transaction) = Default::default();
+        let _ = self.socket.count_buffers(0);
+        self.socket.close().await;
+        Err(ConnectionClosed)
     }
 
     /// Sends the remaining replies. Always returns the error, which ends the connection.

@@ -41,7 +41,7 @@ pub(crate) struct SkippedCommand {
 pub(super) enum SizeLimit {
     #[error("the line is too long: the limit is 64 KiB, send the command as an array")]
     Line,
-    #[error("the command has too many arguments: the limit is 2048, split it")]
+    #[error("the command has too many arguments: the limit is 8192, split it")]
     Words,
     #[error("an argument is too large: the limit is 1.5 MiB for a value, and 64 KiB for a key")]
     Word,
@@ -326,8 +326,8 @@ mod tests {
         for (largest, too_large, limit) in [
             (array(1, WORD_BYTES_MAX), array(1, WORD_BYTES_MAX + 1), "Word"),
             (array(2, 1 << 20), array(3, 1 << 20), "Command"),
-            (array(2048, 1), array(2049, 1), "Words"),
-            (line(2048, 1), line(2049, 1), "Words"),
+            (array(8192, 1), array(8193, 1), "Words"),
+            (line(8192, 1), line(8193, 1), "Words"),
             (line(1, LINE_BYTES_MAX - 4), line(1, LINE_BYTES_MAX - 3), "Line"),
         ] {
             let stream = format!("{largest}{too_large}PING\r\n");

@@ -56,6 +56,7 @@ impl ServerCommands {
             ("ping", []) => out.simple("PONG"),
             ("ping" | "echo", [text]) => out.bulk(text),
             ("quit", _) => out.simple("OK"),
+            ("auth", [_]) if self.password.is_none() => out.error("ERR this server has no password: send none"),
             ("auth", [password]) => confirm(self.authenticate(b"default", password), out),
             ("auth", [user, password]) => confirm(self.authenticate(user, password), out),
             ("command", _) => command(arguments, out),
@@ -73,9 +74,9 @@ impl ServerCommands {
     }
 
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<(), &'static str> {
-        let Some(expected) = &self.password else { return Err("ERR this server has no password: send none") };
-        // The comparison takes the same time wherever they differ.
-        if user != b"default" || !bool::from(expected.as_bytes().ct_eq(password)) {
+        // The comparison takes the same time wherever they differ. Like Redis, a server without a password accepts any.
+        let is_right = self.password.as_ref().is_none_or(|expected| expected.as_bytes().ct_eq(password).into());
+        if user != b"default" || !is_right {
             return Err("WRONGPASS invalid username-password pair");
         }
         self.is_authenticated = true;
@@ -281,6 +282,7 @@ mod tests {
             ("command docs get", "*0\r\n"),
             ("command info nope", "*1\r\n$-1\r\n"),
             ("auth x", "-ERR this server has no password: send none\r\n"),
+            ("auth default x", "+OK\r\n"),
             ("hello 4", "-NOPROTO unsupported protocol version: use HELLO 2 or HELLO 3\r\n"),
         ] {
             assert_eq!(execute(&mut commands, line), (expected.into(), false), "{line}");

@@ -103,7 +103,14 @@ impl RedisServer {
                 matches!(record.meta.lifetime, Lifetime::Until { deadline, .. } if is_overdue(deadline, status))
             })?;
         }
-        self.write(OneOrMore::new()).await.ok()?;
+        // An entry expires a limited number of keys.
+        loop {
+            self.write(OneOrMore::new()).await.ok()?;
+            let later = self.store.status(Consistency::Local).await.ok()?;
+            if later.next_deadline.is_none_or(|deadline| deadline > later.now) {
+                break;
+            }
+        }
         self.store.several(queries, Consistency::Local).await.ok()
     }
 }

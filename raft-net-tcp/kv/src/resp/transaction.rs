@@ -59,6 +59,12 @@ impl RedisTransaction {
         self.bytes
     }
 
+    /// Includes the queue, whose entries are larger than a short key.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let queued = self.queue.as_ref().map_or(0, Vec::len) * size_of::<(RedisCommand, usize)>();
+        self.bytes + queued + self.operations.len() * size_of::<SingleOperation>()
+    }
+
     pub(super) fn open(&mut self) {
         self.queue = Some(Vec::new());
     }
@@ -145,7 +151,7 @@ impl RedisTransaction {
         let is_full = self.queue.as_ref().is_some_and(|queue| queue.len() >= TRANSACTION_OPERATIONS_MAX);
         let operations = self.operations.len() + usize::from(self.has_branch()) + operations;
         if is_full || operations > TRANSACTION_OPERATIONS_MAX || self.bytes + bytes > TRANSACTION_BYTES_MAX {
-            return Err("ERR the transaction is too large: it can have at most 1024 operations and 2 MiB, split it");
+            return Err("ERR the transaction is too large: it can have at most 4096 operations and 2 MiB, split it");
         }
         Ok(())
     }

@@ -49,7 +49,7 @@ pub(super) enum ReadReplyForm {
 
 pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = SingleQuery>) -> Translation {
     let queries: OneOrMore<SingleQuery> = queries.into_iter().collect();
-    if queries.len() > QUERIES_MAX {
+    if queries.len() > QUERIES_MAX && !matches!(form, ReadReplyForm::Values) {
         return Ok(RedisCommand::Refused("ERR too many keys: a read can have at most 1024, split it".into()));
     }
     Ok(RedisCommand::Read(ReadCommand { queries, form }))
@@ -69,6 +69,10 @@ impl ReadCommand {
     pub(in crate::resp) const fn is_slow(&self) -> bool {
         use ReadReplyForm::{Keys, Lcs, Page};
         matches!(self.form, Page { pattern: Some(_), .. } | Keys(_) | Lcs(_))
+    }
+
+    pub(in crate::resp) const fn is_mget(&self) -> bool {
+        matches!(self.form, ReadReplyForm::Values)
     }
 
     /// The pattern, if this is `KEYS`.

@@ -46,7 +46,7 @@ pub(super) fn write(form: WriteReplyForm, operations: impl IntoIterator<Item = S
     let write = WriteCommand { operations: operations.into_iter().collect(), form };
     // Otherwise the machine would refuse the whole transaction, with the commands of the same batch.
     let error = if write.operations.len() > TRANSACTION_OPERATIONS_MAX || write.bytes() > TRANSACTION_BYTES_MAX {
-        Some("the command is too large: a write can have at most 1024 keys and 2 MiB, split it")
+        Some("the command is too large: a write can have at most 4096 keys and 2 MiB, split it")
     } else {
         write.operations.iter().find_map(SingleOperation::size_error)
     };

@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-use raft_kv::{
-    QUERIES_MAX, Query, QueryReply, RangePage, RangeQuery, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
-};
+use raft_kv::{KeyRange, QUERIES_MAX, Query, QueryReply, RangePage, RangeQuery, TRANSACTION_BYTES_MAX, Value};
 use tokio::task::yield_now;
 
 use super::{ConnectionClosed, RedisConnection};
@@ -19,7 +17,7 @@ impl RedisConnection {
     pub(super) async fn read(&mut self, first: ReadCommand) -> Result<(), ConnectionClosed> {
         let mut reads = self.group_reads(first);
         while let Some(first) = reads.front() {
-            let queries = reads.iter().flat_map(|read| &read.queries).collect();
+            let queries = reads.iter().flat_map(|read| &read.queries).take(QUERIES_MAX).collect();
             let replies = match self.server.read(queries).await {
                 Ok(replies) => replies,
                 Err(error) => {
@@ -28,8 +26,9 @@ impl RedisConnection {
                 }
             };
             if replies.len() < first.queries.len() {
-                self.replies.error("ERR the values are too large for one reply: the limit is 1 MiB, read fewer keys");
+                Box::pin(self.read_in_parts(first)).await.unwrap_or_else(|error| self.replies.error(&error));
                 reads.pop_front();
+                self.flush().await?;
                 continue;
             }
             let mut rest = &replies[..];
@@ -75,6 +74,40 @@ impl RedisConnection {
         reads
     }
 
+    /// Replies to an `MGET` that is too large for one query. It reads one revision, which is as new as the preceding attempt.
+    async fn read_in_parts(&mut self, read: &ReadCommand) -> Result<(), String> {
+        if !read.is_mget() {
+            return Err("ERR the values are too large for one reply: the limit is 1 MiB".into());
+        }
+        let store = &self.server.store;
+        let revision = Some(store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?.revision);
+        let mut values = ReplyBuffer::default();
+        values.is_version_3 = self.replies.is_version_3;
+        for query in &read.queries {
+            let Query::Get { key } = query else { return Err(UNEXPECTED_REPLY.into()) };
+            let range = Query::Range(RangeQuery { revision, ..RangeQuery::new(KeyRange::key(key)) }.into());
+            let reply =
+                self.server.store.query(&range, Consistency::Local).await.map_err(|error| error_reply(&error))?;
+            let QueryReply::Range(page) = reply else { return Err(UNEXPECTED_REPLY.into()) };
+            values.bulk_or_null(page.records.first().and_then(|record| Value::text(&record.value.0)).as_deref());
+            self.reserve_for(&values)?;
+        }
+        self.replies.array(read.queries.len());
+        self.replies.append(&values);
+        Ok(())
+    }
+
+    fn reserve_for(&mut self, reply: &ReplyBuffer) -> Result<(), &'static str> {
+        let bytes = reply.unwritten().len();
+        if bytes > REPLY_BYTES_MAX {
+            Err("ERR too many keys: the limit of the reply is 64 MiB; read fewer keys, or use SCAN")
+        } else if self.socket.count_buffers(self.buffered_bytes() + bytes) {
+            Ok(())
+        } else {
+            Err("TRYAGAIN the server has no memory for so many keys: retry, read fewer keys, or use SCAN")
+        }
+    }
+
     /// Replies to `KEYS`, beginning with its first slice. Keeps only the matching names, and lets other tasks run (faults N5, P4).
     async fn list_keys(&mut self, pattern: &[u8], mut query: RangeQuery, mut slice: RangePage) -> Result<(), String> {
         let (glob, mut names, mut count) = (Glob::new(pattern), ReplyBuffer::default(), 0);
@@ -85,12 +118,8 @@ impl RedisConnection {
                 names.bulk(name);
                 count += 1;
             }
-            let bytes = names.unwritten().len();
-            if bytes > KEYS_BYTES_MAX {
-                return Err("ERR too many keys: the limit of the reply is 64 MiB, use SCAN".into());
-            } else if !self.socket.count_buffers(self.buffered_bytes() + bytes) {
-                return Err("TRYAGAIN the server has no memory for so many keys: retry, or use SCAN".into());
-            } else if is_complete {
+            self.reserve_for(&names)?;
+            if is_complete {
                 self.replies.array(count);
                 self.replies.append(&names);
                 return Ok(());
@@ -118,7 +147,7 @@ impl RedisConnection {
             match command {
                 RedisCommand::Write(write)
                     if write.can_be_grouped()
-                        && count.saturating_add(write.operations.len()) <= TRANSACTION_OPERATIONS_MAX
+                        && count.saturating_add(write.operations.len()) <= GROUPED_OPERATIONS_MAX
                         && bytes.saturating_add(write.bytes()) <= TRANSACTION_BYTES_MAX =>
                 {
                     count = count.saturating_add(write.operations.len());
@@ -165,4 +194,7 @@ impl RedisConnection {
     }
 }
 
-const KEYS_BYTES_MAX: usize = 64 << 20;
+const REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// Version 1 of the store allows no more.
+const GROUPED_OPERATIONS_MAX: usize = 1024;
