@@ -12,7 +12,7 @@ use rcgen::{
 };
 
 use crate::options::{CLIENT_MAX, SharedArgs};
-use crate::terminal::print_line;
+use crate::terminal::{print_error, print_line};
 
 /// Create an authority, and certificates for the servers, an operator and the clients. Existing files stay as they are: run this
 /// again to add servers or clients.
@@ -40,7 +40,7 @@ pub fn run(args: &CertsArgs) -> Result<(), String> {
     let issuer = authority(dir)?;
     for id in args.shared.members() {
         let address = args.shared.address(id)?;
-        // Redis clients check that the certificate is valid for the host to which they connect.
+        // Redis and etcd clients check that the certificate is valid for the host to which they connect.
         let host = address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
         if CertificateOwner::parse(host).is_some() {
             return Err(format!("{host} would name the owner of a certificate: use the full name of the host"));
@@ -72,6 +72,7 @@ fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
 fn certificate(dir: &Path, issuer: &Issuer<'_, KeyPair>, owner: &str, hosts: &[&str]) -> Result<(), String> {
     let path = dir.join(format!("{owner}.pem"));
     if path.exists() {
+        print_error(&format!("{} exists, and is kept", path.display()));
         return Ok(());
     }
     let names: BTreeSet<String> = hosts.iter().copied().chain([owner]).map(str::to_owned).collect();

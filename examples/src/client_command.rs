@@ -332,7 +332,12 @@ fn server_id(word: &str) -> Option<NodeId> {
 }
 
 fn without_arguments(rest: &str, command: ClientCommand) -> Result<ClientCommand, UsageError> {
-    if rest.trim().is_empty() { Ok(command) } else { Err(UsageError(format!("{} takes no arguments", command.name()))) }
+    let hint = if rest.contains("--") { ". Options of the program go before the command" } else { "" };
+    if rest.trim().is_empty() {
+        Ok(command)
+    } else {
+        Err(UsageError(format!("{} takes no arguments{hint}", command.name())))
+    }
 }
 
 #[cfg(test)]

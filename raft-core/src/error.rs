@@ -149,7 +149,7 @@ pub enum Refusal {
         missing: Option<NodeId>,
     },
     /// No leader has reported the state of the cluster, so it is unknown whether a server may be stopped.
-    #[error("no leader has confirmed the members: retry, and check that a leader of this release is reachable")]
+    #[error("no leader has confirmed the members: check that a majority of the servers is running, with this release")]
     HealthUnknown,
     /// The command could cause more [work](crate::CommandNeeds::work) than the limit allows (fault P6).
     #[error("the command would keep the servers busy for too long: scan or compare less data in one command")]

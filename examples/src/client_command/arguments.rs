@@ -102,7 +102,9 @@ impl<'a> Arguments<'a> {
     pub(super) fn end(&mut self) -> Result<(), UsageError> {
         if self.has_option() {
             let option = self.word();
-            return Err(UsageError(format!("{option} is not possible here; type help for the options")));
+            return Err(UsageError(format!(
+                "{option} is not possible here; type help. Options of the program go before the command"
+            )));
         }
         if self.rest.is_empty() { Ok(()) } else { Err(self.error()) }
     }

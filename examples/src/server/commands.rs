@@ -1,7 +1,7 @@
 //! Executes the commands that a server reads from its standard input.
 
 use std::error::Error;
-use std::io::BufRead as _;
+use std::io::{BufRead as _, IsTerminal as _};
 
 use raft_core::{Entry, LogIndex, MemberStatus, NodeId, Payload};
 use raft_kv::{BlockLog, FileDisk};
@@ -38,8 +38,8 @@ const PRINT_USAGE: &str =
 /// empty line ends its output.
 pub(super) fn read(args: &ServerArgs, server: &Server) {
     let Ok(runtime) = crate::runtime() else { return };
-    for line in std::io::stdin().lock().split(b'\n') {
-        let Ok(line) = line else { return };
+    let had_terminal = std::io::stdin().is_terminal();
+    for line in std::io::stdin().lock().split(b'\n').map_while(Result::ok) {
         if args.is_in_demo {
             // The command reports an error of the start.
             let _ = runtime.block_on(server.raft.started());
@@ -52,6 +52,10 @@ pub(super) fn read(args: &ServerArgs, server: &Server) {
         if args.is_in_demo {
             print_line("");
         }
+    }
+    // The terminal was closed. Its SIGHUP only reloads the certificate.
+    if had_terminal && !std::io::stdin().is_terminal() {
+        drop(runtime.block_on(server.raft.shutdown()));
     }
 }
 

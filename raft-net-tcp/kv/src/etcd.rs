@@ -2,7 +2,7 @@
 //!
 //! | layer | files | contents |
 //! |---|---|---|
-//! | connections | `connection.rs`, `grpc.rs`, `gateway.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
+//! | connections | `connection.rs`, `grpc.rs`, `authority.rs`, `gateway.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
 //! | calls | `call.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
 //! | services | `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs` | translation to operations and queries |
 //!
@@ -19,6 +19,7 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 use tracing::info;
 
+mod authority;
 mod call;
 mod cluster;
 mod connection;

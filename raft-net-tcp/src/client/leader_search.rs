@@ -248,7 +248,7 @@ impl LeaderSearch {
         }
         match &self.last_error {
             ClientError::NoLeader => info!("waiting for a leader: a majority of the servers must run and be connected"),
-            ClientError::Unreachable { .. } => info!("waiting for a connection to a server"),
+            ClientError::Unreachable { reason } => info!("waiting for a connection to a server: {reason}"),
             ClientError::Timeout { .. } => info!("waiting for a response"),
             error => info!("waiting: {error}"),
         }

@@ -75,7 +75,8 @@ impl Credentials {
         let mut server = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(clients)
-            .with_single_cert(chain.clone(), key.clone_key())?;
+            .with_single_cert(chain.clone(), key.clone_key())
+            .map_err(|error| format!("the key file does not belong to this certificate, or is unusable ({error})"))?;
         // A resumed session is not verified again, so it would outlive its certificate.
         server.send_tls13_tickets = 0;
         let client = rustls::ClientConfig::builder_with_provider(provider)

@@ -51,6 +51,15 @@ fn etcdctl_works_with_tls() {
     wait_until("the second leader", || has_line(&second, "b"));
 }
 
+#[test]
+#[ignore = "needs etcdctl"]
+fn etcdctl_gets_the_status_of_endpoints_that_are_urls() {
+    let cluster = EtcdCluster::start(3, &[]);
+    let mut command = Command::new("etcdctl");
+    let ran = run_program(command.args(["--endpoints", &endpoints(&cluster), "endpoint", "status"]), "").code(0);
+    assert_eq!(ran.stdout.matches("3.5.16").count(), 3);
+}
+
 struct Kubernetes {
     port: u16,
     _server: Process,

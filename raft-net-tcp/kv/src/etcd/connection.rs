@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
@@ -14,6 +14,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tonic::Status;
 
+use super::authority::AuthorityRepair;
 use super::{EtcdServer, Handler, gateway, grpc};
 use crate::open_connections::ConnectionUsage;
 
@@ -45,6 +46,7 @@ pub(super) struct Payload {
 pub(super) struct SharedSocket {
     connection: Rc<Connection>,
     head: Bytes,
+    repair: AuthorityRepair,
 }
 
 /// Waits for the head of the first request, and then starts the task of the connection. Only then does it count as a client (fault N14).
@@ -61,8 +63,8 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
         Connection { server: server.clone(), socket: socket.into(), usage, reserved_bytes, unsent_bytes, has_sent };
     let task = spawn_local(async move {
         let connection = Rc::new(connection);
-        let socket = SharedSocket { connection: connection.clone(), head };
-        let is_grpc = socket.head.starts_with(b"PRI * HTTP/2.0");
+        let is_grpc = head.starts_with(b"PRI * HTTP/2.0");
+        let socket = SharedSocket { connection: connection.clone(), head, repair: AuthorityRepair::new(is_grpc) };
         let serve = async {
             if is_grpc { grpc::serve(&connection, socket).await } else { gateway::serve(&connection, socket).await }
         };
@@ -190,11 +192,14 @@ impl AsyncRead for SharedSocket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let start = buffer.filled().len();
         if self.head.is_empty() {
-            return Pin::new(&mut *self.connection.socket.borrow_mut()).poll_read(context, buffer);
+            ready!(Pin::new(&mut *self.connection.socket.borrow_mut()).poll_read(context, buffer))?;
+        } else {
+            let count = self.head.len().min(buffer.remaining());
+            buffer.put_slice(&self.head.split_to(count));
         }
-        let count = self.head.len().min(buffer.remaining());
-        buffer.put_slice(&self.head.split_to(count));
+        self.repair.apply(buffer.filled_mut().get_mut(start..).unwrap_or_default());
         Poll::Ready(Ok(()))
     }
 }

@@ -66,7 +66,13 @@ pub(super) fn cancelled() -> Status {
 }
 
 pub(super) fn unimplemented(what: &str) -> Status {
-    Status::unimplemented(format!("this server does not implement {what}"))
+    let hint = match what {
+        "/etcdserverpb.Maintenance/Snapshot" => ": use `client 1 backup FILE`",
+        "GET /health" => ": use /readyz at the address of --http",
+        _ if what.contains("/Member") || what.ends_with("/MoveLeader") => ": see `client 1 help`",
+        _ => "",
+    };
+    Status::unimplemented(format!("this server does not implement {what}{hint}"))
 }
 
 pub(super) fn invalid(text: &str) -> Status {

@@ -1,0 +1,69 @@
+//! Accepts a call whose header `:authority` is a URL instead of a host.
+//!
+//! The Go client of etcd 3.4 sends that for `etcdctl --endpoints http://HOST:PORT endpoint status`, on a connection of its own. The crate
+//! `h2` would reset the call. So this file renames the header in the first call of a connection, before `h2` reads it.
+
+/// Finds the first frame with headers. It gives up if that is split between two reads.
+pub(super) struct AuthorityRepair {
+    /// The distance to the next frame; `None` once the work is done.
+    next_frame: Option<usize>,
+}
+
+impl AuthorityRepair {
+    pub(super) fn new(is_grpc: bool) -> Self {
+        Self { next_frame: is_grpc.then_some(PREFACE_BYTES) }
+    }
+
+    /// Call this with all received bytes, in order.
+    pub(super) fn apply(&mut self, received: &mut [u8]) {
+        while let Some(start) = self.next_frame.take() {
+            if start >= received.len() {
+                self.next_frame = Some(start - received.len());
+                return;
+            }
+            let Some([high, middle, low, kind, _, _, _, _, _, rest @ ..]) = received.get_mut(start..) else { return };
+            let length = u32::from_be_bytes([0, *high, *middle, *low]) as usize;
+            if *kind == HEADERS {
+                return rest.get_mut(..length).map_or((), rename_url);
+            }
+            self.next_frame = Some(start + FRAME_HEAD_BYTES + length);
+        }
+    }
+}
+
+/// The encoding is HPACK (RFC 7541): the index of the name, the length of the value, and the value in a Huffman code.
+fn rename_url(headers: &mut [u8]) {
+    let position = headers.windows(6).position(|bytes| matches!(bytes, [AUTHORITY, _, value @ ..] if value == HTTP));
+    if let Some(name) = position.and_then(|position| headers.get_mut(position)) {
+        *name = USER_AGENT;
+    }
+}
+
+const PREFACE_BYTES: usize = 24;
+const FRAME_HEAD_BYTES: usize = 9;
+const HEADERS: u8 = 1;
+
+/// Both names have the same length, so the tables of client and server keep the same size.
+const AUTHORITY: u8 = 0x41;
+const USER_AGENT: u8 = 0x7a;
+
+/// The beginning of `http://`.
+const HTTP: [u8; 4] = [0x9d, 0x29, 0xae, 0xe3];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_headers_are_changed() {
+        let frame = |kind, name| [&[0, 0, 6, kind, 0, 0, 0, 0, 1, name, 0x90][..], &HTTP].concat();
+        let stream =
+            |name| [vec![0; 24], frame(4, AUTHORITY), frame(HEADERS, name), frame(HEADERS, AUTHORITY)].concat();
+        for split in [0, 18, 24, 35, 39, 54] {
+            let (mut repair, mut bytes) = (AuthorityRepair::new(true), stream(AUTHORITY));
+            let (first, second) = bytes.split_at_mut(split);
+            [first, second].into_iter().for_each(|part| repair.apply(part));
+            assert_eq!(bytes, stream(USER_AGENT), "{split}");
+        }
+    }
+}
