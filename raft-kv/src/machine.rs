@@ -25,6 +25,7 @@ use crate::command::{KvReply, Operation, Pair, Query, QueryReply, StoreStatus, V
 
 mod budget;
 mod canonical_key;
+mod chunk;
 mod history;
 mod operations;
 mod pair_map;

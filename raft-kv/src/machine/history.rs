@@ -19,13 +19,14 @@ use raft_core::session::HashSum;
 
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
-use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
+use super::chunk::{Change, Chunk, KeptRecord};
+use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredRef, StoredValue};
 
 #[derive(Clone, Debug)]
 pub(super) struct History {
     /// A snapshot shares the chunks. Invariant: none is empty, and the change with number N is in chunk `N / CHUNK_LEN`, counted from
     /// that of `first`.
-    chunks: VecDeque<Arc<VecDeque<Change>>>,
+    chunks: VecDeque<Arc<Chunk>>,
     /// The number of the oldest change.
     first: u64,
     /// The number of the next change.
@@ -36,20 +37,6 @@ pub(super) struct History {
     bytes: usize,
     /// Invariant: the sum of their hashes.
     sum: HashSum,
-}
-
-/// Invariant: `before` or `after` exists.
-#[derive(Clone, Debug)]
-pub(super) struct Change {
-    pub(super) canonical: CanonicalKey,
-    pub(super) revision: u64,
-    pub(super) before: Option<Arc<StoredValue>>,
-    pub(super) after: Option<Arc<StoredValue>>,
-    /// The number of the previous change of this key, or 0.
-    pub(super) previous: u64,
-    /// This and the size are stored, so that removing the change needs no access to its records.
-    hash: u128,
-    bytes: usize,
 }
 
 impl Default for History {
@@ -67,7 +54,7 @@ impl History {
         self.end.saturating_sub(self.first)
     }
 
-    /// An upper estimate of the memory that only the history needs.
+    /// An estimate of the memory that only the history needs.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -76,90 +63,106 @@ impl History {
         self.sum.to_bytes()
     }
 
+    /// Saves the state of a key for the next call of [`push`](Self::push), with the number of its last change.
+    pub(super) fn keep(&mut self, before: Option<&Slot>) -> Option<(KeptRecord, u64)> {
+        let Slot { stored, last_change } = before?;
+        Some((self.newest_chunk()?.keep(stored), *last_change))
+    }
+
     pub(super) fn push(
         &mut self,
         canonical: CanonicalKey,
         revision: u64,
-        before: Option<Slot>,
-        after: Option<Arc<StoredValue>>,
+        before: Option<(KeptRecord, u64)>,
+        after: Option<&Arc<StoredValue>>,
     ) {
-        let previous =
-            before.as_ref().map(|slot| slot.last_change).or_else(|| self.deleted.remove(&canonical)).unwrap_or(0);
+        let (before, previous) = before.unzip();
+        let previous = previous.or_else(|| self.deleted.remove(&canonical)).unwrap_or(0);
         if after.is_none() {
             self.deleted.insert(canonical.clone(), self.end);
         }
-        let before = before.map(|slot| slot.stored);
-        let hash = hash_change(&mut self.sum, &canonical, revision, before.as_ref().map_or(0, |stored| stored.hash));
-        // Counting the new record too keeps the size constant once it has reached its limit. So a delete always frees quota.
-        let records =
-            [&before, &after].into_iter().flatten().map(|stored| stored.bytes().len() + STORED_OVERHEAD_BYTES / 2);
-        let bytes = records.fold(canonical.len() + CHANGE_OVERHEAD_BYTES, usize::saturating_add);
+        let hash = hash_change(&mut self.sum, &canonical, revision, before.as_ref().map_or(0, KeptRecord::hash));
+        let Some(chunk) = self.newest_chunk() else { return };
+        let change = Change { canonical, revision, before, after: after.map(|it| chunk.keep(it)), previous, hash };
+        let bytes = size_of_change(&change);
+        chunk.changes.push_back(change);
         self.sum.add(hash);
-        self.bytes = self.bytes.saturating_add(bytes);
-        if self.chunks.is_empty() || self.end.is_multiple_of(CHUNK_LEN) {
-            self.chunks.push_back(Arc::new(VecDeque::with_capacity(position(CHUNK_LEN))));
-        }
-        if let Some(chunk) = self.chunks.back_mut() {
-            Arc::make_mut(chunk).push_back(Change { canonical, revision, before, after, previous, hash, bytes });
-        }
-        self.end = self.end.saturating_add(1);
+        (self.bytes, self.end) = (self.bytes.saturating_add(bytes), self.end.saturating_add(1));
     }
 
-    /// Undoes [`push`](Self::push).
-    pub(super) fn pop_newest(&mut self) -> Option<Change> {
-        let change = Arc::make_mut(self.chunks.back_mut()?).pop_back()?;
-        self.chunks.pop_back_if(|chunk| chunk.is_empty());
+    /// The chunk for the next change.
+    fn newest_chunk(&mut self) -> Option<&mut Chunk> {
+        if self.chunks.len() <= self.chunk_position(self.end) {
+            self.chunks.push_back(self.chunks.back().map(|full| full.successor()).unwrap_or_default().into());
+        }
+        self.chunks.back_mut().map(Arc::make_mut)
+    }
+
+    /// Undoes [`push`](Self::push). Returns the key, and its previous state.
+    pub(super) fn pop_newest(&mut self) -> Option<(CanonicalKey, Option<Slot>)> {
+        let change = Arc::make_mut(self.chunks.back_mut()?).changes.pop_back()?;
         self.end = self.end.saturating_sub(1);
         self.forget(&change, self.end);
-        if change.before.is_none() && change.previous >= self.first {
-            self.deleted.insert(change.canonical.clone(), change.previous);
+        let (Change { canonical, before, after, previous, .. }, chunk) =
+            (change, Arc::make_mut(self.chunks.back_mut()?));
+        let [_, before] = [after, before].map(|kept| kept.map(|kept| chunk.take_back(kept)));
+        self.chunks.pop_back_if(|chunk| chunk.changes.is_empty());
+        if before.is_none() && previous >= self.first {
+            self.deleted.insert(canonical.clone(), previous);
         }
-        Some(change)
+        Some((canonical, before.map(|stored| Slot { stored, last_change: previous })))
     }
 
     pub(super) fn oldest_revision(&self) -> Option<u64> {
-        Some(self.chunks.front()?.front()?.revision)
+        Some(self.chunks.front()?.changes.front()?.revision)
     }
 
-    pub(super) fn pop_oldest(&mut self) -> Option<Change> {
-        let change = Arc::make_mut(self.chunks.front_mut()?).pop_front()?;
-        self.chunks.pop_front_if(|chunk| chunk.is_empty());
+    /// Returns the revision of the removed change.
+    pub(super) fn pop_oldest(&mut self) -> Option<u64> {
+        let change = Arc::make_mut(self.chunks.front_mut()?).changes.pop_front()?;
+        self.chunks.pop_front_if(|chunk| chunk.changes.is_empty());
         self.forget(&change, self.first);
         self.first = self.first.saturating_add(1);
-        Some(change)
+        Some(change.revision)
     }
 
     fn forget(&mut self, change: &Change, number: u64) {
         self.sum.remove(change.hash);
-        self.bytes = self.bytes.saturating_sub(change.bytes);
+        self.bytes = self.bytes.saturating_sub(size_of_change(change));
         if change.after.is_none() && self.deleted.get(&change.canonical) == Some(&number) {
             self.deleted.remove(&change.canonical);
         }
     }
 
-    fn get(&self, number: u64) -> Option<&Change> {
+    fn chunk_position(&self, number: u64) -> usize {
+        position(number / CHUNK_LEN - self.first / CHUNK_LEN)
+    }
+
+    fn get(&self, number: u64) -> Option<(&Chunk, &Change)> {
         let offset = number.checked_sub(self.first)?.min(number % CHUNK_LEN);
-        self.chunks.get(position(number / CHUNK_LEN - self.first / CHUNK_LEN))?.get(position(offset))
+        let chunk = self.chunks.get(self.chunk_position(number))?;
+        Some((chunk, chunk.changes.get(position(offset))?))
     }
 
     /// The changes with this revision and later ones.
-    pub(super) fn since(&self, revision: u64) -> impl Iterator<Item = &Change> {
-        let older = self.chunks.partition_point(|chunk| chunk.back().is_some_and(|last| last.revision < revision));
-        self.chunks
-            .range(older..)
-            .flat_map(move |chunk| chunk.range(chunk.partition_point(|it| it.revision < revision)..))
+    pub(super) fn since(&self, revision: u64) -> impl Iterator<Item = (&Chunk, &Change)> {
+        let is_older = move |change: &Change| change.revision < revision;
+        let older = self.chunks.partition_point(|chunk| chunk.changes.back().is_some_and(is_older));
+        self.chunks.range(older..).flat_map(move |chunk| {
+            chunk.changes.range(chunk.changes.partition_point(is_older)..).map(move |change| (&**chunk, change))
+        })
     }
 
     /// The record of a key at an earlier revision. `current` and `last_change` are its state now.
     pub(super) fn record_at<'a>(
         &'a self,
         revision: u64,
-        mut current: Option<&'a StoredValue>,
+        mut current: Option<StoredRef<'a>>,
         mut last_change: u64,
         budget: &mut Budget,
-    ) -> Option<&'a StoredValue> {
-        while let Some(change) = self.get(last_change).filter(|change| change.revision > revision) {
-            (current, last_change) = (change.before.as_deref(), change.previous);
+    ) -> Option<StoredRef<'a>> {
+        while let Some((chunk, change)) = self.get(last_change).filter(|(_, change)| change.revision > revision) {
+            (current, last_change) = (chunk.record(change.before.as_ref()), change.previous);
             raft_core::mark!(EarlierRecordRead);
             budget.visit();
         }
@@ -172,13 +175,19 @@ impl History {
     }
 
     pub(super) fn deletion_revision(&self, canonical: &[u8]) -> Option<u64> {
-        Some(self.get(*self.deleted.get(canonical)?)?.revision)
+        Some(self.get(*self.deleted.get(canonical)?)?.1.revision)
     }
 
     /// Returns the changes without copying them, for another thread.
-    pub(super) fn freeze(&self) -> Vec<Arc<VecDeque<Change>>> {
+    pub(super) fn freeze(&self) -> Vec<Arc<Chunk>> {
         self.chunks.iter().cloned().collect()
     }
+}
+
+/// Counting a shared new record too keeps the size constant once it has reached its limit. So a delete always frees quota.
+fn size_of_change(Change { canonical, before, after, .. }: &Change) -> usize {
+    let records = before.iter().chain(after).map(|kept| kept.len() + STORED_OVERHEAD_BYTES / 2);
+    records.fold(canonical.len() + CHANGE_OVERHEAD_BYTES, usize::saturating_add)
 }
 
 /// The new record needs no hash here: it is a current pair, or the old record of a later change.

@@ -10,7 +10,7 @@ use raft_core::Position;
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
 use super::store::{Store, TRIMMED_PER_ENTRY};
-use super::stored::StoredValue;
+use super::stored::{StoredRef, StoredValue};
 use super::{ValueEquality, count};
 use crate::command::{
     Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, LeaseId, Lifetime, Operation,
@@ -326,7 +326,7 @@ impl Store {
             is_missing = false;
             budget.spend(work);
             budget.check()?;
-            if !comparison.holds(self.compare(stored, field, equal)) {
+            if !comparison.holds(self.compare(&stored, field, equal)) {
                 return Ok(false);
             }
         }
@@ -334,7 +334,7 @@ impl Store {
         Ok(!is_missing || self.compare_missing(keys, field).is_some_and(|order| comparison.holds(Some(order))))
     }
 
-    fn compare(&self, stored: &StoredValue, field: &Field, equal: ValueEquality) -> Option<Ordering> {
+    fn compare(&self, stored: &StoredRef<'_>, field: &Field, equal: ValueEquality) -> Option<Ordering> {
         let meta = stored.meta;
         let date = |lifetime| if let Lifetime::Until { unix, .. } = lifetime { unix.as_millis() } else { u128::MAX };
         match field {

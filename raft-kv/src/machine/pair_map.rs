@@ -57,27 +57,30 @@ impl PairMap {
         }
     }
 
-    /// Stores the result of `create`, which receives the previous slot. Returns the new slot and the previous one.
-    pub(super) fn replace_with(
-        &mut self,
-        canonical: CanonicalKey,
-        create: impl FnOnce(Option<&Slot>) -> Slot,
-    ) -> (Slot, Option<Slot>) {
-        let (entry, in_base) = if self.prepare_base(&canonical) {
-            (Arc::make_mut(&mut self.base).entry(canonical), None)
+    /// The caller must fill a vacant entry: it is already counted.
+    pub(super) fn entry(&mut self, canonical: CanonicalKey) -> Entry<'_, CanonicalKey, Slot> {
+        let entry = if self.prepare_base(&canonical) {
+            Arc::make_mut(&mut self.base).entry(canonical)
         } else {
             let in_base = self.find_in_base(&canonical).cloned();
-            (self.changes.entry(canonical), in_base)
-        };
-        let (new, before) = match entry {
-            Entry::Occupied(mut entry) => {
-                let new = create(Some(entry.get()));
-                (new.clone(), Some(entry.insert(new)))
+            match (self.changes.entry(canonical), in_base) {
+                (Entry::Vacant(entry), Some(slot)) => Entry::Occupied(entry.insert_entry(slot)),
+                (entry, _) => entry,
             }
-            Entry::Vacant(entry) => (entry.insert(create(in_base.as_ref())).clone(), in_base),
         };
-        self.len = self.len.saturating_add(before.is_none().into());
-        (new, before)
+        self.len = self.len.saturating_add(matches!(entry, Entry::Vacant(_)).into());
+        entry
+    }
+
+    /// Returns the previous slot.
+    pub(super) fn insert(&mut self, canonical: CanonicalKey, slot: Slot) -> Option<Slot> {
+        match self.entry(canonical) {
+            Entry::Occupied(mut entry) => Some(entry.insert(slot)),
+            Entry::Vacant(entry) => {
+                entry.insert(slot);
+                None
+            }
+        }
     }
 
     pub(super) fn remove(&mut self, canonical: &CanonicalKey) -> Option<Slot> {
@@ -213,9 +216,9 @@ mod tests {
     #[test]
     fn s13_a_view_shares_the_pairs_and_later_writes_merge_the_changes_in_steps() {
         let mut map = PairMap::default();
-        map.replace_with(key(0), |_| written_at(1));
+        map.insert(key(0), written_at(1));
         let (view, _clone) = (map.freeze(), map.clone());
-        (1..=20).for_each(|number| _ = map.replace_with(key(number), |_| written_at(2)));
+        (1..=20).for_each(|number| _ = map.insert(key(number), written_at(2)));
         assert!(Arc::ptr_eq(&map.base, &view.base));
         drop(view);
         let left = [(); 3].map(|()| {
@@ -229,17 +232,17 @@ mod tests {
     fn s13_writes_go_to_the_base_while_a_clone_exists() {
         let initial = PairMap::default();
         let mut map = initial.clone();
-        map.replace_with(key(0), |_| written_at(1));
+        map.insert(key(0), written_at(1));
         assert_eq!((initial.base.len(), map.base.len(), map.changes.len()), (0, 1, 0));
     }
 
     #[test]
     fn p6_removed_neighbours_are_one_run_that_is_merged_without_a_write() {
         let mut map = PairMap::default();
-        (0..=200).for_each(|number| _ = map.replace_with(key(number), |_| written_at(1)));
+        (0..=200).for_each(|number| _ = map.insert(key(number), written_at(1)));
         let view = map.freeze();
         (1..200).step_by(2).chain((2..200).step_by(2)).for_each(|number| _ = map.remove(&key(number)));
-        map.replace_with(key(50), |_| written_at(2));
+        map.insert(key(50), written_at(2));
         let expected = [(0, 1), (50, 2), (200, 1)];
         assert_eq!((map.removed.len(), from(&map, 0), view.iter().count()), (1, expected.into(), 201));
         drop(view);
@@ -263,7 +266,7 @@ mod tests {
                     2 => map.merge(number.into()),
                     3..10 => prop_assert_eq!(map.remove(&key(number)).map(|old| old.last_change), plain.remove(&number)),
                     _ => {
-                        let (_, before) = map.replace_with(key(number), |_| written_at(index));
+                        let before = map.insert(key(number), written_at(index));
                         prop_assert_eq!(before.map(|old| old.last_change), plain.insert(number, index));
                     }
                 }

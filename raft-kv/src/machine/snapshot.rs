@@ -24,7 +24,8 @@ use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::canonical_key::CanonicalKey;
-use super::history::{Change, hash_change};
+use super::chunk::Change;
+use super::history::hash_change;
 use super::pair_sum::PairSum;
 use super::store::{Revisions, Store};
 use super::stored::{Slot, StoredValue};
@@ -127,7 +128,9 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
                 encode_with(&(Bytes::new(canonical), value_record(stored)), header.map(|_| &stored.meta), out)
             })?;
         }
-        for Change { canonical, revision, before, .. } in history.iter().flat_map(|chunk| chunk.iter()).rev() {
+        let changes = history.iter().flat_map(|chunk| chunk.changes.iter().map(move |change| (chunk, change)));
+        for (chunk, Change { canonical, revision, before, .. }) in changes.rev() {
+            let before = chunk.record(before.as_ref());
             let before_hash = before.as_ref().map_or(0, |stored| pair_sum.hash(canonical, stored));
             let hash = hash_change(&mut change_sum, canonical, *revision, before_hash);
             change_sum.add(hash);
@@ -145,7 +148,7 @@ fn encode_with(record: &impl Serialize, since_version_2: Option<&impl Serialize>
     since_version_2.inspect(|addition| _ = codec::encode_into(addition, out));
 }
 
-fn value_record(stored: &StoredValue) -> ValueRecord<'_> {
+fn value_record(stored: &StoredValue<impl AsRef<[u8]>>) -> ValueRecord<'_> {
     (stored.literal().map(Bytes::new), Bytes::new(stored.value()), stored.written)
 }
 
@@ -202,7 +205,8 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
         raft_core::mark!(ChangeRestored);
         let last_change = store.history.end();
         let before = store.set(&canonical, after.clone().map(|stored| Slot { stored, last_change }));
-        store.history.push(canonical, revision, before, after);
+        let before = store.history.keep(before.as_ref());
+        store.history.push(canonical, revision, before, after.as_ref());
     }
     Ok(())
 }

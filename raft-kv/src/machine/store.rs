@@ -9,6 +9,7 @@
 //! While version 1 is active, the revision stays at 1, and the history is dropped after each command. The digests and snapshots are then
 //! those of the older releases.
 
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +58,14 @@ pub(super) struct Revisions {
     allowance: Option<(u64, Duration)>,
     /// The log time at which the removal of the compacted changes begins.
     removal_at: Option<Duration>,
+}
+
+/// The part of a pair in the sum, the size and the timers of the store.
+#[derive(Clone, Copy)]
+struct Share {
+    hash: u128,
+    bytes: usize,
+    lifetime: Lifetime,
 }
 
 impl Default for Revisions {
@@ -114,52 +123,58 @@ impl Store {
     pub(super) fn put(&mut self, key: &Key<&[u8]>, value: &[u8], lifetime: Option<Lifetime>, at: LogIndex) {
         let (canonical, revision, last_change) =
             (CanonicalKey::from(key.canonical), self.open_revision(), self.history.end());
-        let (after, before) = self.pairs.replace_with(canonical.clone(), |before| {
-            let before = before.map(|slot| &*slot.stored);
-            let old = before.map(|stored| stored.meta).filter(|_| self.has_revisions);
-            let meta = RecordMeta {
-                create_revision: old.map_or(revision, |old| old.create_revision),
-                mod_revision: revision,
-                version: old.map_or(1, |old| old.version.saturating_add(1)),
-                lifetime: lifetime.or(old.map(|old| old.lifetime)).unwrap_or(Lifetime::Permanent),
-            };
-            let mut stored = StoredValue::new(before.map_or(key.literal, StoredValue::literal), value, at, meta);
-            stored.hash = self.sum.hash(key.canonical, &stored);
-            Slot { stored: Arc::new(stored), last_change }
-        });
-        self.account(&canonical, before.as_ref(), Some(&after.stored));
-        self.history.push(canonical, revision, before, Some(after.stored));
+        let entry = self.pairs.entry(canonical.clone());
+        let before = if let Entry::Occupied(entry) = &entry { Some(entry.get()) } else { None };
+        let old = before.map(|slot| slot.stored.meta).filter(|_| self.has_revisions);
+        let meta = RecordMeta {
+            create_revision: old.map_or(revision, |old| old.create_revision),
+            mod_revision: revision,
+            version: old.map_or(1, |old| old.version.saturating_add(1)),
+            lifetime: lifetime.or(old.map(|old| old.lifetime)).unwrap_or(Lifetime::Permanent),
+        };
+        let (removed, before) = (before.map(|slot| Share::of(&canonical, slot)), self.history.keep(before));
+        let slot = entry
+            .and_modify(|slot| {
+                StoredValue::overwrite(&mut slot.stored, value, at, meta);
+                slot.last_change = last_change;
+            })
+            .or_insert_with(|| Slot { stored: StoredValue::new(key.literal, value, at, meta).into(), last_change });
+        let stored = Arc::make_mut(&mut slot.stored);
+        stored.hash = self.sum.hash(key.canonical, stored);
+        let added = Share::of(&canonical, slot);
+        self.history.push(canonical.clone(), revision, before, Some(&slot.stored));
+        self.account(&canonical, removed, Some(added));
     }
 
     /// Returns whether the key existed.
     pub(super) fn remove(&mut self, canonical: CanonicalKey) -> bool {
         let Some(before) = self.set(&canonical, None) else { return false };
-        let revision = self.open_revision();
-        self.history.push(canonical, revision, Some(before), None);
+        let (revision, before) = (self.open_revision(), self.history.keep(Some(&before)));
+        self.history.push(canonical, revision, before, None);
         true
     }
 
     /// Replaces the state of a key without a change in the history. Returns the previous state.
     pub(super) fn set(&mut self, canonical: &CanonicalKey, slot: Option<Slot>) -> Option<Slot> {
-        let after = slot.as_ref().map(|slot| slot.stored.clone());
+        let added = slot.as_ref().map(|slot| Share::of(canonical, slot));
         let before = match slot {
-            Some(slot) => self.pairs.replace_with(canonical.clone(), |_| slot).1,
+            Some(slot) => self.pairs.insert(canonical.clone(), slot),
             None => self.pairs.remove(canonical),
         };
-        self.account(canonical, before.as_ref(), after.as_deref());
+        self.account(canonical, before.as_ref().map(|slot| Share::of(canonical, slot)), added);
         before
     }
 
-    fn account(&mut self, canonical: &CanonicalKey, before: Option<&Slot>, after: Option<&StoredValue>) {
-        if let Some(Slot { stored, .. }) = before {
-            self.sum.remove(stored.hash);
-            self.bytes = self.bytes.saturating_sub(size_of_pair(canonical, stored));
-            self.timers.remove_key(canonical, stored.meta.lifetime);
+    fn account(&mut self, canonical: &CanonicalKey, removed: Option<Share>, added: Option<Share>) {
+        if let Some(Share { hash, bytes, lifetime }) = removed {
+            self.sum.remove(hash);
+            self.bytes = self.bytes.saturating_sub(bytes);
+            self.timers.remove_key(canonical, lifetime);
         }
-        if let Some(stored) = after {
-            self.sum.add(stored.hash);
-            self.bytes = self.bytes.saturating_add(size_of_pair(canonical, stored));
-            self.timers.add_key(canonical, stored.meta.lifetime);
+        if let Some(Share { hash, bytes, lifetime }) = added {
+            self.sum.add(hash);
+            self.bytes = self.bytes.saturating_add(bytes);
+            self.timers.add_key(canonical, lifetime);
         }
     }
 
@@ -183,10 +198,10 @@ impl Store {
         }
         for _ in 0..std::mem::take(&mut self.uncommitted).saturating_add(extra) {
             let Some(oldest) = self.has_excess_history().then(|| self.history.pop_oldest()).flatten() else { return };
-            if self.has_revisions && oldest.revision > self.revisions.removed {
+            if self.has_revisions && oldest > self.revisions.removed {
                 mark!(HistoryTrimmed);
-                self.revisions.removed = oldest.revision;
-                self.revisions.compacted = self.revisions.compacted.max(oldest.revision);
+                self.revisions.removed = oldest;
+                self.revisions.compacted = self.revisions.compacted.max(oldest);
             }
         }
     }
@@ -213,9 +228,9 @@ impl Store {
 
     pub(super) fn roll_back(&mut self) {
         for _ in 0..std::mem::take(&mut self.uncommitted) {
-            if let Some(change) = self.history.pop_newest() {
+            if let Some((canonical, before)) = self.history.pop_newest() {
                 mark!(ChangeUndone);
-                self.set(&change.canonical, change.before.map(|stored| Slot { stored, last_change: change.previous }));
+                self.set(&canonical, before);
             }
         }
     }
@@ -275,10 +290,13 @@ impl Store {
     }
 }
 
-fn size_of_pair(canonical: &[u8], stored: &StoredValue) -> usize {
-    let timer =
-        if stored.meta.lifetime == Lifetime::Permanent { 0 } else { canonical.len().saturating_add(TIMER_BYTES) };
-    stored.pair_bytes(canonical).saturating_add(SLOT_BYTES + STORED_OVERHEAD_BYTES).saturating_add(timer)
+impl Share {
+    fn of(canonical: &[u8], Slot { stored, .. }: &Slot) -> Self {
+        let lifetime = stored.meta.lifetime;
+        let timer = if lifetime == Lifetime::Permanent { 0 } else { canonical.len().saturating_add(TIMER_BYTES) };
+        let bytes = stored.pair_bytes(canonical).saturating_add(SLOT_BYTES + STORED_OVERHEAD_BYTES);
+        Self { hash: stored.hash, bytes: bytes.saturating_add(timer), lifetime }
+    }
 }
 
 const GRACE_PERIOD: Duration = Duration::from_secs(1);

@@ -499,12 +499,12 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
     let good = run.machine.encoded();
     let set = |run: &mut Run, value: &str| {
         let canonical = key_of("'b'").canonical[..].into();
-        run.machine.store.pairs.replace_with(canonical, |slot| {
-            let Slot { stored, last_change } = slot.unwrap();
-            let mut damaged = StoredValue::new(stored.literal(), &value_of(value).0, stored.written, stored.meta);
-            damaged.hash = stored.hash;
-            Slot { stored: damaged.into(), last_change: *last_change }
-        });
+        let Slot { stored, last_change } = run.machine.store.pairs.get(&key_of("'b'").canonical).unwrap().clone();
+        let damaged = StoredValue::new(stored.literal(), &value_of(value).0, stored.written, stored.meta);
+        run.machine
+            .store
+            .pairs
+            .insert(canonical, Slot { stored: stored.with_bytes(damaged.bytes).into(), last_change });
     };
     set(&mut run, "3");
     assert_eq!(run.machine.digest(), intact, "the incremental digest does not notice");
