@@ -227,7 +227,8 @@ fn print_table(args: &ServersArgs, read_ratio: f64, rounds: &[(System, f64, Load
                 .iter()
                 .filter(|(one, ratio, round)| (*one, *ratio, round.clients) == (system, read_ratio, clients));
             let rows: Vec<[f64; 4]> = repetitions.filter_map(figures).collect();
-            let of_column = |column: usize| median(&rows.iter().map(|row| row[column]).collect::<Vec<_>>());
+            let of_column =
+                |column: usize| median(&rows.iter().filter_map(|row| row.get(column).copied()).collect::<Vec<_>>());
             (!rows.is_empty()).then(|| std::array::from_fn(of_column))
         };
         for system in &args.systems {

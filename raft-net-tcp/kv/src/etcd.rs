@@ -132,7 +132,7 @@ impl Handler {
             response = respond(self, request) => response?,
             cancelled = output.cancelled() => return Err(cancelled),
         };
-        output.send(response, &self.memory).await
+        output.send([response], &self.memory).await
     }
 
     fn header(&self, revision: u64) -> Option<messages::ResponseHeader> {

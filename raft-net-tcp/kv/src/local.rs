@@ -51,30 +51,21 @@ impl LocalStore {
     }
 
     pub(crate) async fn query(&self, query: &Query, consistency: Consistency) -> Result<QueryReply, LocalError> {
-        self.ask(&query.encode(), consistency).await
-    }
-
-    async fn ask(&self, query: &[u8], consistency: Consistency) -> Result<QueryReply, LocalError> {
-        let reply = match consistency {
-            Consistency::Linearizable => self.inbox.query(query).await?.2,
-            Consistency::Local => self.inbox.query_local(query).await?,
-        };
-        match QueryReply::decode(&reply) {
-            Ok(QueryReply::Failed(error)) => Err(error.into()),
-            Ok(QueryReply::Malformed { what }) => Err(invalid(&what)),
-            reply => reply.map_err(|_| unexpected_reply()),
+        match consistency {
+            Consistency::Linearizable => decode(&self.inbox.query(&query.encode()).await?.2),
+            Consistency::Local => decode(&self.inbox.query_local(&query.encode()).await?),
         }
     }
 
-    /// Answers the first queries from one state, and at least one of them.
+    /// Answers the first queries from one state, and at least one of them. The read is linearizable, and includes the returned entry.
     #[cfg(feature = "redis")]
     pub(crate) async fn several(
         &self,
         queries: &[&raft_kv::SingleQuery],
-        consistency: Consistency,
-    ) -> Result<Vec<raft_kv::SingleReply>, LocalError> {
-        match self.ask(&codec::encode(&Query::Several { queries }), consistency).await? {
-            QueryReply::Several { replies } if !replies.is_empty() => Ok(replies),
+    ) -> Result<(Vec<raft_kv::SingleReply>, raft_core::LogIndex), LocalError> {
+        let (index, _, reply) = self.inbox.query(&codec::encode(&Query::Several { queries })).await?;
+        match decode(&reply)? {
+            QueryReply::Several { replies } if !replies.is_empty() => Ok((replies, index)),
             _ => Err(unexpected_reply()),
         }
     }
@@ -84,6 +75,14 @@ impl LocalStore {
             return Err(unexpected_reply());
         };
         Ok(*status)
+    }
+}
+
+fn decode(reply: &[u8]) -> Result<QueryReply, LocalError> {
+    match QueryReply::decode(reply) {
+        Ok(QueryReply::Failed(error)) => Err(error.into()),
+        Ok(QueryReply::Malformed { what }) => Err(invalid(&what)),
+        reply => reply.map_err(|_| unexpected_reply()),
     }
 }
 

@@ -53,6 +53,8 @@ struct Registry {
     by_key: BTreeMap<Bytes, BTreeSet<u64>>,
     of_ranges: BTreeMap<u64, KeyRange>,
     last_id: u64,
+    /// The last small page with events, and its keys, first revision and detail. Many watchers of one key read the same one.
+    shared_page: Option<((KeyRange, u64, EventDetail), EventPage)>,
 }
 
 #[derive(Debug)]
@@ -195,7 +197,7 @@ impl Watcher {
             self.store.events(&self.keys, (self.compacted, 0), EventDetail::Keys).await?;
             return Err(StoreError::Compacted { oldest: self.compacted }.into());
         }
-        let mut page = self.store.events(&self.keys, (self.next, self.skip), self.detail).await?;
+        let mut page = self.page(last).await?;
         let count = page.events.partition_point(|event| event.revision <= last);
         if let Some(later) = page.events.get(count) {
             (page.next, page.skip) = (later.revision, self.skip);
@@ -210,6 +212,23 @@ impl Watcher {
         self.is_stalled = is_at_end && !registry.is_idle(self.id);
         if !registry.is_idle(self.id) {
             self.woken.notify_one();
+        }
+        Ok(page)
+    }
+
+    /// A shared page may be from an earlier state, so it cannot show that all events up to `last` were read.
+    async fn page(&self, last: u64) -> Result<EventPage, LocalError> {
+        let may_share = last == u64::MAX && self.skip == 0;
+        if let Some(((keys, from, detail), page)) = &lock(&self.dispatcher.registry).shared_page
+            && may_share
+            && (keys, *from, *detail) == (&self.keys, self.next, self.detail)
+        {
+            return Ok(page.clone());
+        }
+        let page = self.store.events(&self.keys, (self.next, self.skip), self.detail).await?;
+        if may_share && (1..=SHARED_EVENTS_MAX).contains(&page.events.len()) {
+            lock(&self.dispatcher.registry).shared_page =
+                Some(((self.keys.clone(), self.next, self.detail), page.clone()));
         }
         Ok(page)
     }
@@ -263,6 +282,7 @@ impl Registry {
     }
 
     fn dispatch(&mut self, page: &EventPage) {
+        self.shared_page = None;
         for event in &page.events {
             for id in self.by_key.get(&event.key.canonical).into_iter().flatten() {
                 self.watchers.entry(*id).and_modify(|watcher| watcher.wake(event.revision));
@@ -282,6 +302,7 @@ impl Registry {
 
     /// The dispatcher cannot read the next changes. It continues after the revision `lost`.
     fn wake_all(&mut self, lost: u64) {
+        self.shared_page = None;
         let first = self.dispatched.saturating_add(1);
         self.watchers.values_mut().for_each(|watcher| watcher.wake(first));
         self.dispatched = self.dispatched.max(lost);
@@ -300,6 +321,9 @@ impl Registration {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+/// Copying a shared page does not count towards the time limit of queries.
+const SHARED_EVENTS_MAX: usize = 64;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 

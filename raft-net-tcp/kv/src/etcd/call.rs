@@ -60,13 +60,23 @@ impl Output {
         Ok(())
     }
 
-    /// Waits while the client does not read the earlier responses (backpressure). `memory` is that of the response, and is released.
-    pub(super) async fn send<A: Wire>(&mut self, response: A, memory: &Reservation) -> Result<(), Status> {
-        let length = response.encoded_len();
-        let encode: fn(&A, usize) -> Vec<u8> = match self {
-            Self::Grpc(_) => grpc::frame,
-            Self::Json(JsonOutput { is_stream: false, .. }) => gateway::line,
-            Self::Json(_) => gateway::line_of_stream,
+    /// Waits while the client does not read the earlier responses (backpressure). `memory` is that of the responses, and is released.
+    pub(super) async fn send<A: Wire>(
+        &mut self,
+        responses: impl AsRef<[A]> + Send + 'static,
+        memory: &Reservation,
+    ) -> Result<(), Status> {
+        let length: usize = responses.as_ref().iter().map(|it| grpc::PREFIX_BYTES + it.encoded_len()).sum();
+        let json_length = length / 3 * 4 + 256;
+        let (append, capacity): (fn(&A, &mut Vec<u8>), _) = match self {
+            Self::Grpc(_) => (grpc::frame, length),
+            Self::Json(JsonOutput { is_stream: false, .. }) => (gateway::line, json_length),
+            Self::Json(_) => (gateway::line_of_stream, json_length),
+        };
+        let encode = move || {
+            let mut out = Vec::with_capacity(capacity);
+            responses.as_ref().iter().for_each(|response| append(response, &mut out));
+            out
         };
         let is_large = length > ENCODED_ON_LOOP_BYTES_MAX;
         if is_large {
@@ -74,7 +84,7 @@ impl Output {
             memory.release();
             memory.grow(length)?;
         }
-        let encoded = off_event_loop_if(is_large, move || encode(&response, length)).await?;
+        let encoded = off_event_loop_if(is_large, encode).await?;
         memory.release();
         let payload = Payload::new(&memory.connection, encoded)?;
         match self {

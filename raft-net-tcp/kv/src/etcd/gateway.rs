@@ -106,21 +106,14 @@ fn grpc_method(path: &str) -> Option<&'static str> {
     })
 }
 
-pub(super) fn line<A: Wire>(message: &A, length: usize) -> Vec<u8> {
-    enclose("", message, length, "")
+pub(super) fn line<A: Wire>(message: &A, out: &mut Vec<u8>) {
+    message.write(&[], out);
 }
 
-pub(super) fn line_of_stream<A: Wire>(message: &A, length: usize) -> Vec<u8> {
-    enclose("{\"result\":", message, length, "}\n")
-}
-
-/// `length` is that of the message in protobuf.
-fn enclose<A: Wire>(before: &str, message: &A, length: usize, after: &str) -> Vec<u8> {
-    let mut line = Vec::with_capacity(length / 3 * 4 + 256);
-    line.extend(before.bytes());
-    message.write(&[], &mut line);
-    line.extend(after.bytes());
-    line
+pub(super) fn line_of_stream<A: Wire>(message: &A, out: &mut Vec<u8>) {
+    out.extend(b"{\"result\":");
+    message.write(&[], out);
+    out.extend(b"}\n");
 }
 
 impl JsonInput {

@@ -66,14 +66,11 @@ async fn handle(request: Request<RecvStream>, output: GrpcOutput, memory: Reserv
         .await;
 }
 
-/// `length` is that of the encoded message.
-pub(crate) fn frame<A: prost::Message>(message: &A, length: usize) -> Vec<u8> {
-    let mut frame = Vec::with_capacity(PREFIX_BYTES + length);
-    frame.push(0);
-    frame.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+pub(crate) fn frame<A: prost::Message>(message: &A, out: &mut Vec<u8>) {
+    out.push(0);
+    out.extend(u32::try_from(message.encoded_len()).unwrap_or(u32::MAX).to_be_bytes());
     // A vector always has room.
-    let _ = message.encode(&mut frame);
-    frame
+    let _ = message.encode(out);
 }
 
 impl GrpcInput {
@@ -187,7 +184,7 @@ const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const OK: HeaderValue = HeaderValue::from_static("0");
 
 /// A flag for compression, and the length.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// As in etcd.
 pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 20;

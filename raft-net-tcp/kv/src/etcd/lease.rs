@@ -45,7 +45,7 @@ impl Handler {
                     Some(LeaseRef { id }) => renewals.push_back(self.renew(id)),
                     None => has_requests = false,
                 },
-                Some(response) = renewals.next() => output.send(response?, &self.memory).await?,
+                Some(response) = renewals.next() => output.send([response?], &self.memory).await?,
                 // The client must turn to another server before its leases expire there.
                 () = self.server.cluster.leader_lost(), if !renewals.is_empty() => return Err(error::no_leader()),
                 cancelled = output.cancelled() => return Err(cancelled),

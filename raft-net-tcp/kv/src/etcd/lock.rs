@@ -99,7 +99,7 @@ impl Handler {
                 let leader = self.read_range(query, Consistency::Local).await?.records.pop();
                 if let Some(leader) = leader.filter(|leader| sent.replace(leader.meta) != Some(leader.meta)) {
                     let response = LeaderResponse { header: self.header(revision), kv: Some(key_value(leader)) };
-                    output.send(response, &self.memory).await?;
+                    output.send([response], &self.memory).await?;
                 }
                 self.memory.release();
                 yield_now().await;

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{FutureExt as _, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use prost::Message as _;
 use raft_kv::{EventDetail, EventPage, KeyEvent, StoreError};
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
@@ -30,6 +31,9 @@ struct WatchStream<'a> {
     /// The next id for a watch whose client has not chosen one.
     next_id: i64,
     created: u64,
+    /// Small responses wait here while further watches have events, so that they share a frame.
+    unsent: Vec<WatchResponse>,
+    unsent_bytes: usize,
 }
 
 struct Watch {
@@ -52,8 +56,9 @@ impl Handler {
     pub(super) async fn watch(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         self.server.cluster.caught_up().await?;
         output.begin_stream()?;
-        let (watches, changed) = Default::default();
-        let mut stream = WatchStream { handler: self, output, watches, changed, next_id: 0, created: 0 };
+        let (watches, changed, unsent) = Default::default();
+        let mut stream =
+            WatchStream { handler: self, output, watches, changed, next_id: 0, created: 0, unsent, unsent_bytes: 0 };
         let mut timer = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_requests = true;
@@ -63,15 +68,11 @@ impl Handler {
                     Some(request) => stream.handle(request).await?,
                     None => has_requests = false,
                 },
-                Some((id, number)) = stream.changed.next() => {
-                    if stream.watches.get(&id).is_some_and(|watch| watch.number == number) {
-                        stream.send_page(id, u64::MAX).await?;
-                        stream.wait_for_change(id);
-                    }
-                }
+                Some(first) = stream.changed.next() => stream.send_changes(first).await?,
                 _ = timer.tick() => stream.notify_quiet_watches().await?,
                 cancelled = stream.output.cancelled() => return Err(cancelled),
             }
+            stream.flush().await?;
             consume_budget().await;
         }
         Ok(())
@@ -148,6 +149,18 @@ impl WatchStream<'_> {
         }
     }
 
+    /// Sends the events of this watch, and of some others that have changed.
+    async fn send_changes(&mut self, first: (i64, u64)) -> Result<(), Status> {
+        let others = std::iter::from_fn(|| self.changed.next().now_or_never().flatten()).take(WATCHES_PER_TURN);
+        for (id, number) in [first].into_iter().chain(others).collect::<Vec<_>>() {
+            if self.watches.get(&id).is_some_and(|watch| watch.number == number) {
+                self.send_page(id, u64::MAX).await?;
+                self.wait_for_change(id);
+            }
+        }
+        Ok(())
+    }
+
     /// Sends the next events up to the revision `last`. Returns whether further ones up to it may exist.
     async fn send_page(&mut self, id: i64, last: u64) -> Result<bool, Status> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
@@ -216,7 +229,17 @@ impl WatchStream<'_> {
 
     async fn send(&mut self, revision: u64, response: WatchResponse) -> Result<(), Status> {
         let response = WatchResponse { header: self.handler.header(revision), ..response };
-        self.output.send(response, &self.handler.memory).await
+        self.unsent_bytes += response.encoded_len();
+        self.unsent.push(response);
+        if self.unsent_bytes > UNSENT_BYTES_MAX { self.flush().await } else { Ok(()) }
+    }
+
+    async fn flush(&mut self) -> Result<(), Status> {
+        self.unsent_bytes = 0;
+        if self.unsent.is_empty() {
+            return Ok(());
+        }
+        self.output.send(std::mem::take(&mut self.unsent), &self.handler.memory).await
     }
 }
 
@@ -254,6 +277,9 @@ fn event(KeyEvent { revision, key, new, previous }: KeyEvent) -> Event {
 
 /// The id of a response that concerns all watches, or none.
 const NO_ID: i64 = -1;
+
+const WATCHES_PER_TURN: usize = 32;
+const UNSENT_BYTES_MAX: usize = 16 << 10;
 
 /// The memory of a watch without its keys.
 const WATCH_BYTES: usize = 1 << 10;

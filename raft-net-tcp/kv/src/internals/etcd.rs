@@ -43,7 +43,7 @@ impl EtcdClient {
     /// A call with one request and one response. `method` is a path such as `/etcdserverpb.KV/Put`.
     pub async fn call<A: Message + Default>(&self, method: &'static str, request: &impl Message) -> Result<A, Status> {
         let mut call = self.open(method).await?;
-        call.requests.send_data(frame(request, request.encoded_len()).into(), true).map_err(unavailable)?;
+        call.requests.send_data(framed(request), true).map_err(unavailable)?;
         let response = call.next().await?.ok_or_else(|| Status::internal("the call has no response"))?;
         call.next::<()>().await.map(|_| response)
     }
@@ -65,7 +65,7 @@ impl EtcdClient {
 impl EtcdCall {
     /// Queues a request.
     pub fn send(&mut self, request: &impl Message) -> Result<(), Status> {
-        self.requests.send_data(frame(request, request.encoded_len()).into(), false).map_err(unavailable)
+        self.requests.send_data(framed(request), false).map_err(unavailable)
     }
 
     /// Returns `None` after the last response. Dropping the future loses nothing.
@@ -93,6 +93,12 @@ impl EtcdCall {
             self.buffer.extend_from_slice(&data);
         }
     }
+}
+
+fn framed(request: &impl Message) -> Bytes {
+    let mut bytes = Vec::with_capacity(5 + request.encoded_len());
+    frame(request, &mut bytes);
+    bytes.into()
 }
 
 fn check(headers: &HeaderMap) -> Result<(), Status> {

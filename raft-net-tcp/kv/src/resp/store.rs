@@ -77,8 +77,12 @@ impl RedisServer {
     /// A key expires with the first entry after its deadline, which may be a tick away. If the wall clock shows that a key is overdue,
     /// an empty write makes the leader check that at once. So the clock of this server never decides that a key has expired.
     pub(super) async fn read(&self, queries: OneOrMore<&SingleQuery>) -> Result<Vec<SingleReply>, LocalError> {
-        let replies = self.store.several(&queries, Consistency::Linearizable).await?;
-        let status = self.store.status(Consistency::Local).await?;
+        let (replies, index) = self.store.several(&queries).await?;
+        let status = match self.status.get() {
+            Some((at, status)) if at == index => status,
+            _ => self.store.status(Consistency::Local).await?,
+        };
+        self.status.set(Some((index, status)));
         if !status.next_deadline.is_some_and(|deadline| is_overdue(deadline, &status)) {
             return Ok(replies);
         }
@@ -96,7 +100,8 @@ impl RedisServer {
         // A query of many keys is assumed to include the overdue one.
         let records: Option<Vec<_>> = keys.map(|key| Some(keys::names_in(KeyRange::key(key?), 1))).collect();
         if let Some(records) = records {
-            let replies = self.store.several(&Vec::from_iter(&records), Consistency::Local).await.ok()?;
+            let reply = self.store.query(&Query::Several { queries: records }, Consistency::Local).await;
+            let Ok(QueryReply::Several { replies }) = reply else { return None };
             let pages =
                 replies.iter().filter_map(|it| if let QueryReply::Range(page) = it { Some(page) } else { None });
             pages.flat_map(|page| &page.records).find(|record| {
@@ -111,7 +116,7 @@ impl RedisServer {
                 break;
             }
         }
-        self.store.several(queries, Consistency::Local).await.ok()
+        Some(self.store.several(queries).await.ok()?.0)
     }
 }
 
