@@ -37,8 +37,8 @@ pub const SCAN_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of keys of a lease, which are all deleted by one entry. A key counts once more for each 256 bytes.
 pub const LEASE_KEYS_MAX: usize = 25_000;
 
-/// The initial limit of the history: 32 MiB.
-pub const HISTORY_BYTES_DEFAULT: u64 = 32 << 20;
+/// The initial limit of the history: 8 MiB. Each snapshot contains the history.
+pub const HISTORY_BYTES_DEFAULT: u64 = 8 << 20;
 
 /// The highest limit of the history: 1 GiB.
 pub const HISTORY_BYTES_MAX: u64 = 1 << 30;

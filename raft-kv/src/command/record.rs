@@ -139,7 +139,8 @@ pub struct StoreStatus {
     pub compact_revision: u64,
     /// The size of the history: its events with their previous records.
     pub history_bytes: u64,
-    /// The limit of `history_bytes`. A revision above half of it adds its own size for one second, so that watchers can read it.
+    /// The limit of `history_bytes`. So that watchers can read a burst of changes, it is exceeded for one second: by up to three
+    /// times this size, or by the size of one revision.
     pub history_bytes_max: u64,
     /// The [log time](LogTime::now) of the last entry.
     pub now: Duration,

@@ -44,6 +44,7 @@ impl Run {
     fn new() -> Self {
         let mut machine = KvMachine::default();
         machine.migrate(2);
+        machine.store.limit_history(32 << 20);
         Self { machine, index: 0, time: LogTime::default() }
     }
 
@@ -537,6 +538,8 @@ fn d17_the_history_stays_within_its_limit_and_a_delete_frees_space() {
     let mut run = Run::new();
     run.apply(Operation::LimitHistory { bytes: 100_000 });
     (0..100_u8).for_each(|key| _ = run.apply(write(&[key], &[7; 10_000], Expiry::Never)));
+    assert!((390_000..=400_000).contains(&run.machine.status().history_bytes), "a burst has an allowance");
+    run.wait(1);
     let (full, status) = (run.machine.size().unwrap(), run.machine.status());
     assert!((90_000..=100_000).contains(&status.history_bytes) && status.compact_revision == 92, "{status:?}");
     assert_eq!(run.events(&KeyRange::ALL, 92), Err(StoreError::Compacted { oldest: 93 }));

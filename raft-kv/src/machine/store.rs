@@ -3,7 +3,7 @@
 //! This file has the changes of single keys, and keeps all parts consistent. A command makes any number of them, and then ends with
 //! [`commit`](Store::commit) or [`roll_back`](Store::roll_back). `operations.rs` has the commands, and `queries.rs` the reads.
 //!
-//! Watchers read the history after a batch of commands is applied. So a compaction and a large revision each get a grace period, in which
+//! Watchers read the history after a batch of commands is applied. So a compaction and a burst of changes each get a grace period, in which
 //! the history keeps its changes. Otherwise they would end all watches, also those that are up to date.
 //!
 //! While version 1 is active, the revision stays at 1, and the history is dropped after each command. The digests and snapshots are then
@@ -54,7 +54,9 @@ pub(super) struct Revisions {
     /// The history has all changes after this revision. Earlier ones are removed in steps, and are not read meanwhile.
     pub(super) removed: u64,
     pub(super) history_bytes_max: u64,
-    /// The size of a recent large revision, and the log time until which the history may exceed its limit by that.
+    /// The size of the changes in the current [`BURST_INTERVAL`], and the log time at which that ends.
+    burst: (u64, Duration),
+    /// The size of a recent large burst, and the log time until which the history may exceed its limit by that.
     allowance: Option<(u64, Duration)>,
     /// The log time at which the removal of the compacted changes begins.
     removal_at: Option<Duration>,
@@ -75,6 +77,7 @@ impl Default for Revisions {
             compacted: 0,
             removed: 0,
             history_bytes_max: HISTORY_BYTES_DEFAULT,
+            burst: (0, Duration::ZERO),
             allowance: None,
             removal_at: None,
         }
@@ -84,6 +87,18 @@ impl Default for Revisions {
 impl Revisions {
     fn allowed_bytes(&self) -> u64 {
         self.allowance.map_or(0, |(bytes, _)| bytes)
+    }
+
+    /// `bytes` is the size of a revision. It is allowed in any case: its records were in memory before.
+    fn add_to_burst(&mut self, bytes: u64, now: Duration) {
+        if self.burst.1 <= now {
+            self.burst = (0, now.saturating_add(BURST_INTERVAL));
+        }
+        self.burst.0 = self.burst.0.saturating_add(bytes);
+        let needed = self.burst.0.min(self.history_bytes_max.saturating_mul(BURST_LIMITS_MAX)).max(bytes);
+        if needed > self.history_bytes_max / 2 && needed >= self.allowed_bytes() {
+            self.allowance = Some((needed, now.saturating_add(GRACE_PERIOD)));
+        }
     }
 
     fn end_grace_periods(&mut self, now: Duration) {
@@ -192,9 +207,7 @@ impl Store {
         if self.revision() > self.revisions.committed {
             self.revisions.committed = self.revision();
             let bytes = count(self.history.bytes().saturating_sub(self.committed_history_bytes));
-            if bytes > self.revisions.history_bytes_max / 2 && bytes >= self.revisions.allowed_bytes() {
-                self.revisions.allowance = Some((bytes, self.time.now.saturating_add(GRACE_PERIOD)));
-            }
+            self.revisions.add_to_burst(bytes, self.time.now);
         }
         for _ in 0..std::mem::take(&mut self.uncommitted).saturating_add(extra) {
             let Some(oldest) = self.has_excess_history().then(|| self.history.pop_oldest()).flatten() else { return };
@@ -300,6 +313,10 @@ impl Share {
 }
 
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
+const BURST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The allowance for a burst is at most this multiple of the limit.
+const BURST_LIMITS_MAX: u64 = 3;
 
 /// The memory of a key in a node of the tree, which may be only half full.
 const SLOT_BYTES: usize = 80;

@@ -62,6 +62,7 @@ async fn watches_on_followers_do_not_wait_for_heartbeats() {
 #[tokio::test]
 async fn a_watch_continues_after_its_server_has_installed_a_snapshot() {
     let cluster = EtcdCluster::start(3, &["--snapshot-mib=1"]);
+    cluster.servers.client(1, &["history --limit-mib 32"]).ok();
     let [leader, follower, _] = cluster.roles();
     let (writer, mut watch) = (cluster.connect(leader).await, cluster.connect(follower).await.watch("k", 0).await);
     let mut expected = vec![writer.put("k", "v").await];
