@@ -43,8 +43,8 @@ fn c7_exec_fails_after_a_refused_watch() {
     cmd("AUTH").arg("secret").exec(connection).unwrap();
     assert_exec_fails(connection);
     // No key, and too many for one transaction. A later success changes nothing.
-    for (before, keys) in [(1, 0), (600, 600)] {
-        watch(before, connection).unwrap();
+    for (before, keys) in [(1, 0), (1000, 600)] {
+        (0..4).for_each(|_| watch(before, connection).unwrap());
         assert!(watch(keys, connection).is_err());
         watch(1, connection).unwrap();
         assert_exec_fails(connection);

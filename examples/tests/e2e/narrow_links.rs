@@ -106,6 +106,6 @@ fn s14_a_snapshot_crosses_a_narrow_link_once() {
     wait_until("server 3 to catch up", || linked.number(3, "applied") >= goal);
     linked.cluster.server(3).wait_for_log("received a snapshot");
     let bytes = linked.link.bytes() - before;
-    assert!(bytes < 3_000_000, "{bytes} bytes were sent for a snapshot of 2 MB");
+    assert!(bytes < 5_000_000, "{bytes} bytes were sent for 2 MB of pairs and 2 MB of history");
     assert_eq!(linked.number(1, "term"), term);
 }

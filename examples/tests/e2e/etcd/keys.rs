@@ -78,13 +78,12 @@ async fn requests_have_the_size_limits_of_etcd_and_the_quota_raises_an_alarm() {
     assert_eq!(alarms().await, []);
     put_bytes((3 << 19) - 100).await.unwrap();
     assert_eq!(etcd.range(prefix("k")).await.kvs[0].value.len(), (3 << 19) - 100);
-    let refused = in_time(async {
-        for n in 0..100 {
-            etcd.0.call::<()>(PUT, &put(&n.to_string(), &"v".repeat(1 << 20))).await?;
-        }
-        Ok(())
-    });
-    assert_eq!(failure(refused.await), "ResourceExhausted: etcdserver: mvcc: database space exceeded");
+    let put_key = async |key| etcd.0.call::<()>(PUT, &put(key, &"v".repeat(1 << 20))).await;
+    // For a second, the history also counts the last values.
+    for key in ["a", "b", "c"] {
+        in_time(async { while put_key(key).await.is_err() {} }).await;
+    }
+    assert_eq!(failure(put_key("d").await), "ResourceExhausted: etcdserver: mvcc: database space exceeded");
     in_time(async { while alarms().await != [AlarmMember { member_id: 1, alarm: AlarmType::NoSpace as i32 }] {} })
         .await;
     assert_eq!(etcd.0.call::<()>("/etcdserverpb.KV/RangeStream", &()).await.unwrap_err().code(), Code::Unimplemented);
@@ -96,12 +95,18 @@ async fn n5_responses_that_a_client_does_not_read_are_limited() {
     let (greedy, other) = (cluster.connect(1).await, cluster.connect(1).await);
     other.put("large", &"v".repeat(1 << 20)).await;
     let mut unread = Vec::new();
-    for _ in 0..300 {
+    let read = async || greedy.0.call::<()>(RANGE, &prefix("large")).await;
+    let refusal = loop {
+        if unread.len() >= 250
+            && let Err(refusal) = read().await
+        {
+            break refusal;
+        }
+        assert!(unread.len() < 400, "there is no limit");
         unread.push(greedy.0.open(RANGE).await.unwrap());
         unread.last_mut().unwrap().send(&prefix("large")).unwrap();
-    }
-    let read = async || greedy.0.call::<()>(RANGE, &prefix("large")).await;
-    assert!(failure(in_time(unread[299].next::<()>()).await).contains("need too much memory"));
+    };
+    assert!(refusal.message().contains("need too much memory"), "{refusal}");
     assert_eq!(other.range(prefix("large")).await.count, 1);
     drop(unread);
     in_time(async { while read().await.is_err() {} }).await;

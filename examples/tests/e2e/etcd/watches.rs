@@ -123,19 +123,20 @@ async fn a_compaction_keeps_the_events_of_its_revision() {
 async fn a_revision_above_the_limit_of_the_history_and_a_compaction_end_no_watch() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;
-    for key in 0..8 {
+    for key in 0..16 {
         etcd.put(&format!("k{key}"), &"v".repeat(100_000)).await;
     }
-    cluster.servers.client(1, &["history --limit-mib 0"]).ok();
+    cluster.servers.client(1, &["history --limit-mib 1"]).ok();
     let (mut busy, mut quiet) = (etcd.watch("k", 0).await, etcd.watch("quiet", 0).await);
     let RangeRequest { key, range_end, .. } = prefix("k");
     etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: false }).await.unwrap();
-    assert_eq!(next_response(&mut busy).await.events.len(), 8, "a revision is one response");
-    cluster.servers.client(1, &["history --limit-mib 1"]).ok();
+    assert_eq!(next_response(&mut busy).await.events.len(), 16, "a revision is one response");
     let compact = async |revision| etcd.0.call::<()>(COMPACT, &CompactionRequest { revision }).await;
-    let (.., compacted) = tokio::join!(etcd.put("a", ""), etcd.put("b", ""), compact(12));
-    compacted.unwrap();
-    assert_eq!(revisions_until(&mut quiet, etcd.put("quiet", "v").await).await, [13]);
+    // The three requests are usually applied together.
+    if tokio::join!(etcd.put("a", ""), etcd.put("b", ""), compact(20)).2.is_err() {
+        compact(20).await.unwrap();
+    }
+    assert_eq!(revisions_until(&mut quiet, etcd.put("quiet", "v").await).await, [21]);
 }
 
 #[tokio::test]
