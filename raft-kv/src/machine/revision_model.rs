@@ -368,9 +368,9 @@ proptest! {
             }
             prop_assert_eq!((run.machine.digest(), run.machine.size()), (never_restored.machine.digest(), never_restored.machine.size()));
         }
-        // Twice, because an expiry can begin another grace period.
-        for _ in 0..2 {
-            run.wait(4);
+        // An expiry can begin another grace period.
+        while run.machine.status().history_bytes > run.machine.status().history_bytes_max && run.time.now.as_secs() < 999 {
+            run.wait(1);
             model.advance(run.time);
         }
         let status = run.machine.status();

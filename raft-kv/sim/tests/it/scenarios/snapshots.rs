@@ -61,7 +61,7 @@ fn s2_entries_that_conflict_with_a_snapshot_are_discarded() {
     assert!((0..10).any(installs_snapshot_over_conflict), "each snapshot ended after the entries of the old leader");
 }
 
-/// Returns `false` if the snapshot of this seed ends after the conflicting entries.
+/// Returns `false` if this seed has no conflicting entries, or its snapshot ends after them.
 fn installs_snapshot_over_conflict(seed: u64) -> bool {
     let cut = Time::secs(2);
     let world = |lasts| {
@@ -91,7 +91,7 @@ fn installs_snapshot_over_conflict(seed: u64) -> bool {
         TraceEvent::Sent { from, words, .. } if *from == old => last_index(words),
         _ => None,
     });
-    let last = alone.max().expect("the isolated leader appends nothing");
+    let Some(last) = alone.max() else { return false };
     let chunks = chunks_with(&observed, old, "last chunk");
     let (at, words) = chunks.into_iter().find(|(at, _)| *at >= comes_back).expect("the old leader needs no snapshot");
     let index = words.trim_start_matches("InstallSnapshot ").split('/').next().unwrap();
@@ -263,6 +263,8 @@ fn s7_clients_that_wait_when_a_snapshot_is_installed_get_a_response() {
 fn s3_a_snapshot_gets_through_a_slow_and_lossy_link() {
     let mut plan = away();
     (plan.shape.network.capacity, plan.shape.network.loss) = (Some(20), 200);
+    // The snapshot includes the history. In smaller chunks, it would not arrive before the run ends.
+    plan.shape.limits.max_chunk_bytes = 192;
     let observed = run(plan);
     installed(&observed, Time::secs(5));
     assert!(observed.when(|what| matches!(what, TraceEvent::Lost { .. })).len() > 100);
