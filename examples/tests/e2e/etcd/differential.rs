@@ -152,7 +152,11 @@ fn resolve_txn(txn: &mut TxnRequest, current: i64) {
     for compare in &mut txn.compare {
         resolve_revisions([&mut compare.create_revision, &mut compare.mod_revision], current);
     }
-    txn.success.iter_mut().chain(&mut txn.failure).for_each(|operation| resolve(operation, current));
+    for operation in txn.success.iter_mut().chain(&mut txn.failure) {
+        // Within a transaction, etcd reports a negative revision as compacted.
+        operation.request_range.iter_mut().for_each(|range| range.revision = range.revision.max(0));
+        resolve(operation, current);
+    }
 }
 
 fn resolve(operation: &mut RequestOp, current: i64) {

@@ -261,11 +261,14 @@ fn s7_clients_that_wait_when_a_snapshot_is_installed_get_a_response() {
 
 #[test]
 fn s3_a_snapshot_gets_through_a_slow_and_lossy_link() {
-    let mut plan = away();
-    (plan.shape.network.capacity, plan.shape.network.loss) = (Some(20), 200);
-    // The snapshot includes the history. In smaller chunks, it would not arrive before the run ends.
-    plan.shape.limits.max_chunk_bytes = 192;
-    let observed = run(plan);
+    let lossy = |seed| {
+        let mut plan = away();
+        (plan.seed, plan.shape.network.capacity, plan.shape.network.loss) = (seed, Some(20), 200);
+        run(plan)
+    };
+    // With some seeds, the clients write too little while server 3 is isolated.
+    let needs_snapshot = |observed: &ObservedRun| !sent(observed, Time::secs(5), Time::secs(7)).is_empty();
+    let observed = (1..=16).map(lossy).find(needs_snapshot).expect("server 3 needs no snapshot");
     installed(&observed, Time::secs(5));
     assert!(observed.when(|what| matches!(what, TraceEvent::Lost { .. })).len() > 100);
 }
