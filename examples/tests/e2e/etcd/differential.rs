@@ -56,7 +56,7 @@ fn random_requests_have_the_same_responses_as_in_etcd() {
     }
 }
 
-/// Returns a line per step, and one with all events.
+/// Returns a line per step, and one with all events. Writes of `start` mark the first and the last event.
 async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
     let (start, mut lines) = (etcd.put("start", "").await, Vec::new());
     let mut watch = etcd.watch("", start + 1).await;
@@ -64,7 +64,7 @@ async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
         let current = etcd.range(prefix("start")).await.header.unwrap().revision;
         match &mut step {
             Step::Single(operation) => resolve(operation, current),
-            Step::Txn(txn) => resolve_txn(txn, current),
+            Step::Txn(txn) => resolve_txn(txn, current, &mut false),
             // etcd reads the previous values of events late, and omits them after a compaction.
             Step::Compact(distance) => {
                 *distance = if *distance == 0 { current + 1 } else { (start - *distance).max(1) }
@@ -73,7 +73,7 @@ async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
         }
         lines.push(format!("{step:?} -> {}", execute(&etcd.0, &step).await));
     }
-    let (end, mut events) = (etcd.put("end", "").await, Vec::<Event>::new());
+    let (end, mut events) = (etcd.put("start", "").await, Vec::<Event>::new());
     while events.last().is_none_or(|event| event.kv.as_ref().unwrap().mod_revision < end) {
         events.extend(next_response(&mut watch).await.events);
     }
@@ -84,7 +84,6 @@ async fn run(etcd: &Etcd, steps: &[Step]) -> Vec<String> {
         changed.extend(kv.as_ref().map(|kv| (kv.mod_revision, kv.key.clone())));
     }
     lines.push(format!("{events:?}"));
-    etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key: "end".into(), ..Default::default() }).await.unwrap();
     lines
 }
 
@@ -148,14 +147,20 @@ fn fallible_operations(txn: &TxnRequest) -> usize {
     txn.success.iter().chain(&txn.failure).map(count).sum()
 }
 
-fn resolve_txn(txn: &mut TxnRequest, current: i64) {
+fn resolve_txn(txn: &mut TxnRequest, current: i64, has_deleted: &mut bool) {
     for compare in &mut txn.compare {
         resolve_revisions([&mut compare.create_revision, &mut compare.mod_revision], current);
     }
     for operation in txn.success.iter_mut().chain(&mut txn.failure) {
+        resolve(operation, current);
+        operation.request_txn.iter_mut().for_each(|txn| resolve_txn(txn, current, has_deleted));
         // Within a transaction, etcd reports a negative revision as compacted.
         operation.request_range.iter_mut().for_each(|range| range.revision = range.revision.max(0));
-        resolve(operation, current);
+        // etcd 3.4 panics if a put needs a key that the same transaction has deleted.
+        *has_deleted |= operation.request_delete_range.is_some();
+        if *has_deleted && let Some(put) = &mut operation.request_put {
+            (put.ignore_value, put.ignore_lease) = (false, false);
+        }
     }
 }
 
@@ -164,7 +169,6 @@ fn resolve(operation: &mut RequestOp, current: i64) {
         resolve_revisions([&mut range.revision, &mut range.min_mod_revision, &mut range.max_mod_revision], current);
         resolve_revisions([&mut range.min_create_revision, &mut range.max_create_revision], current);
     }
-    operation.request_txn.iter_mut().for_each(|txn| resolve_txn(txn, current));
 }
 
 /// 1 becomes the next revision, and 2 the current one.
