@@ -48,7 +48,7 @@ fn stable(line: &str) -> String {
 
 #[test]
 fn the_transcript_of_the_servers_and_clients_is_real() {
-    let (servers, _, steps) = transcript(1);
+    let (servers, _, steps) = transcript(2);
     let mut cluster = Cluster::start(servers);
     let client = |id| (id, Process::start(cluster.client_command(id).args(["-o", "repr"])));
     let clients = BTreeMap::from([1, 2].map(client));
@@ -72,7 +72,7 @@ fn the_transcript_of_the_servers_and_clients_is_real() {
 
 #[test]
 fn the_transcript_of_the_demo_is_real() {
-    let (servers, mut shown, steps) = transcript(2);
+    let (servers, mut shown, steps) = transcript(1);
     // The address appears only at a terminal.
     shown.retain(|line| !line.starts_with("watch it "));
     shown.extend(steps.iter().flat_map(|step| &step.shown));

@@ -8,7 +8,7 @@
 //!
 //! This file routes a call to its service. Everything runs on the thread of the server, except the work on large responses.
 //!
-//! Keys and values are bytes literals. `docs/LIMITS.md` lists the differences from etcd.
+//! Keys and values are bytes literals. `docs/ETCD.md` lists the differences from etcd.
 
 use std::net::SocketAddr;
 use std::rc::Rc;

@@ -124,7 +124,7 @@ fn is_overdue(deadline: std::time::Duration, status: &StoreStatus) -> bool {
     status.remaining(deadline, wall_clock()).is_zero()
 }
 
-/// The first word is a code that clients act on, see `docs/OPERATIONS.md`.
+/// The first word is a code that clients act on, see `docs/REDIS.md`.
 pub(super) fn error_reply(error: &LocalError) -> String {
     let code = match error {
         LocalError::Server(Error::OutcomeUnknown | Error::ReplyLost) => "UNKNOWN",
