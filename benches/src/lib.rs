@@ -5,4 +5,3 @@ pub mod figures;
 pub mod group;
 pub mod material;
 pub mod processes;
-pub mod served;
