@@ -257,6 +257,7 @@ fn the_status_without_a_leader_is_a_failure() {
 
 /// `script` runs the client in a terminal.
 #[test]
+#[ignore = "needs script, from util-linux"]
 fn all_lines_of_a_pasted_text_are_executed() {
     let cluster = Cluster::start(1);
     let lines = |name: &str| (1..=3).map(|line| format!("put '{name}{line}' {line}\n")).collect::<String>();

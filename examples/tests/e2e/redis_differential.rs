@@ -16,10 +16,8 @@ use proptest::test_runner::{Config, TestRunner};
 use crate::support::{Cluster, Process, free_ports, wait_until};
 
 #[test]
+#[ignore = "needs redis-server"]
 fn random_commands_get_the_replies_of_redis() {
-    if let Err(error) = Command::new("redis-server").arg("--version").output() {
-        return println!("SKIPPED: redis-server cannot be run ({error}): apt-get install redis-server");
-    }
     let mut cluster = Cluster::new(1);
     cluster.redis = true;
     cluster.start_all();

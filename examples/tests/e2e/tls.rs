@@ -87,6 +87,7 @@ fn n9_a_certificate_decides_who_may_do_what() {
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_clients_need_a_certificate_and_the_password() {
     let cluster = cluster();
     let file = |name: &str| cluster.certificates().join(name).display().to_string();
@@ -97,10 +98,6 @@ fn redis_clients_need_a_certificate_and_the_password() {
         program.args(["-p", &port, "--tls", "--cacert", &ca]).args(options).args(command.split(' '));
         run_program(&mut program, "")
     };
-    if let Err(error) = Command::new("redis-cli").arg("--version").output() {
-        println!("SKIPPED: redis-cli cannot be run ({error}): apt-get install redis-tools");
-        return;
-    }
     let certified = ["--cert", &cert, "--key", &key];
     assert!(cli(&certified, "get k").stdout.contains("NOAUTH"));
     let authenticated = [&certified[..], &["--no-auth-warning", "-a", SECRET]].concat();

@@ -39,6 +39,7 @@ fn a_watch_has_no_gaps_and_no_repeats_while_servers_are_killed_and_paused() {
 
 /// `script` runs the demo in a terminal, where Ctrl-C reaches a whole process group.
 #[test]
+#[ignore = "needs script, from util-linux"]
 fn ctrl_c_ends_a_watch_and_a_lock_but_not_the_demo_or_its_servers() {
     let cluster = Cluster::new(1);
     let (program, port, dir) = (env!("CARGO_BIN_EXE_cluster"), cluster.base_port, cluster.data_dir());

@@ -1,6 +1,6 @@
 //! Compares `raft_kv::literal` with CPython: accepted texts, printed values, and equality.
 //!
-//! A `python3` process answers all requests (`oracle.py`). Without `python3`, the tests are skipped.
+//! A `python3` process answers all requests (`oracle.py`).
 //!
 //! The categories of all characters have not changed since Unicode 14.0, the version of CPython 3.11.
 
@@ -22,6 +22,7 @@ fn replay(seed: u64) -> String {
 type PythonResult = Result<Value, String>;
 
 #[test]
+#[ignore = "needs python3"]
 fn python_accepts_the_same_texts_and_prints_the_same_values() {
     let mut texts: Vec<String> = DIFFICULT_TEXTS.iter().map(|text| (*text).to_owned()).collect();
     let mut random = TextGenerator::new(seed());
@@ -31,9 +32,7 @@ fn python_accepts_the_same_texts_and_prints_the_same_values() {
         let damaged = random.damage(&texts[index % texts.len()]);
         texts.push(damaged);
     }
-    let Some(answers) = ask(texts.iter().map(|text| json!(["eval", text])).collect()) else {
-        return;
-    };
+    let answers = ask(texts.iter().map(|text| json!(["eval", text])).collect());
     let mut accepted = 0;
     let mut excused = 0;
     let mut differing = Vec::new();
@@ -53,6 +52,7 @@ fn python_accepts_the_same_texts_and_prints_the_same_values() {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn the_same_values_are_equal_in_python() {
     let mut random = TextGenerator::new(seed());
     let mut pairs = Vec::new();
@@ -66,9 +66,7 @@ fn the_same_values_are_equal_in_python() {
         let right = if random.one_in(2) { random.small_literal(2) } else { random.replace_numbers(&left) };
         pairs.push((left, right));
     }
-    let Some(answers) = ask(pairs.iter().map(|(left, right)| json!(["equal", left, right])).collect()) else {
-        return;
-    };
+    let answers = ask(pairs.iter().map(|(left, right)| json!(["equal", left, right])).collect());
     let mut equal = 0;
     let mut compared = 0;
     for ((left, right), answer) in pairs.iter().zip(&answers) {
@@ -85,17 +83,17 @@ fn the_same_values_are_equal_in_python() {
     assert!(compared > pairs.len() / 2 && equal > compared / 10 && equal < compared * 9 / 10);
 }
 
-fn ask(requests: Vec<Value>) -> Option<Vec<PythonResult>> {
+fn ask(requests: Vec<Value>) -> Vec<PythonResult> {
     const SCRIPT: &str = include_str!("oracle.py");
     let input = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&input, json!(requests).to_string()).unwrap();
     let output = Command::new("python3").args(["-I", "-X", "utf8", "-c", SCRIPT]).stdin(input.into_file()).output();
-    let output = output.inspect_err(|error| println!("skipped: no python3 to compare with: {error}")).ok()?;
+    let output = output.expect("python3 is installed");
     assert!(output.status.success(), "oracle.py failed: {}", String::from_utf8_lossy(&output.stderr));
     let answers = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
     let answers: Vec<PythonResult> = answers.map(Result::unwrap).collect();
     assert_eq!(answers.len(), requests.len());
-    Some(answers)
+    answers
 }
 
 /// The "Differences from CPython 3.11" in the documentation.
