@@ -17,7 +17,6 @@ mod conditions;
 mod damage;
 mod demo;
 mod embedding;
-#[cfg(feature = "etcd")]
 mod etcd;
 mod failures;
 mod histories;
