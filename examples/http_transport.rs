@@ -5,13 +5,19 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use axum::{
-    Router, body::Body, body::Bytes, extract::DefaultBodyLimit, http::Request, http::StatusCode, routing::post,
-};
-use hyper_util::client::legacy::{Client, connect::HttpConnector};
-use raft_core::{MemStorage, Message, NodeId, Transport, codec};
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::DefaultBodyLimit;
+use axum::http::{Request, StatusCode};
+use axum::routing::post;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use raft_core::{MemStorage, Message, NodeId, Transport};
 use raft_runtime::{Application, Cause, Inbox, Raft, RaftOptions, StorageContext};
-use tokio::{net::TcpListener, sync::mpsc, time::timeout};
+use raft_typed::codec;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use raft_examples::load_generator::LoadTarget;
+use raft_examples::client::load_generator::LoadTarget;
 use raft_net_kv::internals::etcd::{EtcdClient, PutRequest, RangeRequest, StatusResponse};
 
 use crate::CLIENTS_PER_CONNECTION;

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Parser as _;
 use raft_benches::figures::{end, median, temporary_dir, write};
 use raft_benches::processes::{self, Processes};
-use raft_examples::load_generator::{LoadGenerator, LoadRound, LoadSummary, LoadTarget};
+use raft_examples::client::load_generator::{LoadGenerator, LoadRound, LoadSummary, LoadTarget};
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use serde_json::json;

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use raft_examples::load_generator::LoadTarget;
+use raft_examples::client::load_generator::LoadTarget;
 
 pub(crate) struct Redis {
     stream: BufReader<TcpStream>,

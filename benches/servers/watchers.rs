@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use raft_examples::load_generator::LoadTarget as _;
+use raft_examples::client::load_generator::LoadTarget as _;
 use raft_net_kv::internals::etcd::{EtcdCall, WatchCreateRequest, WatchRequest, WatchResponse};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;

@@ -1,8 +1,8 @@
 //! Keys, values and commands for the benchmarks.
 
-use raft_core::session::OperationId;
 use raft_core::{Batch, Bytes, LogIndex, Position, StateMachine, Term};
 use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, Query, Value};
+use raft_typed::session::OperationId;
 
 /// The client of all writes.
 pub const CLIENT: u64 = 7001;

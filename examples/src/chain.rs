@@ -10,9 +10,9 @@ use raft_kv::KvMachine;
 use raft_kv::inspect::{FoundBlock, Inspection};
 use serde_json::json;
 
-use crate::execute::merged;
-use crate::server_console;
-use crate::terminal::{check_output, print_error, progress_bar};
+use crate::client::execute::merged;
+use crate::common::block_text;
+use crate::common::terminal::{check_output, print_error, progress_bar};
 
 mod prove;
 mod text;
@@ -206,7 +206,7 @@ fn print_gap(
     print_note(&format!("printing the keys and values after block {index} instead"));
     for pair in machine.pairs() {
         print(match output {
-            ChainOutputFormat::Text => format!("after block {index}  {}", server_console::pair(&pair)),
+            ChainOutputFormat::Text => format!("after block {index}  {}", block_text::pair(&pair)),
             ChainOutputFormat::Json => text::snapshot_pair(index, &pair).to_string(),
         })?;
     }

@@ -9,10 +9,16 @@ use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use tokio::runtime::Runtime;
 
-use crate::client_command::{self, ClientCommand, UsageError, time};
-use crate::execute::{CommandOutput, CommandSource, Console, Exit, execute_in};
-use crate::options::{CLIENT_MAX, SharedArgs, TlsArgs};
-use crate::terminal::{CommandInput, print_client_log, print_error, print_line};
+use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs};
+use crate::common::terminal::{CommandInput, print_client_log, print_error, print_line};
+use command::{ClientCommand, UsageError, time};
+use execute::{CommandOutput, CommandSource, Console, Exit, execute_in};
+
+pub mod bench;
+pub mod command;
+pub mod execute;
+pub mod load_generator;
+pub mod watchdog;
 
 /// Read and write keys: with a command on the command line, a script on standard input, or a prompt. To measure the
 /// performance of a cluster, see client bench --help.
@@ -87,7 +93,7 @@ fn run(args: &ClientArgs) -> Result<Exit, String> {
         let exit = run_line(args, &runtime, &mut client, CommandSource::Arguments, line.as_bytes(), parsed)?;
         return Ok(exit.unwrap_or(Exit::Ok));
     }
-    let mut input = CommandInput::open(&format!("client {}> ", args.id), client_command::NAMES.to_vec())?;
+    let mut input = CommandInput::open(&format!("client {}> ", args.id), command::NAMES.to_vec())?;
     let mut first_failure = Exit::Ok;
     while let Some(line) = input.next_line()? {
         let parsed = ClientCommand::parse_bytes(&line);
@@ -117,7 +123,7 @@ fn run_line(
         Ok(None) => return Ok(Some(Exit::Ok)),
         Ok(Some(ClientCommand::Exit)) => return Ok(None),
         Ok(Some(ClientCommand::Help)) if args.output == ClientOutputFormat::Repr => {
-            return Ok(print_line(client_command::HELP).then_some(Exit::Ok));
+            return Ok(print_line(command::HELP).then_some(Exit::Ok));
         }
         Ok(Some(command)) => runtime.block_on(execute_in(console, client, &command)),
         Err(error) => CommandOutput::usage_error(&String::from_utf8_lossy(line), &error),

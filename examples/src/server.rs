@@ -22,12 +22,13 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::registry::{LookupSpan, Scope};
 
-use crate::monitoring;
-use crate::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
-use crate::terminal::print_line;
+use crate::common::options::{SharedArgs, TlsArgs, etcd_port, host_and_port};
+use crate::common::terminal::print_line;
 
+pub mod certs;
 mod commands;
 mod memory;
+pub mod monitoring;
 
 /// Run one server of a cluster. It reads commands from standard input: type help.
 #[derive(Clone, Debug, clap::Parser)]

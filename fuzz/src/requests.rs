@@ -3,13 +3,10 @@
 
 use std::time::Duration;
 
-use raft_core::session::{OperationId, SessionLimits};
+use raft_typed::session::{OperationId, SessionLimits};
 use raft_core::{Bytes, Digest, LogIndex, LogTime, Position, StateMachine as _, Term};
 use raft_kv::literal::Literal;
-use raft_kv::{
-    Comparison, Condition, Edit, EventDetail, Expiry, Field, Key, KeyRange, KvCommand, KvMachine, KvReply, LeaseId,
-    Operation, Query, QueryReply, RangeQuery, SingleOperation, SortBy, Value,
-};
+use raft_kv::{Comparison, Condition, Edit, EventDetail, Expiry, Field, Key, KeyRange, KvCommand, KvMachine, KvReply, LeaseId, Operation, Query, QueryReply, RangeQuery, SingleOperation, SortBy, Value};
 
 use crate::input::{FuzzInput, sized};
 use crate::snapshot::encode;

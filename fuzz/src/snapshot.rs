@@ -3,10 +3,8 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use raft_core::session::OperationId;
-use raft_core::{
-    Bytes, Digest, LogIndex, LogTime, Position, SnapshotReader, StateMachine as _, Storage as _, StorageError, Term,
-};
+use raft_typed::session::OperationId;
+use raft_core::{Bytes, Digest, LogIndex, LogTime, Position, SnapshotReader, StateMachine as _, Storage as _, StorageError, Term};
 use raft_kv::literal::Literal;
 use raft_kv::{EventDetail, Key, KeyRange, KvCommand, KvMachine, Operation, Query, RangeQuery, Value};
 

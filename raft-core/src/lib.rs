@@ -82,105 +82,56 @@
 //!
 //! # Features
 //!
-//! * `typed`: the modules `typed` (replicates a Rust type), `session` (applies each write of a client exactly once) and
-//!   `codec`. Needs the standard library.
-//! * `suite`: conformance suites for implementations of [`Storage`] and [`Transport`].
+//! * `std`: snapshots implement `io::Read` and `io::Write`, and `Digest::link` computes the hash chain.
+//! * `ring`: computes that chain with the crate `ring`.
 //! * `marks`: counts how often subtle branches are taken, for tests of the simulator.
 #![no_std]
 
 extern crate alloc;
-#[cfg(feature = "typed")]
+#[cfg(feature = "std")]
 extern crate std;
 
 #[macro_use]
 mod mark;
 
-mod action;
-mod apply_state;
-mod batch;
-mod cluster_request;
-#[cfg(feature = "typed")]
-pub mod codec;
-mod config;
-mod election;
-mod error;
-mod event;
-mod follower_read;
-mod greeting;
-mod heartbeat;
-mod history;
-mod incarnation;
-mod install_snapshot;
-#[cfg(debug_assertions)]
-mod invariants;
-mod lease;
-mod log;
 #[cfg(feature = "marks")]
 pub mod marks;
-mod member;
-mod membership;
-mod message;
-mod new_cluster;
 mod node;
-mod notice;
-mod origins;
-mod progress;
-mod quorum;
-mod read_index;
 pub mod recovery;
 mod replica;
-mod replication;
-mod request;
-mod role;
-#[cfg(feature = "typed")]
-pub mod session;
-mod settings;
-mod slow_link;
-mod snapshot;
-mod snapshot_stream;
-mod state;
-mod state_digest;
-mod state_machine;
-mod storage;
-#[cfg(feature = "suite")]
-pub mod suite;
-mod term;
-mod transfer;
-mod transport;
-#[cfg(feature = "typed")]
-pub mod typed;
+mod traits;
 mod types;
-mod version;
 
-pub use action::{Action, HardState, ReadKind, RoleName, Write, WriteOp};
-pub use apply_state::ApplyState;
-pub use batch::{Batch, Commands};
 pub use bytes::Bytes;
-pub use cluster_request::{ClusterMessage, ClusterRequest};
-pub use config::{Config, Lease};
-pub use error::{
-    ConfigError, Fault, Mismatch, PeerFault, Refusal, StartError, StorageError, UnreadableEntry, UnsupportedVersion,
+pub use node::Node;
+pub use node::state::progress::{Progress, ProgressState};
+pub use node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
+pub use recovery::new_cluster::force_new_cluster;
+pub use replica::request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
+pub use replica::{MachineTask, Replica, SnapshotRequest, SnapshotTask, check_entry};
+pub use traits::snapshot_stream::{FrozenState, SnapshotError, SnapshotReader, SnapshotWriter};
+pub use traits::state_machine::{CommandNeeds, DurableState, Position, StateMachine};
+pub use traits::storage::{MemStorage, Snapshot, Storage};
+pub use traits::transport::Transport;
+pub use types::action::{Action, HardState, ReadKind, RoleName, Write, WriteOp};
+pub use types::config::{Config, Lease};
+pub use types::entry::apply_state::ApplyState;
+pub use types::entry::batch::{Batch, Commands};
+pub use types::error::{
+    ConfigError, DatabaseError, DecodeError, Fault, Mismatch, PeerFault, Refusal, RestoreError, StartError,
+    StorageError, UnreadableEntry, UnsupportedVersion,
 };
-pub use event::{Event, MembershipChange};
-pub use message::{
+pub use types::event::{Event, MembershipChange};
+pub use types::log_time::LogTime;
+pub use types::message::cluster_request::{ClusterMessage, ClusterRequest};
+pub use types::message::{
     AppendEntries, AppendEntriesResponse, Body, Forward, ForwardResponse, Greeting, Heartbeat, HeartbeatResponse,
     InstallSnapshotResponse, Message, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote,
     RequestVoteResponse, SnapshotChunk, SnapshotMeta, StateDigest, StateReport,
 };
-pub use new_cluster::force_new_cluster;
-pub use node::Node;
-pub use node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
-pub use notice::{Notice, Severity};
-pub use progress::{Progress, ProgressState};
-pub use quorum::{Configuration, Member, VoteResult};
-pub use replica::{MachineTask, Readiness, Replica, SnapshotRequest, SnapshotTask, check_entry};
-pub use request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
-pub use settings::SharedSettings;
-pub use snapshot_stream::{FrozenState, SnapshotError, SnapshotReader, SnapshotWriter};
-pub use state_machine::{
-    CommandNeeds, DatabaseError, DecodeError, DurableState, LogTime, Position, RestoreError, StateMachine,
-};
-pub use storage::{MemStorage, Snapshot, Storage};
-pub use transport::Transport;
+pub use types::notice::{Notice, Severity};
+pub use types::quorum::{Configuration, Member, VoteResult};
+pub use types::readiness::Readiness;
+pub use types::settings::SharedSettings;
+pub use types::version::{PendingUpgrade, Versions};
 pub use types::{Digest, Entries, Entry, HistoryId, Incarnation, LogIndex, NodeId, Payload, ReadId, Term, WriteId};
-pub use version::{PendingUpgrade, Versions};

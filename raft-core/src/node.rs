@@ -19,30 +19,34 @@ use alloc::vec::Vec;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-use crate::action::{Action, HardState, RoleName};
-use crate::config::Config;
-use crate::error::{Fault, PeerFault, StartError, StorageError};
-use crate::event::Event;
-use crate::log::{Log, TailSizes};
-use crate::message::{Body, Message};
-use crate::role::Role;
-use crate::settings::OwnSettings;
-use crate::slow_link::SlowTransfers;
-use crate::state::configurations::Configurations;
-use crate::state::disk_identity::DiskIdentity;
-use crate::state::disk_latency::DiskLatency;
-use crate::state::forwarded_reads::ForwardedReads;
-use crate::state::known_peers::KnownPeers;
-use crate::state::read_rounds::ConfirmedRead;
-use crate::state::snapshot_transfer::{IncomingSnapshot, OwnSnapshot};
-use crate::state::write_gate::WriteGate;
-use crate::storage::Storage;
+use crate::traits::storage::Storage;
+use crate::types::action::{Action, HardState, RoleName};
+use crate::types::config::{Config, Lease};
+use crate::types::error::{Fault, PeerFault, StartError, StorageError};
+use crate::types::event::Event;
+use crate::types::message::{Body, Message};
+use crate::types::settings::{OwnSettings, SharedSettings};
 use crate::types::{Digest, Entry, HistoryId, LogIndex, NodeId, Term, WriteId};
+use extensions::slow_link::SlowTransfers;
+use state::configurations::Configurations;
+use state::disk_identity::DiskIdentity;
+use state::disk_latency::DiskLatency;
+use state::forwarded_reads::ForwardedReads;
+use state::known_peers::KnownPeers;
+use state::log::{Log, TailSizes};
+use state::read_rounds::ConfirmedRead;
+use state::role::Role;
+use state::snapshot_transfer::{IncomingSnapshot, OwnSnapshot};
+use state::write_gate::WriteGate;
 
+pub(crate) mod dissertation;
+pub(crate) mod extensions;
 mod log_changes;
 mod output;
+pub(crate) mod paper;
 mod roles;
 mod settle;
+pub(crate) mod state;
 pub(crate) mod status;
 
 /// The protocol state of one server. The documentation of the crate explains how to use it.
@@ -135,7 +139,7 @@ impl<S: Storage> Node<S> {
         };
         let mut node = Self {
             rng: ChaCha8Rng::seed_from_u64(config.seed),
-            settings: OwnSettings::new(config.all_shared_settings(&storage)),
+            settings: OwnSettings::new(shared_settings(&config, &storage)),
             peers: KnownPeers::new(identity.other_initial_members(configurations.current()), config.discovery_ticks),
             config,
             storage,
@@ -236,15 +240,15 @@ impl<S: Storage> Node<S> {
             return;
         }
         #[cfg(debug_assertions)]
-        let before = crate::invariants::Summary::of(self);
+        let before = paper::invariants::Summary::of(self);
         match self.dispatch(event) {
             Ok(()) => self.finish_step(),
             Err(fault) => self.halt(fault),
         }
         #[cfg(debug_assertions)]
         {
-            let violation = crate::invariants::check_state(self)
-                .and_then(|()| crate::invariants::check_transition(&before, &crate::invariants::Summary::of(self)));
+            let violation = paper::invariants::check_state(self)
+                .and_then(|()| paper::invariants::check_transition(&before, &paper::invariants::Summary::of(self)));
             debug_assert_eq!(violation, Ok(()), "an invariant of the protocol is violated");
         }
     }
@@ -364,4 +368,18 @@ fn check_log(log: &Log, current_term: Term) -> Result<(), StorageError> {
         return Err(StorageError::Damaged { place: String::from("hard state"), what });
     }
     Ok(())
+}
+
+/// The settings that a node with this storage compares with its peers.
+fn shared_settings(config: &Config, storage: &impl Storage) -> SharedSettings {
+    let mut settings = config.shared_settings.clone();
+    if let Some(Lease { drift_ticks }) = config.lease {
+        let timeout = config.election_timeout_ticks;
+        let lease = format_args!("a drift of {drift_ticks} in an election timeout of {timeout} ticks");
+        settings.set(SharedSettings::LEASES, lease);
+    }
+    if storage.incarnation().is_known() {
+        settings.set("incarnations", "on");
+    }
+    settings
 }

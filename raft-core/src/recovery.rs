@@ -26,24 +26,25 @@ use alloc::string::String;
 use core::fmt;
 use core::time::Duration;
 
-use crate::config::Config;
-use crate::error::StorageError;
-use crate::message::{Body, Message};
+use crate::types::config::Config;
+use crate::types::error::StorageError;
+use crate::types::message::{Body, Message};
 use crate::types::{HistoryId, NodeId, Term};
 
-mod answer;
 mod fetch;
-mod message;
+pub(crate) mod new_cluster;
 mod policy;
 mod reset;
 mod storage;
 
+use crate::types::message::recovery::Content;
+pub use crate::types::message::recovery::RecoveryMessage;
 use fetch::GapFetch;
-use message::Content;
-pub use message::RecoveryMessage;
 pub use policy::{RecoveryPolicy, RecoveryStep};
 use reset::LeaderWatch;
-pub use storage::{Damage, DamagedStorage, FormerMembership, GapState};
+pub use storage::{Damage, DamagedStorage, GapState};
+
+pub use crate::types::config::FormerMembership;
 
 /// Repairs or resets a storage. It runs instead of a [`Replica`](crate::Replica), with the same ticks and messages.
 ///
@@ -291,11 +292,6 @@ impl Recovery {
     fn timeouts(&self, count: u64) -> u64 {
         count.saturating_mul(self.config.election_timeout_ticks.into())
     }
-}
-
-/// A server that has lost its history may belong to any.
-fn are_strangers(one: HistoryId, other: HistoryId) -> bool {
-    one.is_known() && other.is_known() && one != other
 }
 
 impl fmt::Debug for Recovery {

@@ -5,60 +5,48 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::action::Action;
-use crate::apply_state::ApplyState;
-use crate::config::Config;
-use crate::error::{ConfigError, Refusal, StartError};
-use crate::event::{Event, MembershipChange};
-use crate::message::{Body, Message};
 use crate::node::Node;
 use crate::node::status::Status;
-use crate::notice::Notice;
-use crate::request::{Limits, Outcome, Reply, RequestId};
-use crate::state_machine::StateMachine;
-use crate::storage::Storage;
-use crate::transport::Transport;
-use crate::types::{LogIndex, NodeId, Term, WriteId};
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::action::Action;
+use crate::types::config::Config;
+use crate::types::entry::apply_state::ApplyState;
+use crate::types::error::{ConfigError, Refusal, StartError};
+use crate::types::event::{Event, MembershipChange};
+use crate::types::message::{Body, Message};
+use crate::types::notice::Notice;
+use crate::types::{Digest, Entry, LogIndex, NodeId, Payload, Term, WriteId};
+use request::{Limits, Outcome, Reply, RequestId};
 
-mod applier;
-mod compaction;
-mod database;
-mod decoding;
-mod digests;
-mod event_loop;
-mod forwarded_writes;
-mod free_space;
-mod growth;
-mod machine_task;
+pub(crate) mod actions;
+pub(crate) mod apply;
+pub(crate) mod disk;
 mod members;
-mod own_writes;
-mod pace;
 mod queries;
 mod readiness;
-mod seal_timer;
-mod send_window;
+pub(crate) mod request;
 mod snapshot;
-mod snapshot_task;
-mod timers;
 mod writes;
 
-use applier::Applier;
-use compaction::Compaction;
-pub use decoding::check_entry;
-use forwarded_writes::ForwardedWrites;
-use growth::Growth;
-pub use machine_task::MachineTask;
-use machine_task::TaskQueue;
+use apply::applier::Applier;
+pub use apply::decoding::check_entry;
+pub use apply::machine_task::MachineTask;
+use apply::machine_task::TaskQueue;
+use apply::{database, decoding};
+use disk::growth::Growth;
+use disk::seal_timer::SealTimer;
 use members::Members;
-use own_writes::OwnWrites;
 use queries::{ConfirmedQuery, Queries};
 use readiness::LagMonitor;
-pub use readiness::Readiness;
-use seal_timer::SealTimer;
 use snapshot::NewSnapshot;
-pub use snapshot_task::{SnapshotRequest, SnapshotTask};
-use timers::LeaderClock;
+use snapshot::compaction::Compaction;
+pub use snapshot::task::{SnapshotRequest, SnapshotTask};
 use writes::CatchUp;
+use writes::forwarded::ForwardedWrites;
+use writes::own::OwnWrites;
+use writes::timers::LeaderClock;
 
 /// A complete server without network and clock. It connects a [`Node`] with a [`Storage`], a [`Transport`] and a
 /// [`StateMachine`], and replies to clients.
@@ -175,7 +163,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(ConfigError::Versions.into());
         }
         decoding::check_configurations::<M>(&storage, versions)?;
-        let mut node = Node::new(config.for_replica(&limits, &storage, &machine), storage)?;
+        let mut node = Node::new(node_config(config, &limits, &storage, &machine), storage)?;
         let mut applier = Applier::new(machine, limits.state_digest_every);
         let (stored, snapshot_bytes) = database::load_state(&node, &mut applier)?;
         decoding::check_log::<M>(node.storage(), stored.index, stored.apply_state.clone(), versions)?;
@@ -461,4 +449,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub const fn is_halted(&self) -> bool {
         self.node.is_halted()
     }
+}
+
+/// The configuration with which a [`Replica`] runs its node. `machine` is in its initial state.
+fn node_config(mut config: Config, limits: &Limits, storage: &impl Storage, machine: &impl StateMachine) -> Config {
+    config.tail_bytes = config.tail_bytes.min(limits.snapshot_every_bytes.unwrap_or(usize::MAX));
+    config.shared_settings.set("initial state", machine.digest());
+    if let Some(every) = limits.state_digest_every.filter(|every| *every > 0) {
+        config.shared_settings.set("state digest interval", every);
+    }
+    let sample = Entry { index: LogIndex(1), term: Term(1), payload: Payload::Noop };
+    if let Some(digest) = storage.link(&Digest([0; 32]), &sample) {
+        config.shared_settings.set("hash chain of the storage", format_args!("on ({digest:.8})"));
+    }
+    config
 }

@@ -9,6 +9,20 @@ use core::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) mod action;
+pub(crate) mod config;
+pub(crate) mod entry;
+pub(crate) mod error;
+pub(crate) mod event;
+pub(crate) mod log_time;
+pub(crate) mod member;
+pub(crate) mod message;
+pub(crate) mod notice;
+pub(crate) mod quorum;
+pub(crate) mod readiness;
+pub(crate) mod settings;
+pub(crate) mod version;
+
 /// Identifies a server. An id is never reused for another server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -166,6 +180,11 @@ impl HistoryId {
         self.0 != Self::UNKNOWN.0
     }
 
+    /// Whether both are known and differ. A server that has lost its id may belong to any history.
+    pub(crate) fn is_foreign_to(self, other: Self) -> bool {
+        self.is_known() && other.is_known() && self != other
+    }
+
     pub(crate) fn from_random(bits: u64) -> Self {
         Self(bits.max(1))
     }
@@ -215,7 +234,7 @@ impl fmt::Display for LogIndex {
     }
 }
 
-#[cfg(feature = "typed")]
+#[cfg(feature = "std")]
 impl Digest {
     /// The digest of the entry that follows the one with this digest, in the hash chain that backups verify:
     /// `SHA-256(self || index || term || kind || payload)`. Index and term have 8 bytes each, little-endian.
@@ -226,7 +245,7 @@ impl Digest {
     }
 }
 
-#[cfg(all(feature = "typed", not(feature = "ring")))]
+#[cfg(all(feature = "std", not(feature = "ring")))]
 fn sha256(parts: [&[u8]; 4]) -> [u8; 32] {
     use sha2::{Digest as _, Sha256};
     parts.into_iter().fold(Sha256::new(), Sha256::chain_update).finalize().into()

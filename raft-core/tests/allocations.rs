@@ -7,8 +7,8 @@ use std::alloc::System;
 use std::collections::BTreeMap;
 
 use alloc_tracker::{Allocator, Session};
-use raft_core::suite::{BufferedStorage, Cluster, ClusterStorage, StepObserver};
 use raft_core::{Action, Bytes, Config, Event, MemStorage, Node, NodeId, ReadId, Storage};
+use raft_suite::{BufferedStorage, Cluster, ClusterStorage, StepObserver};
 
 #[global_allocator]
 static ALLOCATOR: Allocator<System> = Allocator::system();

@@ -75,10 +75,8 @@ pub mod repair;
 mod restore;
 mod scrub;
 mod seal;
-mod segment_reader;
 mod segments;
 mod snapshot;
-mod snapshot_file;
 mod write;
 
 pub use error::OpenError;

@@ -22,7 +22,7 @@ mod work;
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use raft_core::session::{SessionCommand, SessionReply};
+use raft_typed::session::{SessionCommand, SessionReply};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 

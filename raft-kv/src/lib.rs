@@ -42,4 +42,4 @@ pub use command::{
 pub use disk::{Disk, DiskError, FileDisk, FileOperation, MemDisk};
 #[cfg(feature = "kv")]
 pub use machine::{KvMachine, ValueEquality};
-pub use raft_core::codec;
+pub use raft_typed::codec;

@@ -1,4 +1,4 @@
-//! The replicated state machine: a key-value store (`store.rs`) with client sessions ([`raft_core::session`]).
+//! The replicated state machine: a key-value store (`store.rs`) with client sessions ([`raft_typed::session`]).
 //!
 //! With each value, the store records the height of the block that wrote it, so that a client can ask for a proof of
 //! this block (`proof.rs`).
@@ -14,11 +14,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::session::{OperationId, Session, SessionCommand, SessionLimits, SessionTable, malformed};
 use raft_core::{
     CommandNeeds, DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader,
     StateMachine, Versions,
 };
+use raft_typed::session::{OperationId, Session, SessionCommand, SessionLimits, SessionTable, malformed};
 
 use crate::codec;
 use crate::command::{KvReply, Operation, Pair, Query, QueryReply, StoreStatus, Value};
@@ -47,7 +47,7 @@ use stored::StoredValue;
 ///
 /// ```
 /// use bytes::Bytes;
-/// use raft_core::session::OperationId;
+/// use raft_typed::session::OperationId;
 /// use raft_core::{LogIndex, Position, StateMachine, Term};
 /// use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, OperationOutcome, Query, QueryReply, Value};
 ///

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::session::{AppliedWrite, SessionWriter};
 use raft_core::{Digest, Entry, LogIndex, NodeId};
 use raft_kv::ClusterId;
+use raft_typed::session::{AppliedWrite, SessionWriter};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -179,7 +179,7 @@ impl Client {
         self.servers.keys().copied()
     }
 
-    /// Applies an operation exactly once. The state machine must have [sessions](raft_core::session), whose operations are
+    /// Applies an operation exactly once. The state machine must have [sessions](raft_typed::session), whose operations are
     /// `O` and whose outcomes are `R`.
     ///
     /// # Errors

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use raft_examples::chain;
-use raft_examples::terminal::exit_code;
+use raft_examples::common::terminal::exit_code;
 
 fn main() -> ExitCode {
     exit_code(chain::main(&chain::ChainArgs::parse()))

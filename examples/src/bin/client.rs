@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
-use raft_examples::settings::parse_client;
-use raft_examples::terminal::exit_code;
-use raft_examples::{bench, client, watchdog};
+use raft_examples::client;
+use raft_examples::client::{bench, watchdog};
+use raft_examples::common::settings::parse_client;
+use raft_examples::common::terminal::exit_code;
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();

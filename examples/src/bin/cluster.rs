@@ -3,8 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use raft_examples::terminal::finish;
-use raft_examples::{cluster, processes, watchdog};
+use raft_examples::client::watchdog;
+use raft_examples::common::terminal::finish;
+use raft_examples::demo;
+use raft_examples::demo::processes;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
@@ -14,5 +16,5 @@ fn main() -> ExitCode {
     if arguments.next_if(|argument| argument == watchdog::ARGUMENT).is_some() {
         return watchdog::main();
     }
-    finish("cluster", cluster::run(&cluster::ClusterArgs::parse()))
+    finish("cluster", demo::run(&demo::ClusterArgs::parse()))
 }

@@ -3,8 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use raft_examples::terminal::finish;
-use raft_examples::{certs, server, settings};
+use raft_examples::common::settings;
+use raft_examples::common::terminal::finish;
+use raft_examples::server;
+use raft_examples::server::certs;
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();

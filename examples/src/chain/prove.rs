@@ -7,7 +7,7 @@ use raft_kv::inspect::{FoundBlock, Inspection};
 use raft_kv::proof::{BlockProof, ChainHead, PrefixProof, Proof, ProofError, Tree};
 
 use super::{ChainError, inspect, last_block, missing_blocks, print_note, text};
-use crate::terminal::{print_line, progress_bar};
+use crate::common::terminal::{print_line, progress_bar};
 
 /// Arguments of `chain prove`.
 #[derive(Clone, Debug, clap::Args)]

@@ -5,12 +5,12 @@ use raft_kv::inspect::FoundBlock;
 use raft_kv::{GENESIS_KIND, Genesis, KvCommand, Operation, Pair};
 use serde_json::{Value as Json, json};
 
-use crate::execute::merged;
-use crate::server_console::{self, canonical_text, key_text, literal, operation_text};
+use crate::client::execute::merged;
+use crate::common::block_text::{self, canonical_text, key_text, literal, operation_text};
 
 /// The format is that of the server's command `print blockchain`.
 pub(super) fn block(block: &FoundBlock) -> String {
-    let content = server_console::content(block.kind, &block.payload);
+    let content = block_text::content(block.kind, &block.payload);
     let prev = block.prev_hash.map_or_else(|| "unknown: the previous block is damaged".into(), |hash| hash.to_string());
     format!("block {} term {}{content}\n  prev {prev}\n  hash {}", block.height, block.term, block.hash)
 }
@@ -92,7 +92,7 @@ fn operation_json(operation: &Operation) -> Json {
         Operation::Add { key, amount } => {
             json!({ "operation": "add", "key": key_text(key), "amount": amount })
         }
-        Operation::Read { query, .. } => json!({ "operation": "read", "query": server_console::query_text(query) }),
+        Operation::Read { query, .. } => json!({ "operation": "read", "query": block_text::query_text(query) }),
         Operation::PutIf { key, value, exists } => {
             json!({ "operation": "put_if", "key": key_text(key), "value": literal(&value.0), "exists": exists })
         }
@@ -115,10 +115,10 @@ fn operation_json(operation: &Operation) -> Json {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::session::OperationId;
     use raft_core::{Bytes, Digest, Term};
     use raft_kv::literal::Literal;
     use raft_kv::{Key, Value};
+    use raft_typed::session::OperationId;
 
     use super::*;
 

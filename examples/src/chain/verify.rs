@@ -8,7 +8,7 @@ use raft_kv::inspect::{Counts, Finding, Inspection, Severity};
 use serde_json::json;
 
 use super::{ChainError, ChainOutputFormat, inspect};
-use crate::terminal::print_line;
+use crate::common::terminal::print_line;
 
 pub(super) fn run(dir: &Path, output: ChainOutputFormat) -> Result<(), ChainError> {
     let inspection = inspect(dir)?;

@@ -9,10 +9,10 @@ use raft_net_tcp::{Link, ServerView, port_of};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::{Server, ServerArgs};
-use crate::execute::{member_address, status_text};
-use crate::options::CLIENT_MAX;
-use crate::server_console::{self, request};
-use crate::terminal::print_line;
+use crate::client::execute::{member_address, status_text};
+use crate::common::block_text::{self, request};
+use crate::common::options::CLIENT_MAX;
+use crate::common::terminal::print_line;
 
 /// Every valid command fails while the server repairs its files.
 type Output = Result<String, Box<dyn Error>>;
@@ -72,7 +72,7 @@ async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
         ["print", "blockchain" | "bc"] => print_blocks(server).await?,
         ["print", "kvstore" | "kv"] => {
             let pairs: Vec<_> = server.raft.read_local(|store| store.pairs().collect()).await?;
-            lines_or(pairs.iter().map(server_console::pair), "the store is empty")
+            lines_or(pairs.iter().map(block_text::pair), "the store is empty")
         }
         ["print", "depth"] => server.status().await?.last_index.to_string(),
         ["print", "requestQueue" | "rq"] => server.raft.inbox().inspect(|server| request_queue(server)).await?,
@@ -163,7 +163,7 @@ fn blocks(server: &dyn ServerView, first: LogIndex, count: u64) -> (String, Opti
         Err(error) => return (format!("block {first} cannot be read: {error}"), None),
     };
     let hash = |index| server.digest(index);
-    let text = |it: &Entry| server_console::block(it, hash(it.index.prev()), hash(it.index), status.commit_index);
+    let text = |it: &Entry| block_text::block(it, hash(it.index.prev()), hash(it.index), status.commit_index);
     (lines_or(entries.iter().map(text), ""), entries.last().map(|entry| entry.index))
 }
 

@@ -1,7 +1,7 @@
 //! The tests of `sqlite.rs` within one process. `tests/e2e/embedding/sqlite.rs` kills real ones.
 
-use raft_core::suite::{self, DatabaseHarness};
 use raft_net_tcp::{Cause, Database as _};
+use raft_suite::DatabaseHarness;
 use serde_json::{Value, json};
 
 use crate::{Rows, Sqlite, Statement, lock, run};
@@ -13,7 +13,7 @@ fn the_example_stays_short() {
 
 #[test]
 fn the_database_conforms() {
-    suite::database(Harness(tempfile::tempdir().unwrap()));
+    raft_suite::database(Harness(tempfile::tempdir().unwrap()));
 }
 
 struct Harness(tempfile::TempDir);

@@ -3,12 +3,12 @@
 use std::process::Command;
 use std::time::Duration;
 
-use raft_core::session::OperationId;
 use raft_core::{LogIndex, NodeId};
 use raft_kv::{ClusterId, Key, KvCommand, Operation};
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::{ClientConnection, Identity};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Tls};
+use raft_typed::session::OperationId;
 
 use crate::support::{Cluster, program, run_program};
 

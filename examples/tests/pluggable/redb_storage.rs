@@ -6,8 +6,8 @@ use std::task::Waker;
 use std::time::Duration;
 
 use raft_core::Configuration;
-use raft_core::suite::{self, StorageHarness};
 use raft_runtime::{BlockingBackend as _, BlockingStorage, RaftOptions, StorageContext};
+use raft_suite::StorageHarness;
 use redb::{BackendError, Database, StorageBackend};
 
 use crate::{Network, Redb};
@@ -23,7 +23,7 @@ async fn a_cluster_on_redb_survives_its_leader_and_grows() {
 
 #[test]
 fn the_storage_conforms_with_crashes_and_failures() {
-    suite::storage(Harness(MemoryFile::default()));
+    raft_suite::storage(Harness(MemoryFile::default()));
 }
 
 struct Harness(MemoryFile);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-pub(crate) use raft_core::typed::Cause;
 use raft_core::{Fault, NodeId, Refusal, StartError};
+pub(crate) use raft_typed::Cause;
 
 /// Why a request has failed.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -53,34 +53,24 @@
 //! `docs/FAULTS.md` in the repository explains ids such as "fault P4".
 
 mod backup;
-mod blocking;
-mod builder;
 mod error;
-mod event_loop;
-mod inbox;
-mod leadership;
-mod machine;
+mod handle;
 mod options;
-mod raft;
-mod recovery;
-mod server_view;
+mod server;
 mod storage;
-mod supervisor;
 mod test_cluster;
-mod watch;
-mod workers;
 
 pub use backup::{BackupError, BackupSource, configuration_in_backup};
-pub use blocking::{BackendChange, BlockingBackend, BlockingStorage};
-pub use builder::Builder;
 pub use error::{Error, Rejection, ServerError};
-pub use inbox::Inbox;
-pub use leadership::Leadership;
+pub use handle::builder::Builder;
+pub use handle::leadership::Leadership;
+pub use handle::raft::Raft;
+pub use handle::watch::Watch;
 pub use options::RaftOptions;
-pub use raft::Raft;
 pub use raft_core::LogTime;
-pub use raft_core::typed::{Application, Cause, Database, OnDisk, Queries, Query, Raw, Record, Replicated};
-pub use server_view::ServerView;
+pub use raft_typed::{Application, Cause, Database, OnDisk, Queries, Query, Raw, Record, Replicated};
+pub use server::inbox::Inbox;
+pub use server::server_view::ServerView;
+pub use storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
 pub use storage::{OpenStorage, StorageContext};
 pub use test_cluster::TestCluster;
-pub use watch::Watch;

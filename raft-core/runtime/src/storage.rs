@@ -9,6 +9,8 @@ use raft_core::{Configuration, Incarnation, NodeId, Storage, StorageError};
 use crate::error::Cause;
 use crate::options::RaftOptions;
 
+pub(crate) mod blocking;
+
 /// Opens the storage of a server: at its start, and again after a fault. A closure `|context: &StorageContext|` that
 /// returns a `Result` implements this trait.
 pub trait OpenStorage: Send + 'static {

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use raft_core::{Bytes, Message, NodeId, RoleName, Transport};
 
 use crate::Replicated;
-use crate::blocking::{BackendChange, BlockingBackend, BlockingStorage};
-use crate::inbox::{Inbox, lock};
+use crate::handle::raft::Raft;
 use crate::options::RaftOptions;
-use crate::raft::Raft;
+use crate::server::inbox::{Inbox, lock};
 use crate::storage::StorageContext;
+use crate::storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
 
 /// Servers with the ids 1, 2, 3, … that need no ports and no files. They run in real time, with the code of real servers.
 ///

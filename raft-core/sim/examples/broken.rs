@@ -5,9 +5,9 @@
 //! `cargo run --release -p raft-core-sim --example broken`
 #![allow(unreachable_pub, reason = "a test uses it")]
 
-use raft_core::typed::Application;
 use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, minimize, trace};
+use raft_typed::Application;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 //!
 //! `cargo run --release -p raft-core-sim --example simulated_counter`
 
-use raft_core::typed::Application;
 use raft_core_sim::Simulation;
+use raft_typed::Application;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 

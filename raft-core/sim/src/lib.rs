@@ -11,7 +11,7 @@
 //!
 //! # Example
 //!
-//! [`Simulation::typed`] takes an [`Application`](raft_core::typed::Application) as it is, and a function that draws its
+//! [`Simulation::typed`] takes an [`Application`](raft_typed::Application) as it is, and a function that draws its
 //! commands. [`Simulation::database`] does the same for a state on disk, and [`Simulation::old_release`] adds a rolling upgrade.
 //! For any other state machine, implement its clients as a [`Workload`]. This is `examples/simulated_counter.rs`:
 //!

@@ -4,9 +4,9 @@ use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use raft_core::session::{SessionLimits, Sessions};
-use raft_core::typed::{Application, Cause, Database, OnDisk, Typed};
 use raft_core::{Configuration, Incarnation, NodeId, StateMachine, Storage};
+use raft_typed::session::{SessionLimits, Sessions};
+use raft_typed::{Application, Cause, Database, OnDisk, Typed};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -70,7 +70,7 @@ impl<D: Database<Command: Debug, Reply: Debug>> Simulation<OnDisk<D>, SimStorage
     /// `draw` returns a random command.
     ///
     /// After a crash, the simulator repeats the transactions that have survived on a new database. So it tests the application
-    /// and the library, but not whether the database keeps its promises: `raft_core::suite::database` does that.
+    /// and the library, but not whether the database keeps its promises: `raft_suite::database` does that.
     #[must_use]
     pub fn database(
         create: impl Fn() -> Result<D, Cause> + Send + Sync + 'static,

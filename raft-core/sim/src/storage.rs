@@ -301,7 +301,7 @@ fn empty(configuration: Configuration) -> Result<MemStorage, String> {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::suite::{self, StorageHarness};
+    use raft_suite::StorageHarness;
 
     use super::*;
 
@@ -336,6 +336,6 @@ mod tests {
 
     #[test]
     fn the_storage_in_memory_keeps_the_contract_of_storages() {
-        suite::storage(Harness);
+        raft_suite::storage(Harness);
     }
 }

@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
-use raft_core::typed::Application;
 use raft_core_sim::{Simulation, trace};
+use raft_typed::Application;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::suite::{TransportHarness, check_transport};
 use raft_core::{Message, NodeId, Transport};
 use raft_core_sim::{Network, Outbox, Time, plan, rng, wire_bytes};
+use raft_suite::{TransportHarness, check_transport};
 
 const SERVERS: u32 = 3;
 

@@ -4,13 +4,13 @@
 //! appending or removing entries may change the members of the cluster at the same moment.
 
 use super::Node;
-use crate::action::{Action, Write, WriteOp};
-use crate::error::{Fault, StorageError};
-use crate::notice::Notice;
-use crate::quorum::Configuration;
-use crate::replication::{AppendOutcome, PreparedAppend};
-use crate::role::Role;
-use crate::storage::Storage;
+use crate::node::paper::replication::{AppendOutcome, PreparedAppend};
+use crate::node::state::role::Role;
+use crate::traits::storage::Storage;
+use crate::types::action::{Action, Write, WriteOp};
+use crate::types::error::{Fault, StorageError};
+use crate::types::notice::Notice;
+use crate::types::quorum::Configuration;
 use crate::types::{Entries, Entry, LogIndex, NodeId, Payload};
 
 impl<S: Storage> Node<S> {

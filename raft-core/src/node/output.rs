@@ -1,15 +1,15 @@
 //! Messages and writes of a node.
 //!
-//! A message waits in the [write gate](crate::state::write_gate) until the current term, the vote and the write that it
+//! A message waits in the [write gate](crate::node::state::write_gate) until the current term, the vote and the write that it
 //! depends on are durable.
 
 use super::Node;
-use crate::action::{Action, HardState, Write, WriteOp};
-use crate::error::PeerFault;
-use crate::message::{AppendEntriesResponse, Body, Heartbeat, Message};
-use crate::notice::Notice;
-use crate::role::Role;
-use crate::storage::Storage;
+use crate::node::state::role::Role;
+use crate::traits::storage::Storage;
+use crate::types::action::{Action, HardState, Write, WriteOp};
+use crate::types::error::PeerFault;
+use crate::types::message::{AppendEntriesResponse, Body, Heartbeat, Message};
+use crate::types::notice::Notice;
 use crate::types::{LogIndex, NodeId, WriteId};
 
 impl<S: Storage> Node<S> {

@@ -6,10 +6,10 @@ use alloc::sync::Arc;
 use rand::RngExt;
 
 use super::Node;
-use crate::action::Action;
-use crate::error::{Fault, PeerFault, Refusal};
-use crate::role::{Leader, Role, Votes};
-use crate::storage::Storage;
+use crate::node::state::role::{Leader, Role, Votes};
+use crate::traits::storage::Storage;
+use crate::types::action::Action;
+use crate::types::error::{Fault, PeerFault, Refusal};
 use crate::types::{Entry, NodeId, Payload, Term};
 
 impl<S: Storage> Node<S> {

@@ -4,13 +4,13 @@
 //! one place. The consequences of a change of the log are in `log_changes.rs`.
 
 use super::Node;
-use crate::action::Action;
-use crate::error::{Fault, Refusal};
-use crate::membership::MembershipStep;
-use crate::notice::Notice;
-use crate::role::Role;
-use crate::state::read_rounds::ConfirmedRead;
-use crate::storage::Storage;
+use crate::node::paper::membership::MembershipStep;
+use crate::node::state::read_rounds::ConfirmedRead;
+use crate::node::state::role::Role;
+use crate::traits::storage::Storage;
+use crate::types::action::Action;
+use crate::types::error::{Fault, Refusal};
+use crate::types::notice::Notice;
 use crate::types::{LogIndex, NodeId, WriteId};
 
 impl<S: Storage> Node<S> {

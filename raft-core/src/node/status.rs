@@ -7,16 +7,16 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Node;
-use crate::action::RoleName;
-use crate::error::{Fault, Mismatch, Refusal};
-use crate::event::MembershipChange;
-use crate::progress::Progress;
-use crate::quorum::Configuration;
-use crate::replica::Readiness;
-use crate::role::Role;
-use crate::storage::Storage;
+use crate::node::state::progress::Progress;
+use crate::node::state::role::Role;
+use crate::traits::storage::Storage;
+use crate::types::action::RoleName;
+use crate::types::error::{Fault, Mismatch, Refusal};
+use crate::types::event::MembershipChange;
+use crate::types::quorum::Configuration;
+use crate::types::readiness::Readiness;
+use crate::types::version::PendingUpgrade;
 use crate::types::{Digest, HistoryId, Incarnation, LogIndex, NodeId, Term};
-use crate::version::PendingUpgrade;
 
 /// Status of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]

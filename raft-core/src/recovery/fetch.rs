@@ -11,8 +11,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::message::{Content, Fetched};
-use super::{GapState, Phase, Recovery, RecoveryError, RecoveryOutcome, are_strangers};
+use super::{GapState, Phase, Recovery, RecoveryError, RecoveryOutcome};
+use crate::types::message::recovery::{Content, Fetched};
 use crate::types::{Entry, HistoryId, LogIndex, NodeId};
 
 /// All times are ticks of the recovery.
@@ -150,7 +150,7 @@ impl Recovery {
         }
         candidate.silent_since = None;
         let obstacle = match fetched {
-            _ if are_strangers(history, self.history) => {
+            _ if history.is_foreign_to(self.history) => {
                 Obstacle::Unavailable("the server belongs to another history of this cluster: see its log")
             }
             Fetched::Held { entries, commit_index } if entries.first().is_some_and(|entry| entry.index == first) => {
@@ -223,7 +223,7 @@ impl Recovery {
 
     /// The response to another damaged server (fault D14).
     pub(super) fn intact_entries(&mut self, history: HistoryId, first: LogIndex, last: LogIndex) -> Fetched {
-        if are_strangers(history, self.history) {
+        if history.is_foreign_to(self.history) {
             return Fetched::Unable;
         }
         let (mut entries, mut bytes) = (Vec::new(), 0_usize);

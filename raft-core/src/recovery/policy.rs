@@ -4,10 +4,10 @@ use alloc::format;
 use alloc::string::String;
 
 use super::RecoveryOutcome;
-use crate::error::{Fault, StartError, StorageError};
 use crate::node::status::Status;
-use crate::request::Limits;
+use crate::replica::request::Limits;
 use crate::types::LogIndex;
+use crate::types::error::{Fault, StartError, StorageError};
 
 /// Chooses the step after a fault. A step that did not help is not repeated, so keep one policy for all runs of a server.
 ///

@@ -14,8 +14,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::message::{Content, Leading};
 use super::{FormerMembership, Phase, Recovery, RecoveryError, RecoveryOutcome};
+use crate::types::message::recovery::{Content, Leading};
 use crate::types::{HistoryId, NodeId, Term};
 
 pub(super) struct LeaderWatch {

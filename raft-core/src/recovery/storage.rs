@@ -4,7 +4,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::error::StorageError;
+use crate::types::config::FormerMembership;
+use crate::types::error::StorageError;
 use crate::types::{Entry, HistoryId, LogIndex};
 
 /// A closed storage that may be damaged. No other process may open it while this value exists (fault D7).
@@ -68,15 +69,6 @@ pub trait DamagedStorage {
         let _ = index;
         Ok(None)
     }
-}
-
-/// The membership of a server before its reset. It rejoins the same history in the same role.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FormerMembership {
-    /// The history of its cluster (fault M13).
-    pub history: HistoryId,
-    /// `false` for a learner.
-    pub was_voter: bool,
 }
 
 /// The result of [`DamagedStorage::diagnose`].

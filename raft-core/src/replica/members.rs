@@ -12,7 +12,7 @@
 //!                               <───────     Unchanged: the change is committed
 //! ```
 //!
-//! * A delayed or duplicated copy has no effect, because its [version](crate::cluster_request::Version) has ended.
+//! * A delayed or duplicated copy has no effect, because its [version](crate::types::message::cluster_request::Version) has ended.
 //! * A request is reported as refused only if no attempt has named a version. Otherwise its outcome is unknown.
 //! * After a failover or a concurrent change, the leader responds with its new version, and the origin continues with
 //!   that. The leader first checks in its log that this would not undo a later change.
@@ -24,18 +24,20 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::Replica;
-use crate::action::RoleName;
-use crate::cluster_request::{Attempt, ClusterMessage, ClusterRequest, Contact, Content, Response, Token};
-use crate::config::Config;
-use crate::error::{PeerFault, Refusal, StartError};
-use crate::event::{Event, MembershipChange};
-use crate::message::{Body, Message};
 use crate::node::Node;
-use crate::notice::Notice;
-use crate::request::{Outcome, RequestId};
-use crate::state_machine::StateMachine;
-use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::replica::request::{Outcome, RequestId};
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::action::RoleName;
+use crate::types::config::Config;
+use crate::types::error::{PeerFault, Refusal, StartError};
+use crate::types::event::{Event, MembershipChange};
+use crate::types::message::cluster_request::{
+    Attempt, ClusterMessage, ClusterRequest, Contact, Content, Response, Token,
+};
+use crate::types::message::{Body, Message};
+use crate::types::notice::Notice;
 use crate::types::{HistoryId, NodeId, Term};
 
 mod addresses;

@@ -6,9 +6,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use crate::action::ReadKind;
-use crate::request::{QUERY_COST, RequestId};
+use crate::replica::request::{QUERY_COST, RequestId};
 use crate::types::ReadId;
+use crate::types::action::ReadKind;
 
 #[derive(Debug, Default)]
 pub(super) struct Queries {

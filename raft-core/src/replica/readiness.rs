@@ -7,43 +7,16 @@
 //! The server has caught up once a round is short. It has fallen behind once the last complete round began long ago. The second
 //! limit is much higher than the first, so that the result does not alternate under a steady load.
 
-use core::fmt;
 use core::time::Duration;
 
 use super::Replica;
-use crate::action::RoleName;
 use crate::node::Node;
-use crate::state_machine::StateMachine;
-use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
 use crate::types::LogIndex;
-
-/// Whether a server is ready for requests, or why not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Readiness {
-    /// It has a leader, and has applied everything that was committed until a few seconds ago.
-    Ready,
-    /// It has no leader.
-    NoLeader,
-    /// It lacks committed entries, or the leader has not confirmed yet that it has them.
-    CatchingUp,
-    /// It waits to be added, was removed, or has lost its disk.
-    NoMember,
-    /// A fault has stopped it.
-    Halted,
-}
-
-impl fmt::Display for Readiness {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Ready => "ready",
-            Self::NoLeader => "there is no leader",
-            Self::CatchingUp => "this server has not caught up with the leader",
-            Self::NoMember => "this server is not a member, or has lost its disk",
-            Self::Halted => "this server has halted",
-        })
-    }
-}
+use crate::types::action::RoleName;
+use crate::types::readiness::Readiness;
 
 #[derive(Debug, Default)]
 pub(super) struct LagMonitor {

@@ -15,19 +15,23 @@ use core::fmt;
 use bytes::Bytes;
 
 use super::Replica;
-use super::free_space::length_of;
-use super::pace::Pace;
-use super::snapshot_task::{SnapshotId, SnapshotStep, SnapshotTask};
-use crate::error::Refusal;
-use crate::event::Event;
-use crate::message::{SnapshotChunk, SnapshotMeta};
 use crate::node::status::SnapshotProgress;
-use crate::notice::Notice;
-use crate::snapshot_stream::{Frozen, VerifyState};
-use crate::state_machine::StateMachine;
-use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::replica::disk::free_space::length_of;
+use crate::traits::snapshot_stream::{Frozen, VerifyState};
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::error::Refusal;
+use crate::types::event::Event;
+use crate::types::message::{SnapshotChunk, SnapshotMeta};
+use crate::types::notice::Notice;
 use crate::types::{Digest, WriteId};
+use pace::Pace;
+use task::{SnapshotId, SnapshotStep, SnapshotTask};
+
+pub(crate) mod compaction;
+pub(crate) mod pace;
+pub(crate) mod task;
 
 pub(super) struct NewSnapshot {
     pub(super) id: SnapshotId,

@@ -16,22 +16,27 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Replica;
-use super::decoding::check_batch;
-use super::forwarded_writes::ForwardedWrites;
-use super::free_space::length_of;
-use crate::action::RoleName;
-use crate::batch::{Batch, BatchHeader, Condition, Stamp};
-use crate::error::{PeerFault, Refusal};
-use crate::event::Event;
-use crate::message::{Body, Forward};
 use crate::node::Node;
-use crate::notice::Notice;
-use crate::request::{Outcome, RequestId};
-use crate::role::Role;
-use crate::state_machine::{CommandNeeds, StateMachine};
-use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::node::state::role::Role;
+use crate::replica::apply::decoding::check_batch;
+use crate::replica::disk::free_space::length_of;
+use crate::replica::request::{Outcome, RequestId};
+use crate::traits::state_machine::{CommandNeeds, StateMachine};
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::action::RoleName;
+use crate::types::entry::batch::{Batch, BatchHeader, Condition, Stamp};
+use crate::types::error::{PeerFault, Refusal};
+use crate::types::event::Event;
+use crate::types::message::{Body, Forward};
+use crate::types::notice::Notice;
 use crate::types::{Entry, NodeId, ReadId, Term};
+use forwarded::ForwardedWrites;
+
+pub(crate) mod forwarded;
+pub(crate) mod own;
+pub(crate) mod send_window;
+pub(crate) mod timers;
 
 /// Whether a follower has applied what was committed when it began to follow its leader. Until then it forwards nothing:
 /// its batches may already be in the log, and a snapshot would probably replace new ones, with their replies.

@@ -1,15 +1,15 @@
 //! The cluster of these tests, which checks the safety properties after each step, and short constructors.
 
-use raft_core::suite::BufferedStorage;
-pub use raft_core::suite::{ClusterStep as Step, all_entries, snapshot_chunks, state_digest};
 use raft_core::{
     Bytes, Config, Configuration, Digest, Entry, Event, HardState, LogIndex, MemStorage, MembershipChange, NodeId,
     Payload, Storage as _, Term,
 };
+use raft_suite::BufferedStorage;
+pub use raft_suite::{ClusterStep as Step, all_entries, snapshot_chunks, state_digest};
 
 use crate::safety::Safety;
 
-pub type Cluster = raft_core::suite::Cluster<BufferedStorage, Safety>;
+pub type Cluster = raft_suite::Cluster<BufferedStorage, Safety>;
 
 pub const ELECTION_TIMEOUT: u32 = 15;
 pub const HEARTBEAT_INTERVAL: u32 = 3;

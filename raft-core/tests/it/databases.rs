@@ -1,11 +1,11 @@
 //! State machines with their own database (fault S12).
 
-use raft_core::session::{DIRECT_PREFIX, OperationId, SessionCommand, session_id};
-use raft_core::typed::{OnDisk, decode, encode};
 use raft_core::{
     Body, ClusterRequest, DatabaseError, Digest, Fault, LogIndex, MemStorage, NodeId, Notice, Outcome, Snapshot,
     SnapshotMeta, StartError, Storage,
 };
+use raft_typed::session::{DIRECT_PREFIX, OperationId, SessionCommand, session_id};
+use raft_typed::{OnDisk, decode, encode};
 
 use crate::faulty_database::{Disk, SharedDisk, Table};
 use crate::servers::{Servers, add};

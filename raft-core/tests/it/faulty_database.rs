@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use raft_core::suite::DatabaseHarness;
-use raft_core::typed::{Cause, Database, Record, decode, encode};
+use raft_suite::DatabaseHarness;
+use raft_typed::{Cause, Database, Record, decode, encode};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! A complete storage with one selected fault, to test the conformance suite. It keeps its content after each write, so
 //! that it can simulate every crash.
 
-use raft_core::suite::{Clause, StorageHarness, short_hash};
 use raft_core::{
     Bytes, Configuration, Digest, Entry, HardState, LogIndex, NodeId, Payload, Snapshot, SnapshotChunk, SnapshotMeta,
     Storage, StorageError, Term, Write, WriteId, WriteOp,
 };
+use raft_suite::{Clause, StorageHarness, short_hash};
 
 use StorageFault::*;
 

@@ -1,10 +1,10 @@
 //! Histories (faults M12, M13), and settings that must be equal (fault N10).
 
-use raft_core::suite::Cluster;
 use raft_core::{
     Action, Config, Configuration, Event, HistoryId, Incarnation, Lease, LogIndex, MemStorage, MembershipChange,
     Mismatch, Node, NodeId, Notice, Refusal, Storage, StorageError, force_new_cluster,
 };
+use raft_suite::Cluster;
 
 const DISCOVERY_TICKS: u32 = 100;
 

@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use raft_core::suite::BufferedStorage;
 use raft_core::{
     Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Event, Heartbeat,
     HeartbeatResponse, Incarnation, InstallSnapshotResponse, LogIndex, MembershipChange, Message, Node, NodeId,
     Payload, PreVote, PreVoteResponse, ReadId, RequestVote, RequestVoteResponse, SnapshotChunk, SnapshotMeta,
     StateDigest, StateReport, Storage, Term,
 };
+use raft_suite::BufferedStorage;
 
 use crate::cluster::storage;
 

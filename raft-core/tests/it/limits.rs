@@ -1,8 +1,8 @@
 //! Flow control: every limit is enforced, and released again.
 
 use bytes::Bytes;
-use raft_core::suite::ClusterStorage as _;
 use raft_core::{Action, Event, LogIndex, Storage as _, WriteId};
+use raft_suite::ClusterStorage as _;
 
 use crate::cluster::Cluster;
 

@@ -1,10 +1,10 @@
 //! Bugs that this crate once had. Each test is named after the correct behaviour.
 
-use raft_core::suite::short_hash;
 use raft_core::{
     Action, Body, Config, Configuration, Entry, Event, HardState, LogIndex, MemStorage, Node, NodeId, Notice, Payload,
     ReadId, Refusal, RoleName, StartError, StorageError, Term,
 };
+use raft_suite::short_hash;
 
 use crate::cluster::{Cluster, change, commit_on, elected, elected_with_spares, entries, storage, with_logs};
 use crate::messages::{

@@ -194,7 +194,7 @@ pub fn notices(server: &mut TestReplica) -> Vec<Notice> {
 }
 
 /// Replicas and the network between them. A [`Replica`] performs the actions of its node itself, so these tests only
-/// deliver messages and collect replies. Tests of a [`Node`](raft_core::Node) use `raft_core::suite::Cluster`.
+/// deliver messages and collect replies. Tests of a [`Node`](raft_core::Node) use `raft_suite::Cluster`.
 #[derive(Default)]
 pub struct ReplicaCluster {
     pub servers: Vec<TestReplica>,

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::suite::{BufferedStorage, StepObserver, entries_between, short_hash};
 use raft_core::{
     Action, AppendEntriesResponse, Body, Configuration, Digest, Entry, Event, Incarnation, LogIndex, Message, Node,
     NodeId, Payload, ReadId, RoleName, Storage, Term,
 };
+use raft_suite::{BufferedStorage, StepObserver, entries_between, short_hash};
 
 use crate::cluster::all_entries;
 

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_core::suite::{BufferedStorage, short_hash};
 use raft_core::{
     Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Event, Fault,
     Incarnation, InstallSnapshotResponse, LogIndex, MemStorage, Message, Node, NodeId, Notice, Payload, PeerFault,
     ProgressState, Refusal, Snapshot, SnapshotChunk, SnapshotMeta, Storage, StorageError, Term, Write, WriteId,
     WriteOp,
 };
+use raft_suite::{BufferedStorage, short_hash};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 

@@ -2,11 +2,11 @@
 //! halts.
 
 use bytes::Bytes;
-use raft_core::suite::Cluster;
 use raft_core::{
     Action, Body, Config, Digest, Event, Fault, Limits, LogIndex, MemStorage, Node, NodeId, Notice, Outcome, Payload,
     Refusal, RoleName, StateDigest, StateReport, Storage, Term,
 };
+use raft_suite::Cluster;
 
 use crate::cluster::{all_entries, digest, storage};
 use crate::messages::{append_entries, message};

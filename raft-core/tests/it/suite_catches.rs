@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::suite::{Clause, TransportHarness, check_database, check_storage, check_transport};
 use raft_core::{Message, NodeId, Term};
+use raft_suite::{Clause, TransportHarness, check_database, check_storage, check_transport};
 
 use crate::faulty_database::{DatabaseFault, TableHarness};
 use crate::faulty_storage::{FAULTS, FaultyHarness, StorageFault};
@@ -34,7 +34,7 @@ fn a_violation_is_reproducible() {
 #[test]
 #[should_panic(expected = "storage contract 2")]
 fn the_short_form_panics() {
-    raft_core::suite::storage(FaultyHarness { fault: StorageFault::ReportsEarly, links: false });
+    raft_suite::storage(FaultyHarness { fault: StorageFault::ReportsEarly, links: false });
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ fn each_transport_fault_is_detected_as_a_violation_of_its_clause() {
 
 #[test]
 fn s12_a_correct_database_passes() {
-    raft_core::suite::database(TableHarness::new(None));
+    raft_suite::database(TableHarness::new(None));
 }
 
 #[test]

@@ -2,14 +2,14 @@
 
 use std::collections::VecDeque;
 
-use raft_core::suite::{StorageHarness, TransportHarness, check_storage, check_transport};
-use raft_core::{Configuration, MemStorage, Message, NodeId, Transport, suite};
+use raft_core::{Configuration, MemStorage, Message, NodeId, Transport};
+use raft_suite::{StorageHarness, TransportHarness, check_storage, check_transport};
 
 use crate::faulty_storage::{FaultyHarness, StorageFault};
 
 #[test]
 fn mem_storage_conforms() {
-    suite::storage(MemStorage::new);
+    raft_suite::storage(MemStorage::new);
 }
 
 /// Writes of a `MemStorage` are durable immediately, so a crash loses nothing.
@@ -33,7 +33,7 @@ impl StorageHarness for ReopenedMemStorage {
 
 #[test]
 fn mem_storage_conforms_after_crashes() {
-    suite::storage(ReopenedMemStorage);
+    raft_suite::storage(ReopenedMemStorage);
 }
 
 #[test]
@@ -80,7 +80,7 @@ impl TransportHarness for MemoryNetwork {
 
 #[test]
 fn a_reliable_network_conforms() {
-    suite::transport(MemoryNetwork::default());
+    raft_suite::transport(MemoryNetwork::default());
 }
 
 #[test]
@@ -112,5 +112,5 @@ impl TransportHarness for MessageList {
 
 #[test]
 fn a_list_of_messages_conforms() {
-    suite::transport(MessageList::default());
+    raft_suite::transport(MessageList::default());
 }

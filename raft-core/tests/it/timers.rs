@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_core::typed::{Application, Typed, encode};
 use raft_core::{ClusterRequest, LogTime, NodeId, Outcome};
+use raft_typed::{Application, Typed, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::servers::{Servers, TICK};

@@ -1,11 +1,11 @@
 //! Rolling upgrades of a state machine (faults V1 to V3).
 
-use raft_core::typed::{Application, Typed, decode, encode};
 use raft_core::{
     Bytes, ClusterRequest, CommandNeeds, DecodeError, Digest, Fault, FrozenState, LogIndex, MemStorage, NodeId,
     Outcome, PendingUpgrade, Position, Refusal, RestoreError, SnapshotReader, StartError, StateMachine,
     UnsupportedVersion, Versions,
 };
+use raft_typed::{Application, Typed, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::digest;

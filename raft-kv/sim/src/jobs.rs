@@ -5,9 +5,9 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use raft_core::LogTime;
-use raft_core::session::{SessionLimits, Sessions};
-use raft_core::typed::{Application, Cause, Database, OnDisk, Record, Typed, decode, encode};
 use raft_core_sim::{Rng, SimStorage, Simulation, TypedWorkload};
+use raft_typed::session::{SessionLimits, Sessions};
+use raft_typed::{Application, Cause, Database, OnDisk, Record, Typed, decode, encode};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 

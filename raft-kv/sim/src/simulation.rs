@@ -1,7 +1,7 @@
-use raft_core::session::SessionLimits;
 use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, StorageConfig};
 use raft_kv::{BlockLog, ClusterId, KvMachine, LogOptions, Value};
+use raft_typed::session::SessionLimits;
 
 use crate::coordination::CoordinationWorkload;
 use crate::{KvRelease, KvWorkload, SimDisk, jobs};

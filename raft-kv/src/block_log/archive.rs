@@ -7,9 +7,9 @@ use raft_core::{Digest, LogIndex, Storage as _, StorageError};
 
 use super::block_reader::BlockReader;
 use super::frame::{FRAME_HEADER_LEN, FrameBody, SegmentHeader};
-use super::segment_reader::{BUFFER_LEN, SegmentReader};
 use super::segments::{Segment, Segments, archived_name, find_segment, segment_name};
 use super::{Block, BlockLog};
+use crate::block_log::segments::reader::{BUFFER_LEN, SegmentReader};
 use crate::disk::Disk;
 use crate::proof::ChainSource;
 

@@ -17,11 +17,11 @@ use super::frame::{
 use super::frame_replay::{FrameReplay, FrameReplayError};
 use super::repair::REPAIRING;
 use super::seal::{SEAL, Seal};
-use super::segment_reader::{SegmentReader, TailScan};
 use super::segments::{
     OLD_FILE, RECEIVING, SPARE, Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers,
 };
 use crate::block::Genesis;
+use crate::block_log::segments::reader::{SegmentReader, TailScan};
 use crate::disk::{Disk, FileOperation};
 
 pub(super) const ZEROS_LEN: usize = 1 << 20;

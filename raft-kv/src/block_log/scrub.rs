@@ -10,9 +10,9 @@ use raft_core::{Digest, StorageError};
 use super::frame::{FRAME_HEADER_LEN, FrameBody, SegmentHeader};
 use super::inspect::snapshots;
 use super::seal::Seal;
-use super::segment_reader::SegmentReader;
 use super::segments::{is_snapshot, segment_name, segment_number};
 use crate::block::link;
+use crate::block_log::segments::reader::SegmentReader;
 use crate::disk::{Disk, DiskError, ReadOnlyDisk};
 
 /// Result of scrubbing a directory.

@@ -8,6 +8,8 @@ use raft_core::LogIndex;
 use super::frame::SEGMENT_HEADER_LEN;
 use crate::disk::Disk;
 
+pub(crate) mod reader;
+
 /// A preallocated file that will become the next segment: zeros, or an old segment that is reused.
 pub(super) const SPARE: &str = "spare";
 

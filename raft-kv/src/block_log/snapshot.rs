@@ -4,9 +4,11 @@ use bytes::Bytes;
 use raft_core::{LogIndex, SnapshotChunk, SnapshotMeta, StorageError};
 
 use super::segments::snapshot_name;
-use super::snapshot_file::{self, SnapshotLayout, StoredChunk};
 use crate::crc::crc32c;
 use crate::disk::Disk;
+use file::{SnapshotLayout, StoredChunk};
+
+pub(crate) mod file;
 
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotFiles {
@@ -41,7 +43,7 @@ impl SnapshotFiles {
 
     pub(super) fn load_layout(&mut self, disk: &impl Disk) -> Result<(), StorageError> {
         let Some(file) = self.file() else { return Ok(()) };
-        let SnapshotLayout { meta, state_at, chunks } = snapshot_file::read(disk, file)?;
+        let SnapshotLayout { meta, state_at, chunks } = file::read(disk, file)?;
         if meta != self.installed.meta {
             let what = String::from("this is not the installed snapshot");
             return Err(StorageError::Damaged { place: disk.place_of(file), what });
@@ -88,7 +90,7 @@ impl SnapshotFiles {
         let receiving = self.receiving.as_mut()?;
         let at = if chunk.offset == 0 { 0 } else { receiving.state_at.saturating_add(chunk.offset) };
         if chunk.offset == 0 {
-            snapshot_file::encode_header(&chunk.meta, out);
+            file::encode_header(&chunk.meta, out);
             receiving.state_at = out.len() as u64;
         }
         out.extend_from_slice(&chunk.data);
@@ -98,7 +100,7 @@ impl SnapshotFiles {
         }
         receiving.is_complete = chunk.done;
         if chunk.done {
-            snapshot_file::encode_end(&receiving.chunks, out);
+            file::encode_end(&receiving.chunks, out);
         }
         Some((&receiving.file, at))
     }

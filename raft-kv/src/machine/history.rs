@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use raft_core::session::HashSum;
+use raft_typed::session::HashSum;
 
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;

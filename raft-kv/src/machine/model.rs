@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use raft_core::session::{SessionSum, session_id};
 use raft_core::{LogIndex, Term};
+use raft_typed::session::{SessionSum, session_id};
 
 use super::pair_sum::PairSum;
 use super::*;

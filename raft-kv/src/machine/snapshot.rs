@@ -15,10 +15,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::session::{HashSum, SessionLimits, SessionSum, SessionTable};
 use raft_core::{
     Digest, FrozenState, LogIndex, LogTime, RestoreError, SnapshotError, SnapshotReader, StateMachine as _,
 };
+use raft_typed::session::{HashSum, SessionLimits, SessionSum, SessionTable};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};

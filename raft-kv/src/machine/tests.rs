@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
-use raft_core::session::{OUTSTANDING_MAX, session_id};
 use raft_core::{LogIndex, SnapshotError, Term};
+use raft_typed::session::{OUTSTANDING_MAX, session_id};
 use sha2::{Digest as _, Sha256};
 
 use super::snapshot::{FIRST_FORMAT, SnapshotHeader};
@@ -605,7 +605,7 @@ fn v1_only_a_complete_command_passes_the_check() {
 
 #[test]
 fn s11_sessions_are_frozen_together_with_the_machine() {
-    let mut machine = raft_core::session::Sessions::new(KvMachine::default(), SessionLimits::default());
+    let mut machine = raft_typed::session::Sessions::new(KvMachine::default(), SessionLimits::default());
     let open = KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode();
     machine.apply(&at(1), &open);
     let before = machine.digest();

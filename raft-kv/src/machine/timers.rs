@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-use raft_core::session::HashSum;
+use raft_typed::session::HashSum;
 
 use super::canonical_key::CanonicalKey;
 use crate::codec;

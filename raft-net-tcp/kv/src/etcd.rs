@@ -40,7 +40,7 @@ use cluster::ClusterView;
 use connection::Reservation;
 
 use crate::local::LocalStore;
-use crate::open_connections::OpenConnections;
+use crate::local::open_connections::OpenConnections;
 
 struct EtcdServer {
     store: LocalStore,

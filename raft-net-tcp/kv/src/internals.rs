@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-pub use crate::proofs::{ProofRequest, ProofResponse};
+pub use crate::native::proofs::{ProofRequest, ProofResponse};
 use crate::resp::parser::{RespParser, copy_words};
 
 #[cfg(feature = "etcd")]

@@ -12,30 +12,20 @@
 
 #![cfg_attr(not(feature = "internals"), allow(unreachable_pub, reason = "that feature exports the wire formats"))]
 
-mod client;
-mod error;
 #[cfg(feature = "etcd")]
 mod etcd;
-mod extension;
-mod history;
-mod history_limit;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
 mod local;
-mod long_poll;
-#[cfg(any(feature = "etcd", feature = "redis"))]
-mod open_connections;
-#[allow(missing_docs, reason = "its types are private without the feature `internals`")]
-mod proofs;
+mod native;
 #[cfg(feature = "redis")]
 mod resp;
 mod server;
-mod watchers;
 
-pub use client::{KeptLease, KeyHistory, KvClient, Lock, ScanPage, TransactionOutcome, VerifiedHead, Watch};
-pub use error::{HistoryError, KvError, RewrittenHistory};
-pub use extension::serve_watches_and_proofs;
+pub use native::client::{KeptLease, KeyHistory, KvClient, Lock, ScanPage, TransactionOutcome, VerifiedHead, Watch};
+pub use native::error::{HistoryError, KvError, RewrittenHistory};
+pub use native::extension::serve_watches_and_proofs;
 #[cfg(feature = "redis")]
 pub use resp::serve_redis;
 pub use server::{FrontEnds, spawn};

@@ -2,13 +2,18 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
-use raft_core::codec;
-use raft_core::session::DIRECT_PREFIX;
 use raft_kv::{KvReply, OperationOutcome, Query, QueryReply, StoreError, StoreStatus};
 use raft_net_tcp::{Error, Inbox, Rejection};
+use raft_typed::codec;
+use raft_typed::session::DIRECT_PREFIX;
 use serde::Serialize;
 
-use crate::watchers::Dispatcher;
+use watchers::Dispatcher;
+
+pub(crate) mod history_limit;
+#[cfg(any(feature = "etcd", feature = "redis"))]
+pub(crate) mod open_connections;
+pub(crate) mod watchers;
 
 /// Clones share the dispatcher of their watchers.
 #[derive(Clone, Debug)]

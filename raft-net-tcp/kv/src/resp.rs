@@ -40,7 +40,7 @@ mod transaction;
 use connection::RedisConnection;
 use cursors::ScanCursors;
 
-use crate::open_connections::OpenConnections;
+use crate::local::open_connections::OpenConnections;
 
 struct RedisServer {
     limits: ConnectionLimits,

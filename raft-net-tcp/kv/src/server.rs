@@ -7,9 +7,9 @@ use raft_net_tcp::{ClientOptions, Inbox, Options, Raft, Raw, ServerError, Tcp};
 
 #[cfg(feature = "etcd")]
 use crate::etcd::serve_etcd;
-use crate::extension;
-use crate::history_limit::limit_history;
 use crate::local::LocalStore;
+use crate::local::history_limit::limit_history;
+use crate::native::extension;
 #[cfg(feature = "redis")]
 use crate::serve_redis;
 

@@ -1,7 +1,7 @@
 //! Errors of a client.
 
-use raft_core::session::SessionError;
 use raft_core::{LogIndex, NodeId, Refusal};
+use raft_typed::session::SessionError;
 
 use super::Client;
 use crate::wire::handshake::HandshakeRefusal;

@@ -2,8 +2,8 @@
 
 use std::marker::PhantomData;
 
-use raft_core::typed::{self, TypedError};
 use raft_runtime::{Query, Replicated};
+use raft_typed::TypedError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
@@ -42,16 +42,16 @@ impl<A: Replicated<Command: Serialize, Reply: DeserializeOwned>> RaftClient<A> {
     /// The command was not applied. If [`ClientError::is_unknown`] holds, it may have been, or may still be until this
     /// client's next write.
     pub async fn write(&mut self, command: &A::Command) -> Result<A::Reply, ClientError> {
-        let command = ByteBuf::from(typed::encode(command).map_err(malformed)?);
+        let command = ByteBuf::from(raft_typed::encode(command).map_err(malformed)?);
         let reply: ByteBuf = self.client.write(&command).await?.value;
-        typed::decode(&reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
+        raft_typed::decode(&reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
     }
 
     /// Answers a query from a state that has every write which was complete when the read began. `Q` must be the type in
     /// [`Application::QUERIES`](crate::Application::QUERIES).
     pub async fn read<Q: Query<A::State>>(&mut self, query: &Q) -> Result<Q::Answer, ClientError> {
-        let answer = self.client.query(&typed::encode(query).map_err(malformed)?).await?;
-        typed::decode(&answer.value).map_err(malformed)
+        let answer = self.client.query(&raft_typed::encode(query).map_err(malformed)?).await?;
+        raft_typed::decode(&answer.value).map_err(malformed)
     }
 }
 

@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use raft_core::session::session_client;
 use raft_runtime::RaftOptions;
+use raft_typed::session::session_client;
 use rustix::process::{Resource, getrlimit};
 
 use super::TcpError;

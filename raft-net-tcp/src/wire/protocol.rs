@@ -115,7 +115,7 @@ pub enum ResponseBody {
         /// Its term.
         term: Term,
         /// The hash of its block, if the storage keeps a chain.
-        #[serde(with = "raft_core::codec::digest")]
+        #[serde(with = "raft_typed::codec::digest")]
         hash: Option<Digest>,
         /// The encoded reply.
         reply: Bytes,
@@ -125,7 +125,7 @@ pub enum ResponseBody {
         /// The last entry applied before the query.
         index: LogIndex,
         /// The hash of its block, if the server has it.
-        #[serde(with = "raft_core::codec::digest")]
+        #[serde(with = "raft_typed::codec::digest")]
         hash: Option<Digest>,
         /// The encoded reply.
         reply: Bytes,

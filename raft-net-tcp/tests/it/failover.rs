@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::session::OperationId;
 use raft_kv::{KvCommand, KvReply, Operation, OperationOutcome};
 use raft_net_kv::KvError;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Link};
+use raft_typed::session::OperationId;
 
 use crate::cluster::{Cluster, PATIENCE, key, send, value, within};
 

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, codec};
+use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::NoProof;
 use raft_kv::{KvCommand, LogOptions};
 use raft_net_kv::internals::{ProofRequest, ProofResponse};
 use raft_net_kv::{HistoryError, KvClient, KvError, RewrittenHistory, VerifiedHead};
 use raft_net_tcp::Link;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
+use raft_typed::codec;
 
 use crate::cluster::{Cluster, PATIENCE, key, send, value, wait_for, within};
 

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::session::SessionReply;
 use raft_core::{LogIndex, NodeId, Refusal, Term};
 use raft_net_tcp::Client;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
+use raft_typed::session::SessionReply;
 use tokio::net::TcpListener;
 
 use crate::cluster::{PATIENCE, within};

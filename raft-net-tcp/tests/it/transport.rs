@@ -11,7 +11,6 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use raft_core::suite::{self, TransportHarness};
 use raft_core::{
     AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse, Incarnation, LogIndex, Message,
     NodeId, Term,
@@ -19,6 +18,7 @@ use raft_core::{
 use raft_net_tcp::Options;
 use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
 use raft_net_tcp::internals::handshake::Role;
+use raft_suite::TransportHarness;
 
 use crate::cluster::{Log, PATIENCE, Running};
 use crate::disk::Disk;
@@ -227,5 +227,5 @@ impl TransportHarness for TcpHarness {
 
 #[test]
 fn the_tcp_transport_fulfils_its_contract() {
-    suite::transport(TcpHarness::new());
+    raft_suite::transport(TcpHarness::new());
 }

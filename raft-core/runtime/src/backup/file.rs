@@ -15,9 +15,8 @@
 
 use std::io::{BufReader, Read, Write};
 
-use raft_core::{
-    Bytes, Digest, Entry, LogIndex, Payload, RestoreError, SnapshotChunk, SnapshotReader, Storage, Term, codec,
-};
+use raft_core::{Bytes, Digest, Entry, LogIndex, Payload, RestoreError, SnapshotChunk, SnapshotReader, Storage, Term};
+use raft_typed::codec;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 

@@ -7,9 +7,9 @@ use raft_core::{Digest, Entry, LogIndex, SnapshotChunk, StorageError};
 use super::file::has_known_chain;
 use super::{BackupError, BackupSource};
 use crate::error::Error;
-use crate::inbox::Inbox;
-use crate::raft::Raft;
-use crate::server_view::ServerView;
+use crate::handle::raft::Raft;
+use crate::server::inbox::Inbox;
+use crate::server::server_view::ServerView;
 
 struct LocalSource(Inbox);
 

@@ -18,11 +18,11 @@ use raft_core::{
 use super::file::{BackupRecord, EndMark, damaged, has_known_chain, read, read_snapshot};
 use super::{BackupError, on_thread};
 use crate::Replicated;
-use crate::builder::Builder;
 use crate::error::{Cause, ServerError};
+use crate::handle::builder::Builder;
 use crate::options::RaftOptions;
+use crate::server::supervisor::wait_for_dropped;
 use crate::storage::{OpenStorage, StorageContext};
-use crate::supervisor::wait_for_dropped;
 
 impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
     /// Creates the storage of this server from a [backup](crate::Raft::backup), and returns the last entry of the backup.

@@ -5,12 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use raft_core::suite::short_hash;
 use raft_core::{Bytes, Digest, Entry, MemStorage, Message, NodeId};
 use raft_runtime::{
     BackendChange, BackupError, BlockingBackend, BlockingStorage, Builder, Cause, OpenStorage, Raft, RaftOptions,
     ServerError, StorageContext, configuration_in_backup,
 };
+use raft_suite::short_hash;
 
 use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, status, three};
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
 
-use raft_core::{Fault, MemStorage, NodeId, codec};
+use raft_core::{Fault, MemStorage, NodeId};
 use raft_runtime::{
     Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, ServerError, StorageContext, TestCluster,
 };
+use raft_typed::codec;
 
 use crate::support::{PATIENCE, TAIL_ENTRIES, next, status, wait_until};
 

@@ -6,9 +6,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::session::{SessionCommand, SessionWriter};
-use raft_core::typed::{TypedError, encode};
-use raft_core::{LogIndex, LogTime, NodeId, Outcome, Position, Refusal, StateMachine, codec};
+use raft_core::{LogIndex, LogTime, NodeId, Outcome, Position, Refusal, StateMachine};
+use raft_typed::session::{SessionCommand, SessionWriter};
+use raft_typed::{TypedError, codec, encode};
 use rand::RngExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -9,13 +9,13 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::action::RoleName;
-use crate::cluster_request::{Contact, Content};
-use crate::membership::MAX_ADDRESS_LEN;
+use crate::node::paper::membership::MAX_ADDRESS_LEN;
 use crate::replica::Replica;
-use crate::state_machine::StateMachine;
-use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::action::RoleName;
+use crate::types::message::cluster_request::{Contact, Content};
 use crate::types::{LogIndex, NodeId};
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {

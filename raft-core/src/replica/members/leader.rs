@@ -8,17 +8,17 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
-use crate::action::RoleName;
-use crate::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
-use crate::error::{Refusal, StorageError};
-use crate::event::{Event, MembershipChange};
+use crate::node::state::role::{Leader, Role};
 use crate::node::status::{MemberRole, MemberStatus};
-use crate::quorum::Configuration;
 use crate::replica::Replica;
-use crate::role::{Leader, Role};
-use crate::state_machine::StateMachine;
-use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::action::RoleName;
+use crate::types::error::{Refusal, StorageError};
+use crate::types::event::{Event, MembershipChange};
+use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
+use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId, Term};
 
 enum Plan {

@@ -1,8 +1,8 @@
 //! One request on its origin.
 
-use crate::cluster_request::{Attempt, ClusterRequest, Response, Token, Verdict};
-use crate::error::Refusal;
-use crate::request::{Outcome, RequestId};
+use crate::replica::request::{Outcome, RequestId};
+use crate::types::error::Refusal;
+use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Token, Verdict};
 use crate::types::{LogIndex, NodeId, Term};
 
 #[derive(Debug)]

@@ -2,15 +2,15 @@
 
 use super::origin::Owner;
 use super::rejoin::RejoinStep;
-use crate::cluster_request::{Attempt, ClusterRequest, Response, Verdict};
-use crate::error::Refusal;
 use crate::node::status::MemberRole;
-use crate::notice::Notice;
 use crate::replica::Replica;
-use crate::request::Outcome;
-use crate::state_machine::StateMachine;
-use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::replica::request::Outcome;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::error::Refusal;
+use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict};
+use crate::types::notice::Notice;
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether this server was removed from the cluster, and was not added again within 33 election timeouts after

@@ -1,7 +1,7 @@
 //! After a reset, a server has a new disk (fault M10). It asks the cluster to remove it, and then to add it again.
 
-use crate::error::Refusal;
-use crate::request::Outcome;
+use crate::replica::request::Outcome;
+use crate::types::error::Refusal;
 
 #[derive(Debug)]
 pub(super) struct Rejoin {

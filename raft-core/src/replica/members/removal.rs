@@ -4,7 +4,7 @@
 //! whether it is a member. It counts as removed once leaders have denied this for a while, so that an operator has time
 //! to add it again.
 
-use crate::cluster_request::Token;
+use crate::types::message::cluster_request::Token;
 
 #[derive(Debug)]
 pub(super) struct Removal {

@@ -8,14 +8,15 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::cluster_request::{Content, Health, Token};
-use crate::error::Refusal;
-use crate::quorum::Configuration;
-use crate::replica::{Readiness, Replica};
-use crate::request::{Outcome, RequestId};
-use crate::state_machine::StateMachine;
-use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::replica::Replica;
+use crate::replica::request::{Outcome, RequestId};
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::error::Refusal;
+use crate::types::message::cluster_request::{Content, Health, Token};
+use crate::types::quorum::Configuration;
+use crate::types::readiness::Readiness;
 use crate::types::{LogIndex, NodeId};
 
 #[derive(Debug)]

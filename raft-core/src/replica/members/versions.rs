@@ -7,16 +7,16 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::batch::{Batch, Stamp};
-use crate::cluster_request::{ClusterRequest, Contact, Content};
-use crate::error::Refusal;
-use crate::notice::Notice;
 use crate::replica::Replica;
-use crate::state_machine::StateMachine;
-use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::entry::batch::{Batch, Stamp};
+use crate::types::error::Refusal;
+use crate::types::message::cluster_request::{ClusterRequest, Contact, Content};
+use crate::types::notice::Notice;
+use crate::types::version::{PendingUpgrade, Versions};
 use crate::types::{Entry, LogIndex, NodeId};
-use crate::version::{PendingUpgrade, Versions};
 
 #[derive(Debug, Default)]
 pub(super) struct VersionReports {

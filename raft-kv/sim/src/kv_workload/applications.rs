@@ -3,9 +3,9 @@
 
 use std::collections::HashMap;
 
-use raft_core::session::OperationId;
 use raft_core::{LogIndex, NodeId, Position};
 use raft_kv::{KvReply, codec};
+use raft_typed::session::OperationId;
 use serde::Deserialize;
 
 #[derive(Debug, Default)]

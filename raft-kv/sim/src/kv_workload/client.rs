@@ -1,7 +1,7 @@
 use bytes::Bytes;
-use raft_core::session::OperationId;
 use raft_core::{NodeId, Outcome, Position, Refusal};
 use raft_kv::{Key, KvCommand, KvReply, Operation, Query, QueryReply};
+use raft_typed::session::OperationId;
 use rand::RngExt;
 
 use raft_core_sim::{Call, ClientContext, Time, between, chance, exponential};

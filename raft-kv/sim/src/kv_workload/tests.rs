@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::session::{OperationId, SessionLimits};
 use raft_core::{LogIndex, ReadKind, Refusal, StateMachine, Term};
 use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, Pair, Query, QueryReply, Value};
+use raft_typed::session::{OperationId, SessionLimits};
 use rand::RngExt;
 
 use raft_core_sim::{Call, Time, chance, exponential};

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::suite::{self, StorageHarness};
 use raft_core::{
     Configuration, Digest, Entry, HardState, Incarnation, LogIndex, NodeId, Payload, SnapshotChunk, SnapshotMeta,
     Storage, StorageError, Term, Write, WriteId, WriteOp,
 };
 use raft_kv::{BlockLog, ClusterId, DiskError, LogOptions, MemDisk, OpenError};
 use raft_sim::{Rng, SimDisk, SimulatedDisk, chance, rng};
+use raft_suite::StorageHarness;
 use rand::RngExt;
 
 type Log = BlockLog<SimDisk>;
@@ -104,12 +104,12 @@ impl StorageHarness for Suite {
 
 #[test]
 fn a_block_log_passes_the_suite_with_crashes_at_every_byte() {
-    suite::storage(Suite { crashes: Crashes::Everywhere, step: 0 });
+    raft_suite::storage(Suite { crashes: Crashes::Everywhere, step: 0 });
 }
 
 #[test]
 fn a_block_log_passes_the_suite_with_crashes_at_random() {
-    suite::storage(Suite { crashes: Crashes::AtRandom(Box::new(rng(1, "suite"))), step: 0 });
+    raft_suite::storage(Suite { crashes: Crashes::AtRandom(Box::new(rng(1, "suite"))), step: 0 });
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

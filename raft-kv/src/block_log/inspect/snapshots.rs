@@ -4,14 +4,14 @@ use raft_core::{Digest, LogIndex, SnapshotMeta, StorageError};
 
 use super::super::block_reader::BlockReader;
 use super::super::segments::{RECEIVING, find_segment, is_snapshot, snapshot_name};
-use super::super::snapshot_file::{self, SnapshotLayout, StoredChunk};
 use super::Severity;
 use super::walk::SegmentWalk;
+use crate::block_log::snapshot::file::{self, SnapshotLayout, StoredChunk};
 use crate::disk::Disk;
 
 /// Returns the snapshot's description if every byte is intact.
 pub(in super::super) fn intact(disk: &impl Disk, file: &str) -> Option<SnapshotMeta> {
-    let layout = snapshot_file::read(disk, file).ok()?;
+    let layout = file::read(disk, file).ok()?;
     let is_named = snapshot_name(layout.meta.last_included_index) == file;
     let is_intact =
         |chunk: &StoredChunk| matches!(chunk.read_into(disk, file, layout.state_at, &mut Vec::new()), Ok(true));
@@ -20,7 +20,7 @@ pub(in super::super) fn intact(disk: &impl Disk, file: &str) -> Option<SnapshotM
 
 /// Returns the state of the state machine.
 pub(super) fn state(disk: &impl Disk, file: &str) -> Result<Vec<u8>, StorageError> {
-    let SnapshotLayout { state_at, chunks, .. } = snapshot_file::read(disk, file)?;
+    let SnapshotLayout { state_at, chunks, .. } = file::read(disk, file)?;
     let mut state = Vec::new();
     for chunk in &chunks {
         let place = format!("{} at byte {}", disk.place_of(file), state_at.saturating_add(chunk.offset));
@@ -59,7 +59,7 @@ impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
 
     fn snapshot(&mut self, file: &str, installed: Option<&SnapshotMeta>, is_wanted: bool) {
         let severity = if is_wanted || self.has_lost_replay() { Severity::Damage } else { Severity::Harmless };
-        let SnapshotLayout { meta, state_at, chunks } = match snapshot_file::read(self.disk, file) {
+        let SnapshotLayout { meta, state_at, chunks } = match file::read(self.disk, file) {
             Ok(layout) => layout,
             Err(StorageError::Damaged { what, .. }) => return self.report(severity, file, None, what),
             Err(error) => return self.report(severity, file, None, error.to_string()),

@@ -9,11 +9,11 @@ use super::super::frame::{
 };
 use super::super::frame_replay::{FrameReplay, FrameReplayError};
 use super::super::seal::{SEAL, Seal};
-use super::super::segment_reader::SegmentReader;
 use super::super::segments::{Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers};
 use super::map::BlockMap;
 use super::{Counts, Finding, Severity};
 use crate::block::{Genesis, link};
+use crate::block_log::segments::reader::SegmentReader;
 use crate::disk::{Disk, ReadOnlyDisk};
 
 pub(super) struct SegmentWalk<'a, P> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::suite::{self, StorageHarness};
+use raft_suite::StorageHarness;
 
 use super::*;
 
@@ -49,17 +49,17 @@ impl StorageHarness for InMemory {
 
 #[test]
 fn a_block_log_in_memory_passes() {
-    suite::storage(InMemory { step: 0, options: LogOptions::default() });
+    raft_suite::storage(InMemory { step: 0, options: LogOptions::default() });
 }
 
 #[test]
 fn a_block_log_of_many_segments_passes() {
-    suite::storage(InMemory { step: 0, options: segments_of(700) });
+    raft_suite::storage(InMemory { step: 0, options: segments_of(700) });
 }
 
 #[test]
 fn a_block_log_with_one_archived_segment_per_write_passes() {
-    suite::storage(InMemory { step: 0, options: LogOptions { segment_bytes: 0, archive: true } });
+    raft_suite::storage(InMemory { step: 0, options: LogOptions { segment_bytes: 0, archive: true } });
 }
 
 /// This disk violates the contract of `Disk`, but the log must still fulfil its own (fault D3).
@@ -98,7 +98,7 @@ impl StorageHarness for OnRecoveringDisk {
 
 #[test]
 fn d3_a_block_log_on_a_disk_that_works_again_after_a_failure_passes() {
-    suite::storage(OnRecoveringDisk);
+    raft_suite::storage(OnRecoveringDisk);
 }
 
 /// A crash is a process that ends after its last write: a power failure cannot be simulated here.
@@ -134,5 +134,5 @@ impl StorageHarness for OnFiles {
 
 #[test]
 fn a_block_log_on_real_files_passes() {
-    suite::storage(OnFiles(Vec::new()));
+    raft_suite::storage(OnFiles(Vec::new()));
 }

@@ -18,8 +18,8 @@ use super::messages::{
     StatusResponse,
 };
 use super::{Handler, error};
-use crate::extension::ETCD_PORT;
 use crate::local::{Consistency, LocalError};
+use crate::native::extension::ETCD_PORT;
 
 pub(super) struct ClusterView {
     id: NodeId,

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::authority::AuthorityRepair;
 use super::{EtcdServer, Handler, gateway, grpc};
-use crate::open_connections::ConnectionUsage;
+use crate::local::open_connections::ConnectionUsage;
 
 pub(super) struct Connection {
     pub(super) server: Rc<EtcdServer>,

@@ -19,8 +19,8 @@ use super::call::{Call, Output};
 use super::connection::Reservation;
 use super::kv::{key_bytes, key_range, key_value, record_bytes, signed, unsigned};
 use super::messages::{Event, EventType, KeyValue, WatchCreateRequest, WatchFilter, WatchRequest, WatchResponse};
+use crate::local::watchers::Watcher;
 use crate::local::{Consistency, LocalError};
-use crate::watchers::Watcher;
 
 struct WatchStream<'a> {
     handler: &'a Handler,

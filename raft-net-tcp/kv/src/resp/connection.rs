@@ -25,7 +25,7 @@ use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::store::error_reply;
 use super::transaction::RedisTransaction;
-use crate::open_connections::ConnectionUsage;
+use crate::local::open_connections::ConnectionUsage;
 
 mod batches;
 mod transactions;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use raft_core::session::{DIRECT_PREFIX, OperationId};
-use raft_core::typed::decode;
 use raft_core::{CommandNeeds, DecodeError, LogIndex, LogTime, Position, SnapshotReader, StateMachine};
+use raft_typed::decode;
+use raft_typed::session::{DIRECT_PREFIX, OperationId};
 use serde::de::DeserializeOwned;
 
 /// Applies each write once, when the first server applies it. This is the order of the log.

@@ -68,11 +68,11 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("VoteGivenTwice", "E1")
             .effect("A server votes for every candidate: two leaders in a term.")
-            .in_file("raft-core/src/election.rs")
+            .in_file("raft-core/src/node/paper/election.rs")
             .replace("(self.voted_for.is_none() && !is_protected)", "!is_protected"),
         SeededBug::new("MessageBeforeHardState", "E2")
             .effect("Messages do not wait for the term and the vote: after a crash a server votes twice in a term.")
-            .in_file("raft-core/src/state/write_gate.rs")
+            .in_file("raft-core/src/node/state/write_gate.rs")
             .replace("self.hard_state.max(depends_on.unwrap_or_default())", "depends_on.unwrap_or_default()"),
         SeededBug::new("VoteNotWritten", "E2")
             .effect("The vote is not written with the term: after a crash a server votes twice in a term.")
@@ -80,25 +80,25 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("HardState { current_term, voted_for,", "HardState { current_term, voted_for: None,"),
         SeededBug::new("OldVotesCount", "E3")
             .effect("A vote of an older term counts in the current one: a leader without a quorum.")
-            .in_file("raft-core/src/term.rs")
+            .in_file("raft-core/src/node/paper/term.rs")
             .replace(
                 "Ordering::Less => {",
                 "Ordering::Less if matches!(body, Body::RequestVoteResponse(..)) => true,\n            Ordering::Less => {",
             ),
         SeededBug::new("RefusalTermIgnored", "E4")
             .effect("The term in a refused pre-vote is not adopted: a long log at a low term and a short log at a high term refuse each other forever.")
-            .in_file("raft-core/src/term.rs")
+            .in_file("raft-core/src/node/paper/term.rs")
             .replace(
                 "Body::PreVoteResponse(_, response) => response.vote_granted,",
                 "Body::PreVoteResponse(..) => true,",
             ),
         SeededBug::new("LongerLogWins", "E5")
             .effect("Servers vote for the longer log, whatever its last term: a leader without some committed entries.")
-            .in_file("raft-core/src/election.rs")
+            .in_file("raft-core/src/node/paper/election.rs")
             .replace("(last_log_term, last_log_index) >= (last.term, last.index)", "last_log_index >= last.index"),
         SeededBug::new("AnyLogWins", "E5")
             .effect("Servers vote for any log: a leader without some committed entries.")
-            .in_file("raft-core/src/election.rs")
+            .in_file("raft-core/src/node/paper/election.rs")
             .replace(
                 "(last_log_term, last_log_index) >= (last.term, last.index)",
                 "(last_log_term, last_log_index) >= (Term(0), LogIndex(0)) || last.index > LogIndex(0)",
@@ -112,7 +112,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("PreVoteCountsAsVote", "E7")
             .effect("A late pre-vote counts as a vote: two leaders in a term.")
-            .in_file("raft-core/src/election.rs")
+            .in_file("raft-core/src/node/paper/election.rs")
             .replace(
                 "if is_pre_candidate && response.next_term == self.current_term.next() {",
                 "if response.next_term == self.current_term\n            || (is_pre_candidate && response.next_term == self.current_term.next())\n        {",
@@ -123,7 +123,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("let spread = (shortest.saturating_mul(3) / 4).saturating_sub(1);", "let spread = 0;"),
         SeededBug::new("NoCheckQuorum", "E9")
             .effect("A leader without responses from a quorum continues to send heartbeats: nothing is committed, and no other leader is elected.")
-            .in_file("raft-core/src/heartbeat.rs")
+            .in_file("raft-core/src/node/paper/heartbeat.rs")
             .replace("voter == self.config.id", "true || voter == self.config.id"),
         SeededBug::new("LeaderNotProtected", "E11")
             .effect("Servers vote against a leader that sends heartbeats: an isolated server deposes it when it returns.")
@@ -136,33 +136,33 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .noticed_by("scenarios::processes::p3_a_follower_whose_clock_jumps_does_not_disturb_the_leader"),
         SeededBug::new("TransferNeverAborted", "E13")
             .effect("A leadership transfer has no timeout: if the target is down, writes are refused forever.")
-            .in_file("raft-core/src/transfer.rs")
+            .in_file("raft-core/src/node/dissertation/transfer.rs")
             .replace("if elapsed < timeout.saturating_mul(", "if elapsed > 0 || elapsed < timeout.saturating_mul("),
         SeededBug::new("DiskStallIgnored", "E14")
             .effect("A leader with a stalled disk continues to send heartbeats: no request is answered.")
-            .in_file("raft-core/src/state/disk_latency.rs")
+            .in_file("raft-core/src/node/state/disk_latency.rs")
             .replace(
                 "self.waiting >= self.timeout(election_timeout)",
                 "self.waiting == u32::MAX && election_timeout > 0",
             ),
         SeededBug::new("OlderTermCommits", "L1")
             .effect("Entries of earlier terms are committed by counting replicas (Figure 8): a later leader overwrites them.")
-            .in_file("raft-core/src/replication.rs")
+            .in_file("raft-core/src/node/paper/replication.rs")
             .replace("if index < leader.first_index {", "if index <= self.log.commit_index() {"),
         SeededBug::new("ShortAppendTruncates", "L2")
             .effect("A follower removes all entries after those of an append, without a conflict: a delayed append removes acknowledged entries.")
-            .in_file("raft-core/src/replication.rs")
+            .in_file("raft-core/src/node/paper/replication.rs")
             .replace(
                 "Ok(Comparison::Continues { verified: end, first_new: verified.next(), first_conflict })",
                 "let first_conflict = first_conflict.or((end < last).then(|| end.next()));\n        Ok(Comparison::Continues { verified: end, first_new: verified.next(), first_conflict })",
             ),
         SeededBug::new("CommitPastVerified", "L3")
             .effect("A follower that rejects an append still adopts its commit index: it applies entries of a failed leader.")
-            .in_file("raft-core/src/replication.rs")
+            .in_file("raft-core/src/node/paper/replication.rs")
             .replace("mark!(GapRefused);", "self.log.commit(request.leader_commit.min(self.log.last().index));"),
         SeededBug::new("HeartbeatCommitsBlindly", "L3")
             .effect("A heartbeat commits entries that were not compared with the leader's: a follower applies entries of a failed leader.")
-            .in_file("raft-core/src/heartbeat.rs")
+            .in_file("raft-core/src/node/paper/heartbeat.rs")
             .replace("if self.log.last().term == self.current_term {", "if self.current_term > Term(0) {")
             .replace("use crate::types::NodeId;", "use crate::types::{NodeId, Term};")
             .in_file("raft-core/src/node/output.rs")
@@ -172,7 +172,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("OwnTailAcknowledged", "L4")
             .effect("A follower acknowledges the last entry that it had before the append: removed entries count as replicated.")
-            .in_file("raft-core/src/replication.rs")
+            .in_file("raft-core/src/node/paper/replication.rs")
             .replace(
                 "match self.compare(&request)? {",
                 "let tail = self.log.last().index;\n        match self.compare(&request)? {",
@@ -183,18 +183,18 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("OldAcknowledgementsCount", "L5")
             .effect("An acknowledgement of an older term counts in the current one: a commit without a quorum.")
-            .in_file("raft-core/src/term.rs")
+            .in_file("raft-core/src/node/paper/term.rs")
             .replace(
                 "Ordering::Less => {",
                 "Ordering::Less if matches!(body, Body::AppendEntriesResponse(..)) => true,\n            Ordering::Less => {",
             ),
         SeededBug::new("TruncatedWriteCounts", "L5")
             .effect("A write whose entries were truncated counts for the entries that replaced them: they are acknowledged before they are durable.")
-            .in_file("raft-core/src/log.rs")
+            .in_file("raft-core/src/node/state/log.rs")
             .replace("*end = last.index;", "let _ = end;"),
         SeededBug::new("StaleRejectionRewinds", "L6")
             .effect("A delayed rejection moves the next index below the match index: small appends never reach the end of the log.")
-            .in_file("raft-core/src/progress.rs")
+            .in_file("raft-core/src/node/state/progress.rs")
             .replace(
                 "_ if prev_log_index <= self.match_index => return false,",
                 "_ if prev_log_index <= self.match_index => prev_log_index.min(hint.next()),",
@@ -202,7 +202,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("self.next_index = next.max(self.match_index.next());", "self.next_index = next;"),
         SeededBug::new("PrevTermNotCompared", "L7")
             .effect("The entry at prev_log_index is not compared: different logs are continued, so one index and term has two hashes.")
-            .in_file("raft-core/src/replication.rs")
+            .in_file("raft-core/src/node/paper/replication.rs")
             .replace("match own.filter(|own| own.term == request.prev_log_term) {", "match own {")
             .replace(
                 "if own.digest.zip(expected).is_some_and(|(own, expected)| own != *expected) {",
@@ -210,22 +210,22 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("CompactedPrefixCompared", "L8")
             .effect("Entries of a delayed append are compared with compacted ones: a follower halts without a fault of its disk.")
-            .in_file("raft-core/src/replication.rs")
+            .in_file("raft-core/src/node/paper/replication.rs")
             .replace("entry.index > start", "entry.index > LogIndex(0)"),
         SeededBug::new("TwoOfFiveCommit", "L9")
             .effect("The first voter always counts as up-to-date, so 2 of 5 voters commit.")
-            .in_file("raft-core/src/quorum.rs")
+            .in_file("raft-core/src/types/quorum.rs")
             .replace(
                 "let value = value(*id);",
                 "let value = value(*id);\n            if value <= reached && voters.first() == Some(id) {\n                count += 1;\n            }",
             ),
         SeededBug::new("HalfIsQuorum", "L9")
             .effect("Half of an even number of voters is a quorum: two leaders in a term, or two histories.")
-            .in_file("raft-core/src/quorum.rs")
+            .in_file("raft-core/src/types/quorum.rs")
             .replace("voters.len() / 2 + 1", "voters.len().div_ceil(2)"),
         SeededBug::new("CumulativeReportLost", "L10")
             .effect("A report covers only the write that it names, not the earlier ones: their entries never count as durable and are never applied.")
-            .in_file("raft-core/src/log.rs")
+            .in_file("raft-core/src/node/state/log.rs")
             .replace("*id <= write", "*id == write"),
         SeededBug::new("SnapshotNeverSent", "L11")
             .effect("A follower that needs compacted entries receives nothing: its log never becomes complete.")
@@ -236,15 +236,15 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("UncommittedLeaks", "L12")
             .effect("Committed proposals still count as uncommitted: after some time the leader refuses all writes.")
-            .in_file("raft-core/src/role.rs")
+            .in_file("raft-core/src/node/state/role.rs")
             .replace("self.bytes = self.bytes.saturating_sub(bytes);", "self.bytes = self.bytes.max(bytes);"),
         SeededBug::new("OwnUnflushedCounts", "L13")
             .effect("A leader counts its own entries before they are durable: a commit without a durable quorum.")
-            .in_file("raft-core/src/replication.rs")
+            .in_file("raft-core/src/node/paper/replication.rs")
             .replace("self.log.persisted_index()", "self.log.last().index"),
         SeededBug::new("JointSkipped", "M1")
             .effect("A membership change has no joint configuration: two quorums without a common voter.")
-            .in_file("raft-core/src/membership.rs")
+            .in_file("raft-core/src/node/paper/membership.rs")
             .replace(
                 "if current.voters() == target.voters() {",
                 "if current.voters() == target.voters() || !target.is_joint() {",
@@ -255,14 +255,14 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("if self.configurations.truncate(first_removed) {", "if false {"),
         SeededBug::new("LeaveLostWithLeader", "M3")
             .effect("Only the leader that started a joint configuration leaves it: if that leader fails, all later changes are refused.")
-            .in_file("raft-core/src/membership.rs")
+            .in_file("raft-core/src/node/paper/membership.rs")
             .replace(
                 "mark!(JointLeft);",
                 "if self.configurations.index() < leader.first_index {\n                return None;\n            }",
             ),
         SeededBug::new("ChangeDuringChange", "M4")
             .effect("A membership change starts while another is in progress: two configurations are uncommitted.")
-            .in_file("raft-core/src/membership.rs")
+            .in_file("raft-core/src/node/paper/membership.rs")
             .replace("if current.is_joint() || self.configurations.index() > self.log.commit_index() {", "if false {"),
         SeededBug::new("DoneWhenBegun", "M1")
             .effect("A membership request is reported as done when it has begun: the change may never be committed.")
@@ -274,14 +274,14 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("Verdict::Refused(Refusal::NoMember { .. }) if", "Verdict::Refused(_) if"),
         SeededBug::new("NewVoterRefuses", "M5")
             .effect("A server that does not know yet that it is a voter refuses its vote: if most voters are new, no leader is elected.")
-            .in_file("raft-core/src/election.rs")
+            .in_file("raft-core/src/node/paper/election.rs")
             .replace(
                 "let vote_granted = has_vote_left",
                 "let vote_granted = self.configurations.current().is_voter(self.config.id)\n            && has_vote_left",
             ),
         SeededBug::new("LearnersCount", "M6")
             .effect("Learners count towards the majority: a commit without a quorum.")
-            .in_file("raft-core/src/quorum.rs")
+            .in_file("raft-core/src/types/quorum.rs")
             .replace(
                 "voters.iter().filter(|id| condition(**id)).count()",
                 "voters.iter().chain(&self.learners).filter(|id| condition(**id)).count()",
@@ -292,7 +292,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("SnapshotOldConfiguration", "M8")
             .effect("A snapshot has the configuration of the previous one: a server that restores it uses wrong quorums.")
-            .in_file("raft-core/src/snapshot.rs")
+            .in_file("raft-core/src/node/paper/snapshot.rs")
             .replace(
                 "self.configurations.at(index).unwrap_or(self.configurations.current()).clone()",
                 "self.storage.snapshot_meta()?.configuration",
@@ -303,70 +303,70 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("CachedConfigurationSurvives", "M9")
             .effect("A received snapshot does not replace the configuration: the server uses wrong quorums.")
-            .in_file("raft-core/src/install_snapshot.rs")
+            .in_file("raft-core/src/node/paper/install_snapshot.rs")
             .replace(
                 "self.configurations = Configurations::new(index, meta.configuration);",
                 "let _ = Configurations::new(index, meta.configuration);",
             ),
         SeededBug::new("WipedVoteCounts", "M10")
             .effect("The vote of a replaced disk counts: a leader without entries that the lost disk had acknowledged.")
-            .in_file("raft-core/src/state/disk_identity.rs")
+            .in_file("raft-core/src/node/state/disk_identity.rs")
             .replace(
                 "if recorded.is_known() {",
                 "if recorded.is_known() || !recorded.is_known() {\n            true\n        } else if recorded.is_known() {",
             )
             .replace("requested.matches(self.incarnation)", "true")
-            .in_file("raft-core/src/incarnation.rs")
+            .in_file("raft-core/src/node/extensions/incarnation.rs")
             .replace(
                 "if self.configurations.current().incarnation(from).matches(*incarnation) {",
                 "if incarnation.is_known() || !incarnation.is_known() {",
             ),
         SeededBug::new("WipedAcknowledgementCounts", "M10")
             .effect("Acknowledgements of a lost disk count for its replacement: its log never becomes complete.")
-            .in_file("raft-core/src/progress.rs")
+            .in_file("raft-core/src/node/state/progress.rs")
             .replace(
                 "if expected.matches(incarnation) { None } else { Some(incarnation) }",
                 "Some(incarnation).filter(|_| false)",
             ),
         SeededBug::new("WipedMajorityCampaigns", "M12")
             .effect("An empty server campaigns although it has reached a server with data: a second, empty cluster.")
-            .in_file("raft-core/src/election.rs")
+            .in_file("raft-core/src/node/paper/election.rs")
             .replace("&& !lacks_beginning", "&& (!lacks_beginning || self.history.is_known())")
-            .in_file("raft-core/src/greeting.rs")
+            .in_file("raft-core/src/node/extensions/greeting.rs")
             .replace("self.identity.is_initial_member = false;", ""),
         SeededBug::new("ForcedHistoryKept", "M13")
             .effect("A forced recovery keeps the id of the history: the survivor follows the old servers.")
-            .in_file("raft-core/src/new_cluster.rs")
+            .in_file("raft-core/src/recovery/new_cluster.rs")
             .replace("HistoryId::from_random(random)", "HistoryId::from_random(storage.hard_state()?.history.0 | (random & 0))"),
         SeededBug::new("HistoryWithDataAdopted", "M13")
             .effect("A server with data adopts the history of a leader, and discards acknowledged writes.")
-            .in_file("raft-core/src/history.rs")
+            .in_file("raft-core/src/node/extensions/lineage.rs")
             .replace("if !may_change || (", "if (!may_change && !self.history.is_known()) || ("),
         SeededBug::new("OlderSnapshotInstalled", "S1")
             .effect("A snapshot is installed even if the log is ahead of it: the state goes back, or the server halts.")
-            .in_file("raft-core/src/install_snapshot.rs")
+            .in_file("raft-core/src/node/paper/install_snapshot.rs")
             .replace("if index <= commit || own == Some(snapshot_end) {", "if false {")
             .replace("if incoming.index() <= commit_index {", "if commit_index == LogIndex(u64::MAX) {"),
         SeededBug::new("ConflictKept", "S2")
             .effect("A snapshot leaves a log that differs at the snapshot's last entry: the server halts without a fault of its disk.")
-            .in_file("raft-core/src/install_snapshot.rs")
+            .in_file("raft-core/src/node/paper/install_snapshot.rs")
             .replace("if own == Some(snapshot_end) {", "if own.is_some() {"),
         SeededBug::new("MidTransferAccepted", "S3")
             .effect("A server without the beginning of a snapshot accepts later chunks: after a restart it halts without a fault of its disk.")
-            .in_file("raft-core/src/install_snapshot.rs")
+            .in_file("raft-core/src/node/paper/install_snapshot.rs")
             .replace("None => 0,", "None => chunk.offset,"),
         SeededBug::new("ChunksMixed", "S4")
             .effect("Chunks of different snapshots are combined: the receiver halts without a fault of its disk.")
-            .in_file("raft-core/src/install_snapshot.rs")
+            .in_file("raft-core/src/node/paper/install_snapshot.rs")
             .replace("incoming.meta == chunk.meta", "incoming.meta == chunk.meta || incoming.next_offset > 0"),
         SeededBug::new("SnapshotMislabelled", "S5")
             .effect("A snapshot is labelled with the commit index, but contains only applied entries: a server that restores it lacks the rest.")
-            .in_file("raft-core/src/snapshot.rs")
+            .in_file("raft-core/src/node/paper/snapshot.rs")
             .replace("let index = self.log.last_applied();", "let index = self.log.commit_index();")
             .replace("if index > self.log.last_applied() {", "if false {"),
         SeededBug::new("SnapshotReadTooSoon", "S5")
             .effect("A snapshot is sent before it is durable: a storage need not be able to read it yet.")
-            .in_file("raft-core/src/install_snapshot.rs")
+            .in_file("raft-core/src/node/paper/install_snapshot.rs")
             .replace("if !self.gate.is_persisted(self.last_install) {", "if false {")
             // The block log can read it, because its chunks were durable before.
             .noticed_by("scenarios::snapshots::s5_a_snapshot_is_not_sent_before_the_disk_has_it"),
@@ -384,37 +384,37 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("WaitersStranded", "S7")
             .effect("Clients whose commands a received snapshot covers never get a reply.")
-            .in_file("raft-core/src/replica/event_loop.rs")
+            .in_file("raft-core/src/replica/actions.rs")
             .replace("self.own_writes.restored(&self.apply_state.origins, &mut self.replies);", "self.own_writes.restored(&self.apply_state.origins, &mut Default::default());"),
         SeededBug::new("CompactedBeforeFlush", "S12")
             .effect("The log is compacted before the database has flushed: after a power failure, the server does not start.")
-            .in_file("raft-core/src/replica/event_loop.rs")
+            .in_file("raft-core/src/replica/actions.rs")
             .replace("must_flush: marker.is_some()", "must_flush: false"),
         SeededBug::new("TransferRestarted", "S14")
             .effect("Log compaction does not wait for a transfer: on a narrow link, a follower never catches up.")
-            .in_file("raft-core/src/install_snapshot.rs")
+            .in_file("raft-core/src/node/paper/install_snapshot.rs")
             .replace("> 0 || !lacks_space(*id))", "> 0 && lacks_space(*id))"),
         SeededBug::new("CopyApplied", "C8")
             .effect("A copy of the last batch applies again: a write is executed twice.")
-            .in_file("raft-core/src/origins.rs")
+            .in_file("raft-core/src/types/entry/origins.rs")
             .replace("batch.number == next.max(batch.floor);", "batch.number + 1 >= next;"),
         SeededBug::new("FloorIgnored", "C9")
             .effect("The numbers of abandoned batches cannot be skipped: later writes of their origin never apply.")
-            .in_file("raft-core/src/origins.rs")
+            .in_file("raft-core/src/types/entry/origins.rs")
             .replace("batch.number == next.max(batch.floor);", "batch.number == next;"),
         SeededBug::new("GapApplied", "C9")
             .effect("A batch applies although the previous one is missing: writes overtake each other, or are lost.")
-            .in_file("raft-core/src/origins.rs")
+            .in_file("raft-core/src/types/entry/origins.rs")
             .replace("batch.number == next.max(batch.floor);", "batch.number >= next;")
-            .in_file("raft-core/src/replica/forwarded_writes.rs")
+            .in_file("raft-core/src/replica/writes/forwarded.rs")
             .replace("batch.number == progress.next.max(batch.floor) &&", "batch.number >= progress.next &&"),
         SeededBug::new("EarlierStartAccepted", "C10")
             .effect("A delayed batch of a crashed process applies after those of its successor, perhaps a second time.")
-            .in_file("raft-core/src/origins.rs")
+            .in_file("raft-core/src/types/entry/origins.rs")
             .replace("if batch.since < record.opened =>", "if batch.since < record.opened && index.0 == 0 =>"),
         SeededBug::new("SnapshotLacksOrigins", "C8")
             .effect("A snapshot lacks the last batch of each server: replicas skip different batches.")
-            .in_file("raft-core/src/replica/compaction.rs")
+            .in_file("raft-core/src/replica/snapshot/compaction.rs")
             .replace(
                 "apply_state: self.apply_state.clone(),",
                 "apply_state: {\n let mut state = self.apply_state.clone();\n state.origins = Default::default();\n state\n },",
@@ -425,22 +425,22 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("self.own_writes.send_all_again();", ""),
         SeededBug::new("ReadBeforeFirstCommit", "R1")
             .effect("A new leader serves reads before it has committed an entry of its term: a stale read.")
-            .in_file("raft-core/src/read_index.rs")
+            .in_file("raft-core/src/node/paper/read_index.rs")
             .replace("if !is_needed || commit_index < leader.first_index {", "if !is_needed {"),
         SeededBug::new("AnyAnswerConfirms", "R2")
             .effect("Every heartbeat response confirms the latest round: a deposed leader serves a stale read.")
-            .in_file("raft-core/src/read_index.rs")
+            .in_file("raft-core/src/node/paper/read_index.rs")
             .replace("let round = round.min(leader.reads.round());", "let round = round.max(leader.reads.round());"),
         SeededBug::new("OtherAnswerServes", "R2")
             .effect("A follower accepts the response to an earlier request: a stale read.")
-            .in_file("raft-core/src/follower_read.rs")
+            .in_file("raft-core/src/node/dissertation/follower_read.rs")
             .replace(
                 "request.token == token && request.leader == from && request.term == self.current_term",
                 "request.term <= self.current_term",
             ),
         SeededBug::new("ReadUnconfirmed", "R3")
             .effect("A leader serves reads without confirming its leadership: a deposed leader serves a stale read.")
-            .in_file("raft-core/src/read_index.rs")
+            .in_file("raft-core/src/node/paper/read_index.rs")
             .replace("voter == id ||", "true || voter == id ||"),
         SeededBug::new("ReadUnapplied", "R3")
             .effect("A read does not wait until its index is applied: a stale read.")
@@ -448,26 +448,26 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("confirmed.index <= applied", "confirmed.index <= applied || applied >= LogIndex(0)"),
         SeededBug::new("LeaseFromAnswer", "R4")
             .effect("A lease starts when the response arrives, not when the heartbeat was sent: it outlasts the leadership. Needs leases.")
-            .in_file("raft-core/src/read_index.rs")
+            .in_file("raft-core/src/node/paper/read_index.rs")
             .replace(
                 "let sent_at = leader.reads.sent_at(round);",
                 "let sent_at = leader.reads.sent_at(round).map(|_| self.now);",
             ),
         SeededBug::new("LeaseDuringTransfer", "R5")
             .effect("A lease remains valid during a leadership transfer: the old leader serves a stale read. Needs leases.")
-            .in_file("raft-core/src/lease.rs")
+            .in_file("raft-core/src/node/dissertation/lease.rs")
             .replace("leader.transfer.is_some() || leader.timeout_now_sent || ", ""),
         SeededBug::new("RetryAppliedAgain", "C1")
             .effect("A retried write is applied again, although the session has its reply.")
-            .in_file("raft-core/src/session.rs")
+            .in_file("raft-core/typed/src/session.rs")
             .replace("Err(reply_index) => reply_index", "Ok(reply_index) | Err(reply_index) => reply_index"),
         SeededBug::new("AcknowledgedAppliedAgain", "C1")
             .effect("A late copy of an acknowledged write is applied again.")
-            .in_file("raft-core/src/session.rs")
+            .in_file("raft-core/typed/src/session.rs")
             .replace("request.number <= session.acknowledged", "false"),
         SeededBug::new("SessionsExpireLocally", "C2")
             .effect("Sessions expire by a counter that starts at 0 when a server starts: the states of servers differ at the same index.")
-            .in_file("raft-core/src/session.rs")
+            .in_file("raft-core/typed/src/session.rs")
             .replace(
                 "let session = self.open.get_mut(&request.session)",
                 "if self.changes % 50 == 49
@@ -486,13 +486,13 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("chain_update(sessions.to_bytes())", "chain_update(SessionSum::default().to_bytes())"),
         SeededBug::new("RepliesNotInSnapshot", "C3")
             .effect("Snapshots contain the sessions without their replies: a server that starts from one applies a retried write again.")
-            .in_file("raft-core/src/session/record.rs")
+            .in_file("raft-core/typed/src/session/record.rs")
             .replace("let replies = session.replies.iter();", "let replies = session.replies.iter().take(0);")
-            .in_file("raft-core/src/session/sum.rs")
+            .in_file("raft-core/typed/src/session/sum.rs")
             .replace("self.0.hash(|out| write_reply(id, number, reply, out))", "0"),
         SeededBug::new("SessionIdFromCounter", "C6")
             .effect("The id of a session is a counter: after a recovery, another client gets it, and its writes are taken for duplicates.")
-            .in_file("raft-core/src/session.rs")
+            .in_file("raft-core/typed/src/session.rs")
             .replace("let session = session_id(self.opened, nonce);", "let session = session_id(self.opened, nonce & 0);"),
         SeededBug::new("TornTailRefused", "D1")
             .effect("Recovery takes a torn write for damage: a server that crashed during a write never starts again.")
@@ -530,7 +530,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("AcknowledgedBeforeDurable", "D5")
             .effect("A follower acknowledges entries before they are durable: a crash loses committed entries.")
-            .in_file("raft-core/src/replication.rs")
+            .in_file("raft-core/src/node/paper/replication.rs")
             .replace("let write = self.log.write_for(verified);", "let write = None;"),
         SeededBug::new("ReportedBeforeSync", "D5")
             .effect("A write is reported as durable when it is submitted: a crash loses acknowledged entries.")
@@ -541,7 +541,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("FullDiskTakesCommands", "D6")
             .effect("A server with a full disk still accepts commands, until a write fails and the server halts.")
-            .in_file("raft-core/src/replica/free_space.rs")
+            .in_file("raft-core/src/replica/disk/free_space.rs")
             .replace("self.node.storage().has_free_space()", "true"),
         SeededBug::new("FullDiskCounts", "D6")
             .effect("A write that fails because the disk is full counts as successful: missing data is reported as durable.")
@@ -560,7 +560,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("self.await_leader(reason);", "self.reset(reason, FormerMembership { history: self.history, was_voter: true })?;"),
         SeededBug::new("ReadErrorEndsLog", "D9")
             .effect("Recovery takes a read error for the end of the log: durable entries are removed, or the log does not open.")
-            .in_file("raft-kv/src/block_log/segment_reader.rs")
+            .in_file("raft-kv/src/block_log/segments/reader.rs")
             .replace(
                 "self.disk.read_at(&self.file, offset, &mut self.buffer)?;",
                 "if self.disk.read_at(&self.file, offset, &mut self.buffer).is_err() { return Ok(None); }",
@@ -571,18 +571,18 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("self.check_seal()?;", "let _ = self.check_seal();"),
         SeededBug::new("ProbeNeverRetried", "N4")
             .effect("A lost append is never sent again: the follower receives nothing more.")
-            .in_file("raft-core/src/progress.rs")
+            .in_file("raft-core/src/node/state/progress.rs")
             .replace("self.paused &= is_sending_snapshot && is_recent;", "let _ = (is_sending_snapshot, is_recent);"),
         SeededBug::new("WindowUnbounded", "N5")
             .effect("The number of appends in flight is not limited: a follower that does not respond exceeds its memory budget.")
-            .in_file("raft-core/src/progress.rs")
+            .in_file("raft-core/src/node/state/progress.rs")
             .replace(
                 "(self.in_flight.len() >= window || self.in_flight_bytes >= config.max_inflight_bytes)",
                 "window == 0",
             ),
         SeededBug::new("UncommittedUnbounded", "N5")
             .effect("Uncommitted proposals are not limited: a leader without a quorum exceeds its memory budget.")
-            .in_file("raft-core/src/role.rs")
+            .in_file("raft-core/src/node/state/role.rs")
             .replace(
                 "self.bytes == 0 || self.bytes.saturating_add(bytes) <= max",
                 "self.bytes == 0 || bytes <= usize::MAX || max > 0",
@@ -597,16 +597,16 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace(".try_for_each(|id| self.check_support(id, version))?;", ".for_each(drop);"),
         SeededBug::new("StateDigestIgnored", "I12")
             .effect("A server whose state differs from the majority's continues: it answers from a wrong state.")
-            .in_file("raft-core/src/state_digest.rs")
+            .in_file("raft-core/src/node/extensions/state_digest.rs")
             .replace(
                 "if other_states.any(has_majority) {",
                 "if other_states.any(has_majority) && index == LogIndex(0) {",
             )
-            .in_file("raft-core/src/replica/digests.rs")
+            .in_file("raft-core/src/replica/apply/digests.rs")
             .replace("own.state == agreed.state", "own.index == agreed.index"),
         SeededBug::new("AnswersCrossed", "I14")
             .effect("The commands of one log entry get each other's replies: the history is not linearizable.")
-            .in_file("raft-core/src/replica/applier.rs")
+            .in_file("raft-core/src/replica/apply/applier.rs")
             .replace("requests.drain(..);", "requests.drain(..).rev();"),
         SeededBug::new("SwapIgnoresExpected", "I14")
             .effect("Compare-and-swap swaps whatever the current value is: the history of the clients is not linearizable.")
@@ -649,15 +649,15 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("FenceIgnored", "I20")
             .effect("A fenced write of a deposed leader applies in the term of its successor.")
-            .in_file("raft-core/src/apply_state.rs")
+            .in_file("raft-core/src/types/entry/apply_state.rs")
             .replace("required != term", "required > term"),
         SeededBug::new("TimeFromWallClock", "I21")
             .effect("A leader measures log time on its wall clock: when that jumps, timers fire early.")
-            .in_file("raft-core/src/replica/timers.rs")
+            .in_file("raft-core/src/replica/writes/timers.rs")
             .replace("get_or_insert(monotonic);", "get_or_insert(unix);\n            let monotonic = unix.max(monotonic.min(unix));"),
         SeededBug::new("ElectionCountsAsTime", "I21")
             .effect("Log time includes a part of the time without a leader: a failover shortens each lease.")
-            .in_file("raft-core/src/replica/timers.rs")
+            .in_file("raft-core/src/replica/writes/timers.rs")
             .replace("get_or_insert(monotonic);", "get_or_insert(monotonic.saturating_sub(Duration::from_millis(50)));"),
         SeededBug::new("LeaseExpiresEarly", "I21")
             .effect("A lease expires 100 ms before its deadline: two clients may hold the same lock.")

@@ -1,10 +1,10 @@
 //! Retried writes, and the sessions that recognise them.
 
 use raft_core::NodeId;
-use raft_core::session::SessionLimits;
 use raft_kv::KvMachine;
 use raft_sim::plan::{InjectedFault, RunPlan};
 use raft_sim::{KvRelease, Time, kv_simulation};
+use raft_typed::session::SessionLimits;
 
 use super::watching::watched;
 use super::{compacting, run_in, server, world};

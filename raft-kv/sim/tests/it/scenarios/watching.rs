@@ -1,11 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use raft_core::session::{OperationId, SessionLimits};
 use raft_core::{NodeId, Outcome, Position};
 use raft_kv::{KvCommand, KvMachine};
 use raft_sim::plan::RunPlan;
 use raft_sim::{ClientContext, KvRelease, KvWorkload, Workload, kv_simulation};
+use raft_typed::session::{OperationId, SessionLimits};
 
 use super::{ObservedRun, run_in};
 

@@ -1,0 +1,137 @@
+//! `client bench`: measures the throughput and latency of a running cluster with [`LoadGenerator`].
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use raft_kv::literal::Literal;
+use raft_kv::{Key, Value};
+use raft_net_kv::{KvClient, KvError};
+use raft_net_tcp::ClientOptions;
+
+use crate::client::execute::Exit;
+use crate::client::load_generator::{HEADING, LoadError, LoadGenerator, LoadTarget};
+use crate::common::options::{CLIENT_MAX, SharedArgs, TlsArgs};
+use crate::common::terminal::{print_error, print_line};
+
+/// Measure the throughput and latency of a running cluster. Each client sends its next request when the previous one is
+/// answered. The keys that are written are bytes that begin with b'bench-'.
+#[derive(Clone, Debug, clap::Parser)]
+#[command(name = "client bench", version, args_override_self = true)]
+pub struct BenchArgs {
+    #[command(flatten)]
+    shared: SharedArgs,
+    #[command(flatten)]
+    tls: TlsArgs,
+    /// Number of concurrent clients; each number is measured in a round of its own
+    #[arg(long, value_name = "N,N", value_delimiter = ',', default_value = "1,16,64,256",
+          value_parser = clap::value_parser!(u16).range(1..=4096))]
+    clients: Vec<u16>,
+    /// Number of clients per connection
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    share: u16,
+    /// Size of a value in bytes
+    #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1 << 20))]
+    size: u32,
+    /// Number of different keys
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    keys: u32,
+    /// Fraction of requests that are reads, from 0 to 1
+    #[arg(long, value_name = "RATIO", default_value_t = 0.0, value_parser = ratio)]
+    read_ratio: f64,
+    /// Measured time per round, in seconds
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=3600))]
+    seconds: u16,
+    /// Time before the measurement of each round, in seconds
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=3600))]
+    warm_up: u16,
+    /// Process ids of servers on this machine, to show their CPU time per request
+    #[arg(long, value_name = "PID,PID", value_delimiter = ',')]
+    pids: Vec<u32>,
+    /// Print one JSON object per round
+    #[arg(long)]
+    json: bool,
+}
+
+fn ratio(text: &str) -> Result<f64, String> {
+    let ratio = text.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
+    ratio.ok_or_else(|| String::from("expected a number from 0 to 1"))
+}
+
+impl LoadTarget for KvClient {
+    type Error = KvError;
+
+    async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
+        Self::put(self, Key::of_bytes(key), Value::of_bytes(value)).await.map(drop)
+    }
+
+    async fn get(&mut self, key: &[u8]) -> Result<(), KvError> {
+        Self::get(self, Literal::key_of_bytes(key).into()).await.map(drop)
+    }
+}
+
+/// Exits with code 1 if any request failed.
+#[must_use]
+pub fn main(args: &BenchArgs) -> ExitCode {
+    let exit = run(args).unwrap_or_else(|error| {
+        print_error(&format!("client bench: {error}"));
+        match &error {
+            LoadError::Request(error) => error.into(),
+            LoadError::Setup(_) => Exit::Usage,
+        }
+    });
+    exit.into()
+}
+
+fn run(args: &BenchArgs) -> Result<Exit, LoadError<KvError>> {
+    let runtime = crate::runtime().map_err(LoadError::Setup)?;
+    if !args.json && !print_line(&heading(args)) {
+        return Ok(Exit::Ok);
+    }
+    let generator = LoadGenerator {
+        value_bytes: usize::try_from(args.size).unwrap_or(usize::MAX),
+        keys: args.keys,
+        read_ratio: args.read_ratio,
+        warm_up: Duration::from_secs(args.warm_up.into()),
+        measured: Duration::from_secs(args.seconds.into()),
+        pids: args.pids.clone(),
+    };
+    let mut exit = Exit::Ok;
+    for (round, clients) in args.clients.iter().enumerate() {
+        let clients = create_clients(args, *clients).map_err(LoadError::Setup)?;
+        let fill_keys = round == 0 && args.read_ratio > 0.0;
+        let round = runtime.block_on(generator.round(clients, fill_keys))?;
+        if let Some(error) = &round.first_error {
+            print_error(&format!("client bench: {} requests failed. The first error: {error}", round.failed));
+            exit = Exit::Failed;
+        }
+        if !print_line(&if args.json { round.json().to_string() } else { round.lines() }) {
+            break;
+        }
+    }
+    Ok(exit)
+}
+
+/// The ids of the clients are above those that users give to `client`.
+fn create_clients(args: &BenchArgs, count: u16) -> Result<Vec<KvClient>, String> {
+    let (options, mut clients) = (ClientOptions { tls: args.tls.load()?, ..ClientOptions::default() }, Vec::new());
+    for number in (0..count).step_by(args.share.into()) {
+        let mut first = args.shared.client(CLIENT_MAX + 1 + number, options.clone())?;
+        clients.extend((1..args.share.min(count - number)).map(|_| KvClient::new(first.share())));
+        clients.push(KvClient::new(first));
+    }
+    Ok(clients)
+}
+
+fn heading(args: &BenchArgs) -> String {
+    let BenchArgs { shared, size, keys, seconds, warm_up, share, .. } = args;
+    let addresses: Vec<String> =
+        shared.addresses().unwrap_or_default().into_iter().map(|(_, address)| address).collect();
+    let share = if *share == 1 { String::new() } else { format!(", {share} clients per connection") };
+    format!(
+        "cluster {}: {}; {keys} keys, values of {size} bytes{share}\n\
+         {seconds} s per round after a warm-up of {warm_up} s; writes are durable on a majority, reads are linearizable\n\
+         {HEADING}",
+        shared.cluster,
+        addresses.join(", ")
+    )
+}

@@ -1,0 +1,427 @@
+//! Executes a command of `client` and formats its result as text and as JSON.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::ExitCode;
+
+use raft_core::{Digest, LogIndex, MemberRole, MemberStatus, NodeId, PendingUpgrade, Refusal, RoleName};
+use raft_net_kv::{KvClient, KvError};
+use raft_net_tcp::{BackupError, ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
+use serde_json::{Value as Json, json};
+
+use crate::client::command::{ClientCommand, UsageError};
+
+mod history;
+mod keys;
+mod leases;
+mod lock;
+mod revisions;
+
+/// Result of a command.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CommandOutput {
+    /// For `--output json`.
+    pub json: Json,
+    /// For standard output; empty if the command failed.
+    pub text: String,
+    /// An error or a remark, for standard error.
+    pub note: Option<String>,
+    /// The server that replied, and the block of the write or read.
+    pub origin: Option<(NodeId, u64)>,
+    /// Exit code of the program if this is its only command.
+    pub exit: Exit,
+}
+
+type CommandResult = Result<CommandOutput, KvError>;
+
+/// The surroundings of the commands that print or read by themselves.
+#[derive(Clone, Copy, Debug)]
+pub struct Console {
+    /// The origin of the command.
+    pub source: CommandSource,
+    /// Whether the output is JSON.
+    pub is_json: bool,
+}
+
+/// The origin of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandSource {
+    /// The arguments of the program.
+    Arguments,
+    /// Standard input, which is no terminal.
+    Script,
+    /// A terminal.
+    Prompt,
+}
+
+/// Exit codes of `client`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// Success.
+    Ok,
+    /// The command failed and had no effect.
+    Failed,
+    /// The command is invalid.
+    Usage,
+    /// No leader could be reached. The command had no effect.
+    Unreachable,
+    /// Timed out: the command may have been executed.
+    Unknown,
+    /// The program of `lock` has failed with this code.
+    Program(u8),
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(match exit {
+            Exit::Ok => 0,
+            Exit::Failed => 1,
+            Exit::Usage => 2,
+            Exit::Unreachable => 3,
+            Exit::Unknown => 4,
+            Exit::Program(code) => code,
+        })
+    }
+}
+
+impl From<&KvError> for Exit {
+    fn from(error: &KvError) -> Self {
+        match error {
+            error if error.is_unknown() => Self::Unknown,
+            KvError::Client(
+                ClientError::Refused(_)
+                | ClientError::Panicked { .. }
+                | ClientError::LeaderChanged { .. }
+                | ClientError::ChangeReplaced
+                | ClientError::NotTakenOver { .. }
+                | ClientError::WrongAddress { .. }
+                | ClientError::CheckFailed { .. }
+                | ClientError::Malformed { .. }
+                | ClientError::Rejected {
+                    refusal: HandshakeRefusal::NotCertified | HandshakeRefusal::WrongVersion { .. },
+                    ..
+                },
+            ) => Self::Failed,
+            KvError::Client(_) => Self::Unreachable,
+            _ => Self::Failed,
+        }
+    }
+}
+
+/// Output for a key that does not exist.
+pub const MISSING: &str = "KEY_DOES_NOT_EXIST";
+
+/// Executes `command`. The caller handles `Help` and `Exit`.
+pub async fn execute_in(console: Console, client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
+    let result = match command {
+        ClientCommand::Watch { key, keys, from, limit } => {
+            revisions::watch(client, (key.as_ref(), keys), *from, *limit, console).await
+        }
+        ClientCommand::Lock(command) => lock::run(client, command, console.source).await,
+        _ => try_execute(client, command).await,
+    };
+    result.unwrap_or_else(|error| failure(command, &error))
+}
+
+/// The same without `Watch` and `Lock`, which need a console.
+pub(crate) async fn execute(client: &mut KvClient, command: &ClientCommand) -> CommandOutput {
+    try_execute(client, command).await.unwrap_or_else(|error| failure(command, &error))
+}
+
+fn failure(command: &ClientCommand, error: &KvError) -> CommandOutput {
+    CommandOutput::error(command.name(), &error.to_string(), error.into())
+}
+
+async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandResult {
+    let name = command.name();
+    Ok(match command {
+        ClientCommand::Get { key, at, details } => keys::get(client, key, *at, *details).await?,
+        ClientCommand::Put(key, value, expiry) => keys::put(client, key, value, *expiry).await?,
+        ClientCommand::Del(key) => {
+            let answer = client.delete(key.into()).await?;
+            keys::written(client, name, key, &answer).await
+        }
+        ClientCommand::DelRange(range) => keys::delete_range(client, range).await?,
+        ClientCommand::Cas(key, expected, new) => {
+            let answer = client.compare_and_swap(key.into(), expected.into(), new.into()).await?;
+            keys::written(client, name, key, &answer).await
+        }
+        ClientCommand::Scan { prefix, query, details } => keys::scan(client, prefix.as_ref(), query, *details).await?,
+        ClientCommand::Transaction { conditions, then, otherwise } => {
+            keys::transaction(client, conditions, then, otherwise).await?
+        }
+        ClientCommand::History(Some(key)) => revisions::key_history(client, key).await?,
+        ClientCommand::History(None) => revisions::summary(client).await?,
+        ClientCommand::LimitHistory(bytes) => revisions::limit(client, *bytes).await?,
+        ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
+        ClientCommand::Lease(command) => leases::lease(client, *command).await?,
+        ClientCommand::Verify => history::verify(client).await?,
+        ClientCommand::Prove(key) => history::prove(client, key).await?,
+        ClientCommand::Status => status(client).await,
+        ClientCommand::Members => members(client.cluster().members().await?),
+        ClientCommand::Add(id, address) => {
+            listed(name, &client.cluster().operator().add_member(*id, address).await?, true)
+        }
+        ClientCommand::AddLearner(id, at) => {
+            listed(name, &client.cluster().operator().add_learner(*id, at).await?, true)
+        }
+        ClientCommand::Promote(id) => {
+            let member = client.cluster().members().await?.members.into_iter().find(|member| member.id == *id);
+            let no_member = ClientError::Refused(Refusal::NoMember { id: *id });
+            let address = member.and_then(|member| member.address).ok_or(no_member)?;
+            listed(name, &client.cluster().operator().add_member(*id, &address).await?, true)
+        }
+        ClientCommand::Remove(id) => listed(name, &client.cluster().operator().remove_member(*id).await?, true),
+        ClientCommand::Transfer(id) => {
+            client.cluster().operator().transfer_leadership(*id).await?;
+            CommandOutput::ok(name, format!("server {id} leads"), json!({}))
+        }
+        ClientCommand::Stoppable(id) => {
+            client.cluster().operator().check_stoppable(*id).await?;
+            CommandOutput::ok(name, format!("server {id} may be stopped now"), json!({}))
+        }
+        ClientCommand::Activate(version) => {
+            client.cluster().operator().activate(*version).await?;
+            // A higher one may be active already.
+            let version = client.cluster().members().await.map_or(*version, |status| status.version.max(*version));
+            CommandOutput::ok(name, format!("version {version} is active"), json!({}))
+        }
+        ClientCommand::Snapshot => snapshot(client).await?,
+        ClientCommand::Backup(path) => backup(client, path).await?,
+        ClientCommand::Watch { .. } | ClientCommand::Lock(_) | ClientCommand::Help | ClientCommand::Exit => {
+            CommandOutput::ok(name, String::new(), json!({}))
+        }
+    })
+}
+
+impl CommandOutput {
+    /// The output for an invalid line.
+    #[must_use]
+    pub fn usage_error(line: &str, error: &UsageError) -> Self {
+        let name = line.split_whitespace().next().unwrap_or_default();
+        Self { note: Some(error.0.clone()), ..Self::error(name, &error.0, Exit::Usage) }
+    }
+
+    fn ok(name: &str, text: String, fields: Json) -> Self {
+        let json = merged(json!({"command": name, "ok": true}), fields);
+        Self { json, text, note: None, origin: None, exit: Exit::Ok }
+    }
+
+    fn error(name: &str, error: &str, exit: Exit) -> Self {
+        let json = json!({"command": name, "ok": false, "unknown": exit == Exit::Unknown, "error": error});
+        Self { json, text: String::new(), note: Some(format!("{name}: {error}")), origin: None, exit }
+    }
+
+    fn with_hint(mut self, hint: &str) -> Self {
+        self.json = merged(self.json, json!({"hint": hint}));
+        self.note = Some(self.note.map_or_else(|| format!("note: {hint}"), |note| format!("{note}\nnote: {hint}")));
+        self
+    }
+
+    fn with_origin<T>(mut self, answer: &ClientResponse<T>) -> Self {
+        self.origin = Some((answer.server, answer.index.0));
+        self
+    }
+}
+
+async fn status(client: &mut KvClient) -> CommandOutput {
+    let mut servers = client.cluster().statuses().await;
+    // The client's own list may have servers that were removed since.
+    let leaders = servers.iter().flat_map(|(_, status)| status).filter(|status| status.role == RoleName::Leader);
+    let members: BTreeSet<_> = leaders.flat_map(|leader| &leader.members).map(|member| member.id).collect();
+    servers.retain(|(id, status)| status.is_ok() || members.is_empty() || members.contains(id));
+    if let Some((_, Err(error))) = servers.first()
+        && servers.iter().all(|(_, status)| status.is_err())
+    {
+        let message = format!("no server responds: {}", unreachable(error));
+        return CommandOutput::error("status", &message, Exit::Unreachable);
+    }
+    let describe =
+        |(id, status): &(NodeId, Result<ServerStatus, ClientError>)| match status.as_ref().map_err(unreachable) {
+            Ok(status) => (status_text(status), status_json(status)),
+            Err(error) => (format!("server {id}: {error}"), json!({"server": id.0, "error": error})),
+        };
+    let (text, result): (Vec<String>, Vec<Json>) = servers.iter().map(describe).unzip();
+    let has_leader = !members.is_empty();
+    // An empty server takes over another history without a loss.
+    let with_data = servers.iter().flat_map(|(_, status)| status).filter(|status| status.last_index.0 > 0);
+    let histories: BTreeSet<_> = with_data.map(|status| status.history).filter(|history| history.is_known()).collect();
+    let is_split = histories.len() > 1;
+    let has_refusal = servers.iter().flat_map(|(_, status)| status).any(|status| !status.refused.is_empty());
+    let fields = json!({"result": result, "ok": has_leader && !is_split && !has_refusal});
+    let mut output = CommandOutput::ok("status", text.join("\n"), fields);
+    if !has_leader {
+        let leader = servers.iter().flat_map(|(_, status)| status).find_map(|status| status.leader);
+        output.note = Some(match leader {
+            Some(leader) => format!("status: the leader, server {leader}, does not respond to this client"),
+            None => "status: there is no leader. An election needs a majority of the servers".into(),
+        });
+        output.exit = Exit::Unreachable;
+    } else if is_split {
+        output.note = Some(
+            "status: the servers have different histories, so they form separate clusters: stop the servers of all \
+             but one"
+                .into(),
+        );
+        output.exit = Exit::Failed;
+    } else if has_refusal {
+        output.note = Some("status: a server refuses another one: its status gives the reason".into());
+        output.exit = Exit::Failed;
+    }
+    output
+}
+
+async fn backup(client: &mut KvClient, path: &str) -> CommandResult {
+    match client.cluster().operator().backup(Path::new(path)).await {
+        Ok(last) => {
+            let text = format!("saved all data up to block {last} in {path}");
+            Ok(CommandOutput::ok("backup", text, json!({"height": last.0})))
+        }
+        Err(BackupError::Request(ref cause)) if let Some(error) = cause.downcast_ref::<ClientError>() => {
+            Err(error.clone().into())
+        }
+        Err(error) => Ok(CommandOutput::error("backup", &format!("{path}: {error}"), Exit::Failed)),
+    }
+}
+
+/// Without a reachable leader, this shows the list of another server, and a remark.
+fn members(ServerStatus { members, id: server, leader, .. }: ServerStatus) -> CommandOutput {
+    let warning = match leader {
+        Some(leader) if leader == server => String::new(),
+        Some(leader) => format!("the leader, server {leader}, does not respond; according to server {server}:\n"),
+        None => format!("there is no leader; according to server {server}:\n"),
+    };
+    // Only the leader shows whether a learner is catching up to become a voter. Without a leader, no learner is.
+    let list = listed("members", &members, leader.is_none_or(|leader| leader == server));
+    let json = merged(list.json, json!({"by": server.0, "leader": leader.map(|leader| leader.0)}));
+    CommandOutput { json, text: warning + &list.text, ..list }
+}
+
+async fn snapshot(client: &mut KvClient) -> CommandResult {
+    let members = client.cluster().members().await?.members;
+    let mut operator = client.cluster().operator();
+    let (mut lines, mut exit) = (Vec::new(), Exit::Ok);
+    for server in members.iter().map(|member| member.id) {
+        lines.push(match operator.create_snapshot(server).await {
+            Ok(()) => format!("server {server}: snapshot started"),
+            Err(error) => {
+                exit = Exit::Failed;
+                format!("server {server}: {}", unreachable(&error))
+            }
+        });
+    }
+    let fields = json!({"result": lines, "ok": exit == Exit::Ok});
+    Ok(CommandOutput { exit, ..CommandOutput::ok("snapshot", lines.join("\n"), fields) })
+}
+
+fn listed(name: &str, members: &[MemberStatus], shows_catching_up: bool) -> CommandOutput {
+    let (mut lines, mut result) = (Vec::new(), Vec::new());
+    for member @ MemberStatus { id, role, address } in members {
+        let is_learner = *role == MemberRole::Learner && shows_catching_up;
+        let advice = if is_learner { format!("; to make it a voter: promote {id}") } else { String::new() };
+        lines.push(format!("{}, {role}{advice}", member_address(member)));
+        result.push(json!({"server": id.0, "address": address, "standing": role.to_string()}));
+    }
+    CommandOutput::ok(name, lines.join("\n"), json!({"result": result}))
+}
+
+pub(crate) fn member_address(member: &MemberStatus) -> String {
+    format!("server {}: {}", member.id, member.address.as_deref().unwrap_or("address unknown"))
+}
+
+/// Why a server did not send its status.
+#[must_use]
+pub fn unreachable(error: &ClientError) -> String {
+    match error {
+        ClientError::Unreachable { reason } => reason.clone(),
+        ClientError::Rejected { refusal, .. } => refusal.to_string(),
+        error => error.to_string(),
+    }
+}
+
+/// The status of a server, in one or more lines.
+#[must_use]
+pub fn status_text(status: &ServerStatus) -> String {
+    let leader = match status.leader {
+        Some(leader) if leader == status.id => String::new(),
+        Some(leader) => format!(", leader {leader}"),
+        None => ", no leader".into(),
+    };
+    let head = status.head.map_or_else(|| "none".into(), |head| format!("{head:.16}"));
+    let ServerStatus { id, role, term, last_index, persisted_index, commit_index, last_applied, .. } = status;
+    let mut text = format!(
+        "server {id}: {role} in term {term}{leader}, last block {last_index}, durable {persisted_index}, \
+         committed {commit_index}, applied {last_applied}, hash {head}"
+    );
+    for (id, match_index) in &status.followers {
+        text.push_str(&match match_index {
+            Some(last) => {
+                format!("\n  follower {id}: last block {last}, {} behind", last_index.0.saturating_sub(last.0))
+            }
+            None => format!("\n  follower {id}: no response"),
+        });
+    }
+    let (progress, upgrade) =
+        (status.snapshot_progress.map(|it| it.to_string()), status.upgrade.as_ref().map(ToString::to_string));
+    for remark in status.remarks.iter().chain(&progress).chain(&upgrade) {
+        text.push_str(&format!("\n  {remark}"));
+    }
+    for (id, mismatch) in &status.refused {
+        text.push_str(&format!("\n  server {id} is refused: {mismatch}"));
+    }
+    for id in lost_disks(status) {
+        text.push_str(&format!("\n  server {id} has lost its disk: remove it, then add it again"));
+    }
+    if !status.has_free_space {
+        text.push_str("\n  the disk is full, or too few others have space: delete data or free space, so that the server accepts writes again");
+    }
+    if let Some(fault) = &status.fault {
+        text.push_str(&format!("\n  halted: {fault}"));
+    }
+    text
+}
+
+/// A leader reports all lost disks, any other server only its own.
+pub(crate) fn lost_disks(status: &ServerStatus) -> impl Iterator<Item = NodeId> {
+    status.members.iter().filter(|member| member.role == MemberRole::Replaced).map(|member| member.id)
+}
+
+pub(crate) fn status_json(status: &ServerStatus) -> Json {
+    let follower = |(id, match_index): &(NodeId, Option<LogIndex>)| json!({"server": id.0, "responded": match_index.is_some(), "match": match_index.map(|index| index.0)});
+    let refused =
+        |(id, mismatch): &(NodeId, raft_core::Mismatch)| json!({"server": id.0, "reason": mismatch.to_string()});
+    let upgrade = |PendingUpgrade { version, blocked_by }: &PendingUpgrade| json!({"version": version, "blocked_by": blocked_by.iter().map(|id| id.0).collect::<Vec<u32>>()});
+    json!({
+        "server": status.id.0,
+        "role": status.role.to_string(),
+        "term": status.term.0,
+        "leader": status.leader.map(|leader| leader.0),
+        "last": status.last_index.0,
+        "durable": status.persisted_index.0,
+        "commit": status.commit_index.0,
+        "applied": status.last_applied.0,
+        "head": hash(status.head),
+        "followers": status.followers.iter().map(follower).collect::<Vec<Json>>(),
+        "remarks": status.remarks,
+        "history": status.history.is_known().then(|| status.history.to_string()),
+        "refused": status.refused.iter().map(refused).collect::<Vec<Json>>(),
+        "snapshot_progress": status.snapshot_progress.map(|progress| progress.to_string()),
+        "version": status.version,
+        "upgrade": status.upgrade.as_ref().map(upgrade),
+        "disk_full": !status.has_free_space,
+        "disks_lost": lost_disks(status).map(|id| id.0).collect::<Vec<u32>>(),
+        "fault": status.fault.as_ref().map(ToString::to_string),
+    })
+}
+
+fn hash(digest: Option<Digest>) -> Json {
+    json!(digest.map(|digest| digest.to_string()))
+}
+
+/// Adds the fields of a JSON object to another one.
+pub(crate) fn merged(mut object: Json, fields: Json) -> Json {
+    if let (Json::Object(object), Json::Object(fields)) = (&mut object, fields) {
+        object.extend(fields);
+    }
+    object
+}

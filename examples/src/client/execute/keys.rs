@@ -1,0 +1,223 @@
+//! The commands that read and write keys.
+
+use raft_kv::literal::Literal;
+use raft_kv::{
+    Condition, Expiry, KeyRange, Lifetime, OperationOutcome, Pair, QueryReply, RangeQuery, Record, RecordMeta,
+    SingleOperation, SingleOutcome, StoreError, Value,
+};
+use raft_net_kv::{KvClient, KvError, ScanPage, TransactionOutcome};
+use raft_net_tcp::ClientResponse;
+use serde_json::{Value as Json, json};
+
+use super::{CommandOutput, CommandResult, Exit, MISSING, hash, merged};
+use crate::common::block_text::{self, date_text, key_text, literal};
+
+pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, details: bool) -> CommandResult {
+    let found = |value: Option<&Value>| {
+        CommandOutput::ok("get", value_text(value), json!({"found": value.is_some(), "result": value_text(value)}))
+    };
+    let output = if at.is_none() && !details {
+        let answer = client.get(key.key().into()).await?;
+        found(answer.value.as_ref()).with_origin(&answer)
+    } else {
+        let answer = client.range(RangeQuery { revision: at, ..RangeQuery::new(KeyRange::key(&key.key())) }).await?;
+        let record = answer.value.records.first();
+        let mut output = found(record.map(|record| &record.value)).with_origin(&answer);
+        output.json = merged(output.json, json!({"revision": at.unwrap_or(answer.value.revision)}));
+        if let Some(Record { meta, .. }) = record {
+            output.json = merged(output.json, meta_json(meta));
+            output.text.extend(details.then(|| meta_text(meta)));
+        }
+        output
+    };
+    Ok(if output.text == MISSING { with_hint(client, key, output).await } else { output })
+}
+
+pub(super) async fn put(client: &mut KvClient, key: &Literal, value: &Literal, expiry: Expiry) -> CommandResult {
+    // This operation also works before version 2 is active.
+    if expiry == Expiry::Never {
+        let answer = client.put(key.into(), value.into()).await?;
+        return Ok(written(client, "put", key, &answer).await);
+    }
+    let answer = client.put_with(key.into(), value.into(), expiry).await?;
+    Ok(acknowledged("put", "success", &answer, json!({"revision": answer.value})))
+}
+
+pub(super) async fn delete_range(client: &mut KvClient, keys: &KeyRange) -> CommandResult {
+    let answer = client.delete_range(keys.clone()).await?;
+    Ok(acknowledged("del", &deleted_text(answer.value), &answer, json!({"count": answer.value})))
+}
+
+pub(super) async fn written(
+    client: &mut KvClient,
+    name: &str,
+    key: &Literal,
+    answer: &ClientResponse<OperationOutcome>,
+) -> CommandOutput {
+    let output = match &answer.value {
+        OperationOutcome::NotSwapped { actual } => {
+            let error = format!("the value was not changed: it is {}", value_text(actual.as_ref()));
+            CommandOutput::error(name, &error, Exit::Failed).with_origin(answer)
+        }
+        OperationOutcome::Deleted { existed: false } => acknowledged(name, MISSING, answer, json!({})),
+        _ => acknowledged(name, "success", answer, json!({})),
+    };
+    let is_missing = matches!(
+        answer.value,
+        OperationOutcome::Deleted { existed: false } | OperationOutcome::NotSwapped { actual: None }
+    );
+    if is_missing { with_hint(client, key, output).await } else { output }
+}
+
+pub(super) fn acknowledged<T>(name: &str, result: &str, answer: &ClientResponse<T>, fields: Json) -> CommandOutput {
+    let common = json!({"result": result, "height": answer.index.0, "hash": hash(answer.hash)});
+    CommandOutput::ok(name, result.into(), merged(common, fields)).with_origin(answer)
+}
+
+pub(super) async fn scan(
+    client: &mut KvClient,
+    prefix: Option<&Literal>,
+    query: &RangeQuery,
+    details: bool,
+) -> CommandResult {
+    let keys = prefix.map_or(KeyRange::ALL, |prefix| KeyRange::prefix(&prefix.key()));
+    let has_options = details || *query != RangeQuery { limit: query.limit, ..RangeQuery::new(keys) };
+    let (output, is_empty) = match client.range(query.clone()).await {
+        Ok(answer) if query.counts_all => {
+            let fields =
+                json!({"result": answer.value.count, "revision": query.revision.unwrap_or(answer.value.revision)});
+            (
+                CommandOutput::ok("scan", answer.value.count.to_string(), fields).with_origin(&answer),
+                answer.value.count == 0,
+            )
+        }
+        Ok(answer) => {
+            let pair = |Record { key, value, meta }: &Record| {
+                (Pair { key: key.clone(), value: value.clone() }, details.then_some(*meta))
+            };
+            let mut output = listed(answer.value.records.iter().map(pair), answer.value.more).with_origin(&answer);
+            if has_options {
+                output.json = merged(output.json, json!({"revision": query.revision.unwrap_or(answer.value.revision)}));
+            }
+            (output, answer.value.records.is_empty())
+        }
+        Err(KvError::Store(StoreError::NoRevisions | StoreError::Compacted { .. })) if !has_options => {
+            return scan_without_revision(client, prefix, query.limit).await;
+        }
+        Err(error) => return Err(error),
+    };
+    let Some(twin) = prefix.filter(|_| is_empty).and_then(twin) else { return Ok(output) };
+    let has_twins = client.scan(Some(twin.key().into()), None, 1).await.is_ok_and(|page| !page.value.pairs.is_empty());
+    Ok(if has_twins { output.with_hint(&format!("there are keys that begin with {twin}: {TWINS}")) } else { output })
+}
+
+/// Each page has the newest data. This works before version 2 is active, and if the history is too short for a scan.
+async fn scan_without_revision(client: &mut KvClient, prefix: Option<&Literal>, limit: u64) -> CommandResult {
+    let (prefix, limit) = (prefix.map(|prefix| prefix.key().into()), u32::try_from(limit).unwrap_or(u32::MAX));
+    let mut answer = client.scan(prefix.clone(), None, limit).await?;
+    // A reply contains about 1 MiB at most.
+    while let Some(last) = answer.value.pairs.last().filter(|_| answer.value.more)
+        && let left @ 1.. = limit.saturating_sub(u32::try_from(answer.value.pairs.len()).unwrap_or(u32::MAX))
+    {
+        let page = client.scan(prefix.clone(), Some(last.key.canonical.clone()), left).await?;
+        answer.value.pairs.extend(page.value.pairs);
+        answer.value.more = page.value.more;
+    }
+    let ScanPage { pairs, more } = &answer.value;
+    Ok(listed(pairs.iter().map(|pair| (pair.clone(), None)), *more).with_origin(&answer))
+}
+
+fn listed(pairs: impl Iterator<Item = (Pair, Option<RecordMeta>)>, more: bool) -> CommandOutput {
+    let (mut lines, mut result) = (Vec::new(), Vec::<Json>::new());
+    for (pair, meta) in pairs {
+        lines.push(block_text::pair(&pair) + &meta.as_ref().map(meta_text).unwrap_or_default());
+        let fields = [key_text(&pair.key), literal(&pair.value.0)].map(Json::from);
+        result.push(fields.into_iter().chain(meta.as_ref().map(meta_json)).collect());
+    }
+    let note = match (more, lines.len()) {
+        (true, n) => Some(format!("scan: there are more keys than the limit of {n}. To list all, give no limit")),
+        (false, 0) => Some("scan: no keys found".into()),
+        (false, _) => None,
+    };
+    CommandOutput { note, ..CommandOutput::ok("scan", lines.join("\n"), json!({"result": result, "more": more})) }
+}
+
+/// Like `cas`, it fails if its conditions prevent it from doing anything.
+pub(super) async fn transaction(
+    client: &mut KvClient,
+    conditions: &[Condition],
+    then: &[SingleOperation],
+    otherwise: &[SingleOperation],
+) -> CommandResult {
+    let answer = client.transaction(conditions.into(), then.into(), otherwise.into()).await?;
+    let TransactionOutcome { holds, outcomes, revision } = &answer.value;
+    if !holds && otherwise.is_empty() {
+        let error = "nothing was changed: a condition does not hold";
+        return Ok(CommandOutput::error("txn", error, Exit::Failed).with_origin(&answer));
+    }
+    let (branch, results) =
+        (if *holds { "then" } else { "else" }, outcomes.iter().map(outcome_text).collect::<Vec<_>>());
+    let heading = if conditions.is_empty() { String::new() } else { format!("{branch}:\n") };
+    let fields = json!({"branch": branch, "result": results, "revision": revision});
+    Ok(acknowledged("txn", &(heading + &results.join("\n")), &answer, fields))
+}
+
+fn outcome_text(outcome: &SingleOutcome) -> String {
+    match outcome {
+        OperationOutcome::Read { reply: QueryReply::Value { value }, .. } => value_text(value.as_ref()),
+        OperationOutcome::Read { reply: QueryReply::Malformed { what }, .. } => format!("not read: {what}"),
+        OperationOutcome::Deleted { existed: false } => MISSING.into(),
+        OperationOutcome::DeletedRange { count, .. } => deleted_text(*count),
+        _ => "success".into(),
+    }
+}
+
+/// `key` is missing. The user may mean its twin.
+pub(super) async fn with_hint(client: &mut KvClient, key: &Literal, output: CommandOutput) -> CommandOutput {
+    match hint(client, key).await {
+        Some(hint) => output.with_hint(&hint),
+        None => output,
+    }
+}
+
+pub(super) async fn hint(client: &mut KvClient, key: &Literal) -> Option<String> {
+    let twin = twin(key)?;
+    client.last_write(twin.key().into()).await.ok()?.value.map(|_| format!("the key {twin} exists: {TWINS}"))
+}
+
+/// The bytes with the text of a string, and the reverse.
+fn twin(key: &Literal) -> Option<Literal> {
+    match key {
+        Literal::Str(text) => Some(Literal::Bytes(text.as_bytes().into())),
+        Literal::Bytes(bytes) => String::from_utf8(bytes.clone()).ok().map(Literal::Str),
+        _ => None,
+    }
+}
+
+const TWINS: &str = "a string and bytes are different keys. Redis and etcd clients use bytes";
+
+fn value_text(value: Option<&Value>) -> String {
+    value.map_or_else(|| MISSING.into(), |value| literal(&value.0))
+}
+
+fn deleted_text(count: u64) -> String {
+    format!("deleted {count} {}", if count == 1 { "key" } else { "keys" })
+}
+
+fn meta_text(RecordMeta { create_revision, mod_revision, version, lifetime }: &RecordMeta) -> String {
+    let lifetime = match lifetime {
+        Lifetime::Permanent => String::new(),
+        Lifetime::Lease(id) => format!(", lease {id}"),
+        Lifetime::Until { unix, .. } => format!(", expires {}", date_text(*unix)),
+    };
+    format!("  (created {create_revision}, modified {mod_revision}, version {version}{lifetime})")
+}
+
+pub(super) fn meta_json(RecordMeta { create_revision, mod_revision, version, lifetime }: &RecordMeta) -> Json {
+    let lifetime = match lifetime {
+        Lifetime::Permanent => json!({}),
+        Lifetime::Lease(id) => json!({"lease": id.to_string()}),
+        Lifetime::Until { unix, .. } => json!({"expires": date_text(*unix)}),
+    };
+    merged(json!({"created": create_revision, "modified": mod_revision, "version": version}), lifetime)
+}

@@ -1,0 +1,165 @@
+//! `lock <name> -- <command>`: runs a program while this client holds a lock.
+//!
+//! ```text
+//!   renewal sent                              SIGTERM      SIGKILL   earliest expiry
+//!   ├──────────────────────────────────────────────┼────────────┼──┤
+//!   0                                           75 %         95 %  100 % of the ttl
+//! ```
+//!
+//! Each renewal begins this time again. The program has a process group of its own, so that the signals also reach its children.
+
+use std::io::{self, IsTerminal as _};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::pin::pin;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use raft_net_kv::{KvClient, KvError, Lock};
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::json;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout_at};
+
+use super::{CommandOutput, CommandResult, CommandSource, Exit};
+use crate::client::command::LockCommand;
+use crate::client::watchdog::Watchdog;
+use crate::common::block_text::key_text;
+use crate::common::signals::{self, Signals};
+use crate::common::terminal::print_error;
+
+struct Program {
+    group: Pid,
+    watchdog: Watchdog,
+    /// The last signal that was passed on to it.
+    forwarded: Option<Signal>,
+}
+
+pub(super) async fn run(client: &mut KvClient, command: &LockCommand, source: CommandSource) -> CommandResult {
+    if let Some(holder) = client.leader(&command.name).await? {
+        print_error(&format!("lock: waiting for the holder, whose key is {}", key_text(&holder.key)));
+    }
+    let lease = client.keep_lease(command.ttl).await?;
+    let (id, mut signals) = (lease.id(), Signals::catch());
+    let acquired = tokio::select! {
+        lock = client.lock(&command.name, lease) => Ok(lock?),
+        signal = signals.next() => Err(signal),
+    };
+    let (output, signal) = match acquired {
+        Ok(lock) => run_locked(client, lock, command, source, signals).await,
+        Err(signal) => {
+            drop(signals);
+            // Otherwise later contenders wait until the lease expires.
+            drop(client.revoke_lease(id).await);
+            let exit = Exit::Program(signals::exit_code(signal.as_raw()));
+            (CommandOutput::error("lock", "interrupted: the command was not started", exit), Some(signal))
+        }
+    };
+    match (signal, source) {
+        (Some(signal), CommandSource::Script) => signals::exit(signal),
+        (Some(signal), CommandSource::Prompt) if signal == Signal::TERM => signals::exit(signal),
+        _ => Ok(output),
+    }
+}
+
+/// Also returns the signal that this process has received, if any.
+async fn run_locked(
+    client: &mut KvClient,
+    lock: Lock,
+    command: &LockCommand,
+    source: CommandSource,
+    signals: Signals,
+) -> (CommandOutput, Option<Signal>) {
+    let (mut output, signal) = match Program::start(command, &lock, source) {
+        Ok((mut program, child)) => match program.supervise(child, &lock, command.ttl / 5, signals).await {
+            Ok(status) => (finished(status, lock.token()), program.forwarded),
+            Err(error) => {
+                let message = format!("the command was stopped: {error}");
+                return (CommandOutput::error("lock", &message, Exit::Unknown), program.forwarded);
+            }
+        },
+        Err(error) => {
+            let message = format!("cannot start {}: {error}", command.program);
+            (CommandOutput::error("lock", &message, Exit::Program(NOT_STARTED)), None)
+        }
+    };
+    if let Err(error) = client.unlock(lock).await {
+        output.note.get_or_insert(format!("lock: it could not be released, and ends with its lease: {error}"));
+    }
+    (output, signal)
+}
+
+impl Program {
+    fn start(command: &LockCommand, lock: &Lock, source: CommandSource) -> io::Result<(Self, Child)> {
+        let mut watchdog = Watchdog::start()?;
+        // The input may have further commands. A read from the terminal would suspend a process outside of its group.
+        let has_input = source == CommandSource::Arguments && !io::stdin().is_terminal();
+        let child = Command::new(&command.program)
+            .args(&command.arguments)
+            .env("RAFT_LOCK_TOKEN", lock.token().to_string())
+            .env("RAFT_LOCK_KEY", key_text(lock.key()))
+            .stdin(if has_input { Stdio::inherit() } else { Stdio::null() })
+            .process_group(0)
+            .spawn()?;
+        let group = Pid::from_child(&child);
+        watchdog.kill_at(group, lock.lease().valid_until());
+        Ok((Self { group, watchdog, forwarded: None }, child))
+    }
+
+    /// Waits until the program ends. It gets SIGTERM if the lease has less time than `grace`.
+    async fn supervise(
+        &mut self,
+        mut child: Child,
+        lock: &Lock,
+        grace: Duration,
+        mut signals: Signals,
+    ) -> Result<Option<ExitStatus>, KvError> {
+        let (mut ended, mut lost) = (spawn_blocking(move || child.wait().ok()), pin!(lock.lost()));
+        let error = loop {
+            let deadline = lock.lease().valid_until();
+            self.watchdog.kill_at(self.group, deadline);
+            if deadline.saturating_duration_since(Instant::now()) <= grace {
+                self.signal(Signal::TERM);
+                drop(timeout_at(deadline.into(), &mut ended).await);
+                break KvError::LeaseLost(lock.lease().id());
+            }
+            tokio::select! {
+                biased;
+                error = &mut lost => break error,
+                status = &mut ended => {
+                    if Instant::now() < deadline {
+                        // Its children must not outlive the lock.
+                        self.signal(Signal::KILL);
+                        return Ok(status.ok().flatten());
+                    }
+                    // This process was suspended, and the watchdog has killed the program.
+                    break KvError::LeaseLost(lock.lease().id());
+                }
+                signal = signals.next() => {
+                    self.signal(signal);
+                    self.forwarded = Some(signal);
+                }
+                () = sleep(CHECK_INTERVAL) => {}
+            }
+        };
+        self.signal(Signal::KILL);
+        Err(error)
+    }
+
+    fn signal(&self, signal: Signal) {
+        // The group may have ended, or may be suspended.
+        let _ = kill_process_group(self.group, signal).and_then(|()| kill_process_group(self.group, Signal::CONT));
+    }
+}
+
+fn finished(status: Option<ExitStatus>, token: u64) -> CommandOutput {
+    let code_of =
+        |status: ExitStatus| status.signal().map(signals::exit_code).or_else(|| status.code()?.try_into().ok());
+    let code = status.and_then(code_of).unwrap_or(u8::MAX);
+    let output = CommandOutput::ok("lock", String::new(), json!({"ok": code == 0, "token": token, "status": code}));
+    CommandOutput { exit: if code == 0 { Exit::Ok } else { Exit::Program(code) }, ..output }
+}
+
+/// As in a shell.
+const NOT_STARTED: u8 = 127;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,0 +1,117 @@
+//! `watch`, `history` and `compact`.
+
+use raft_kv::literal::Literal;
+use raft_kv::{EventDetail, KeyEvent, KeyRange, StoreError, StoreStatus};
+use raft_net_kv::{KeyHistory, KvClient, KvError, Watch};
+use rustix::process::Signal;
+use serde_json::{Value as Json, json};
+
+use super::keys::{acknowledged, hint, meta_json, with_hint};
+use super::{CommandOutput, CommandResult, CommandSource, Console, merged};
+use crate::common::block_text::{key_text, literal};
+use crate::common::signals::{self, Signals};
+use crate::common::terminal::{print_error, print_line};
+
+/// Prints each change at once. Ctrl-C ends only this command at a prompt, and otherwise the program.
+pub(super) async fn watch(
+    client: &mut KvClient,
+    (key, keys): (Option<&Literal>, &KeyRange),
+    from: Option<u64>,
+    limit: u64,
+    console: Console,
+) -> CommandResult {
+    let mut watch = client.watch(keys.clone(), from, EventDetail::Values).await?;
+    if let Some(key) = key.filter(|_| keys.single().is_some())
+        && let Some(hint) = hint(client, key).await
+    {
+        print_error(&format!("watch: {hint}"));
+    }
+    let signals = (console.source == CommandSource::Prompt).then(Signals::catch);
+    print_error(&format!("watch: from revision {}; Ctrl-C ends it", watch.next_revision()));
+    let printing = print_events(&mut watch, limit, console.is_json);
+    let next = match signals {
+        None => Some(printing.await?),
+        Some(mut signals) => tokio::select! {
+            next = printing => Some(next?),
+            signal = signals.next() => if signal == Signal::INT { None } else { signals::exit(signal) },
+        },
+    };
+    let next = next.unwrap_or(watch.next_revision());
+    let note = Some(format!("watch: to continue without a gap, use --from {next}"));
+    Ok(CommandOutput { note, ..CommandOutput::ok("watch", String::new(), json!({"next": next})) })
+}
+
+/// Ends with the revision that reaches the limit, or when nobody reads the output. Returns the next revision.
+async fn print_events(watch: &mut Watch, mut limit: u64, is_json: bool) -> Result<u64, KvError> {
+    loop {
+        let events = match watch.next().await {
+            Ok(events) => events,
+            Err(error @ KvError::WatchBehind { .. }) => return Err(error),
+            Err(error) => {
+                print_error(&format!("watch: to continue without a gap, use --from {}", watch.next_revision()));
+                return Err(error);
+            }
+        };
+        for revision in events.chunk_by(|one, next| one.revision == next.revision) {
+            let line = |event| match is_json {
+                true => merged(json!({"command": "watch", "ok": true}), event_json(event)).to_string(),
+                false => event_text(event),
+            };
+            let is_printed = print_line(&revision.iter().map(line).collect::<Vec<_>>().join("\n"));
+            limit = limit.saturating_sub(revision.len() as u64);
+            if let Some(last) = revision.last().filter(|_| limit == 0 || !is_printed) {
+                return Ok(last.revision.saturating_add(is_printed.into()));
+            }
+        }
+    }
+}
+
+pub(super) async fn key_history(client: &mut KvClient, key: &Literal) -> CommandResult {
+    let KeyHistory { events, complete_since } = client.history(&key.key()).await?;
+    let text = events.iter().map(event_text).collect::<Vec<_>>().join("\n");
+    let fields = json!({"result": events.iter().map(event_json).collect::<Vec<_>>(), "complete_since": complete_since});
+    let note = match (complete_since, events.is_empty()) {
+        (2.., _) => Some(format!("history: the changes before revision {complete_since} have been compacted")),
+        (_, true) => Some("history: this key has never existed".into()),
+        (_, false) => None,
+    };
+    let output = CommandOutput { note, ..CommandOutput::ok("history", text, fields) };
+    Ok(if events.is_empty() { with_hint(client, key, output).await } else { output })
+}
+
+pub(super) async fn summary(client: &mut KvClient) -> CommandResult {
+    let answer = client.store_status().await?;
+    let StoreStatus { revision, compact_revision, history_bytes, history_bytes_max, .. } = answer.value;
+    let oldest = compact_revision.max(1);
+    let text = format!("revisions {oldest} to {revision}, in {history_bytes} of at most {history_bytes_max} bytes");
+    let fields = json!({"revision": revision, "oldest": oldest, "bytes": history_bytes, "limit": history_bytes_max});
+    Ok(CommandOutput::ok("history", text, fields).with_origin(&answer))
+}
+
+pub(super) async fn limit(client: &mut KvClient, bytes: u64) -> CommandResult {
+    Ok(acknowledged("history", "success", &client.limit_history(bytes).await?, json!({})))
+}
+
+pub(super) async fn compact(client: &mut KvClient, revision: u64) -> CommandResult {
+    match client.compact(revision).await {
+        Err(KvError::Store(StoreError::Compacted { .. })) => {
+            let result = "already compacted";
+            Ok(CommandOutput::ok("compact", result.into(), json!({"result": result})))
+        }
+        answer => Ok(acknowledged("compact", "success", &answer?, json!({}))),
+    }
+}
+
+fn event_text(KeyEvent { revision, key, new, .. }: &KeyEvent) -> String {
+    match new {
+        Some(record) => format!("revision {revision}: put {} {}", key_text(key), literal(&record.value.0)),
+        None => format!("revision {revision}: del {}", key_text(key)),
+    }
+}
+
+fn event_json(KeyEvent { revision, key, new, .. }: &KeyEvent) -> Json {
+    let common =
+        json!({"revision": revision, "event": if new.is_some() { "put" } else { "del" }, "key": key_text(key)});
+    let record = new.as_ref().map(|record| merged(json!({"value": literal(&record.value.0)}), meta_json(&record.meta)));
+    merged(common, record.unwrap_or_default())
+}

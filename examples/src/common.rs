@@ -1,0 +1,8 @@
+//! Code that several programs use.
+
+pub mod block_text;
+pub(crate) mod http_server;
+pub mod options;
+pub mod settings;
+pub(crate) mod signals;
+pub mod terminal;

@@ -1,0 +1,95 @@
+//! The text form of blocks, requests and keys.
+
+use raft_core::{Commands, Configuration, Digest, Entry, LogIndex, StateDigest};
+use raft_kv::literal::Literal;
+use raft_kv::{GENESIS_KIND, Genesis, Key, KvCommand, Pair};
+
+mod operations;
+
+pub(crate) use operations::{canonical_text, date_text, operation_text, query_text};
+
+/// A block as text.
+#[must_use]
+pub fn block(entry: &Entry, prev: Option<Digest>, hash: Option<Digest>, commit_index: LogIndex) -> String {
+    let state = if entry.index <= commit_index { "committed" } else { "not committed" };
+    let content = content(entry.payload.kind(), entry.payload.bytes());
+    let [prev, hash] = [prev, hash].map(|digest| digest.map_or_else(|| "none".into(), |digest| digest.to_string()));
+    format!("block {} term {} {state}{content}\n  prev {prev}\n  hash {hash}", entry.index, entry.term)
+}
+
+/// The content of a block of this [kind](raft_core::Payload::kind). A line break precedes each line.
+pub(crate) fn content(kind: u8, payload: &[u8]) -> String {
+    fn shown(decoded: Option<impl ToString>) -> String {
+        decoded.map_or_else(|| "unreadable".into(), |decoded| decoded.to_string())
+    }
+    let digest = |StateDigest { index, state }| format!("{state} after block {index}");
+    match kind {
+        // A leader begins its term with an empty block (§8).
+        0 => "\n  (no requests: first block of a new leader)".into(),
+        1 => Commands::of(payload).map(|command| format!("\n  {}", request(command))).collect(),
+        2 => format!("\n  (no requests: members {})", shown(Configuration::from_bytes(payload))),
+        3 => format!("\n  (no requests: state digest {})", shown(StateDigest::from_bytes(payload).map(digest))),
+        GENESIS_KIND => format!("\n  {}", shown(Genesis::from_bytes(payload))),
+        _ => format!("\n  ({} bytes of unknown kind {kind})", payload.len()),
+    }
+}
+
+/// A client request: `(client, number) operation`. A request without a session is `(server) operation`.
+#[must_use]
+pub fn request(command: &[u8]) -> String {
+    match KvCommand::decode(command) {
+        Ok(KvCommand::OpenSession { client, .. }) => format!("({client}, 0) open a session"),
+        Ok(KvCommand::Write { request, operation, .. }) => {
+            format!("({}, {}) {}", request.client, request.number, operation_text(&operation))
+        }
+        Ok(KvCommand::Direct { operation }) => format!("(server) {}", operation_text(&operation)),
+        Err(error) => format!("(unreadable request: {error})"),
+    }
+}
+
+/// A key and its value.
+#[must_use]
+pub fn pair(pair: &Pair) -> String {
+    format!("{}: {}", key_text(&pair.key), literal(&pair.value.0))
+}
+
+pub(crate) fn key_text(key: &Key) -> String {
+    literal(key.literal_or_canonical())
+}
+
+/// The Python literal that the bytes encode.
+#[must_use]
+pub fn literal(bytes: &[u8]) -> String {
+    Literal::decode(bytes)
+        .map_or_else(|error| format!("<{} bytes: {error}>", bytes.len()), |literal| literal.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Batch, Payload, Term};
+    use raft_kv::{Operation, Value};
+    use raft_typed::session::OperationId;
+
+    use super::*;
+
+    #[test]
+    fn a_block_shows_its_requests_and_whether_it_is_committed() {
+        let literal = |text| Literal::parse(text).unwrap();
+        let operation = Operation::Put { key: Key::from(&literal("'a'")), value: Value::from(&literal("[1, None]")) };
+        let request = OperationId { client: 7, session: 1, number: 2 };
+        let mut batch = Batch::default();
+        batch.push(&KvCommand::Write { request, acknowledged: 1, operation }.encode());
+        batch.push(b"garbage");
+        let direct = KvCommand::Direct { operation: Operation::Delete { key: Key::from(&literal("1")) } };
+        assert_eq!(super::request(&direct.encode()), "(server) del 1");
+        let entry = Entry { index: LogIndex(3), term: Term(2), payload: Payload::Command(batch.into_payload()) };
+        let text = block(&entry, Some(Digest([1; 32])), Some(Digest([2; 32])), LogIndex(2));
+        let lines: Vec<&str> = text.lines().collect();
+        assert_eq!(lines[0], "block 3 term 2 not committed");
+        assert_eq!(lines[1], "  (7, 2) put 'a' [1, None]");
+        assert!(lines[2].starts_with("  (unreadable request: "));
+        assert_eq!(lines[3], format!("  prev {}", "01".repeat(32)));
+        assert_eq!(lines[4], format!("  hash {}", "02".repeat(32)));
+        assert!(block(&entry, None, None, LogIndex(3)).starts_with("block 3 term 2 committed"));
+    }
+}

@@ -1,0 +1,175 @@
+//! Operations as text: in the syntax of `client`, as far as it has them.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use humantime::format_duration;
+use raft_kv::literal::Literal;
+use raft_kv::{Comparison, Condition, Edit, Expiry, Field, KeyRange, Operation, Query, SingleOperation, SingleQuery};
+
+use super::{key_text, literal};
+
+pub(crate) fn operation_text(operation: &Operation) -> String {
+    match operation {
+        Operation::Put { key, value } => format!("put {} {}", key_text(key), literal(&value.0)),
+        Operation::Delete { key } => format!("del {}", key_text(key)),
+        Operation::CompareAndSwap { key, expected, new } => {
+            format!("cas {} {} {}", key_text(key), literal(&expected.0), literal(&new.0))
+        }
+        Operation::Transaction { operations } => format!("transaction: {}", sequence_text(operations, NESTING_MAX)),
+        Operation::Add { key, amount } => format!("add {} {amount}", key_text(key)),
+        Operation::Read { query, .. } => query_text(query),
+        Operation::PutIf { key, value, exists } => {
+            let condition = if *exists { "exists" } else { "does not exist" };
+            format!("put {} {} if the key {condition}", key_text(key), literal(&value.0))
+        }
+        Operation::If { conditions, .. } if conditions.is_empty() => "if True".into(),
+        Operation::If { conditions, .. } => {
+            format!("if {}", conditions.iter().map(condition_text).collect::<Vec<_>>().join(" and "))
+        }
+        Operation::Write { key, value, expiry } => {
+            let value = value.as_ref().map_or_else(|| "<its value>".into(), |value| literal(&value.0));
+            format!("put {} {value} {}", key_text(key), expiry_text(*expiry)).trim_end().into()
+        }
+        Operation::Edit { key, edit: Edit::Append(bytes) } => format!("append {} {}", key_text(key), bytes_text(bytes)),
+        Operation::Edit { key, edit: Edit::Overwrite { offset, bytes } } => {
+            format!("overwrite {} from byte {offset} with {}", key_text(key), bytes_text(bytes))
+        }
+        Operation::Edit { key, edit: Edit::AddFloat(amount) } => {
+            format!("add {} {}", key_text(key), amount.escape_ascii())
+        }
+        Operation::Copy { key, source } => format!("copy {} to {}", canonical_text(source), key_text(key)),
+        Operation::DeleteRange { keys, .. } => format!("del {}", range_text(keys)),
+        Operation::GrantLease { id: None, ttl } => format!("lease grant {}", format_duration(*ttl)),
+        Operation::GrantLease { id: Some(id), ttl } => format!("lease grant {} with id {id}", format_duration(*ttl)),
+        Operation::RenewLease { id } => format!("lease renew {id}"),
+        Operation::RevokeLease { id } => format!("lease revoke {id}"),
+        Operation::Compact { revision } => format!("compact {revision}"),
+        Operation::LimitHistory { bytes } => format!("limit the history to {bytes} bytes"),
+    }
+}
+
+/// The branches of an `If` follow it in the list. Beyond `levels` of them, they are shown without brackets.
+fn sequence_text(mut operations: &[SingleOperation], levels: u32) -> String {
+    let mut texts = Vec::new();
+    while let Some(operation) = operations.split_off_first() {
+        let mut text = operation_text(&operation.clone().into());
+        if let (Operation::If { then, otherwise, .. }, Some(levels)) = (operation, levels.checked_sub(1)) {
+            for (word, count) in [("then", *then), ("else", *otherwise)] {
+                let count = usize::try_from(count).unwrap_or(usize::MAX).min(operations.len());
+                if let Some(branch @ [_, ..]) = operations.split_off(..count) {
+                    text += &format!(" {word} ({})", sequence_text(branch, levels));
+                }
+            }
+        }
+        texts.push(text);
+    }
+    texts.join("; ")
+}
+
+/// A query in a transaction.
+pub(crate) fn query_text(query: &SingleQuery) -> String {
+    match query {
+        Query::Get { key } => format!("get {}", canonical_text(key)),
+        Query::Written { key } => format!("last write of {}", canonical_text(key)),
+        Query::Scan { .. } => "scan".into(),
+        Query::Size | Query::Several { .. } => "size".into(),
+        Query::Range(range) => {
+            let at = range.revision.map(|revision| format!(" --at {revision}")).unwrap_or_default();
+            format!("get {}{at}", range_text(&range.keys))
+        }
+        Query::Events { keys, from, .. } => format!("changes of {} from revision {from}", range_text(keys)),
+        Query::Lease { id, .. } => format!("lease show {id}"),
+        Query::Leases { .. } => "lease list".into(),
+        Query::Status => "get the revision".into(),
+    }
+}
+
+fn condition_text(Condition { keys, comparison, field, .. }: &Condition) -> String {
+    let (name, constant) = match (field, comparison) {
+        (Field::Version(0), Comparison::Equal) => return format!("missing {}", range_text(keys)),
+        (Field::Version(0), Comparison::NotEqual) => return format!("exists {}", range_text(keys)),
+        (Field::Version(version), _) => ("version ", version.to_string()),
+        (Field::CreateRevision(revision), _) => ("created ", revision.to_string()),
+        (Field::ModRevision(revision), _) => ("modified ", revision.to_string()),
+        (Field::LastChange(revision), _) => ("modified or deleted ", revision.to_string()),
+        (Field::Lease(id), _) => ("lease ", id.to_string()),
+        (Field::Value(value), _) => ("", literal(&value.0)),
+        (Field::Text(text), _) => ("", bytes_text(text)),
+        (Field::Expiry(Expiry::Never), _) => ("expiry ", "never".into()),
+        (Field::Expiry(expiry), _) => ("expiry ", expiry_text(*expiry)),
+    };
+    let operator = match comparison {
+        Comparison::Equal => "==",
+        Comparison::NotEqual => "!=",
+        Comparison::Less => "<",
+        Comparison::Greater => ">",
+    };
+    format!("{name}{} {operator} {constant}", range_text(keys))
+}
+
+fn expiry_text(expiry: Expiry) -> String {
+    match expiry {
+        Expiry::Never => String::new(),
+        Expiry::Keep => "--keep-ttl".into(),
+        Expiry::Lease(id) => format!("--lease {id}"),
+        Expiry::After(ttl) => format!("--ttl {}", format_duration(ttl)),
+        Expiry::At(unix) => format!("--until {}", date_text(unix)),
+    }
+}
+
+/// Dates after the year 9999 have no such form, and are shown as its end.
+pub(crate) fn date_text(since_1970: Duration) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + since_1970.min(LAST_DATE)).to_string()
+}
+
+fn range_text(keys: &KeyRange) -> String {
+    let start = canonical_text(&keys.start);
+    match &keys.end {
+        _ if *keys == KeyRange::ALL => "all keys".into(),
+        _ if keys.single().is_some() => start,
+        _ if *keys == KeyRange::prefix(&keys.start) => format!("{start} --prefix"),
+        Some(end) => format!("{start} --end {}", canonical_text(end)),
+        None => format!("{start} and all later keys"),
+    }
+}
+
+/// Only strings and bytes can be read from their canonical form, which has one byte in front.
+pub(crate) fn canonical_text(canonical: &[u8]) -> String {
+    let content = canonical.get(1..).unwrap_or_default();
+    let candidates = [Literal::Bytes(content.into()), Literal::Str(String::from_utf8_lossy(content).into())];
+    let found = candidates.iter().find(|literal| literal.key() == canonical);
+    found.map_or_else(|| format!("<key {}>", base16ct::lower::encode_string(canonical)), Literal::to_string)
+}
+
+fn bytes_text(bytes: &[u8]) -> String {
+    Literal::Bytes(bytes.into()).to_string()
+}
+
+const NESTING_MAX: u32 = 32;
+
+const LAST_DATE: Duration = Duration::from_secs(253_402_300_799);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::command::ClientCommand;
+
+    #[test]
+    fn a_transaction_is_shown_as_it_was_typed() {
+        let conditions = "if 'a' == [1] and missing b'b' and created 'c' < 7 and lease 'd' != 00000000000000ff";
+        let (then, otherwise) = ("put 1 2 --ttl 1m; del 'j/' --prefix", "get 'a'; del 'a' --end 'c'; get None");
+        let parsed = ClientCommand::parse(&format!("txn {conditions} then {then} else {otherwise}"));
+        let expected =
+            format!("transaction: {conditions} then ({then}) else ({})", otherwise.replace("None", "<key 01>"));
+        let Ok(Some(ClientCommand::Transaction { conditions, then, otherwise })) = parsed else { panic!("{parsed:?}") };
+        let operations = SingleOperation::branch(conditions, then, otherwise);
+        assert_eq!(operation_text(&Operation::Transaction { operations }), expected);
+    }
+
+    #[test]
+    fn invalid_branches_and_distant_dates_can_be_shown() {
+        let operations = vec![Operation::If { conditions: Vec::new(), then: u32::MAX, otherwise: 9 }; 1024];
+        assert_eq!(operation_text(&Operation::Transaction { operations }).matches("if True").count(), 1024);
+        assert_eq!(date_text(Duration::MAX), "9999-12-31T23:59:59.000Z");
+    }
+}

@@ -1,0 +1,155 @@
+//! Input and output of the programs.
+
+use std::collections::VecDeque;
+use std::io::{BufRead as _, IsTerminal as _, Write as _};
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use rustyline::completion::Completer;
+use rustyline::error::ReadlineError;
+use rustyline::highlight::Highlighter;
+use rustyline::hint::Hinter;
+use rustyline::history::DefaultHistory;
+use rustyline::validate::Validator;
+use rustyline::{Context, Editor, Helper};
+
+use crate::client::execute::CommandSource;
+
+/// Standard input as a source of commands.
+pub enum CommandInput {
+    /// A terminal: a prompt with history and completion.
+    Terminal {
+        /// The line editor.
+        editor: Box<Editor<CommandCompleter, DefaultHistory>>,
+        /// The text before the cursor.
+        prompt: String,
+        /// The remaining lines of a pasted text.
+        pasted: VecDeque<String>,
+    },
+    /// A pipe or a file: a script with one command per line.
+    Script(std::io::Split<std::io::StdinLock<'static>>),
+}
+
+/// Completes the first word of a line to one of these commands.
+pub struct CommandCompleter(pub Vec<&'static str>);
+
+impl CommandInput {
+    /// Opens standard input.
+    pub fn open(prompt: &str, commands: Vec<&'static str>) -> Result<Self, String> {
+        let stdin = std::io::stdin();
+        if !stdin.is_terminal() {
+            return Ok(Self::Script(stdin.lock().split(b'\n')));
+        }
+        let mut editor = Editor::new().map_err(|error| format!("cannot use the terminal: {error}"))?;
+        editor.set_helper(Some(CommandCompleter(commands)));
+        Ok(Self::Terminal { editor: Box::new(editor), prompt: prompt.into(), pasted: VecDeque::new() })
+    }
+
+    /// Whether standard input is a terminal.
+    #[must_use]
+    pub const fn is_terminal(&self) -> bool {
+        matches!(self, Self::Terminal { .. })
+    }
+
+    /// The origin of its commands.
+    #[must_use]
+    pub const fn source(&self) -> CommandSource {
+        if self.is_terminal() { CommandSource::Prompt } else { CommandSource::Script }
+    }
+
+    /// The next line, which need not be UTF-8; `None` at the end of the input. Ctrl-C discards the line being typed.
+    pub fn next_line(&mut self) -> Result<Option<Vec<u8>>, String> {
+        match self {
+            Self::Script(lines) => {
+                lines.next().transpose().map_err(|error| format!("cannot read standard input: {error}"))
+            }
+            Self::Terminal { editor, prompt, pasted } => loop {
+                if let Some(line) = pasted.pop_front() {
+                    return Ok(Some(line.into_bytes()));
+                }
+                match editor.readline(prompt) {
+                    // A terminal with bracketed paste passes several lines at once.
+                    Ok(text) => {
+                        pasted.extend(text.lines().map(String::from));
+                        for line in &*pasted {
+                            // The command is still executed if the history cannot be extended.
+                            let _ = editor.add_history_entry(line.as_str());
+                        }
+                    }
+                    Err(ReadlineError::Interrupted) => {}
+                    Err(ReadlineError::Eof) => return Ok(None),
+                    Err(error) => return Err(format!("cannot read from the terminal: {error}")),
+                }
+            },
+        }
+    }
+}
+
+/// Prints a line to standard output. Returns `false` if that accepts nothing more.
+pub fn print_line(text: &str) -> bool {
+    let mut out = std::io::stdout().lock();
+    check_output(writeln!(out, "{text}").and_then(|()| out.flush()))
+}
+
+/// Whether a write to standard output has succeeded. A reader that closes a pipe has enough. Every other error, such as
+/// a full disk, is reported, and makes the program [fail](exit_code).
+pub fn check_output(written: std::io::Result<()>) -> bool {
+    let Err(error) = written else { return true };
+    if error.kind() != std::io::ErrorKind::BrokenPipe && !IS_OUTPUT_INCOMPLETE.swap(true, Ordering::Relaxed) {
+        print_error(&format!("cannot write to standard output, so the output is incomplete: {error}"));
+    }
+    false
+}
+
+/// The exit code of a program: never a success if its output is incomplete (fault C5).
+#[must_use]
+pub fn exit_code(code: ExitCode) -> ExitCode {
+    if IS_OUTPUT_INCOMPLETE.load(Ordering::Relaxed) { ExitCode::FAILURE } else { code }
+}
+
+/// Prints the error of a program, if there is one, and returns its [`exit_code`].
+#[must_use]
+pub fn finish(program: &str, result: Result<(), String>) -> ExitCode {
+    let Err(error) = result else { return exit_code(ExitCode::SUCCESS) };
+    print_error(&format!("{program}: {error}"));
+    ExitCode::FAILURE
+}
+
+static IS_OUTPUT_INCOMPLETE: AtomicBool = AtomicBool::new(false);
+
+/// Prints a line to standard error.
+pub fn print_error(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+/// Prints the log of a client to standard error. It has the reason for each request that takes long.
+pub(crate) fn print_client_log() {
+    let log = tracing_subscriber::fmt().without_time().with_level(false).with_target(false).log_internal_errors(false);
+    log.with_writer(std::io::stderr).init();
+}
+
+/// A progress bar on standard error; hidden if that is not a terminal.
+#[must_use]
+pub fn progress_bar(template: &str, length: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::new(length).with_style(style)
+}
+
+impl Completer for CommandCompleter {
+    type Candidate = String;
+
+    fn complete(&self, line: &str, end: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
+        let typed = line.get(..end).unwrap_or_default().trim_start();
+        let start = end.saturating_sub(typed.len());
+        let matches = |name: &&&str| name.starts_with(typed) && !typed.contains(' ');
+        Ok((start, self.0.iter().filter(matches).map(|name| format!("{name} ")).collect()))
+    }
+}
+
+impl Hinter for CommandCompleter {
+    type Hint = String;
+}
+impl Highlighter for CommandCompleter {}
+impl Validator for CommandCompleter {}
+impl Helper for CommandCompleter {}

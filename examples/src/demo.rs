@@ -1,0 +1,240 @@
+//! `cluster`, the demo: starts all servers, with a prompt to use them and to make them fail.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use raft_core::{NodeId, RoleName};
+use raft_net_kv::KvClient;
+use raft_net_tcp::ClientOptions;
+
+use crate::client::command::{self, ClientCommand};
+use crate::client::execute::{CommandOutput, Console, Exit, execute_in, status_text, unreachable};
+use crate::common::options::{CLIENT_MAX, SharedArgs, etcd_port};
+use crate::common::terminal::{CommandInput, print_error, print_line};
+use processes::ServerProcesses;
+use web::SharedProcesses;
+
+pub mod processes;
+pub mod web;
+
+/// Start a cluster on this machine, with a prompt to use it and to make its servers fail.
+#[derive(Clone, Debug, clap::Parser)]
+#[command(name = "cluster", version, args_override_self = true)]
+pub struct ClusterArgs {
+    #[command(flatten)]
+    shared: SharedArgs,
+    /// Directory for the files and logs of the servers
+    #[arg(long, value_name = "DIR", default_value = "./data")]
+    data_dir: PathBuf,
+    /// Accept Redis clients: server N listens for them on this port plus N
+    #[arg(long, value_name = "PORT")]
+    resp_base_port: Option<u16>,
+    /// Accept etcd clients: server 1 listens for them on this port, and the others on the following ones. Needs a build with
+    /// --features etcd
+    #[arg(long, value_name = "PORT", value_parser = etcd_port)]
+    etcd_port: Option<u16>,
+    /// Show the cluster in a browser, at http://127.0.0.1:PORT [default: 9000 if the input is a terminal]
+    #[arg(long, value_name = "PORT")]
+    http: Option<u16>,
+}
+
+const HELP: &str = "
+Make servers fail, and look inside them:
+failProcess <id>            kill the process of a server (SIGKILL); also: kill
+start <id>                  start a server that is not running
+pause <id>                  suspend the process of a server (SIGSTOP)
+resume <id>                 resume a paused server
+failLink <id> <id>          cut the link between two servers; also: cut
+fixLink <id> <id>           restore a link that was cut; also: restore
+print blockchain [id]       show the blocks of a server, by default those of the leader
+                            also: kvstore, depth, requestQueue, brokenLinks, serverList
+servers                     show the role, term and log of each server
+A server can also be named by its port.";
+
+const COMMANDS: [&str; 11] =
+    ["failProcess", "kill", "start", "pause", "resume", "failLink", "cut", "fixLink", "restore", "print", "servers"];
+
+const ELECTION_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Runs the demo until its input ends. A script continues after a command that fails, because it may show a failure, but the
+/// demo then ends with an error.
+pub fn run(args: &ClusterArgs) -> Result<(), String> {
+    if !args.shared.peers.is_empty() {
+        return Err(
+            "this program starts all servers on this machine: use --servers and --base-port, not --peers".into()
+        );
+    }
+    let mut client = KvClient::new(args.shared.client(CLIENT_MAX, ClientOptions::default())?);
+    let runtime = crate::runtime()?;
+    let mut processes = ServerProcesses::start(&args.shared, &args.data_dir, args.resp_base_port, args.etcd_port)?;
+    let SharedArgs { servers, base_port, .. } = args.shared;
+    let [first, last] = [1, servers].map(|id| base_port.saturating_add(id));
+    print_line(&format!("{servers} servers on ports {first} to {last}, files in {}", args.data_dir.display()));
+    if let Some(first) = args.etcd_port {
+        print_line(&format!("etcd clients on ports {first} to {}", first.saturating_add(servers - 1)));
+    }
+    print_line(&runtime.block_on(wait_for_leader(&mut client, &mut processes))?);
+    let processes = SharedProcesses::new(processes);
+    let commands = command::NAMES.into_iter().chain(COMMANDS).collect();
+    let mut input = CommandInput::open("cluster> ", commands)?;
+    if let Some(port) = args.http.or(input.is_terminal().then_some(9000)) {
+        match web::start(port, &args.shared, &processes) {
+            Ok(()) => drop(print_line(&format!("watch it at http://127.0.0.1:{port}"))),
+            Err(error) => print_error(&format!("{error}. To choose another port, use --http")),
+        }
+    }
+    if input.is_terminal() {
+        print_line("Try: put 'greeting' 'hello', get 'greeting', failProcess 1, failLink 2 3, print blockchain, help");
+    }
+    crate::common::terminal::print_client_log();
+    let (console, mut failures) = (Console { source: input.source(), is_json: false }, 0_u32);
+    while let Some(line) = input.next_line()? {
+        match runtime.block_on(run_line(
+            &String::from_utf8_lossy(&line),
+            console,
+            &args.shared,
+            &mut client,
+            &processes,
+        )) {
+            Some(Exit::Ok) => {}
+            Some(_) => failures = failures.saturating_add(1),
+            None => break,
+        }
+    }
+    processes.lock().stop_all();
+    if failures == 0 || input.is_terminal() { Ok(()) } else { Err(format!("{failures} of the commands failed")) }
+}
+
+/// Returns `None` if the demo is to end.
+async fn run_line(
+    line: &str,
+    console: Console,
+    shared: &SharedArgs,
+    client: &mut KvClient,
+    processes: &SharedProcesses,
+) -> Option<Exit> {
+    let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [name @ ("failProcess" | "kill" | "start" | "pause" | "resume"), ref arguments @ ..] => {
+            change_process(name, arguments, shared, &mut processes.lock())
+        }
+        [name @ ("failLink" | "cut" | "fixLink" | "restore"), ref arguments @ ..] => {
+            change_link(name, arguments, shared, &mut processes.lock())
+        }
+        ["print", ref arguments @ ..] => print(arguments, shared, client, processes).await,
+        ["servers"] => Ok(server_list(client, processes).await),
+        _ => return run_client_command(line, console, client).await,
+    };
+    match result {
+        Ok(text) => print_line(&text).then_some(Exit::Ok),
+        Err(error) => {
+            print_error(&error);
+            Some(Exit::Failed)
+        }
+    }
+}
+
+fn change_process(
+    name: &str,
+    arguments: &[&str],
+    shared: &SharedArgs,
+    processes: &mut ServerProcesses,
+) -> Result<String, String> {
+    let [id] = arguments else { return Err(format!("usage: {name} <id>, for example: {name} 1")) };
+    let id = server_id(id, shared)?;
+    let done = match name {
+        "failProcess" | "kill" => processes.kill(id).map(|()| "killed"),
+        "start" => processes.start_one(id).map(|()| "started"),
+        "pause" => processes.set_paused(id, true).map(|()| "paused"),
+        _ => processes.set_paused(id, false).map(|()| "resumed"),
+    }?;
+    Ok(format!("server {id} is {done}"))
+}
+
+fn change_link(
+    name: &str,
+    arguments: &[&str],
+    shared: &SharedArgs,
+    processes: &mut ServerProcesses,
+) -> Result<String, String> {
+    let [a, b] = arguments else { return Err(format!("usage: {name} <id> <id>, for example: {name} 1 2")) };
+    let (a, b) = (server_id(a, shared)?, server_id(b, shared)?);
+    let done = match name {
+        "failLink" | "cut" => processes.cut(a, b).map(|()| "cut"),
+        _ => processes.restore(a, b).map(|()| "restored"),
+    }?;
+    Ok(format!("the link between servers {a} and {b} is {done}"))
+}
+
+/// Without a leader, the default is the server with the most committed blocks.
+async fn print(
+    arguments: &[&str],
+    shared: &SharedArgs,
+    client: &mut KvClient,
+    processes: &SharedProcesses,
+) -> Result<String, String> {
+    let (what, id) = match arguments {
+        [what, id] => (what, server_id(id, shared)?),
+        [what] => {
+            let statuses = client.cluster().statuses().await.into_iter().flat_map(|(_, status)| status);
+            let newest = statuses.max_by_key(|status| (status.role == RoleName::Leader, status.commit_index));
+            (what, shared.server_id(newest.ok_or("no server responds")?.id)?)
+        }
+        _ => return Err("usage: print blockchain [id]; type help for more".into()),
+    };
+    let output = processes.lock().console(id, &format!("print {what}"))?;
+    if output.starts_with("usage: ") { Err(output) } else { Ok(format!("server {id}:\n{output}")) }
+}
+
+/// `word` is an id, or a port as in the console of a server.
+fn server_id(word: &str, shared: &SharedArgs) -> Result<u16, String> {
+    let by_port = word.parse::<u16>().ok().and_then(|port| shared.server_id(port.checked_sub(shared.base_port)?).ok());
+    shared.server_id(word).or_else(|error| by_port.ok_or(error))
+}
+
+/// The output also names the server that replied, and the block.
+async fn run_client_command(line: &str, console: Console, client: &mut KvClient) -> Option<Exit> {
+    let output = match ClientCommand::parse(line) {
+        Ok(None) => return Some(Exit::Ok),
+        Ok(Some(ClientCommand::Exit)) => return None,
+        Ok(Some(ClientCommand::Help)) => {
+            return print_line(&format!("{}\n{HELP}", command::HELP)).then_some(Exit::Ok);
+        }
+        Ok(Some(command)) => execute_in(console, client, &command).await,
+        Err(error) => CommandOutput::usage_error(line, &error),
+    };
+    let origin = output.origin.map_or_else(String::new, |(server, height)| {
+        // After several lines of output, the origin gets a line of its own.
+        let separator = if output.text.contains('\n') { "\n" } else { "  " };
+        format!("{separator}(server {server}, block {height})")
+    });
+    match &output.note {
+        Some(note) if output.text.is_empty() => print_error(&format!("{note}{origin}")),
+        Some(note) => print_error(note),
+        None => {}
+    }
+    (output.text.is_empty() || print_line(&format!("{}{origin}", output.text))).then_some(output.exit)
+}
+
+async fn server_list(client: &mut KvClient, processes: &SharedProcesses) -> String {
+    let statuses = client.cluster().statuses().await;
+    let mut processes = processes.lock();
+    let line = |(id, status): &(NodeId, Result<_, _>)| match (processes.state(*id), status) {
+        (Some(state), _) => format!("server {id}: {state}"),
+        (None, Ok(status)) => status_text(status),
+        (None, Err(error)) => format!("server {id}: {}", unreachable(error)),
+    };
+    statuses.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+async fn wait_for_leader(client: &mut KvClient, processes: &mut ServerProcesses) -> Result<String, String> {
+    let start = Instant::now();
+    while start.elapsed() <= ELECTION_DEADLINE {
+        processes.check()?;
+        let mut statuses = client.cluster().statuses().await.into_iter().flat_map(|(_, status)| status);
+        if let Some(leader) = statuses.find(|status| status.role == RoleName::Leader) {
+            return Ok(format!("server {} leads in term {}", leader.id, leader.term));
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Err(format!("no leader was elected within {ELECTION_DEADLINE:?}: see server-*.log in the data directory"))
+}

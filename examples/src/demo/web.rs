@@ -1,0 +1,184 @@
+//! The live page of the demo (`web/page.html`). It shows the servers, and its buttons make them fail.
+//!
+//! ```text
+//!   servers ── status, blocks ──> Observer ── a JSON message every 100 ms ──> each browser (GET /state)
+//!   servers <── stop, cut, put ── PageAction <─────────────────────────────── each browser (POST /actions)
+//! ```
+//!
+//! The page can change the cluster. It is therefore served to this machine only, and requests that come from other web
+//! sites are refused. Each server has the same page without its buttons (`web/read_only.rs`).
+
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use raft_net_kv::KvClient;
+use raft_net_tcp::ClientOptions;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use crate::client::command::ClientCommand;
+use crate::client::execute::{Exit, MISSING, execute};
+use crate::common::options::{CLIENT_MAX, SharedArgs};
+use crate::demo::processes::ServerProcesses;
+use crate::server::DELAY_MS_MAX;
+
+mod blocks;
+mod observer;
+pub(crate) mod read_only;
+
+use observer::{Demo, Observer, Source};
+
+/// The servers of the demo, which the prompt and the page change.
+#[derive(Clone)]
+pub struct SharedProcesses(Arc<Mutex<ServerProcesses>>);
+
+#[derive(Clone)]
+struct WebPage {
+    /// The addresses under which a browser on this machine reaches the page.
+    hosts: [String; 2],
+    shared: SharedArgs,
+    processes: SharedProcesses,
+    state: watch::Receiver<String>,
+    /// Reused, because each new client writes a block to open its session.
+    idle_clients: Arc<Mutex<Vec<KvClient>>>,
+    /// Latencies of recent writes from the page, in milliseconds.
+    latencies: Arc<Mutex<Vec<f64>>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(tag = "do", rename_all = "lowercase")]
+enum PageAction {
+    Stop { server: u16 },
+    Start { server: u16 },
+    Cut { links: Vec<(u16, u16)> },
+    Restore { links: Vec<(u16, u16)> },
+    Delay { ms: u16 },
+    Put { key: String, value: String },
+    Get { key: String },
+}
+
+impl SharedProcesses {
+    /// Shares the servers.
+    #[must_use]
+    pub fn new(processes: ServerProcesses) -> Self {
+        Self(Arc::new(Mutex::new(processes)))
+    }
+
+    /// Locks the servers. Release them before the next `await`.
+    pub fn lock(&self) -> MutexGuard<'_, ServerProcesses> {
+        lock(&self.0)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Serves the page on this port, from a thread of its own.
+pub fn start(port: u16, shared: &SharedArgs, processes: &SharedProcesses) -> Result<(), String> {
+    let latencies = Arc::default();
+    // A paused server must not appear to run for long.
+    let (cluster, deadline) = (shared.cluster.clone(), Duration::from_millis(300));
+    let options = ClientOptions { cluster, id: Some(CLIENT_MAX.into()), deadline, ..ClientOptions::default() };
+    let operator = shared.client(CLIENT_MAX, options.clone())?.operator();
+    let demo = Demo {
+        addresses: shared.addresses()?.into_iter().collect(),
+        processes: processes.clone(),
+        operator,
+        latencies: Arc::clone(&latencies),
+    };
+    let mut observer = Observer::new(Source::Demo(demo.into()), options);
+    let (sender, state) = watch::channel(String::new());
+    let hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{port}"));
+    let (shared, processes) = (shared.clone(), processes.clone());
+    let page = WebPage { hosts, shared, processes, state, idle_clients: Arc::default(), latencies };
+    let observe = async move || loop {
+        sender.send_replace(observer.observe().await.to_string());
+    };
+    crate::serve_http((Ipv4Addr::LOCALHOST, port).into(), router(page), observe)
+        .map_err(|error| format!("the page cannot use port {port}: {error}"))
+}
+
+fn router(page: WebPage) -> Router {
+    Router::new().route("/", get(show_page)).route("/state", get(state)).route("/actions", post(act)).with_state(page)
+}
+
+async fn show_page() -> Html<&'static str> {
+    Html(include_str!("web/page.html"))
+}
+
+async fn state(State(page): State<WebPage>, headers: HeaderMap) -> Response {
+    if page.has_valid_host(&headers) { next_state(page.state).await } else { StatusCode::FORBIDDEN.into_response() }
+}
+
+/// Waits for the next state, which sets the pace of the browser. One request per state keeps no connection busy for long.
+async fn next_state(mut state: watch::Receiver<String>) -> Response {
+    state.mark_unchanged();
+    if state.changed().await.is_err() {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    }
+    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
+    (headers, state.borrow().clone()).into_response()
+}
+
+async fn act(State(page): State<WebPage>, headers: HeaderMap, Json(action): Json<PageAction>) -> Response {
+    let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok()?.strip_prefix("http://"));
+    if !page.has_valid_host(&headers) || !origin.is_some_and(|origin| page.hosts.iter().any(|host| host == origin)) {
+        return StatusCode::FORBIDDEN.into_response();
+    }
+    Json(page.run(action).await.unwrap_or_else(|error| json!({ "error": error }))).into_response()
+}
+
+impl WebPage {
+    /// Whether the request names this page. It does not if a web site has directed its own name to this machine (DNS
+    /// rebinding).
+    fn has_valid_host(&self, headers: &HeaderMap) -> bool {
+        headers.get(header::HOST).is_some_and(|host| self.hosts.iter().any(|own| own.as_bytes() == host.as_bytes()))
+    }
+
+    async fn run(&self, action: PageAction) -> Result<Value, String> {
+        match action {
+            PageAction::Stop { server } => self.processes.lock().kill(self.shared.server_id(server)?)?,
+            PageAction::Start { server } => self.processes.lock().start_one(self.shared.server_id(server)?)?,
+            PageAction::Cut { ref links } | PageAction::Restore { ref links } => {
+                links.iter().flat_map(|(a, b)| [a, b]).try_for_each(|id| self.shared.server_id(id).map(drop))?;
+                let cuts = matches!(action, PageAction::Cut { .. });
+                let change = if cuts { ServerProcesses::cut } else { ServerProcesses::restore };
+                // The page names each direction of a link, but a server always cuts both. The second change therefore fails.
+                links.iter().for_each(|(a, b)| drop(change(&mut self.processes.lock(), *a, *b)));
+            }
+            PageAction::Delay { ms } if u64::from(ms) <= DELAY_MS_MAX => self.processes.lock().set_delay(ms)?,
+            PageAction::Delay { .. } => return Err(format!("the delay can be at most {DELAY_MS_MAX} ms")),
+            PageAction::Put { key, value } => return self.execute(&format!("put {key} {value}")).await,
+            PageAction::Get { key } => return self.execute(&format!("get {key}")).await,
+        }
+        Ok(json!({}))
+    }
+
+    async fn execute(&self, line: &str) -> Result<Value, String> {
+        let start = Instant::now();
+        let Some(command) = ClientCommand::parse(line).map_err(|error| error.0)? else { return Ok(json!({})) };
+        let options = ClientOptions { deadline: Duration::from_secs(10), ..ClientOptions::default() };
+        let idle = lock(&self.idle_clients).pop();
+        let mut client = idle.map_or_else(|| self.shared.client(CLIENT_MAX, options).map(KvClient::new), Ok)?;
+        let output = execute(&mut client, &command).await;
+        lock(&self.idle_clients).push(client);
+        if let Some(error) = output.note.filter(|_| output.exit != Exit::Ok) {
+            return Err(error);
+        }
+        let ms = start.elapsed().as_secs_f64() * 1000.0;
+        let is_put = line.starts_with("put");
+        if is_put {
+            lock(&self.latencies).push(ms);
+        }
+        let value = Some(output.text).filter(|text| !is_put && text != MISSING);
+        Ok(json!({ "block": output.origin.map(|(_, block)| block), "ms": ms, "value": value }))
+    }
+}

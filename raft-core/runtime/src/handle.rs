@@ -1,0 +1,6 @@
+//! The types that an application calls. They run on the caller's thread, and pass requests to the server's inbox.
+
+pub(crate) mod builder;
+pub(crate) mod leadership;
+pub(crate) mod raft;
+pub(crate) mod watch;

@@ -1,0 +1,79 @@
+//! Puts a server together from a storage and a transport.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use raft_core::Transport;
+
+use crate::Replicated;
+use crate::error::{Cause, ServerError};
+use crate::handle::raft::Raft;
+use crate::options::RaftOptions;
+use crate::server::inbox::Inbox;
+use crate::server::supervisor::{self, Parts};
+use crate::storage::OpenStorage;
+
+/// A server that does not run yet, from [`Raft::builder`]. It needs a [`storage`](Self::storage) and a
+/// [`transport`](Self::transport).
+#[derive(Debug)]
+pub struct Builder<A, S = (), T = ()> {
+    pub(crate) options: RaftOptions,
+    pub(crate) storage: S,
+    transport: T,
+    application: PhantomData<fn() -> A>,
+}
+
+impl<A> Builder<A> {
+    pub(crate) const fn new(options: RaftOptions) -> Self {
+        Self { options, storage: (), transport: (), application: PhantomData }
+    }
+}
+
+impl<A, S, T> Builder<A, S, T> {
+    /// Sets the storage.
+    pub fn storage<Open: OpenStorage>(self, storage: Open) -> Builder<A, Open, T> {
+        Builder { options: self.options, storage, transport: self.transport, application: PhantomData }
+    }
+
+    /// Sets the function that creates the transport, which passes received messages to the inbox. It runs once, on the
+    /// thread of the server and within its Tokio runtime, where it can spawn tasks. They end when the server stops.
+    pub fn transport<Open, U>(self, transport: Open) -> Builder<A, S, Open>
+    where
+        Open: FnOnce(Inbox) -> Result<U, Cause> + Send + 'static,
+        U: Transport + 'static,
+    {
+        Builder { options: self.options, storage: self.storage, transport, application: PhantomData }
+    }
+}
+
+impl<A, S, T, U> Builder<A, S, T>
+where
+    A: Replicated,
+    S: OpenStorage,
+    T: FnOnce(Inbox) -> Result<U, Cause> + Send + 'static,
+    U: Transport + 'static,
+{
+    /// Starts the server, and waits until it has restored its state. A damaged storage is repaired first. This needs the
+    /// other servers, and waits for them.
+    ///
+    /// `initial` is the state before the first command. The first request to a new cluster writes it to the log, so it
+    /// must not be larger than 2 MiB. From then on, this argument has no effect on any server.
+    ///
+    /// # Errors
+    /// The server cannot start, for example because its address is in use, or because this program cannot decode its log.
+    pub async fn start(self, initial: A) -> Result<Raft<A>, ServerError> {
+        let raft = self.spawn(initial)?;
+        raft.started().await.map(|()| raft)
+    }
+
+    /// Like [`start`](Self::start), but returns at once. Requests wait until the server [has started](Raft::started).
+    pub fn spawn(self, initial: A) -> Result<Raft<A>, ServerError> {
+        let Self { options, storage, transport, .. } = self;
+        options.check()?;
+        let initial_command = initial.initial_command().map_err(|error| ServerError::InitialState(Arc::new(error)))?;
+        let (inbox, tasks) = Inbox::new(options);
+        let transport = Box::new(|inbox| Ok(Box::new(transport(inbox)?) as Box<dyn Transport>));
+        supervisor::spawn(inbox.clone(), tasks, Parts { initial, initial_command, storage, transport })?;
+        Ok(Raft::new(inbox))
+    }
+}

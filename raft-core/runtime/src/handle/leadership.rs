@@ -1,0 +1,101 @@
+//! Tasks that run only on the leader.
+
+use std::fmt;
+
+use raft_core::{RoleName, Status, Term};
+
+use crate::error::{Error, Rejection};
+use crate::server::inbox::ServerState;
+use crate::{Raft, Replicated};
+
+/// One term in which a server leads. From [`Raft::leadership`]; it keeps the server running.
+///
+/// A server learns only after a delay that it no longer leads, so two tasks can overlap. Only one of them can
+/// [`write`](Self::write). For effects on other systems, send the [`term`](Self::term) along as a fencing token, and let those
+/// systems refuse a lower term than they have seen.
+pub struct Leadership<A> {
+    raft: Raft<A>,
+    term: Term,
+}
+
+impl<A: Replicated> Raft<A> {
+    /// Waits until this server leads, and has applied the entries of all earlier leaders. There is no timeout.
+    ///
+    /// ```
+    /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Counter(u64);
+    /// # impl raft_runtime::Application for Counter {
+    /// #     type Command = u64;
+    /// #     type Reply = ();
+    /// #     fn apply(&mut self, amount: u64) { self.0 += amount; }
+    /// # }
+    /// async fn count_seconds(raft: raft_runtime::Raft<Counter>) {
+    ///     while let Ok(leadership) = raft.leadership().await {
+    ///         while leadership.write(1).await.is_ok() {
+    ///             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// The server has halted or stopped.
+    pub async fn leadership(&self) -> Result<Leadership<A>, Error> {
+        let (mut status, mut state) = (self.status(), self.inbox.shared.state.subscribe());
+        loop {
+            if let ServerState::Halted(error) | ServerState::Stopped(error) = &*state.borrow_and_update() {
+                return Err(error.clone().into());
+            }
+            let led = led_term(status.borrow_and_update().as_ref());
+            if let Some(term) = led {
+                // A confirmed read follows the first entry of this term.
+                match self.inbox.confirm().await {
+                    Ok(_) if led_term(status.borrow().as_ref()) == led => {
+                        return Ok(Leadership { raft: self.clone(), term });
+                    }
+                    Err(Error::NotApplied(Rejection::Timeout)) => continue,
+                    _ => {}
+                }
+            }
+            // `self` keeps the senders alive, so neither fails.
+            tokio::select! {
+                _ = status.changed() => {}
+                _ = state.changed() => {}
+            }
+        }
+    }
+}
+
+impl<A: Replicated> Leadership<A> {
+    /// The term, which is higher than that of every earlier leader.
+    #[must_use]
+    pub const fn term(&self) -> Term {
+        self.term
+    }
+
+    /// Like [`Raft::write`], but the command applies only in an entry of this term. So it never follows a write of a later leader.
+    ///
+    /// # Errors
+    /// Those of [`Raft::write`]. After the term has ended, the command is refused as
+    /// [`LeadershipLost`](raft_core::Refusal::LeadershipLost).
+    pub fn write(&self, command: A::Command) -> impl Future<Output = Result<A::Reply, Error>> + Send + use<A> {
+        self.raft.write_in(Some(self.term), command)
+    }
+
+    /// Waits until this server knows that it no longer leads in this term. A leader that is cut off from the majority knows it
+    /// within two election timeouts.
+    pub async fn lost(&self) {
+        // `raft` keeps the sender alive, so this does not fail.
+        drop(self.raft.status().wait_for(|status| led_term(status.as_ref()) != Some(self.term)).await);
+    }
+}
+
+fn led_term(status: Option<&Status>) -> Option<Term> {
+    status.filter(|status| status.role == RoleName::Leader && status.fault.is_none()).map(|status| status.term)
+}
+
+impl<A> fmt::Debug for Leadership<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Leadership").field("raft", &self.raft).field("term", &self.term).finish()
+    }
+}

@@ -1,0 +1,239 @@
+//! The handle of a server.
+
+use std::any::Any;
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::{ClusterRequest, NodeId, Status, Term};
+use tokio::sync::watch;
+
+use crate::Replicated;
+use crate::error::{Error, Rejection, ServerError};
+use crate::handle::builder::Builder;
+use crate::options::RaftOptions;
+use crate::server::inbox::{Inbox, Job, ServerState};
+use crate::server::machine::MachineLock;
+use crate::server::supervisor::StopOnDrop;
+
+/// A server in this process that replicates an [`Application`](crate::Application) or a [`Database`](crate::Database).
+///
+/// Every method works on every server, whether it leads or not, and returns when its effect has happened.
+///
+/// Clones refer to the same server. It has threads of its own, so that other work of the application does not delay it. It
+/// stops when the last clone is dropped.
+///
+/// # Timeouts
+///
+/// A write or a read fails after 5 s in which this server has applied none of its writes. So a burst is slow, but does not
+/// fail. A change of the members fails after 60 s. [`with_timeout`](Self::with_timeout) sets a fixed limit instead.
+pub struct Raft<A> {
+    pub(crate) inbox: Inbox,
+    running: Arc<StopOnDrop>,
+    application: PhantomData<fn() -> A>,
+}
+
+impl<A: Replicated> Raft<A> {
+    /// Replicates a command, applies it exactly once, and returns its reply.
+    ///
+    /// The write begins with this call, not when the future is first polled. Writes through one server are applied in the
+    /// order of their calls. If the future is dropped before the command was sent, the command is taken back.
+    ///
+    /// # Errors
+    /// Each kind of [`Error`] says whether the command was applied.
+    pub fn write(&self, command: A::Command) -> impl Future<Output = Result<A::Reply, Error>> + Send + use<A> {
+        self.write_in(None, command)
+    }
+
+    pub(crate) fn write_in(
+        &self,
+        term: Option<Term>,
+        command: A::Command,
+    ) -> impl Future<Output = Result<A::Reply, Error>> + Send + use<A> {
+        let written = A::encode(command).map(|command| self.inbox.write_in(term, command));
+        async move {
+            let (_, reply) = written.map_err(|error| Rejection::Invalid { what: error.to_string() })?.await?;
+            A::decode(reply).map_err(|_| Error::ReplyLost)
+        }
+    }
+
+    /// Reads a state that has every write which was complete when the read began, on any server (linearizability).
+    ///
+    /// `read` runs on the calling thread, and commands wait for it.
+    ///
+    /// # Errors
+    /// No majority responds in time, `read` panics, or the server has stopped.
+    pub async fn read<R>(&self, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
+        self.read_from(&self.inbox.confirm().await?.machine, read).await
+    }
+
+    /// Reads the state of this server. It has all writes that this server has acknowledged since it started, but may lack
+    /// others. This needs no majority.
+    ///
+    /// # Errors
+    /// `read` panics, or the server is being repaired or has stopped.
+    pub async fn read_local<R>(&self, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
+        self.read_from(&*self.inbox.machine().await?, read).await
+    }
+
+    async fn read_from<R>(&self, machine: &MachineLock, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
+        let read = machine.read(self.inbox.timeout, |machine| {
+            // Only a `TestCluster` has handles of another type.
+            let other_type = || Rejection::Invalid { what: "the server runs another release: use its handle".into() };
+            let machine = (machine as &dyn Any).downcast_ref().ok_or_else(other_type)?;
+            A::state(machine).map(read).ok_or(Rejection::Recovering)
+        });
+        Ok(read.await??)
+    }
+}
+
+impl<A> Raft<A> {
+    /// Begins to set up a server with your own storage or transport.
+    #[must_use]
+    pub fn builder(options: RaftOptions) -> Builder<A> {
+        Builder::new(options)
+    }
+
+    pub(crate) fn new(inbox: Inbox) -> Self {
+        Self { running: Arc::new(StopOnDrop(inbox.shared.clone())), inbox, application: PhantomData }
+    }
+
+    /// A handle of the same server, for another release of the application.
+    pub(crate) fn cast<B>(&self) -> Raft<B> {
+        Raft { inbox: self.inbox.clone(), running: self.running.clone(), application: PhantomData }
+    }
+
+    /// Returns a handle of the same server whose requests fail after this time, which is checked 15 times per election
+    /// timeout.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        let mut handle = self.clone();
+        handle.inbox.timeout = Some(timeout);
+        handle
+    }
+
+    /// The status of this server: leader, term, role, readiness, members, progress and faults. It is updated after each change of
+    /// the role or the members, and 15 times per election timeout. `None` while the server is being repaired, and after it
+    /// has stopped.
+    #[must_use]
+    pub fn status(&self) -> watch::Receiver<Option<Status>> {
+        self.inbox.status()
+    }
+
+    /// The id of this server.
+    #[must_use]
+    pub fn id(&self) -> raft_core::NodeId {
+        self.inbox.options().id
+    }
+
+    /// The address under which the others reach this server. If the options have port 0, this has the actual port.
+    #[must_use]
+    pub fn address(&self) -> Option<&str> {
+        self.inbox.shared.address.get().map(String::as_str)
+    }
+
+    /// Adds a server that was started with [`RaftOptions::join`], and waits until it has caught up and votes. For a
+    /// member, this changes its address.
+    pub async fn add_member(&self, id: impl Into<NodeId>, address: &str) -> Result<(), Error> {
+        self.change(ClusterRequest::AddVoter { id: id.into(), address: address.into() }).await
+    }
+
+    /// Adds a server that receives the log but does not vote, or makes a voter such a server.
+    pub async fn add_learner(&self, id: impl Into<NodeId>, address: &str) -> Result<(), Error> {
+        self.change(ClusterRequest::AddLearner { id: id.into(), address: address.into() }).await
+    }
+
+    /// Waits until a learner has caught up, and makes it a voter.
+    pub async fn promote(&self, id: impl Into<NodeId>) -> Result<(), Error> {
+        self.change(ClusterRequest::Promote { id: id.into() }).await
+    }
+
+    /// Removes a server from the cluster. If it runs, it stops some seconds later.
+    pub async fn remove_member(&self, id: impl Into<NodeId>) -> Result<(), Error> {
+        self.change(ClusterRequest::Remove { id: id.into() }).await
+    }
+
+    /// Makes this voter the leader. With `None`, the leader chooses its successor.
+    pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<(), Error> {
+        self.change(ClusterRequest::TransferLeadership { target }).await
+    }
+
+    /// Activates a [version](crate::Application::VERSION) after all members were upgraded. From then on, its commands are accepted,
+    /// and older releases cannot run. [`Status::upgrade`] shows beforehand which members block it.
+    ///
+    /// # Errors
+    /// A member does not support the version, or does not respond, until the timeout (default: 3 s). The error names it.
+    pub async fn activate(&self, version: u32) -> Result<(), Error> {
+        self.inbox.request(ACTIVATION_TIMEOUT, |caller| Job::Change(ClusterRequest::Activate { version }, caller)).await
+    }
+
+    async fn change(&self, change: ClusterRequest) -> Result<(), Error> {
+        self.inbox.request(CHANGE_TIMEOUT, |caller| Job::Change(change, caller)).await
+    }
+
+    /// Writes a snapshot of this server's state, and compacts its log. This also happens by itself.
+    pub async fn snapshot(&self) -> Result<(), Error> {
+        self.inbox.request(Duration::MAX, Job::Snapshot).await
+    }
+
+    /// Checks that this server may be stopped now: the other voters are a majority that responds and has caught up. In a rolling
+    /// restart, repeat this until it succeeds, restart the server, and wait for [`Status::readiness`].
+    ///
+    /// # Errors
+    /// The cluster needs this server, or its state is unknown after two election timeouts.
+    pub async fn check_stoppable(&self) -> Result<(), Error> {
+        self.inbox.check_stoppable(self.id()).await
+    }
+
+    /// Transfers the leadership if this server leads, stops the server, and waits until its storage and its transport are
+    /// closed.
+    ///
+    /// # Errors
+    /// The server had stopped before, for this reason.
+    pub async fn shutdown(&self) -> Result<(), ServerError> {
+        self.inbox.shared.stop();
+        match self.stopped().await {
+            ServerError::ShutDown => Ok(()),
+            error => Err(error),
+        }
+    }
+
+    /// Waits until the server has opened or repaired its storage, and has restored its state.
+    pub async fn started(&self) -> Result<(), ServerError> {
+        let mut state = self.inbox.shared.state.subscribe();
+        match state.wait_for(|state| !matches!(state, ServerState::Starting | ServerState::Recovering)).await.as_deref()
+        {
+            Ok(ServerState::Stopped(error)) => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until the server has stopped, and returns the reason. A halted server has not stopped: it reports
+    /// [`Status::fault`].
+    pub async fn stopped(&self) -> ServerError {
+        self.inbox.shared.stopped().await
+    }
+
+    /// The inputs of the server, for encoded requests and for tools.
+    #[must_use]
+    pub const fn inbox(&self) -> &Inbox {
+        &self.inbox
+    }
+}
+
+impl<A> Clone for Raft<A> {
+    fn clone(&self) -> Self {
+        self.cast()
+    }
+}
+
+impl<A> fmt::Debug for Raft<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Raft").field("id", &self.inbox.options().id).finish_non_exhaustive()
+    }
+}
+
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(3);

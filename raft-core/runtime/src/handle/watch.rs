@@ -1,0 +1,90 @@
+//! Reacts to changes of the state, outside of `apply`.
+
+use std::fmt;
+
+use tokio::sync::watch::Receiver;
+
+use crate::error::{Error, Rejection};
+use crate::server::inbox::ServerState;
+use crate::{Raft, Replicated};
+
+/// A value that is derived from the state of a server. From [`Raft::watch`]; it keeps the server running.
+///
+/// It compares states, and does not collect events. So it never repeats a change after a restart, and does not miss one that
+/// arrives in a snapshot. A slow watcher skips values, and delays nobody.
+pub struct Watch<A, T, F> {
+    raft: Raft<A>,
+    select: F,
+    last: Option<T>,
+    applied: Receiver<()>,
+    state: Receiver<ServerState>,
+}
+
+impl<A: Replicated> Raft<A> {
+    /// Watches the result of `select`. It runs like the closure of [`read_local`](Self::read_local), after each batch of
+    /// entries, so it should be fast. A follower may see a change up to one heartbeat after the leader. So even the first
+    /// value may lack a completed write, unless a [`read`](Self::read) precedes it.
+    ///
+    /// ```
+    /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Counter(u64);
+    /// # impl raft_runtime::Application for Counter {
+    /// #     type Command = u64;
+    /// #     type Reply = ();
+    /// #     fn apply(&mut self, amount: u64) { self.0 += amount; }
+    /// # }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), raft_runtime::Error> {
+    /// # let cluster = raft_runtime::TestCluster::start(3, Counter::default).await;
+    /// let mut count = cluster.server(1).watch(|counter| counter.0);
+    /// assert_eq!(count.next().await?, 0);
+    /// cluster.server(2).write(5).await?;
+    /// assert_eq!(count.next().await?, 5);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch<T: Clone + PartialEq, F: FnMut(&A::State) -> T>(&self, select: F) -> Watch<A, T, F> {
+        let shared = &self.inbox.shared;
+        let (applied, state) = (shared.applied.subscribe(), shared.state.subscribe());
+        Watch { raft: self.clone(), select, last: None, applied, state }
+    }
+}
+
+impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, F> {
+    /// Returns the current value at the first call, and then waits until it differs from the previous one. It also waits while the
+    /// server is repaired. Dropping the future loses no change.
+    ///
+    /// # Errors
+    /// The closure panics, or the server has halted or stopped.
+    pub async fn next(&mut self) -> Result<T, Error> {
+        let last = self.last.clone();
+        self.wait_for(|value| Some(value) != last.as_ref()).await
+    }
+
+    /// Waits until the value meets a condition, which the current one may already do.
+    ///
+    /// # Errors
+    /// As for [`next`](Self::next).
+    pub async fn wait_for(&mut self, mut condition: impl FnMut(&T) -> bool) -> Result<T, Error> {
+        loop {
+            self.applied.mark_unchanged();
+            self.state.mark_unchanged();
+            match self.raft.read_local(&mut self.select).await {
+                Ok(value) if condition(&value) => return Ok(self.last.insert(value).clone()),
+                Ok(_) | Err(Error::NotApplied(Rejection::Recovering | Rejection::Timeout)) => {}
+                Err(error) => return Err(error),
+            }
+            // `raft` keeps the senders alive, so neither fails.
+            tokio::select! {
+                _ = self.applied.changed() => {}
+                _ = self.state.changed() => {}
+            }
+        }
+    }
+}
+
+impl<A, T: fmt::Debug, F> fmt::Debug for Watch<A, T, F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watch").field("last", &self.last).finish_non_exhaustive()
+    }
+}

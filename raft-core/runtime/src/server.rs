@@ -1,0 +1,9 @@
+//! The threads of a server. Begin with `supervisor.rs`, which opens the storage and runs `event_loop.rs`.
+
+pub(crate) mod event_loop;
+pub(crate) mod inbox;
+pub(crate) mod machine;
+pub(crate) mod recovery;
+pub(crate) mod server_view;
+pub(crate) mod supervisor;
+pub(crate) mod workers;

@@ -1,0 +1,400 @@
+//! One run of a server: passes the inbox and the ticks to the replica, and its replies to the callers.
+//!
+//! # The path of a write
+//!
+//! 1. The caller puts its command into the inbox, and wakes the event loop.
+//! 2. The event loop submits all waiting commands. The replica makes them one batch, which it appends to the log or sends
+//!    to the leader (**group commit**, `open_batch.rs`).
+//! 3. The storage and the transport wake the event loop until the batch is committed.
+//! 4. The thread of the state machine applies the batch. The next iteration passes the replies to the callers.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::{replace, swap, take};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant, SystemTime};
+
+use raft_core::recovery::RecoveryPolicy;
+use raft_core::{
+    Bytes, Config, Fault, LogIndex, MachineTask, Message, NodeId, Replica, SnapshotTask, Status, Storage,
+    Transport as _,
+};
+use tokio::task::yield_now;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::Replicated;
+use crate::backup::check_not_restoring;
+use crate::error::{Rejection, ServerError};
+use crate::server::inbox::{Job, ServerState, Shared, Write};
+use crate::server::machine::{MachineLock, SharedMachine};
+use crate::server::supervisor::SharedTransport;
+use crate::server::workers::Worker;
+
+mod callers;
+mod clock;
+mod commit_timer;
+mod notice_log;
+mod open_batch;
+mod outputs;
+
+use callers::{Caller, Callers};
+use clock::{BusyWarning, LeaseClock};
+use commit_timer::CommitTimer;
+use notice_log::NoticeLog;
+use open_batch::OpenBatch;
+
+pub(crate) struct EventLoop<A: Replicated, S> {
+    shared: Arc<Shared>,
+    replica: Replica<S, SharedTransport, SharedMachine<A::Machine>>,
+    machine: Arc<MachineLock<A::Machine>>,
+    pub(crate) has_database: bool,
+    machine_thread: Worker<MachineTask<SharedMachine<A::Machine>>>,
+    snapshot_thread: Worker<SnapshotTask>,
+    /// `Some` while a task runs, with the number of applied commands at the last tick in that time.
+    task_progress: Option<Option<u64>>,
+    last_task: Instant,
+    start: Instant,
+    /// The last entry that the watchers know of.
+    announced: LogIndex,
+    callers: Callers,
+    /// `Some` until the state machine has its initial state. Requests wait for that.
+    initial_command: Option<Vec<u8>>,
+    /// The server is ready once it has applied this entry, which was committed before it started.
+    ready_at: Option<LogIndex>,
+    peers: BTreeMap<NodeId, String>,
+    fault: Option<Fault>,
+    /// Decides whether a fault ends the run.
+    policy: RecoveryPolicy,
+    /// Empty between iterations. They are swapped with the queues of the inbox, to reuse their memory.
+    buffers: (Vec<Message>, VecDeque<Write>),
+    batch: OpenBatch,
+    lease_clock: Option<LeaseClock>,
+    commit_timer: CommitTimer,
+    notices: NoticeLog,
+}
+
+impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        config: Config,
+        storage: S,
+        transport: SharedTransport,
+        initial: &A,
+        initial_command: Option<Vec<u8>>,
+    ) -> Result<Self, ServerError> {
+        check_not_restoring(&storage)?;
+        let (options, new_machine) = (&shared.options, || SharedMachine::new(initial.machine()));
+        let machine = new_machine();
+        let (lock, has_database) = (machine.lock.clone(), machine.is_durable);
+        let replica = Replica::new(config, options.limits, storage, transport, machine)?;
+        let replica = replica.with_trial_machine(new_machine()).with_tasks(new_machine());
+        let replica = if options.apply_on_event_loop { replica.applying_itself() } else { replica };
+        let replica = if options.announce_commits { replica.announcing_commits() } else { replica };
+        let (name, readers) = (|role| format!("raft-{}-{role}", options.id), lock.clone());
+        let machine_thread = Worker::start(name("machine"), shared.waker(), move |task: MachineTask<_>, serve| {
+            readers.between_reads(|| task.run(serve))
+        })?;
+        let snapshot_thread = Worker::start(name("snapshot"), shared.waker(), SnapshotTask::run)?;
+        Ok(Self {
+            ready_at: Some(replica.node().commit_index()),
+            lease_clock: LeaseClock::new(options),
+            shared,
+            replica,
+            machine: lock,
+            has_database,
+            machine_thread,
+            snapshot_thread,
+            task_progress: None,
+            last_task: Instant::now(),
+            start: Instant::now(),
+            announced: LogIndex(0),
+            callers: Callers::new(),
+            initial_command,
+            peers: BTreeMap::new(),
+            fault: None,
+            policy: RecoveryPolicy::default(),
+            buffers: Default::default(),
+            batch: OpenBatch::default(),
+            commit_timer: CommitTimer::default(),
+            notices: NoticeLog::default(),
+        })
+    }
+
+    pub(crate) const fn storage(&mut self) -> &mut S {
+        self.replica.storage_mut()
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        self.replica.status()
+    }
+
+    /// Waits until the database of the state machine is closed, if it has one. A state in memory is dropped by its last user.
+    pub(crate) fn close(self, initial: &A) {
+        if self.has_database {
+            self.snapshot_thread.join();
+            self.machine_thread.join();
+            self.machine.close(initial.machine());
+        }
+    }
+
+    /// Runs until the server is stopped or removed, `check` returns a fault, or `policy` has a remedy for a fault. Then it transfers
+    /// its leadership, and finishes its writes. `applied` is the last entry that any run has applied: callers must not read an older
+    /// state.
+    pub(crate) async fn run(
+        &mut self,
+        applied: &mut LogIndex,
+        policy: RecoveryPolicy,
+        mut check: impl FnMut(&Replica<S, SharedTransport, SharedMachine<A::Machine>>) -> Option<Fault>,
+    ) -> ServerError {
+        self.policy = policy;
+        self.ready_at = self.ready_at.max(Some(*applied));
+        self.publish_status();
+        if self.shared.options.join && self.replica.node().storage().last_index() == LogIndex(0) {
+            self.log_waiting();
+        }
+        let reason = |this: &Self| match &this.fault {
+            _ if this.shared.queues().is_stopping => Some(ServerError::ShutDown),
+            _ if this.replica.is_removed() => Some(ServerError::Removed),
+            fault => {
+                check(&this.replica).or_else(|| fault.clone().filter(|it| this.has_remedy(it))).map(ServerError::Halted)
+            }
+        };
+        let end = match self.run_until(reason).await {
+            Ok(end) => end,
+            Err(error) => return error,
+        };
+        let error =
+            if matches!(end, ServerError::Halted(_)) { Rejection::Recovering.into() } else { end.clone().into() };
+        self.shared.close(&error);
+        let finished = self.finish().await;
+        self.replica.cancel(|_| true);
+        self.send_replies(Some(&error));
+        self.callers.fail_all(&error);
+        *applied = self.replica.node().last_applied().max(*applied);
+        finished.err().unwrap_or(end)
+    }
+
+    fn has_remedy(&self, fault: &Fault) -> bool {
+        self.policy.clone().after_fault(fault).is_some()
+    }
+
+    async fn finish(&mut self) -> Result<(), ServerError> {
+        let start = Instant::now();
+        self.replica.resign_leadership();
+        let is_over = |this: &Self| start.elapsed() > TRANSFER_MAX && !this.replica.node().is_transferring();
+        self.run_until(|this| (this.replica.status().transfer.is_none() || is_over(this)).then_some(())).await?;
+        let start = Instant::now();
+        self.run_until(|this| (this.replica.is_idle() || start.elapsed() > SHUTDOWN_MAX).then_some(())).await?;
+        self.replica.seal();
+        Ok(())
+    }
+
+    /// Ticks that are missed while the process is stopped are skipped (fault P1).
+    async fn run_until<R>(&mut self, mut result: impl FnMut(&Self) -> Option<R>) -> Result<R, ServerError> {
+        let (shared, mut busy) = (self.shared.clone(), BusyWarning::new());
+        let mut ticks = interval(shared.options.tick());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    busy.tick(&shared.options);
+                    self.tick();
+                }
+                () = shared.woken.notified() => {}
+            }
+            self.iterate()?;
+            if let Some(result) = result(self) {
+                return Ok(result);
+            }
+            // Lets the ready tasks read their sockets, so that their requests share one disk write.
+            yield_now().await;
+        }
+    }
+
+    fn tick(&mut self) {
+        let receiving = take(&mut self.shared.queues().receiving);
+        receiving.into_iter().for_each(|peer| self.replica.receiving(peer));
+        if self.lease_clock.is_some() {
+            self.count_lease_ticks()
+        } else {
+            self.replica.tick()
+        }
+        let applied = self.machine.applied.load(Relaxed);
+        let applied_before = self.task_progress.as_mut().and_then(|progress| progress.replace(applied));
+        if applied_before.is_some_and(|before| before != applied) || self.replica.node().is_transferring() {
+            self.callers.last_progress = Instant::now();
+        }
+        self.callers.tick(Instant::now(), self.replica.node().leader().is_some());
+        self.callers.expire_queued(&mut self.shared.queues());
+        if !self.callers.is_empty() {
+            self.replica.cancel(|request| self.callers.has_given_up(request));
+            self.send_replies(None);
+            self.callers.abandon_overdue_writes();
+        }
+        self.continue_snapshots();
+        self.publish_status();
+    }
+
+    /// Call this before all other events, so that a lease ends in time.
+    fn count_lease_ticks(&mut self) {
+        let ticks = self.lease_clock.as_mut().map_or(0, LeaseClock::elapsed_ticks);
+        (0..ticks).for_each(|_| self.replica.tick());
+    }
+
+    fn iterate(&mut self) -> Result<(), ServerError> {
+        self.finish_tasks()?;
+        self.take_inbox();
+        // After the commands have arrived, so that their timers are never early.
+        let now = Instant::now();
+        self.replica.set_time(now - self.start, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+        if self.batch.stays_open(self.replica.poll_writes(), now) {
+            self.shared.woken.notify_one();
+        } else {
+            self.replica.poll();
+        }
+        self.commit_timer.update(self.replica.node());
+        self.handle_notices();
+        // Messages leave first: the other servers work while this one applies entries and sends replies.
+        self.replica.transport_mut().flush();
+        self.start_tasks();
+        self.send_replies(None);
+        self.machine.unlocked.notify_waiters();
+        if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
+            self.publish_status();
+            self.shared.state.send_replace(ServerState::Running(self.machine.clone()));
+        }
+        if replace(&mut self.announced, self.replica.node().last_applied()) != self.announced {
+            // Fails if there is no watcher.
+            let _ = self.shared.applied.send(());
+        }
+        Ok(())
+    }
+
+    fn finish_tasks(&mut self) -> Result<(), ServerError> {
+        if let Some(task) = self.machine_thread.finished()? {
+            self.count_lease_ticks();
+            self.task_progress = None;
+            self.replica.finish_task(task);
+        }
+        while let Some(task) = self.snapshot_thread.finished()? {
+            self.replica.finish_snapshot_task(task);
+        }
+        Ok(())
+    }
+
+    fn start_tasks(&mut self) {
+        let is_awaited = !self.callers.is_empty() || self.ready_at.is_some() || !self.shared.applied.is_closed();
+        if (is_awaited || self.last_task.elapsed() >= TASK_INTERVAL)
+            && let Some(task) = self.replica.take_task(|_| true)
+        {
+            (self.task_progress, self.last_task) = (Some(None), Instant::now());
+            self.machine_thread.run(task);
+        }
+        if let Some(task) = self.replica.take_snapshot_task() {
+            self.snapshot_thread.run(task);
+        }
+        if self.machine_thread.serve(&mut self.replica) | self.snapshot_thread.serve(&mut self.replica) {
+            self.shared.woken.notify_one();
+        }
+    }
+
+    fn take_inbox(&mut self) {
+        let (mut messages, mut writes) = take(&mut self.buffers);
+        let jobs = {
+            let mut queues = self.shared.queues();
+            swap(&mut queues.messages, &mut messages);
+            swap(&mut queues.writes, &mut writes);
+            self.callers.unconfirmed.append(&mut queues.reads);
+            take(&mut queues.jobs)
+        };
+        // After the reads have begun: they must not use a lease that ended before.
+        self.count_lease_ticks();
+        messages.drain(..).for_each(|message| self.replica.receive(message));
+        jobs.into_iter().for_each(|job| self.run_job(job));
+        if self.has_initial_state(!writes.is_empty()) {
+            self.submit(&mut writes);
+            if let Some(request) = self.callers.begin_reads() {
+                self.replica.query(request, Bytes::new());
+            }
+        }
+        if !writes.is_empty() {
+            let mut queues = self.shared.queues();
+            writes.append(&mut queues.writes);
+            swap(&mut queues.writes, &mut writes);
+        }
+        self.buffers = (messages, writes);
+    }
+
+    /// Leaves the writes for which the replica has no room.
+    fn submit(&mut self, writes: &mut VecDeque<Write>) {
+        while let Some(Write { command, term, caller, .. }) =
+            writes.pop_front_if(|it| self.replica.has_room(it.command.len()))
+        {
+            if !caller.sender.is_closed() {
+                let request = self.callers.insert(Caller::Write(caller));
+                match term {
+                    None => self.replica.submit(request, &command),
+                    Some(term) => self.replica.submit_as_leader(request, &command, term),
+                }
+            }
+        }
+    }
+
+    /// Submits the initial state if it is missing and a request needs it.
+    fn has_initial_state(&mut self, has_writes: bool) -> bool {
+        let Some(command) = &self.initial_command else { return true };
+        let lacks_state = self.machine.try_read(A::lacks_initial_state).ok().and_then(Result::ok);
+        if lacks_state == Some(false) || self.replica.is_halted() {
+            self.initial_command = None;
+            return true;
+        }
+        if lacks_state == Some(true)
+            && (has_writes || !self.callers.unconfirmed.is_empty())
+            && let Some(request) = self.callers.begin_initial_state()
+        {
+            self.replica.submit(request, command);
+        }
+        false
+    }
+
+    fn run_job(&mut self, job: Job) {
+        match job {
+            Job::Unreachable(peer) => self.replica.unreachable(peer),
+            Job::PeerCannotGreet => self.replica.peer_cannot_greet(),
+            Job::Change(change, caller) => self.replica.request(self.callers.insert(Caller::Change(caller)), change),
+            Job::CheckStoppable(server, caller) => {
+                self.replica.check_stoppable(self.callers.insert(Caller::Change(caller)), server);
+            }
+            Job::Inspect(look) => look(&mut self.replica),
+            Job::Snapshot(caller) => {
+                self.callers.snapshots.push((self.replica.node().last_applied(), caller));
+                self.continue_snapshots();
+            }
+        }
+    }
+
+    /// A snapshot that was in progress may lack entries that a caller waits for. Then another one follows.
+    fn continue_snapshots(&mut self) {
+        if self.callers.snapshots.is_empty() {
+            return;
+        }
+        let installed = self.replica.status().snapshot_index;
+        self.publish_status();
+        for (_, caller) in self.callers.snapshots.extract_if(.., |(index, _)| *index <= installed) {
+            caller.finish(Ok(()));
+        }
+        if !self.callers.snapshots.is_empty() {
+            self.replica.create_snapshot();
+        }
+    }
+}
+
+/// A task costs two context switches. While no caller or watcher waits for it, a server collects entries for this time, or until its
+/// next tick.
+const TASK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// An election takes a few milliseconds if another server is available.
+const TRANSFER_MAX: Duration = Duration::from_millis(300);
+
+const SHUTDOWN_MAX: Duration = Duration::from_millis(500);

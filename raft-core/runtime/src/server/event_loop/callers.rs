@@ -1,0 +1,189 @@
+//! The callers that wait for the replica, and their timeouts.
+
+use std::collections::VecDeque;
+use std::mem::take;
+use std::time::{Duration, Instant};
+
+use raft_core::{Bytes, LogIndex, Position, RequestId};
+use slab::Slab;
+
+use crate::error::{Error, Rejection};
+use crate::server::inbox::{ConfirmedState, Queues, Waiting};
+
+pub(super) struct Callers {
+    /// By [`RequestId`]. An id can be reused, because the replica replies exactly once.
+    requests: Slab<Caller>,
+    /// Reads for the next confirmation.
+    pub(super) unconfirmed: Vec<Waiting<ConfirmedState>>,
+    /// Reads whose confirmation has failed. They are repeated after the next tick.
+    refused: Vec<Waiting<ConfirmedState>>,
+    /// Each with the entry that its snapshot must cover.
+    pub(super) snapshots: Vec<(LogIndex, Waiting<()>)>,
+    /// Whether the initial state was submitted. After a failure, the next tick resets this.
+    has_submitted_initial_state: bool,
+    /// When a write was last applied, or a large one was on its way. Reads do not count: they also succeed while no write can.
+    pub(super) last_progress: Instant,
+    /// The time and the situation at the last tick.
+    now: Instant,
+    has_leader: bool,
+}
+
+pub(super) enum Caller {
+    Write(Waiting<(Position, Bytes)>),
+    Reads(Vec<Waiting<ConfirmedState>>),
+    Change(Waiting<()>),
+    InitialState,
+    /// The caller of a write has had its error.
+    Gone,
+}
+
+impl Callers {
+    pub(super) fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            requests: Slab::new(),
+            unconfirmed: Vec::new(),
+            refused: Vec::new(),
+            snapshots: Vec::new(),
+            has_submitted_initial_state: false,
+            last_progress: now,
+            now,
+            has_leader: false,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub(super) fn insert(&mut self, caller: Caller) -> RequestId {
+        RequestId(self.requests.insert(caller) as u64)
+    }
+
+    pub(super) fn remove(&mut self, request: RequestId) -> Option<Caller> {
+        self.requests.try_remove(usize::try_from(request.0).ok()?)
+    }
+
+    pub(super) fn begin_reads(&mut self) -> Option<RequestId> {
+        let reads = Some(take(&mut self.unconfirmed)).filter(|reads| !reads.is_empty())?;
+        Some(self.insert(Caller::Reads(reads)))
+    }
+
+    pub(super) fn begin_initial_state(&mut self) -> Option<RequestId> {
+        (!std::mem::replace(&mut self.has_submitted_initial_state, true)).then(|| self.insert(Caller::InitialState))
+    }
+
+    pub(super) fn fail(&mut self, caller: Caller, error: Error) {
+        match caller {
+            Caller::Write(caller) => caller.finish(Err(error)),
+            Caller::Change(caller) => caller.finish(Err(error)),
+            // A read can be repeated without harm. Remote clients repeat it at another server.
+            Caller::Reads(callers) => {
+                for caller in callers {
+                    if caller.needs_leader || matches!(error, Error::Stopped(_)) {
+                        caller.finish(Err(error.clone()));
+                    } else {
+                        self.refused.push(caller);
+                    }
+                }
+            }
+            Caller::InitialState | Caller::Gone => {}
+        }
+    }
+
+    pub(super) fn fail_snapshots(&mut self, error: &Error) {
+        self.snapshots.drain(..).for_each(|(_, caller)| caller.finish(Err(error.clone())));
+    }
+
+    /// At the end of a run. The replica has not replied to these writes and changes, so they may still take effect.
+    pub(super) fn fail_all(&mut self, error: &Error) {
+        self.fail_snapshots(error);
+        for caller in take(&mut self.requests).drain() {
+            let is_read = matches!(caller, Caller::Reads(_));
+            self.fail(caller, if is_read { error.clone() } else { Error::OutcomeUnknown });
+        }
+        self.unconfirmed.drain(..).chain(self.refused.drain(..)).for_each(|caller| caller.finish(Err(error.clone())));
+    }
+
+    /// Ends the reads and snapshots that are overdue.
+    pub(super) fn tick(&mut self, now: Instant, has_leader: bool) {
+        (self.now, self.has_leader) = (now, has_leader);
+        self.unconfirmed.append(&mut self.refused);
+        let limits = self.limits();
+        let confirming = self.requests.iter_mut().filter_map(|(_, caller)| match caller {
+            Caller::Reads(reads) => Some(reads),
+            _ => None,
+        });
+        for reads in confirming.chain([&mut self.unconfirmed]) {
+            reads.extract_if(.., |caller| limits.are_exceeded(caller)).for_each(expire);
+        }
+        for (_, caller) in self.snapshots.extract_if(.., |(_, caller)| limits.are_exceeded(caller)) {
+            caller.finish(Err(Error::OutcomeUnknown));
+        }
+        if self.has_submitted_initial_state {
+            self.has_submitted_initial_state = self.requests.iter().any(|(_, it)| matches!(it, Caller::InitialState));
+        }
+    }
+
+    /// Ends the overdue writes that the replica has not got yet.
+    pub(super) fn expire_queued(&self, queues: &mut Queues) {
+        let limits = self.limits();
+        if queues.writes.iter().any(|write| limits.are_exceeded(&write.caller)) {
+            let (overdue, waiting): (VecDeque<_>, _) =
+                take(&mut queues.writes).into_iter().partition(|write| limits.are_exceeded(&write.caller));
+            queues.writes = waiting;
+            overdue.into_iter().for_each(|write| expire(write.caller));
+        }
+    }
+
+    /// Whether the replica should cancel this request.
+    pub(super) fn has_given_up(&self, request: RequestId) -> bool {
+        match usize::try_from(request.0).ok().and_then(|slot| self.requests.get(slot)) {
+            Some(Caller::Write(caller)) => self.limits().are_exceeded(caller),
+            Some(Caller::Change(caller)) => self.limits().are_exceeded(caller),
+            _ => false,
+        }
+    }
+
+    /// The replica cannot cancel the writes that the state machine is applying.
+    pub(super) fn abandon_overdue_writes(&mut self) {
+        let limits = self.limits();
+        for (_, caller) in &mut self.requests {
+            if matches!(caller, Caller::Write(write) if limits.are_exceeded(write))
+                && let Caller::Write(write) = std::mem::replace(caller, Caller::Gone)
+            {
+                write.finish(Err(Error::OutcomeUnknown));
+            }
+        }
+    }
+
+    const fn limits(&self) -> TimeLimits {
+        TimeLimits { now: self.now, last_progress: self.last_progress, has_leader: self.has_leader }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct TimeLimits {
+    now: Instant,
+    last_progress: Instant,
+    has_leader: bool,
+}
+
+impl TimeLimits {
+    fn are_exceeded<T>(self, caller: &Waiting<T>) -> bool {
+        let (since, timeout) = match caller.timeout {
+            Some(timeout) => (caller.since, timeout),
+            None => (caller.since.max(self.last_progress), STALL_MAX),
+        };
+        self.now.saturating_duration_since(since) >= timeout
+            || (caller.needs_leader && !self.has_leader)
+            || caller.sender.is_closed()
+    }
+}
+
+fn expire<T>(caller: Waiting<T>) {
+    caller.finish(Err(Rejection::Timeout.into()));
+}
+
+/// Without a timeout of its own, a request fails after this time in which no write was applied.
+const STALL_MAX: Duration = Duration::from_secs(5);

@@ -1,0 +1,110 @@
+//! Passes the replies, notices and status of the replica on to callers and operators.
+
+use std::time::Instant;
+
+use raft_core::{Fault, Notice, Outcome, Refusal, Reply, Storage, Transport as _};
+use tracing::info;
+
+use super::EventLoop;
+use super::callers::Caller;
+use crate::Replicated;
+use crate::error::{Error, Rejection, ServerError};
+use crate::server::inbox::{ConfirmedState, ServerState};
+
+impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
+    pub(super) fn handle_notices(&mut self) {
+        let mut has_changed = false;
+        while let Some(notice) = self.replica.next_notice() {
+            if notice == Notice::SnapshotRefused(Refusal::SnapshotInProgress) {
+                continue;
+            }
+            has_changed = true;
+            self.notices.push(&notice);
+            match notice {
+                Notice::Halted(fault) => self.halt(fault),
+                Notice::ClusterFound { is_member: false, .. } => self.log_waiting(),
+                Notice::SnapshotInstalled { .. } => self.continue_snapshots(),
+                Notice::SnapshotRefused(refusal) => {
+                    self.callers.fail_snapshots(&self.error(&Outcome::Refused(refusal), None))
+                }
+                Notice::SnapshotDiscarded(what) => self.callers.fail_snapshots(&Rejection::Invalid { what }.into()),
+                _ => {}
+            }
+        }
+        if has_changed {
+            self.publish_status();
+        }
+    }
+
+    fn halt(&mut self, fault: Fault) {
+        let error = ServerError::Halted(fault.clone());
+        self.callers.fail_snapshots(&error.clone().into());
+        let state = if self.has_remedy(&fault) { ServerState::Recovering } else { ServerState::Halted(error) };
+        (self.fault, self.ready_at) = (Some(fault), None);
+        self.publish_status();
+        self.shared.state.send_replace(state);
+    }
+
+    pub(super) fn log_waiting(&self) {
+        let (id, address) = (self.shared.options.id, self.shared.address.get().map_or("ADDRESS", String::as_str));
+        info!("waiting to be added to a cluster; run this command in a client: add {id} {address}");
+    }
+
+    pub(super) fn publish_status(&mut self) {
+        let peers = self.replica.peers();
+        if peers != self.peers {
+            self.replica.transport_mut().set_peers(&peers);
+            self.peers = peers;
+        }
+        let status = Some(self.replica.status());
+        if *self.shared.status.borrow() != status {
+            self.shared.status.send_replace(status);
+        }
+    }
+
+    /// `end` is the error for requests that were cancelled because the run ends.
+    pub(super) fn send_replies(&mut self, end: Option<&Error>) {
+        let (mut has_applied, mut has_answered) = (false, false);
+        while let Some(Reply { request, outcome }) = self.replica.next_reply() {
+            let Some(caller) = self.callers.remove(request) else { continue };
+            has_applied |= matches!(outcome, Outcome::Applied { .. } | Outcome::ReplyLost);
+            has_answered |= matches!(outcome, Outcome::Answered { .. });
+            match (caller, outcome) {
+                (Caller::Write(caller), Outcome::Applied { position, reply }) => caller.finish(Ok((position, reply))),
+                (Caller::Reads(callers), Outcome::Answered { index, .. }) => {
+                    let digest = self.replica.node().digest(index).ok().flatten();
+                    let state = ConfirmedState { machine: self.machine.clone(), index, digest };
+                    callers.into_iter().for_each(|caller| caller.finish(Ok(state.clone())));
+                }
+                (Caller::Change(caller), Outcome::Done) => {
+                    self.publish_status();
+                    caller.finish(Ok(()));
+                }
+                (Caller::InitialState, Outcome::Applied { .. } | Outcome::ReplyLost) => {}
+                (caller, outcome) => {
+                    let error = self.error(&outcome, end);
+                    self.callers.fail(caller, error);
+                }
+            }
+        }
+        if has_applied {
+            self.callers.last_progress = Instant::now();
+        }
+        // The replica may have room again.
+        if (has_applied || has_answered)
+            && (!self.shared.queues().writes.is_empty() || !self.callers.unconfirmed.is_empty())
+        {
+            self.shared.woken.notify_one();
+        }
+    }
+
+    fn error(&self, outcome: &Outcome, end: Option<&Error>) -> Error {
+        match (outcome, &self.fault, end) {
+            (Outcome::Refused(Refusal::Halted), Some(fault), _) => ServerError::Halted(fault.clone()).into(),
+            (Outcome::Refused(Refusal::Cancelled), _, Some(end)) => end.clone(),
+            (Outcome::Refused(refusal), ..) => (*refusal).into(),
+            (Outcome::ReplyLost, ..) => Error::ReplyLost,
+            _ => Error::OutcomeUnknown,
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! Everything that reaches a server from other threads and tasks: messages, writes, reads and jobs.
+//!
+//! One lock protects all queues, and the event loop takes them as a whole. So all writes that wait become one batch, and all
+//! reads share one confirmation. A request costs no task and no timer: the event loop checks the deadlines once per tick.
+//!
+//! A write stays here until the replica has room for it (backpressure). Until then its bytes belong to its caller, who takes
+//! them back when it gives up.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+
+use raft_core::{Bytes, ClusterRequest, Digest, LogIndex, Message, NodeId, Position, Status, Term};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::spawn_local;
+
+use crate::error::{Error, Rejection, ServerError};
+use crate::options::RaftOptions;
+use crate::server::machine::MachineLock;
+use crate::server::server_view::ServerView;
+
+/// The inputs of a server. A transport passes received messages to it, and the encoded requests of remote clients.
+///
+/// Clones refer to the same server. Unlike a [`Raft`](crate::Raft), an inbox does not keep its server running.
+#[derive(Clone)]
+pub struct Inbox {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) timeout: Option<Duration>,
+    needs_leader: bool,
+}
+
+pub(crate) struct Shared {
+    pub(crate) options: RaftOptions,
+    /// The address of this server, once its transport has started.
+    pub(crate) address: OnceLock<String>,
+    queues: Mutex<Queues>,
+    pub(crate) woken: Notify,
+    pub(crate) state: watch::Sender<ServerState>,
+    pub(crate) status: watch::Sender<Option<Status>>,
+    /// Changes whenever entries were applied, or a snapshot was restored.
+    pub(crate) applied: watch::Sender<()>,
+    pub(crate) remarks: Mutex<Vec<String>>,
+    tasks: mpsc::UnboundedSender<StartTask>,
+}
+
+#[derive(Clone)]
+pub(crate) enum ServerState {
+    /// The server opens its storage, or applies its log.
+    Starting,
+    /// The same after a fault, and the repair before it.
+    Recovering,
+    Running(Arc<MachineLock>),
+    /// It does nothing but report its status.
+    Halted(ServerError),
+    /// Its storage and its transport are closed.
+    Stopped(ServerError),
+}
+
+#[derive(Default)]
+pub(crate) struct Queues {
+    pub(crate) messages: Vec<Message>,
+    /// The servers from which a part of a message has arrived since the last tick.
+    pub(crate) receiving: BTreeSet<NodeId>,
+    /// Ordered by number.
+    pub(crate) writes: VecDeque<Write>,
+    pub(crate) reads: Vec<Waiting<ConfirmedState>>,
+    pub(crate) jobs: Vec<Job>,
+    last_write: u64,
+    pub(crate) is_stopping: bool,
+    /// The error for all requests, while no event loop runs.
+    closed: Option<Error>,
+}
+
+pub(crate) struct Write {
+    number: u64,
+    pub(crate) command: Vec<u8>,
+    /// The only term in which the command may apply.
+    pub(crate) term: Option<Term>,
+    pub(crate) caller: Waiting<(Position, Bytes)>,
+}
+
+pub(crate) enum Job {
+    Unreachable(NodeId),
+    PeerCannotGreet,
+    Change(ClusterRequest, Waiting<()>),
+    CheckStoppable(NodeId, Waiting<()>),
+    Snapshot(Waiting<()>),
+    Inspect(Inspection),
+}
+
+type Inspection = Box<dyn FnOnce(&mut dyn ServerView) + Send>;
+
+/// A caller that waits for a `T`.
+pub(crate) struct Waiting<T> {
+    pub(crate) sender: oneshot::Sender<Result<T, Error>>,
+    pub(crate) since: Instant,
+    /// `None`: the request fails only if the server makes no progress.
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) needs_leader: bool,
+}
+
+/// A state that has all writes which were complete when a read began.
+#[derive(Clone)]
+pub(crate) struct ConfirmedState {
+    pub(crate) machine: Arc<MachineLock>,
+    pub(crate) index: LogIndex,
+    pub(crate) digest: Option<Digest>,
+}
+
+pub(crate) type StartTask = Box<dyn FnOnce() + Send>;
+
+/// Takes its command back if it is dropped.
+pub(crate) struct WriteFuture {
+    /// `None` once the write is complete.
+    shared: Option<Arc<Shared>>,
+    number: u64,
+    result: oneshot::Receiver<Result<(Position, Bytes), Error>>,
+}
+
+/// For transports.
+impl Inbox {
+    /// Passes a message from another server to this one. Never blocks; drops the message if too many wait.
+    pub fn receive(&self, message: Message) {
+        self.shared.push(|queues| {
+            if queues.messages.len() < MESSAGES_MAX {
+                queues.messages.push(message);
+            }
+        });
+    }
+
+    /// Reports that a part of a message from this server has arrived. This is optional: on a narrow link, it keeps a large
+    /// message from being taken for a failure (fault N12).
+    pub fn receiving(&self, peer: NodeId) {
+        self.shared.queues().receiving.insert(peer);
+    }
+
+    /// Reports that messages to this server were lost. This is optional: it only makes them be sent again sooner.
+    pub fn unreachable(&self, peer: NodeId) {
+        let _ = self.push_job(Job::Unreachable(peer));
+    }
+
+    /// Reports a member that may have data but cannot respond, for example because it runs another release. An empty server
+    /// then creates no cluster for a while (fault M12).
+    pub fn peer_cannot_greet(&self) {
+        let _ = self.push_job(Job::PeerCannotGreet);
+    }
+
+    /// The options of the server.
+    #[must_use]
+    pub fn options(&self) -> &RaftOptions {
+        &self.shared.options
+    }
+
+    /// See [`Raft::status`](crate::Raft::status).
+    #[must_use]
+    pub fn status(&self) -> watch::Receiver<Option<Status>> {
+        self.shared.status.subscribe()
+    }
+}
+
+/// For servers of remote clients, and for tools.
+impl Inbox {
+    /// Returns an inbox whose requests fail as soon as this server knows no leader, so that a remote client can try
+    /// another server.
+    #[must_use]
+    pub fn failing_without_leader(&self) -> Self {
+        Self { needs_leader: true, ..self.clone() }
+    }
+
+    /// Like [`Raft::write`](crate::Raft::write), for a command of the [`StateMachine`](raft_core::StateMachine). Returns
+    /// its position in the log, and its reply.
+    pub fn write(&self, command: Vec<u8>) -> impl Future<Output = Result<(Position, Bytes), Error>> + Unpin + use<> {
+        self.write_in(None, command)
+    }
+
+    /// Like [`Raft::read`](crate::Raft::read), for a query of the [`StateMachine`](raft_core::StateMachine). Returns an
+    /// entry that the state includes, the digest of that entry, and the answer.
+    pub async fn query(&self, query: &[u8]) -> Result<(LogIndex, Option<Digest>, Bytes), Error> {
+        let ConfirmedState { machine, index, digest } = self.confirm().await?;
+        Ok((index, digest, machine.answer(self.timeout, query).await?))
+    }
+
+    /// Like [`Raft::read_local`](crate::Raft::read_local), for a query of the [`StateMachine`](raft_core::StateMachine).
+    pub async fn query_local(&self, query: &[u8]) -> Result<Bytes, Error> {
+        self.machine().await?.answer(self.timeout, query).await
+    }
+
+    /// Changes after entries were applied, or a snapshot was restored. With [`query_local`](Self::query_local), this gives what
+    /// [`Raft::watch`](crate::Raft::watch) does. Keep it only while you wait for changes, because each one wakes the receiver.
+    #[must_use]
+    pub fn applied(&self) -> watch::Receiver<()> {
+        self.shared.applied.subscribe()
+    }
+
+    /// Like [`Raft::check_stoppable`](crate::Raft::check_stoppable), for any member.
+    pub async fn check_stoppable(&self, server: NodeId) -> Result<(), Error> {
+        self.request(Duration::MAX, |caller| Job::CheckStoppable(server, caller)).await
+    }
+
+    /// Runs `look` on the event loop, also that of a halted server. It delays heartbeats, so it must be fast.
+    pub async fn inspect<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&mut dyn ServerView) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let (sender, result) = oneshot::channel();
+        self.push_job(Job::Inspect(Box::new(|server| drop(sender.send(look(server))))))?;
+        result.await.map_err(|_| self.shared.queues().closed.clone().unwrap_or(Rejection::Recovering.into()))
+    }
+
+    /// Lines for operators, such as the results of repairs.
+    #[must_use]
+    pub fn remarks(&self) -> Vec<String> {
+        lock(&self.shared.remarks).clone()
+    }
+
+    /// Runs a task on the thread of the server until the server stops. Its requests then need no other thread. The task
+    /// must not block, and may call [`spawn_local`]. Such tasks have a run queue of their own, so that thousands of them
+    /// do not delay heartbeats (fault P4).
+    pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
+        drop(self.shared.tasks.send(Box::new(|| drop(spawn_local(task())))));
+    }
+}
+
+impl Inbox {
+    pub(crate) fn new(options: RaftOptions) -> (Self, mpsc::UnboundedReceiver<StartTask>) {
+        let (tasks, started) = mpsc::unbounded_channel();
+        let shared = Shared {
+            options,
+            address: OnceLock::new(),
+            queues: Mutex::default(),
+            woken: Notify::new(),
+            state: watch::Sender::new(ServerState::Starting),
+            status: watch::Sender::new(None),
+            applied: watch::Sender::new(()),
+            remarks: Mutex::default(),
+            tasks,
+        };
+        (Self { shared: Arc::new(shared), timeout: None, needs_leader: false }, started)
+    }
+
+    pub(crate) fn write_in(&self, term: Option<Term>, command: Vec<u8>) -> WriteFuture {
+        let (caller, result) = self.waiting(self.timeout);
+        let number = self.shared.push(|queues| {
+            queues.last_write = queues.last_write.saturating_add(1);
+            match &queues.closed {
+                None => queues.writes.push_back(Write { number: queues.last_write, command, term, caller }),
+                Some(error) => caller.finish(Err(error.clone())),
+            }
+            queues.last_write
+        });
+        WriteFuture { shared: Some(self.shared.clone()), number, result }
+    }
+
+    pub(crate) async fn confirm(&self) -> Result<ConfirmedState, Error> {
+        let (caller, result) = self.waiting(self.timeout);
+        self.shared.push(|queues| queues.check_open().map(|()| queues.reads.push(caller)))?;
+        result.await.unwrap_or(Err(ServerError::Panicked.into()))
+    }
+
+    pub(crate) async fn request(&self, timeout: Duration, job: impl FnOnce(Waiting<()>) -> Job) -> Result<(), Error> {
+        let (caller, result) = self.waiting(Some(self.timeout.unwrap_or(timeout)));
+        self.push_job(job(caller))?;
+        result.await.unwrap_or(Err(Error::OutcomeUnknown))
+    }
+
+    /// Waits while the server starts, but not while it recovers: that may need the other servers.
+    pub(crate) async fn machine(&self) -> Result<Arc<MachineLock>, Error> {
+        let current = |state: &ServerState| match state {
+            ServerState::Running(machine) => Some(Ok(machine.clone())),
+            ServerState::Starting => None,
+            ServerState::Recovering => Some(Err(Rejection::Recovering.into())),
+            ServerState::Halted(error) | ServerState::Stopped(error) => Some(Err(error.clone().into())),
+        };
+        let mut found = current(&self.shared.state.borrow());
+        if found.is_none() {
+            let is_found = |state: &ServerState| {
+                found = current(state);
+                found.is_some()
+            };
+            drop(self.shared.state.subscribe().wait_for(is_found).await);
+        }
+        found.unwrap_or(Err(ServerError::Panicked.into()))
+    }
+
+    fn push_job(&self, job: Job) -> Result<(), Error> {
+        self.shared.push(|queues| queues.check_open().map(|()| queues.jobs.push(job)))
+    }
+
+    fn waiting<T>(&self, timeout: Option<Duration>) -> (Waiting<T>, oneshot::Receiver<Result<T, Error>>) {
+        let (sender, result) = oneshot::channel();
+        (Waiting { sender, since: Instant::now(), timeout, needs_leader: self.needs_leader }, result)
+    }
+}
+
+impl fmt::Debug for Inbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Inbox").field("id", &self.shared.options.id).finish_non_exhaustive()
+    }
+}
+
+impl Shared {
+    pub(crate) fn queues(&self) -> MutexGuard<'_, Queues> {
+        lock(&self.queues)
+    }
+
+    /// Wakes the event loop, unless an earlier input has.
+    fn push<R>(&self, push: impl FnOnce(&mut Queues) -> R) -> R {
+        let mut queues = self.queues();
+        let was_empty = queues.messages.is_empty() && queues.writes.is_empty() && queues.reads.is_empty();
+        let (writes, result) = (queues.writes.len(), push(&mut queues));
+        // Writes stay here while the replica has no room, so only further writes can rely on them.
+        let is_awake = !was_empty && (writes == 0 || queues.writes.len() > writes);
+        drop(queues);
+        if !is_awake {
+            self.woken.notify_one();
+        }
+        result
+    }
+
+    pub(crate) fn waker(self: &Arc<Self>) -> Waker {
+        self.clone().into()
+    }
+
+    pub(crate) fn stop(&self) {
+        self.queues().is_stopping = true;
+        self.woken.notify_one();
+    }
+
+    /// Accepts requests for a new event loop.
+    pub(crate) fn open(&self) {
+        self.queues().closed = None;
+    }
+
+    /// Gives this error to the waiting requests, and to later ones.
+    pub(crate) fn close(&self, error: &Error) {
+        let mut queues = self.queues();
+        queues.closed = Some(error.clone());
+        let Queues { writes, reads, jobs, .. } = &mut *queues;
+        let (writes, reads, jobs) = (std::mem::take(writes), std::mem::take(reads), std::mem::take(jobs));
+        drop(queues);
+        writes.into_iter().for_each(|write| write.caller.finish(Err(error.clone())));
+        reads.into_iter().for_each(|caller| caller.finish(Err(error.clone())));
+        for job in jobs {
+            if let Job::Change(_, caller) | Job::CheckStoppable(_, caller) | Job::Snapshot(caller) = job {
+                caller.finish(Err(error.clone()));
+            }
+        }
+    }
+
+    /// Waits until the storage and the transport are closed, and returns the reason.
+    pub(crate) async fn stopped(&self) -> ServerError {
+        match self.state.subscribe().wait_for(|state| matches!(state, ServerState::Stopped(_))).await.as_deref() {
+            Ok(ServerState::Stopped(reason)) => reason.clone(),
+            _ => ServerError::Panicked,
+        }
+    }
+}
+
+impl Wake for Shared {
+    fn wake(self: Arc<Self>) {
+        self.woken.notify_one();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.woken.notify_one();
+    }
+}
+
+impl Queues {
+    fn check_open(&self) -> Result<(), Error> {
+        self.closed.clone().map_or(Ok(()), Err)
+    }
+}
+
+impl<T> Waiting<T> {
+    pub(crate) fn finish(self, result: Result<T, Error>) {
+        // Fails if the caller has given up.
+        drop(self.sender.send(result));
+    }
+}
+
+impl Future for WriteFuture {
+    type Output = Result<(Position, Bytes), Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.result).poll(context).map(|result| {
+            self.shared = None;
+            result.unwrap_or(Err(Error::OutcomeUnknown))
+        })
+    }
+}
+
+impl Drop for WriteFuture {
+    fn drop(&mut self) {
+        let Some(shared) = &self.shared else { return };
+        // The event loop skips the empty command, because its channel is closed.
+        self.result.close();
+        let writes = &mut shared.queues().writes;
+        let found = writes.binary_search_by_key(&self.number, |write| write.number);
+        if let Some(write) = found.ok().and_then(|at| writes.get_mut(at)) {
+            write.command = Vec::new();
+        }
+    }
+}
+
+/// No code panics while it holds one of these locks.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Far more than correct servers send before they wait for a response.
+const MESSAGES_MAX: usize = 1 << 16;

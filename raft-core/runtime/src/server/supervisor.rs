@@ -1,0 +1,189 @@
+//! The thread of a server.
+//!
+//! ```text
+//!     ┌──> open the storage ──> event loop ──> stopped, removed, or the state machine has panicked: the end
+//!     │           │                 │
+//!     │           └────────┬────────┘ damaged storage, a wrong state, or a lack of resources
+//!     │                    v
+//!     └── repair the storage, reset the server, or try again (recovery.rs)
+//! ```
+//!
+//! Each pass is a *run*. The inbox and the transport outlast the runs.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, Weak};
+use std::thread;
+use std::time::Duration;
+
+use raft_core::{LogIndex, Message, NodeId, Transport};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::LocalSet;
+use tokio::time::sleep;
+use tracing::subscriber::NoSubscriber;
+use tracing::{Dispatch, dispatcher, info_span};
+
+use crate::Replicated;
+use crate::error::{Cause, Rejection, ServerError};
+use crate::server::event_loop::EventLoop;
+use crate::server::inbox::{Inbox, ServerState, Shared, StartTask, lock};
+use crate::server::recovery::RecoveryDriver;
+use crate::storage::{OpenStorage, StorageContext};
+
+pub(crate) struct Parts<A, S> {
+    pub(crate) initial: A,
+    pub(crate) initial_command: Option<Vec<u8>>,
+    pub(crate) storage: S,
+    pub(crate) transport: OpenTransport,
+}
+
+type OpenTransport = Box<dyn FnOnce(Inbox) -> Result<Box<dyn Transport>, Cause> + Send>;
+
+#[derive(Clone)]
+pub(crate) struct SharedTransport(Rc<RefCell<Box<dyn Transport>>>);
+
+/// Shared by all handles of a server.
+pub(crate) struct StopOnDrop(pub(crate) Arc<Shared>);
+
+/// Servers that stop in the background because their handles were dropped.
+static DROPPED: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
+
+pub(crate) fn spawn<A: Replicated, S: OpenStorage>(
+    inbox: Inbox,
+    tasks: UnboundedReceiver<StartTask>,
+    parts: Parts<A, S>,
+) -> Result<(), ServerError> {
+    let (shared, id) = (inbox.shared.clone(), inbox.options().id);
+    let subscriber = dispatcher::get_default(Dispatch::clone);
+    thread::Builder::new().name(format!("raft-{id}")).spawn(move || {
+        let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
+        let _span = info_span!("server", message = %id).entered();
+        let run = AssertUnwindSafe(|| run_tasks(supervise(inbox, parts), tasks));
+        let reason = catch_unwind(run).unwrap_or(ServerError::Panicked);
+        shared.close(&reason.clone().into());
+        shared.status.send_replace(None);
+        shared.state.send_replace(ServerState::Stopped(reason));
+    })?;
+    Ok(())
+}
+
+/// The tasks of clients have a run queue of their own. Tokio runs a few dozen tasks of each queue in turn, so the event loop
+/// and the transport never wait for thousands of clients.
+fn run_tasks(
+    server: impl Future<Output = ServerError> + 'static,
+    mut tasks: UnboundedReceiver<StartTask>,
+) -> ServerError {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return error.into(),
+    };
+    let reason = runtime.block_on(async {
+        let (server_tasks, client_tasks) = (LocalSet::new(), LocalSet::new());
+        let mut server = server_tasks.spawn_local(server);
+        let clients = client_tasks.run_until(async {
+            loop {
+                tokio::select! {
+                    Some(start) = tasks.recv() => start(),
+                    reason = &mut server => return reason.unwrap_or(ServerError::Panicked),
+                }
+            }
+        });
+        server_tasks.run_until(clients).await
+    });
+    // Does not wait for a slow name lookup.
+    runtime.shutdown_background();
+    reason
+}
+
+async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, S>) -> ServerError {
+    let Parts { initial, initial_command, mut storage, transport } = parts;
+    let shared = inbox.shared.clone();
+    wait_for_dropped(shared.options.id, Some(&shared)).await;
+    let transport = match transport(inbox) {
+        Ok(transport) => SharedTransport(Rc::new(RefCell::new(transport))),
+        Err(cause) => return ServerError::Transport(cause.into()),
+    };
+    if let Some(address) = transport.address().or_else(|| shared.options.own_address().map(String::from)) {
+        shared.address.get_or_init(|| address);
+    }
+    let mut recovery = RecoveryDriver::new(shared.clone(), transport.clone());
+    let mut applied = LogIndex(0);
+    let reason = loop {
+        shared.open();
+        let opened = storage.open(&storage_context(&shared)).map_err(|cause| ServerError::Storage(cause.into()));
+        let started = opened.and_then(|opened| {
+            let config = recovery.begin_run(&storage, &opened);
+            EventLoop::new(shared.clone(), config, opened, transport.clone(), &initial, initial_command.clone())
+        });
+        let end = match started {
+            Ok(mut event_loop) => {
+                let policy = recovery.run_started(&event_loop.status(), event_loop.has_database);
+                let end = event_loop.run(&mut applied, policy, |replica| recovery.check(&mut storage, replica)).await;
+                storage.close(event_loop.storage());
+                event_loop.close(&initial);
+                end
+            }
+            Err(error) => error,
+        };
+        let Some(step) = recovery.next_step(&end) else { break end };
+        shared.close(&Rejection::Recovering.into());
+        shared.state.send_replace(ServerState::Recovering);
+        if let Err(error) = recovery.perform(step, &mut storage, end).await {
+            break error;
+        }
+    };
+    shared.close(&reason.clone().into());
+    drop((recovery, transport));
+    // Lets the tasks of the transport send their last responses.
+    sleep(LINGER).await;
+    reason
+}
+
+pub(crate) fn storage_context(shared: &Arc<Shared>) -> StorageContext {
+    StorageContext::new(&shared.options, shared.waker())
+}
+
+/// A dropped server with this id may still have the port and the files of a new one.
+pub(crate) async fn wait_for_dropped(id: NodeId, new: Option<&Arc<Shared>>) {
+    let dropped: Vec<Arc<Shared>> = lock(&DROPPED).iter().filter_map(Weak::upgrade).collect();
+    // Only earlier ones, so that two servers never wait for each other.
+    let earlier = dropped.iter().take_while(|server| new.is_none_or(|new| !Arc::ptr_eq(server, new)));
+    for server in earlier.filter(|server| server.options.id == id) {
+        server.stopped().await;
+    }
+}
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.stop();
+        let mut dropped = lock(&DROPPED);
+        dropped.retain(|server| server.strong_count() > 0);
+        dropped.push(Arc::downgrade(&self.0));
+    }
+}
+
+impl Transport for SharedTransport {
+    fn send(&mut self, message: Message) {
+        self.0.borrow_mut().send(message);
+    }
+
+    fn flush(&mut self) {
+        self.0.borrow_mut().flush();
+    }
+
+    fn discard_data(&mut self) {
+        self.0.borrow_mut().discard_data();
+    }
+
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
+        self.0.borrow_mut().set_peers(peers);
+    }
+
+    fn address(&self) -> Option<String> {
+        self.0.borrow().address()
+    }
+}
+
+const LINGER: Duration = Duration::from_millis(5);

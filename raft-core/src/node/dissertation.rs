@@ -1,0 +1,5 @@
+//! The additions of the dissertation: reads on followers, leases, and leadership transfer.
+
+pub(crate) mod follower_read;
+pub(crate) mod lease;
+pub(crate) mod transfer;

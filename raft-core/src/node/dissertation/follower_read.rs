@@ -1,0 +1,107 @@
+//! Linearizable reads on a follower (dissertation §6.4).
+//!
+//! The follower asks its leader for a read index (`read_index.rs`), waits until it has applied that entry, and serves
+//! the read from its own state. One request at a time confirms all reads that arrived before it. It is repeated,
+//! because messages may be lost.
+//!
+//! Invariant: a response confirms only reads that arrived before its request was first sent (fault R2). The request's
+//! token contains a boot id, because the sequence numbers start again after a restart.
+
+use crate::node::Node;
+use crate::node::state::read_rounds::ConfirmedRead;
+use crate::traits::storage::Storage;
+use crate::types::action::{Action, ReadKind};
+use crate::types::error::Refusal;
+use crate::types::message::{Body, ReadIndex, ReadIndexResponse};
+use crate::types::{NodeId, ReadId};
+
+impl<S: Storage> Node<S> {
+    pub(crate) fn read_as_follower(&mut self, read: ReadId) {
+        if self.leader().is_none() || self.config.boot_id.is_none() {
+            let reason = Refusal::NotLeader { leader: self.leader() };
+            self.actions.push(Action::ReadFailed { read, reason });
+            return;
+        }
+        self.forwarded_reads.push(read);
+        if self.forwarded_reads.request().is_none() {
+            self.request_read_index();
+        }
+    }
+
+    fn request_read_index(&mut self) {
+        if !self.forwarded_reads.is_empty() {
+            self.send_read_index();
+        }
+    }
+
+    /// Starts a request for all waiting reads, also if there are none.
+    pub(crate) fn send_read_index(&mut self) {
+        let (Some(leader), Some(boot_id)) = (self.leader(), self.config.boot_id) else { return };
+        let token = self.forwarded_reads.start_request(boot_id, leader, self.current_term, self.now);
+        self.send(leader, Body::ReadIndex(ReadIndex { token }));
+    }
+
+    pub(crate) fn on_read_index_response(&mut self, from: NodeId, response: ReadIndexResponse) {
+        let ReadIndexResponse { token, index, lease } = response;
+        if let Some(index) = index.filter(|_| Some(token.boot_id) == self.config.boot_id) {
+            self.forwarded_reads.record_response(token.sequence, index);
+        }
+        let is_expected = self.forwarded_reads.request().is_some_and(|request| {
+            request.token == token && request.leader == from && request.term == self.current_term
+        });
+        if !is_expected {
+            mark!(ForwardedAnswerStale);
+            return;
+        }
+        let Some(index) = index else {
+            self.fail_forwarded_reads(Refusal::LeadershipLost);
+            return;
+        };
+        let kind = if lease { ReadKind::ForwardedLease } else { ReadKind::ForwardedQuorum };
+        let since = self.now;
+        let confirmed = self.forwarded_reads.end_request().map(|read| ConfirmedRead { index, read, kind, since });
+        self.confirmed_reads.extend(confirmed);
+        self.release_reads();
+        self.request_read_index();
+    }
+
+    pub(crate) fn tick_forwarded_reads(&mut self) {
+        let (now, timeout) = (self.now, u64::from(self.config.election_timeout_ticks));
+        let reason = Refusal::ReadTimeout { leader: self.leader() };
+        let (commit_index, is_transferring) = (self.log.commit_index(), self.is_transferring());
+        // A committed entry only waits for this server's own disk and state machine, so its reads have no timeout.
+        let is_overdue = |read: &mut ConfirmedRead| {
+            read.index > commit_index && now.saturating_sub(read.since) >= timeout && !is_transferring
+        };
+        while let Some(ConfirmedRead { read, .. }) = self.confirmed_reads.pop_front_if(is_overdue) {
+            mark!(ForwardedLags);
+            self.actions.push(Action::ReadFailed { read, reason });
+        }
+        let Some(request) = self.forwarded_reads.request() else { return };
+        let elapsed = now.saturating_sub(request.since);
+        if elapsed >= timeout.saturating_mul(REQUEST_TIMEOUTS) {
+            mark!(ForwardedTimedOut);
+            self.actions.extend(self.forwarded_reads.end_request().map(|read| Action::ReadFailed { read, reason }));
+            self.request_read_index();
+        } else if elapsed.is_multiple_of(u64::from(self.config.heartbeat_ticks)) {
+            mark!(ForwardedResent);
+            self.send(request.leader, Body::ReadIndex(ReadIndex { token: request.token }));
+        }
+    }
+
+    pub(crate) fn fail_reads_of_former_leader(&mut self) {
+        if let Some(request) = self.forwarded_reads.request()
+            && (request.term, Some(request.leader)) != (self.current_term, self.leader())
+        {
+            mark!(ForwardedElsewhere);
+            self.fail_forwarded_reads(Refusal::LeadershipLost);
+        }
+    }
+
+    fn fail_forwarded_reads(&mut self, reason: Refusal) {
+        self.actions.extend(self.forwarded_reads.take_all().map(|read| Action::ReadFailed { read, reason }));
+    }
+}
+
+/// In election timeouts. A request needs up to three round trips: its own, and two heartbeat rounds of the leader (fault N12).
+const REQUEST_TIMEOUTS: u64 = 3;

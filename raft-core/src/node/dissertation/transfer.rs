@@ -1,0 +1,108 @@
+//! Leadership transfer (dissertation §3.10).
+//!
+//! The leader refuses new proposals and replicates its log to the target, then tells it to start an election at once
+//! (`TimeoutNow`). Voters accept this election although they still receive heartbeats. Without a new leader within an
+//! election timeout, the old one continues. It waits a few timeouts longer while large entries reach the target (fault N12).
+//!
+//! A `TimeoutNow` that arrives late causes an ordinary election, which is always safe (fault E13).
+
+use crate::node::Node;
+use crate::node::state::progress::Progress;
+use crate::node::state::role::{Role, Transfer};
+use crate::traits::storage::Storage;
+use crate::types::NodeId;
+use crate::types::error::Refusal;
+use crate::types::message::Body;
+use crate::types::notice::Notice;
+
+impl<S: Storage> Node<S> {
+    pub(crate) fn on_transfer_leadership(&mut self, target: NodeId) {
+        match self.transfer_refusal(target) {
+            Some(reason) => self.notify(Notice::TransferRefused { target, reason }),
+            None => self.start_transfer(target),
+        }
+    }
+
+    pub(crate) fn transfer_refusal(&self, target: NodeId) -> Option<Refusal> {
+        let Role::Leader(leader) = &self.role else { return Some(Refusal::NotLeader { leader: self.leader() }) };
+        if target == self.config.id {
+            return Some(Refusal::Unchanged);
+        }
+        if !self.configurations.current().is_voter(target) || leader.recognized(target).is_none() {
+            return Some(Refusal::NotVoter { id: target });
+        }
+        let current = leader.transfer.map(|transfer| transfer.target).filter(|current| *current != target);
+        current.map(|target| Refusal::TransferInProgress { target })
+    }
+
+    pub(crate) fn transfer_to_best_voter(&mut self) {
+        if let Some(target) = self.best_voter() {
+            self.start_transfer(target);
+        }
+    }
+
+    /// Prefers a voter that responds and remains after a membership change, then the longest log.
+    pub(crate) fn best_voter(&self) -> Option<NodeId> {
+        let Role::Leader(leader) = &self.role else { return None };
+        let current = self.configurations.current();
+        let timeout = u64::from(self.config.election_timeout_ticks);
+        let is_preferred = |id: NodeId, progress: &Progress| {
+            current.voters().contains(&id) && self.now.saturating_sub(progress.last_active) < timeout
+        };
+        let voters =
+            leader.followers().iter().filter(|(id, progress)| progress.is_recognized() && current.is_voter(*id));
+        let best = voters
+            .max_by_key(|(id, progress)| (is_preferred(*id, progress), progress.match_index(), progress.last_active));
+        best.map(|(id, _)| *id)
+    }
+
+    fn start_transfer(&mut self, target: NodeId) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.transfer.get_or_insert(Transfer { target, elapsed: 0 });
+        self.advance_transfer(target);
+    }
+
+    /// `TimeoutNow` may be lost, so it is repeated after each response.
+    pub(crate) fn advance_transfer(&mut self, follower: NodeId) {
+        let last = self.log.last().index;
+        let Role::Leader(leader) = &mut self.role else { return };
+        let is_target = leader.transfer.is_some_and(|transfer| transfer.target == follower);
+        if is_target && leader.recognized(follower).is_some_and(|progress| progress.match_index() == last) {
+            mark!(TimeoutNowSent);
+            leader.timeout_now_sent = true;
+            self.send(follower, Body::TimeoutNow);
+        }
+    }
+
+    pub(crate) fn tick_transfer(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(transfer) = &mut leader.transfer else { return };
+        transfer.elapsed = transfer.elapsed.saturating_add(1);
+        let (Transfer { target, elapsed }, timeout) =
+            (*transfer, self.disk.timeout(self.config.election_timeout_ticks));
+        let is_receiving = leader.follower(target).is_some_and(|progress| progress.is_receiving(timeout, self.now));
+        if elapsed < timeout.saturating_mul(if is_receiving { RECEIVING_TIMEOUTS } else { 1 }) {
+            return;
+        }
+        mark!(TransferAborted);
+        leader.transfer = None;
+        self.notify(Notice::TransferAborted { target });
+        if !self.configurations.current().is_voter(self.config.id) {
+            // A removed leader cannot continue to lead.
+            self.become_follower(self.current_term, None);
+        }
+    }
+
+    /// A target that is no longer a voter cannot be elected, and a removed leader would wait for it (fault M7).
+    pub(crate) fn abort_transfer_to_non_voter(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let is_non_voter = |transfer: &mut Transfer| !self.configurations.current().is_voter(transfer.target);
+        if let Some(Transfer { target, .. }) = leader.transfer.take_if(is_non_voter) {
+            mark!(TransferTargetRemoved);
+            self.notify(Notice::TransferAborted { target });
+        }
+    }
+}
+
+/// The longest transfer in election timeouts. Writes wait meanwhile.
+const RECEIVING_TIMEOUTS: u32 = 8;

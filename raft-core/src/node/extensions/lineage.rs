@@ -1,0 +1,91 @@
+//! Histories (faults M12, M13): servers whose logs have different origins never work together.
+//!
+//! Raft compares logs by index and term. That is only valid for logs that grew from the same votes. A majority that
+//! restarts with empty disks, a forced recovery and a restore each begin another *history*, in which the same indexes
+//! and terms name other entries. A server that followed a leader of another history would discard acknowledged writes.
+//!
+//! So each history has a random [id](crate::HistoryId). A server stores it with its term and vote, and sends it in every
+//! message. It drops messages with another id (`greeting.rs`).
+//!
+//! # How a server gets its id
+//!
+//! ```text
+//!   first leader:  no-op ──> configuration with the disks of a quorum ──committed──> id ──> commands
+//!   others:        the first message with an id ───────────────────────────────────> id ──> commands
+//! ```
+//!
+//! The id is a hash of the random [incarnations](crate::Incarnation) in the first configuration that records any. So
+//! all leaders compute the same id. It is provisional until that entry is committed, because a new leader may replace
+//! the entry. [`force_new_cluster`](crate::force_new_cluster) replaces the id by a new one.
+//!
+//! Invariants, for storages with incarnations:
+//!
+//! * The id is durable before the first command of the log. A server without an id therefore has no data to lose.
+//! * A server with an id and an entry never changes its id, not even after a reset.
+//! * A server with an id campaigns only if its log records disks. A quorum has such a log, so this prevents no
+//!   election. But servers that have lost their disks cannot begin the log again under the same id.
+
+use crate::node::Node;
+use crate::traits::storage::Storage;
+use crate::types::HistoryId;
+use crate::types::action::WriteOp;
+use crate::types::error::StorageError;
+use crate::types::message::{Body, Message};
+
+impl<S: Storage> Node<S> {
+    /// The leader of a new cluster fixes the id as soon as the provisional one is committed.
+    pub(crate) fn commit_history(&mut self) {
+        if self.awaits_history()
+            && self.configurations.index() <= self.log.commit_index()
+            && let Some(history) = self.configurations.current().history()
+        {
+            self.persist_history(history);
+        }
+    }
+
+    /// A server that was reset is empty too, but has acknowledged writes in its history.
+    pub(crate) fn may_change_history(&self) -> bool {
+        self.is_empty() && self.config.rejoin.is_none_or(|former| !former.history.is_known())
+    }
+
+    /// Takes over the id of the sender, unless this server could lose data that way.
+    pub(crate) fn adopt_history(&mut self, message: &Message) -> Result<(), StorageError> {
+        if message.history == self.history || !message.history.is_known() {
+            return Ok(());
+        }
+        // The data may be gone by now. Empty servers that passed the id on would never create a cluster.
+        if matches!(&message.body, Body::Greeting(greeting) if greeting.initial.is_some()) {
+            return Ok(());
+        }
+        let provisional = self.configurations.current().history();
+        if !self.awaits_history() {
+            // An empty server may be added to another cluster, for example after a forced recovery.
+            let may_change = self.may_change_history() && self.incoming_snapshot.is_none();
+            if !may_change || (self.history.is_known() && !message.body.is_from_leader()) {
+                return Ok(());
+            }
+        } else if provisional.is_some_and(|provisional| provisional != message.history) {
+            if self.configurations.index() <= self.log.commit_index() {
+                return Ok(());
+            }
+            // Another entry was committed in place of this one, perhaps with the same index and term.
+            // The term stays, so a waiting acknowledgement of the removed entry would still be sent.
+            self.gate.discard_messages();
+            self.truncate_log(self.configurations.index())?;
+        }
+        if provisional != Some(message.history) {
+            mark!(HistoryAdopted);
+            self.become_follower(self.current_term, None);
+        }
+        self.persist_history(message.history);
+        Ok(())
+    }
+
+    /// Messages need not wait for this write: it precedes all later entries, and a crash only repeats the adoption.
+    fn persist_history(&mut self, history: HistoryId) {
+        self.history = history;
+        if !self.hard_state_changed {
+            self.persist(WriteOp::HardState(self.hard_state()));
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Leader election (§5.2, §5.4.1) with pre-vote (dissertation §9.6).
+//!
+//! A follower that receives nothing from a leader for an election timeout first asks the other voters whether they
+//! would vote for it. Only if a quorum agrees does it increase its term, become a candidate and request real votes.
+//! Without this extra round, a server behind a broken link would return with a high term and depose a working leader.
+//!
+//! Three rules make an election safe:
+//!
+//! * A server casts at most one vote per term, and the vote is durable before the response leaves (§5.2).
+//! * A server votes only for a candidate whose log is at least as up-to-date as its own (§5.4.1). A new leader
+//!   therefore has every committed entry.
+//! * A server that receives messages from a leader grants no votes (§6). A removed or isolated server therefore cannot
+//!   disrupt the cluster.
+//!
+//! A server that has lost its disk must not vote again. `incarnation.rs` explains how it is recognized.
+
+use crate::node::Node;
+use crate::node::state::role::Role;
+use crate::traits::storage::Storage;
+use crate::types::error::Fault;
+use crate::types::message::{Body, PreVote, PreVoteResponse, RequestVote, RequestVoteResponse};
+use crate::types::quorum::{Configuration, VoteResult};
+use crate::types::{Incarnation, LogIndex, NodeId, Term};
+
+impl<S: Storage> Node<S> {
+    /// Advances the election timer of a follower or candidate. The timer waits while the term or the vote is being
+    /// written: a server with a slow disk would otherwise start the next election before it can win this one (fault
+    /// E15).
+    pub(crate) fn tick_election(&mut self) -> Result<(), Fault> {
+        if !self.gate.is_hard_state_persisted() {
+            return Ok(());
+        }
+        self.election_elapsed = self.election_elapsed.saturating_add(1);
+        if self.election_elapsed >= self.randomized_election_timeout.saturating_add(self.extra_silence_ticks()) {
+            self.start_pre_vote()?;
+            if let Role::Follower { leader: Some(_) } = self.role {
+                // A server that may not campaign still forgets a leader that no longer sends, so that it refers no
+                // client to it.
+                self.become_follower(self.current_term, None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks all voters for a pre-vote. Does nothing on a leader (fault E12), on a server that may not campaign, and
+    /// while a leader's lease may rely on this server.
+    pub(crate) fn start_pre_vote(&mut self) -> Result<(), Fault> {
+        if !self.may_campaign() || self.has_lease_promise() {
+            return Ok(());
+        }
+        self.become_pre_candidate();
+        let last = self.log.last();
+        let next_term = self.current_term.next();
+        let request = |voter| PreVote { next_term, last_log_index: last.index, last_log_term: last.term, voter };
+        self.send_to_voters(|voter| Body::PreVote(request(voter)));
+        self.record_vote(self.config.id, true)
+    }
+
+    /// Responds whether this server would vote for the sender. A pre-vote changes no state, so it needs no disk write.
+    pub(crate) fn on_pre_vote(&mut self, from: NodeId, request: PreVote) {
+        let vote_granted = request.next_term > self.current_term
+            && !self.has_active_leader()
+            && !self.has_lease_promise()
+            && !self.is_discovering()
+            && self.identity.may_vote(request.voter, self.configurations.current())
+            && self.is_up_to_date(request.last_log_term, request.last_log_index);
+        let response = PreVoteResponse { next_term: request.next_term, vote_granted };
+        self.send(from, Body::PreVoteResponse(self.identity.incarnation, response));
+    }
+
+    /// Counts a pre-vote. Responses to an earlier round are ignored: that round has been won, lost or restarted (fault
+    /// E7).
+    pub(crate) fn on_pre_vote_response(&mut self, from: NodeId, response: PreVoteResponse) -> Result<(), Fault> {
+        let is_pre_candidate = matches!(self.role, Role::PreCandidate { .. });
+        if is_pre_candidate && response.next_term == self.current_term.next() {
+            self.record_vote(from, response.vote_granted)?;
+        } else {
+            mark!(PreVoteLate);
+        }
+        Ok(())
+    }
+
+    /// `RequestVote` receiver (Figure 2). Rule 1, "reply false if term < currentTerm", has already been applied
+    /// (`term.rs`).
+    pub(crate) fn on_request_vote(&mut self, from: NodeId, request: RequestVote) {
+        // RequestVote receiver 2: If votedFor is null or candidateId, and candidate's log is at least as up-to-date as
+        // receiver's log, grant vote.
+        let is_protected = self.leader().is_some() || (self.has_lease_promise() && !request.leadership_transfer);
+        let has_vote_left = self.voted_for == Some(from) || (self.voted_for.is_none() && !is_protected);
+        let vote_granted = has_vote_left
+            && !self.is_discovering()
+            && self.identity.may_vote(request.voter, self.configurations.current())
+            && self.is_up_to_date(request.last_log_term, request.last_log_index);
+        if vote_granted {
+            mark!(VoteGranted);
+            self.vote_for(from);
+            // A repeated request may arrive after the candidate has won: the leader stays known.
+            self.become_follower(self.current_term, self.leader());
+        }
+        // The write gate holds the response back until the vote is durable.
+        self.send(from, Body::RequestVoteResponse(self.identity.incarnation, RequestVoteResponse { vote_granted }));
+    }
+
+    pub(crate) fn on_request_vote_response(
+        &mut self,
+        from: NodeId,
+        response: RequestVoteResponse,
+    ) -> Result<(), Fault> {
+        if matches!(self.role, Role::Candidate { .. }) { self.record_vote(from, response.vote_granted) } else { Ok(()) }
+    }
+
+    /// `TimeoutNow`: the leader transfers its leadership to this server (dissertation §3.10). It starts an election at
+    /// once, without pre-votes.
+    pub(crate) fn on_timeout_now(&mut self) -> Result<(), Fault> {
+        if !self.may_campaign() {
+            return Ok(());
+        }
+        mark!(TimeoutNowTaken);
+        self.request_votes(true)
+    }
+
+    /// Counts the candidate's vote for itself once it is durable (fault E2).
+    pub(crate) fn count_own_vote(&mut self) -> Result<(), Fault> {
+        match &self.role {
+            Role::Candidate { own_vote, .. } if self.gate.is_persisted(*own_vote) => {
+                if self.disk.is_slow(self.config.election_timeout_ticks) {
+                    // The disks of the others may need as long for their votes.
+                    self.reset_election_timer();
+                }
+                self.record_vote(self.config.id, true)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts a vote in the current round, and continues as soon as the round is decided.
+    fn record_vote(&mut self, voter: NodeId, granted: bool) -> Result<(), Fault> {
+        let (Role::PreCandidate { votes } | Role::Candidate { votes, .. }) = &mut self.role else { return Ok(()) };
+        let configuration = self.configurations.current();
+        if configuration.is_voter(voter) {
+            votes.record(voter, granted);
+        }
+        match (configuration.vote_result(|id| votes.of(id)), &self.role) {
+            (VoteResult::Pending, _) => Ok(()),
+            (VoteResult::Won, Role::PreCandidate { .. }) => self.request_votes(false),
+            (VoteResult::Won, _) => self.become_leader(),
+            (VoteResult::Lost, _) => {
+                mark!(ElectionLost);
+                self.become_follower(self.current_term, None);
+                Ok(())
+            }
+        }
+    }
+
+    /// Candidates 1 (Figure 2): on conversion to candidate, increment currentTerm, vote for self, reset election timer,
+    /// and send RequestVote RPCs to all other servers.
+    fn request_votes(&mut self, leadership_transfer: bool) -> Result<(), Fault> {
+        self.become_candidate();
+        let last = self.log.last();
+        let (last_log_index, last_log_term) = (last.index, last.term);
+        let request = |voter| RequestVote { last_log_index, last_log_term, leadership_transfer, voter };
+        self.send_to_voters(|voter| Body::RequestVote(request(voter)));
+        self.count_own_vote()
+    }
+
+    /// Sends a request to all other voters. It contains the incarnation that the configuration records for the
+    /// receiver.
+    fn send_to_voters(&mut self, request: impl Fn(Incarnation) -> Body) {
+        for voter in self.configurations.current().members() {
+            let configuration = self.configurations.current();
+            if voter != self.config.id && configuration.is_voter(voter) {
+                let incarnation = configuration.incarnation(voter);
+                self.send(voter, request(incarnation));
+            }
+        }
+    }
+
+    /// Whether this server may start an election: it is a voter with the recorded disk, and there is a next term.
+    fn may_campaign(&self) -> bool {
+        let (id, identity) = (self.config.id, self.identity);
+        let is_voter = |held: &Configuration| held.is_voter(id) && identity.is_recorded_in(held);
+        // The cluster exists, but this log does not record its disks yet (fault M12).
+        let lacks_beginning = self.history.is_known()
+            && identity.incarnation.is_known()
+            && self.configurations.current().history().is_none();
+        !matches!(self.role, Role::Leader(_))
+            && !self.is_discovering()
+            && !lacks_beginning
+            && self.configurations.may_campaign(is_voter, self.log.commit_index())
+            && !identity.is_replaced_in(self.configurations.current())
+            && self.current_term.next() > self.current_term
+    }
+
+    /// "If the logs have last entries with different terms, then the log with the later term is more up-to-date. If the
+    /// logs end with the same term, then whichever log is longer is more up-to-date" (§5.4.1).
+    fn is_up_to_date(&self, last_log_term: Term, last_log_index: LogIndex) -> bool {
+        let last = self.log.last();
+        (last_log_term, last_log_index) >= (last.term, last.index)
+    }
+}

@@ -1,0 +1,107 @@
+//! Heartbeats (§5.2), and when a leader steps down.
+//!
+//! The leader sends a heartbeat to each follower at a fixed interval, so that no follower starts an election. A leader
+//! that can no longer commit must stop: its heartbeats would keep the others from electing a new one. It steps down if,
+//! for an election timeout,
+//!
+//! * no quorum has responded (check-quorum, dissertation §6.2; fault E9), or
+//! * its disk has completed no write (fault E14). A disk that has been slow gets more time (fault E15). So does one while the
+//!   followers have not stored the entries either: the servers may share a device that pauses, and an election would not help.
+
+use crate::node::Node;
+use crate::node::state::progress::ProgressState;
+use crate::node::state::role::Role;
+use crate::traits::storage::Storage;
+use crate::types::NodeId;
+use crate::types::error::Fault;
+use crate::types::message::{AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse};
+
+impl<S: Storage> Node<S> {
+    /// Whether this leader can no longer commit entries. Called once per tick.
+    pub(crate) fn must_step_down(&self) -> bool {
+        let timeout = self.config.election_timeout_ticks;
+        let has_committed_all = self.log.commit_index() == self.log.last().index;
+        if self.disk.is_stalled(timeout) && (has_committed_all || self.disk.is_beyond_slow(timeout)) {
+            mark!(DiskStallStepDown);
+            return true;
+        }
+        if !self.has_active_quorum() {
+            mark!(CheckQuorumStepDown);
+            return true;
+        }
+        false
+    }
+
+    /// Sends heartbeats when the interval has passed, or when reads wait for a round that went to some followers only.
+    pub(crate) fn tick_heartbeat(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.heartbeat_elapsed = leader.heartbeat_elapsed.saturating_add(1);
+        let has_skipped_followers = leader.fastest.tick();
+        let repeats_round = has_skipped_followers && leader.reads.has_unconfirmed_round();
+        if leader.heartbeat_elapsed < self.config.heartbeat_ticks && !repeats_round {
+            return;
+        }
+        leader.heartbeat_elapsed = 0;
+        if let Some(window) = self.config.lease_window() {
+            // A lease is measured from the send time of a heartbeat, which is recorded per round.
+            leader.reads.start_round(self.now, Some(window));
+        }
+        self.broadcast_heartbeat();
+    }
+
+    /// With an entry of the leader's own term at its end, this log is a prefix of the leader's (§5.3), so the leader's
+    /// commit index applies to it. Without such an entry the log may differ from the leader's (fault L3).
+    pub(crate) fn on_heartbeat(&mut self, from: NodeId, request: Heartbeat) {
+        if self.log.last().term == self.current_term {
+            self.log.commit(request.leader_commit);
+        }
+        let last_log_index = self.log.last().index;
+        if request.leader_commit > last_log_index {
+            // The leader's commit index is limited to the entries that this server has acknowledged, so this server has
+            // lost some of them (fault D11).
+            let response = AppendEntriesResponse::EntriesLost { last_log_index };
+            self.send(from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+        }
+        let response = HeartbeatResponse { round: request.round };
+        self.send(from, Body::HeartbeatResponse(self.identity.incarnation, response));
+    }
+
+    /// The follower is reachable: send what it lacks. An earlier append may have been lost, so one more is sent even if
+    /// the follower's window is full.
+    pub(crate) fn on_heartbeat_response(&mut self, from: NodeId, response: HeartbeatResponse) -> Result<(), Fault> {
+        let last = self.log.last().index;
+        let Role::Leader(leader) = &mut self.role else { return Ok(()) };
+        let Some(progress) = leader.follower_mut(from) else { return Ok(()) };
+        progress.resume(self.now, self.config.retry_ticks(progress.chunk_bytes()));
+        if progress.match_index() < last || progress.state() != ProgressState::Replicate {
+            self.replicate(from, true, &mut None)?;
+        }
+        self.settle_heartbeat(from, response.round)
+    }
+
+    /// Sends the new commit index to the followers without an append in flight, if the configuration asks for it. The
+    /// others receive it with their next append.
+    pub(crate) fn announce_commit_index(&mut self) {
+        if !self.config.announce_commits {
+            return;
+        }
+        for at in 0.. {
+            let Role::Leader(leader) = &self.role else { return };
+            let Some((follower, progress)) = leader.followers().get(at) else { return };
+            if progress.state() == ProgressState::Replicate && progress.in_flight() == 0 {
+                let follower = *follower;
+                self.send_heartbeat(follower);
+            }
+        }
+    }
+
+    /// Whether a quorum has responded within the last election timeout, or somewhat longer on a slow link.
+    fn has_active_quorum(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let timeout = u64::from(self.config.election_timeout_ticks.saturating_add(self.extra_silence_ticks()));
+        let is_active = |last_active: u64| self.now.saturating_sub(last_active) < timeout;
+        self.configurations.current().is_quorum(|voter| {
+            voter == self.config.id || leader.recognized(voter).is_some_and(|progress| is_active(progress.last_active))
+        })
+    }
+}

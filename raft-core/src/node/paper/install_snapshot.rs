@@ -1,0 +1,267 @@
+//! `InstallSnapshot` (§7, Figure 13): a leader sends a snapshot to a follower whose next entry is compacted.
+//!
+//! ```text
+//!  leader:    chunk 1 ────┐      ┌── chunk 2 ────┐      ┌── last chunk ────┐
+//!  follower:          written ───┘          written ────┘             written ──> state restored ──> installed ──> accepted
+//! ```
+//!
+//! The follower installs the snapshot only after its state machine has restored it, so a rejected snapshot changes
+//! nothing.
+//!
+//! Invariants:
+//!
+//! * A snapshot that ends at or before the commit index is not installed (fault S1).
+//! * Chunks are accepted only in order, and only from one snapshot of one leader (fault S4).
+//! * Installing is a single write, so after a crash it has happened completely or not at all (fault S3).
+//! * The snapshot replaces the configuration (fault M9), and the log too unless the log has the snapshot's last entry
+//!   (fault S2).
+//! * No entries are applied while the state machine restores a snapshot.
+
+use alloc::boxed::Box;
+
+use crate::node::Node;
+use crate::node::state::configurations::Configurations;
+use crate::node::state::role::Role;
+use crate::node::state::snapshot_transfer::{IncomingSnapshot, ReceivePhase};
+use crate::traits::storage::Storage;
+use crate::types::action::{Action, WriteOp};
+use crate::types::error::{Fault, PeerFault, Refusal, StorageError};
+use crate::types::message::{AppendEntriesResponse, Body, InstallSnapshotResponse, SnapshotChunk, SnapshotMeta};
+use crate::types::notice::Notice;
+use crate::types::{EntryMeta, LogIndex, NodeId, Term, WriteId};
+
+// On the leader.
+impl<S: Storage> Node<S> {
+    pub(crate) fn send_snapshot_chunk(&mut self, to: NodeId) -> Result<(), Fault> {
+        let (now, index) = (self.now, self.log.snapshot_index());
+        let Role::Leader(leader) = &mut self.role else { return Ok(()) };
+        let Some(progress) = leader.follower_mut(to) else { return Ok(()) };
+        progress.start_snapshot(index, now);
+        if progress.is_paused(&self.config) || progress.must_delay_snapshot(now) {
+            return Ok(());
+        }
+        if !self.gate.is_persisted(self.last_install) {
+            // The snapshot cannot be read before it is durable. The next heartbeat response continues here.
+            mark!(SnapshotWaitsForDisk);
+            return Ok(());
+        }
+        let meta = self.storage.snapshot_meta()?;
+        if meta.state.is_none() {
+            // The state is in a database. The replica creates a snapshot of it (`replica/compaction.rs`).
+            return Ok(());
+        }
+        let offset = progress.snapshot_offset();
+        let data = match self.storage.snapshot_chunk(index, offset, self.config.max_chunk_bytes) {
+            // The follower claims to have more bytes than the snapshot has: start again.
+            Err(StorageError::NoSnapshot { .. }) if offset > 0 => {
+                progress.chunk_received(index, offset, 0, now);
+                self.storage.snapshot_chunk(index, 0, self.config.max_chunk_bytes)?
+            }
+            result => result?,
+        };
+        let offset = progress.snapshot_offset();
+        let done = data.len() < self.config.max_chunk_bytes;
+        progress.chunk_sent(now, data.len(), done);
+        let chunk = SnapshotChunk { meta, offset, data, done };
+        self.send(to, Body::InstallSnapshot(Box::new(chunk)));
+        Ok(())
+    }
+
+    pub(crate) fn on_install_snapshot_response(
+        &mut self,
+        from: NodeId,
+        response: InstallSnapshotResponse,
+    ) -> Result<(), Fault> {
+        let InstallSnapshotResponse { last_included_index, offset, next_offset } = response;
+        let now = self.now;
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(progress) = leader.follower_mut(from)
+            && progress.chunk_received(last_included_index, offset, next_offset, now)
+        {
+            mark!(SnapshotContinued);
+            self.send_snapshot_chunk(from)?;
+        }
+        Ok(())
+    }
+
+    /// Whether a new snapshot must wait. It would restart a transfer that is making progress, or remove entries that a
+    /// follower needs next. A follower that `lacks_space` only counts once it has accepted a chunk (fault D17).
+    pub(crate) fn must_delay_compaction(&self, lacks_space: impl Fn(NodeId) -> bool) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let (commit_index, timeout) = (self.log.commit_index(), self.config.election_timeout_ticks);
+        let mut needing = leader.followers().iter().filter(|(_, its)| its.needs_log(commit_index, self.now, timeout));
+        needing.any(|(id, its)| its.snapshot_offset() > 0 || !lacks_space(*id))
+    }
+}
+
+// On the follower.
+impl<S: Storage> Node<S> {
+    /// `InstallSnapshot` receiver (Figure 13). Rule 1, "reply immediately if term < currentTerm", has already been
+    /// applied (`term.rs`).
+    pub(crate) fn on_install_snapshot(&mut self, from: NodeId, chunk: Box<SnapshotChunk>) -> Result<(), Fault> {
+        if !self.is_well_formed_chunk(&chunk) {
+            self.drop_message(from, PeerFault::Malformed);
+            return Ok(());
+        }
+        let snapshot_end = chunk.meta.last_entry();
+        let (index, commit) = (snapshot_end.index, self.log.commit_index());
+        let own = self.entry_at(index)?;
+        if self.contradicts(own, snapshot_end) {
+            self.report_divergence(from, index);
+            return Ok(());
+        }
+        if index <= commit || own == Some(snapshot_end) {
+            // Receiver 6: If existing log entry has same index and term as snapshot's last included entry, retain log
+            // entries following it and reply.
+            mark!(SnapshotUnneeded);
+            self.log.commit(index);
+            self.accept_snapshot(from, index.max(commit));
+            return Ok(());
+        }
+        let offset = chunk.offset;
+        let (next_offset, write) = self.receive_chunk(from, chunk);
+        let response = InstallSnapshotResponse { last_included_index: index, offset, next_offset };
+        self.send_after(write, from, Body::InstallSnapshotResponse(self.identity.incarnation, response));
+        Ok(())
+    }
+
+    fn is_well_formed_chunk(&self, chunk: &SnapshotChunk) -> bool {
+        let meta = &chunk.meta;
+        meta.last_included_index > LogIndex(0)
+            && meta.last_included_term > Term(0)
+            && meta.last_included_term <= self.current_term
+            && meta.state.is_some()
+            && meta.digest.is_some() == self.log.last().digest.is_some()
+            && !meta.configuration.voters().is_empty()
+            && chunk.end() < u64::MAX
+    }
+
+    fn entry_at(&self, index: LogIndex) -> Result<Option<EntryMeta>, StorageError> {
+        let is_in_log = (self.log.compacted_index()..=self.log.last().index).contains(&index);
+        is_in_log.then(|| self.log.entry_meta(&self.storage, index)).transpose()
+    }
+
+    /// Whether this log has another entry where it must have the leader's.
+    fn contradicts(&self, own: Option<EntryMeta>, expected: EntryMeta) -> bool {
+        own.is_some_and(|own| own != expected && (own.index <= self.log.commit_index() || own.term == expected.term))
+    }
+
+    fn accept_snapshot(&mut self, from: NodeId, index: LogIndex) {
+        let response = AppendEntriesResponse::Accepted { match_index: index };
+        let write = self.log.write_for(index);
+        self.send_after(write, from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+    }
+
+    /// Receiver 2 to 4 (Figure 13): Create new snapshot file if first chunk, write data into it at given offset, reply
+    /// and wait for more data chunks. Returns the number of bytes received, and the write that the response waits for.
+    fn receive_chunk(&mut self, from: NodeId, chunk: Box<SnapshotChunk>) -> (u64, Option<WriteId>) {
+        let term = self.current_term;
+        let is_same =
+            |incoming: &IncomingSnapshot| (incoming.from, incoming.term) == (from, term) && incoming.meta == chunk.meta;
+        let expected = match &self.incoming_snapshot {
+            Some(incoming) if is_same(incoming) && incoming.phase == ReceivePhase::Receiving => incoming.next_offset,
+            Some(incoming) if is_same(incoming) => return (incoming.next_offset, None),
+            // The state machine cannot be interrupted.
+            Some(incoming) if incoming.phase == ReceivePhase::Restoring => return (0, None),
+            Some(_) => {
+                mark!(ReceivingRestarted);
+                0
+            }
+            None => 0,
+        };
+        if chunk.offset != expected {
+            mark!(ChunkMismatch);
+            return (expected, None);
+        }
+        if self.own_snapshot.take().is_some() {
+            mark!(OwnSnapshotAborted);
+            self.notify(Notice::SnapshotRefused(Refusal::SnapshotInProgress));
+        }
+        let (meta, is_last, next_offset) = (chunk.meta.clone(), chunk.done, chunk.end());
+        let write = self.persist(WriteOp::SnapshotChunk(chunk));
+        let phase = if is_last { ReceivePhase::Writing(write) } else { ReceivePhase::Receiving };
+        self.incoming_snapshot = Some(IncomingSnapshot { from, term, meta, next_offset, phase }.into());
+        (next_offset, (is_last || waits_for_disk(expected, next_offset)).then_some(write))
+    }
+
+    pub(crate) fn incoming_progress(&self) -> Option<(LogIndex, u64)> {
+        let incoming =
+            self.incoming_snapshot.as_deref().filter(|incoming| incoming.phase == ReceivePhase::Receiving)?;
+        Some((incoming.index(), incoming.next_offset))
+    }
+
+    pub(crate) fn start_restore(&mut self) {
+        let commit_index = self.log.commit_index();
+        let Some(incoming) = &mut self.incoming_snapshot else { return };
+        if !matches!(incoming.phase, ReceivePhase::Writing(write) if self.gate.is_persisted(write)) {
+            return;
+        }
+        if incoming.index() <= commit_index {
+            mark!(SnapshotOvertaken);
+            self.incoming_snapshot = None;
+            return;
+        }
+        incoming.phase = ReceivePhase::Restoring;
+        self.actions.push(Action::Restore(Box::new(incoming.meta.clone())));
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.incoming_snapshot.as_ref().is_some_and(|incoming| incoming.phase == ReceivePhase::Restoring)
+    }
+
+    /// Receiver 5 to 8 (Figure 13): the restored snapshot replaces the previous one and the entries that it covers.
+    pub(crate) fn on_restored(&mut self, index: LogIndex) -> Result<(), Fault> {
+        let Some(incoming) = self.incoming_snapshot.take_if(|incoming| incoming.is_restoring(index)) else {
+            return Ok(());
+        };
+        let IncomingSnapshot { from, term, meta, .. } = *incoming;
+        let (own, snapshot_end) = (self.entry_at(index)?, meta.last_entry());
+        if own == Some(snapshot_end) {
+            mark!(SnapshotInstalledOver);
+            self.compact_log(index, self.log.compacted_index().next());
+        } else if matches!(self.role, Role::Leader(_)) || self.contradicts(own, snapshot_end) {
+            // A leader never removes its own entries (§5.3), and committed entries are in every leader's log (§5.4.3).
+            return Err(Fault::Diverged { index });
+        } else {
+            self.replace_log(meta);
+        }
+        if term == self.current_term {
+            self.accept_snapshot(from, index);
+        }
+        self.release_reads();
+        Ok(())
+    }
+
+    /// Receiver 7 (Figure 13): discard the entire log.
+    fn replace_log(&mut self, meta: SnapshotMeta) {
+        mark!(SnapshotReplacesLog);
+        let snapshot_end = meta.last_entry();
+        let index = snapshot_end.index;
+        if !matches!(self.role, Role::Follower { .. }) {
+            // A candidate's votes were granted for its old log.
+            self.become_follower(self.current_term, None);
+        }
+        self.last_install = self.persist(WriteOp::InstallSnapshot { index, keep_from: None });
+        self.log.replace_by_snapshot(snapshot_end, self.last_install);
+        self.configurations = Configurations::new(index, meta.configuration);
+        self.notify(Notice::SnapshotInstalled { index, first_index: index.next() });
+        self.on_configuration_changed();
+    }
+
+    pub(crate) fn on_restore_failed(&mut self, index: LogIndex) {
+        let Some(incoming) = self.incoming_snapshot.take_if(|incoming| incoming.is_restoring(index)) else { return };
+        self.drop_message(incoming.from, PeerFault::InvalidSnapshot);
+        if incoming.term == self.current_term {
+            let response = AppendEntriesResponse::SnapshotRejected { last_included_index: index };
+            self.send(incoming.from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+        }
+    }
+}
+
+/// Whether the response to the chunk from `offset` to `end` waits until it is durable. The response promises nothing, because
+/// a restart discards an incomplete snapshot. Waiting only limits the bytes in memory, so a large snapshot waits once per
+/// window. Otherwise each chunk would cost a sync.
+const fn waits_for_disk(offset: u64, end: u64) -> bool {
+    const WINDOW_BYTES: u64 = 4 << 20;
+    offset < WINDOW_BYTES || offset / WINDOW_BYTES != end / WINDOW_BYTES
+}

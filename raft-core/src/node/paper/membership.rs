@@ -1,0 +1,189 @@
+//! Membership changes by joint consensus (§6).
+//!
+//! If the voters change, the leader first appends a *joint* configuration, in which elections and commits need
+//! majorities of the old and of the new voters:
+//!
+//! ```text
+//!   old ──appended──> joint (old + new) ──committed by both majorities──> new ──committed──> done
+//! ```
+//!
+//! If the leader fails in between, the next leader continues (fault M3).
+//!
+//! New voters are first added as learners, which do not count. The leader promotes them when it knows their disks
+//! (`incarnation.rs`) and, if requested, when they have caught up (dissertation §4.2.1).
+//!
+//! Invariants:
+//!
+//! * A configuration is in effect as soon as its entry is in the log (`node/log_changes.rs`).
+//! * At most one configuration is uncommitted, and none is appended before the leader has committed an entry of its own
+//!   term (faults M1, M4).
+//! * No change is started whose new voters could not commit it, because it would stop the cluster.
+//! * A leader that is no longer a voter transfers its leadership once its removal is committed (fault M7).
+
+use crate::node::Node;
+use crate::node::state::progress::Progress;
+use crate::node::state::role::{Leader, Promotion, Role};
+use crate::traits::storage::Storage;
+use crate::types::error::{Fault, Refusal};
+use crate::types::event::MembershipChange;
+use crate::types::notice::Notice;
+use crate::types::quorum::Configuration;
+use crate::types::{LogIndex, NodeId};
+
+pub(crate) enum MembershipStep {
+    Append(Configuration),
+    /// This leader has been removed.
+    TransferLeadership,
+}
+
+impl<S: Storage> Node<S> {
+    pub(crate) fn on_change_membership(&mut self, change: MembershipChange) -> Result<(), Fault> {
+        let (configuration, must_wait) = match self.plan_change(&change) {
+            Ok(plan) => plan,
+            Err(refusal) => {
+                self.notify(Notice::MembershipRefused(refusal));
+                return Ok(());
+            }
+        };
+        let index = self.log.last().index.next();
+        if let Role::Leader(leader) = &mut self.role {
+            let promotion = Promotion { change, start: index, round_end: index, round_start: self.now };
+            leader.promotion = must_wait.then_some(promotion);
+        }
+        // The entry is in the log even if sending it fails and this node halts.
+        let result = self.append_configuration(configuration);
+        self.notify(Notice::MembershipAppended { index, term: self.current_term });
+        result
+    }
+
+    /// Returns the first configuration to append, and whether the change must then wait for its new voters.
+    pub(crate) fn plan_change(&self, change: &MembershipChange) -> Result<(Configuration, bool), Refusal> {
+        let current = self.configurations.current();
+        let Role::Leader(leader) = &self.role else { return Err(Refusal::NotLeader { leader: self.leader() }) };
+        if let Some(transfer) = &leader.transfer {
+            return Err(Refusal::TransferInProgress { target: transfer.target });
+        }
+        if !self.has_committed_in_term() {
+            mark!(ChangeBeforeCommit);
+            return Err(Refusal::NoCommitInTerm);
+        }
+        if current.is_joint() || self.configurations.index() > self.log.commit_index() {
+            mark!(ChangeInProgress);
+            return Err(Refusal::ChangeInProgress);
+        }
+        if change.voters.is_empty() {
+            return Err(Refusal::EmptyVoters);
+        }
+        if change.addresses.iter().any(|(_, address)| address.len() > MAX_ADDRESS_LEN) {
+            return Err(Refusal::TooLarge { limit: MAX_ADDRESS_LEN as u64 });
+        }
+        let target = change.configuration().inheriting(current);
+        // While a change waits for its new voters, requesting the current members cancels it.
+        if target == *current && leader.promotion.is_none() {
+            return Err(Refusal::Unchanged);
+        }
+        let is_new = |id| !current.is_voter(id);
+        self.check_voters(leader, &target, is_new)?;
+        // An acknowledgement from before the member was added may belong to a disk that is lost by now.
+        let has_current_configuration = |progress: &Progress| progress.match_index() >= self.configurations.index();
+        let is_known = |id| id == self.config.id || leader.recognized(id).is_some_and(has_current_configuration);
+        let is_ready = |id| !self.identity.incarnation.is_known() || (self.is_responsive(leader, id) && is_known(id));
+        let must_wait = target.voters().iter().any(|id| is_new(*id) && (change.catch_up || !is_ready(*id)));
+        if !must_wait {
+            return Ok((next_configuration(current, &target), false));
+        }
+        let learners = current.learners().iter().chain(target.voters()).copied().filter(|id| is_new(*id));
+        let with_learners = Configuration::joint(current.voters().iter().copied(), [], learners);
+        Ok((with_learners.inheriting(&target).inheriting(current), true))
+    }
+
+    /// Checks that the voters of `target` could commit entries.
+    fn check_voters(
+        &self,
+        leader: &Leader,
+        target: &Configuration,
+        may_be_silent: impl Fn(NodeId) -> bool,
+    ) -> Result<(), Refusal> {
+        let has_lost_disk = |id| leader.follower(id).is_some_and(|progress| !progress.is_recognized());
+        // A silent server without an incarnation may be about to return.
+        let may_respond =
+            |id| may_be_silent(id) || !self.identity.incarnation.is_known() || self.is_responsive(leader, id);
+        let is_available = |id| !has_lost_disk(id) && may_respond(id);
+        let has_quorum = target.is_quorum(is_available);
+        let is_new = |id| !self.configurations.current().is_voter(id);
+        let is_obstacle = |id| if has_quorum { has_lost_disk(id) && is_new(id) } else { !is_available(id) };
+        match target.voters().iter().copied().find(|id| is_obstacle(*id)) {
+            Some(id) if has_lost_disk(id) => Err(Refusal::DiskLost { id }),
+            Some(id) => Err(Refusal::VoterUnreachable { id }),
+            None => Ok(()),
+        }
+    }
+
+    fn is_responsive(&self, leader: &Leader, id: NodeId) -> bool {
+        let timeout = self.config.election_timeout_ticks;
+        id == self.config.id
+            || leader.recognized(id).is_some_and(|progress| progress.has_responded_within(timeout, self.now))
+    }
+
+    pub(crate) fn next_membership_step(&mut self) -> Option<MembershipStep> {
+        let commit_index = self.log.commit_index();
+        let Role::Leader(leader) = &mut self.role else { return None };
+        if self.configurations.index() > commit_index || commit_index < leader.first_index {
+            return None;
+        }
+        let current = self.configurations.current();
+        if current.is_joint() {
+            mark!(JointLeft);
+            let next = Configuration::joint(current.voters().to_vec(), [], current.learners().to_vec());
+            return Some(MembershipStep::Append(next.inheriting(current)));
+        }
+        if let Some(promotion) = leader.promotion.take_if(|_| leader.transfer.is_none()) {
+            return self.promote(promotion).map(MembershipStep::Append);
+        }
+        if !current.is_voter(self.config.id) && leader.transfer.is_none() {
+            mark!(RemovedLeaderLeaves);
+            return Some(MembershipStep::TransferLeadership);
+        }
+        None
+    }
+
+    /// Returns `None` if the new voters must still catch up.
+    fn promote(&mut self, mut promotion: Promotion) -> Option<Configuration> {
+        let (commit_index, current) = (self.log.commit_index(), self.configurations.current());
+        let Role::Leader(leader) = &self.role else { return None };
+        // Old voters need not catch up: they count already, even if they are down.
+        let new_voters = promotion.change.voters.iter().filter(|id| !current.is_voter(**id));
+        let new_voters = new_voters.filter(|id| leader.follower(**id).is_some());
+        let matched = new_voters.map(|id| leader.recognized(*id).map_or(LogIndex(0), Progress::match_index));
+        let reached = matched.min().unwrap_or(commit_index).min(commit_index);
+        let duration = self.now.saturating_sub(promotion.round_start);
+        let is_short_round = duration < u64::from(self.disk.timeout(self.config.election_timeout_ticks));
+        let is_up_to_date = reached == commit_index || (reached >= promotion.round_end && is_short_round);
+        // A server that has the entry which made it a learner has responded since, so its disk is known.
+        let is_ready = reached >= promotion.start && (is_up_to_date || !promotion.change.catch_up);
+        let target = promotion.change.configuration().inheriting(current);
+        if is_ready && self.check_voters(leader, &target, |_| false).is_ok() {
+            mark!(LearnerPromoted);
+            return Some(next_configuration(current, &target));
+        }
+        if reached >= promotion.round_end {
+            mark!(CatchUpRound);
+            (promotion.round_end, promotion.round_start) = (commit_index, self.now);
+        }
+        if let Role::Leader(leader) = &mut self.role {
+            leader.promotion = Some(promotion);
+        }
+        None
+    }
+}
+
+fn next_configuration(current: &Configuration, target: &Configuration) -> Configuration {
+    if current.voters() == target.voters() {
+        return target.clone();
+    }
+    let joint = Configuration::joint(target.voters().to_vec(), current.voters().to_vec(), target.learners().to_vec());
+    joint.inheriting(target).inheriting(current)
+}
+
+/// In bytes: a host name of 253 characters, a port, and some reserve.
+pub(crate) const MAX_ADDRESS_LEN: usize = 512;

@@ -1,0 +1,353 @@
+//! Log replication (§5.3) and commitment (§5.4.2).
+//!
+//! The leader appends proposals to its log and sends them to its followers. An entry is committed once a quorum has it
+//! on disk. A follower whose log differs removes the conflicting entries and takes the leader's.
+//!
+//! Invariants:
+//!
+//! * A leader never removes or overwrites entries of its own log (Leader Append-Only).
+//! * A follower removes entries only if they conflict with the leader's, and never a committed one (fault L2).
+//! * A follower acknowledges only entries that it has compared with the leader's and that are durable (fault L4).
+//! * Only an entry of the leader's current term commits by counting replicas. Earlier entries commit with it (Figure 8,
+//!   fault L1).
+//! * If the storage chains entries by hash, entries with the same index and term but different hashes are never
+//!   acknowledged.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::node::Node;
+use crate::node::extensions::slow_link::SMALL_BYTES_MAX;
+use crate::node::state::progress::ProgressState;
+use crate::node::state::role::Role;
+use crate::traits::storage::Storage;
+use crate::types::action::Action;
+use crate::types::error::{Fault, PeerFault, Refusal, StorageError};
+use crate::types::message::{AppendEntries, AppendEntriesResponse, Body, StateDigest};
+use crate::types::notice::Notice;
+use crate::types::quorum::Configuration;
+use crate::types::{Entries, Entry, LogIndex, NodeId, Payload, Term};
+
+/// Result of sending one append.
+pub(crate) enum AppendOutcome {
+    /// The follower has all entries, or the leader must wait for its response.
+    Done,
+    /// The follower lacks more entries.
+    MoreEntries,
+    /// The next entry is compacted: the follower needs a snapshot.
+    Compacted,
+}
+
+/// An append and the cost of its entries. Followers with the same `next_index` share it.
+pub(crate) type PreparedAppend = (AppendEntries, usize);
+
+/// Result of comparing a leader's entries with this server's log.
+enum Comparison {
+    /// The logs agree up to `verified`. The entries from `first_new` on are to be appended, after `first_conflict` and
+    /// all later entries are removed.
+    Continues { verified: LogIndex, first_new: LogIndex, first_conflict: Option<LogIndex> },
+    /// There is no entry at `prev_log_index` with `prev_log_term`.
+    NoPreviousEntry,
+    /// The logs differ at this entry, which should be impossible.
+    Diverged(LogIndex),
+    /// The leader has an entry of another term in place of this committed one, which should be impossible.
+    LacksCommitted(LogIndex),
+}
+
+// On the leader.
+impl<S: Storage> Node<S> {
+    /// Appends a client's proposal.
+    pub(crate) fn on_propose(&mut self, payloads: Vec<Bytes>) -> Result<(), Fault> {
+        let bytes = payloads.iter().map(|payload| Entry::cost_of(payload)).fold(0, usize::saturating_add);
+        if let Some(refusal) = self.proposal_refusal(payloads.is_empty(), bytes) {
+            self.actions.push(Action::ProposalRefused(refusal));
+            return Ok(());
+        }
+        let first = self.log.last().index.next();
+        let term = self.current_term;
+        let entries: Entries = payloads
+            .into_iter()
+            .zip(first.0..)
+            .map(|(payload, index)| Entry { index: LogIndex(index), term, payload: Payload::Command(payload) })
+            .collect();
+        let last = entries.last().map_or(first, |entry| entry.index);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.uncommitted.add(last, bytes);
+        }
+        self.emit(|| Action::ProposalAppended { first, last, term });
+        self.append_as_leader(entries)
+    }
+
+    pub(crate) fn proposal_refusal(&self, is_empty: bool, bytes: usize) -> Option<Refusal> {
+        let Role::Leader(leader) = &self.role else { return Some(Refusal::NotLeader { leader: self.leader() }) };
+        if let Some(transfer) = &leader.transfer {
+            // The target could never catch up with a log that grows (fault E13).
+            mark!(ProposalDuringTransfer);
+            return Some(Refusal::TransferInProgress { target: transfer.target });
+        }
+        if self.awaits_history() {
+            return Some(Refusal::NoCommitInTerm);
+        }
+        if is_empty {
+            return Some(Refusal::Empty);
+        }
+        if !leader.uncommitted.has_capacity(bytes, self.config.max_uncommitted_bytes) {
+            mark!(UncommittedLimit);
+            return Some(Refusal::Overloaded);
+        }
+        None
+    }
+
+    /// Sends the next append to a follower, if it lacks entries and the flow control allows it. Appends are pipelined
+    /// (dissertation §10.2.1).
+    pub(crate) fn send_append(
+        &mut self,
+        to: NodeId,
+        allow_empty: bool,
+        shared: &mut Option<PreparedAppend>,
+    ) -> Result<AppendOutcome, Fault> {
+        let Role::Leader(leader) = &mut self.role else { return Ok(AppendOutcome::Done) };
+        let Some(progress) = leader.follower_mut(to) else { return Ok(AppendOutcome::Done) };
+        let (next, last) = (progress.next_index(), self.log.last().index);
+        let needs_snapshot = matches!(progress.state(), ProgressState::Snapshot { .. });
+        if next > last && !allow_empty && !needs_snapshot {
+            return Ok(AppendOutcome::Done);
+        }
+        let is_window_full = progress.is_window_full(&self.config);
+        if progress.is_paused(&self.config) && !(is_window_full && allow_empty) {
+            return Ok(AppendOutcome::Done);
+        }
+        if needs_snapshot || next.prev() < self.log.compacted_index() {
+            return Ok(AppendOutcome::Compacted);
+        }
+        let (request, bytes) = match shared {
+            // A probe may be rejected, and is repeated after each heartbeat. So it is small (fault N12).
+            _ if progress.state() == ProgressState::Probe => {
+                let max_bytes = self.config.max_append_bytes.min(SMALL_BYTES_MAX);
+                match self.log.append_entries(&self.storage, next, Some(max_bytes))? {
+                    (request, bytes) if bytes > SMALL_BYTES_MAX => {
+                        mark!(ProbeWithoutEntries);
+                        (AppendEntries { entries: Entries::default(), ..request }, 0)
+                    }
+                    probe => probe,
+                }
+            }
+            Some((shared, bytes)) if shared.prev_log_index == next.prev() => (shared.clone(), *bytes),
+            _ => {
+                let max_bytes = Some(self.config.max_append_bytes).filter(|_| !is_window_full);
+                shared.insert(self.log.append_entries(&self.storage, next, max_bytes)?).clone()
+            }
+        };
+        progress.sent(request.entries.last().map_or(request.prev_log_index, |entry| entry.index), bytes);
+        let has_more = progress.next_index() <= last;
+        self.send(to, Body::AppendEntries(request));
+        Ok(if has_more { AppendOutcome::MoreEntries } else { AppendOutcome::Done })
+    }
+
+    pub(crate) fn on_append_entries_response(
+        &mut self,
+        from: NodeId,
+        response: AppendEntriesResponse,
+    ) -> Result<(), Fault> {
+        let last = self.log.last().index;
+        let Role::Leader(leader) = &mut self.role else { return Ok(()) };
+        let Some(progress) = leader.follower_mut(from) else { return Ok(()) };
+        match response {
+            AppendEntriesResponse::Accepted { match_index } if match_index > last => {
+                self.drop_message(from, PeerFault::Malformed);
+            }
+            // Leaders 3 (Figure 2): if successful: update nextIndex and matchIndex for follower.
+            AppendEntriesResponse::Accepted { match_index } => {
+                let is_new = match_index > progress.match_index();
+                if progress.accepted(match_index, self.log.compacted_index()) {
+                    if is_new {
+                        progress.continue_catch_up(last, self.now);
+                    }
+                    return self.settle(match_index, Some(from));
+                }
+                mark!(AcknowledgementStale);
+            }
+            // Leaders 3: if AppendEntries fails because of log inconsistency: decrement nextIndex and retry. The hint
+            // skips a whole term.
+            AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term } => {
+                let (hint, _) = self.log.last_of_term(&self.storage, hint_index, hint_term)?;
+                if progress.rejected(prev_log_index, hint) {
+                    mark!(RejectionRewinds);
+                    return self.replicate(from, true, &mut None);
+                }
+                mark!(RejectionStale);
+            }
+            AppendEntriesResponse::EntriesLost { last_log_index } => {
+                if last_log_index < last && progress.entries_lost(last_log_index, self.now) {
+                    self.notify(Notice::EntriesLost { peer: from, last: last_log_index });
+                    return self.replicate(from, true, &mut None);
+                }
+            }
+            AppendEntriesResponse::SnapshotRejected { last_included_index: index } => {
+                if progress.snapshot_rejected(index, self.now, self.config.election_timeout_ticks) {
+                    self.notify(Notice::SnapshotRejected { peer: from, index });
+                }
+            }
+            AppendEntriesResponse::Diverged { prev_log_index } => {
+                progress.pause();
+                if !core::mem::replace(&mut progress.diverged, true) {
+                    self.actions.push(Action::Notice(Notice::PeerDiverged { peer: from, index: prev_log_index }));
+                }
+                // If a quorum reports this, the leader's own log is the damaged one.
+                let is_diverged = |id| leader.recognized(id).is_some_and(|follower| follower.diverged);
+                if self.configurations.current().is_quorum(is_diverged) {
+                    return Err(Fault::Diverged { index: prev_log_index });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaders 4 (Figure 2): if there exists an N such that N > commitIndex, a majority of matchIndex[i] ≥ N, and
+    /// log[N].term == currentTerm: set commitIndex = N. Returns whether the commit index has increased.
+    pub(crate) fn update_commit_index(&mut self) -> bool {
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let (id, own_match_index) = (self.config.id, self.log.persisted_index());
+        let index = self.configurations.current().quorum_value(self.log.commit_index(), |voter| {
+            if voter == id {
+                own_match_index
+            } else {
+                leader.recognized(voter).map_or(LogIndex(0), |progress| progress.match_index())
+            }
+        });
+        // The entries of the current term are exactly those from the leader's no-op on.
+        if index < leader.first_index {
+            return false;
+        }
+        leader.uncommitted.remove_committed(index);
+        self.log.commit(index)
+    }
+
+    /// The transport has lost messages to this peer.
+    pub(crate) fn on_unreachable(&mut self, peer: NodeId) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(progress) = leader.follower_mut(peer)
+        {
+            progress.on_unreachable();
+        }
+    }
+}
+
+// On a follower.
+impl<S: Storage> Node<S> {
+    /// `AppendEntries` receiver (Figure 2). Rule 1, "reply false if term < currentTerm", has already been applied
+    /// (`term.rs`).
+    pub(crate) fn on_append_entries(&mut self, from: NodeId, request: AppendEntries) -> Result<(), Fault> {
+        if !is_well_formed(&request, self.current_term) {
+            self.drop_message(from, PeerFault::Malformed);
+            return Ok(());
+        }
+        match self.compare(&request)? {
+            Comparison::Continues { verified, first_new, first_conflict } => {
+                self.diverged_leader = None;
+                // AppendEntries receiver 3: If an existing entry conflicts with a new one (same index but different
+                // terms), delete the existing entry and all that follow it.
+                if let Some(index) = first_conflict {
+                    mark!(ConflictTruncated);
+                    self.truncate_log(index)?;
+                }
+                // AppendEntries receiver 4: Append any new entries not already in the log.
+                self.append_to_log(from_index(request.entries, first_new));
+                // AppendEntries receiver 5: If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of
+                // last new entry).
+                self.log.commit(request.leader_commit.min(verified));
+                let response = AppendEntriesResponse::Accepted { match_index: verified };
+                let write = self.log.write_for(verified);
+                self.send_after(write, from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+            }
+            // AppendEntries receiver 2: Reply false if log doesn't contain an entry at prevLogIndex whose term matches
+            // prevLogTerm.
+            Comparison::NoPreviousEntry => {
+                mark!(GapRefused);
+                let prev_log_index = request.prev_log_index;
+                let (hint_index, hint_term) =
+                    self.log.last_of_term(&self.storage, prev_log_index, request.prev_log_term)?;
+                let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
+                self.send(from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+            }
+            Comparison::Diverged(index) => self.report_divergence(from, index),
+            Comparison::LacksCommitted(index) => {
+                self.report_divergence(from, index);
+                // The leader has committed its own entry, so a majority has lost this one. Following the leader would
+                // remove the last copy (fault D10).
+                if request.leader_commit >= index {
+                    return Err(Fault::CommittedEntryLost { index });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the entries that this log lacks. Entries that are committed or compacted here must equal the leader's.
+    fn compare(&self, request: &AppendEntries) -> Result<Comparison, StorageError> {
+        let (commit, last) = (self.log.commit_index(), self.log.last().index);
+        let prev = request.prev_log_index;
+        // Compacted entries are committed, so they equal the leader's and need no comparison (fault L8).
+        let start = self.log.compacted_index();
+        if prev >= start {
+            let own = if prev <= last { Some(self.log.entry_meta(&self.storage, prev)?) } else { None };
+            match own.filter(|own| own.term == request.prev_log_term) {
+                None if prev <= commit => return Ok(Comparison::LacksCommitted(prev)),
+                None => return Ok(Comparison::NoPreviousEntry),
+                Some(own) => {
+                    let expected = request.prev_log_hash.as_deref();
+                    if own.digest.zip(expected).is_some_and(|(own, expected)| own != *expected) {
+                        return Ok(Comparison::Diverged(prev));
+                    }
+                }
+            }
+        }
+        let mut verified = prev.max(start);
+        let mut first_conflict = None;
+        let mut digest = self.log.entry_meta(&self.storage, verified)?.digest;
+        for entry in request.entries.iter().filter(|entry| entry.index > start).take_while(|entry| entry.index <= last)
+        {
+            let own = self.log.entry_meta(&self.storage, entry.index)?;
+            if own.term != entry.term {
+                if entry.index <= commit {
+                    return Ok(Comparison::LacksCommitted(entry.index));
+                }
+                first_conflict = Some(entry.index);
+                break;
+            }
+            digest = digest.and_then(|prev| self.storage.link(&prev, entry));
+            if own.digest.zip(digest).is_some_and(|(own, expected)| own != expected) {
+                return Ok(Comparison::Diverged(entry.index));
+            }
+            verified = entry.index;
+        }
+        let end = request.entries.last().map_or(verified, |entry| entry.index.max(verified));
+        Ok(Comparison::Continues { verified: end, first_new: verified.next(), first_conflict })
+    }
+}
+
+/// Whether the entries are consecutive, their terms never decrease or exceed the leader's term, and their payloads can
+/// be decoded.
+fn is_well_formed(request: &AppendEntries, term: Term) -> bool {
+    let mut last = (request.prev_log_index, request.prev_log_term);
+    let is_consecutive = request.entries.iter().all(|entry| {
+        let is_decodable = match &entry.payload {
+            Payload::Configuration(bytes) => Configuration::from_bytes(bytes).is_some(),
+            Payload::StateDigest(bytes) => StateDigest::from_bytes(bytes).is_some(),
+            Payload::Noop | Payload::Command(_) => true,
+        };
+        let follows = entry.index.0.checked_sub(1) == Some(last.0.0) && entry.term >= last.1 && is_decodable;
+        last = (entry.index, entry.term);
+        follows
+    });
+    is_consecutive && last.1 <= term
+}
+
+/// The entries from `first` on. Shared without a copy if these are all.
+fn from_index(entries: Entries, first: LogIndex) -> Entries {
+    match entries.first() {
+        Some(entry) if entry.index < first => entries.iter().filter(|entry| entry.index >= first).cloned().collect(),
+        _ => entries,
+    }
+}

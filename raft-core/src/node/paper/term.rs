@@ -1,0 +1,94 @@
+//! Terms (§5.1): the rule that every message passes before its handler.
+//!
+//! Terms are Raft's logical clock. A server that sees a higher term adopts it and becomes a follower; a message with a
+//! lower term is outdated and has no effect.
+
+use core::cmp::Ordering;
+
+use crate::node::Node;
+use crate::traits::storage::Storage;
+use crate::types::message::{
+    AppendEntriesResponse, Body, HeartbeatResponse, InstallSnapshotResponse, RequestVoteResponse,
+};
+use crate::types::{LogIndex, NodeId, Term};
+
+impl<S: Storage> Node<S> {
+    /// All Servers 2 (Figure 2): "If RPC request or response contains term T > currentTerm: set currentTerm = T,
+    /// convert to follower." Returns whether the message is to be handled.
+    pub(crate) fn adopt_term(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
+        // A pre-vote is about a term that no server has started, so its term is not compared. A refused pre-vote,
+        // however, tells the sender's term: a server that has fallen behind adopts it, and can win the next round
+        // (faults E4, E5).
+        let is_pre_vote = match body {
+            Body::PreVote(_) => true,
+            Body::PreVoteResponse(_, response) => response.vote_granted,
+            _ => false,
+        };
+        match term.cmp(&self.current_term) {
+            _ if is_pre_vote => true,
+            Ordering::Equal => true,
+            Ordering::Less => {
+                self.reject_old_term(from, body);
+                false
+            }
+            // "If a server receives a RequestVote within the minimum election timeout of hearing from a current leader,
+            // it does not update its term or grant its vote" (§6). A removed or isolated server therefore cannot depose
+            // a leader (fault E11).
+            Ordering::Greater if (self.has_active_leader() || self.has_lease_promise()) && is_uninvited(body) => {
+                mark!(LeaderProtected);
+                false
+            }
+            Ordering::Greater => {
+                self.become_follower(term, None);
+                true
+            }
+        }
+    }
+
+    /// Receiver 1 (Figure 2): reply false if term < currentTerm. The response carries the current term, so that the
+    /// sender steps down.
+    fn reject_old_term(&mut self, from: NodeId, body: &Body) {
+        let own = self.identity.incarnation;
+        let response = match body {
+            Body::RequestVote(_) => Body::RequestVoteResponse(own, RequestVoteResponse { vote_granted: false }),
+            Body::AppendEntries(request) => {
+                let prev_log_index = request.prev_log_index;
+                let (hint_index, hint_term) = (LogIndex(0), Term(0));
+                let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
+                Body::AppendEntriesResponse(own, response)
+            }
+            Body::InstallSnapshot(chunk) => {
+                let (last_included_index, offset) = (chunk.meta.last_included_index, chunk.offset);
+                let response = InstallSnapshotResponse { last_included_index, offset, next_offset: 0 };
+                Body::InstallSnapshotResponse(own, response)
+            }
+            // The sender may lead the current term as well. Its old round must not confirm reads of this term (fault
+            // R2).
+            Body::Heartbeat(_) => Body::HeartbeatResponse(own, HeartbeatResponse { round: 0 }),
+            Body::ReadIndex(request) => Body::ReadIndexResponse(request.refused()),
+            // These need no response. A pre-vote and a greeting never get here, because their terms are not compared.
+            Body::PreVote(_)
+            | Body::Greeting(_)
+            | Body::Cluster(_)
+            | Body::Recovery(_)
+            | Body::PreVoteResponse(_, _)
+            | Body::RequestVoteResponse(_, _)
+            | Body::AppendEntriesResponse(_, _)
+            | Body::HeartbeatResponse(_, _)
+            | Body::InstallSnapshotResponse(_, _)
+            | Body::ReadIndexResponse(_)
+            | Body::StateDigest(_)
+            | Body::Forward(_)
+            | Body::ForwardResponse(_)
+            | Body::Receiving(_)
+            | Body::TimeoutNow => return,
+        };
+        mark!(OldTermAnswered);
+        self.send(from, response);
+    }
+}
+
+/// Whether this requests a vote without an invitation by the current leader (`TimeoutNow`).
+const fn is_uninvited(body: &Body) -> bool {
+    matches!(body, Body::RequestVote(request) if !request.leadership_transfer)
+}

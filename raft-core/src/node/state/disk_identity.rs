@@ -1,0 +1,86 @@
+//! Recognizes a server that has lost its disk (fault M10). `incarnation.rs` explains the mechanism.
+
+use alloc::vec::Vec;
+
+use crate::types::quorum::Configuration;
+use crate::types::{Incarnation, NodeId};
+
+/// This server and its disk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DiskIdentity {
+    pub(crate) id: NodeId,
+    pub(crate) incarnation: Incarnation,
+    /// Whether a configuration that records no disk for this id may mean this server ([`Config::is_initial_member`]).
+    ///
+    /// [`Config::is_initial_member`]: crate::Config::is_initial_member
+    pub(crate) is_initial_member: bool,
+}
+
+impl DiskIdentity {
+    /// Whether the configuration refers to this server's disk, and not to one that it has replaced.
+    pub(crate) fn is_recorded_in(&self, configuration: &Configuration) -> bool {
+        let recorded = configuration.incarnation(self.id);
+        if recorded.is_known() {
+            recorded.matches(self.incarnation)
+        } else {
+            self.is_initial_member || !self.incarnation.is_known()
+        }
+    }
+
+    /// Whether the configuration refers to another disk under this server's id. A new learner without a recorded disk
+    /// is not replaced, but new.
+    pub(crate) fn is_replaced_in(&self, configuration: &Configuration) -> bool {
+        let is_expected = configuration.is_voter(self.id) || configuration.incarnation(self.id).is_known();
+        is_expected && !self.is_recorded_in(configuration)
+    }
+
+    /// The servers with which this one could create a cluster. Empty if it joins one, or if it has no histories.
+    pub(crate) fn other_initial_members(&self, configuration: &Configuration) -> Vec<NodeId> {
+        let may_create = self.is_initial_member && self.incarnation.is_known() && configuration.is_voter(self.id);
+        configuration.members().into_iter().filter(|member| may_create && *member != self.id).collect()
+    }
+
+    /// Whether a candidate may have this server's vote. `requested` is the incarnation that the candidate's
+    /// configuration records for this server; `current` is this server's own configuration.
+    ///
+    /// The candidate's record takes precedence. This server may lag and not know yet that it was added again with its
+    /// new disk. Its vote may still be needed to elect the leader that can tell it (fault M5).
+    pub(crate) fn may_vote(&self, requested: Incarnation, current: &Configuration) -> bool {
+        if requested.is_known() { requested.matches(self.incarnation) } else { self.is_recorded_in(current) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: Incarnation = Incarnation(1);
+    const NEW: Incarnation = Incarnation(2);
+
+    fn server(incarnation: Incarnation, is_initial_member: bool) -> DiskIdentity {
+        DiskIdentity { id: NodeId(1), incarnation, is_initial_member }
+    }
+
+    #[test]
+    fn m10_only_the_recorded_disk_may_vote() {
+        let recorded = Configuration::new([NodeId(1)]).with_incarnation(NodeId(1), OLD);
+        for (disk, is_recorded) in [(OLD, true), (NEW, false)] {
+            assert_eq!(server(disk, true).is_recorded_in(&recorded), is_recorded);
+            assert_eq!(server(disk, true).is_replaced_in(&recorded), !is_recorded);
+            assert_eq!(server(disk, true).may_vote(Incarnation::UNKNOWN, &recorded), is_recorded);
+        }
+        assert!(server(NEW, false).may_vote(NEW, &recorded), "the candidate knows the new disk");
+        assert!(!server(NEW, false).may_vote(OLD, &recorded));
+    }
+
+    #[test]
+    fn m10_without_a_recorded_disk_only_an_initial_member_may_vote() {
+        let unrecorded = Configuration::new([NodeId(1)]);
+        assert!(server(OLD, true).is_recorded_in(&unrecorded));
+        assert!(!server(OLD, false).is_recorded_in(&unrecorded));
+        assert!(server(OLD, false).is_replaced_in(&unrecorded));
+        assert!(server(Incarnation::UNKNOWN, false).is_recorded_in(&unrecorded), "the storage has no incarnations");
+        let learner = Configuration::joint([NodeId(2)], [], [NodeId(1)]);
+        assert!(!server(OLD, false).is_replaced_in(&learner), "a new learner");
+    }
+}

@@ -1,0 +1,87 @@
+//! The results of greetings (`greeting.rs`).
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::types::error::Mismatch;
+use crate::types::quorum::Configuration;
+use crate::types::{Incarnation, NodeId};
+
+#[derive(Clone, Debug)]
+pub(crate) struct KnownPeers {
+    /// The initial members that have not responded with equal settings.
+    undiscovered: Vec<NodeId>,
+    /// The tick at which an empty server stops waiting for them.
+    discovery_end: u64,
+    has_found_cluster: bool,
+    has_found_repair: bool,
+    /// Each with the disk that the configuration recorded for it at that time.
+    refused: BTreeMap<NodeId, (Mismatch, Incarnation)>,
+}
+
+impl KnownPeers {
+    /// Peers with ever new ids must not fill the memory.
+    const REFUSED_MAX: usize = 64;
+
+    pub(crate) fn new(undiscovered: Vec<NodeId>, discovery_ticks: u32) -> Self {
+        Self {
+            undiscovered,
+            discovery_end: discovery_ticks.into(),
+            has_found_cluster: false,
+            has_found_repair: false,
+            refused: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn undiscovered(&self) -> &[NodeId] {
+        &self.undiscovered
+    }
+
+    pub(crate) fn discovered(&mut self, peer: NodeId) {
+        self.undiscovered.retain(|other| *other != peer);
+    }
+
+    pub(crate) fn prolong_discovery(&mut self, now: u64, ticks: u32) {
+        self.discovery_end = now.saturating_add(ticks.into());
+    }
+
+    pub(crate) const fn is_discovering(&self, now: u64) -> bool {
+        !self.undiscovered.is_empty() && now < self.discovery_end
+    }
+
+    /// Returns `true` only at the first call.
+    pub(crate) const fn is_first_cluster_found(&mut self) -> bool {
+        !core::mem::replace(&mut self.has_found_cluster, true)
+    }
+
+    /// Returns `true` only at the first call.
+    pub(crate) const fn is_first_repair_found(&mut self) -> bool {
+        !core::mem::replace(&mut self.has_found_repair, true)
+    }
+
+    /// Omits a peer that a leader has added with a new disk since. Followers send each other nothing that would show this.
+    pub(crate) fn refused(&self, current: &Configuration) -> Vec<(NodeId, Mismatch)> {
+        let is_replaced = |peer, disk| current.incarnation(peer).is_known() && current.incarnation(peer) != disk;
+        let refused = self.refused.iter().filter(|(peer, (_, disk))| !is_replaced(**peer, *disk));
+        refused.map(|(peer, (mismatch, _))| (*peer, mismatch.clone())).collect()
+    }
+
+    pub(crate) fn refuses_any(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
+        self.refused.keys().copied().any(is_meant)
+    }
+
+    /// Returns `false` if the peer is already refused for this reason.
+    pub(crate) fn refuse(&mut self, peer: NodeId, mismatch: &Mismatch, disk: Incarnation) -> bool {
+        if self.refused.len() >= Self::REFUSED_MAX {
+            self.refused.clear();
+        }
+        self.refused.insert(peer, (mismatch.clone(), disk)).is_none_or(|(before, _)| before != *mismatch)
+    }
+
+    #[inline]
+    pub(crate) fn accept(&mut self, peer: NodeId) {
+        if !self.refused.is_empty() {
+            self.refused.remove(&peer);
+        }
+    }
+}

@@ -1,0 +1,398 @@
+//! The replicated log: entries in memory and entries in the storage, addressed by one index.
+//!
+//! ```text
+//!   compacted ─┬─ trailing entries ─┬─ storage only ─┬──────────── cached in memory ───────────┐
+//!              │                    │                │                                         │
+//!      compacted_index ≤ snapshot_index        cache_base ≤ last_applied ≤ applying ≤ commit_index ≤ last
+//! ```
+//!
+//! Also: `snapshot_index ≤ last_applied`, `cache_base ≤ persisted_index` and `applying ≤ persisted_index`, with two
+//! exceptions. After a restart, `cache_base` is the last entry, although the stored entries have not been applied
+//! again. When a snapshot replaces the log, `applying` is above `persisted_index` until the snapshot is durable.
+//!
+//! Invariants:
+//!
+//! * Every entry that is not durable is in memory.
+//! * Committed entries are never truncated.
+//! * A completed write counts only for entries that are still in the log. Otherwise a write of truncated entries would
+//!   make the entries that replaced them look durable (fault L5).
+
+use alloc::borrow::Cow;
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::cmp::Ordering;
+
+use crate::traits::storage::Storage;
+use crate::types::error::StorageError;
+use crate::types::message::AppendEntries;
+use crate::types::{Digest, Entries, Entry, EntryMeta, LogIndex, Term, WriteId};
+
+mod cache;
+mod tail;
+
+use cache::EntryCache;
+pub(crate) use tail::TailSizes;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Log {
+    /// The storage still has the term and digest of this entry.
+    compacted_index: LogIndex,
+    snapshot_index: LogIndex,
+    cache_base: EntryMeta,
+    cache: EntryCache,
+    last: EntryMeta,
+    persisted_index: LogIndex,
+    commit_index: LogIndex,
+    /// The last entry given to the state machine.
+    applying: LogIndex,
+    last_applied: LogIndex,
+    /// Appends that are not durable yet, each with its last index.
+    in_flight: VecDeque<(WriteId, LogIndex)>,
+    tail: TailSizes,
+}
+
+impl Log {
+    /// Only the snapshot counts as applied.
+    pub(crate) fn open(storage: &impl Storage, tail: TailSizes) -> Result<Self, StorageError> {
+        let snapshot_index = storage.snapshot_meta()?.last_included_index;
+        let index = storage.last_index();
+        let last = EntryMeta { index, term: storage.term(index)?, digest: storage.digest(index)? };
+        Ok(Self {
+            compacted_index: storage.first_index().prev(),
+            snapshot_index,
+            cache_base: last,
+            cache: EntryCache::default(),
+            last,
+            persisted_index: index,
+            commit_index: storage.commit_index().max(snapshot_index),
+            applying: snapshot_index,
+            last_applied: snapshot_index,
+            in_flight: VecDeque::new(),
+            tail,
+        })
+    }
+
+    pub(crate) const fn last(&self) -> EntryMeta {
+        self.last
+    }
+
+    pub(crate) const fn persisted_index(&self) -> LogIndex {
+        self.persisted_index
+    }
+
+    pub(crate) const fn commit_index(&self) -> LogIndex {
+        self.commit_index
+    }
+
+    pub(crate) const fn last_applied(&self) -> LogIndex {
+        self.last_applied
+    }
+
+    #[inline]
+    pub(crate) fn entry_meta(&self, storage: &impl Storage, index: LogIndex) -> Result<EntryMeta, StorageError> {
+        if index == self.last.index {
+            return Ok(self.last);
+        }
+        match index.cmp(&self.cache_base.index) {
+            Ordering::Less => Ok(EntryMeta { index, term: storage.term(index)?, digest: storage.digest(index)? }),
+            Ordering::Equal => Ok(self.cache_base),
+            Ordering::Greater => {
+                let meta = self.cache.append_at(index).and_then(|append| append.entry_meta(index));
+                meta.ok_or_else(|| self.out_of_range(index))
+            }
+        }
+    }
+
+    pub(crate) fn term(&self, storage: &impl Storage, index: LogIndex) -> Result<Term, StorageError> {
+        if index < self.cache_base.index {
+            return storage.term(index);
+        }
+        self.entry_meta(storage, index).map(|meta| meta.term)
+    }
+
+    /// The highest entry at or below `index` whose term is at most `term`, or the last compacted entry. A binary search
+    /// finds it, because terms never decrease along the log.
+    pub(crate) fn last_of_term(
+        &self,
+        storage: &impl Storage,
+        index: LogIndex,
+        term: Term,
+    ) -> Result<(LogIndex, Term), StorageError> {
+        let (mut low, mut high) = (self.compacted_index, index.min(self.last.index));
+        while low < high {
+            let middle = LogIndex(low.0.saturating_add(high.0.saturating_sub(low.0).div_ceil(2)));
+            if self.term(storage, middle)? <= term {
+                low = middle;
+            } else {
+                high = middle.prev();
+            }
+        }
+        Ok((low, self.term(storage, low)?))
+    }
+
+    /// Entries from `first` on, at least one, and their total cost. The entries of one earlier append are shared
+    /// instead of copied.
+    pub(crate) fn slice(
+        &self,
+        storage: &impl Storage,
+        first: LogIndex,
+        max_bytes: usize,
+    ) -> Result<(Entries, usize), StorageError> {
+        if first > self.last.index {
+            return Ok((Entries::default(), 0));
+        }
+        if first <= self.cache_base.index {
+            let mut entries = storage.entries(first, self.cache_base.index, max_bytes)?;
+            let (count, bytes) = count_within(entries.iter(), max_bytes);
+            entries.truncate(count);
+            return Ok((entries.into(), bytes));
+        }
+        let append = self.cache.append_at(first).ok_or_else(|| self.out_of_range(first))?;
+        let nothing_follows = append.bytes >= max_bytes || append.last() == self.last.index;
+        let fits = append.bytes <= max_bytes || append.entries.len() == 1;
+        if append.first == first && nothing_follows && fits {
+            return Ok((Arc::clone(&append.entries), append.bytes));
+        }
+        let cached = || self.cache.appends_from(first).flat_map(|append| append.entries.iter());
+        let rest = || cached().filter(|entry| entry.index >= first);
+        let (count, bytes) = count_within(rest(), max_bytes);
+        let mut entries = Vec::with_capacity(count);
+        entries.extend(rest().take(count).cloned());
+        Ok((entries.into(), bytes))
+    }
+
+    /// `None` sends no entries.
+    pub(crate) fn append_entries(
+        &self,
+        storage: &impl Storage,
+        next: LogIndex,
+        max_bytes: Option<usize>,
+    ) -> Result<(AppendEntries, usize), StorageError> {
+        let (entries, bytes) =
+            max_bytes.map_or_else(|| Ok(Default::default()), |max| self.slice(storage, next, max))?;
+        let EntryMeta { index: prev_log_index, term: prev_log_term, digest } = self.entry_meta(storage, next.prev())?;
+        let (prev_log_hash, leader_commit) = (digest.map(Arc::new), self.commit_index);
+        Ok((AppendEntries { prev_log_index, prev_log_term, prev_log_hash, leader_commit, entries }, bytes))
+    }
+
+    /// At least one entry from `first` to `last`, but not necessarily all.
+    pub(crate) fn entries(
+        &self,
+        storage: &impl Storage,
+        first: LogIndex,
+        last: LogIndex,
+    ) -> Result<Cow<'_, [Entry]>, StorageError> {
+        const READ_BYTES: usize = 1_048_576;
+        if first > last {
+            return Ok(Cow::Borrowed(&[]));
+        }
+        if first <= self.cache_base.index {
+            return storage.entries(first, last.min(self.cache_base.index), READ_BYTES).map(Cow::Owned);
+        }
+        let append = self.cache.append_at(first).ok_or_else(|| self.out_of_range(first))?;
+        let from = append.offset(first);
+        let to = append.offset(last.min(append.last()));
+        append.entries.get(from..=to).map(Cow::Borrowed).ok_or_else(|| self.out_of_range(first))
+    }
+
+    /// Returns the entries' digests if the storage computes them, and `None` if `entries` is empty.
+    pub(crate) fn append(&mut self, storage: &impl Storage, entries: &Entries) -> Option<Option<Arc<[Digest]>>> {
+        let (first, last) = (entries.first()?, entries.last()?);
+        let digests = self.link(storage, entries);
+        let digest = digests.as_deref().and_then(<[Digest]>::last).copied();
+        self.last = EntryMeta { index: last.index, term: last.term, digest };
+        let bytes = self.cache.push(first.index, Arc::clone(entries), digests.as_ref().map(Arc::clone));
+        self.tail.appended(last.index, bytes);
+        Some(digests)
+    }
+
+    /// `from` must be above `commit_index`.
+    pub(crate) fn truncate(&mut self, storage: &impl Storage, from: LogIndex) -> Result<(), StorageError> {
+        let last = self.entry_meta(storage, from.prev())?;
+        self.cache.truncate(from);
+        if self.cache_base.index >= from {
+            self.cache_base = last;
+        }
+        self.last = last;
+        self.persisted_index = self.persisted_index.min(last.index);
+        for (_, end) in self.in_flight.iter_mut().filter(|(_, end)| *end > last.index) {
+            mark!(TruncatedWhileWriting);
+            *end = last.index;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn write_begun(&mut self, write: WriteId) {
+        self.in_flight.push_back((write, self.last.index));
+    }
+
+    /// The write that makes `index` durable, or `None` if it is durable already.
+    #[inline]
+    pub(crate) fn write_for(&self, index: LogIndex) -> Option<WriteId> {
+        if index <= self.persisted_index {
+            return None;
+        }
+        let position = self.in_flight.partition_point(|(_, last)| *last < index);
+        self.in_flight.get(position).map(|(write, _)| *write)
+    }
+
+    pub(crate) fn persisted(&mut self, write: WriteId) {
+        while let Some((_, last)) = self.in_flight.pop_front_if(|(id, _)| *id <= write) {
+            self.persisted_index = self.persisted_index.max(last);
+        }
+    }
+
+    /// Returns whether the commit index has changed.
+    pub(crate) fn commit(&mut self, to: LogIndex) -> bool {
+        let to = to.min(self.last.index);
+        let raised = to > self.commit_index;
+        if raised {
+            self.commit_index = to;
+        }
+        raised
+    }
+
+    /// The next entries to apply: committed, and durable on this server. Returns `None` while earlier ones are being
+    /// applied.
+    #[inline]
+    pub(crate) fn next_to_apply(&mut self, max_bytes: usize) -> Option<(LogIndex, LogIndex)> {
+        let to = self.commit_index.min(self.persisted_index);
+        if to <= self.applying || self.last_applied < self.applying {
+            return None;
+        }
+        let first = self.applying.next();
+        self.applying = self.last_within(first, to, max_bytes);
+        Some((first, self.applying))
+    }
+
+    fn last_within(&self, first: LogIndex, to: LogIndex, max_bytes: usize) -> LogIndex {
+        /// Limits entries that are not in memory by number, because their cost is unknown.
+        const STORED_ENTRIES_MAX: u64 = 4096;
+        if first <= self.cache_base.index {
+            return to.min(self.cache_base.index).min(LogIndex(first.0.saturating_add(STORED_ENTRIES_MAX)));
+        }
+        if self.cache.bytes() < max_bytes {
+            return to;
+        }
+        let mut bytes = 0_usize;
+        for append in self.cache.appends_from(first) {
+            let with_append = bytes.saturating_add(append.bytes);
+            if with_append < max_bytes && append.first >= first && append.last() < to {
+                bytes = with_append;
+                continue;
+            }
+            for entry in append.entries.iter().filter(|entry| entry.index >= first) {
+                if entry.index >= to {
+                    return to;
+                }
+                bytes = bytes.saturating_add(entry.cost());
+                if bytes >= max_bytes {
+                    mark!(ApplyLimit);
+                    return entry.index;
+                }
+            }
+        }
+        to
+    }
+
+    /// Entries that are not durable or not applied stay in the cache, even above `cache_bytes`.
+    pub(crate) fn applied(&mut self, index: LogIndex, cache_bytes: usize) {
+        self.last_applied = self.last_applied.max(index.min(self.applying));
+        let evictable = self.last_applied.min(self.persisted_index);
+        while self.cache.bytes() > cache_bytes {
+            let Some(evicted) = self.cache.pop_front(evictable) else { break };
+            self.cache_base = evicted;
+        }
+    }
+
+    /// The last entry that compaction removes, if it may keep `entries_max` entries before `snapshot_index`.
+    pub(crate) fn last_removed(&self, snapshot_index: LogIndex, entries_max: u64) -> LogIndex {
+        let by_number = LogIndex(snapshot_index.0.saturating_sub(entries_max));
+        self.compacted_index.max(by_number).max(self.tail.last_removed().min(snapshot_index))
+    }
+
+    /// `first` is the first entry that stays.
+    pub(crate) fn compact(&mut self, index: LogIndex, first: LogIndex) {
+        self.snapshot_index = index;
+        self.compacted_index = first.prev();
+        while let Some(evicted) = self.cache.pop_front(self.compacted_index) {
+            self.cache_base = evicted;
+        }
+        self.restored(index);
+    }
+
+    /// Replaces a log that lacks the snapshot's last entry. Until `write` has installed the snapshot, only committed
+    /// entries still count as durable, because `write` removes all others.
+    pub(crate) fn replace_by_snapshot(&mut self, snapshot: EntryMeta, write: WriteId) {
+        self.persisted_index = self.persisted_index.min(self.commit_index);
+        (self.compacted_index, self.snapshot_index) = (snapshot.index, snapshot.index);
+        (self.cache_base, self.last) = (snapshot, snapshot);
+        self.cache.clear();
+        self.in_flight.clear();
+        self.write_begun(write);
+        self.restored(snapshot.index);
+    }
+
+    fn restored(&mut self, index: LogIndex) {
+        self.commit_index = self.commit_index.max(index);
+        self.applying = self.applying.max(index);
+        self.last_applied = self.last_applied.max(index);
+    }
+
+    /// Whether every entry that is not durable has a write in progress and is in memory.
+    #[cfg(debug_assertions)]
+    pub(crate) fn is_being_written(&self) -> bool {
+        let ends = self.in_flight.iter().map(|(_, last)| *last);
+        let all = self.persisted_index.max(ends.clone().next_back().unwrap_or_default()) == self.last.index;
+        all && ends.is_sorted() && self.cache_base.index <= self.persisted_index.max(self.snapshot_index)
+    }
+
+    #[cfg(debug_assertions)]
+    pub(crate) const fn applying(&self) -> LogIndex {
+        self.applying
+    }
+
+    pub(crate) const fn compacted_index(&self) -> LogIndex {
+        self.compacted_index
+    }
+
+    pub(crate) const fn snapshot_index(&self) -> LogIndex {
+        self.snapshot_index
+    }
+
+    fn link(&self, storage: &impl Storage, entries: &[Entry]) -> Option<Arc<[Digest]>> {
+        let mut prev = self.last.digest?;
+        let mut links = true;
+        let link_next = |entry| {
+            match storage.link(&prev, entry) {
+                Some(digest) => prev = digest,
+                None => links = false,
+            }
+            prev
+        };
+        // The iterator has a known length, so this allocates the `Arc` directly.
+        let digests = entries.iter().map(link_next).collect();
+        links.then_some(digests)
+    }
+
+    const fn out_of_range(&self, index: LogIndex) -> StorageError {
+        StorageError::OutOfRange { index, last: self.last.index }
+    }
+}
+
+/// The number of entries that fit into `max_bytes`, but at least one, and their cost.
+fn count_within<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> (usize, usize) {
+    let (mut count, mut bytes) = (0_usize, 0_usize);
+    for cost in entries.map(Entry::cost) {
+        let with_entry = bytes.saturating_add(cost);
+        if count > 0 && with_entry > max_bytes {
+            break;
+        }
+        (count, bytes) = (count.saturating_add(1), with_entry);
+    }
+    (count, bytes)
+}
+
+#[cfg(test)]
+mod tests;

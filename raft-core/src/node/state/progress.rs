@@ -1,0 +1,768 @@
+//! The leader's view of one follower: `nextIndex` and `matchIndex` of Figure 2, and flow control.
+//!
+//! A follower is in one of three states:
+//!
+//! ```text
+//!             the follower accepts an append
+//!   Probe ─────────────────────────────────────> Replicate
+//!     ^  one append per round trip                   │  up to `max_inflight` appends at once
+//!     └──────────────────────────────────────────────┘
+//!             an append is rejected, or messages are lost
+//!
+//!   Probe or Replicate ── the next entry is compacted ──> Snapshot ── the snapshot is installed ──> Replicate
+//!                                                         one chunk per round trip
+//! ```
+//!
+//! A rejection makes the leader send all appends in flight again. On a network that loses or reorders messages, a large
+//! window would therefore waste bandwidth. As in TCP, a rejection limits the window to half of the appends in flight, and
+//! each acknowledgement adds one.
+//!
+//! Invariants: `match_index < next_index`. `match_index` never decreases, unless another disk responds under the
+//! follower's id, or the follower reports that it has lost entries. Appends in flight end after `match_index` and before `next_index`.
+
+use alloc::collections::VecDeque;
+
+use crate::node::state::read_rounds::PendingReadIndex;
+use crate::types::config::Config;
+use crate::types::{Incarnation, LogIndex};
+
+/// Replication state of one follower.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Progress {
+    match_index: LogIndex,
+    next_index: LogIndex,
+    state: ProgressState,
+    /// Nothing is sent until the follower responds.
+    paused: bool,
+    /// Last index and cost of each append in flight, ascending.
+    in_flight: VecDeque<(LogIndex, usize)>,
+    in_flight_bytes: usize,
+    /// Limits the number of appends in flight after a rejection. `Config::max_inflight` applies too.
+    congestion_window: usize,
+    /// Number of bytes of the snapshot that the follower has.
+    snapshot_offset: u64,
+    /// Tick at which the last chunk was sent, and its size.
+    chunk_sent: u64,
+    chunk_bytes: usize,
+    /// Tick at which the transfer of a snapshot, or of the entries after it, last made progress.
+    last_progress: u64,
+    /// Tick at which the follower last reported that a part of a large message has arrived (`slow_link.rs`).
+    last_arrival: Option<u64>,
+    /// After a snapshot, the follower catches up in rounds (dissertation §4.2.1): the last entry of the current round, and
+    /// its number of entries. `None` once a round is not shorter than the one before.
+    catch_up_round: Option<(LogIndex, u64)>,
+    /// Whether the last chunk of the latest snapshot was sent. Then the follower restores it, which may take long (fault
+    /// S9).
+    is_snapshot_sent: bool,
+    /// Number of snapshots that were sent completely and not installed.
+    failed_snapshots: u32,
+    /// Tick before which no snapshot is sent, because the follower has rejected one (fault S8).
+    snapshot_retry: u64,
+    /// Tick of the last response; initially that of the election, so that a new leader gives each follower an election
+    /// timeout.
+    pub(crate) last_active: u64,
+    /// Tick of the last response. `None` if there was none, or if messages were lost since.
+    last_response: Option<u64>,
+    /// Highest heartbeat round that the follower has confirmed.
+    pub(crate) confirmed_round: u64,
+    /// Tick at which the latest confirmed heartbeat was sent. Leases are measured from here.
+    pub(crate) lease_start: Option<u64>,
+    /// The follower's latest `ReadIndex` request, if it has no response yet.
+    pub(crate) pending_read: Option<PendingReadIndex>,
+    /// The follower has reported that its log differs from the leader's where the terms agree.
+    pub(crate) diverged: bool,
+    /// The first incarnation that has responded to this leader, if the configuration records none.
+    first_incarnation: Option<Incarnation>,
+    /// Another incarnation that responds in place of the expected one (fault M10).
+    replaced_by: Option<Incarnation>,
+}
+
+/// How the leader sends entries to a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProgressState {
+    /// The leader searches for the last entry on which both logs agree, one append at a time.
+    Probe,
+    /// The logs agree, and appends are pipelined.
+    Replicate,
+    /// The follower needs compacted entries and receives a snapshot (§7).
+    Snapshot {
+        /// Last entry that the snapshot covers.
+        index: LogIndex,
+    },
+}
+
+impl Progress {
+    /// A follower whose log is unknown. Figure 2: `nextIndex` is "initialized to leader last log index + 1".
+    pub(crate) const fn new(next_index: LogIndex, now: u64) -> Self {
+        Self {
+            match_index: LogIndex(0),
+            next_index,
+            state: ProgressState::Probe,
+            paused: false,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            congestion_window: usize::MAX,
+            snapshot_offset: 0,
+            chunk_sent: 0,
+            chunk_bytes: 0,
+            last_progress: 0,
+            last_arrival: None,
+            catch_up_round: None,
+            is_snapshot_sent: false,
+            failed_snapshots: 0,
+            snapshot_retry: 0,
+            last_active: now,
+            last_response: None,
+            confirmed_round: 0,
+            lease_start: None,
+            pending_read: None,
+            diverged: false,
+            first_incarnation: None,
+            replaced_by: None,
+        }
+    }
+
+    /// Highest entry that the follower is known to have on disk.
+    #[must_use]
+    pub const fn match_index(&self) -> LogIndex {
+        self.match_index
+    }
+
+    /// Like [`match_index`](Self::match_index), but `None` if that is 0 only because the follower has not responded.
+    #[must_use]
+    pub fn known_match_index(&self) -> Option<LogIndex> {
+        (self.match_index > LogIndex(0) || self.last_response.is_some()).then_some(self.match_index)
+    }
+
+    /// Next entry to send.
+    #[must_use]
+    pub const fn next_index(&self) -> LogIndex {
+        self.next_index
+    }
+
+    /// How entries are sent.
+    #[must_use]
+    pub const fn state(&self) -> ProgressState {
+        self.state
+    }
+
+    /// Number of appends without a response.
+    #[must_use]
+    pub fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    /// Size of the entries in these appends, in bytes.
+    #[must_use]
+    pub const fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
+    }
+
+    /// Whether nothing is sent until the follower responds.
+    #[must_use]
+    pub fn is_paused(&self, config: &Config) -> bool {
+        self.paused || self.is_window_full(config)
+    }
+
+    /// Whether the limits for appends in flight are reached.
+    pub(crate) fn is_window_full(&self, config: &Config) -> bool {
+        let window = config.max_inflight.min(self.congestion_window);
+        self.state == ProgressState::Replicate
+            && (self.in_flight.len() >= window || self.in_flight_bytes >= config.max_inflight_bytes)
+    }
+
+    /// Whether the responses come from the recorded disk, and not from one that replaced it (fault M10). Other
+    /// responses do not count towards a quorum.
+    #[must_use]
+    pub const fn is_recognized(&self) -> bool {
+        self.replaced_by.is_none()
+    }
+
+    /// The first incarnation that has responded, if the configuration records none.
+    pub(crate) const fn first_incarnation(&self) -> Option<Incarnation> {
+        self.first_incarnation
+    }
+
+    /// Whether the follower has responded within the last `ticks`.
+    pub(crate) fn has_responded_within(&self, ticks: u32, now: u64) -> bool {
+        self.last_response.is_some_and(|at| now.saturating_sub(at) < u64::from(ticks))
+    }
+
+    /// Records a response from `incarnation`, where the configuration records `expected`.
+    ///
+    /// An acknowledgement from one disk says nothing about another one. If another disk responds, its progress
+    /// therefore starts from the beginning, at the entry `next`.
+    pub(crate) fn record_response(
+        &mut self,
+        incarnation: Incarnation,
+        expected: Incarnation,
+        next: LogIndex,
+        now: u64,
+    ) {
+        if !expected.is_known() && !self.first_incarnation.is_some_and(Incarnation::is_known) {
+            self.first_incarnation = Some(incarnation);
+        }
+        let expected = self.first_incarnation.filter(|_| !expected.is_known()).unwrap_or(expected);
+        let replaced_by = if expected.matches(incarnation) { None } else { Some(incarnation) };
+        if replaced_by != self.replaced_by {
+            mark!(DiskReplaced);
+            *self = Self { first_incarnation: self.first_incarnation, replaced_by, ..Self::new(next, now) };
+        }
+        self.last_active = now;
+        self.last_response = Some(now);
+    }
+
+    /// Records that the follower has lost the entries after `last`, although it had acknowledged them. Returns `false`
+    /// for an outdated response.
+    pub(crate) fn entries_lost(&mut self, last: LogIndex, now: u64) -> bool {
+        if last >= self.match_index {
+            return false;
+        }
+        let (first_incarnation, replaced_by) = (self.first_incarnation, self.replaced_by);
+        *self = Self { first_incarnation, replaced_by, last_response: Some(now), ..Self::new(last.next(), now) };
+        true
+    }
+
+    /// Records an append whose last entry is `last`. An empty append has `last == next_index - 1`.
+    pub(crate) fn sent(&mut self, last: LogIndex, bytes: usize) {
+        match self.state {
+            ProgressState::Probe => self.paused = true,
+            ProgressState::Replicate if last >= self.next_index => {
+                self.in_flight.push_back((last, bytes));
+                self.in_flight_bytes = self.in_flight_bytes.saturating_add(bytes);
+                self.next_index = last.next();
+            }
+            ProgressState::Replicate | ProgressState::Snapshot { .. } => {}
+        }
+    }
+
+    /// Records that the follower's log agrees with the leader's up to `index`. `compacted` is the last entry that the
+    /// leader's log no longer has. Returns `false` for an outdated response.
+    pub(crate) fn accepted(&mut self, index: LogIndex, compacted: LogIndex) -> bool {
+        let is_new = index > self.match_index;
+        // A snapshot transfer ends as soon as the log can continue, even if the follower got the entries in another
+        // way.
+        let starts_replicating = match self.state {
+            ProgressState::Probe => index >= self.match_index,
+            ProgressState::Replicate => false,
+            ProgressState::Snapshot { .. } => index >= self.match_index && index >= compacted,
+        };
+        if !is_new && !starts_replicating {
+            return false;
+        }
+        self.match_index = index;
+        self.next_index = self.next_index.max(index.next());
+        self.diverged = false;
+        self.congestion_window = self.congestion_window.saturating_add(1);
+        if starts_replicating {
+            if matches!(self.state, ProgressState::Snapshot { .. }) {
+                (self.failed_snapshots, self.snapshot_retry, self.last_progress) = (0, 0, self.last_active);
+                self.catch_up_round = Some((index, u64::MAX));
+            }
+            self.state = ProgressState::Replicate;
+            self.next_index = index.next();
+        }
+        self.paused &= matches!(self.state, ProgressState::Snapshot { .. });
+        while let Some((_, bytes)) = self.in_flight.pop_front_if(|(last, _)| *last <= index) {
+            self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
+        }
+        true
+    }
+
+    /// Call this after `match_index` has increased. `last` is the end of the leader's log. The rounds get shorter if the link
+    /// is faster than the writes (fault S14).
+    pub(crate) fn continue_catch_up(&mut self, last: LogIndex, now: u64) {
+        let Some((end, entries)) = self.catch_up_round else { return };
+        self.last_progress = now;
+        if self.match_index >= end {
+            let lag = last.0.saturating_sub(self.match_index.0);
+            self.catch_up_round = (1..entries).contains(&lag).then_some((last, lag));
+        }
+    }
+
+    /// Records that a part of a large message has reached the follower.
+    pub(crate) fn data_arrives(&mut self, now: u64) {
+        self.last_arrival = Some(now);
+        if self.catch_up_round.is_some() || matches!(self.state, ProgressState::Snapshot { .. }) {
+            self.last_progress = now;
+        }
+    }
+
+    /// Whether a part of a large message has reached the follower within the last `ticks`.
+    pub(crate) fn is_receiving(&self, ticks: u32, now: u64) -> bool {
+        self.last_arrival.is_some_and(|at| now.saturating_sub(at) < u64::from(ticks))
+    }
+
+    /// Records that the follower has no matching entry at `prev_log_index`. The logs may agree up to `hint`. Returns
+    /// `false` for an outdated rejection, which must not undo later progress (fault L6).
+    pub(crate) fn rejected(&mut self, prev_log_index: LogIndex, hint: LogIndex) -> bool {
+        let next = match self.state {
+            _ if prev_log_index <= self.match_index => return false,
+            ProgressState::Replicate => {
+                self.congestion_window = (self.in_flight.len() / 2).max(CONGESTION_WINDOW_MIN);
+                self.match_index.next()
+            }
+            ProgressState::Probe if prev_log_index == self.next_index.prev() => prev_log_index.min(hint.next()),
+            ProgressState::Probe | ProgressState::Snapshot { .. } => return false,
+        };
+        self.probe_from(next);
+        true
+    }
+
+    /// Messages to the follower were lost: probe its log before sending more.
+    pub(crate) fn on_unreachable(&mut self) {
+        self.last_response = None;
+        if self.state == ProgressState::Replicate {
+            self.probe_from(self.match_index.next());
+        }
+    }
+
+    /// Stops sending until the next heartbeat response.
+    pub(crate) fn pause(&mut self) {
+        self.paused = true;
+    }
+
+    /// Resumes sending after a heartbeat response. An append or chunk without a response may have been lost. A chunk is
+    /// large, so it is sent again only after `ticks` in which no part of it has arrived.
+    pub(crate) fn resume(&mut self, now: u64, ticks: u32) {
+        let is_sending_snapshot = matches!(self.state, ProgressState::Snapshot { .. });
+        let is_recent = now.saturating_sub(self.chunk_sent) < u64::from(ticks) || self.is_receiving(ticks, now);
+        self.paused &= is_sending_snapshot && is_recent;
+    }
+
+    /// Starts to send the snapshot that ends at `index`, unless that is already in progress.
+    pub(crate) fn start_snapshot(&mut self, index: LogIndex, now: u64) {
+        if self.state != (ProgressState::Snapshot { index }) {
+            mark!(SnapshotSent);
+            if core::mem::take(&mut self.is_snapshot_sent) {
+                self.failed_snapshots = self.failed_snapshots.saturating_add(1);
+            }
+            self.state = ProgressState::Snapshot { index };
+            self.paused = false;
+            self.clear_in_flight();
+            self.snapshot_offset = 0;
+            self.catch_up_round = None;
+            self.last_progress = now;
+        }
+    }
+
+    /// The follower cannot restore the snapshot that ends at `index`. It is sent again after `ticks`, then after twice
+    /// that time, and so on. Returns `false` for an outdated response.
+    pub(crate) fn snapshot_rejected(&mut self, index: LogIndex, now: u64, ticks: u32) -> bool {
+        let is_expected = self.is_snapshot_sent && self.state == (ProgressState::Snapshot { index });
+        if is_expected {
+            self.is_snapshot_sent = false;
+            self.snapshot_offset = 0;
+            self.snapshot_retry = now.saturating_add(doubled(ticks, self.failed_snapshots));
+            self.failed_snapshots = self.failed_snapshots.saturating_add(1);
+        }
+        is_expected
+    }
+
+    /// Whether the next snapshot must wait, because the follower has rejected the previous one.
+    pub(crate) const fn must_delay_snapshot(&self, now: u64) -> bool {
+        now < self.snapshot_retry
+    }
+
+    /// The number of bytes of the snapshot that the follower has, while it receives one.
+    #[must_use]
+    pub const fn snapshot_offset(&self) -> u64 {
+        self.snapshot_offset
+    }
+
+    /// The size of the last chunk that was sent.
+    pub(crate) const fn chunk_bytes(&self) -> usize {
+        self.chunk_bytes
+    }
+
+    /// Records that the next chunk was sent.
+    pub(crate) const fn chunk_sent(&mut self, now: u64, bytes: usize, is_last: bool) {
+        self.paused = true;
+        (self.chunk_sent, self.chunk_bytes) = (now, bytes);
+        self.is_snapshot_sent = is_last;
+    }
+
+    /// Records the response to the chunk at `offset`: the follower has the first `next_offset` bytes.
+    ///
+    /// Returns `false` if that is not the response that the leader waits for. Otherwise a duplicated response would
+    /// cause a second stream of chunks.
+    pub(crate) fn chunk_received(&mut self, index: LogIndex, offset: u64, next_offset: u64, now: u64) -> bool {
+        let is_expected = self.state == (ProgressState::Snapshot { index }) && offset == self.snapshot_offset;
+        let is_new = is_expected && next_offset != offset;
+        if is_new {
+            self.snapshot_offset = next_offset;
+            self.last_progress = now;
+            self.paused = false;
+        }
+        is_new
+    }
+
+    /// Whether log compaction must wait for this follower: it receives a snapshot, and has made progress within the last
+    /// `ticks`. Once it has a part of the snapshot, it gets more time, so that a new connection does not restart the transfer
+    /// (fault S14).
+    ///
+    /// Restoring the snapshot takes time too. The follower then needs the entries after it, up to `commit_index`. Without them
+    /// it would need one snapshot after the other (fault S9). Its time doubles with each snapshot that did not help.
+    pub(crate) fn needs_log(&self, commit_index: LogIndex, now: u64, ticks: u32) -> bool {
+        const RESTORE_TIMEOUTS: u32 = 16;
+        let is_receiving = matches!(self.state, ProgressState::Snapshot { .. });
+        let patience = if self.is_snapshot_sent || self.snapshot_offset > 0 {
+            doubled(ticks.saturating_mul(RESTORE_TIMEOUTS), self.failed_snapshots)
+        } else {
+            u64::from(ticks)
+        };
+        (is_receiving || (self.is_snapshot_sent && self.match_index < commit_index))
+            && !self.must_delay_snapshot(now)
+            && now.saturating_sub(self.last_progress) < patience
+    }
+
+    /// Checks the invariant of the appends in flight.
+    #[cfg(debug_assertions)]
+    pub(crate) fn is_in_flight_consistent(&self) -> bool {
+        let ends = self.in_flight.iter().map(|(last, _)| *last);
+        let is_between = ends.clone().all(|last| self.match_index < last && last < self.next_index);
+        let bytes = self.in_flight.iter().map(|(_, bytes)| *bytes).fold(0, usize::saturating_add);
+        is_between && ends.is_sorted() && bytes == self.in_flight_bytes
+    }
+
+    fn probe_from(&mut self, next: LogIndex) {
+        self.state = ProgressState::Probe;
+        self.next_index = next.max(self.match_index.next());
+        self.paused = false;
+        self.clear_in_flight();
+    }
+
+    fn clear_in_flight(&mut self) {
+        self.in_flight.clear();
+        self.in_flight_bytes = 0;
+    }
+}
+
+/// `ticks * 2^times`, with at most ten doublings.
+fn doubled(ticks: u32, times: u32) -> u64 {
+    u64::from(ticks) << times.min(10)
+}
+
+/// Appends are still pipelined after many rejections.
+const CONGESTION_WINDOW_MIN: usize = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A window of two appends or 300 bytes.
+    fn window() -> Config {
+        Config { max_inflight: 2, max_inflight_bytes: 300, ..Config::new(crate::types::NodeId(1)) }
+    }
+
+    fn replicating(match_index: u64) -> Progress {
+        let mut progress = Progress::new(LogIndex(match_index + 1), 0);
+        assert!(progress.accepted(LogIndex(match_index), LogIndex(0)));
+        progress
+    }
+
+    #[test]
+    fn a_probe_waits_for_the_response() {
+        let mut progress = Progress::new(LogIndex(5), 0);
+        assert!(!progress.is_paused(&window()));
+        progress.sent(LogIndex(9), 100);
+        assert!(progress.is_paused(&window()));
+        assert_eq!(progress.next_index(), LogIndex(5));
+        assert!(progress.accepted(LogIndex(9), LogIndex(0)));
+        assert_eq!((progress.state(), progress.next_index()), (ProgressState::Replicate, LogIndex(10)));
+        assert!(!progress.is_paused(&window()));
+    }
+
+    #[test]
+    fn appends_are_pipelined_up_to_the_window() {
+        let mut progress = replicating(4);
+        progress.sent(LogIndex(5), 100);
+        progress.sent(LogIndex(7), 100);
+        assert!(progress.is_paused(&window()));
+        assert_eq!(progress.next_index(), LogIndex(8));
+        assert!(progress.accepted(LogIndex(5), LogIndex(0)));
+        assert_eq!(progress.in_flight(), 1);
+        assert!(!progress.is_paused(&window()));
+    }
+
+    #[test]
+    fn the_window_also_limits_bytes() {
+        let mut progress = replicating(4);
+        progress.sent(LogIndex(5), 299);
+        assert_eq!((progress.in_flight_bytes(), progress.is_paused(&window())), (299, false));
+        assert!(progress.accepted(LogIndex(5), LogIndex(0)));
+        progress.sent(LogIndex(9), 300);
+        assert_eq!((progress.in_flight(), progress.in_flight_bytes(), progress.is_paused(&window())), (1, 300, true));
+        assert!(progress.accepted(LogIndex(8), LogIndex(0)), "a part of the append");
+        assert_eq!(progress.in_flight_bytes(), 300);
+        assert!(progress.accepted(LogIndex(9), LogIndex(0)));
+        assert_eq!((progress.in_flight_bytes(), progress.is_paused(&window())), (0, false));
+        progress.sent(LogIndex(10), 7);
+        progress.on_unreachable();
+        assert_eq!(progress.in_flight_bytes(), 0);
+    }
+
+    #[test]
+    fn l6_an_outdated_rejection_changes_nothing() {
+        let mut progress = replicating(4);
+        progress.sent(LogIndex(6), 100);
+        assert!(!progress.rejected(LogIndex(4), LogIndex(1)), "entry 4 is matched, so the rejection is older");
+        assert_eq!(progress.next_index(), LogIndex(7));
+        assert!(progress.rejected(LogIndex(6), LogIndex(1)));
+        assert_eq!((progress.state(), progress.next_index()), (ProgressState::Probe, LogIndex(5)));
+        assert!(!progress.rejected(LogIndex(6), LogIndex(0)), "the rejection belongs to an earlier request");
+        assert_eq!(progress.next_index(), LogIndex(5));
+    }
+
+    #[test]
+    fn a_probe_stays_above_the_match_index() {
+        let mut progress = replicating(4);
+        progress.on_unreachable();
+        assert!(!progress.rejected(LogIndex(4), LogIndex(0)));
+        assert_eq!(progress.next_index(), LogIndex(5));
+    }
+
+    #[test]
+    fn an_outdated_acknowledgement_is_ignored() {
+        let mut progress = replicating(4);
+        assert!(!progress.accepted(LogIndex(3), LogIndex(0)));
+        assert!(!progress.accepted(LogIndex(4), LogIndex(0)));
+        assert_eq!(progress.match_index(), LogIndex(4));
+    }
+
+    #[test]
+    fn a_probe_ends_when_the_match_index_is_acknowledged() {
+        let mut progress = replicating(4);
+        progress.on_unreachable();
+        progress.sent(LogIndex(4), 100);
+        assert!(!progress.accepted(LogIndex(3), LogIndex(0)));
+        assert!(progress.is_paused(&window()));
+        assert!(progress.accepted(LogIndex(4), LogIndex(0)));
+        assert_eq!((progress.state(), progress.next_index()), (ProgressState::Replicate, LogIndex(5)));
+        assert!(!progress.is_paused(&window()));
+    }
+
+    #[test]
+    fn an_acknowledgement_never_decreases_the_next_index() {
+        let mut progress = replicating(4);
+        progress.sent(LogIndex(9), 100);
+        progress.pause();
+        progress.diverged = true;
+        assert!(progress.accepted(LogIndex(6), LogIndex(0)));
+        assert_eq!((progress.match_index(), progress.next_index()), (LogIndex(6), LogIndex(10)));
+        assert_eq!(progress.in_flight(), 1, "the append of 9 is still in flight");
+        assert!(!progress.is_paused(&window()) && !progress.diverged);
+        assert!(
+            progress.accepted(LogIndex(12), LogIndex(0)),
+            "the follower may also have entries from an earlier leader"
+        );
+        assert_eq!((progress.next_index(), progress.in_flight()), (LogIndex(13), 0));
+    }
+
+    #[test]
+    fn an_empty_append_does_not_count_towards_the_window() {
+        let mut progress = replicating(4);
+        progress.sent(LogIndex(4), 100);
+        assert_eq!((progress.next_index(), progress.in_flight()), (LogIndex(5), 0));
+    }
+
+    #[test]
+    fn the_window_is_full_only_while_appends_are_in_flight() {
+        let mut progress = replicating(4);
+        progress.sent(LogIndex(5), 100);
+        assert!(!progress.is_window_full(&window()));
+        progress.sent(LogIndex(6), 100);
+        assert!(progress.is_window_full(&window()));
+        progress.on_unreachable();
+        assert!(!progress.is_window_full(&window()));
+        let none = Config { max_inflight: 0, ..window() };
+        assert!(!progress.is_window_full(&none) && !progress.is_paused(&none), "a probe has no window");
+    }
+
+    #[test]
+    fn a_heartbeat_response_ends_a_pause() {
+        let mut progress = replicating(4);
+        progress.pause();
+        assert!(progress.is_paused(&window()));
+        progress.resume(9, 6);
+        assert!(!progress.is_paused(&window()));
+    }
+
+    #[test]
+    fn a_probe_continues_after_lost_messages() {
+        let mut progress = Progress::new(LogIndex(5), 0);
+        progress.sent(LogIndex(4), 100);
+        progress.on_unreachable();
+        assert!(progress.is_paused(&window()));
+        assert_eq!(progress.next_index(), LogIndex(5));
+    }
+
+    #[test]
+    fn a_rejected_probe_continues_at_the_hint() {
+        let mut progress = Progress::new(LogIndex(9), 0);
+        progress.sent(LogIndex(8), 100);
+        assert!(!progress.rejected(LogIndex(7), LogIndex(3)), "the probe was at 8");
+        assert!(progress.is_paused(&window()));
+        assert!(progress.rejected(LogIndex(8), LogIndex(3)));
+        assert_eq!(progress.next_index(), LogIndex(4));
+        assert!(!progress.is_paused(&window()));
+        assert!(progress.rejected(LogIndex(3), LogIndex(7)), "never after the rejected index");
+        assert_eq!(progress.next_index(), LogIndex(3));
+    }
+
+    #[test]
+    fn a_rejection_clears_the_window() {
+        let mut progress = replicating(4);
+        progress.sent(LogIndex(6), 100);
+        progress.sent(LogIndex(8), 100);
+        assert!(progress.rejected(LogIndex(6), LogIndex(5)));
+        assert_eq!((progress.state(), progress.next_index()), (ProgressState::Probe, LogIndex(5)));
+        assert_eq!(progress.in_flight(), 0);
+    }
+
+    #[test]
+    fn a_rejection_halves_the_window_and_acknowledgements_restore_it() {
+        let config = Config { max_inflight: 16, ..window() };
+        let mut progress = replicating(4);
+        let windows = [false, true, true, true, false, false].map(|is_rejected| {
+            assert!(!is_rejected || progress.rejected(progress.next_index().prev(), LogIndex(0)));
+            assert!(progress.accepted(progress.match_index().next(), LogIndex(0)));
+            while !progress.is_paused(&config) {
+                progress.sent(progress.next_index(), 1);
+            }
+            progress.in_flight()
+        });
+        assert_eq!(windows, [16, 9, 5, 5, 6, 7]);
+    }
+
+    /// A follower with match index 4 that receives the snapshot of entry 9. Its first chunk was sent at tick 20.
+    fn receiving_a_snapshot() -> Progress {
+        let mut progress = replicating(4);
+        progress.sent(LogIndex(6), 100);
+        progress.start_snapshot(LogIndex(9), 20);
+        assert_eq!((progress.state(), progress.snapshot_offset()), (ProgressState::Snapshot { index: LogIndex(9) }, 0));
+        assert_eq!((progress.in_flight(), progress.in_flight_bytes()), (0, 0));
+        assert!(!progress.is_paused(&window()));
+        progress.chunk_sent(20, 64, false);
+        assert!(progress.is_paused(&window()));
+        progress
+    }
+
+    #[test]
+    fn the_next_chunk_is_sent_after_the_response() {
+        let mut progress = receiving_a_snapshot();
+        assert!(!progress.chunk_received(LogIndex(8), 0, 64, 20), "another snapshot");
+        assert!(!progress.chunk_received(LogIndex(9), 0, 0, 20), "no new bytes");
+        assert!(!progress.chunk_received(LogIndex(9), 32, 64, 20), "not the last chunk that was sent");
+        assert_eq!((progress.snapshot_offset(), progress.is_paused(&window())), (0, true));
+        assert!(progress.needs_log(LogIndex(4), 29, 10));
+        assert!(!progress.needs_log(LogIndex(4), 30, 10), "ten ticks without progress");
+        assert!(progress.chunk_received(LogIndex(9), 0, 64, 25));
+        assert!(progress.needs_log(LogIndex(4), 184, 10));
+        assert!(!progress.needs_log(LogIndex(4), 185, 10), "16 timeouts without progress");
+        assert_eq!((progress.snapshot_offset(), progress.is_paused(&window())), (64, false));
+        progress.chunk_sent(25, 64, false);
+        progress.start_snapshot(LogIndex(9), 20);
+        assert_eq!(
+            (progress.snapshot_offset(), progress.is_paused(&window())),
+            (64, true),
+            "the transfer is already in progress"
+        );
+        progress.start_snapshot(LogIndex(12), 30);
+        assert_eq!((progress.snapshot_offset(), progress.is_paused(&window())), (0, false));
+        assert!(progress.needs_log(LogIndex(4), 39, 10), "a new transfer");
+        assert!(progress.accepted(LogIndex(12), LogIndex(12)));
+        assert!(!progress.needs_log(LogIndex(4), 39, 10), "the transfer is complete");
+    }
+
+    #[test]
+    fn m10_another_disk_stays_unrecognized() {
+        let (unrecorded, first, other) = (Incarnation::UNKNOWN, Incarnation(1), Incarnation(2));
+        let mut progress = replicating(4);
+        progress.record_response(first, unrecorded, LogIndex(9), 20);
+        assert!(progress.is_recognized());
+        for now in 21..24 {
+            progress.record_response(other, unrecorded, LogIndex(9), now);
+            assert!(!progress.is_recognized(), "{progress:?}");
+        }
+        progress.record_response(first, unrecorded, LogIndex(9), 24);
+        assert!(progress.is_recognized());
+    }
+
+    #[cfg(debug_assertions)]
+    #[test]
+    fn the_consistency_check_detects_each_violation() {
+        let mut correct = replicating(4);
+        correct.sent(LogIndex(5), 100);
+        correct.sent(LogIndex(7), 50);
+        assert!(correct.is_in_flight_consistent());
+        let violations: [fn(&mut Progress); 4] = [
+            |progress| progress.match_index = LogIndex(5),
+            |progress| progress.next_index = LogIndex(7),
+            |progress| progress.in_flight.swap(0, 1),
+            |progress| progress.in_flight_bytes = 149,
+        ];
+        for change in violations {
+            let mut progress = correct.clone();
+            change(&mut progress);
+            assert!(!progress.is_in_flight_consistent(), "{progress:?}");
+        }
+    }
+
+    #[test]
+    fn a_chunk_is_sent_again_only_after_a_timeout() {
+        let mut progress = receiving_a_snapshot();
+        progress.resume(25, 6);
+        assert!(progress.is_paused(&window()));
+        progress.resume(26, 6);
+        assert!(!progress.is_paused(&window()));
+        progress.resume(21, 6);
+        assert!(!progress.is_paused(&window()), "nothing was paused");
+    }
+
+    #[test]
+    fn s14_a_chunk_that_arrives_slowly_is_not_sent_again_and_keeps_the_log() {
+        let mut progress = receiving_a_snapshot();
+        progress.data_arrives(100);
+        progress.resume(105, 6);
+        assert!(progress.is_paused(&window()) && progress.needs_log(LogIndex(4), 109, 10));
+        progress.resume(106, 6);
+        assert!(!progress.is_paused(&window()) && !progress.needs_log(LogIndex(4), 110, 10));
+    }
+
+    #[test]
+    fn s14_the_log_is_kept_after_a_snapshot_while_the_lag_shrinks() {
+        let mut progress = receiving_a_snapshot();
+        progress.chunk_sent(20, 64, true);
+        let acknowledgements = [(9, 50), (30, 99), (50, 80), (80, 120), (90, 130)];
+        let is_kept = [0, 1, 2, 3, 4].map(|step| {
+            let ((index, last), now) = (acknowledgements[step], 1000 * (step as u64 + 1));
+            assert!(progress.accepted(LogIndex(index), LogIndex(9)));
+            progress.continue_catch_up(LogIndex(last), now);
+            progress.needs_log(LogIndex(last), now, 10)
+        });
+        assert_eq!(is_kept, [true, true, true, true, false], "rounds of 41, 30 and 40 entries");
+    }
+
+    #[test]
+    fn a_snapshot_transfer_ends_when_the_log_can_continue() {
+        let mut progress = receiving_a_snapshot();
+        assert!(progress.accepted(LogIndex(6), LogIndex(7)), "progress, but the next entry is compacted");
+        assert_eq!(progress.state(), ProgressState::Snapshot { index: LogIndex(9) });
+        assert!(progress.is_paused(&window()));
+        assert!(!progress.accepted(LogIndex(5), LogIndex(0)));
+        assert!(progress.accepted(LogIndex(7), LogIndex(7)), "the log continues after entry 7");
+        assert_eq!((progress.state(), progress.next_index()), (ProgressState::Replicate, LogIndex(8)));
+        assert!(!progress.is_paused(&window()));
+    }
+
+    #[test]
+    fn a_rejection_or_lost_message_does_not_end_a_snapshot_transfer() {
+        let mut progress = receiving_a_snapshot();
+        assert!(!progress.rejected(LogIndex(6), LogIndex(5)));
+        progress.sent(LogIndex(6), 100);
+        progress.on_unreachable();
+        assert_eq!((progress.state(), progress.in_flight()), (ProgressState::Snapshot { index: LogIndex(9) }, 0));
+        assert!(progress.is_paused(&window()));
+    }
+}

@@ -1,0 +1,181 @@
+//! Reads that wait until a quorum confirms the leader (`read_index.rs` explains the protocol).
+//!
+//! Heartbeats are numbered in *rounds*. A round is confirmed when a quorum has responded to a heartbeat with its number
+//! or a higher one. Many reads share a round: while one round is in progress, new reads wait for the next.
+
+use alloc::collections::VecDeque;
+
+use crate::types::action::ReadKind;
+use crate::types::message::ReadToken;
+use crate::types::{LogIndex, ReadId};
+
+/// The reads and heartbeat rounds of one leadership.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReadRounds {
+    /// Number of the latest round.
+    round: u64,
+    /// Rounds with reads that are not confirmed yet, oldest first.
+    unconfirmed: VecDeque<ReadRound>,
+    /// All unconfirmed reads, oldest first: those of each round, then those that wait for the next.
+    reads: VecDeque<ReadId>,
+    /// How many of them wait for the next round.
+    waiting: usize,
+    times: RoundTimes,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ReadRound {
+    round: u64,
+    /// The commit index when the round started. Its reads are served once the state machine has applied this entry.
+    index: LogIndex,
+    /// Number of reads in the round.
+    reads: usize,
+}
+
+/// A follower's `ReadIndex` request without a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PendingReadIndex {
+    pub(crate) token: ReadToken,
+    /// The round that will confirm it; `None` while it waits for the next.
+    pub(crate) round: Option<u64>,
+}
+
+/// A read whose leadership is confirmed. It is served once `index` is applied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConfirmedRead {
+    pub(crate) index: LogIndex,
+    pub(crate) read: ReadId,
+    pub(crate) kind: ReadKind,
+    /// Tick of the confirmation.
+    pub(crate) since: u64,
+}
+
+/// When the rounds of the last election timeout were sent: the first round of each tick, with that tick. Both ascend.
+#[derive(Clone, Debug, Default)]
+struct RoundTimes(VecDeque<(u64, u64)>);
+
+impl ReadRounds {
+    /// Number of the latest round.
+    pub(crate) const fn round(&self) -> u64 {
+        self.round
+    }
+
+    /// Adds a read. It waits for the next round.
+    pub(crate) fn push(&mut self, read: ReadId) {
+        self.reads.push_back(read);
+        self.waiting = self.waiting.saturating_add(1);
+    }
+
+    pub(crate) const fn has_waiting_reads(&self) -> bool {
+        self.waiting > 0
+    }
+
+    pub(crate) fn has_unconfirmed_round(&self) -> bool {
+        !self.unconfirmed.is_empty()
+    }
+
+    /// Starts a round. All heartbeats from now on have its number. Its send time is recorded only if leases are on;
+    /// they need it for `lease_window` ticks.
+    pub(crate) fn start_round(&mut self, now: u64, lease_window: Option<u64>) {
+        self.round = self.round.saturating_add(1);
+        if let Some(window) = lease_window {
+            self.times.record(self.round, now, window);
+        }
+    }
+
+    /// Assigns all waiting reads to the latest round.
+    pub(crate) fn assign_waiting(&mut self, commit_index: LogIndex) {
+        let reads = core::mem::take(&mut self.waiting);
+        self.unconfirmed.push_back(ReadRound { round: self.round, index: commit_index, reads });
+    }
+
+    /// Number of the oldest round with unconfirmed reads.
+    pub(crate) fn oldest_unconfirmed(&self) -> Option<u64> {
+        self.unconfirmed.front().map(|round| round.round)
+    }
+
+    /// Removes the oldest unconfirmed round. Returns its commit index and its reads.
+    pub(crate) fn confirm_oldest(&mut self) -> Option<(LogIndex, impl Iterator<Item = ReadId>)> {
+        let ReadRound { index, reads, .. } = self.unconfirmed.pop_front()?;
+        Some((index, self.reads.drain(..reads.min(self.reads.len()))))
+    }
+
+    /// The tick at which this round was sent, if a lease may still count from it.
+    pub(crate) fn sent_at(&self, round: u64) -> Option<u64> {
+        self.times.of(round)
+    }
+
+    /// All unconfirmed reads.
+    pub(crate) fn into_reads(self) -> impl Iterator<Item = ReadId> {
+        self.reads.into_iter()
+    }
+}
+
+impl PendingReadIndex {
+    /// Whether `token` belongs to a newer request. Boot ids have no order, so a request with another one is taken for
+    /// newer: the follower has probably restarted.
+    pub(crate) const fn is_older_than(self, token: ReadToken) -> bool {
+        token.boot_id != self.token.boot_id || token.sequence > self.token.sequence
+    }
+}
+
+impl RoundTimes {
+    fn of(&self, round: u64) -> Option<u64> {
+        let after = self.0.partition_point(|(first, _)| *first <= round);
+        after.checked_sub(1).and_then(|at| self.0.get(at)).map(|(_, tick)| *tick)
+    }
+
+    /// Records that this round is sent now, and forgets rounds that were sent `window` ticks ago.
+    fn record(&mut self, round: u64, now: u64, window: u64) {
+        while self.0.pop_front_if(|(_, tick)| tick.saturating_add(window) <= now).is_some() {}
+        if self.0.back().is_none_or(|(_, tick)| *tick < now) {
+            self.0.push_back((round, now));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+
+    #[test]
+    fn reads_that_arrive_together_share_a_round() {
+        let mut rounds = ReadRounds::default();
+        rounds.push(ReadId(1));
+        rounds.push(ReadId(2));
+        rounds.start_round(0, None);
+        rounds.assign_waiting(LogIndex(7));
+        rounds.push(ReadId(3));
+        assert_eq!((rounds.oldest_unconfirmed(), rounds.has_waiting_reads()), (Some(1), true));
+        let (index, reads) = rounds.confirm_oldest().unwrap();
+        assert_eq!((index, reads.collect::<Vec<_>>()), (LogIndex(7), [1, 2].map(ReadId).into()));
+        assert!(!rounds.has_unconfirmed_round());
+        assert_eq!(rounds.into_reads().collect::<Vec<_>>(), [ReadId(3)]);
+    }
+
+    #[test]
+    fn a_round_has_the_tick_at_which_it_was_first_sent() {
+        let mut times = RoundTimes::default();
+        assert_eq!(times.of(1), None);
+        for (round, now) in [(1, 3), (2, 3), (3, 4), (4, 7), (5, 7)] {
+            times.record(round, now, 5);
+        }
+        assert_eq!(
+            [0, 1, 2, 3, 4, 5, 9].map(|round| times.of(round)),
+            [None, Some(3), Some(3), Some(4), Some(7), Some(7), Some(7)]
+        );
+    }
+
+    #[test]
+    fn rounds_outside_the_lease_window_are_forgotten() {
+        let mut times = RoundTimes::default();
+        times.record(1, 3, 5);
+        times.record(2, 7, 5);
+        assert_eq!((times.of(1), times.0.len()), (Some(3), 2));
+        times.record(3, 8, 5);
+        assert_eq!([1, 2, 3].map(|round| times.of(round)), [None, Some(7), Some(8)]);
+        assert_eq!(times.0.len(), 2);
+    }
+}

@@ -1,0 +1,257 @@
+//! The state machine, and the digests of its recent states.
+
+use alloc::collections::VecDeque;
+use core::time::Duration;
+
+use bytes::Bytes;
+
+use super::decoding::{check_version, needs_of_entry};
+use super::digests::DigestHistory;
+use crate::replica::request::{Outcome, Reply};
+use crate::replica::writes::own::Requests;
+use crate::traits::snapshot_stream::{Frozen, SnapshotReader};
+use crate::traits::state_machine::{CommandNeeds, Position, StateMachine};
+use crate::types::entry::apply_state::AdmittedBatch;
+use crate::types::entry::batch::Commands;
+use crate::types::error::{Fault, RestoreError, StorageError};
+use crate::types::event::Event;
+use crate::types::message::SnapshotMeta;
+use crate::types::version::Versions;
+use crate::types::{Digest, Entry, LogIndex, Payload};
+
+#[derive(Debug)]
+pub(crate) struct Applier<M> {
+    pub(crate) machine: M,
+    /// A second instance that applies no commands, see [`Replica::with_trial_machine`](crate::replica::Replica::with_trial_machine).
+    pub(crate) trial_machine: Option<M>,
+    digests: DigestHistory,
+    /// These values are also valid while a task has the state machine.
+    pub(crate) facts: MachineFacts,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MachineFacts {
+    pub(crate) versions: Versions,
+    pub(crate) is_durable: bool,
+    pub(crate) next_deadline: Option<Duration>,
+    pub(crate) size: Option<u64>,
+    /// Number of commands applied since the start.
+    pub(crate) commands: u64,
+    /// The work of the entries that the interval between snapshots does not include yet.
+    pub(crate) work: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct CommittedEntry {
+    pub(crate) entry: Entry,
+    pub(crate) digest: Option<Digest>,
+    /// `None` if the entry is no batch, or if its commands are skipped (`origins.rs`).
+    pub(crate) batch: Option<AdmittedBatch>,
+    /// Empty if no request on this server waits for the commands.
+    pub(crate) requests: Requests,
+    /// The [work](crate::CommandNeeds::work) of the commands. For those of another origin, it is 0 until they are applied.
+    pub(crate) work: usize,
+}
+
+/// Follows the entries of one [`Apply`](crate::Action::Apply) action.
+#[derive(Debug)]
+pub(crate) struct Commit {
+    pub(crate) last: LogIndex,
+    /// For a database.
+    pub(crate) position: Bytes,
+    pub(crate) must_flush: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum RestoreFault {
+    /// The state is unchanged.
+    Rejected(RestoreError),
+    /// The server must stop.
+    Fatal(Fault),
+}
+
+impl<M: StateMachine> Applier<M> {
+    pub(crate) fn new(mut machine: M, digest_every: Option<u64>) -> Self {
+        let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
+        let facts =
+            MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0, work: 0 };
+        Self { machine, trial_machine: None, digests: DigestHistory::new(digest_every), facts }
+    }
+
+    /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.
+    pub(crate) fn apply(
+        &mut self,
+        committed: &mut CommittedEntry,
+        replies: &mut VecDeque<Reply>,
+        events: &mut VecDeque<Event>,
+    ) -> Result<(), Fault> {
+        let CommittedEntry { ref entry, digest, batch, ref mut requests, ref mut work } = *committed;
+        if let Some(batch) = batch {
+            check_version(entry.index, batch.version, self.facts.versions).map_err(Fault::Version)?;
+        }
+        // This server has checked its own commands when they were submitted.
+        if requests.is_empty() {
+            *work = needs_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?.work;
+        }
+        self.facts.work = self.facts.work.saturating_add(*work);
+        if let Some(index) = self.digests.contradicted_by(entry) {
+            return Err(Fault::StateDiverged { index });
+        }
+        if let (Payload::Command(payload), Some(batch)) = (&entry.payload, batch) {
+            begin_batch(&batch, entry.index, &mut self.machine);
+            // A state machine fires many timers in a series of entries without commands. Each of them is slow (fault P6).
+            if Commands::of(payload).next().is_none()
+                && self.machine.next_deadline().is_some_and(|at| at <= batch.time.now)
+            {
+                *work = CommandNeeds::WORK_MAX / 4;
+            }
+            let mut requests = requests.drain(..);
+            for ((condition, command), number) in Commands::of(payload).with_conditions().zip(0..) {
+                let outcome = if let Some(refusal) = condition.and_then(|it| batch.refusal(it, entry.term)) {
+                    Outcome::Refused(refusal)
+                } else {
+                    let position = Position { index: entry.index, term: entry.term, number, digest };
+                    self.facts.commands = self.facts.commands.saturating_add(1);
+                    Outcome::Applied { position, reply: self.machine.apply(&position, command) }
+                };
+                if let Some(request) = requests.next().flatten() {
+                    replies.push_back(Reply { request, outcome });
+                }
+            }
+            self.check_database()?;
+        }
+        let report = self.digests.applied(entry, || self.machine.digest());
+        events.extend(report.map(Event::StateDigested));
+        Ok(())
+    }
+
+    /// Ends a run of [`apply`](Self::apply) that had this `result`, and produced the `replies` from `first_reply` on. Returns
+    /// the event for the node.
+    pub(crate) fn commit(
+        &mut self,
+        result: Result<Commit, Fault>,
+        replies: &mut VecDeque<Reply>,
+        first_reply: usize,
+    ) -> Event {
+        match result.and_then(|commit| self.commit_database(&commit).map(|()| commit.last)) {
+            Ok(last) => {
+                self.update_facts();
+                Event::Applied(last)
+            }
+            Err(fault) => {
+                // The database lacks these commands, and an I/O error may have changed their replies.
+                for reply in replies.iter_mut().skip(first_reply).filter(|_| self.facts.is_durable) {
+                    reply.outcome = Outcome::Unknown;
+                }
+                fault.into()
+            }
+        }
+    }
+
+    fn update_facts(&mut self) {
+        (self.facts.next_deadline, self.facts.size) = (self.machine.next_deadline(), self.machine.size());
+    }
+
+    fn commit_database(&mut self, commit: &Commit) -> Result<(), Fault> {
+        let Some(database) = self.machine.durable() else { return Ok(()) };
+        database.commit(&commit.position).map_err(Fault::Database)?;
+        if commit.must_flush { database.flush().map_err(Fault::Database) } else { Ok(()) }
+    }
+
+    fn check_database(&mut self) -> Result<(), Fault> {
+        self.machine
+            .durable()
+            .and_then(|database| database.failure())
+            .map_or(Ok(()), |error| Err(Fault::Database(error)))
+    }
+
+    /// Returns the digest of the state and its frozen view, or the event that reports a failed trial restore.
+    pub(crate) fn freeze(&mut self) -> Result<(Digest, Frozen), Event> {
+        let (state, frozen) = (self.machine.digest(), self.machine.snapshot().0);
+        let Frozen::Bytes(bytes) = &frozen else { return Ok((state, frozen)) };
+        // The log is not needed to rebuild a database, and a trial would replace its position.
+        let tried = if self.facts.is_durable { Ok(()) } else { self.try_restore(bytes, state) };
+        match tried {
+            _ if self.machine.digest() != state => Err(Fault::SnapshotChangedState.into()),
+            Ok(()) => Ok((state, frozen)),
+            Err(error) => Err(Event::SnapshotUnreadable(error.what)),
+        }
+    }
+
+    fn try_restore(&mut self, bytes: &[u8], state: Digest) -> Result<(), RestoreError> {
+        self.machine.restore(&mut bytes.into())?;
+        let Some(trial) = &mut self.trial_machine else { return Ok(()) };
+        trial.restore(&mut bytes.into())?;
+        if trial.digest() == state {
+            return Ok(());
+        }
+        Err(RestoreError {
+            what: "it lacks a part of the state: `snapshot` and `restore` must cover all that `digest` covers".into(),
+        })
+    }
+
+    /// Replaces the state by the one in a received snapshot. Returns the event for the node.
+    pub(crate) fn restore_received(&mut self, meta: &SnapshotMeta, position: &[u8], read: ReadChunk<'_>) -> Event {
+        match self.restore(meta, position, read) {
+            Ok(()) => {
+                self.digests.restored();
+                Event::Restored(meta.last_included_index)
+            }
+            Err(RestoreFault::Rejected(_)) => Event::RestoreFailed(meta.last_included_index),
+            Err(RestoreFault::Fatal(fault)) => fault.into(),
+        }
+    }
+
+    pub(crate) fn restore(
+        &mut self,
+        meta: &SnapshotMeta,
+        position: &[u8],
+        read: ReadChunk<'_>,
+    ) -> Result<(), RestoreFault> {
+        let (index, version) = (meta.last_included_index, meta.apply_state.version());
+        check_version(index, version, self.facts.versions)
+            .map_err(|error| RestoreFault::Fatal(Fault::Version(error)))?;
+        let restored = read_snapshot(read, position, |snapshot| self.machine.restore(snapshot))
+            .map_err(|error| RestoreFault::Fatal(error.into()))?;
+        self.check_database().map_err(RestoreFault::Fatal)?;
+        restored.map_err(RestoreFault::Rejected)?;
+        self.update_facts();
+        // The storage has verified its checksums, so a difference is no damage. Either the snapshot has the wrong index (fault
+        // S5), or this release computes other digests (fault V3).
+        if meta.state == Some(self.machine.digest()) {
+            Ok(())
+        } else {
+            Err(RestoreFault::Fatal(Fault::SnapshotDigest { index }))
+        }
+    }
+}
+
+/// Returns the bytes of a snapshot from an offset on; none at its end.
+pub(crate) type ReadChunk<'a> = &'a mut dyn FnMut(u64) -> Result<Bytes, StorageError>;
+
+/// Passes a snapshot to `consume`. An error of the storage has precedence over its result.
+pub(crate) fn read_snapshot(
+    read: ReadChunk<'_>,
+    position: &[u8],
+    consume: impl FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError>,
+) -> Result<Result<(), RestoreError>, StorageError> {
+    let (mut offset, mut failure) = (0_u64, None);
+    let next_chunk = || match read(offset) {
+        Ok(chunk) => {
+            offset = offset.saturating_add(crate::replica::disk::free_space::length_of(chunk.len()));
+            Ok(chunk)
+        }
+        Err(error) => Err(RestoreError { what: alloc::string::ToString::to_string(failure.insert(error)) }),
+    };
+    let result = consume(&mut SnapshotReader::new(next_chunk).with_position(position));
+    failure.map_or(Ok(result), Err)
+}
+
+/// Prepares the state machine for the commands of the entry at `index`.
+fn begin_batch(batch: &AdmittedBatch, index: LogIndex, machine: &mut impl StateMachine) {
+    for previous in batch.previous_version.max(1)..batch.version {
+        mark!(Migrated);
+        machine.migrate(previous.saturating_add(1));
+    }
+    machine.advance(index, batch.time);
+}

@@ -1,0 +1,170 @@
+//! The state at the start of a server: its snapshot, or the database of its state machine (fault S12).
+//!
+//! A database stores its [`StoredPosition`] in the transaction of each batch. The start compares it with the log:
+//!
+//! | the position is | because | the server |
+//! |---|---|---|
+//! | in the log | this is a normal restart | applies the entries after it |
+//! | after the log | a crash came between restoring a snapshot and installing it | skips the entries up to it |
+//! | before the snapshot | a crash has undone a restore | restores the snapshot |
+//! | before the compacted entries | flushed data is lost | does not start |
+//! | of another log | the server was reset | clears the database |
+//! | | an operator has mixed up the files | does not start |
+
+use alloc::vec::Vec;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::applier::{Applier, RestoreFault};
+use super::decoding::check_version;
+use crate::node::Node;
+use crate::replica::Replica;
+use crate::replica::disk::free_space::length_of;
+use crate::traits::snapshot_stream::CHUNK_BYTES;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::entry::apply_state::ApplyState;
+use crate::types::error::{Fault, RestoreError, StartError};
+use crate::types::message::SnapshotMeta;
+use crate::types::{HistoryId, Incarnation, LogIndex, Term};
+
+/// The last entry that a state includes, and the log that it came from.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoredPosition {
+    pub(crate) index: LogIndex,
+    pub(crate) term: Term,
+    incarnation: Incarnation,
+    history: HistoryId,
+    /// The size of the entries since the last compaction. Otherwise a server that restarts often would never compact its log.
+    pub(crate) applied_bytes: usize,
+    pub(crate) apply_state: ApplyState,
+}
+
+impl StoredPosition {
+    fn new<S: Storage>(node: &Node<S>, index: LogIndex, term: Term, apply_state: &ApplyState) -> Self {
+        let (incarnation, history) = (node.identity.incarnation, node.history());
+        Self { index, term, incarnation, history, applied_bytes: 0, apply_state: apply_state.clone() }
+    }
+
+    fn of_snapshot<S: Storage>(node: &Node<S>, meta: &SnapshotMeta) -> Self {
+        Self::new(node, meta.last_included_index, meta.last_included_term, &meta.apply_state)
+    }
+
+    fn belongs_to<S: Storage>(&self, node: &Node<S>) -> bool {
+        // A forced recovery keeps the log, but changes the history.
+        let is_in_log = node.storage().term(self.index) == Ok(self.term) || self.index < node.log.snapshot_index();
+        let may_follow_log = self.history == node.history() && self.term <= node.current_term();
+        self.incarnation == node.identity.incarnation && (is_in_log || may_follow_log)
+    }
+
+    fn to_bytes(&self) -> Bytes {
+        let mut bytes = Vec::from([FORMAT]);
+        [self.index.0, self.term.0, self.incarnation.0, self.history.0].into_iter().for_each(|it| bytes.put_u64_le(it));
+        bytes.put_u64_le(length_of(self.applied_bytes));
+        bytes.extend(self.apply_state.to_bytes());
+        bytes.into()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let mut bytes = bytes.strip_prefix(&[FORMAT])?;
+        let mut field = || bytes.try_get_u64_le().ok();
+        let (index, term) = (LogIndex(field()?), Term(field()?));
+        let (incarnation, history) = (Incarnation(field()?), HistoryId(field()?));
+        let applied_bytes = usize::try_from(field()?).unwrap_or(usize::MAX);
+        Some(Self { index, term, incarnation, history, applied_bytes, apply_state: ApplyState::from_bytes(bytes)? })
+    }
+}
+
+/// Brings the state machine to the newest state that this server has stored. Also returns the size of the snapshot in bytes, if
+/// that was restored.
+pub(crate) fn load_state<S: Storage, M: StateMachine>(
+    node: &Node<S>,
+    applier: &mut Applier<M>,
+) -> Result<(StoredPosition, u64), StartError> {
+    let (stored, meta) = (open_database(node, &mut applier.machine)?, node.storage().snapshot_meta()?);
+    let index = meta.last_included_index;
+    let wrong_digest =
+        || StartError::Snapshot { index, error: RestoreError { what: "the restored state has another digest".into() } };
+    if stored.index >= index {
+        check_version(stored.index, stored.apply_state.version(), applier.facts.versions)?;
+        // A database keeps a restore whose digest was refused at the previous start (fault S5).
+        if stored.index == index && meta.state.is_some_and(|state| state != applier.machine.digest()) {
+            return Err(wrong_digest());
+        }
+        applier.facts.next_deadline = applier.machine.next_deadline();
+        return Ok((stored, 0));
+    }
+    if meta.state.is_none() {
+        return Err(StartError::DatabaseBehind { applied: stored.index, compacted: index });
+    }
+    let (position, mut bytes) = (StoredPosition::of_snapshot(node, &meta), 0);
+    let mut read = |offset: u64| {
+        let chunk = node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)?;
+        bytes = offset.saturating_add(length_of(chunk.len()));
+        Ok(chunk)
+    };
+    applier.restore(&meta, &position.to_bytes(), &mut read).map_err(|fault| match fault {
+        RestoreFault::Rejected(error) => StartError::Snapshot { index, error },
+        RestoreFault::Fatal(Fault::Storage(error)) => error.into(),
+        RestoreFault::Fatal(Fault::Version(error)) => error.into(),
+        RestoreFault::Fatal(Fault::Database(error)) => error.into(),
+        RestoreFault::Fatal(_) => wrong_digest(),
+    })?;
+    Ok((position, bytes))
+}
+
+/// A state in memory, and an empty database, are at position 0.
+fn open_database<S: Storage>(node: &Node<S>, machine: &mut impl StateMachine) -> Result<StoredPosition, StartError> {
+    let Some(database) = machine.durable() else { return Ok(StoredPosition::default()) };
+    let Some(bytes) = database.open()? else { return Ok(StoredPosition::default()) };
+    match StoredPosition::from_bytes(&bytes) {
+        Some(position) if position.belongs_to(node) => Ok(position),
+        Some(position) if node.config.rejoin.is_some() && position.incarnation != node.identity.incarnation => {
+            database.clear()?;
+            // Once the server has rejoined, it would refuse the old content that a power failure brings back.
+            database.flush()?;
+            Ok(StoredPosition::default())
+        }
+        _ => Err(StartError::ForeignDatabase),
+    }
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// The position after the entry that was admitted last. Empty unless the state is in a database.
+    pub(crate) fn position_after(&self, index: LogIndex, term: Term) -> Bytes {
+        if !self.applier.facts.is_durable {
+            return Bytes::new();
+        }
+        let position = StoredPosition::new(&self.node, index, term, &self.apply_state);
+        StoredPosition { applied_bytes: self.compaction.applied_bytes, ..position }.to_bytes()
+    }
+
+    pub(crate) fn position_of_snapshot(&self, meta: &SnapshotMeta) -> Bytes {
+        StoredPosition::of_snapshot(&self.node, meta).to_bytes()
+    }
+
+    /// The database has only committed entries. A restarted leader may have no other way to learn that: it must apply them before
+    /// it can create a snapshot, and may commit nothing in its term before a follower has that snapshot.
+    pub(crate) fn commit_stored(&mut self) {
+        let (index, term) = self.stored;
+        if index > self.node.commit_index() && self.node.log.term(self.node.storage(), index) == Ok(term) {
+            self.node.log.commit(index);
+        }
+    }
+
+    /// Returns the first of the committed entries from `first` to `last` that the database lacks; `None` if it has all.
+    pub(crate) fn skip_stored(&self, first: LogIndex, last: LogIndex) -> Result<Option<LogIndex>, Fault> {
+        let (index, term) = self.stored;
+        if first > index {
+            return Ok(Some(first));
+        }
+        mark!(DatabaseHasEntries);
+        if last >= index && self.node.log.term(self.node.storage(), index)? != term {
+            return Err(Fault::CommittedEntryLost { index });
+        }
+        Ok((last > index).then_some(index.next()))
+    }
+}
+
+const FORMAT: u8 = 1;

@@ -1,0 +1,105 @@
+//! Checks that this program can decode an entry (fault V1).
+//!
+//! A leader decodes each command before it enters the log. So an entry that fails here is neither damaged nor a client's
+//! mistake: another version of the program has written it. Skipping it would lose an acknowledged write, and the next
+//! snapshot would make the loss permanent.
+
+use alloc::format;
+use alloc::string::String;
+
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::types::entry::apply_state::ApplyState;
+use crate::types::entry::batch::Commands;
+use crate::types::error::{StartError, StorageError, UnreadableEntry, UnsupportedVersion};
+use crate::types::message::StateDigest;
+use crate::types::quorum::Configuration;
+use crate::types::version::Versions;
+use crate::types::{Entry, LogIndex, Payload};
+
+/// The storage reports a configuration that cannot be decoded as damage, which would lead to a reset.
+pub(crate) fn check_configurations<M: StateMachine>(
+    storage: &impl Storage,
+    versions: Versions,
+) -> Result<(), StartError> {
+    let Err(error) = storage.configurations() else { return Ok(()) };
+    let meta = storage.snapshot_meta()?;
+    check_log::<M>(storage, meta.last_included_index, meta.apply_state, versions).and(Err(error.into()))
+}
+
+/// Checks the entries after the one at `applied`, before the server votes, leads or writes anything.
+pub(crate) fn check_log<M: StateMachine>(
+    storage: &impl Storage,
+    applied: LogIndex,
+    mut state: ApplyState,
+    versions: Versions,
+) -> Result<(), StartError> {
+    let (mut next, last) = (applied.next(), storage.last_index());
+    while next <= last {
+        let entries = storage.entries(next, last, READ_BYTES)?;
+        for entry in &entries {
+            if state.admit(entry) {
+                check_version(entry.index, state.version(), versions)?;
+            }
+            check_entry::<M>(entry, versions)?;
+        }
+        next = entries.last().ok_or(StorageError::OutOfRange { index: next, last })?.index.next();
+    }
+    Ok(())
+}
+
+/// `version` is active at the entry `index`. It is 0 before the first batch.
+pub(crate) fn check_version(index: LogIndex, version: u32, supported: Versions) -> Result<(), UnsupportedVersion> {
+    if version == 0 || supported.contains(version) {
+        Ok(())
+    } else {
+        Err(UnsupportedVersion { index, version, supported })
+    }
+}
+
+/// Checks that a server with the state machine `M`, which supports these versions, can decode an entry.
+///
+/// # Errors
+/// A server with this entry in its log would not start.
+pub fn check_entry<M: StateMachine>(entry: &Entry, versions: Versions) -> Result<(), UnreadableEntry> {
+    needs_of_entry::<M>(entry, versions).map(drop)
+}
+
+/// The sum of the [`CommandNeeds`](crate::CommandNeeds) of several commands.
+#[derive(Default)]
+pub(crate) struct BatchNeeds {
+    pub(crate) work: usize,
+    pub(crate) may_grow: bool,
+}
+
+pub(crate) fn needs_of_entry<M: StateMachine>(
+    entry: &Entry,
+    versions: Versions,
+) -> Result<BatchNeeds, UnreadableEntry> {
+    let checked = match &entry.payload {
+        Payload::Command(payload) => check_batch::<M>(payload, versions),
+        Payload::Configuration(bytes) if Configuration::from_bytes(bytes).is_none() => {
+            Err("not a configuration".into())
+        }
+        Payload::StateDigest(bytes) if StateDigest::from_bytes(bytes).is_none() => Err("not a state digest".into()),
+        Payload::Noop | Payload::Configuration(_) | Payload::StateDigest(_) => Ok(BatchNeeds::default()),
+    };
+    checked.map_err(|what| UnreadableEntry { index: entry.index, what })
+}
+
+pub(crate) fn check_batch<M: StateMachine>(payload: &[u8], versions: Versions) -> Result<BatchNeeds, String> {
+    let (mut commands, mut sum) = (Commands::of(payload), BatchNeeds::default());
+    for (number, (condition, command)) in commands.with_conditions().enumerate() {
+        // A command of a later version is skipped: this server stops before that version becomes active.
+        if condition.is_none_or(|condition| condition.version <= versions.newest) {
+            let needs = M::check_command(command).map_err(|error| format!("command {number}: {}", error.what))?;
+            sum = BatchNeeds { work: sum.work.saturating_add(needs.work), may_grow: sum.may_grow || needs.may_grow };
+        }
+    }
+    match commands.remainder().len() {
+        0 => Ok(sum),
+        bytes => Err(format!("its last {bytes} bytes are not a command")),
+    }
+}
+
+const READ_BYTES: usize = 1 << 20;

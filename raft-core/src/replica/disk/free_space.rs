@@ -1,0 +1,91 @@
+//! Behaviour of a server whose disk is full (fault D6).
+//!
+//! `growth.rs` refuses most commands earlier, so that deletes still fit. This file is the last line of defence.
+//!
+//! The replica refuses or drops everything that needs free space before a write can fail:
+//!
+//! * Every server refuses commands, and still answers queries.
+//! * A leader drops forwarded commands. It tries to transfer leadership, but only once until it has
+//!   had free space, so that servers with full disks do not pass leadership around forever.
+//! * A follower drops new commands and snapshot chunks, which the leader sends again. It still accepts all other
+//!   entries, so that a new leader can commit an entry of its term.
+//! * Terms and votes are written to reserved space.
+//! * A snapshot that no longer fits is deleted. The follower accepts it again only once there is more free space than
+//!   the cancelled attempt had used, so that it does not repeat a failed transfer endlessly.
+
+use crate::replica::Replica;
+use crate::replica::apply::decoding::needs_of_entry;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::action::RoleName;
+use crate::types::error::Refusal;
+use crate::types::event::Event;
+use crate::types::message::{Body, Message};
+use crate::types::{Entry, Payload};
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Whether the disk has free space. Commands are refused while it has none.
+    #[must_use]
+    pub fn has_free_space(&self) -> bool {
+        self.node.storage().has_free_space()
+    }
+
+    pub(crate) fn has_space_for(&self, message: &Message) -> bool {
+        match &message.body {
+            // After a response to its probe, the leader would send the dropped entries again and again.
+            Body::AppendEntries(probe) if probe.entries.is_empty() => {
+                let is_at_end = probe.prev_log_index == self.node.log.last().index;
+                !(self.is_dropping_data && is_at_end) || (self.has_free_space() && !self.is_saving_space())
+            }
+            Body::AppendEntries(append) => {
+                let storage = self.node.storage();
+                let is_new =
+                    |entry: &Entry| entry.index >= storage.first_index() && storage.term(entry.index) != Ok(entry.term);
+                let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
+                let may_grow =
+                    |entry| needs_of_entry::<M>(entry, self.applier.facts.versions).is_ok_and(|it| it.may_grow);
+                let mut new = append.entries.iter().filter(|entry| is_new(entry));
+                if self.has_free_space() {
+                    !(self.is_saving_space() && new.any(may_grow))
+                } else {
+                    !new.any(is_command)
+                }
+            }
+            Body::InstallSnapshot(chunk) => {
+                let (cancelled, needed) = self.compaction.cancelled;
+                let begins_again = chunk.offset == 0 && chunk.meta.last_included_index == cancelled;
+                let bytes = length_of(chunk.data.len()).max(if begins_again { needed } else { 0 });
+                self.node.storage().has_space_for_snapshot(bytes)
+            }
+            Body::Forward(_) => self.has_free_space(),
+            _ => true,
+        }
+    }
+
+    /// The earlier chunks of a dropped snapshot are useless and are deleted.
+    pub(crate) fn drop_for_space(&mut self, message: &Message) {
+        let Body::InstallSnapshot(chunk) = &message.body else { return };
+        if let Some((index, bytes)) = self.node.incoming_progress() {
+            self.compaction.cancelled = (index, bytes.saturating_add(length_of(chunk.data.len())));
+            self.handle(Event::SnapshotOutOfSpace);
+        }
+    }
+
+    pub(crate) fn check_free_space(&mut self) {
+        let is_full = !self.has_free_space();
+        if is_full {
+            self.own_writes.refuse_unsent(|_| true, Refusal::DiskFull, &mut self.replies);
+        }
+        if is_full != self.transferred_when_full && (!is_full || self.node.role() == RoleName::Leader) {
+            self.transferred_when_full = is_full;
+            if is_full {
+                self.handle(Event::ResignLeadership);
+            }
+        }
+    }
+}
+
+pub(crate) fn length_of(bytes: usize) -> u64 {
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}

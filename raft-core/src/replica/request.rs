@@ -1,0 +1,90 @@
+//! Requests of clients to a [`Replica`](crate::Replica).
+
+use bytes::Bytes;
+
+use crate::traits::state_machine::Position;
+use crate::types::LogIndex;
+use crate::types::action::ReadKind;
+use crate::types::error::Refusal;
+
+/// Limits of a [`Replica`](crate::Replica). All sizes are in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Maximum size of a command.
+    pub max_command_bytes: usize,
+    /// Maximum size of the commands in one log entry. A single larger command gets an entry of its own.
+    pub max_batch_bytes: usize,
+    /// Maximum size of the submitted commands that are not applied yet. A single larger command is accepted. A leader
+    /// queues as many bytes of forwarded commands.
+    pub max_queued_bytes: usize,
+    /// Maximum size of all pending queries, plus [`QUERY_COST`] per query.
+    pub max_query_bytes: usize,
+    /// The quota of the state: from this [size](crate::StateMachine::size) on, the cluster refuses the commands that may grow it.
+    /// The lowest quota of the running members applies. `None`: no quota.
+    pub max_state_bytes: Option<u64>,
+    /// Size of the applied entries after which a snapshot is created. `None`: only on request.
+    pub snapshot_every_bytes: Option<usize>,
+    /// Compare the state digests of all replicas every `state_digest_every` entries. `None` or 0: never. Servers with
+    /// different values refuse each other.
+    pub state_digest_every: Option<u64>,
+}
+
+/// Memory overhead of a pending query, in bytes.
+pub const QUERY_COST: usize = 128;
+
+/// Identifies a request. The caller chooses it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RequestId(pub u64);
+
+/// The reply to a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply {
+    /// The request.
+    pub request: RequestId,
+    /// Its outcome.
+    pub outcome: Outcome,
+}
+
+/// Outcome of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The command was committed and applied.
+    Applied {
+        /// Its position in the log.
+        position: Position,
+        /// The reply of the state machine.
+        reply: Bytes,
+    },
+    /// The query was answered from a state that includes every command committed before it arrived.
+    Answered {
+        /// The last entry applied to that state.
+        index: LogIndex,
+        /// The reply of the state machine.
+        reply: Bytes,
+        /// How the leadership was confirmed.
+        kind: ReadKind,
+    },
+    /// The request was not executed and never will be. A retry is safe.
+    Refused(Refusal),
+    /// The command may have been executed, or may be executed later, because it was cancelled after it was sent, or this
+    /// server halted. A query has this outcome only if its client is gone.
+    Unknown,
+    /// The command was applied, but its reply is lost: this server received a snapshot in place of the entry.
+    ReplyLost,
+    /// The [`ClusterRequest`](crate::ClusterRequest) has taken effect.
+    Done,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            max_command_bytes: 3 << 20,
+            max_batch_bytes: 1 << 20,
+            max_queued_bytes: 64 << 20,
+            max_query_bytes: 16 << 20,
+            max_state_bytes: None,
+            snapshot_every_bytes: None,
+            state_digest_every: Some(1024),
+        }
+    }
+}

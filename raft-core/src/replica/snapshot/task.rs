@@ -1,0 +1,168 @@
+//! Writes and reads snapshots on other threads.
+//!
+//! The storage belongs to the event loop. A task therefore passes each chunk to it, or asks it for one, by a
+//! [`SnapshotRequest`]. The task blocks until the response, which limits the memory to a few chunks.
+
+use alloc::format;
+use alloc::string::ToString;
+use core::fmt;
+
+use bytes::Bytes;
+
+use crate::replica::Replica;
+use crate::replica::apply::applier::read_snapshot;
+use crate::replica::disk::free_space::length_of;
+use crate::traits::snapshot_stream::{CHUNK_BYTES, SnapshotError, SnapshotWriter, VerifyState, WriteState};
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::LogIndex;
+use crate::types::error::{Fault, StorageError};
+use crate::types::event::Event;
+
+/// Writes or verifies a snapshot, while the state machine continues. From [`Replica::take_snapshot_task`]. Call
+/// [`run`](Self::run) on any thread, then [`Replica::finish_snapshot_task`].
+pub struct SnapshotTask {
+    pub(crate) snapshot: SnapshotId,
+    pub(crate) step: SnapshotStep,
+}
+
+/// The last entry that a snapshot covers, and the number of the attempt; 0 for a received snapshot.
+pub(crate) type SnapshotId = (LogIndex, u64);
+
+pub(crate) enum SnapshotStep {
+    Write(WriteState),
+    /// With the number of bytes that were written.
+    Verify(Option<VerifyState>, u64),
+    Done,
+    /// With the event for the node.
+    Failed(Event),
+}
+
+/// The request of a task to write or read a chunk of a snapshot. Pass it to [`Replica::serve`].
+#[derive(Debug)]
+pub struct SnapshotRequest {
+    snapshot: SnapshotId,
+    access: Access,
+}
+
+#[derive(Debug)]
+enum Access {
+    Write(Bytes),
+    Read { offset: u64 },
+}
+
+impl SnapshotRequest {
+    pub(crate) const fn read(snapshot: SnapshotId, offset: u64) -> Self {
+        Self { snapshot, access: Access::Read { offset } }
+    }
+}
+
+impl SnapshotTask {
+    /// Does the work. `serve` passes a request to [`Replica::serve`], and returns its result.
+    #[must_use]
+    pub fn run(self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
+        let Self { snapshot, step } = self;
+        let result = match step {
+            SnapshotStep::Write(write) => write_state(snapshot, write, serve),
+            SnapshotStep::Verify(verify, length) => verify_state(snapshot, verify, length, serve),
+            SnapshotStep::Done | SnapshotStep::Failed(_) => return Self { snapshot, step },
+        };
+        Self { snapshot, step: result.map_or_else(SnapshotStep::Failed, |()| SnapshotStep::Done) }
+    }
+}
+
+fn write_state(
+    snapshot: SnapshotId,
+    write: WriteState,
+    serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>,
+) -> Result<(), Event> {
+    let mut sink = |chunk| match serve(SnapshotRequest { snapshot, access: Access::Write(chunk) }) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(SnapshotError::Failed { what: "the snapshot was cancelled".into() }),
+    };
+    SnapshotWriter::run(write, &mut sink).map_err(|error| match error {
+        SnapshotError::Failed { what } => Event::SnapshotUnreadable(what),
+        SnapshotError::Corrupted => Fault::StateCorrupted { index: snapshot.0 }.into(),
+    })
+}
+
+/// Reads all bytes, so that the storage checks their checksums.
+fn verify_state(
+    snapshot: SnapshotId,
+    verify: Option<VerifyState>,
+    length: u64,
+    serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>,
+) -> Result<(), Event> {
+    let mut end = 0;
+    let mut read = |offset: u64| {
+        let chunk = serve(SnapshotRequest::read(snapshot, offset))?;
+        end = offset.saturating_add(length_of(chunk.len()));
+        Ok(chunk)
+    };
+    let verified = read_snapshot(&mut read, &[], |stored| {
+        verify.map_or(Ok(()), |verify| verify(stored))?;
+        stored.drain()
+    });
+    Err(match verified {
+        Ok(Ok(())) if end == length => return Ok(()),
+        Ok(Ok(())) => Event::SnapshotUnreadable(format!("the storage returns {end} of its {length} bytes")),
+        Ok(Err(error)) => Event::SnapshotUnreadable(error.what),
+        Err(error @ (StorageError::Damaged { .. } | StorageError::NoSnapshot { .. })) => {
+            Event::SnapshotUnreadable(error.to_string())
+        }
+        Err(error) => Event::WriteFailed(error),
+    })
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// The next work on a snapshot, if the replica [has tasks](Self::with_tasks). Call it after [`poll`](Self::poll).
+    pub fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
+        self.snapshot.as_mut()?.task.take()
+    }
+
+    /// Whether a request should be served now. Otherwise let its task wait, and ask again after the next
+    /// [`poll`](Self::poll). This limits the memory of a snapshot, and the delay that it causes for clients.
+    #[must_use]
+    pub fn is_ready_for(&self, request: &SnapshotRequest) -> bool {
+        let Some(snapshot) = self.snapshot.as_ref().filter(|own| own.id == request.snapshot) else { return true };
+        match request.access {
+            Access::Write(_) => snapshot.unwritten.len() < CHUNKS_AHEAD_MAX,
+            Access::Read { .. } => snapshot.pace.is_due(self.node.log.last().index, self.is_snapshot_urgent()),
+        }
+    }
+
+    /// Serves the request of a [`SnapshotTask`] or a [`MachineTask`](crate::replica::MachineTask), whether the replica
+    /// [is ready](Self::is_ready_for) or not. Call [`poll`](Self::poll) afterwards.
+    ///
+    /// # Errors
+    /// The snapshot was cancelled, or the storage cannot be read. The task handles the error.
+    pub fn serve(&mut self, SnapshotRequest { snapshot: id, access }: SnapshotRequest) -> Result<Bytes, StorageError> {
+        let (index, attempt) = id;
+        match (access, self.snapshot.as_mut().filter(|own| own.id == id)) {
+            (Access::Write(chunk), Some(snapshot)) => {
+                snapshot.unwritten.push_back(chunk);
+                Ok(Bytes::new())
+            }
+            (Access::Read { offset }, Some(snapshot)) => {
+                snapshot.pace.next_round(self.node.log.last().index, false);
+                snapshot.verified_bytes = offset;
+                self.node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
+            }
+            (Access::Read { offset }, None) if attempt == 0 => {
+                self.restored_bytes = offset;
+                self.node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
+            }
+            _ => Err(StorageError::NoSnapshot { index, offset: 0 }),
+        }
+    }
+}
+
+impl fmt::Debug for SnapshotTask {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotTask").field("snapshot", &self.snapshot).finish_non_exhaustive()
+    }
+}
+
+/// Enough for the largest round.
+const CHUNKS_AHEAD_MAX: usize = 4;

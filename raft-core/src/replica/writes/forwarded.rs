@@ -1,0 +1,132 @@
+//! The batches that followers have forwarded to this leader in its current term.
+//!
+//! Safety does not depend on this file: `origins.rs` skips every batch that must not apply. The leader only keeps copies
+//! out of the log, and accepts the batches of an origin in order, so that a confirmed batch is never skipped for a gap.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::types::entry::batch::BatchHeader;
+use crate::types::message::ForwardResponse;
+use crate::types::{LogIndex, NodeId};
+
+#[derive(Debug, Default)]
+pub(crate) struct ForwardedWrites {
+    origins: BTreeMap<NodeId, OriginProgress>,
+    /// The batches that wait for the disk, oldest first.
+    queue: Vec<(BatchHeader, Bytes)>,
+    /// Size of their payloads.
+    bytes: usize,
+    /// For each origin, its entries whose commit it has not been told, ascending.
+    unannounced: BTreeMap<NodeId, VecDeque<LogIndex>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct OriginProgress {
+    /// The last batch in the log; its number is 0 if there is none.
+    appended: ForwardResponse,
+    /// The number after that of the last accepted batch.
+    next: u64,
+}
+
+impl ForwardedWrites {
+    /// Queues a batch if it is the next of its origin, and the queue stays within `max_bytes`. A single larger batch is
+    /// accepted. For a copy, returns the response, which may have been lost.
+    pub(crate) fn receive(&mut self, batch: BatchHeader, payload: Bytes, max_bytes: usize) -> Option<ForwardResponse> {
+        let appended = ForwardResponse { boot_id: batch.boot_id, since: batch.since, number: 0 };
+        let known = self.origins.get(&batch.origin).filter(|progress| progress.is_for(&batch));
+        let progress = known.copied().unwrap_or(OriginProgress { appended, next: 1 });
+        let bytes = self.bytes.saturating_add(payload.len());
+        if batch.number == progress.next.max(batch.floor) && (self.queue.is_empty() || bytes <= max_bytes) {
+            self.origins.insert(batch.origin, OriginProgress { next: batch.number.saturating_add(1), ..progress });
+            self.queue.push((batch, payload));
+            self.bytes = bytes;
+        }
+        (batch.number <= progress.appended.number).then_some(progress.appended)
+    }
+
+    /// The sizes of the queued payloads.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = usize> {
+        self.queue.iter().map(|(_, payload)| payload.len())
+    }
+
+    /// Takes the queued payloads, which become the entries from `first` on, and the responses that confirm them.
+    pub(crate) fn take(&mut self, first: LogIndex) -> (Vec<Bytes>, BTreeMap<NodeId, ForwardResponse>) {
+        let (mut payloads, mut responses) = (Vec::new(), BTreeMap::new());
+        self.bytes = 0;
+        for ((batch, payload), index) in self.queue.drain(..).zip(first.0..) {
+            payloads.push(payload);
+            self.unannounced.entry(batch.origin).or_default().push_back(LogIndex(index));
+            if let Some(progress) = self.origins.get_mut(&batch.origin).filter(|progress| progress.is_for(&batch)) {
+                progress.appended.number = batch.number;
+                responses.insert(batch.origin, progress.appended);
+            }
+        }
+        (payloads, responses)
+    }
+
+    /// The origins with batches in the log that are not committed.
+    pub(crate) fn waiting_origins(&self) -> impl Iterator<Item = NodeId> {
+        self.unannounced.iter().filter(|(_, entries)| !entries.is_empty()).map(|(origin, _)| *origin)
+    }
+
+    /// An origin that needs the commit index, to apply one of its batches. `commit_index` returns the one that a heartbeat
+    /// to this server would carry.
+    pub(crate) fn next_to_announce(&mut self, commit_index: impl Fn(NodeId) -> LogIndex) -> Option<NodeId> {
+        self.unannounced.iter_mut().find_map(|(origin, entries)| {
+            let committed = entries.partition_point(|index| *index <= commit_index(*origin));
+            entries.drain(..committed);
+            (committed > 0).then_some(*origin)
+        })
+    }
+}
+
+impl OriginProgress {
+    fn is_for(&self, batch: &BatchHeader) -> bool {
+        (self.appended.boot_id, self.appended.since) == (batch.boot_id, batch.since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each payload is the batch's number. Returns the number that is confirmed again.
+    fn receive(writes: &mut ForwardedWrites, boot_id: u64, number: u8, floor: u64) -> Option<u64> {
+        let batch = BatchHeader { origin: NodeId(2), boot_id, since: LogIndex(0), number: number.into(), floor };
+        writes.receive(batch, Bytes::copy_from_slice(&[number]), 3).map(|response| response.number)
+    }
+
+    fn take(writes: &mut ForwardedWrites, first: u64) -> (Vec<u8>, u64) {
+        let (payloads, responses) = writes.take(LogIndex(first));
+        (payloads.concat(), responses[&NodeId(2)].number)
+    }
+
+    #[test]
+    fn batches_are_accepted_once_in_order_and_within_the_limit() {
+        let mut writes = ForwardedWrites::default();
+        assert_eq!([5, 4, 4, 6, 5, 6, 7].map(|number| receive(&mut writes, 7, number, 4)), [None; 7]);
+        assert_eq!(take(&mut writes, 1), ([4, 5, 6].into(), 6));
+        assert_eq!(receive(&mut writes, 7, 5, 4), Some(6));
+        assert_eq!([receive(&mut writes, 7, 9, 9), receive(&mut writes, 7, 7, 4)], [None; 2]);
+        assert_eq!(take(&mut writes, 4), ([9].into(), 9));
+    }
+
+    #[test]
+    fn a_batch_of_one_start_confirms_nothing_to_another() {
+        let mut writes = ForwardedWrites::default();
+        assert_eq!([receive(&mut writes, 7, 5, 5), receive(&mut writes, 8, 1, 1)], [None; 2]);
+        assert_eq!(take(&mut writes, 1), ([5, 1].into(), 1));
+    }
+
+    #[test]
+    fn each_commit_of_a_forwarded_batch_is_announced_once() {
+        let mut writes = ForwardedWrites::default();
+        assert_eq!([1, 2, 3].map(|number| receive(&mut writes, 7, number, 1)), [None; 3]);
+        take(&mut writes, 10);
+        let announced = [9, 11, 11, 12, 13].map(|commit| writes.next_to_announce(|_| LogIndex(commit)).is_some());
+        assert_eq!(announced, [false, true, false, true, false]);
+    }
+}

@@ -1,0 +1,348 @@
+//! The writes of which this server is the origin, from their submission until their batch is applied.
+//!
+//! ```text
+//!   push ──> unsent batches ── next_payload ──> sent batches ── applied ──> the state machine replies
+//!            can be taken back                  have a number, and may apply even if they are abandoned
+//! ```
+//!
+//! `origins.rs` explains the numbers. Costs per command are one copy and one push; all other work is per batch.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::send_window::SendWindow;
+use crate::replica::request::{Outcome, Reply, RequestId};
+use crate::traits::state_machine::CommandNeeds;
+use crate::types::entry::apply_state::{AdmittedBatch, ApplyState};
+use crate::types::entry::batch::{Batch, BatchHeader, Commands, Condition, Stamp};
+use crate::types::entry::origins::Origins;
+use crate::types::error::Refusal;
+use crate::types::message::ForwardResponse;
+use crate::types::{Entry, LogIndex, NodeId};
+
+/// The requests of a batch, in the order of its commands. A cancelled request is `None`: it has had its reply.
+pub(crate) type Requests = Vec<Option<RequestId>>;
+
+#[derive(Debug)]
+pub(crate) struct OwnWrites {
+    id: NodeId,
+    boot_id: u64,
+    /// See [`BatchHeader::since`]. `None` until the first batch is sent.
+    since: Option<LogIndex>,
+    /// Oldest first. None is empty, and only the last one accepts more commands. Each has the [work](CommandNeeds::work) of its
+    /// commands.
+    unsent: VecDeque<(Batch, Requests, usize)>,
+    /// The payloads of the batches with the numbers from `floor` on.
+    sent: VecDeque<(Bytes, Requests, usize)>,
+    floor: u64,
+    /// Size of the commands in `unsent` and `sent`.
+    bytes: usize,
+    pub(crate) window: SendWindow,
+}
+
+impl OwnWrites {
+    pub(crate) fn new(id: NodeId, boot_id: u64) -> Self {
+        let (unsent, sent, window) = (VecDeque::new(), VecDeque::new(), SendWindow::starting_at(1));
+        Self { id, boot_id, since: None, unsent, sent, floor: 1, bytes: 0, window }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The [work](CommandNeeds::work) of all waiting commands.
+    pub(crate) fn work(&self) -> usize {
+        let unsent = self.unsent.iter().map(|(.., work)| *work);
+        unsent.chain(self.sent.iter().map(|(.., work)| *work)).fold(0, usize::saturating_add)
+    }
+
+    pub(crate) fn unsent_commands(&self) -> impl Iterator<Item = &[u8]> {
+        self.unsent.iter().flat_map(|(batch, ..)| batch.commands())
+    }
+
+    pub(crate) fn push(
+        &mut self,
+        request: RequestId,
+        condition: Option<Condition>,
+        command: &[u8],
+        work: usize,
+        max_batch_bytes: usize,
+    ) {
+        let cost = Batch::cost(command);
+        let has_room = |(batch, _, batch_work): &(Batch, Requests, usize)| {
+            batch.len().saturating_add(cost) <= max_batch_bytes && batch_work.saturating_add(work) <= BATCH_WORK_MAX
+        };
+        if !self.unsent.back().is_some_and(has_room) {
+            self.unsent.push_back((Batch::default(), Vec::new(), 0));
+        }
+        if let Some((batch, requests, batch_work)) = self.unsent.back_mut() {
+            *batch_work = batch_work.saturating_add(work);
+            let before = batch.len();
+            batch.push_with(condition, command);
+            requests.push(Some(request));
+            self.bytes = self.bytes.saturating_add(batch.len().saturating_sub(before));
+        }
+    }
+
+    /// The sizes of the payloads that [`next_payload`](Self::next_payload) would return.
+    pub(crate) fn due_sizes(&self) -> impl Iterator<Item = usize> {
+        let position = self.window.next().map(|number| self.position(number));
+        position.into_iter().flat_map(|position| {
+            let unsent = self.unsent.iter().map(|(batch, ..)| batch.len().saturating_add(Batch::HEADER_LEN));
+            self.sent.iter().skip(position).map(|(payload, ..)| payload.len()).chain(unsent)
+        })
+    }
+
+    /// Whether a follower may forward the next batch. Few batches are unapplied at a time, so that the commands that arrive
+    /// meanwhile share one. Full batches gain nothing from waiting.
+    pub(crate) fn may_forward(&self, max_inflight_bytes: usize) -> bool {
+        const PARTIAL_BATCHES_MAX: usize = 2;
+        let Some(number) = self.window.next() else { return false };
+        if self.position(number) < self.sent.len() {
+            return true;
+        }
+        match self.unsent.len() {
+            0 => false,
+            1 if self.sent.len() >= PARTIAL_BATCHES_MAX => false,
+            _ => self.sent.iter().map(|(payload, ..)| payload.len()).sum::<usize>() < max_inflight_bytes,
+        }
+    }
+
+    /// The next batch for the leader: one that must be sent again, or else the oldest unsent one.
+    pub(crate) fn next_payload(&mut self, commit_index: LogIndex, stamp: &Stamp) -> Option<Bytes> {
+        let number = self.window.next()?;
+        let (position, since) = (self.position(number), self.since.unwrap_or(commit_index));
+        let header = BatchHeader { origin: self.id, boot_id: self.boot_id, since, number, floor: self.floor };
+        let payload = if let Some((payload, ..)) = self.sent.get_mut(position) {
+            mark!(BatchResent);
+            header.replace_in(payload, stamp);
+            payload.clone()
+        } else {
+            let (batch, requests, work) = self.unsent.pop_front()?;
+            let payload = batch.into_numbered_payload(&header, stamp);
+            self.sent.push_back((payload.clone(), requests, work));
+            payload
+        };
+        self.since = Some(since);
+        self.window.advance();
+        Some(payload)
+    }
+
+    /// The size of the batches that are sent again after a timeout.
+    pub(crate) fn unconfirmed_bytes(&self) -> usize {
+        self.sent.iter().skip(self.position(self.window.first_unconfirmed())).map(|(payload, ..)| payload.len()).sum()
+    }
+
+    /// All sent batches are in the leader's log.
+    pub(crate) fn confirm_all(&mut self) {
+        self.window.confirm(self.last_number(), self.last_number());
+    }
+
+    pub(crate) fn confirm(&mut self, response: &ForwardResponse) {
+        if (response.boot_id, Some(response.since)) == (self.boot_id, self.since) {
+            self.window.confirm(response.number, self.last_number());
+        }
+    }
+
+    /// Forgets all confirmations, for example because a new leader may lack the entries.
+    pub(crate) fn send_all_again(&mut self) {
+        self.window = SendWindow::starting_at(self.floor);
+    }
+
+    /// Records a committed entry in `state`. Returns its batch if that applies. For a batch of this server, it also returns the
+    /// requests that wait for its commands, and their work.
+    pub(crate) fn admit(&mut self, state: &mut ApplyState, entry: &Entry) -> (Option<AdmittedBatch>, Requests, usize) {
+        let admitted = state.admit_batch(entry);
+        if let Some(batch) = BatchHeader::of_entry(entry).filter(|batch| admitted.is_some() && batch.origin == self.id)
+        {
+            if (batch.boot_id, batch.number) == (self.boot_id, self.floor) {
+                let (_, requests, work) = self.pop_sent().unwrap_or_default();
+                return (admitted, requests, work);
+            }
+            if self.supersede_other_start(&state.origins) {
+                self.send_all_again();
+            }
+        }
+        (admitted, Vec::new(), 0)
+    }
+
+    /// A snapshot with these origins has replaced entries that this server has not applied.
+    pub(crate) fn restored(&mut self, origins: &Origins, replies: &mut VecDeque<Reply>) {
+        if self.supersede_other_start(origins) {
+            // If two processes run with this id, the record no longer shows which of these batches have applied.
+            self.end_sent(u64::MAX, &Outcome::Unknown, replies);
+        } else if let Some(record) = origins.record(self.id).filter(|record| record.boot_id == self.boot_id) {
+            if record.last >= self.floor {
+                mark!(ReplyLost);
+            }
+            self.end_sent(record.last, &Outcome::ReplyLost, replies);
+        }
+    }
+
+    /// A delayed batch of an earlier start may apply after `since`. The batches of this start are then skipped until they
+    /// have a later `since`. Returns whether it was raised.
+    fn supersede_other_start(&mut self, origins: &Origins) -> bool {
+        let (Some(since), Some(record)) = (&mut self.since, origins.record(self.id)) else { return false };
+        let is_raised = record.boot_id != self.boot_id && record.opened > *since;
+        if is_raised {
+            *since = record.opened;
+        }
+        is_raised
+    }
+
+    /// Replies to the cancelled requests. Abandons the oldest sent batches if no request waits for them.
+    pub(crate) fn cancel(&mut self, is_cancelled: impl Fn(RequestId) -> bool, replies: &mut VecDeque<Reply>) {
+        for request in self.sent.iter_mut().flat_map(|(_, requests, _)| requests) {
+            if let Some(request) = request.take_if(|request| is_cancelled(*request)) {
+                mark!(UnknownOutcome);
+                replies.push_back(Reply { request, outcome: Outcome::Unknown });
+            }
+        }
+        while self.sent.front().is_some_and(|(_, requests, _)| requests.iter().all(Option::is_none)) {
+            self.pop_sent();
+        }
+        self.refuse_unsent(is_cancelled, Refusal::Cancelled, replies);
+    }
+
+    /// Takes back the unsent commands of these requests.
+    pub(crate) fn refuse_unsent(
+        &mut self,
+        is_refused: impl Fn(RequestId) -> bool,
+        refusal: Refusal,
+        replies: &mut VecDeque<Reply>,
+    ) {
+        for (batch, requests, _) in &mut self.unsent {
+            let refused = requests.iter_mut().filter_map(|request| request.take_if(|request| is_refused(*request)));
+            replies.extend(refused.map(|request| Reply { request, outcome: Outcome::Refused(refusal) }));
+            if requests.contains(&None) {
+                let mut kept = Batch::default();
+                let mut commands = batch.commands();
+                for ((condition, command), _) in
+                    commands.with_conditions().zip(&*requests).filter(|(_, it)| it.is_some())
+                {
+                    kept.push_with(condition, command);
+                }
+                self.bytes = self.bytes.saturating_sub(batch.len().saturating_sub(kept.len()));
+                *batch = kept;
+                requests.retain(Option::is_some);
+            }
+        }
+        self.unsent.retain(|(batch, ..)| !batch.is_empty());
+    }
+
+    /// Sent commands have an unknown outcome: the other servers may still commit them (fault S7).
+    pub(crate) fn halt(&mut self, replies: &mut VecDeque<Reply>) {
+        self.end_sent(u64::MAX, &Outcome::Unknown, replies);
+        self.refuse_unsent(|_| true, Refusal::Halted, replies);
+    }
+
+    /// Replies to the requests of the sent batches up to the number `last`.
+    fn end_sent(&mut self, last: u64, outcome: &Outcome, replies: &mut VecDeque<Reply>) {
+        while self.floor <= last
+            && let Some((payload, requests, _)) = self.pop_sent()
+        {
+            for (request, (condition, _)) in requests.into_iter().zip(Commands::of(&payload).with_conditions()) {
+                // A batch may apply without a command that has a condition.
+                let outcome = if condition.is_some() { Outcome::Unknown } else { outcome.clone() };
+                replies.extend(request.map(|request| Reply { request, outcome }));
+            }
+        }
+    }
+
+    fn pop_sent(&mut self) -> Option<(Bytes, Requests, usize)> {
+        self.window.confirm(self.floor, self.last_number());
+        let (payload, requests, work) = self.sent.pop_front()?;
+        self.floor = self.floor.saturating_add(1);
+        self.bytes = self.bytes.saturating_sub(payload.len().saturating_sub(Batch::HEADER_LEN));
+        Some((payload, requests, work))
+    }
+
+    fn last_number(&self) -> u64 {
+        self.floor.saturating_add(u64::try_from(self.sent.len()).unwrap_or(u64::MAX)).saturating_sub(1)
+    }
+
+    /// The position in `sent` of the batch with this number.
+    fn position(&self, number: u64) -> usize {
+        usize::try_from(number.saturating_sub(self.floor)).unwrap_or(usize::MAX)
+    }
+}
+
+/// An entry is applied without a pause (fault P6).
+const BATCH_WORK_MAX: usize = 2 * CommandNeeds::WORK_MAX;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Payload, Term};
+
+    /// Request `n` has the command `[n]`, and a batch has two commands.
+    fn writes(boot_id: u64, requests: u8) -> OwnWrites {
+        let mut writes = OwnWrites::new(NodeId(1), boot_id);
+        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), None, &[n], 0, 10));
+        writes
+    }
+
+    fn next_entry(writes: &mut OwnWrites, index: u64) -> Entry {
+        let payload = Payload::Command(writes.next_payload(LogIndex(0), &Stamp::default()).unwrap());
+        Entry { index: LogIndex(index), term: Term(1), payload }
+    }
+
+    /// `None` if the batch is skipped.
+    fn admit(writes: &mut OwnWrites, state: &mut ApplyState, entry: &Entry) -> Option<Requests> {
+        let (batch, requests, _) = writes.admit(state, entry);
+        batch.map(|_| requests)
+    }
+
+    fn outcomes(replies: VecDeque<Reply>) -> Vec<(u64, Outcome)> {
+        replies.into_iter().map(|reply| (reply.request.0, reply.outcome)).collect()
+    }
+
+    #[test]
+    fn cancelling_takes_unsent_commands_back_and_raises_the_floor() {
+        let (mut writes, mut replies) = (writes(7, 4), VecDeque::new());
+        next_entry(&mut writes, 1);
+        writes.cancel(|request| request.0 <= 3, &mut replies);
+        let cancelled = Outcome::Refused(Refusal::Cancelled);
+        assert_eq!(outcomes(replies), [(1, Outcome::Unknown), (2, Outcome::Unknown), (3, cancelled)]);
+        let entry = next_entry(&mut writes, 1);
+        assert!(Commands::of(entry.payload.bytes()).eq([[4]]));
+        assert_eq!(admit(&mut writes, &mut ApplyState::new(), &entry), Some([Some(RequestId(4))].into()));
+        assert_eq!(writes.bytes(), 0);
+    }
+
+    #[test]
+    fn a_delayed_batch_of_an_earlier_start_makes_this_one_send_again() {
+        let (mut earlier, mut writes, mut state) = (writes(7, 1), writes(8, 1), ApplyState::new());
+        let skipped = next_entry(&mut writes, 2);
+        writes.confirm_all();
+        assert_eq!(admit(&mut writes, &mut state, &next_entry(&mut earlier, 1)), Some(Vec::new()));
+        assert_eq!(admit(&mut writes, &mut state, &skipped), None);
+        writes.confirm(&ForwardResponse { boot_id: 8, since: LogIndex(0), number: 1 });
+        let again = next_entry(&mut writes, 3);
+        assert_eq!(admit(&mut writes, &mut state, &again), Some([Some(RequestId(1))].into()));
+    }
+
+    #[test]
+    fn a_snapshot_ends_the_batches_that_it_may_cover() {
+        let (mut other, mut writes, mut state) = (writes(7, 1), writes(8, 3), ApplyState::new());
+        let (first, _) = (next_entry(&mut writes, 1), next_entry(&mut writes, 2));
+        let mut replies = VecDeque::new();
+        assert!(state.admit(&first));
+        writes.restored(&state.origins, &mut replies);
+        other.since = Some(LogIndex(1));
+        assert!(state.admit(&next_entry(&mut other, 3)));
+        writes.restored(&state.origins, &mut replies);
+        assert_eq!(outcomes(replies), [(1, Outcome::ReplyLost), (2, Outcome::ReplyLost), (3, Outcome::Unknown)]);
+    }
+
+    #[test]
+    fn only_full_batches_are_forwarded_while_two_are_unapplied() {
+        let forwarded = |requests, max_bytes| {
+            let mut writes = writes(7, requests);
+            core::iter::from_fn(|| writes.may_forward(max_bytes).then(|| next_entry(&mut writes, 1))).count()
+        };
+        assert_eq!([forwarded(3, 999), forwarded(5, 999), forwarded(9, 999), forwarded(9, 150)], [2, 2, 4, 3]);
+    }
+}

@@ -1,0 +1,355 @@
+//! Snapshots as streams, so that none is ever in memory as a whole (fault S13).
+//!
+//! ```text
+//!   StateMachine::snapshot ──> FrozenState ── another thread ──> SnapshotWriter ──> storage
+//!   StateMachine::restore  <───────────────── SnapshotReader <───────────────────── storage
+//! ```
+
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use bytes::Bytes;
+
+use crate::types::error::RestoreError;
+
+/// The state at the beginning of a snapshot. Later commands do not change it.
+///
+/// A small state is encoded at once: `FrozenState::from(bytes)`. A large one is a [`stream`](Self::stream).
+pub struct FrozenState(pub(crate) Frozen);
+
+pub(crate) enum Frozen {
+    Bytes(Bytes),
+    Stream(WriteState, Option<VerifyState>),
+}
+
+pub(crate) type WriteState = Box<dyn FnOnce(&mut SnapshotWriter<'_>) -> Result<(), SnapshotError> + Send>;
+
+pub(crate) type VerifyState = Box<dyn FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError> + Send>;
+
+/// Receives the bytes of a snapshot. With the standard library, it implements `std::io::Write`.
+pub struct SnapshotWriter<'a> {
+    chunk: Vec<u8>,
+    sink: &'a mut dyn FnMut(Bytes) -> Result<(), SnapshotError>,
+}
+
+/// Returns the bytes of a snapshot. With the standard library, it implements `std::io::Read`.
+pub struct SnapshotReader<'a> {
+    buffer: Vec<u8>,
+    /// The bytes of `buffer` before this one are consumed.
+    start: usize,
+    source: Box<dyn FnMut() -> Result<Bytes, RestoreError> + 'a>,
+    position: &'a [u8],
+}
+
+/// Why a snapshot could not be written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SnapshotError {
+    /// The server keeps its log, and tries again later.
+    #[error("{what}")]
+    Failed {
+        /// The reason.
+        what: String,
+    },
+    /// The frozen state does not have its digest, so the memory is damaged. The server halts.
+    #[error("the state has changed in memory")]
+    Corrupted,
+}
+
+impl FrozenState {
+    /// A state that `write` encodes on another thread, while commands are applied. `write` owns a copy-on-write clone of the
+    /// state, or a read transaction.
+    pub fn stream(write: impl FnOnce(&mut SnapshotWriter<'_>) -> Result<(), SnapshotError> + Send + 'static) -> Self {
+        Self(Frozen::Stream(Box::new(write), None))
+    }
+
+    /// Like [`stream`](Self::stream), but the snapshot replaces the log only if `verify` accepts the bytes that the storage
+    /// returns (fault S11).
+    pub fn verified_stream(
+        write: impl FnOnce(&mut SnapshotWriter<'_>) -> Result<(), SnapshotError> + Send + 'static,
+        verify: impl FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError> + Send + 'static,
+    ) -> Self {
+        Self(Frozen::Stream(Box::new(write), Some(Box::new(verify))))
+    }
+
+    /// Puts bytes before this state. A state machine that wraps another one adds its own state this way.
+    #[must_use]
+    pub fn with_prefix(self, prefix: Vec<u8>) -> Self {
+        let (write, verify) = match self.0 {
+            Frozen::Bytes(bytes) => return [&prefix[..], &bytes].concat().into(),
+            Frozen::Stream(write, verify) => (write, verify),
+        };
+        let length = prefix.len();
+        let write = move |out: &mut SnapshotWriter<'_>| out.append(&prefix).and_then(|()| write(out));
+        match verify {
+            Some(verify) => Self::verified_stream(write, move |snapshot| {
+                snapshot.bytes(length)?;
+                verify(snapshot)
+            }),
+            None => Self::stream(write),
+        }
+    }
+
+    /// Encodes and verifies the whole snapshot in memory, for tests and tools.
+    ///
+    /// # Errors
+    /// The state cannot be encoded, or the result is refused by its verification.
+    pub fn into_bytes(self) -> Result<Bytes, SnapshotError> {
+        let (write, verify) = match self.0 {
+            Frozen::Bytes(bytes) => return Ok(bytes),
+            Frozen::Stream(write, verify) => (write, verify),
+        };
+        let mut all = Vec::new();
+        SnapshotWriter::run(write, &mut |chunk| {
+            all.extend_from_slice(&chunk);
+            Ok(())
+        })?;
+        let all = Bytes::from(all);
+        verify.map_or(Ok(()), |verify| verify(&mut SnapshotReader::from(&all[..])))?;
+        Ok(all)
+    }
+}
+
+impl From<Vec<u8>> for FrozenState {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self(Frozen::Bytes(bytes.into()))
+    }
+}
+
+impl SnapshotWriter<'_> {
+    /// Appends bytes to the snapshot. Blocks while the disk is behind.
+    ///
+    /// # Errors
+    /// The snapshot was cancelled. Return this error.
+    pub fn append(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
+        while let Some((filling, rest)) = bytes.split_at_checked(CHUNK_BYTES.saturating_sub(self.chunk.len())) {
+            self.chunk.extend_from_slice(filling);
+            (self.sink)(core::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_BYTES)).into())?;
+            bytes = rest;
+        }
+        self.chunk.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Passes the bytes that `write` appends to `sink`, in chunks.
+    pub(crate) fn run(
+        write: WriteState,
+        sink: &mut dyn FnMut(Bytes) -> Result<(), SnapshotError>,
+    ) -> Result<(), SnapshotError> {
+        let mut writer = SnapshotWriter { chunk: Vec::new(), sink };
+        write(&mut writer)?;
+        if writer.chunk.is_empty() { Ok(()) } else { (writer.sink)(writer.chunk.into()) }
+    }
+}
+
+impl<'a> SnapshotReader<'a> {
+    /// Reads the chunks that `source` returns, up to the first empty one.
+    pub fn new(source: impl FnMut() -> Result<Bytes, RestoreError> + 'a) -> Self {
+        Self { buffer: Vec::new(), start: 0, source: Box::new(source), position: &[] }
+    }
+
+    /// Sets the [`position`](Self::position).
+    #[must_use]
+    pub fn with_position(self, position: &'a [u8]) -> Self {
+        Self { position, ..self }
+    }
+
+    /// The record that a [`DurableState`](crate::DurableState) stores together with the restored data. Empty in a trial
+    /// restore.
+    #[must_use]
+    pub const fn position(&self) -> &'a [u8] {
+        self.position
+    }
+
+    /// The next `count` bytes.
+    ///
+    /// # Errors
+    /// The snapshot ends before, or cannot be read.
+    pub fn bytes(&mut self, count: usize) -> Result<&[u8], RestoreError> {
+        while self.unread().len() < count {
+            if !self.fill()? {
+                return Err(RestoreError { what: "it ends early".into() });
+            }
+        }
+        Ok(self.consume(count))
+    }
+
+    /// All remaining bytes, for a small state.
+    ///
+    /// # Errors
+    /// The snapshot cannot be read.
+    pub fn remaining(&mut self) -> Result<&[u8], RestoreError> {
+        while self.fill()? {}
+        Ok(self.consume(usize::MAX))
+    }
+
+    /// Decodes the next record, which has at most 64 MiB. `decode` takes it from the front of a slice. If it fails, it is
+    /// called again with a longer slice, so a failed call must have no effect.
+    ///
+    /// # Errors
+    /// The bytes are not such a record, or cannot be read.
+    pub fn record<T, E: fmt::Display>(
+        &mut self,
+        mut decode: impl FnMut(&mut &[u8]) -> Result<T, E>,
+    ) -> Result<T, RestoreError> {
+        loop {
+            let mut rest = self.unread();
+            match decode(&mut rest) {
+                Ok(record) => {
+                    self.start = self.buffer.len().saturating_sub(rest.len());
+                    return Ok(record);
+                }
+                Err(_) if self.unread().len() < RECORD_BYTES_MAX && self.fill()? => {}
+                Err(error) => return Err(RestoreError { what: error.to_string() }),
+            }
+        }
+    }
+
+    /// Whether all bytes were read.
+    ///
+    /// # Errors
+    /// The snapshot cannot be read.
+    pub fn is_at_end(&mut self) -> Result<bool, RestoreError> {
+        Ok(self.unread().is_empty() && !self.fill()?)
+    }
+
+    /// Reads and drops all remaining bytes.
+    pub(crate) fn drain(&mut self) -> Result<(), RestoreError> {
+        while !(self.source)()?.is_empty() {}
+        Ok(())
+    }
+
+    fn unread(&self) -> &[u8] {
+        self.buffer.get(self.start..).unwrap_or_default()
+    }
+
+    fn consume(&mut self, count_max: usize) -> &[u8] {
+        let start = self.start;
+        self.start = start.saturating_add(count_max).min(self.buffer.len());
+        self.buffer.get(start..self.start).unwrap_or_default()
+    }
+
+    /// Returns `false` at the end of the snapshot.
+    fn fill(&mut self) -> Result<bool, RestoreError> {
+        let chunk = (self.source)()?;
+        self.buffer.drain(..core::mem::take(&mut self.start));
+        self.buffer.extend_from_slice(&chunk);
+        Ok(!chunk.is_empty())
+    }
+}
+
+impl From<&[u8]> for SnapshotReader<'_> {
+    fn from(snapshot: &[u8]) -> Self {
+        Self { buffer: snapshot.into(), ..Self::new(|| Ok(Bytes::new())) }
+    }
+}
+
+impl From<RestoreError> for SnapshotError {
+    fn from(RestoreError { what }: RestoreError) -> Self {
+        Self::Failed { what }
+    }
+}
+
+#[cfg(feature = "std")]
+mod io {
+    use std::io::{Error, Read, Result, Write};
+
+    use super::{SnapshotError, SnapshotReader, SnapshotWriter, ToString as _};
+
+    impl Write for SnapshotWriter<'_> {
+        fn write(&mut self, bytes: &[u8]) -> Result<usize> {
+            self.append(bytes).map(|()| bytes.len()).map_err(Error::other)
+        }
+
+        fn flush(&mut self) -> Result<()> {
+            Ok(())
+        }
+    }
+
+    impl Read for SnapshotReader<'_> {
+        fn read(&mut self, mut buffer: &mut [u8]) -> Result<usize> {
+            self.is_at_end().map_err(Error::other)?;
+            buffer.write(self.consume(buffer.len()))
+        }
+    }
+
+    impl From<Error> for SnapshotError {
+        fn from(error: Error) -> Self {
+            Self::Failed { what: error.to_string() }
+        }
+    }
+}
+
+impl fmt::Debug for FrozenState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FrozenState").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for SnapshotWriter<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotWriter").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for SnapshotReader<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotReader").finish_non_exhaustive()
+    }
+}
+
+/// The unit in which another thread writes and reads a snapshot.
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+
+const RECORD_BYTES_MAX: usize = 64 << 20;
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+
+    /// Returns one byte at a time.
+    fn reader(mut bytes: &'static [u8]) -> SnapshotReader<'static> {
+        SnapshotReader::new(move || Ok(bytes.split_off(..1).unwrap_or_default().into()))
+    }
+
+    fn line(bytes: &mut &[u8]) -> Result<Vec<u8>, &'static str> {
+        let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("no end of line")?;
+        Ok(bytes.split_off(..=end).unwrap().into())
+    }
+
+    #[test]
+    fn records_may_span_chunks() {
+        let mut snapshot = reader(b"12one\ntwo\nrest");
+        assert_eq!(snapshot.bytes(2).unwrap(), b"12");
+        assert_eq!([snapshot.record(line).unwrap(), snapshot.record(line).unwrap()], [b"one\n", b"two\n"]);
+        assert_eq!(snapshot.record(line), Err(RestoreError { what: "no end of line".into() }));
+        assert!(snapshot.bytes(5).is_err() && !snapshot.is_at_end().unwrap());
+        assert_eq!(snapshot.remaining().unwrap(), b"rest");
+        assert!(snapshot.is_at_end().unwrap());
+    }
+
+    #[test]
+    fn s13_a_stream_is_passed_on_in_chunks() {
+        let write = |out: &mut SnapshotWriter<'_>| (0..5).try_for_each(|_| out.append(&vec![7; CHUNK_BYTES / 2]));
+        let mut sizes = Vec::new();
+        let mut sink = |chunk: Bytes| {
+            sizes.push(chunk.len());
+            Ok(())
+        };
+        SnapshotWriter::run(Box::new(write), &mut sink).unwrap();
+        assert_eq!(sizes, [CHUNK_BYTES, CHUNK_BYTES, CHUNK_BYTES / 2]);
+    }
+
+    #[test]
+    fn the_verification_does_not_see_a_prefix() {
+        let verify = |snapshot: &mut SnapshotReader<'_>| {
+            assert_eq!(snapshot.remaining()?, b"state");
+            Ok(())
+        };
+        let frozen = FrozenState::verified_stream(|out| out.append(b"state"), verify);
+        assert_eq!(frozen.with_prefix(b"my ".into()).into_bytes().unwrap(), "my state");
+    }
+}

@@ -1,0 +1,213 @@
+//! The part of a replicated application that you write.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+
+use crate::traits::snapshot_stream::{FrozenState, SnapshotReader};
+use crate::types::error::{DatabaseError, DecodeError, RestoreError};
+use crate::types::log_time::LogTime;
+use crate::types::version::Versions;
+use crate::types::{Digest, LogIndex, Term};
+
+/// A deterministic state machine (§2). Raft applies the same commands in the same order on every server, so all servers
+/// have the same state and return the same replies.
+///
+/// This one counts its commands:
+///
+/// ```
+/// use raft_core::{Bytes, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine};
+///
+/// #[derive(Default)]
+/// struct Counter(u64);
+///
+/// impl StateMachine for Counter {
+///     fn apply(&mut self, _at: &Position, _command: &[u8]) -> Bytes {
+///         self.0 += 1;
+///         self.0.to_string().into()
+///     }
+///
+///     fn query(&self, _query: &[u8]) -> Bytes {
+///         self.0.to_string().into()
+///     }
+///
+///     fn snapshot(&self) -> FrozenState {
+///         self.0.to_le_bytes().to_vec().into()
+///     }
+///
+///     fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
+///         let count = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "expected 8 bytes".into() })?;
+///         self.0 = u64::from_le_bytes(count);
+///         Ok(())
+///     }
+///
+///     fn digest(&self) -> Digest {
+///         let mut digest = [0; 32];
+///         digest[..8].copy_from_slice(&self.0.to_le_bytes());
+///         Digest(digest)
+///     }
+/// }
+/// ```
+///
+/// # Contract
+///
+/// 1. `apply` is deterministic. It depends only on the state and its arguments: it uses no clock, no random numbers,
+///    and no iteration order of a `HashMap`.
+/// 2. `apply` never fails. A command that it understands but rejects gets a reply that describes the error. A command
+///    that it cannot decode must fail [`check_command`](Self::check_command), and never reaches `apply`.
+/// 3. `query` does not change the state.
+/// 4. `restore` replaces the state by the one that `snapshot` returned. It never merges them.
+/// 5. Equal states have equal digests, on every server.
+/// 6. While a [version](Self::versions) is active, all releases that support it have the same replies and digests, and
+///    can restore each other's snapshots.
+///
+/// A state machine that wraps another one must forward all methods, also those that have a default.
+pub trait StateMachine {
+    /// Applies a committed command and returns the reply to its client.
+    fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes;
+
+    /// Answers a query from the current state.
+    fn query(&self, query: &[u8]) -> Bytes;
+
+    /// Captures the current state for a snapshot. No command is applied meanwhile, so a large state should return a
+    /// [stream](FrozenState::stream).
+    ///
+    /// The snapshot replaces the log, so it is verified first (fault S11). One that consists of bytes is restored as a trial.
+    /// A field that it omits keeps its value in that trial, so it takes a
+    /// [second instance](crate::Replica::with_trial_machine) to reveal it. A stream brings its own verification.
+    fn snapshot(&self) -> FrozenState;
+
+    /// Replaces the state by one that [`snapshot`](Self::snapshot) returned.
+    ///
+    /// # Errors
+    /// The bytes are not a snapshot of this state machine, or cannot be read. The state must then be unchanged.
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError>;
+
+    /// Digest of the state, which must cover everything that affects replies. Servers compare it to detect replicas
+    /// that have diverged.
+    ///
+    /// It is called for every snapshot and every [`state_digest_every`](crate::Limits::state_digest_every) entries.
+    /// Maintain it incrementally if the state is large.
+    fn digest(&self) -> Digest;
+
+    /// Checks that this program can decode all of a command, and returns what the command needs. The command is refused if
+    /// this fails. If a command in the log fails, another program has written it, and the server stops instead of skipping it
+    /// (fault V1). Default: all bytes are a command of version 1.
+    ///
+    /// # Errors
+    /// `apply` would not understand the command, or only a part of it.
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError>
+    where
+        Self: Sized,
+    {
+        let _ = command;
+        Ok(CommandNeeds::of_version(1))
+    }
+
+    /// An upper estimate of the state's size in bytes, both in memory and in a snapshot. It is called after each batch, so maintain
+    /// it incrementally.
+    ///
+    /// With it, a server refuses the commands that [may grow](CommandNeeds::may_grow) the state while deletes and a snapshot still
+    /// fit on its disk, and at its [quota](crate::Limits::max_state_bytes) (fault D17). Default: unknown, so all commands are
+    /// accepted until the disk is full.
+    fn size(&self) -> Option<u64> {
+        None
+    }
+
+    /// Frees a part of the memory that only a finished snapshot has needed. It is called once per tick, on the event loop, so it must
+    /// be fast. It must not change replies, digests or snapshots. Default: does nothing.
+    fn release_memory(&mut self) {}
+
+    /// The versions that this program supports. A new cluster begins with the newest one. Later, the active version changes
+    /// only on [request](crate::ClusterRequest::Activate). Default: only version 1.
+    fn versions(&self) -> Versions {
+        Versions::FIRST
+    }
+
+    /// Converts the state from the previous version to this one, at the same entry on every server. A new cluster migrates its
+    /// initial state too, from version 1 on. Default: does nothing.
+    fn migrate(&mut self, version: u32) {
+        let _ = version;
+    }
+
+    /// Reports the time of the entry at `index`, before its commands are applied. Timers fire here. Default: does nothing.
+    fn advance(&mut self, index: LogIndex, time: LogTime) {
+        let _ = (index, time);
+    }
+
+    /// The [log time](LogTime::now) of the next timer. The leader then appends an entry, even if there is no command.
+    /// Default: there is no timer.
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns `Some` if the state is in a database that survives a restart. Default: it is in memory.
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        None
+    }
+}
+
+/// The needs of a command, which a server checks before the command enters the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommandNeeds {
+    /// The version that introduced the command. It is refused while that version is not active (fault V2).
+    pub version: u32,
+    /// The most work that the command can cause in any state, besides that of reading its own bytes (fault P6). The unit is
+    /// the work of copying one byte. A command above [`WORK_MAX`](Self::WORK_MAX) is refused.
+    pub work: usize,
+    /// Whether the command can increase the [size](StateMachine::size) of the state. A delete cannot.
+    pub may_grow: bool,
+}
+
+impl CommandNeeds {
+    /// The limit of [`work`](Self::work), which takes about 10 ms.
+    pub const WORK_MAX: usize = 8 << 20;
+
+    /// The needs of an ordinary write: it causes no further work, and may grow the state.
+    #[must_use]
+    pub const fn of_version(version: u32) -> Self {
+        Self { version, work: 0, may_grow: true }
+    }
+}
+
+/// A [`StateMachine`] that keeps its state in its own database (fault S12). `raft_typed::Database` is an easier way to get one.
+///
+/// The database also stores a *position*: a few hundred bytes that name the last applied entry. After a restart, the server
+/// applies only later entries. It creates a snapshot only if a follower or a backup needs one.
+///
+/// # Contract
+///
+/// 1. All changes since the last [`commit`](Self::commit) are one transaction, which includes the position.
+/// 2. A crash may undo the last transactions, but none before the last [`flush`](Self::flush).
+/// 3. [`restore`](StateMachine::restore) is a transaction too. It stores [`SnapshotReader::position`].
+/// 4. An I/O error is never a reply. Any method of the state machine records it as the [`failure`](Self::failure).
+pub trait DurableState {
+    /// Opens the database, and returns its position; `None` if it has none. Called before all other methods that use the
+    /// database.
+    fn open(&mut self) -> Result<Option<Bytes>, DatabaseError>;
+
+    /// Commits the changes together with this position. It need not wait for the disk.
+    fn commit(&mut self, position: &[u8]) -> Result<(), DatabaseError>;
+
+    /// Waits until all commits are durable. The log is then compacted.
+    fn flush(&mut self) -> Result<(), DatabaseError>;
+
+    /// Returns to the initial state without a position, atomically. Called after a reset of the server.
+    fn clear(&mut self) -> Result<(), DatabaseError>;
+
+    /// The first I/O error, after which the replies and the digest are meaningless. The server then halts.
+    fn failure(&self) -> Option<DatabaseError>;
+}
+
+/// Position of a command in the log, the same on every server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Position {
+    /// Index of its entry.
+    pub index: LogIndex,
+    /// Term of that entry.
+    pub term: Term,
+    /// Number within that entry, from 0.
+    pub number: u32,
+    /// Digest of that entry, if the storage computes digests.
+    pub digest: Option<Digest>,
+}

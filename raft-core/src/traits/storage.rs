@@ -1,0 +1,219 @@
+//! Durable state of a server. [`MemStorage`] keeps it in memory, for tests and examples.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::types::action::{Action, HardState, Write};
+use crate::types::error::StorageError;
+use crate::types::event::Event;
+use crate::types::message::SnapshotMeta;
+use crate::types::quorum::Configuration;
+use crate::types::{Digest, Entry, Incarnation, LogIndex, Payload, Term, WriteId};
+
+mod mem;
+
+pub use mem::MemStorage;
+
+/// Durable state of one server: its term and vote, its log, and its snapshot.
+///
+/// A [`Node`](crate::Node) only reads it: when it starts, and for followers that have fallen behind. A
+/// [`Replica`](crate::Replica), or your own loop, writes.
+///
+/// ```text
+///   compacted ─┬─────────────────── the log ─────────────────┐
+///              │                                             │
+///         first_index ≤ last_included_index + 1          last_index
+///              └── trailing entries ──┘ covered by the snapshot, but kept for followers that are slightly behind
+/// ```
+///
+/// # Contract
+///
+/// 1. **Writes are ordered.** Write ids begin at 1 and increase by one. Each write continues the state that the earlier
+///    writes leave, whether they are durable yet or not. The storage refuses any other write with
+///    [`StorageError::OutOfOrder`] and changes nothing.
+///    * Appended entries directly follow the last entry, and terms never decrease.
+///    * A truncation begins at an existing entry above the snapshot.
+/// 2. **Reported writes are durable.** [`persisted`](Self::persisted) returns the last write that survives a crash
+///    together with all earlier ones. It never decreases.
+/// 3. **A crash keeps a prefix.** A reopened storage contains the effects of the first *n* writes and of no others,
+///    where *n* is at least the last reported write. All of them are durable. Write ids begin at 1 again, and
+///    `persisted` returns 0.
+/// 4. **Reads never invent data.** A read succeeds for everything that is durable, unless a write that removes it has
+///    begun. It returns what was written or an error, never a default value (faults L7 and D9):
+///    * [`Compacted`](StorageError::Compacted) below `first_index`. The entry directly before `first_index` still has a
+///      term and a digest.
+///    * [`OutOfRange`](StorageError::OutOfRange) above `last_index`.
+///    * [`Damaged`](StorageError::Damaged) if the bytes are not those that were written.
+/// 5. **Failures are final.** After a failed write or sync, [`write`](Self::write) and `persisted` always return
+///    [`StorageError::Poisoned`]. Never retry a failed sync: the kernel may have dropped the pages, and then it reports
+///    success (fault D3).
+/// 6. **Snapshots arrive in chunks and are installed atomically.**
+///    * A chunk either continues the previous one, or begins a snapshot at offset 0 and replaces an unfinished one. The
+///      new snapshot covers more entries than the installed one.
+///    * Chunks do not change the log. They may be lost in a crash (fault S3), and
+///      [`DiscardSnapshot`](crate::WriteOp::DiscardSnapshot) removes them.
+///    * [`InstallSnapshot`](crate::WriteOp::InstallSnapshot) follows the last chunk. In one atomic write, it replaces
+///      the installed snapshot and removes the entries before `keep_from`, or all entries.
+pub trait Storage {
+    /// Current term, vote and history. [`HardState::default`] in a new storage.
+    ///
+    /// # Errors
+    /// The storage cannot be read.
+    fn hard_state(&self) -> Result<HardState, StorageError>;
+
+    /// Random identifier of this disk, chosen when the storage is created. It reveals a server that has lost its disk
+    /// and forgotten its votes (fault M10). The id of a new cluster's history is derived from it (fault M12). Default:
+    /// unknown, which disables both checks.
+    fn incarnation(&self) -> Incarnation {
+        Incarnation::UNKNOWN
+    }
+
+    /// Description of the installed snapshot. In a new storage, this is the [genesis](SnapshotMeta::genesis).
+    ///
+    /// # Errors
+    /// The storage cannot be read.
+    fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
+
+    /// Index of the first entry, or of the next one if the log is empty. At most `last_included_index + 1`.
+    fn first_index(&self) -> LogIndex;
+
+    /// Index of the last entry, or `first_index - 1` if the log is empty. At least `last_included_index`.
+    fn last_index(&self) -> LogIndex;
+
+    /// Bytes of a snapshot, from byte `offset` on: exactly `max_bytes`, or fewer at the end of the snapshot. `index` is
+    /// the last entry of the installed snapshot or of the one that is being received.
+    ///
+    /// # Errors
+    /// [`NoSnapshot`](StorageError::NoSnapshot) if there is no such snapshot, or if it is shorter than `offset`.
+    /// Otherwise see contract 4.
+    fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError>;
+
+    /// Term of the entry at `index`, which is at least `first_index - 1`.
+    ///
+    /// # Errors
+    /// See contract 4.
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
+
+    /// Chain digest of the entry at `index`, which is at least `first_index - 1`. Always `None` if this storage has no
+    /// hash chain (see [`link`](Self::link)).
+    ///
+    /// # Errors
+    /// See contract 4.
+    fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError>;
+
+    /// The entries from `first` to `last`, both included. The result ends early with the entry that brings the total
+    /// [`cost`](Entry::cost) to `max_bytes` or more. It has at least one entry, unless `first > last`.
+    ///
+    /// # Errors
+    /// See contract 4.
+    fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError>;
+
+    /// The membership entries after the snapshot, oldest first. Called when the node starts. Default: reads all entries
+    /// after the snapshot.
+    ///
+    /// # Errors
+    /// See contract 4. [`Damaged`](StorageError::Damaged) if such an entry contains no configuration.
+    fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError> {
+        const READ_BYTES: usize = 1_048_576;
+        let last = self.last_index();
+        let mut next = self.snapshot_meta()?.last_included_index.next();
+        let mut found = Vec::new();
+        while next <= last {
+            let entries = self.entries(next, last, READ_BYTES)?;
+            let Some(end) = entries.last() else { return Err(StorageError::OutOfRange { index: next, last }) };
+            next = end.index.next();
+            for entry in &entries {
+                if let Payload::Configuration(bytes) = &entry.payload {
+                    let damaged = || StorageError::Damaged {
+                        place: format!("entry {}", entry.index),
+                        what: String::from("the membership entry contains no valid configuration"),
+                    };
+                    found.push((entry.index, Configuration::from_bytes(bytes).ok_or_else(damaged)?));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Chain digest of `entry`, which follows an entry with digest `prev`. It covers the whole entry and `prev`, so
+    /// equal digests mean equal logs. Servers compare them with every `AppendEntries`.
+    ///
+    /// A storage with a hash chain returns `Some` for every entry, and its genesis has a digest. Default: no hash
+    /// chain.
+    fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {
+        let _ = (prev, entry);
+        None
+    }
+
+    /// Whether there is free space for new commands, which a [`Replica`](crate::Replica) otherwise refuses. Terms,
+    /// votes, membership changes and writes in progress need reserved space (fault D6). Default: always `true`.
+    fn has_free_space(&self) -> bool {
+        true
+    }
+
+    /// Whether there is free space for `bytes` more bytes of a snapshot. Default: always `true`.
+    fn has_space_for_snapshot(&self, bytes: u64) -> bool {
+        let _ = bytes;
+        true
+    }
+
+    /// Whether the state may grow: a snapshot of `bytes` would fit, and the log would still have space for deletes (fault D17).
+    /// Called once per tick, if the state machine reports its [size](crate::StateMachine::size). Default: always `true`.
+    fn has_space_for_growth(&self, bytes: u64) -> bool {
+        let _ = bytes;
+        true
+    }
+
+    /// Called some ticks after a write has become durable, and before the server stops. The storage may record where its
+    /// durable writes end, so that damage to them is not mistaken for a torn write at the next start (fault D10). That
+    /// record must not share a page with them (fault D15). It may also store `commit_index`. Later writes may be in
+    /// progress. An idle server repeats the call, so that the storage can copy or check its record; it should not write
+    /// each time. Default: does nothing.
+    fn seal(&mut self, commit_index: LogIndex) {
+        let _ = commit_index;
+    }
+
+    /// The commit index of the last [`seal`](Self::seal), or any lower one. With it, a server recognizes after a restart
+    /// that a new leader lacks a committed entry (fault D10). Default: 0.
+    fn commit_index(&self) -> LogIndex {
+        LogIndex(0)
+    }
+
+    /// Called before the node handles `event`. Together with [`step_ends`](Self::step_ends), this lets a wrapper observe
+    /// each step of a node inside a [`Replica`](crate::Replica). The simulator checks its invariants this way. A real
+    /// storage keeps the default, which does nothing.
+    fn step_begins(&mut self, event: &Event) {
+        let _ = event;
+    }
+
+    /// Called after the node has handled an event. Default: does nothing.
+    fn step_ends(&mut self, actions: &[Action]) {
+        let _ = actions;
+    }
+
+    /// Begins a write. It may become durable before this method returns or later.
+    ///
+    /// # Errors
+    /// [`OutOfOrder`](StorageError::OutOfOrder) if the write does not continue the state (contract 1). Any other error
+    /// is final (contract 5).
+    fn write(&mut self, write: Write) -> Result<(), StorageError>;
+
+    /// The last write that is durable together with all earlier ones, or `WriteId(0)` if there is none. Returns
+    /// immediately.
+    ///
+    /// # Errors
+    /// A write or sync has failed (contract 5).
+    fn persisted(&mut self) -> Result<WriteId, StorageError>;
+}
+
+/// A complete snapshot in memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Snapshot {
+    /// Its description.
+    pub meta: SnapshotMeta,
+    /// The serialized state machine.
+    pub state: Bytes,
+}

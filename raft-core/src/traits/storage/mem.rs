@@ -1,0 +1,325 @@
+//! A storage in memory, for tests and examples.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::{Snapshot, Storage};
+use crate::types::action::{HardState, Write, WriteOp};
+use crate::types::error::StorageError;
+use crate::types::message::{SnapshotChunk, SnapshotMeta};
+use crate::types::quorum::Configuration;
+use crate::types::{Digest, Entries, Entry, EntryMeta, HistoryId, Incarnation, LogIndex, Term, WriteId};
+
+/// A storage in memory. Writes are durable immediately: [`reopen`](Self::reopen) keeps them.
+#[derive(Clone, Debug)]
+pub struct MemStorage {
+    hard_state: HardState,
+    snapshot: Snapshot,
+    /// The entry before the first.
+    before: EntryMeta,
+    batches: VecDeque<EntryBatch>,
+    /// The unfinished snapshot, and whether it is complete.
+    receiving: Option<(SnapshotMeta, Vec<u8>, bool)>,
+    persisted: WriteId,
+    incarnation: Incarnation,
+    link: Option<fn(&Digest, &Entry) -> Digest>,
+}
+
+/// Entries that were written together, shared with the node. Never empty.
+#[derive(Clone, Debug)]
+struct EntryBatch {
+    first: LogIndex,
+    entries: Entries,
+    digests: Option<Arc<[Digest]>>,
+}
+
+impl EntryBatch {
+    fn end(&self) -> LogIndex {
+        LogIndex(self.first.0.saturating_add(u64::try_from(self.entries.len()).unwrap_or(u64::MAX)))
+    }
+}
+
+impl MemStorage {
+    /// An empty storage of a new cluster.
+    #[must_use]
+    pub const fn new(configuration: Configuration) -> Self {
+        let snapshot = Snapshot { meta: SnapshotMeta::genesis(configuration), state: Bytes::new() };
+        Self {
+            hard_state: HardState {
+                current_term: Term(0),
+                voted_for: None,
+                history: HistoryId::UNKNOWN,
+                has_joined: false,
+            },
+            snapshot,
+            before: EntryMeta { index: LogIndex(0), term: Term(0), digest: None },
+            batches: VecDeque::new(),
+            receiving: None,
+            persisted: WriteId(0),
+            incarnation: Incarnation::UNKNOWN,
+            link: None,
+        }
+    }
+
+    /// Sets the incarnation, which must be unique.
+    #[must_use]
+    pub fn with_incarnation(self, incarnation: Incarnation) -> Self {
+        Self { incarnation, ..self }
+    }
+
+    /// Chains the entries of a new, empty storage by digests: see [`Storage::link`].
+    #[must_use]
+    pub fn with_hash_chain(mut self, link: fn(&Digest, &Entry) -> Digest) -> Self {
+        let start = Some(Digest([0; 32]));
+        (self.link, self.before.digest, self.snapshot.meta.digest) = (Some(link), start, start);
+        self
+    }
+
+    /// A storage with a log, as after a restart.
+    ///
+    /// # Errors
+    /// The indexes are not 1, 2, 3, …, or a term decreases, or a term is above that of the hard state.
+    pub fn with_log(
+        configuration: Configuration,
+        hard_state: HardState,
+        entries: Vec<Entry>,
+    ) -> Result<Self, StorageError> {
+        let mut storage = Self { hard_state, ..Self::new(configuration) };
+        if let Some(last) = entries.last() {
+            check_term(last.term, hard_state)?;
+        }
+        storage.append(entries.into(), None)?;
+        Ok(storage)
+    }
+
+    /// A storage with a snapshot and no later entries.
+    ///
+    /// # Errors
+    /// The term of the snapshot is above that of the hard state.
+    pub fn with_snapshot(hard_state: HardState, snapshot: Snapshot) -> Result<Self, StorageError> {
+        check_term(snapshot.meta.last_included_term, hard_state)?;
+        let before = snapshot.meta.last_entry();
+        Ok(Self { hard_state, snapshot, before, ..Self::new(Configuration::new([])) })
+    }
+
+    /// The storage after a restart.
+    #[must_use]
+    pub fn reopen(self) -> Self {
+        Self { persisted: WriteId(0), receiving: None, ..self }
+    }
+
+    fn append(&mut self, entries: Entries, digests: Option<Arc<[Digest]>>) -> Result<(), StorageError> {
+        let first = self.last_index().next();
+        let mut last_index = self.last_index();
+        let last = self.batches.back().and_then(|batch| batch.entries.last());
+        let mut last_term = last.map_or(self.before.term, |entry| entry.term);
+        for entry in entries.iter() {
+            if entry.index != last_index.next() || entry.term < last_term {
+                return out_of_order(format!(
+                    "expected entry {} with a term of at least {last_term}, got entry {} with term {}",
+                    last_index.next(),
+                    entry.index,
+                    entry.term
+                ));
+            }
+            (last_index, last_term) = (entry.index, entry.term);
+        }
+        if !entries.is_empty() {
+            self.batches.push_back(EntryBatch { first, entries, digests });
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, chunk: SnapshotChunk) -> Result<(), StorageError> {
+        let SnapshotChunk { meta, offset, data, done } = chunk;
+        let (new, installed) = (meta.last_included_index, self.snapshot.meta.last_included_index);
+        if new <= installed {
+            return out_of_order(format!("the snapshot ends at entry {new}, but one up to {installed} is installed"));
+        }
+        if offset == 0 {
+            self.receiving = Some((meta, data.to_vec(), done));
+            return Ok(());
+        }
+        match &mut self.receiving {
+            Some((current, state, complete @ false))
+                if *current == meta && u64::try_from(state.len()) == Ok(offset) =>
+            {
+                state.extend_from_slice(&data);
+                *complete = done;
+                Ok(())
+            }
+            _ => out_of_order(format!("the snapshot chunk at offset {offset} does not continue the previous one")),
+        }
+    }
+
+    fn install(&mut self, index: LogIndex, keep_from: Option<LogIndex>) -> Result<(), StorageError> {
+        let Some((meta, _, true)) = self.receiving.as_ref().filter(|(meta, ..)| meta.last_included_index == index)
+        else {
+            return out_of_order(format!("there is no complete snapshot up to entry {index} to install"));
+        };
+        let last_included = meta.last_entry();
+        if let Some(first) = keep_from {
+            if self.meta(index) != Ok(last_included) {
+                return out_of_order(format!("cannot keep entries: the log does not contain entry {index}"));
+            }
+            if first < self.first_index() || first > index.next() {
+                let (least, most) = (self.first_index(), index.next());
+                return out_of_order(format!("cannot keep entries from {first} on: expected {least} to {most}"));
+            }
+            self.before = self.meta(first.prev())?;
+            while self.batches.pop_front_if(|batch| batch.end() <= first).is_some() {}
+        } else {
+            self.before = last_included;
+            self.batches.clear();
+        }
+        if let Some((meta, state, _)) = self.receiving.take() {
+            self.snapshot = Snapshot { meta, state: state.into() };
+        }
+        Ok(())
+    }
+
+    fn meta(&self, index: LogIndex) -> Result<EntryMeta, StorageError> {
+        Ok(EntryMeta { index, term: self.term(index)?, digest: self.digest(index)? })
+    }
+
+    /// The batch that contains this entry, and the position in it.
+    fn find(&self, index: LogIndex) -> Result<(usize, usize), StorageError> {
+        let (first, last) = (self.first_index(), self.last_index());
+        if index < first {
+            return Err(StorageError::Compacted { index, first });
+        }
+        let at = self.batches.partition_point(|batch| batch.end() <= index);
+        let position =
+            self.batches.get(at).and_then(|batch| usize::try_from(index.0.saturating_sub(batch.first.0)).ok());
+        position.map(|position| (at, position)).ok_or(StorageError::OutOfRange { index, last })
+    }
+
+    fn truncate(&mut self, from: LogIndex) -> Result<(), StorageError> {
+        let (at, position) = self.find(from)?;
+        self.batches.truncate(at.saturating_add(1));
+        if let Some(batch) = self.batches.pop_back()
+            && position > 0
+        {
+            let kept = |digests: Arc<[Digest]>| digests.get(..position).unwrap_or_default().into();
+            let entries = batch.entries.get(..position).unwrap_or_default().into();
+            self.batches.push_back(EntryBatch { entries, digests: batch.digests.map(kept), ..batch });
+        }
+        Ok(())
+    }
+}
+
+impl Storage for MemStorage {
+    fn hard_state(&self) -> Result<HardState, StorageError> {
+        Ok(self.hard_state)
+    }
+
+    fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
+        Ok(self.snapshot.meta.clone())
+    }
+
+    fn first_index(&self) -> LogIndex {
+        self.before.index.next()
+    }
+
+    fn last_index(&self) -> LogIndex {
+        self.batches.back().map_or(self.before.index, |batch| batch.end().prev())
+    }
+
+    fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
+        let read = |state: &[u8]| {
+            let rest = state.get(usize::try_from(offset).ok()?..)?;
+            Some(Bytes::copy_from_slice(rest.get(..max_bytes).unwrap_or(rest)))
+        };
+        let chunk = match &self.receiving {
+            Some((meta, state, _)) if meta.last_included_index == index => read(state),
+            _ if self.snapshot.meta.last_included_index == index && index.0 > 0 => read(&self.snapshot.state),
+            _ => None,
+        };
+        chunk.ok_or(StorageError::NoSnapshot { index, offset })
+    }
+
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
+        if index == self.before.index {
+            return Ok(self.before.term);
+        }
+        let (at, position) = self.find(index)?;
+        let entry = self.batches.get(at).and_then(|batch| batch.entries.get(position));
+        entry.map(|entry| entry.term).ok_or(StorageError::OutOfRange { index, last: self.last_index() })
+    }
+
+    fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError> {
+        if index == self.before.index {
+            return Ok(self.before.digest);
+        }
+        let (at, position) = self.find(index)?;
+        Ok(self.batches.get(at).and_then(|batch| batch.digests.as_ref()?.get(position).copied()))
+    }
+
+    fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
+        if first > last {
+            return Ok(Vec::new());
+        }
+        let ((at, position), _) = (self.find(first)?, self.find(last)?);
+        let found = self.batches.iter().skip(at).flat_map(|batch| batch.entries.iter()).skip(position);
+        let mut bytes = 0_usize;
+        let mut entries = Vec::new();
+        for entry in found.take_while(|entry| entry.index <= last) {
+            entries.push(entry.clone());
+            bytes = bytes.saturating_add(entry.cost());
+            if bytes >= max_bytes {
+                break;
+            }
+        }
+        Ok(entries)
+    }
+
+    fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {
+        self.link.map(|link| link(prev, entry))
+    }
+
+    fn write(&mut self, write: Write) -> Result<(), StorageError> {
+        if write.id != self.persisted.next() {
+            return out_of_order(format!("expected write {}, got write {}", self.persisted.next().0, write.id.0));
+        }
+        match write.op {
+            WriteOp::HardState(hard_state) => self.hard_state = hard_state,
+            WriteOp::Truncate(from) => {
+                let snapshot = self.snapshot.meta.last_included_index;
+                if from <= snapshot {
+                    return out_of_order(format!("cannot truncate entry {from}: the snapshot covers it"));
+                }
+                self.truncate(from).or_else(|error| out_of_order(error.to_string()))?;
+            }
+            WriteOp::Append { entries, digests } => self.append(entries, digests)?,
+            WriteOp::SnapshotChunk(chunk) => self.receive(*chunk)?,
+            WriteOp::InstallSnapshot { index, keep_from } => self.install(index, keep_from)?,
+            WriteOp::DiscardSnapshot => self.receiving = None,
+        }
+        self.persisted = write.id;
+        Ok(())
+    }
+
+    fn persisted(&mut self) -> Result<WriteId, StorageError> {
+        Ok(self.persisted)
+    }
+}
+
+fn check_term(term: Term, HardState { current_term, .. }: HardState) -> Result<(), StorageError> {
+    if term > current_term {
+        return out_of_order(format!("the log has term {term}, but the hard state has only term {current_term}"));
+    }
+    Ok(())
+}
+
+fn out_of_order<T>(what: String) -> Result<T, StorageError> {
+    Err(StorageError::OutOfOrder { what })
+}

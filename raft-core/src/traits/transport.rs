@@ -1,0 +1,54 @@
+//! Sending messages to other servers.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
+use crate::types::NodeId;
+use crate::types::message::Message;
+
+/// Sends messages to other servers. Delivery is best effort, because Raft retries.
+///
+/// Received messages go to [`Replica::receive`](crate::Replica::receive), or to [`Node::step`](crate::Node::step) in
+/// your own loop.
+///
+/// # Contract
+///
+/// 1. `send` returns immediately and never fails. It drops messages that cannot be sent.
+/// 2. Messages may be lost, delayed, duplicated and reordered. They are never modified, and reach only the server in
+///    their `to` field.
+/// 3. The receiving side sets `from` to the peer that it has authenticated, whatever the message contains.
+///
+/// # Narrow links
+///
+/// If a message may need longer than an election timeout, report its parts with
+/// [`Replica::receiving`](crate::Replica::receiving). Also let other messages overtake those that
+/// [carry data](crate::Body::carries_data), so that reads and elections do not wait for them (fault N12).
+pub trait Transport {
+    /// Sends `message` to the server `message.to`, or drops it.
+    fn send(&mut self, message: Message);
+
+    /// No more messages follow for now. A transport that collects messages sends them here. Default: does nothing.
+    fn flush(&mut self) {}
+
+    /// This server no longer leads, so its queued [data](crate::Body::carries_data) is useless. A transport with long queues
+    /// drops it: while it arrives, the followers elect no new leader (fault N12). Default: does nothing.
+    fn discard_data(&mut self) {}
+
+    /// Reports the other servers and their addresses: at the start, and after each change. Default: does nothing.
+    fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
+        let _ = peers;
+    }
+
+    /// The address under which the others reach this server, if it differs from the configured one, for example because
+    /// the operating system has chosen the port. Default: `None`.
+    fn address(&self) -> Option<String> {
+        None
+    }
+}
+
+/// Collects messages, for tests and for loops that deliver them by hand.
+impl Transport for alloc::vec::Vec<Message> {
+    fn send(&mut self, message: Message) {
+        self.push(message);
+    }
+}

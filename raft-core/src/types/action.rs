@@ -1,0 +1,154 @@
+//! Outputs of a [`Node`](crate::Node).
+//!
+//! A message is returned only after the writes that it depends on were reported as durable, so a caller may send it at
+//! once.
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::error::{Fault, Refusal};
+use crate::types::message::{Message, SnapshotChunk, SnapshotMeta};
+use crate::types::notice::Notice;
+use crate::types::{Digest, Entries, HistoryId, LogIndex, NodeId, ReadId, Term, WriteId};
+
+/// An output of a [`Node`](crate::Node): work for the caller, or the result of a proposal or a read, for which a client
+/// waits. Only a [`Notice`] may be ignored. Large fields are boxed to keep this type small.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Send this message.
+    Send(Message),
+    /// Start this write, and report [`Persisted`](crate::Event::Persisted) once it is durable.
+    Persist(Write),
+    /// Apply these [entries](crate::Node::entries), then report [`Applied`](crate::Event::Applied).
+    Apply {
+        /// The first entry.
+        first: LogIndex,
+        /// The last entry.
+        last: LogIndex,
+    },
+    /// Restore this received snapshot, after all earlier [`Apply`](Self::Apply) actions.
+    /// [`Storage::snapshot_chunk`](crate::Storage::snapshot_chunk) reads it. Then report
+    /// [`Restored`](crate::Event::Restored) or [`RestoreFailed`](crate::Event::RestoreFailed).
+    Restore(Box<SnapshotMeta>),
+    /// The node has stopped. It only refuses requests and answers greetings.
+    Halt(Fault),
+    /// The proposal is in the log. It is lost if [`Apply`](Self::Apply) returns an entry with another term at its
+    /// index.
+    ProposalAppended {
+        /// The first index.
+        first: LogIndex,
+        /// The last index.
+        last: LogIndex,
+        /// The term.
+        term: Term,
+    },
+    /// The proposal was not appended.
+    ProposalRefused(Refusal),
+    /// The state machine may now serve this read.
+    ReadReady {
+        /// The read.
+        read: ReadId,
+        /// The commit index that the read waited for.
+        index: LogIndex,
+        /// How the leadership was confirmed.
+        kind: ReadKind,
+    },
+    /// This server cannot serve the read.
+    ReadFailed {
+        /// The read.
+        read: ReadId,
+        /// The reason.
+        reason: Refusal,
+    },
+    /// Log this notice, or ignore it.
+    Notice(Notice),
+}
+
+/// A write to the storage. Writes become durable in the order of their ids.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
+    /// The id to report.
+    pub id: WriteId,
+    /// The operation.
+    pub op: WriteOp,
+}
+
+/// The operation of a [`Write`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WriteOp {
+    /// Replace the hard state.
+    HardState(HardState),
+    /// Remove this entry and all later ones.
+    Truncate(LogIndex),
+    /// Append a chunk to the unfinished snapshot.
+    SnapshotChunk(Box<SnapshotChunk>),
+    /// Install the complete snapshot.
+    InstallSnapshot {
+        /// The last entry that it covers.
+        index: LogIndex,
+        /// The first entry to keep. `None` removes the whole log, because it lacks the snapshot's last entry (fault
+        /// S2).
+        keep_from: Option<LogIndex>,
+    },
+    /// Append these entries. Never empty.
+    Append {
+        /// The entries.
+        entries: Entries,
+        /// Their digests, if [`Storage::link`](crate::Storage::link) computes digests.
+        digests: Option<Arc<[Digest]>>,
+    },
+    /// Remove the unfinished snapshot.
+    DiscardSnapshot,
+}
+
+/// The persistent state of Figure 2 except the log, and the history to which it belongs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HardState {
+    /// The current term.
+    pub current_term: Term,
+    /// The candidate that received the vote in that term.
+    pub voted_for: Option<NodeId>,
+    /// The history of the log (faults M12, M13).
+    pub history: HistoryId,
+    /// Whether this storage was created to join a cluster: see [`Config::is_initial_member`](crate::Config::is_initial_member).
+    pub has_joined: bool,
+}
+
+/// How the leadership was confirmed for a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadKind {
+    /// By a quorum of heartbeat responses (dissertation §6.4).
+    Quorum,
+    /// By the leader's [lease](crate::Lease).
+    Lease,
+    /// On a follower, by a quorum.
+    ForwardedQuorum,
+    /// On a follower, by the leader's lease.
+    ForwardedLease,
+}
+
+/// The role of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RoleName {
+    /// Receives entries from a leader.
+    Follower,
+    /// Asks whether it would win an election (dissertation §9.6).
+    PreCandidate,
+    /// Requests votes.
+    Candidate,
+    /// Accepts proposals and replicates them.
+    Leader,
+}
+
+impl core::fmt::Display for RoleName {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Self::Follower => "follower",
+            Self::PreCandidate => "pre-candidate",
+            Self::Candidate => "candidate",
+            Self::Leader => "leader",
+        })
+    }
+}

@@ -1,0 +1,203 @@
+//! Static configuration of a [`Node`](crate::Node): identity, timeouts, limits and the random seed.
+//!
+//! The node has no clock. Its caller decides how long a tick is, and all timeouts are numbers of ticks (§5.6).
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
+use crate::types::error::ConfigError;
+use crate::types::settings::SharedSettings;
+use crate::types::{HistoryId, NodeId};
+
+/// Configuration of one server. [`Config::new`] has defaults for a tick of 20 ms.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// This server.
+    pub id: NodeId,
+    /// The election timeout T. A follower that receives nothing from a leader for a random time in `[T, 1.75 T)` starts
+    /// an election. A leader steps down if no quorum has responded for T, or if its disk has completed no write for T. T grows to
+    /// twice the time that the disk has needed for its last two writes, up to 8 T.
+    /// The upper bound is below 2 T, so two survivors replace a failed leader within two election timeouts.
+    pub election_timeout_ticks: u32,
+    /// Interval between heartbeats. Must be below `election_timeout_ticks`.
+    pub heartbeat_ticks: u32,
+    /// Maximum size of the entries in one `AppendEntries`, in bytes of [`Entry::cost`](crate::Entry::cost). A single
+    /// larger entry is still sent.
+    pub max_append_bytes: usize,
+    /// Maximum number of unacknowledged `AppendEntries` per follower.
+    pub max_inflight: usize,
+    /// Unacknowledged bytes per follower at which the leader stops sending.
+    pub max_inflight_bytes: usize,
+    /// Maximum size of the leader's uncommitted entries, in bytes. Further proposals are refused as
+    /// [`Overloaded`](crate::Refusal::Overloaded). A single larger proposal is still accepted.
+    pub max_uncommitted_bytes: usize,
+    /// Maximum size of one [`Apply`](crate::Action::Apply) action, in bytes. A single larger entry is still applied.
+    pub max_apply_bytes: usize,
+    /// Size of the in-memory cache of durable, applied entries, in bytes. Older entries are read from the storage.
+    pub cache_bytes: usize,
+    /// Size of the snapshot chunks that are sent to followers, in bytes. Chunks of a snapshot that is created here have
+    /// the same limit.
+    pub max_chunk_bytes: usize,
+    /// Number of entries that log compaction keeps before the snapshot's end. A follower that lags by fewer entries
+    /// needs no snapshot.
+    pub tail_entries: u64,
+    /// Maximum size of these entries in bytes (fault S10). A [`Replica`](crate::Replica) uses its interval between
+    /// snapshots if that is smaller.
+    pub tail_bytes: usize,
+    /// Whether the leader sends a new commit index at once to followers without an append in flight. Otherwise they
+    /// receive it with the next append or heartbeat. That saves half of the messages if clients write one after
+    /// another.
+    pub announce_commits: bool,
+    /// Seed of the random election timeouts, the only randomness in the protocol. Use another seed on each server.
+    pub seed: u64,
+    /// A number that is different after every restart of this server, for example a random one. A follower needs it to
+    /// serve reads: it distinguishes responses to this run's requests from responses to an earlier run's, which may be
+    /// outdated (fault R2). Without it a follower refuses reads. A [`Replica`](crate::Replica) always needs it, to
+    /// distinguish its writes from those of an earlier run.
+    pub boot_id: Option<u64>,
+    /// Whether this server, with its present disk, may be an initial member of the cluster. Set it to `false` for a
+    /// server that joins a running cluster, also if it had the same id before it lost its disk. Such a server does not
+    /// vote before a configuration names its disk (fault M10).
+    ///
+    /// A [`Replica`](crate::Replica) records `false` in its empty storage, so later starts may use either value. It does not
+    /// start with `true` and an empty storage whose initial members lack this server.
+    pub is_initial_member: bool,
+    /// After a reset of its storage, a [`Replica`](crate::Replica) asks the cluster to remove it and to add it again as
+    /// before. Set it at each start until [`is_rejoining`](crate::Replica::is_rejoining) has become `false`. Such a server
+    /// is not an initial member.
+    pub rejoin: Option<FormerMembership>,
+    /// The addresses of the initial members and of this server, in the transport's format. Addresses in the replicated
+    /// configuration take precedence. See [`Replica::peers`](crate::Replica::peers).
+    pub addresses: BTreeMap<NodeId, String>,
+    /// Addresses that take precedence over the replicated ones, for members that have moved (fault M11).
+    pub moved: BTreeMap<NodeId, String>,
+    /// A server with an empty log takes part in elections only when all initial members have responded, or after this
+    /// number of ticks. If one of them has data, it creates no cluster (fault M12).
+    pub discovery_ticks: u32,
+    /// Settings of the application that must be equal on all servers. The library adds its own (fault N10).
+    pub shared_settings: SharedSettings,
+    /// Leases, with which a leader serves reads without contacting the other servers. Off by default.
+    pub lease: Option<Lease>,
+}
+
+/// Configuration of lease reads. Their safety depends on clocks: see [`drift_ticks`](Self::drift_ticks).
+///
+/// All servers need the same lease and the same election timeout, because another voter could elect a leader too early.
+/// Servers that differ in one of them refuse each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// Bound on the clock drift between two servers within an election timeout T. **The assumption: while one server
+    /// counts T ticks, every other server counts at least `T - drift_ticks`.** 1 is enough for clocks of the same rate.
+    /// Ticks must come from a monotonic clock that also runs while the process or the machine is suspended. After a
+    /// pause, the missed ticks must be delivered before any other event.
+    ///
+    /// A lease lasts `T - drift_ticks` from the moment when a heartbeat is sent, so it is useful only if that is longer
+    /// than `heartbeat_ticks`.
+    pub drift_ticks: u32,
+}
+
+/// The membership of a server before its reset. It rejoins the same history in the same role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FormerMembership {
+    /// The history of its cluster (fault M13).
+    pub history: HistoryId,
+    /// `false` for a learner.
+    pub was_voter: bool,
+}
+
+impl Config {
+    /// The default configuration: an election timeout of 15 ticks, a heartbeat every 3 ticks, no reads on followers, no
+    /// leases.
+    #[must_use]
+    pub fn new(id: NodeId) -> Self {
+        Self {
+            id,
+            election_timeout_ticks: 15,
+            heartbeat_ticks: 3,
+            max_append_bytes: 512 << 10,
+            max_inflight: 32,
+            max_inflight_bytes: 8 << 20,
+            max_uncommitted_bytes: 256 << 20,
+            max_apply_bytes: 16 << 20,
+            cache_bytes: 4 << 20,
+            max_chunk_bytes: 256 << 10,
+            tail_entries: 4096,
+            tail_bytes: 64 << 20,
+            announce_commits: true,
+            seed: u64::from(id.0),
+            boot_id: None,
+            is_initial_member: true,
+            rejoin: None,
+            addresses: BTreeMap::new(),
+            moved: BTreeMap::new(),
+            discovery_ticks: 100,
+            shared_settings: SharedSettings::default(),
+            lease: None,
+        }
+    }
+
+    /// Checks the configuration.
+    ///
+    /// # Errors
+    /// The first invalid field.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        if self.heartbeat_ticks == 0 || self.heartbeat_ticks >= self.election_timeout_ticks {
+            return Err(ConfigError::Timeouts {
+                heartbeat: self.heartbeat_ticks,
+                election: self.election_timeout_ticks,
+            });
+        }
+        if let Some(Lease { drift_ticks: drift }) = self.lease
+            && !(1..=self.election_timeout_ticks).contains(&drift)
+        {
+            return Err(ConfigError::Drift { drift, election: self.election_timeout_ticks });
+        }
+        for (name, value) in [
+            ("max_append_bytes", self.max_append_bytes),
+            ("max_inflight", self.max_inflight),
+            ("max_inflight_bytes", self.max_inflight_bytes),
+            ("max_uncommitted_bytes", self.max_uncommitted_bytes),
+            ("max_apply_bytes", self.max_apply_bytes),
+            ("max_chunk_bytes", self.max_chunk_bytes),
+        ] {
+            if value == 0 {
+                return Err(ConfigError::Zero { name });
+            }
+        }
+        Ok(())
+    }
+
+    /// For how many ticks a heartbeat's send time may still extend a lease; `None` if leases are off.
+    pub(crate) fn lease_window(&self) -> Option<u64> {
+        self.lease.map(|_| u64::from(self.election_timeout_ticks))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_heartbeat_interval_must_be_shorter_than_the_election_timeout() {
+        let mut config = Config::new(NodeId(1));
+        assert_eq!(config.validate(), Ok(()));
+        config.heartbeat_ticks = config.election_timeout_ticks;
+        assert_eq!(config.validate(), Err(ConfigError::Timeouts { heartbeat: 15, election: 15 }));
+        config.heartbeat_ticks = 0;
+        assert!(config.validate().is_err());
+    }
+
+    #[test]
+    fn the_drift_bound_is_between_one_tick_and_the_election_timeout() {
+        let with = |drift_ticks| Config { lease: Some(Lease { drift_ticks }), ..Config::new(NodeId(1)) }.validate();
+        assert_eq!([1, 15].map(with), [Ok(()), Ok(())]);
+        assert_eq!(with(0), Err(ConfigError::Drift { drift: 0, election: 15 }));
+        assert_eq!(with(16), Err(ConfigError::Drift { drift: 16, election: 15 }));
+    }
+
+    #[test]
+    fn a_limit_of_zero_is_refused() {
+        let config = Config { max_inflight: 0, ..Config::new(NodeId(1)) };
+        assert_eq!(config.validate(), Err(ConfigError::Zero { name: "max_inflight" }));
+    }
+}

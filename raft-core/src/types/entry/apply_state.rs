@@ -1,0 +1,182 @@
+//! The library's part of the replicated state: the origins of writes, the active version, and the time.
+//!
+//! All three depend only on the log, so every server has the same values after the same entry. The leader puts a
+//! [`Stamp`] on each batch, which advances the version and the time.
+//!
+//! # Log time
+//!
+//! A stamp has the time that has passed on the leader's monotonic clock since its election. Log time is that, plus the log
+//! time of the last stamp of an earlier term. So no clock is ever compared with that of another server or process:
+//!
+//! ```text
+//!   real time   ├── term 1 ────────┬──────┤ no leader ├── term 2 ────┬──>
+//!   stamp                         5 s                               2 s
+//!   log time                      5 s     (this does not count)     7 s
+//! ```
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use bytes::{Buf, BufMut};
+use serde::{Deserialize, Serialize};
+
+use crate::types::entry::batch::{BatchHeader, Condition, Stamp};
+use crate::types::entry::origins::Origins;
+use crate::types::error::Refusal;
+use crate::types::log_time::LogTime;
+use crate::types::{Entry, Payload, Term};
+
+/// The replicated state outside of the state machine. It is part of each [snapshot](crate::SnapshotMeta).
+///
+/// A [`Replica`](crate::Replica) maintains it. A program that replays a log itself begins with the value in the snapshot,
+/// and passes each later entry to [`admit`](Self::admit).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApplyState {
+    version: u32,
+    /// The term of the last stamp.
+    term: Term,
+    /// The log time before the first stamp of that term, in nanoseconds.
+    term_start: u64,
+    /// The log time of the last stamp, in nanoseconds.
+    now: u64,
+    pub(crate) origins: Origins,
+}
+
+/// A batch that applies, with the values that hold for its commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct AdmittedBatch {
+    pub(crate) previous_version: u32,
+    pub(crate) version: u32,
+    pub(crate) time: LogTime,
+}
+
+impl ApplyState {
+    /// The value before the first entry.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self { version: 0, term: Term(0), term_start: 0, now: 0, origins: Origins::new() }
+    }
+
+    /// The active version of the state machine. It is 0 until the first batch of the cluster sets it.
+    #[must_use]
+    pub const fn version(&self) -> u32 {
+        self.version
+    }
+
+    /// Records the next entry of the log. Returns whether it is a batch whose commands apply.
+    pub fn admit(&mut self, entry: &Entry) -> bool {
+        self.admit_batch(entry).is_some()
+    }
+
+    pub(crate) fn admit_batch(&mut self, entry: &Entry) -> Option<AdmittedBatch> {
+        let Payload::Command(payload) = &entry.payload else { return None };
+        if BatchHeader::of(payload).is_some_and(|batch| !self.origins.admit(entry.index, &batch)) {
+            return None;
+        }
+        let (stamp, previous_version) = (Stamp::of(payload), self.version);
+        if stamp.activates || self.version == 0 {
+            self.version = self.version.max(stamp.version).max(1);
+        }
+        (self.term, self.term_start) = (entry.term, self.start_of(entry.term));
+        self.now = self.now.max(self.term_start.saturating_add(stamp.since_election));
+        let time = LogTime { now: Duration::from_nanos(self.now), unix: Duration::from_nanos(stamp.unix) };
+        Some(AdmittedBatch { previous_version, version: self.version, time })
+    }
+
+    /// The log time that a stamp of this term would give, once all entries of earlier terms are recorded.
+    pub(crate) const fn time_of(&self, term: Term, stamp: &Stamp) -> Duration {
+        Duration::from_nanos(self.start_of(term).saturating_add(stamp.since_election))
+    }
+
+    /// The log time of the last stamp.
+    pub(crate) const fn now(&self) -> Duration {
+        Duration::from_nanos(self.now)
+    }
+
+    const fn start_of(&self, term: Term) -> u64 {
+        if term.0 == self.term.0 { self.term_start } else { self.now }
+    }
+
+    /// The version (4 bytes), and the term and the two times of the last stamp (8 bytes each). Then, for each origin by
+    /// ascending id: the id (4 bytes), its boot id, the index of its first batch and the number of its last one (8 bytes
+    /// each). All are little-endian.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = self.version.to_le_bytes().to_vec();
+        [self.term.0, self.term_start, self.now].into_iter().for_each(|field| bytes.put_u64_le(field));
+        self.origins.encode_into(&mut bytes);
+        bytes
+    }
+
+    /// Decodes the result of [`to_bytes`](Self::to_bytes).
+    #[must_use]
+    pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
+        let version = bytes.try_get_u32_le().ok()?;
+        let mut field = || bytes.try_get_u64_le().ok();
+        let (term, term_start, now) = (Term(field()?), field()?, field()?);
+        Some(Self { version, term, term_start, now, origins: Origins::decode(bytes)? })
+    }
+}
+
+impl AdmittedBatch {
+    /// Whether this batch replaces one version by another.
+    pub(crate) const fn is_upgrade(&self) -> bool {
+        self.previous_version > 0 && self.previous_version < self.version
+    }
+
+    /// Why a command in an entry of `term` is skipped.
+    pub(crate) fn refusal(&self, condition: Condition, term: Term) -> Option<Refusal> {
+        if condition.version > self.version {
+            mark!(VersionRefused);
+            return Some(Refusal::InactiveVersion { version: condition.version });
+        }
+        let is_fenced = condition.term.is_some_and(|required| required != term);
+        if is_fenced {
+            mark!(WriteFenced);
+        }
+        is_fenced.then_some(Refusal::LeadershipLost)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::LogIndex;
+    use crate::types::entry::batch::Batch;
+
+    fn admit(state: &mut ApplyState, term: u64, stamp: Stamp) -> AdmittedBatch {
+        let payload = Payload::Command(stamp.put_on(Batch::default().into_payload()));
+        state.admit_batch(&Entry { index: LogIndex(1), term: Term(term), payload }).unwrap()
+    }
+
+    #[test]
+    fn log_time_continues_from_the_last_stamp_of_the_previous_leader_and_never_goes_back() {
+        let mut state = ApplyState::new();
+        let times = [(1, 3), (1, 5), (1, 4), (2, 0), (2, 2), (4, 1)].map(|(term, since_election)| {
+            admit(&mut state, term, Stamp { since_election, unix: 9 - term, ..Stamp::default() }).time.now.as_nanos()
+        });
+        assert_eq!(times, [3, 5, 5, 5, 7, 8]);
+    }
+
+    #[test]
+    fn v2_only_the_first_batch_and_an_activation_change_the_version() {
+        let mut state = ApplyState::new();
+        let versions = [(2, false), (3, false), (4, true), (3, true)]
+            .map(|(version, activates)| admit(&mut state, 1, Stamp { version, activates, ..Stamp::default() }).version);
+        assert_eq!(versions, [2, 2, 4, 4]);
+    }
+
+    #[test]
+    fn batches_without_a_number_always_apply() {
+        let mut state = ApplyState::new();
+        assert_eq!(admit(&mut state, 1, Stamp::default()).time, admit(&mut state, 1, Stamp::default()).time);
+        assert_eq!(state.origins, Origins::new());
+    }
+
+    #[test]
+    fn the_encoding_is_decoded_unchanged() {
+        let state = ApplyState::from_bytes(&[7; 56]).unwrap();
+        assert_eq!(state.to_bytes(), [7; 56]);
+        assert_eq!([27, 55].map(|length| ApplyState::from_bytes(&[7; 56][..length])), [None, None]);
+    }
+}

@@ -1,0 +1,113 @@
+//! Decides which batches in the log apply, so that each write applies once and in order.
+//!
+//! The server that accepts a write is its *origin*. It numbers its batches, and sends them again after a lost message or
+//! a change of the leader. The log may therefore contain copies, and batches of a process that has crashed since. Every
+//! server skips the same batches, because the decision depends only on the log:
+//!
+//! * A batch applies only if it has the next number of its origin. The origin may skip the numbers below the batch's
+//!   `floor`, which it has abandoned. An abandoned batch therefore never applies after a later one.
+//! * Numbers begin again at each start of the origin. Boot ids have no order, so the log orders the starts: `since` is an
+//!   index that was committed while the batch's process ran. A later start's first batch is always after that index.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bytes::Buf;
+use serde::{Deserialize, Serialize};
+
+use crate::types::entry::batch::BatchHeader;
+use crate::types::{LogIndex, NodeId};
+
+/// The last applied batch of each server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origins(BTreeMap<NodeId, OriginRecord>);
+
+/// The latest start of a server that has written anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OriginRecord {
+    pub(crate) boot_id: u64,
+    /// The entry of the first batch of this start that applied.
+    pub(crate) opened: LogIndex,
+    /// The number of its last batch that applied.
+    pub(crate) last: u64,
+}
+
+impl Origins {
+    pub(crate) const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Records the batch in the entry at `index`. Returns `false` if its commands must be skipped.
+    pub(crate) fn admit(&mut self, index: LogIndex, batch: &BatchHeader) -> bool {
+        let (opened, next) = match self.record(batch.origin) {
+            Some(record) if record.boot_id == batch.boot_id => (record.opened, record.last.saturating_add(1)),
+            Some(record) if batch.since < record.opened => return false,
+            Some(_) | None => (index, 1),
+        };
+        let applies = batch.number == next.max(batch.floor);
+        if applies {
+            self.0.insert(batch.origin, OriginRecord { boot_id: batch.boot_id, opened, last: batch.number });
+        }
+        applies
+    }
+
+    pub(crate) fn record(&self, origin: NodeId) -> Option<OriginRecord> {
+        self.0.get(&origin).copied()
+    }
+
+    pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
+        for (origin, record) in &self.0 {
+            bytes.extend(origin.0.to_le_bytes());
+            bytes.extend([record.boot_id, record.opened.0, record.last].into_iter().flat_map(u64::to_le_bytes));
+        }
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut origins = Self::new();
+        while !bytes.is_empty() {
+            let origin = NodeId(bytes.try_get_u32_le().ok()?);
+            let mut field = || bytes.try_get_u64_le().ok();
+            origins.0.insert(origin, OriginRecord { boot_id: field()?, opened: LogIndex(field()?), last: field()? });
+        }
+        Some(origins)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each batch is (boot id, since, number, floor). The first one is entry 1.
+    fn admitted<const N: usize>(origins: &mut Origins, batches: [(u64, u64, u64, u64); N]) -> [bool; N] {
+        let mut index = LogIndex(0);
+        batches.map(|(boot_id, since, number, floor)| {
+            index = index.next();
+            let header = BatchHeader { origin: NodeId(0), boot_id, since: LogIndex(since), number, floor };
+            origins.admit(index, &header)
+        })
+    }
+
+    #[test]
+    fn copies_and_batches_after_a_gap_are_skipped() {
+        let batches = [2, 1, 1, 3, 2, 3, 2].map(|number| (7, 0, number, 1));
+        assert_eq!(admitted(&mut Origins::new(), batches), [false, true, false, false, true, true, false]);
+    }
+
+    #[test]
+    fn an_abandoned_batch_never_applies_after_a_later_one() {
+        let batches = [(7, 0, 2, 2), (7, 0, 1, 1), (7, 0, 5, 5), (7, 0, 3, 3), (7, 0, 5, 5)];
+        assert_eq!(admitted(&mut Origins::new(), batches), [true, false, true, false, false]);
+    }
+
+    #[test]
+    fn batches_of_an_earlier_start_are_skipped() {
+        let batches = [(7, 0, 1, 1), (3, 1, 1, 1), (7, 0, 1, 1), (7, 1, 2, 2), (3, 1, 2, 1)];
+        assert_eq!(admitted(&mut Origins::new(), batches), [true, true, false, false, true]);
+    }
+
+    #[test]
+    fn a_start_applies_only_after_it_has_seen_the_previous_one() {
+        let batches = [(7, 0, 1, 1), (3, 0, 1, 1), (3, 1, 1, 1)];
+        assert_eq!(admitted(&mut Origins::new(), batches), [true, false, true]);
+    }
+}

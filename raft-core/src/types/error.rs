@@ -1,0 +1,504 @@
+//! Errors, separated by who can correct them: the caller ([`Refusal`], [`ConfigError`]), the storage
+//! ([`StorageError`]), a peer ([`PeerFault`]), or an operator ([`Mismatch`], [`Fault`]).
+
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::version::Versions;
+use crate::types::{HistoryId, LogIndex, NodeId};
+
+/// Why a request was refused. It had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    /// This server is not the leader.
+    #[error("{}", leader_hint(*.leader))]
+    NotLeader {
+        /// The leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// The leader lost its leadership.
+    #[error("the leader lost its leadership: send the request again")]
+    LeadershipLost,
+    /// Leadership is being transferred.
+    #[error("leadership is being transferred to server {target}: send the request there")]
+    TransferInProgress {
+        /// The next leader.
+        target: NodeId,
+    },
+    /// Another membership change has not finished.
+    #[error("another membership change is in progress: retry when it is committed")]
+    ChangeInProgress,
+    /// The leader has not yet committed an entry of its term.
+    #[error("the new leader has not committed an entry yet: retry")]
+    NoCommitInTerm,
+    /// The configuration has no voter.
+    #[error("a cluster needs at least one voter")]
+    EmptyVoters,
+    /// The server is not a voter.
+    #[error("server {id} is not a voter: add or promote it first")]
+    NotVoter {
+        /// The server.
+        id: NodeId,
+    },
+    /// The request changes nothing.
+    #[error("nothing to change: this is already the case")]
+    Unchanged,
+    /// The proposal has no payload.
+    #[error("the proposal is empty: it needs at least one payload")]
+    Empty,
+    /// Too many bytes are queued or uncommitted.
+    #[error("overloaded: too many pending requests; retry later")]
+    Overloaded,
+    /// The request exceeds the size limit.
+    #[error("the request is too large: the limit is {limit} bytes")]
+    TooLarge {
+        /// The limit in bytes.
+        limit: u64,
+    },
+    /// The request was cancelled before it was sent to a leader.
+    #[error("the request was cancelled before a leader received it: check that a majority is running, then retry")]
+    Cancelled,
+    /// Another snapshot is in progress.
+    #[error("another snapshot is in progress: retry when it is installed")]
+    SnapshotInProgress,
+    /// The snapshot's description matches no applied entry (fault S5).
+    #[error("the snapshot does not match the applied log: describe it at the moment when its state is captured")]
+    NotApplied,
+    /// The server has stopped.
+    #[error("this server has stopped because of a fault: use another server")]
+    Halted,
+    /// A follower could not serve the read within an election timeout.
+    #[error("this server could not serve the read in time; {}", leader_hint(*.leader))]
+    ReadTimeout {
+        /// The leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// A member responds with another disk than the recorded one (fault M10).
+    #[error("server {id} has lost its disk and cannot vote: remove it, then add it again")]
+    DiskLost {
+        /// The first such member.
+        id: NodeId,
+    },
+    /// Too few of the new voters respond to commit the change.
+    #[error("server {id} does not respond, and the new voters have no majority without it: start or remove it first")]
+    VoterUnreachable {
+        /// The first voter that does not respond.
+        id: NodeId,
+    },
+    /// This server's disk is full, or no quorum has free space (faults D6, D17). Reads still work, and so do deletes while the
+    /// log has reserved space.
+    #[error("the server's disk is full, or too few others have space: delete data or free space, then retry")]
+    DiskFull,
+    /// The chunk does not continue the snapshot.
+    #[error("the chunk does not continue the current snapshot: start again with the first chunk")]
+    OutOfOrder,
+    /// The state machine cannot decode the command (fault V1).
+    #[error(
+        "the server cannot decode the command: check that the client uses the same types, and that VERSION covers it"
+    )]
+    Undecodable,
+    /// The server is not a member.
+    #[error("server {id} is not a member")]
+    NoMember {
+        /// The server.
+        id: NodeId,
+    },
+    /// Another member has the address of the server to add.
+    #[error("this is the address of server {holder}: use the address on which the new server listens")]
+    AddressTaken {
+        /// The member that has it.
+        holder: NodeId,
+    },
+    /// The leader cannot be removed while a new voter catches up.
+    #[error(
+        "the leader must remain a voter while server {id} is catching up: start server {id}, or cancel with remove {id}"
+    )]
+    PendingVoter {
+        /// The new voter.
+        id: NodeId,
+    },
+    /// No other server could take over the leadership.
+    #[error("there is no other voter to transfer the leadership to")]
+    NoOtherVoter,
+    /// The command needs a version of the state machine that is not active (fault V2).
+    #[error("the command needs version {version}, which is not active: upgrade all servers, then activate it")]
+    InactiveVersion {
+        /// The version.
+        version: u32,
+    },
+    /// A server does not support the version that is active, or that is to be activated.
+    #[error("server {id} does not support version {version}: start a release there that does")]
+    UnsupportedVersion {
+        /// The first such server.
+        id: NodeId,
+        /// The version.
+        version: u32,
+    },
+    /// The leader has not received the versions that a server supports.
+    #[error("server {id} does not respond, so it is unknown which versions it supports: start it")]
+    UnknownVersions {
+        /// The first such server.
+        id: NodeId,
+    },
+    /// The server must not be stopped now, because the other voters would not be a working quorum (fault P7).
+    #[error("the other voters have no majority without this server: {}", missing_hint(*.missing))]
+    NeededForQuorum {
+        /// The first other voter that does not respond, has not caught up, or has a full disk.
+        missing: Option<NodeId>,
+    },
+    /// No leader has reported the state of the cluster, so it is unknown whether a server may be stopped.
+    #[error("no leader has confirmed the members: check that a majority of the servers is running, with this release")]
+    HealthUnknown,
+    /// The command could cause more [work](crate::CommandNeeds::work) than the limit allows (fault P6).
+    #[error("the command would keep the servers busy for too long: scan or compare less data in one command")]
+    TooMuchWork,
+    /// The state has reached the [quota](crate::Limits::max_state_bytes) of a member (fault D17). Reads and deletes still work.
+    #[error("the data have reached their quota of {limit} bytes: delete data, or raise the quota on all servers")]
+    QuotaExceeded {
+        /// The quota in bytes.
+        limit: u64,
+    },
+}
+
+fn missing_hint(missing: Option<NodeId>) -> String {
+    missing.map_or_else(
+        || String::from("add voters first"),
+        |id| alloc::format!("server {id} does not respond, has not caught up, or has a full disk"),
+    )
+}
+
+fn leader_hint(leader: Option<NodeId>) -> String {
+    leader.map_or_else(
+        || String::from("no leader is known: try another server, or retry later"),
+        |id| alloc::format!("server {id} is the leader: send the request there"),
+    )
+}
+
+/// An invalid [`Config`](crate::Config).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfigError {
+    /// The heartbeat interval is zero, or not shorter than the election timeout.
+    #[error("heartbeat_ticks ({heartbeat}) must be at least 1 and below election_timeout_ticks ({election})")]
+    Timeouts {
+        /// The heartbeat interval.
+        heartbeat: u32,
+        /// The election timeout.
+        election: u32,
+    },
+    /// The drift bound is zero, or longer than the election timeout.
+    #[error("drift_ticks ({drift}) must be at least 1 and at most election_timeout_ticks ({election})")]
+    Drift {
+        /// The drift bound.
+        drift: u32,
+        /// The election timeout.
+        election: u32,
+    },
+    /// A limit is zero.
+    #[error("{name} must be at least 1")]
+    Zero {
+        /// The field.
+        name: &'static str,
+    },
+    /// A [`Replica`](crate::Replica) has no boot id.
+    #[error("boot_id is missing: set it to a number that differs at each start, for example a random one")]
+    NoBootId,
+    /// The range of [`StateMachine::versions`](crate::StateMachine::versions) is empty, or begins at 0.
+    #[error("the oldest supported version must be at least 1, and at most the newest one")]
+    Versions,
+}
+
+/// Why a [`Node`](crate::Node) or [`Replica`](crate::Replica) cannot start.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The configuration is invalid.
+    #[error("configuration: {0}")]
+    Config(#[from] ConfigError),
+    /// The storage cannot be read.
+    #[error("storage: {0}")]
+    Storage(#[from] StorageError),
+    /// The state machine rejects the stored snapshot.
+    #[error("the snapshot of entry {index}: {error}: start the program that wrote it, or replace this server")]
+    Snapshot {
+        /// The last entry that it covers.
+        index: LogIndex,
+        /// The state machine's error.
+        error: RestoreError,
+    },
+    /// The log contains an entry that this program cannot decode.
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableEntry),
+    /// The log or the snapshot needs another release.
+    #[error(transparent)]
+    Version(#[from] UnsupportedVersion),
+    /// The database of the state machine cannot be opened.
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
+    /// The database of the state machine was written together with another log (fault S12).
+    #[error(
+        "the database does not belong to this log. Both are unchanged: use the right paths, or delete both and let this \
+         server join the cluster"
+    )]
+    ForeignDatabase,
+    /// The database of the state machine lacks entries that the log no longer has (fault S12).
+    #[error(
+        "the database ends at entry {applied}, but the log was compacted up to entry {compacted}: use the right path of \
+         the database, or delete both and let this server join the cluster"
+    )]
+    DatabaseBehind {
+        /// The last entry in the database.
+        applied: LogIndex,
+        /// The last entry that it must have.
+        compacted: LogIndex,
+    },
+    /// The server neither is an initial member nor joins a cluster.
+    #[error("server {id} is not an initial member: add it to the list on all servers, or let it join the cluster")]
+    NoMember {
+        /// The server.
+        id: NodeId,
+    },
+}
+
+/// An intact entry that this program cannot decode (fault V1).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error(
+    "entry {index} cannot be decoded ({what}). This server stops instead of skipping it, and keeps its files: start a \
+     version of the program that can decode the entry"
+)]
+pub struct UnreadableEntry {
+    /// The entry.
+    pub index: LogIndex,
+    /// The reason.
+    pub what: String,
+}
+
+/// A version of the state machine that is active, but that this program does not support.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error(
+    "entry {index} needs version {version} of the state machine, but this program supports {supported}. This server stops, \
+     and keeps its files: start a release that supports version {version}"
+)]
+pub struct UnsupportedVersion {
+    /// An entry at which the version is active.
+    pub index: LogIndex,
+    /// The version.
+    pub version: u32,
+    /// The versions of this program.
+    pub supported: Versions,
+}
+
+/// Errors of a [`Storage`](crate::Storage). A missing or damaged entry is an error, never a default value (faults L7,
+/// D9).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum StorageError {
+    /// Log compaction has removed the entry.
+    #[error("entry {index} is compacted: the log begins at {first}")]
+    Compacted {
+        /// The requested index.
+        index: LogIndex,
+        /// The first index in the log.
+        first: LogIndex,
+    },
+    /// The entry is beyond the end of the log.
+    #[error("entry {index} does not exist: the log ends at {last}")]
+    OutOfRange {
+        /// The requested index.
+        index: LogIndex,
+        /// The last index in the log.
+        last: LogIndex,
+    },
+    /// The snapshot does not exist, or is too short.
+    #[error("there is no snapshot of entry {index}, or nothing at byte {offset} of it")]
+    NoSnapshot {
+        /// The last entry that it covers.
+        index: LogIndex,
+        /// The requested offset.
+        offset: u64,
+    },
+    /// The data is not what was written.
+    #[error("damaged at {place}: {what}")]
+    Damaged {
+        /// File and offset.
+        place: String,
+        /// The damage.
+        what: String,
+    },
+    /// The write does not continue the stored state.
+    #[error("write out of order: {what}")]
+    OutOfOrder {
+        /// The expected write.
+        what: String,
+    },
+    /// An earlier write or sync failed, so the storage accepts no more writes (fault D3).
+    #[error("the storage is poisoned by an earlier failure: {what}")]
+    Poisoned {
+        /// The first failure.
+        what: String,
+    },
+    /// The operating system lacks a resource for now, such as file descriptors or memory (fault D13). The data is
+    /// unharmed: start the server again.
+    #[error("{what}")]
+    Exhausted {
+        /// The operation and its error.
+        what: String,
+    },
+    /// The device or the file system failed.
+    #[error("{what}")]
+    Io {
+        /// The operation and its error.
+        what: String,
+    },
+}
+
+/// Why a message from a peer was dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PeerFault {
+    /// The message has a wrong sender or receiver.
+    #[error("the message is not for this server")]
+    Misrouted,
+    /// The indexes or terms in the message are impossible.
+    #[error("the message contains an invalid sequence of entries")]
+    Malformed,
+    /// The sender votes with another disk than the recorded one (fault M10).
+    #[error("the server has lost its disk: remove it from the cluster, then add it again")]
+    OtherIncarnation,
+    /// The state machine rejects the received snapshot.
+    #[error("the snapshot is not valid for this state machine")]
+    InvalidSnapshot,
+    /// Two servers claim to lead the same term (§5.2).
+    #[error("two servers claim to lead the same term")]
+    SecondLeader,
+    /// The term exceeds the receiver's by more than any cluster holds elections.
+    #[error("its term is impossibly high")]
+    TermTooHigh,
+    /// A forwarded command cannot be decoded here (fault V2).
+    #[error("it has a command that this server cannot decode: a release with new commands must raise its VERSION")]
+    Undecodable,
+}
+
+/// Why a server refuses to work with a peer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Mismatch {
+    /// Their logs have different origins (faults M12, M13).
+    #[error(
+        "it belongs to another history ({other}; this server: {own}), because the cluster was recovered, restored or \
+         created a second time. Both keep their files. Stop the servers of the history that you give up, and let them \
+         join the other with empty directories"
+    )]
+    History {
+        /// The history of this server.
+        own: HistoryId,
+        /// That of the peer.
+        other: HistoryId,
+    },
+    /// A setting differs that must be equal on all servers (fault N10).
+    #[error("it differs in the setting \"{name}\" ({other}; this server: {own}). Use the same value on all servers")]
+    Setting {
+        /// The name in [`SharedSettings`](crate::SharedSettings).
+        name: String,
+        /// The value of this server.
+        own: String,
+        /// That of the peer.
+        other: String,
+    },
+}
+
+/// Why a node has stopped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Fault {
+    /// The storage could not be read or written.
+    #[error("storage: {0}")]
+    Storage(#[from] StorageError),
+    /// A majority has another entry than this leader, whose log is damaged.
+    #[error("the log differs from the majority's at entry {index}: restore it from a peer")]
+    Diverged {
+        /// The first entry that differs.
+        index: LogIndex,
+    },
+    /// The other servers have replaced an entry that this server knows to be committed (fault D10).
+    #[error(
+        "the other servers have lost entry {index}, although it was committed, and later ones: acknowledged writes are \
+         missing there. This server stops, and keeps them: save its files before you replace it"
+    )]
+    CommittedEntryLost {
+        /// The first lost entry.
+        index: LogIndex,
+    },
+    /// A majority had another state after the same entry.
+    #[error(
+        "the state differs from the majority's after entry {index}: if this server runs a new release, start the \
+         previous one. Otherwise restart it; if this happens again, replace it with an empty directory"
+    )]
+    StateDiverged {
+        /// The entry.
+        index: LogIndex,
+    },
+    /// No two voters had the same state after an entry.
+    #[error(
+        "all servers have different states or replies after entry {index}, so the state machine is not deterministic. \
+         Make sure that `apply` uses no clock, no random numbers and no order of a `HashMap`, and restart all servers"
+    )]
+    NotDeterministic {
+        /// The entry.
+        index: LogIndex,
+    },
+    /// The state changed in memory while a snapshot was written.
+    #[error(
+        "the state after entry {index} changed in memory: restart this server; if this happens again, test its memory"
+    )]
+    StateCorrupted {
+        /// The last entry that the snapshot covers.
+        index: LogIndex,
+    },
+    /// This program cannot decode a committed entry.
+    #[error(transparent)]
+    Unreadable(UnreadableEntry),
+    /// The trial restore of a snapshot has changed the state (fault S11).
+    #[error(
+        "the state machine has restored another state from its own snapshot. The log is kept: correct its `snapshot` or \
+         `restore`, and start this server again"
+    )]
+    SnapshotChangedState,
+    /// A committed entry or a received snapshot needs another release.
+    #[error(transparent)]
+    Version(UnsupportedVersion),
+    /// The database of the state machine has failed (fault S12). The other servers continue.
+    #[error("{0}. Correct the cause, and start this server again")]
+    Database(DatabaseError),
+    /// This program computes another digest for a received snapshot than its sender (fault V3).
+    #[error(
+        "the snapshot of entry {index} has another digest here than on the leader. This server stops, and keeps its files: \
+         start the release that the leader runs"
+    )]
+    SnapshotDigest {
+        /// The last entry that the snapshot covers.
+        index: LogIndex,
+    },
+}
+
+/// The bytes are not a command of this state machine.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not a command of this state machine: {what}")]
+pub struct DecodeError {
+    /// The reason.
+    pub what: String,
+}
+
+/// The bytes are not a snapshot of this state machine.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not a snapshot of this state machine: {what}")]
+pub struct RestoreError {
+    /// The reason.
+    pub what: String,
+}
+
+/// The database of a [`DurableState`](crate::DurableState) has failed, for example because its disk is full.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
+#[error("the database has failed: {what}")]
+pub struct DatabaseError {
+    /// The reason.
+    pub what: String,
+}

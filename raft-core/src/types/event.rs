@@ -1,0 +1,133 @@
+//! Inputs of a [`Node`](crate::Node). The same events always give the same actions, so the simulator can repeat a
+//! run.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::types::action::Action;
+use crate::types::error::{Fault, Refusal, StorageError};
+use crate::types::message::{Message, SnapshotChunk, StateReport};
+use crate::types::notice::Notice;
+use crate::types::quorum::Configuration;
+use crate::types::{LogIndex, NodeId, ReadId, WriteId};
+
+/// An input of a [`Node`](crate::Node).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// One tick has passed.
+    Tick,
+    /// A message from a peer.
+    Message(Message),
+    /// Append these payloads, each as an entry. The same step returns
+    /// [`ProposalAppended`](crate::Action::ProposalAppended) or [`ProposalRefused`](crate::Action::ProposalRefused).
+    Propose(Vec<Bytes>),
+    /// Start a linearizable read. This or a later step returns [`ReadReady`](crate::Action::ReadReady) or
+    /// [`ReadFailed`](crate::Action::ReadFailed).
+    Read(ReadId),
+    /// Start an election now. A leader ignores it (fault E12).
+    Campaign,
+    /// Change the members. The same step returns [`MembershipAppended`](crate::Notice::MembershipAppended) or
+    /// [`MembershipRefused`](crate::Notice::MembershipRefused).
+    ChangeMembership(MembershipChange),
+    /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::Notice::TransferRefused) at
+    /// once, or [`TransferAborted`](crate::Notice::TransferAborted) after an election timeout.
+    TransferLeadership(NodeId),
+    /// Transfer leadership to the most up-to-date voter.
+    ResignLeadership,
+    /// This write and all earlier ones are durable.
+    Persisted(WriteId),
+    /// A write has failed. The node halts, because the content of the disk is unknown (fault D3).
+    WriteFailed(StorageError),
+    /// The state machine has applied all entries up to this one.
+    Applied(LogIndex),
+    /// The next chunk of a snapshot that [`Node::describe_snapshot`](crate::Node::describe_snapshot) describes. It has
+    /// at most [`max_chunk_bytes`](crate::Config::max_chunk_bytes), and the previous chunk must be durable.
+    ///
+    /// A chunk at offset 0 replaces an unfinished snapshot. The last one compacts the log and returns
+    /// [`SnapshotInstalled`](crate::Notice::SnapshotInstalled). [`SnapshotRefused`](crate::Notice::SnapshotRefused), in
+    /// this step or later, ends the snapshot.
+    SnapshotChunk(Box<SnapshotChunk>),
+    /// The state machine has [restored](crate::Action::Restore) this snapshot.
+    Restored(LogIndex),
+    /// The state machine has rejected this snapshot and kept its state.
+    RestoreFailed(LogIndex),
+    /// The transport has lost messages to this peer.
+    Unreachable(NodeId),
+    /// This server's digest of its state after an entry.
+    StateDigested(StateReport),
+    /// The state machine cannot continue, for example because a majority had another state. The node halts.
+    MachineFailed(Box<Fault>),
+    /// The disk has no space for the unfinished snapshot (fault D6). The same step returns
+    /// [`SnapshotRefused`](crate::Notice::SnapshotRefused).
+    SnapshotOutOfSpace,
+    /// This server's unfinished snapshot cannot be read back or restored, for this reason (fault S11). The same step
+    /// returns [`SnapshotDiscarded`](crate::Notice::SnapshotDiscarded).
+    SnapshotUnreadable(String),
+    /// The transport has reached a member that may have data but cannot respond, for example because of its version.
+    /// An empty server waits for another [`discovery_ticks`](crate::Config::discovery_ticks) (fault M12).
+    PeerCannotGreet,
+    /// The transport has received a part of a message from this peer. On a narrow link, this keeps a large message from
+    /// causing an election, and from being sent again (fault N12). Once per tick is enough.
+    Receiving(NodeId),
+}
+
+/// The members after a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MembershipChange {
+    /// The voters.
+    pub voters: Vec<NodeId>,
+    /// The learners, which do not count towards a quorum.
+    pub learners: Vec<NodeId>,
+    /// Whether new voters first catch up as learners, so that they do not delay commits (dissertation §4.2.1).
+    /// Otherwise they only wait until the leader knows their disks (fault M10).
+    ///
+    /// Another `ChangeMembership` replaces a change that is waiting. If the leader fails meanwhile, request the change
+    /// again.
+    pub catch_up: bool,
+    /// New addresses of members, in the transport's format.
+    pub addresses: Vec<(NodeId, String)>,
+}
+
+impl MembershipChange {
+    /// The configuration after the change.
+    #[must_use]
+    pub fn configuration(&self) -> Configuration {
+        let learners = self.learners.iter().copied().filter(|id| !self.voters.contains(id));
+        let members = Configuration::joint(self.voters.iter().copied(), [], learners);
+        self.addresses.iter().fold(members, |members, (id, address)| members.with_address(*id, address.as_str()))
+    }
+}
+
+impl Event {
+    /// A halted node still answers each request.
+    pub(crate) fn refused_by_halted(&self) -> Option<Action> {
+        match self {
+            Self::Propose(_) => Some(Action::ProposalRefused(Refusal::Halted)),
+            Self::Read(read) => Some(Action::ReadFailed { read: *read, reason: Refusal::Halted }),
+            Self::SnapshotChunk(_) | Self::SnapshotOutOfSpace => {
+                Some(Action::Notice(Notice::SnapshotRefused(Refusal::Halted)))
+            }
+            Self::ChangeMembership(_) => Some(Action::Notice(Notice::MembershipRefused(Refusal::Halted))),
+            Self::TransferLeadership(target) => {
+                Some(Action::Notice(Notice::TransferRefused { target: *target, reason: Refusal::Halted }))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl From<Fault> for Event {
+    fn from(fault: Fault) -> Self {
+        Self::MachineFailed(fault.into())
+    }
+}
+
+impl From<Message> for Event {
+    fn from(message: Message) -> Self {
+        Self::Message(message)
+    }
+}

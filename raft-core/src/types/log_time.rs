@@ -1,0 +1,20 @@
+//! The clock of a state machine. `entry/apply_state.rs` derives it from the log.
+
+use core::time::Duration;
+
+/// The time of an entry, the same on every server.
+///
+/// # Bounds
+///
+/// * **Timers are never early.** Between two entries, `now` advances by at most the time that the monotonic clocks of the
+///   leaders have measured. A clock that runs 1 % too fast therefore shortens a timer by 1 %. Wall clocks have no effect.
+/// * **With a stable leader**, a timer fires at most one tick and one commit late.
+/// * **Each failover** adds the time without a leader, and the time since the last entry. While a timer is pending, that is at
+///   most one second, or a sixteenth of its remaining time if that is longer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogTime {
+    /// The time for which the cluster has had a leader. It never goes back and never jumps. Use it for timers.
+    pub now: Duration,
+    /// The leader's wall clock, since 1970. It may be wrong, and may go back. Use it only for dates.
+    pub unix: Duration,
+}

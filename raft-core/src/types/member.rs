@@ -1,0 +1,239 @@
+//! Details of members in a [`Configuration`], and its binary encoding.
+//!
+//! A configuration has exactly one encoding, so that equal log entries have equal hashes.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Buf;
+
+use crate::types::quorum::{Configuration, Member};
+use crate::types::{HistoryId, Incarnation, NodeId, mix};
+
+impl Configuration {
+    /// Details of this member, if there are any.
+    #[must_use]
+    pub fn member(&self, id: NodeId) -> Option<&Member> {
+        self.position(id).ok().and_then(|at| self.details.get(at)).map(|(_, member)| member)
+    }
+
+    /// The recorded incarnation, or [`Incarnation::UNKNOWN`].
+    #[must_use]
+    pub fn incarnation(&self, id: NodeId) -> Incarnation {
+        self.member(id).map_or(Incarnation::UNKNOWN, |member| member.incarnation)
+    }
+
+    /// The network address, if it is known.
+    #[must_use]
+    pub fn address(&self, id: NodeId) -> Option<&str> {
+        self.member(id).map(|member| member.address.as_str()).filter(|address| !address.is_empty())
+    }
+
+    /// Sets the address of a member.
+    #[must_use]
+    pub fn with_address(mut self, id: NodeId, address: impl Into<String>) -> Self {
+        self.edit(id, |member| member.address = address.into());
+        self
+    }
+
+    /// Sets the incarnation of a member.
+    #[must_use]
+    pub fn with_incarnation(mut self, id: NodeId, incarnation: Incarnation) -> Self {
+        self.edit(id, |member| member.incarnation = incarnation);
+        self
+    }
+
+    /// The id of a history that begins with this configuration; `None` if it records no disk (`history.rs`).
+    pub(crate) fn history(&self) -> Option<HistoryId> {
+        let mut disks = self.details.iter().map(|(_, member)| member.incarnation).filter(|disk| disk.is_known());
+        let first = mix(0, disks.next()?.0);
+        Some(HistoryId::from_random(disks.fold(first, |hash, disk| mix(hash, disk.0))))
+    }
+
+    /// Adds the details that only `previous` has.
+    pub(crate) fn inheriting(mut self, previous: &Self) -> Self {
+        for (id, details) in &previous.details {
+            self.edit(*id, |member| {
+                if !member.incarnation.is_known() {
+                    member.incarnation = details.incarnation;
+                }
+                if member.address.is_empty() {
+                    member.address.clone_from(&details.address);
+                }
+            });
+        }
+        self
+    }
+
+    fn edit(&mut self, id: NodeId, change: impl FnOnce(&mut Member)) {
+        if !self.is_member(id) {
+            return;
+        }
+        let (at, mut member) = match self.position(id) {
+            Ok(at) => (at, self.details.remove(at).1),
+            Err(at) => (at, Member::default()),
+        };
+        change(&mut member);
+        if member != Member::default() {
+            self.details.insert(at, (id, member));
+        }
+    }
+
+    fn position(&self, id: NodeId) -> Result<usize, usize> {
+        self.details.binary_search_by_key(&id, |(member, _)| *member)
+    }
+
+    /// Encodes the configuration. All numbers are little-endian.
+    ///
+    /// ```text
+    /// 3 lists (voters, outgoing voters, learners):  count u32, then ids u32
+    /// only if any member has details:               count u32, then records:
+    ///                                               id u32, incarnation u64, address length u32, address (UTF-8)
+    /// ```
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        // A longer list does not occur, and would be rejected when it is decoded.
+        let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes();
+        let mut bytes = Vec::new();
+        for ids in [&self.voters, &self.voters_outgoing, &self.learners] {
+            bytes.extend(count(ids.len()));
+            bytes.extend(ids.iter().flat_map(|id| id.0.to_le_bytes()));
+        }
+        if !self.details.is_empty() {
+            bytes.extend(count(self.details.len()));
+        }
+        for (id, member) in &self.details {
+            bytes.extend(id.0.to_le_bytes());
+            bytes.extend(member.incarnation.0.to_le_bytes());
+            bytes.extend(count(member.address.len()));
+            bytes.extend(member.address.as_bytes());
+        }
+        bytes
+    }
+
+    /// Decodes the result of [`to_bytes`](Self::to_bytes). `None` for any other bytes, and without voters.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let mut rest = bytes;
+        let mut ids = || {
+            let count = rest.try_get_u32_le().ok()?;
+            // A wrong count ends with an error, before it can allocate memory.
+            (0..count).map(|_| rest.try_get_u32_le().ok().map(NodeId)).collect::<Option<Vec<_>>>()
+        };
+        let mut configuration = Self::joint(ids()?, ids()?, ids()?);
+        let records = if rest.is_empty() { 0 } else { rest.try_get_u32_le().ok()? };
+        for _ in 0..records {
+            let id = NodeId(rest.try_get_u32_le().ok()?);
+            let incarnation = Incarnation(rest.try_get_u64_le().ok()?);
+            let length = usize::try_from(rest.try_get_u32_le().ok()?).ok()?;
+            let (address, after) = rest.split_at_checked(length)?;
+            let address = String::from(core::str::from_utf8(address).ok()?);
+            configuration.edit(id, |member| *member = Member { incarnation, address });
+            rest = after;
+        }
+        // Rejects unsorted lists, duplicates, empty details, details of non-members and trailing bytes.
+        (!configuration.voters.is_empty() && configuration.to_bytes() == bytes).then_some(configuration)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const A: NodeId = NodeId(1);
+    const B: NodeId = NodeId(2);
+    const C: NodeId = NodeId(3);
+
+    fn any_configuration() -> impl Strategy<Value = Configuration> {
+        let ids = |count| prop::collection::vec((0_u32..9).prop_map(NodeId), count);
+        let details = prop::collection::vec((0_u32..9, 0_u64..3, "[a-zé:]{0,3}"), 0..6);
+        (ids(1..5), ids(0..3), ids(0..3), details).prop_map(|(voters, outgoing, learners, details)| {
+            details.into_iter().fold(
+                Configuration::joint(voters, outgoing, learners),
+                |made, (id, incarnation, address)| {
+                    made.with_incarnation(NodeId(id), Incarnation(incarnation)).with_address(NodeId(id), address)
+                },
+            )
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn an_encoded_configuration_decodes_to_itself(configuration in any_configuration()) {
+            prop_assert_eq!(Configuration::from_bytes(&configuration.to_bytes()), Some(configuration));
+        }
+
+        #[test]
+        fn changed_bytes_are_rejected_or_decode_to_another_configuration(
+            configuration in any_configuration(), at in any::<prop::sample::Index>(), byte in any::<u8>(), cut in any::<bool>(),
+        ) {
+            let mut bytes = configuration.to_bytes();
+            let at = at.index(bytes.len());
+            if cut {
+                bytes.truncate(at);
+            } else {
+                bytes[at] = byte;
+            }
+            if let Some(read) = Configuration::from_bytes(&bytes) {
+                prop_assert_eq!(read.to_bytes(), bytes);
+            }
+        }
+
+        #[test]
+        fn arbitrary_bytes_do_not_panic(
+            bytes in prop::collection::vec(prop_oneof![3 => 0_u8..3, 1 => any::<u8>()], 0..60),
+        ) {
+            if let Some(read) = Configuration::from_bytes(&bytes) {
+                prop_assert_eq!(read.to_bytes(), bytes);
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_canonical_encoding_is_accepted() {
+        let lists = Configuration::new([A]).to_bytes();
+        let record = |id: u32, incarnation: u64, address: &[u8]| {
+            let mut bytes = id.to_le_bytes().to_vec();
+            bytes.extend(incarnation.to_le_bytes());
+            bytes.extend((address.len() as u32).to_le_bytes());
+            bytes.extend(address);
+            bytes
+        };
+        let read = |count: u32, records: &[Vec<u8>]| {
+            Configuration::from_bytes(&[&lists[..], &count.to_le_bytes(), &records.concat()].concat())
+        };
+        assert_eq!(read(1, &[record(1, 7, b"a")]).unwrap().address(A), Some("a"));
+        assert_eq!(read(0, &[]), None, "a count of zero is left out");
+        assert_eq!(read(1, &[record(1, 0, b"")]), None, "an empty record");
+        assert_eq!(read(1, &[record(2, 7, b"a")]), None, "a non-member");
+        assert_eq!(read(2, &[record(1, 7, b"a"), record(1, 7, b"a")]), None, "a duplicate");
+        assert_eq!(read(1, &[record(1, 7, b"\xff")]), None, "an address that is not UTF-8");
+        assert_eq!(read(1, &[record(1, 7, b"a"), vec![0]]), None, "a trailing byte");
+    }
+
+    #[test]
+    fn members_without_details_take_no_space() {
+        assert_eq!(Configuration::new([A]).to_bytes(), [1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+    }
+
+    #[test]
+    fn details_of_non_members_are_ignored() {
+        let configuration = Configuration::new([A]).with_address(B, "b").with_incarnation(B, Incarnation(2));
+        assert_eq!(configuration, Configuration::new([A]));
+    }
+
+    #[test]
+    fn existing_details_are_not_overwritten() {
+        let previous = Configuration::new([A, B, C])
+            .with_incarnation(A, Incarnation(1))
+            .with_address(A, "old")
+            .with_address(C, "removed");
+        let next = Configuration::joint([A], [], [B]).with_address(A, "new").inheriting(&previous);
+        assert_eq!(next.member(A), Some(&Member { incarnation: Incarnation(1), address: String::from("new") }));
+        assert_eq!((next.member(B), next.member(C)), (None, None));
+    }
+}

@@ -1,0 +1,192 @@
+//! Requests that change the members or the leader, and their messages. `replica/members.rs` explains the protocol.
+
+use alloc::string::String;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::error::Refusal;
+use crate::types::quorum::Configuration;
+use crate::types::version::Versions;
+use crate::types::{LogIndex, NodeId, Term};
+
+/// A change of the members, the leader or the version: see [`Replica::request`](crate::Replica::request).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClusterRequest {
+    /// Adds a server, which votes once it has caught up. For a voter, this only changes its address.
+    AddVoter {
+        /// The server.
+        id: NodeId,
+        /// Its address, in the transport's format. If it is empty, a member keeps its address.
+        address: String,
+    },
+    /// Adds a server that receives the log, but does not vote. A voter becomes such a server.
+    AddLearner {
+        /// The server.
+        id: NodeId,
+        /// Its address, as in [`AddVoter`](Self::AddVoter).
+        address: String,
+    },
+    /// Makes a learner a voter once it has caught up.
+    Promote {
+        /// The learner.
+        id: NodeId,
+    },
+    /// Removes a member.
+    Remove {
+        /// The member.
+        id: NodeId,
+    },
+    /// Makes another voter the leader.
+    TransferLeadership {
+        /// The next leader. `None`: any other voter.
+        target: Option<NodeId>,
+    },
+    /// Activates a [version](crate::StateMachine::versions) of the state machine, once all members support it. This cannot be
+    /// undone.
+    Activate {
+        /// The version.
+        version: u32,
+    },
+}
+
+/// A message about the members of the cluster, from one [`Replica`](crate::Replica) to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterMessage {
+    /// The sender's address, or the leader's in response to a request that a follower has received.
+    pub(crate) contact: Option<Contact>,
+    /// The versions of the state machine that the sender supports.
+    pub(crate) versions: Versions,
+    pub(crate) content: Content,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Contact {
+    pub(crate) id: NodeId,
+    pub(crate) address: String,
+    /// Index of the configuration that records this address; 0 if none does.
+    pub(crate) recorded_at: LogIndex,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Content {
+    /// The message only carries its contact and its versions.
+    Address,
+    Request(Attempt),
+    Response(Response),
+    /// Asks for an `Address`.
+    AskVersions,
+    /// Asks for a `Health` with this token.
+    AskHealth(Token),
+    Health(Health),
+    /// Why the state must not grow, if there is a reason (`replica/growth.rs`).
+    Shortage(Option<Refusal>),
+}
+
+/// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Health {
+    pub(crate) token: Token,
+    /// The last applied entry, if the server is ready and has free space.
+    pub(crate) applied: Option<LogIndex>,
+    /// Leader only: its commit index, and its configuration if that is committed.
+    pub(crate) committed: Option<(LogIndex, Configuration)>,
+}
+
+/// One attempt of a request. All its copies are equal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Attempt {
+    pub(crate) token: Token,
+    pub(crate) change: ClusterRequest,
+    /// The leader begins the change only in this version. `None` only asks whether the change is possible.
+    pub(crate) version: Option<Version>,
+}
+
+/// Identifies an [`Attempt`] of one server, also after a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Token {
+    pub(crate) boot_id: u64,
+    pub(crate) sequence: u64,
+}
+
+/// The state of a leader. It increases with every change that begins, and with every election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Version {
+    pub(crate) term: Term,
+    pub(crate) configuration_index: LogIndex,
+    /// The number of changes that the leader has begun since its start. A leadership transfer appends no configuration.
+    pub(crate) changes: u64,
+}
+
+/// The leader's response to an [`Attempt`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Response {
+    pub(crate) token: Token,
+    pub(crate) verdict: Verdict,
+    pub(crate) version: Version,
+    pub(crate) commit_index: LogIndex,
+    /// Whether the receiver is a member.
+    pub(crate) is_member: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Verdict {
+    /// The leader would begin the change in its current version.
+    Ready,
+    /// The change is in progress.
+    Begun,
+    /// An earlier copy may have begun the change, and another change may have undone it since.
+    Overtaken,
+    Refused(Refusal),
+}
+
+impl ClusterRequest {
+    /// The server whose membership changes.
+    pub(crate) const fn member(&self) -> Option<NodeId> {
+        match self {
+            Self::AddVoter { id, .. } | Self::AddLearner { id, .. } | Self::Promote { id } | Self::Remove { id } => {
+                Some(*id)
+            }
+            Self::TransferLeadership { .. } | Self::Activate { .. } => None,
+        }
+    }
+
+    /// The new address of that server; empty if it does not change.
+    pub(crate) fn address(&self) -> &str {
+        match self {
+            Self::AddVoter { address, .. } | Self::AddLearner { address, .. } => address,
+            Self::Promote { .. } | Self::Remove { .. } | Self::TransferLeadership { .. } | Self::Activate { .. } => "",
+        }
+    }
+}
+
+/// For example `add voter 4`.
+impl fmt::Display for ClusterRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AddVoter { id, .. } => write!(f, "add voter {id}"),
+            Self::AddLearner { id, .. } => write!(f, "add learner {id}"),
+            Self::Promote { id } => write!(f, "promote {id}"),
+            Self::Remove { id } => write!(f, "remove {id}"),
+            Self::TransferLeadership { target: Some(target) } => write!(f, "transfer leadership to {target}"),
+            Self::TransferLeadership { target: None } => f.write_str("transfer leadership"),
+            Self::Activate { version } => write!(f, "activate version {version}"),
+        }
+    }
+}
+
+impl fmt::Display for ClusterMessage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.content {
+            Content::AskVersions => f.write_str("which versions?"),
+            Content::AskHealth(token) => write!(f, "health {}?", token.sequence),
+            Content::Health(health) => write!(f, "health {}", health.token.sequence),
+            Content::Address => f.write_str("address"),
+            Content::Request(Attempt { token, change, version }) => {
+                write!(f, "request {}: {}{change}", token.sequence, if version.is_some() { "" } else { "check " })
+            }
+            Content::Shortage(shortage) => write!(f, "shortage: {shortage:?}"),
+            Content::Response(response) => write!(f, "response {}: {:?}", response.token.sequence, response.verdict),
+        }
+    }
+}

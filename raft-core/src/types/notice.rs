@@ -1,0 +1,269 @@
+//! Events that only inform. The text of each names what happened and, if the operator must act, the next step.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use core::fmt;
+
+use crate::types::action::RoleName;
+use crate::types::error::{Fault, Mismatch, PeerFault, Refusal};
+use crate::types::quorum::Configuration;
+use crate::types::{LogIndex, NodeId, Term};
+
+/// An event of interest to an operator, or the result of an operator's request. Its text is one line. A server works
+/// correctly even if all notices are ignored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The role, the term or the known leader has changed.
+    RoleChanged {
+        /// The role.
+        role: RoleName,
+        /// The term.
+        term: Term,
+        /// The leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// The membership change is in the log, and in effect.
+    MembershipAppended {
+        /// The index of its entry.
+        index: LogIndex,
+        /// The term of its entry.
+        term: Term,
+    },
+    /// The membership change was refused.
+    MembershipRefused(Refusal),
+    /// This configuration is now in effect. A transport that keeps connections can connect to the new members.
+    MembershipChanged(Box<Configuration>),
+    /// Leadership cannot be transferred to this server.
+    TransferRefused {
+        /// The requested leader.
+        target: NodeId,
+        /// The reason.
+        reason: Refusal,
+    },
+    /// The transfer has failed. This leader continues, or steps down if it has been removed.
+    TransferAborted {
+        /// The requested leader.
+        target: NodeId,
+    },
+    /// A [`Replica`](crate::Replica) restores a snapshot from the leader. A `Node` returns
+    /// [`Action::Restore`](crate::Action::Restore) instead.
+    SnapshotReceived {
+        /// The last entry that it covers.
+        index: LogIndex,
+    },
+    /// This snapshot is installed, and the log is compacted.
+    SnapshotInstalled {
+        /// The last entry that it covers.
+        index: LogIndex,
+        /// The first index in the log.
+        first_index: LogIndex,
+    },
+    /// A snapshot was discarded.
+    SnapshotRefused(Refusal),
+    /// A peer cannot restore this leader's snapshot (fault S8). The leader sends it again later.
+    SnapshotRejected {
+        /// The peer.
+        peer: NodeId,
+        /// The last entry that the snapshot covers.
+        index: LogIndex,
+    },
+    /// This server's snapshot could not be read back or restored, for this reason. The log is kept (fault S11).
+    SnapshotDiscarded(String),
+    /// This server is empty, and a peer has data. So this server creates no cluster, and waits for a leader (fault M12).
+    ClusterFound {
+        /// The peer.
+        peer: NodeId,
+        /// Whether the peer's configuration contains this server. Otherwise it must be added.
+        is_member: bool,
+    },
+    /// This server is empty, and creates no cluster while a peer repairs its storage (fault M12).
+    PeerRepairing {
+        /// The peer.
+        peer: NodeId,
+    },
+    /// A member responds with another disk than the recorded one (fault M10). It does not count towards a quorum until
+    /// it is removed and added again.
+    DiskReplaced {
+        /// The member.
+        id: NodeId,
+    },
+    /// A peer has lost entries that it had acknowledged (fault D11). The leader sends them again.
+    EntriesLost {
+        /// The peer.
+        peer: NodeId,
+        /// The last entry that it still has.
+        last: LogIndex,
+    },
+    /// A correct peer does not send this message, so it was dropped.
+    MessageDropped {
+        /// The sender.
+        from: NodeId,
+        /// The reason.
+        reason: PeerFault,
+    },
+    /// This server drops all messages of a peer, until the peer no longer differs.
+    PeerRefused {
+        /// The peer.
+        peer: NodeId,
+        /// The difference.
+        mismatch: Box<Mismatch>,
+    },
+    /// A peer has another entry with the same index and term: one log is damaged.
+    PeerDiverged {
+        /// The peer.
+        peer: NodeId,
+        /// The first entry that differs.
+        index: LogIndex,
+    },
+    /// A peer had another state after the same entry.
+    StateDiffers {
+        /// The peer.
+        peer: NodeId,
+        /// The entry.
+        index: LogIndex,
+    },
+    /// A [`Replica`](crate::Replica) has stopped, and refuses all requests. A `Node` returns
+    /// [`Action::Halt`](crate::Action::Halt) instead.
+    Halted(Fault),
+    /// A leader has confirmed that this server is no longer a member: see
+    /// [`Replica::is_removed`](crate::Replica::is_removed).
+    Removed,
+    /// The leader refuses a step of this server's [rejoin](crate::Config::rejoin). The server repeats it.
+    RejoinDelayed(Refusal),
+    /// This server has begun to refuse the commands that may grow the state (fault D17).
+    GrowthRefused(Refusal),
+    /// This server accepts these commands again.
+    GrowthAccepted,
+    /// This server votes again after a reset.
+    Rejoined,
+    /// This leader has appended the entry that activates a version of the state machine.
+    Activating {
+        /// The version.
+        version: u32,
+    },
+}
+
+/// The level at which to log a [`Notice`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Part of normal operation.
+    Info,
+    /// A server may be damaged.
+    Warning,
+    /// The operator must act.
+    Error,
+}
+
+impl Notice {
+    /// The level at which to log this notice.
+    #[must_use]
+    pub const fn severity(&self) -> Severity {
+        match self {
+            Self::Halted(_) | Self::SnapshotDiscarded(_) | Self::PeerRefused { .. } => Severity::Error,
+            Self::GrowthRefused(_)
+            | Self::Removed
+            | Self::PeerDiverged { .. }
+            | Self::EntriesLost { .. }
+            | Self::StateDiffers { .. } => Severity::Warning,
+            _ => Severity::Info,
+        }
+    }
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::RoleChanged { role: RoleName::Leader, term, .. } => write!(f, "leader of term {term}"),
+            Self::RoleChanged { role, term, leader: Some(leader) } => {
+                write!(f, "{role} in term {term}, the leader is server {leader}")
+            }
+            Self::RoleChanged { role, term, leader: None } => write!(f, "{role} in term {term}, no leader known"),
+            Self::PeerDiverged { peer, index } => write!(
+                f,
+                "the logs of this server and server {peer} differ at entry {index}: one of them is damaged. Stop each \
+                 server in turn and verify its log"
+            ),
+            Self::EntriesLost { peer, last } => write!(
+                f,
+                "server {peer} has lost the entries after {last}, which it had acknowledged: sending them again. Check \
+                 its disk"
+            ),
+            Self::StateDiffers { peer, index } => write!(
+                f,
+                "the states of this server and server {peer} differ after entry {index}: one of them is wrong. The \
+                 server that disagrees with a majority halts"
+            ),
+            Self::MessageDropped { from, reason } => write!(f, "a message from server {from} was dropped: {reason}"),
+            Self::SnapshotReceived { index } => write!(f, "received a snapshot of entry {index}, restoring it"),
+            Self::SnapshotInstalled { index, first_index } => {
+                write!(f, "compacted the log: snapshot of entry {index}, log entries from {first_index}")
+            }
+            Self::SnapshotRefused(Refusal::DiskFull) => f.write_str("the snapshot was aborted: free some disk space"),
+            Self::SnapshotRefused(reason) => write!(f, "no snapshot was created: {reason}"),
+            Self::SnapshotDiscarded(reason) => {
+                write!(f, "the snapshot was discarded because it cannot be restored, so the log grows: {reason}")
+            }
+            Self::SnapshotRejected { peer, index } => write!(
+                f,
+                "server {peer} cannot restore the snapshot of entry {index}: run the same program version on both. The \
+                 snapshot will be sent again"
+            ),
+            Self::DiskReplaced { id } => write!(
+                f,
+                "server {id} has lost its disk and does not count towards a majority: remove it, then add it again"
+            ),
+            Self::MembershipChanged(configuration) => write!(f, "the members are {configuration}"),
+            Self::MembershipAppended { index, .. } => write!(f, "a membership change starts with entry {index}"),
+            Self::MembershipRefused(reason) => write!(f, "the members were not changed: {reason}"),
+            Self::TransferRefused { target, reason } => {
+                write!(f, "leadership was not transferred to server {target}: {reason}")
+            }
+            Self::TransferAborted { target } => write!(
+                f,
+                "the transfer of leadership to server {target} was aborted: that server is too slow or no longer a voter"
+            ),
+            Self::PeerRefused { peer, mismatch } => write!(f, "server {peer} is refused: {mismatch}"),
+            Self::PeerRepairing { peer } => {
+                write!(f, "waiting for server {peer}, which may have data: the server is repairing its files")
+            }
+            Self::ClusterFound { peer, is_member: true } => write!(
+                f,
+                "server {peer} has the data of this cluster: waiting for a leader instead of creating a cluster. If a \
+                 majority has lost its files, stop all servers and force a new cluster on one that has the data"
+            ),
+            Self::ClusterFound { peer, is_member: false } => {
+                write!(f, "server {peer} runs in a cluster without this server, which therefore creates no cluster")
+            }
+            Self::Removed => f.write_str("was removed from the cluster, and stops soon unless it is added again"),
+            Self::RejoinDelayed(reason) => write!(f, "waiting to rejoin the cluster: {reason}"),
+            Self::GrowthRefused(reason) => write!(f, "refusing writes that add data: {reason}"),
+            Self::GrowthAccepted => f.write_str("accepting all writes again"),
+            Self::Rejoined => f.write_str("member of the cluster again"),
+            Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
+            Self::Halted(fault) => write!(f, "halted: {fault}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+    use alloc::string::ToString;
+
+    use super::*;
+
+    #[test]
+    fn notices_about_snapshots_are_readable() {
+        let refusal = Refusal::SnapshotInProgress;
+        for (notice, text) in [
+            (Notice::SnapshotReceived { index: LogIndex(9) }, "received a snapshot of entry 9, restoring it".into()),
+            (
+                Notice::SnapshotInstalled { index: LogIndex(9), first_index: LogIndex(7) },
+                "compacted the log: snapshot of entry 9, log entries from 7".into(),
+            ),
+            (Notice::SnapshotRefused(refusal), format!("no snapshot was created: {refusal}")),
+        ] {
+            assert_eq!(notice.to_string(), text);
+        }
+    }
+}

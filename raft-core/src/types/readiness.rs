@@ -1,0 +1,30 @@
+//! The result of the readiness check (`replica/readiness.rs`).
+
+use core::fmt;
+
+/// Whether a server is ready for requests, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readiness {
+    /// It has a leader, and has applied everything that was committed until a few seconds ago.
+    Ready,
+    /// It has no leader.
+    NoLeader,
+    /// It lacks committed entries, or the leader has not confirmed yet that it has them.
+    CatchingUp,
+    /// It waits to be added, was removed, or has lost its disk.
+    NoMember,
+    /// A fault has stopped it.
+    Halted,
+}
+
+impl fmt::Display for Readiness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Ready => "ready",
+            Self::NoLeader => "there is no leader",
+            Self::CatchingUp => "this server has not caught up with the leader",
+            Self::NoMember => "this server is not a member, or has lost its disk",
+            Self::Halted => "this server has halted",
+        })
+    }
+}

@@ -1,0 +1,78 @@
+//! Settings that must be equal on all servers of a cluster (fault N10).
+//!
+//! | setting | if it differed |
+//! |---|---|
+//! | initial members | two majorities could each create a cluster |
+//! | leases | a voter could elect another leader during a lease |
+//! | incarnations | a log could have commands before it has a history (`history.rs`) |
+//! | hash chain | a server would refuse the snapshots of the others |
+//! | state digest interval | the states would not be compared |
+//! | initial state | the same log would give different states |
+
+use alloc::collections::BTreeMap;
+use alloc::string::{String, ToString};
+use core::fmt::Display;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::error::Mismatch;
+use crate::types::mix;
+
+/// Names and values of the settings that must be equal on all servers. Servers that differ in one of them refuse each
+/// other ([`Notice::PeerRefused`](crate::Notice::PeerRefused)).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct SharedSettings(BTreeMap<String, String>);
+
+/// The settings of this server, with their digest.
+#[derive(Clone, Debug)]
+pub(crate) struct OwnSettings {
+    values: SharedSettings,
+    digest: u64,
+}
+
+impl SharedSettings {
+    /// Name of the setting that lists the initial members. Empty servers always compare them. Set it if servers
+    /// with data must agree too, for example because the hash chain begins with them.
+    pub const INITIAL_MEMBERS: &str = "initial members";
+
+    /// Name of the setting that describes [`Config::lease`](crate::Config::lease).
+    pub const LEASES: &str = "leases";
+
+    /// Adds or replaces a setting. Operators read the name and the value in errors.
+    pub fn set(&mut self, name: &str, value: impl Display) {
+        self.0.insert(name.into(), value.to_string());
+    }
+
+    /// 0 without settings.
+    fn digest(&self) -> u64 {
+        // UTF-8 never contains the byte that ends each text.
+        let texts = self.0.iter().flat_map(|(name, value)| [name, value]);
+        texts.flat_map(|text| text.bytes().chain([u8::MAX])).map(u64::from).fold(0, mix)
+    }
+
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("off", String::as_str)
+    }
+}
+
+impl OwnSettings {
+    pub(crate) fn new(values: SharedSettings) -> Self {
+        Self { digest: values.digest(), values }
+    }
+
+    pub(crate) const fn values(&self) -> &SharedSettings {
+        &self.values
+    }
+
+    pub(crate) const fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// The first setting that differs.
+    pub(crate) fn mismatch(&self, other: &SharedSettings) -> Option<Mismatch> {
+        let own = &self.values;
+        let name = own.0.keys().chain(other.0.keys()).find(|name| own.0.get(*name) != other.0.get(*name))?;
+        Some(Mismatch::Setting { name: name.clone(), own: own.get(name).into(), other: other.get(name).into() })
+    }
+}

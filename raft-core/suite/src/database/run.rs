@@ -1,0 +1,357 @@
+//! Drives one database at a time, and compares it with the first run.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use std::io::Write;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::{LogTime, RestoreError, SnapshotReader};
+use raft_typed::{Cause, Database, Record, encode, reply_hash};
+
+use super::DatabaseHarness;
+use crate::{Clause, NEXT_STEP, Violation, ensure};
+
+pub(super) struct Run<H: DatabaseHarness> {
+    harness: H,
+    /// The results of the first run. Batch 0 is the new database.
+    batches: Vec<BatchResult>,
+    /// The rule that the current test checks.
+    clause: Clause,
+    number: u32,
+    database: Option<H::Database>,
+    /// The last batch that the database has.
+    batch: u8,
+    /// The states that a crash may leave, from the last flush on.
+    possible: Vec<Expected>,
+    steps: Vec<String>,
+}
+
+#[derive(Debug, PartialEq)]
+struct BatchResult {
+    /// Their hashes, which do not depend on the order of a `HashMap`.
+    replies: Vec<u64>,
+    content: String,
+}
+
+/// The data after a batch, with the records that a commit or a restore has stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expected {
+    Committed(u8),
+    Restored(u8),
+}
+
+/// Causes a failure after a number of steps.
+pub(super) struct Countdown {
+    failure: Option<Failure>,
+    /// `None` after the failure.
+    steps: Cell<Option<u32>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    Crash,
+    ReadError,
+}
+
+type View = Box<dyn FnOnce(&mut dyn Write) -> Result<(), Cause> + Send>;
+
+impl<H: DatabaseHarness> Run<H> {
+    /// Performs the first run.
+    pub(super) fn record(harness: H) -> Result<Self, Violation> {
+        let (batches, possible, steps) = (Vec::new(), Vec::new(), Vec::new());
+        let mut run =
+            Self { harness, batches, clause: Clause::Workload, number: 0, database: None, batch: 0, possible, steps };
+        run.test("the first run", Clause::Workload, |run| {
+            let mut replies = Vec::new();
+            loop {
+                let content = run.content();
+                ensure(run.batch_with(&content).is_none(), || {
+                    Violation::new(Clause::Workload, "the content after the last batch", "a new one", &content)
+                })?;
+                run.batches.push(BatchResult { replies, content });
+                run.expect("before a crash", Expected::Committed(run.batch))?;
+                if run.batch == BATCHES {
+                    return Ok(());
+                }
+                replies = run.apply(&Countdown::never())?;
+            }
+        })?;
+        Ok(run)
+    }
+
+    /// Runs a test on a new database.
+    pub(super) fn test<R>(
+        &mut self,
+        name: impl Display,
+        clause: Clause,
+        test: impl FnOnce(&mut Self) -> Result<R, Violation>,
+    ) -> Result<R, Violation> {
+        (self.clause, self.number, self.batch) = (clause, self.number.saturating_add(1), 0);
+        (self.possible, self.steps) = (vec![Expected::Committed(0)], Vec::new());
+        let result = self.open().and_then(|()| test(self));
+        self.database = None;
+        result.map_err(|violation| violation.after(self.steps.join(NEXT_STEP)).in_test(name))
+    }
+
+    /// Applies and commits the next batch, and returns its replies.
+    pub(super) fn apply(&mut self, countdown: &Countdown) -> Result<Vec<u64>, Violation> {
+        let replies = self.change(countdown)?;
+        let (previous, next) = (self.possible.last().copied(), Expected::Committed(self.batch));
+        let stored = previous.map(Expected::records).unwrap_or_default();
+        self.possible.push(next);
+        let changed = next.records().into_iter().filter(|(key, value)| stored.get(key) != Some(value));
+        self.call("commit", |database| database.commit(countdown.records(changed.collect())))?;
+        countdown.step();
+        Ok(replies)
+    }
+
+    /// Applies the next batch without a commit.
+    pub(super) fn change(&mut self, countdown: &Countdown) -> Result<Vec<u64>, Violation> {
+        let first = u32::from(self.batch).saturating_mul(BATCH_COMMANDS);
+        self.batch = self.batch.saturating_add(1);
+        self.steps.push(format!("batch {}:", self.batch));
+        self.call("begin", Database::begin)?;
+        for version in (2..=H::Database::VERSION).filter(|_| first == 0) {
+            countdown.step();
+            self.call("migrate", |database| database.migrate(version))?;
+        }
+        countdown.step();
+        let now = BATCH_INTERVAL.saturating_mul(self.batch.into());
+        self.call("advance", |database| database.advance(LogTime { now, unix: UNIX_START.saturating_add(now) }))?;
+        let mut replies = Vec::new();
+        for number in first..first.saturating_add(BATCH_COMMANDS) {
+            countdown.step();
+            let command = self.harness.command(number);
+            replies.push(reply_hash(&self.call("apply", |database| Ok(encode(&database.apply(command)?)?))?));
+        }
+        countdown.step();
+        Ok(replies)
+    }
+
+    pub(super) fn apply_remaining(&mut self) -> Result<(), Violation> {
+        self.apply_until(BATCHES)
+    }
+
+    pub(super) fn apply_until(&mut self, last: u8) -> Result<(), Violation> {
+        while self.batch < last {
+            let found = BatchResult { replies: self.apply(&Countdown::never())?, content: self.content() };
+            let Some(expected) = self.batches.get(usize::from(self.batch)) else { break };
+            ensure(found.content == expected.content, || {
+                Violation::new(Clause::Deterministic, "the content after the batch", &expected.content, &found.content)
+            })?;
+            ensure(found.replies == expected.replies, || {
+                Violation::new(Clause::Deterministic, "the replies of the batch", "those of the first run", "others")
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), Violation> {
+        self.call("flush", Database::flush)?;
+        self.possible = self.possible.pop().into_iter().collect();
+        Ok(())
+    }
+
+    pub(super) fn freeze(&mut self) -> Result<View, Violation> {
+        self.call("snapshot", |database| Ok(Box::new(database.snapshot()?) as View))
+    }
+
+    /// Writes a snapshot on another thread, as a server does.
+    pub(super) fn write(&mut self, view: View) -> Result<Vec<u8>, Violation> {
+        let mut bytes = Vec::new();
+        let thread = std::thread::spawn(move || view(&mut bytes).map(|()| bytes));
+        self.call("write the snapshot", |_| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+    }
+
+    /// `snapshot` has the data after `batch`.
+    pub(super) fn restore(&mut self, batch: u8, snapshot: &[u8], countdown: &Countdown) -> Result<(), Violation> {
+        let mut parts = snapshot.chunks(snapshot.len().div_ceil(SNAPSHOT_PARTS).max(1));
+        let mut reader = SnapshotReader::new(|| {
+            countdown.read_step()?;
+            Ok(Bytes::copy_from_slice(parts.next().unwrap_or_default()))
+        });
+        self.batch = batch;
+        self.possible.push(Expected::Restored(batch));
+        let records = countdown.records(Expected::Restored(batch).records());
+        self.call("restore", |database| database.restore(&mut reader, records))
+    }
+
+    pub(super) fn clear(&mut self) -> Result<(), Violation> {
+        self.batch = 0;
+        self.possible.push(Expected::Committed(0));
+        self.call("clear", Database::clear)?;
+        self.expect("after `clear`", Expected::Committed(0))
+    }
+
+    /// Drops the database, and opens it again. It must be in one of the possible states.
+    pub(super) fn reopen(&mut self, lost_writes: Option<u32>) -> Result<(), Violation> {
+        self.database = None;
+        let event = if lost_writes.is_some() { "after a power failure" } else { "after a crash" };
+        self.steps.push(format!("{event}:"));
+        if let Some(writes) = lost_writes {
+            self.harness.power_failure(self.number, writes);
+        }
+        self.open()?;
+        let (content, records) = (self.content(), self.records()?);
+        let all = (0..=BATCHES).flat_map(|batch| [Expected::Committed(batch), Expected::Restored(batch)]);
+        let position = all.into_iter().find(|state| state.mismatch(&records).is_none());
+        let found = match (self.batch_with(&content), position) {
+            (Some(data), Some(state)) if data == state.batch() => {
+                ensure(self.possible.contains(&state), || {
+                    Violation::new(Clause::Flush, event, "all flushed batches", format!("only those up to {data}"))
+                })?;
+                (self.batch, self.possible) = (data, vec![state]);
+                return Ok(());
+            }
+            (Some(data), Some(state)) => {
+                let effect = if data > state.batch() { "would apply twice" } else { "would be lost" };
+                format!("the data of batch {data} with the position of batch {}: commands {effect}", state.batch())
+            }
+            (None, _) => {
+                format!("a part of a batch or of a snapshot, so commands would apply twice or never: {content}")
+            }
+            (_, None) => "a part of the records of a transaction, so commands would be lost or apply twice".into(),
+        };
+        Err(Violation::new(self.clause, event, "the data and the position of the same batch", found))
+    }
+
+    pub(super) fn expect(&mut self, when: &str, state: Expected) -> Result<(), Violation> {
+        let (content, records) = (self.content(), self.records()?);
+        let expected = self.batches.get(usize::from(state.batch())).map_or("", |batch| &batch.content);
+        ensure(content == expected, || Violation::new(self.clause, format!("the content {when}"), expected, &content))?;
+        let Some(key) = state.mismatch(&records) else { return Ok(()) };
+        let clause = if self.clause == Clause::Clear { Clause::Clear } else { Clause::Records };
+        let describe = |value: Option<&Vec<u8>>| {
+            value.map_or("none".into(), |value| format!("{} bytes, beginning with {:?}", value.len(), value.first()))
+        };
+        let (expected, found) = (describe(state.records().get(&key)), describe(records.get(&key)));
+        Err(Violation::new(clause, format!("record {key} {when}"), expected, found))
+    }
+
+    fn open(&mut self) -> Result<(), Violation> {
+        self.steps.push("open".into());
+        let opened = self.harness.open(self.number);
+        self.database = Some(opened.map_err(|cause| Violation::new(self.clause, "open", "Ok", cause))?);
+        Ok(())
+    }
+
+    fn call<R>(&mut self, name: &str, call: impl FnOnce(&mut H::Database) -> Result<R, Cause>) -> Result<R, Violation> {
+        if let Some(line) = self.steps.last_mut() {
+            line.extend([" ", name]);
+        }
+        let result = self.database.as_mut().ok_or_else(|| "the database is closed".into()).and_then(call);
+        result.map_err(|cause| Violation::new(self.clause, name, "Ok", cause))
+    }
+
+    fn records(&mut self) -> Result<BTreeMap<u32, Vec<u8>>, Violation> {
+        self.call("records", |database| database.records()).map(BTreeMap::from_iter)
+    }
+
+    /// The next deadline is a part of the content.
+    fn content(&self) -> String {
+        let Some(database) = &self.database else { return String::new() };
+        let content = self.harness.content(database).unwrap_or_else(|cause| format!("error: {cause}"));
+        match database.next_deadline().map_err(|cause| cause.to_string()) {
+            Ok(None) => content,
+            deadline => format!("{content}; next deadline: {deadline:?}"),
+        }
+    }
+
+    fn batch_with(&self, content: &str) -> Option<u8> {
+        (0..).zip(&self.batches).find(|(_, result)| result.content == content).map(|(batch, _)| batch)
+    }
+}
+
+impl Expected {
+    const fn batch(self) -> u8 {
+        let (Self::Committed(batch) | Self::Restored(batch)) = self;
+        batch
+    }
+
+    /// Record 0 is the position. The others are constant, large, and empty in every other batch. A restore has other values than
+    /// those in its snapshot.
+    fn records(self) -> BTreeMap<u32, Vec<u8>> {
+        let value = match self {
+            Self::Committed(0) => return BTreeMap::new(),
+            Self::Committed(batch) => batch,
+            Self::Restored(batch) => !batch,
+        };
+        [(0, vec![value; 100]), (1, vec![0]), (2, vec![value; 10_000]), (3, vec![value; usize::from(value % 2)])].into()
+    }
+
+    /// The first key with another value.
+    fn mismatch(self, found: &BTreeMap<u32, Vec<u8>>) -> Option<u32> {
+        let expected = self.records();
+        expected.keys().chain(found.keys()).copied().find(|key| expected.get(key) != found.get(key))
+    }
+}
+
+impl Countdown {
+    pub(super) const fn never() -> Self {
+        Self { failure: None, steps: Cell::new(Some(0)) }
+    }
+
+    pub(super) const fn new(failure: Failure, steps: u32) -> Self {
+        Self { failure: Some(failure), steps: Cell::new(Some(steps)) }
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        self.steps.get().is_none()
+    }
+
+    /// Returns `None` after a crash. A panic of the database passes through.
+    pub(super) fn catch<R>(&self, call: impl FnOnce() -> R) -> Option<R> {
+        match catch_unwind(AssertUnwindSafe(call)) {
+            Err(panic) if !self.has_expired() => resume_unwind(panic),
+            result => result.ok(),
+        }
+    }
+
+    /// Unlike a panic, `resume_unwind` prints nothing.
+    fn step(&self) {
+        if self.is_due(Failure::Crash) {
+            resume_unwind(Box::new(()));
+        }
+    }
+
+    fn read_step(&self) -> Result<(), RestoreError> {
+        self.step();
+        if self.is_due(Failure::ReadError) { Err(RestoreError { what: "the disk has failed".into() }) } else { Ok(()) }
+    }
+
+    /// There is a step before each record, and after the last one.
+    fn records(&self, records: BTreeMap<u32, Vec<u8>>) -> impl Iterator<Item = Record> {
+        let mut records = records.into_iter();
+        std::iter::from_fn(move || {
+            self.step();
+            records.next_back()
+        })
+    }
+
+    fn is_due(&self, failure: Failure) -> bool {
+        if self.failure == Some(failure) {
+            self.steps.update(|steps| steps?.checked_sub(1));
+        }
+        self.failure == Some(failure) && self.has_expired()
+    }
+}
+
+impl Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Crash { "a crash" } else { "a read error" })
+    }
+}
+
+pub(super) const BATCHES: u8 = 4;
+
+const BATCH_COMMANDS: u32 = 3;
+
+/// The log time between two batches.
+const BATCH_INTERVAL: Duration = Duration::from_secs(60);
+
+const UNIX_START: Duration = Duration::from_secs(1_800_000_000);
+
+const SNAPSHOT_PARTS: usize = 8;

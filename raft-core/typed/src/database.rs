@@ -1,0 +1,319 @@
+//! Replicates the content of an embedded database, such as SQLite or redb (fault S12).
+
+use std::error::Error;
+use std::fmt;
+use std::io::{Read, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::{
+    CommandNeeds, DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position,
+    RestoreError, SnapshotError, SnapshotReader, StateMachine, Versions,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::history::CommandHistory;
+use super::{NO_REPLY, Queries, strict};
+use crate::codec;
+use crate::session::{SessionLimits, SessionTable};
+
+mod records;
+
+use records::{Head, SessionRecords};
+
+/// An error of a [`Database`], a storage or a transport. `downcast_ref` returns the original type.
+pub type Cause = Box<dyn Error + Send + Sync>;
+
+/// A key, and the value that a [`Database`] stores under it for the library.
+pub type Record = (u32, Vec<u8>);
+
+/// A replicated type whose state is in its own database, and may be larger than the memory. [`OnDisk`] runs it.
+///
+/// Each command is applied exactly once, also across crashes, because the database stores the library's [`Record`]s in the same
+/// transaction as the data. They have the position in the log, and the sessions of remote clients. The library calls:
+///
+/// ```text
+///   at the start                  records
+///   for each batch of entries     begin; then migrate, advance and apply; then commit
+///   before the log is compacted   flush
+///   for a new or lagging server   snapshot on the leader, restore on that server
+/// ```
+///
+/// # Contract
+///
+/// 1. `migrate`, `advance` and `apply` are deterministic, as for an [`Application`](super::Application).
+/// 2. They change the database only within the transaction. A crash keeps all of a transaction or none of it.
+/// 3. A failure that is the same on every server, such as a violated constraint, is a reply. Any other one, such as a full
+///    disk, is an `Err`.
+/// 4. A new database has the same content on every server, in the schema of version 1.
+///
+/// A read may run between `begin` and `commit`, so give reads a connection of their own.
+///
+/// `raft_suite::database` checks this contract.
+pub trait Database: Sized + Send + Sync + 'static {
+    /// A change.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a change.
+    type Reply: Serialize + DeserializeOwned;
+
+    /// See [`Application::VERSION`](super::Application::VERSION).
+    const VERSION: u32 = 1;
+
+    /// See [`Application::OLDEST_VERSION`](super::Application::OLDEST_VERSION).
+    const OLDEST_VERSION: u32 = 1;
+
+    /// See [`Application::QUERIES`](super::Application::QUERIES).
+    const QUERIES: Queries<Self> = Queries::NONE;
+
+    /// All stored records, in any order. A new database has none.
+    fn records(&self) -> Result<Vec<Record>, Cause>;
+
+    /// Begins a transaction.
+    fn begin(&mut self) -> Result<(), Cause>;
+
+    /// Applies a committed command, within the transaction.
+    fn apply(&mut self, command: Self::Command) -> Result<Self::Reply, Cause>;
+
+    /// Inserts or replaces these records within the transaction, and commits it. This need not wait for the disk: the log has
+    /// the commands. A power failure may undo the last transactions.
+    fn commit(&mut self, records: impl Iterator<Item = Record>) -> Result<(), Cause>;
+
+    /// Waits until all committed transactions survive a power failure.
+    fn flush(&mut self) -> Result<(), Cause>;
+
+    /// Freezes the committed content, for example by a read transaction, and returns a function that writes it. That function
+    /// runs on another thread, while commands are applied. It may leave out the records.
+    fn snapshot(&self) -> Result<impl FnOnce(&mut dyn Write) -> Result<(), Cause> + Send + 'static, Cause>;
+
+    /// Replaces all data by a snapshot, and inserts or replaces these records. A crash must keep either the old data with the
+    /// old records, or the new data with the new ones.
+    fn restore(&mut self, snapshot: &mut dyn Read, records: impl Iterator<Item = Record>) -> Result<(), Cause>;
+
+    /// Atomically returns to the content of a new database, without records. A server calls this when it has discarded its
+    /// damaged log, and copies the state from the others.
+    fn clear(&mut self) -> Result<(), Cause>;
+
+    /// See [`Application::version_of`](super::Application::version_of).
+    fn version_of(command: &Self::Command) -> u32 {
+        let _ = command;
+        Self::VERSION
+    }
+
+    /// See [`Application::migrate`](super::Application::migrate). Change the schema here, not when the database is opened.
+    fn migrate(&mut self, version: u32) -> Result<(), Cause> {
+        let _ = version;
+        Ok(())
+    }
+
+    /// See [`Application::advance`](super::Application::advance).
+    fn advance(&mut self, time: LogTime) -> Result<(), Cause> {
+        let _ = time;
+        Ok(())
+    }
+
+    /// See [`Application::next_deadline`](super::Application::next_deadline). Called outside of a transaction: at the start, and
+    /// after each `commit` and `restore`.
+    fn next_deadline(&self) -> Result<Option<Duration>, Cause> {
+        Ok(None)
+    }
+}
+
+/// The state machine of a [`Database`], with client sessions. Its commands are
+/// [`SessionCommand`](crate::session::SessionCommand)s.
+pub struct OnDisk<D> {
+    open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>,
+    connection: Connection<D>,
+    history: CommandHistory,
+    sessions: SessionTable,
+    stored_sessions: SessionRecords,
+    next_deadline: Option<Duration>,
+}
+
+enum Connection<D> {
+    Closed,
+    Open {
+        database: D,
+        is_in_transaction: bool,
+    },
+    /// The database was dropped, which rolls its transaction back.
+    Failed(DatabaseError),
+}
+
+impl<D: Database> OnDisk<D> {
+    /// `open` opens or creates the database. The server calls it when it starts, and again after a repair of its log.
+    pub fn new(open: impl Fn() -> Result<D, Cause> + Send + Sync + 'static) -> Self {
+        Self::closed(Arc::new(open))
+    }
+
+    /// Another state machine for the same database, which has not opened it yet.
+    #[must_use]
+    pub fn unopened(&self) -> Self {
+        Self::closed(self.open.clone())
+    }
+
+    /// The database. `None` before it is opened, and after an error.
+    #[must_use]
+    pub const fn database(&self) -> Option<&D> {
+        if let Connection::Open { database, .. } = &self.connection { Some(database) } else { None }
+    }
+
+    fn closed(open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>) -> Self {
+        let (history, sessions) = (CommandHistory::new(), SessionTable::new(SessionLimits::default()));
+        let stored_sessions = SessionRecords::default();
+        Self { open, connection: Connection::Closed, history, sessions, stored_sessions, next_deadline: None }
+    }
+
+    /// Reads the records, and returns the position in them.
+    fn load(&mut self) -> Result<Option<Bytes>, DatabaseError> {
+        let loaded = self.connection.call(|database| Ok(records::decode(database.records()?)?))?;
+        let (head, sessions, stored_sessions) = loaded;
+        (self.sessions, self.stored_sessions) = (sessions, stored_sessions);
+        self.history.hash = head.as_ref().map_or(0, |head| head.history);
+        self.read_deadline()?;
+        Ok(head.map(|head| head.position))
+    }
+
+    fn read_deadline(&mut self) -> Result<(), DatabaseError> {
+        self.next_deadline = self.connection.call(|database| database.next_deadline())?;
+        Ok(())
+    }
+
+    /// The records that have changed.
+    fn changed_records(&mut self, position: &[u8]) -> impl Iterator<Item = Record> + use<D> {
+        let mut changed = self.stored_sessions.changes(&self.sessions);
+        changed.push(Head::record(position, self.history.hash, &self.sessions, &self.stored_sessions));
+        changed.into_iter()
+    }
+}
+
+impl<D: Database> Connection<D> {
+    /// The first error closes the database for good.
+    fn call<R>(&mut self, call: impl FnOnce(&mut D) -> Result<R, Cause>) -> Result<R, DatabaseError> {
+        let error = match self {
+            Self::Open { database, .. } => match call(database) {
+                Ok(result) => return Ok(result),
+                Err(cause) => DatabaseError { what: cause.to_string() },
+            },
+            Self::Closed => DatabaseError { what: "it is not open".into() },
+            Self::Failed(error) => error.clone(),
+        };
+        *self = Self::Failed(error.clone());
+        Err(error)
+    }
+
+    fn change<R>(&mut self, change: impl FnOnce(&mut D) -> Result<R, Cause>) -> Result<R, DatabaseError> {
+        if !self.set_in_transaction(true) {
+            self.call(D::begin)?;
+        }
+        self.call(change)
+    }
+
+    /// Returns the previous value.
+    const fn set_in_transaction(&mut self, value: bool) -> bool {
+        if let Self::Open { is_in_transaction, .. } = self {
+            std::mem::replace(is_in_transaction, value)
+        } else {
+            false
+        }
+    }
+}
+
+/// Errors are reported by [`DurableState::failure`].
+impl<D: Database> StateMachine for OnDisk<D> {
+    fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
+        self.sessions.apply(at, command, |operation| {
+            self.history.apply(operation, |command| self.connection.change(|it| it.apply(command)).ok())
+        })
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.database().map_or(Bytes::from_static(NO_REPLY), |database| D::QUERIES.answer(database, query))
+    }
+
+    fn snapshot(&self) -> FrozenState {
+        let write = self.database().ok_or_else(|| Cause::from("the database is not open")).and_then(D::snapshot);
+        let frozen = FrozenState::stream(move |out| {
+            write.and_then(|write| write(out)).map_err(|cause| SnapshotError::Failed { what: cause.to_string() })
+        });
+        frozen.with_prefix([self.sessions.to_bytes(), codec::encode(&self.history.hash)].concat())
+    }
+
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
+        let sessions = SessionTable::read(snapshot)?;
+        self.history.hash = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        (self.sessions, self.stored_sessions) = (sessions, SessionRecords::default());
+        let records = self.changed_records(snapshot.position());
+        let restored = self.connection.call(|database| database.restore(snapshot, records));
+        restored.and_then(|()| self.read_deadline()).map_err(|DatabaseError { what }| RestoreError { what })
+    }
+
+    fn digest(&self) -> Digest {
+        self.history.digest(self.sessions.opened())
+    }
+
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
+        SessionTable::check_command(command, |operation| {
+            let command = strict::decode(operation).map_err(|what| DecodeError { what })?;
+            Ok(CommandNeeds::of_version(D::version_of(&command)))
+        })
+    }
+
+    fn versions(&self) -> Versions {
+        Versions { oldest: D::OLDEST_VERSION, newest: D::VERSION }
+    }
+
+    fn migrate(&mut self, version: u32) {
+        drop(self.connection.change(|database| database.migrate(version)));
+    }
+
+    fn advance(&mut self, _index: LogIndex, time: LogTime) {
+        drop(self.connection.change(|database| database.advance(time)));
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.next_deadline
+    }
+
+    fn durable(&mut self) -> Option<&mut dyn DurableState> {
+        Some(self)
+    }
+}
+
+impl<D: Database> DurableState for OnDisk<D> {
+    /// If the database is open, this only reads its records again.
+    fn open(&mut self) -> Result<Option<Bytes>, DatabaseError> {
+        if matches!(self.connection, Connection::Closed) {
+            let database = (self.open)().map_err(|cause| DatabaseError { what: cause.to_string() })?;
+            self.connection = Connection::Open { database, is_in_transaction: false };
+        }
+        self.load()
+    }
+
+    fn commit(&mut self, position: &[u8]) -> Result<(), DatabaseError> {
+        let records = self.changed_records(position);
+        self.connection.change(|database| database.commit(records))?;
+        self.connection.set_in_transaction(false);
+        self.read_deadline()
+    }
+
+    fn flush(&mut self) -> Result<(), DatabaseError> {
+        self.connection.call(D::flush)
+    }
+
+    fn clear(&mut self) -> Result<(), DatabaseError> {
+        self.connection.call(D::clear)?;
+        self.load().map(drop)
+    }
+
+    fn failure(&self) -> Option<DatabaseError> {
+        if let Connection::Failed(error) = &self.connection { Some(error.clone()) } else { None }
+    }
+}
+
+impl<D> fmt::Debug for OnDisk<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OnDisk").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,126 @@
+//! The library's records in a [`Database`](super::Database).
+//!
+//! Record 0 is the [`Head`], which each commit replaces. Each of the next records is a *slot* with one session, or empty. A commit
+//! writes only the slots that have changed. Slots are reused, so no record is ever deleted. The head has their number: later
+//! records may be left from before a restore, and are ignored.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raft_core::SnapshotReader;
+use serde::{Deserialize, Serialize};
+
+use super::Record;
+use crate::codec;
+use crate::session::{SessionChange, SessionLimits, SessionTable};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Head {
+    format: u32,
+    pub(super) position: Bytes,
+    pub(super) history: u128,
+    limits: SessionLimits,
+    opened: u64,
+    slots: u32,
+}
+
+/// The sessions as the database has them.
+#[derive(Debug, Default)]
+pub(super) struct SessionRecords {
+    /// By the id of the session: its slot, and its last stored change.
+    stored: BTreeMap<u64, (u32, SessionChange)>,
+    free: Vec<u32>,
+    slots: u32,
+}
+
+impl Head {
+    pub(super) fn record(position: &[u8], history: u128, sessions: &SessionTable, stored: &SessionRecords) -> Record {
+        let (position, limits, opened) = (Bytes::copy_from_slice(position), sessions.limits(), sessions.opened());
+        (0, codec::encode(&Self { format: FORMAT, position, history, limits, opened, slots: stored.slots }))
+    }
+}
+
+impl SessionRecords {
+    /// Returns the slots that must be written, and assumes that they will be.
+    pub(super) fn changes(&mut self, sessions: &SessionTable) -> Vec<Record> {
+        let mut changed = BTreeMap::new();
+        for (_, (slot, _)) in self.stored.extract_if(.., |id, _| !sessions.contains(*id)) {
+            self.free.push(slot);
+            changed.insert(slot, Vec::new());
+        }
+        for (id, session) in sessions.iter() {
+            let slot = match self.stored.get(&id) {
+                Some((_, stored)) if *stored == session.last_change() => continue,
+                Some((slot, _)) => *slot,
+                None => self.free.pop().unwrap_or_else(|| {
+                    self.slots = self.slots.saturating_add(1);
+                    self.slots
+                }),
+            };
+            self.stored.insert(id, (slot, session.last_change()));
+            session.encode_into(id, changed.entry(slot).or_default());
+        }
+        changed.into_iter().collect()
+    }
+}
+
+/// The head is `None` in a new database.
+pub(super) fn decode(records: Vec<Record>) -> Result<(Option<Head>, SessionTable, SessionRecords), String> {
+    let mut records = BTreeMap::from_iter(records);
+    if records.is_empty() {
+        return Ok((None, SessionTable::new(SessionLimits::default()), SessionRecords::default()));
+    }
+    let mut take = |key| records.remove(&key).ok_or_else(|| format!("the library's record {key} is missing"));
+    let head = codec::decode::<Head>(&take(0)?).ok().filter(|head| head.format == FORMAT);
+    let head = head.ok_or("the library's records have another format: start the release that wrote them")?;
+    let (mut by_id, mut free) = (BTreeMap::new(), Vec::new());
+    for slot in 1..=head.slots {
+        let record = take(slot)?;
+        match record.first_chunk() {
+            Some(id) => drop(by_id.insert(u64::from_le_bytes(*id), (slot, record))),
+            None => free.push(slot),
+        }
+    }
+    let mut encoded = by_id.values().map(|(_, record)| Bytes::copy_from_slice(record));
+    let mut reader = SnapshotReader::new(|| Ok(encoded.next().unwrap_or_default()));
+    let sessions = SessionTable::decode(head.limits, head.opened, by_id.len() as u64, &mut reader);
+    let sessions = sessions.map_err(|error| format!("a record of the library is damaged: {}", error.what))?;
+    let slots = sessions.iter().zip(by_id.values());
+    let stored = slots.map(|((id, session), (slot, _))| (id, (*slot, session.last_change()))).collect();
+    let slots = head.slots;
+    Ok((Some(head), sessions, SessionRecords { stored, free, slots }))
+}
+
+const FORMAT: u32 = 1;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::{OperationId, session_id};
+    use raft_core::{LogIndex, Position, Term};
+
+    fn at(index: u64) -> Position {
+        Position { index: LogIndex(index), term: Term(1), number: 0, digest: None }
+    }
+
+    #[test]
+    fn c3_only_changed_slots_are_written_and_those_of_expired_sessions_are_reused() {
+        let mut sessions = SessionTable::new(SessionLimits { sessions_max: 3, ..SessionLimits::default() });
+        let (mut stored, mut database) =
+            (SessionRecords::default(), BTreeMap::from([(4, b"from before a restore".to_vec())]));
+        for client in 1..10 {
+            sessions.open(&at(2 * client), client, client);
+            let request = OperationId { client: 1, session: session_id(1, 1), number: client };
+            sessions.apply_once(&at(2 * client + 1), &request, 0, || client);
+            let changes = stored.changes(&sessions);
+            assert_eq!(changes.len() as u64, client.min(2), "the new session, and the one that has written");
+            database.extend(changes.into_iter().chain([Head::record(b"position", 7, &sessions, &stored)]));
+
+            let (head, decoded, reloaded) = decode(database.clone().into_iter().collect()).unwrap();
+            assert_eq!((decoded.to_bytes(), u64::from(head.unwrap().slots)), (sessions.to_bytes(), client.min(3)));
+            (sessions, stored) = (decoded, reloaded);
+        }
+        database.remove(&2);
+        assert_eq!(decode(database.into_iter().collect()).unwrap_err(), "the library's record 2 is missing");
+    }
+}

@@ -1,0 +1,691 @@
+//! Replicates a Rust type. Its commands and replies are Rust types too.
+//!
+//! ```
+//! use raft_core::{LogIndex, Position, StateMachine, Term};
+//! use raft_typed::{Application, Typed, decode, encode};
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Clone, Default, Serialize, Deserialize)]
+//! struct Counter {
+//!     count: u64,
+//! }
+//!
+//! #[derive(Serialize, Deserialize)]
+//! struct Add(u64);
+//!
+//! impl Application for Counter {
+//!     type Command = Add;
+//!     type Reply = u64;
+//!
+//!     fn apply(&mut self, Add(amount): Add) -> u64 {
+//!         self.count = self.count.saturating_add(amount);
+//!         self.count
+//!     }
+//! }
+//!
+//! let mut machine = Typed::new(Counter::default());
+//! let at = Position { index: LogIndex(1), term: Term(1), number: 0, digest: None };
+//! assert_eq!(decode::<u64>(&machine.apply(&at, &encode(&Add(3))?))?, 3);
+//! assert_eq!(machine.application().count, 3);
+//! # Ok::<(), raft_typed::TypedError>(())
+//! ```
+//!
+//! # Changing the types
+//!
+//! Everything is encoded as MessagePack with the names of fields and variants. So a new version of a program reads the
+//! log and the snapshots of the old one:
+//!
+//! * You may add variants, and fields that have `#[serde(default)]`. To remove a field, make it an `Option` with `default`
+//!   and `skip_serializing_if`, and clear it in [`Application::migrate`]. Until then, the old release still needs it.
+//! * Raise [`Application::VERSION`], and name the commands that need the new version in [`Application::version_of`]. The
+//!   cluster refuses them until all servers are upgraded and that version is activated.
+//! * A new field of an old command needs `skip_serializing_if`, so that old servers can read it while it is unused.
+//!
+//! A server never skips a command or a field that it cannot decode. It stops, names the entry, and keeps its files. There
+//! are two exceptions:
+//!
+//! * An old release drops unknown fields from a state that a release with a higher version has written. This allows a
+//!   rollback, so leave a new field unused until its version is active.
+//! * Serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have `deny_unknown_fields`.
+//!
+//! MessagePack does not distinguish `Some(None)` and `Some(())` from `None`: use an enum instead of an option in an option.
+//!
+//! # Comparison of the servers' states
+//!
+//! The [digest](StateMachine::digest) covers all commands with their replies, and [`Application::checksum`]. It does not
+//! cover the encoded state, so that servers with different versions of a type can be compared.
+//!
+//! The order of the elements in a reply is not compared, so a reply may contain a `HashMap` or a `HashSet`.
+//!
+//! Until its version is active, a new release must give the same replies as the old one. Otherwise it has another digest, and
+//! halts. A new field of a reply is therefore an `Option`, which is `None` until then: fields that are `None` are not compared.
+
+use std::io::Write;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::{
+    CommandNeeds, DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader,
+    StateMachine, Versions,
+};
+use rmp_serde::config::BytesMode;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub mod codec;
+mod database;
+mod history;
+mod query;
+mod replicated;
+mod reply_hash;
+pub mod session;
+mod state;
+mod strict;
+
+pub use database::{Cause, Database, OnDisk, Record};
+use history::CommandHistory;
+pub use query::{Queries, Query};
+pub use replicated::{Raw, Replicated};
+pub use reply_hash::reply_hash;
+
+/// A replicated type.
+///
+/// `apply` must be deterministic: it uses no clock, no random numbers, and no iteration order of a `HashMap`. If it panics,
+/// the server stops, and panics again when it applies the same command after a restart.
+///
+/// A snapshot begins with a `clone`, during which no command is applied. To make it cheap for a large state, use persistent
+/// collections, such as those of the crate `imbl`. A state that outgrows the memory is a [`Database`].
+pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
+    /// A change.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a change. If a change can fail, this is a `Result`.
+    type Reply: Serialize + DeserializeOwned;
+
+    /// The newest version that this release supports. Raise it for a new command or field, or for another effect, reply or
+    /// checksum. A new cluster begins with it; an existing one keeps its version until you activate this one. Default: 1.
+    const VERSION: u32 = 1;
+
+    /// The oldest version that this release supports. It refuses to start on older entries or snapshots. Default: 1.
+    const OLDEST_VERSION: u32 = 1;
+
+    /// The queries that remote clients can send. Default: none. Callers in the server's process need no queries, because
+    /// they read the state with a closure.
+    const QUERIES: Queries<Self> = Queries::NONE;
+
+    /// Applies a committed command.
+    fn apply(&mut self, command: Self::Command) -> Self::Reply;
+
+    /// The version that a command needs. The cluster refuses the command until that version is active. Default:
+    /// [`VERSION`](Self::VERSION), so an upgraded server refuses all commands until the activation.
+    fn version_of(command: &Self::Command) -> u32 {
+        let _ = command;
+        Self::VERSION
+    }
+
+    /// Converts the state from the previous version to this one. Every server calls it at the same entry. A new cluster calls it
+    /// for each version from 2 on, so write the initial state as for version 1. Default: does nothing.
+    fn migrate(&mut self, version: u32) {
+        let _ = version;
+    }
+
+    /// Reports the time of the log, before the commands of each entry. Store it if `apply` needs it, and fire the timers that
+    /// are due. Default: does nothing.
+    fn advance(&mut self, time: LogTime) {
+        let _ = time;
+    }
+
+    /// The [log time](LogTime::now) of the next timer, at which [`advance`](Self::advance) is called even without a command.
+    /// Default: there is no timer.
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    /// An upper estimate of the state's size in bytes, which must be fast to compute. With it, the cluster refuses the commands that
+    /// [may grow](Self::may_grow) the state before the disks are full, and at its [quota](raft_core::Limits::max_state_bytes). Default:
+    /// unknown, so all commands are accepted until the disks are full.
+    fn size(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether a command can increase the [size](Self::size). Return `false` for deletes, which are then still accepted. Default:
+    /// `true`.
+    fn may_grow(command: &Self::Command) -> bool {
+        let _ = command;
+        true
+    }
+
+    /// A number that depends on the state. All releases must compute it alike for the same active `version`. The servers compare
+    /// it now and then, and a server that disagrees with a majority restores its state. Default: 0, so that only the applied
+    /// commands and their replies are compared.
+    fn checksum(&self, version: u32) -> u64 {
+        let _ = version;
+        0
+    }
+}
+
+/// The state machine of an [`Application`].
+///
+/// Another thread encodes a snapshot from a clone of the state. It replaces the log only if it decodes to a state with the same
+/// encoding and [checksum](Application::checksum).
+#[derive(Clone, Debug)]
+pub struct Typed<A> {
+    application: A,
+    history: CommandHistory,
+    /// Whether the first command must be an [initial state](encode_initial_state).
+    needs_initial_state: bool,
+    /// The active version.
+    version: u32,
+    /// The time of the last entry, for an initial state in it.
+    time: LogTime,
+}
+
+/// A value that cannot be encoded or decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TypedError {
+    /// The type refuses to be serialized.
+    #[error("the value cannot be encoded: {0}")]
+    Encode(String),
+    /// The bytes have another type.
+    #[error("this program and the servers use different types: {0}")]
+    Decode(String),
+    /// The server does not know this command or query.
+    #[error("the server does not know this command or query: upgrade all servers first")]
+    Unknown,
+    /// The command was applied, or the query answered, but the result cannot be sent.
+    #[error("the reply is larger than 2 MiB, or its type refuses to be serialized")]
+    NoReply,
+    /// The command was not applied, or the query not answered.
+    #[error("the servers have no initial state yet: submit it first")]
+    NoInitialState,
+    /// The query was not answered.
+    #[error("the application accepts no queries: set `Application::QUERIES`")]
+    NoQueries,
+}
+
+/// Encodes a command, query, reply or answer. It must not be larger than 2 MiB.
+pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, TypedError> {
+    let mut encoded = Vec::with_capacity(128);
+    encode_into(value, &mut encoded)?;
+    Ok(encoded)
+}
+
+/// Like [`encode`], but appends to `buffer`. After an error, `buffer` is unchanged.
+pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Result<(), TypedError> {
+    let start = buffer.len();
+    let reason = match serialize(value, buffer) {
+        Ok(()) if buffer.len().saturating_sub(start) <= ENCODED_BYTES_MAX => return Ok(()),
+        Ok(()) => TOO_LARGE.into(),
+        Err(reason) => reason,
+    };
+    buffer.truncate(start);
+    Err(TypedError::Encode(reason))
+}
+
+/// Encodes the command that gives a machine from [`Typed::without_initial_state`] its state. Only the first such command
+/// in the log has an effect. The state must not be larger than 2 MiB.
+pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedError> {
+    let mut encoded = Vec::new();
+    state::write(state, &mut encoded).map_err(TypedError::Encode)?;
+    if encoded.len() > ENCODED_BYTES_MAX {
+        return Err(TypedError::Encode(TOO_LARGE.into()));
+    }
+    state::check_copy::<A>(&mut &encoded[..], 1, state.checksum(1)).map_err(TypedError::Encode)?;
+    Ok([&[INITIAL_STATE], &encoded[..]].concat())
+}
+
+/// Decodes the result of [`encode`].
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
+    match bytes {
+        UNKNOWN => Err(TypedError::Unknown),
+        NO_REPLY => Err(TypedError::NoReply),
+        NO_QUERIES => Err(TypedError::NoQueries),
+        NO_INITIAL_STATE => Err(TypedError::NoInitialState),
+        _ => strict::decode_known_fields(bytes).map_err(TypedError::Decode),
+    }
+}
+
+impl<A: Application> Typed<A> {
+    /// Replicates this state. It must be the same on every server and at every start, as in a test. If the log begins
+    /// with an [initial state](encode_initial_state), that one replaces it.
+    pub const fn new(application: A) -> Self {
+        let time = LogTime { now: Duration::ZERO, unix: Duration::ZERO };
+        Self { application, history: CommandHistory::new(), needs_initial_state: false, version: 1, time }
+    }
+
+    /// Takes the [initial state](encode_initial_state) from the log, so that it is the same on every server and at every
+    /// start (fault N10). Until then, each reply is [`TypedError::NoInitialState`]. `placeholder` has no effect.
+    pub const fn without_initial_state(placeholder: A) -> Self {
+        let mut machine = Self::new(placeholder);
+        machine.needs_initial_state = true;
+        machine
+    }
+
+    /// The current state.
+    pub const fn application(&self) -> &A {
+        &self.application
+    }
+
+    /// Whether the [initial state](Self::without_initial_state) is still missing. [`application`](Self::application)
+    /// then returns the placeholder.
+    pub fn lacks_initial_state(&self) -> bool {
+        self.needs_initial_state && self.history.hash == 0
+    }
+
+    /// The initial state has missed the migrations and the time of this entry.
+    fn apply_initial_state(&mut self, command: &[u8], mut state: &[u8]) {
+        if self.history.hash == 0
+            && let Ok(application) = state::read(&mut state)
+        {
+            self.application = application;
+            (2..=self.version).for_each(|version| self.application.migrate(version));
+            self.application.advance(self.time);
+            self.history.record(command, &[]);
+        }
+    }
+
+    fn checksum(&self) -> u64 {
+        if self.lacks_initial_state() { 0 } else { self.application.checksum(self.version) }
+    }
+}
+
+impl<A: Application> StateMachine for Typed<A> {
+    fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
+        if let [INITIAL_STATE, state @ ..] = command {
+            self.apply_initial_state(command, state);
+            return Bytes::new();
+        }
+        if self.lacks_initial_state() {
+            return Bytes::from_static(NO_INITIAL_STATE);
+        }
+        self.history.apply(command, |command| self.application.apply(command))
+    }
+
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
+        let needs = match command {
+            [INITIAL_STATE, state @ ..] => state::read::<A>(&mut &*state).map(|_| CommandNeeds::of_version(1)),
+            _ => strict::decode(command).map(|command| CommandNeeds {
+                may_grow: A::may_grow(&command),
+                ..CommandNeeds::of_version(A::version_of(&command))
+            }),
+        };
+        needs.map_err(|what| DecodeError { what })
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.application.size()
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        if self.lacks_initial_state() {
+            return Bytes::from_static(NO_INITIAL_STATE);
+        }
+        A::QUERIES.answer(&self.application, query)
+    }
+
+    fn snapshot(&self) -> FrozenState {
+        let frozen = state::freeze(self.application.clone(), self.version, self.application.checksum(self.version));
+        frozen.with_prefix(codec::encode(&(self.history.hash, self.version)))
+    }
+
+    fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
+        let (history, version) = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        self.application = state::read(snapshot).map_err(|what| RestoreError { what })?;
+        (self.history.hash, self.version) = (history, version);
+        Ok(())
+    }
+
+    fn digest(&self) -> Digest {
+        self.history.digest(self.checksum())
+    }
+
+    fn versions(&self) -> Versions {
+        Versions { oldest: A::OLDEST_VERSION, newest: A::VERSION }
+    }
+
+    fn migrate(&mut self, version: u32) {
+        self.version = version;
+        self.application.migrate(version);
+    }
+
+    fn advance(&mut self, _index: LogIndex, time: LogTime) {
+        self.time = time;
+        self.application.advance(time);
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.application.next_deadline().filter(|_| !self.lacks_initial_state())
+    }
+}
+
+/// Appends the encoding of `value`, in which a `Vec<u8>` is a byte string. Returns the reason as the error.
+fn serialize<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Result<(), String> {
+    let start = buffer.len();
+    let mut write = |mode| {
+        buffer.truncate(start);
+        write_value(value, &mut *buffer, mode)
+    };
+    // The first mode fails on a sequence that only begins with a `u8`, as one of an untagged enum can.
+    write(BytesMode::ForceIterables).or_else(|_| write(BytesMode::Normal))
+}
+
+fn write_value<T: Serialize + ?Sized>(value: &T, out: impl Write, mode: BytesMode) -> Result<(), String> {
+    let mut serializer = rmp_serde::Serializer::new(out).with_struct_map().with_bytes(mode);
+    value.serialize(&mut serializer).map_err(|error| error.to_string())
+}
+
+/// The first byte of the command that contains the initial state. MessagePack never uses this byte.
+const INITIAL_STATE: u8 = 0xc1;
+
+/// The reply to an unknown command or query. No value has this encoding: MessagePack never uses this byte.
+const UNKNOWN: &[u8] = &[0xc1];
+
+/// The reply in place of one that cannot be encoded.
+const NO_REPLY: &[u8] = &[0xc1, 0xc1];
+
+/// The reply to commands and queries before the initial state.
+const NO_INITIAL_STATE: &[u8] = &[0xc1, 0xc1, 0xc1];
+
+/// The reply to a query if the application has none.
+const NO_QUERIES: &[u8] = &[0xc1, 0xc1, 0xc1, 0xc1];
+
+/// A reply must fit into a network frame.
+const ENCODED_BYTES_MAX: usize = 2 << 20;
+
+const TOO_LARGE: &str = "it is larger than 2 MiB";
+
+#[cfg(test)]
+mod tests {
+
+    use std::collections::{BTreeMap, HashMap};
+
+    use raft_core::{SnapshotError, Term};
+    use serde::Deserialize;
+
+    use super::*;
+    use crate::codec;
+    use crate::session::{
+        DIRECT_PREFIX, OperationId, SessionCommand, SessionLimits, SessionReply, Sessions, session_id,
+    };
+
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Jobs {
+        queue: BTreeMap<u64, String>,
+    }
+
+    #[derive(Debug, Serialize, Deserialize)]
+    enum JobCommand {
+        Push { name: String },
+        Pop,
+    }
+
+    impl Application for Jobs {
+        type Command = JobCommand;
+        type Reply = Option<(u64, String)>;
+
+        const QUERIES: Queries<Self> = Queries::of::<()>();
+
+        fn apply(&mut self, command: JobCommand) -> Self::Reply {
+            match command {
+                JobCommand::Push { name } => {
+                    let id = self.queue.last_key_value().map_or(1, |(id, _)| id + 1);
+                    self.queue.insert(id, name.clone());
+                    Some((id, name))
+                }
+                JobCommand::Pop => self.queue.pop_first(),
+            }
+        }
+    }
+
+    impl Query<Jobs> for () {
+        type Answer = usize;
+
+        fn answer(self, jobs: &Jobs) -> usize {
+            jobs.queue.len()
+        }
+    }
+
+    /// The next version of [`Jobs`].
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct JobsWithOwner {
+        #[serde(default)]
+        owners: HashMap<u64, String>,
+        queue: BTreeMap<u64, String>,
+    }
+
+    #[derive(Debug, Serialize, Deserialize)]
+    enum JobCommandWithOwner {
+        Push {
+            #[serde(default)]
+            owner: Option<String>,
+            name: String,
+        },
+        Clear,
+        Pop,
+    }
+
+    impl Application for JobsWithOwner {
+        type Command = JobCommandWithOwner;
+        type Reply = Option<(u64, String)>;
+
+        fn apply(&mut self, command: JobCommandWithOwner) -> Self::Reply {
+            let mut jobs = Jobs { queue: std::mem::take(&mut self.queue) };
+            let reply = match command {
+                JobCommandWithOwner::Push { name, .. } => jobs.apply(JobCommand::Push { name }),
+                JobCommandWithOwner::Pop => jobs.apply(JobCommand::Pop),
+                JobCommandWithOwner::Clear => {
+                    jobs.queue.clear();
+                    None
+                }
+            };
+            self.queue = jobs.queue;
+            reply
+        }
+    }
+
+    fn at(index: u64) -> Position {
+        Position { index: LogIndex(index), term: Term(1), number: 0, digest: None }
+    }
+
+    fn snapshot(machine: &impl StateMachine) -> Bytes {
+        machine.snapshot().into_bytes().unwrap()
+    }
+
+    fn restore(machine: &mut impl StateMachine, from: &impl StateMachine) -> Result<(), RestoreError> {
+        machine.restore(&mut snapshot(from)[..].into())
+    }
+
+    fn commands() -> Vec<Vec<u8>> {
+        let push = |name: &str| JobCommand::Push { name: name.into() };
+        [push("mail"), push("backup"), JobCommand::Pop].iter().map(|command| encode(command).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_new_version_of_the_types_reads_the_old_log_and_snapshot_and_has_the_same_digest() {
+        let (mut old, mut new) = (Typed::new(Jobs::default()), Typed::new(JobsWithOwner::default()));
+        for (index, command) in (1..).zip(commands()) {
+            assert_eq!(old.apply(&at(index), &command), new.apply(&at(index), &command));
+        }
+        assert_eq!(old.digest(), new.digest());
+        let mut restored = Typed::new(JobsWithOwner::default());
+        restore(&mut restored, &old).unwrap();
+        assert_eq!((restored.application(), restored.digest()), (new.application(), old.digest()));
+        assert_eq!(restored.application().queue, BTreeMap::from([(2, "backup".into())]));
+    }
+
+    #[test]
+    fn i12_a_server_that_cannot_apply_a_new_command_has_another_digest() {
+        let (mut old, mut new) = (Typed::new(Jobs::default()), Typed::new(JobsWithOwner::default()));
+        let clear = encode(&JobCommandWithOwner::Clear).unwrap();
+        let reply = old.apply(&at(1), &clear);
+        assert_eq!(decode::<Option<(u64, String)>>(&reply), Err(TypedError::Unknown));
+        assert_eq!(decode::<Option<(u64, String)>>(&new.apply(&at(1), &clear)), Ok(None));
+        assert_ne!(old.digest(), new.digest());
+    }
+
+    #[test]
+    fn i12_different_replies_give_different_digests() {
+        let digest = |name: &str| {
+            let mut machine = Typed::new(Jobs { queue: [(1, name.into())].into() });
+            let reply = machine.apply(&at(1), &encode(&JobCommand::Pop).unwrap());
+            assert_eq!(decode(&reply), Ok(Some((1, String::from(name)))));
+            assert_eq!(machine.apply(&at(2), &encode(&JobCommand::Pop).unwrap()), encode(&()).unwrap());
+            machine.digest()
+        };
+        assert_eq!(digest("mail"), digest("mail"));
+        assert_ne!(digest("mail"), digest(&"x".repeat(history::COPIED_BYTES_MAX)));
+    }
+
+    #[test]
+    fn i12_the_checksum_distinguishes_states() {
+        #[derive(Clone, Serialize, Deserialize)]
+        struct Random(u64);
+        impl Application for Random {
+            type Command = ();
+            type Reply = Vec<u8>;
+            fn apply(&mut self, (): ()) -> Vec<u8> {
+                vec![0; ENCODED_BYTES_MAX]
+            }
+            fn checksum(&self, _version: u32) -> u64 {
+                self.0
+            }
+        }
+        let (mut one, mut other) = (Typed::new(Random(1)), Typed::new(Random(2)));
+        let reply = one.apply(&at(1), &encode(&()).unwrap());
+        assert_eq!(decode::<Vec<u8>>(&reply), Err(TypedError::NoReply), "it is too large");
+        assert_eq!(other.apply(&at(1), &encode(&()).unwrap()), reply);
+        assert_ne!(one.digest(), other.digest());
+    }
+
+    #[test]
+    fn s11_a_state_without_an_encoding_has_no_snapshot() {
+        #[derive(Clone, Debug, Deserialize)]
+        struct Unencodable;
+        impl Serialize for Unencodable {
+            fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+                Err(serde::ser::Error::custom("no"))
+            }
+        }
+        impl Application for Unencodable {
+            type Command = ();
+            type Reply = ();
+            fn apply(&mut self, (): ()) {}
+        }
+        assert_eq!(Typed::new(Unencodable).snapshot().into_bytes(), Err(SnapshotError::Failed { what: "no".into() }));
+    }
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Lossy {
+        unordered: HashMap<u64, f64>,
+        /// `Some(None)` is decoded to `None`, which is not encoded.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        nested: Option<Option<u64>>,
+        #[serde(skip)]
+        skipped: u64,
+    }
+
+    impl Application for Lossy {
+        type Command = ();
+        type Reply = ();
+        fn apply(&mut self, (): ()) {}
+        fn checksum(&self, _version: u32) -> u64 {
+            self.skipped
+        }
+    }
+
+    #[test]
+    fn s11_a_state_that_is_decoded_to_another_one_has_no_snapshot() {
+        for state in [Lossy { nested: Some(None), ..Lossy::default() }, Lossy { skipped: 1, ..Lossy::default() }] {
+            assert!(encode_initial_state(&state).is_err());
+            assert!(Typed::new(state).snapshot().into_bytes().unwrap_err().to_string().contains("another state"));
+        }
+        let unordered = (0..1000).map(|key| (key, f64::NAN)).collect();
+        assert!(Typed::new(Lossy { unordered, ..Lossy::default() }).snapshot().into_bytes().is_ok());
+    }
+
+    #[test]
+    fn v1_an_old_version_refuses_new_variants_and_fields() {
+        let owned = JobCommandWithOwner::Push { owner: Some("ann".into()), name: "mail".into() };
+        for command in [JobCommandWithOwner::Clear, owned] {
+            let (request, operation) = (OperationId { client: 7, session: 1, number: 1 }, encode(&command).unwrap());
+            let write = codec::encode(&SessionCommand::Write { request, acknowledged: 0, operation });
+            assert_eq!(Sessions::<Typed<JobsWithOwner>>::check_command(&write), Ok(CommandNeeds::of_version(1)));
+            assert!(Sessions::<Typed<Jobs>>::check_command(&write).is_err(), "{command:?}");
+        }
+        assert!(restore(&mut Typed::new(Jobs::default()), &Typed::new(JobsWithOwner::default())).is_err());
+    }
+
+    #[test]
+    fn n10_the_first_initial_state_in_the_log_wins() {
+        let jobs = |count| Jobs { queue: (0..count).map(|id| (id, String::new())).collect() };
+        let (pop, query) = (encode(&JobCommand::Pop).unwrap(), encode(&()).unwrap());
+        let mut machine = Typed::without_initial_state(jobs(1));
+        assert_eq!(decode::<()>(&machine.apply(&at(1), &pop)), Err(TypedError::NoInitialState));
+        restore(&mut machine, &Typed::without_initial_state(jobs(2))).unwrap();
+        assert_eq!(decode::<usize>(&machine.query(&query)), Err(TypedError::NoInitialState));
+        for count in [3, 4] {
+            machine.apply(&at(count), &encode_initial_state(&jobs(count)).unwrap());
+            assert_eq!(decode(&machine.query(&query)), Ok(3));
+        }
+    }
+
+    #[test]
+    fn v1_an_initial_state_at_the_beginning_of_the_log_is_not_skipped() {
+        let jobs = |count| Jobs { queue: (0..count).map(|id| (id, String::new())).collect() };
+        let (mut given, mut from_log) = (Typed::new(jobs(1)), Typed::without_initial_state(jobs(1)));
+        for count in [3, 4] {
+            let command = encode_initial_state(&jobs(count)).unwrap();
+            assert_eq!(given.apply(&at(count), &command), from_log.apply(&at(count), &command));
+            assert_eq!((given.application(), given.digest()), (&jobs(3), from_log.digest()));
+        }
+    }
+
+    #[test]
+    fn an_unknown_query_and_an_application_without_queries_have_their_own_errors() {
+        let query = encode("next").unwrap();
+        assert_eq!(decode::<usize>(&Typed::new(Jobs::default()).query(&query)), Err(TypedError::Unknown));
+        assert_eq!(decode::<usize>(&Typed::new(Lossy::default()).query(&query)), Err(TypedError::NoQueries));
+    }
+
+    #[test]
+    fn a_direct_command_and_its_reply_pass_through_the_sessions() {
+        let mut machine = Sessions::new(Typed::new(Jobs::default()), SessionLimits::default());
+        let mut command = DIRECT_PREFIX.to_vec();
+        assert!(encode_into(&"x".repeat(ENCODED_BYTES_MAX), &mut command).is_err());
+        assert!(Sessions::<Typed<Jobs>>::check_command(&command).is_err());
+        encode_into(&JobCommand::Push { name: "mail".into() }, &mut command).unwrap();
+        assert_eq!(Sessions::<Typed<Jobs>>::check_command(&command), Ok(CommandNeeds::of_version(1)));
+        for id in 1..3 {
+            assert_eq!(decode(&machine.apply(&at(id), &command)), Ok(Some((id, String::from("mail")))));
+        }
+    }
+
+    #[test]
+    fn c1_a_repeated_command_of_any_state_machine_is_applied_once() {
+        let mut machine = Sessions::new(Typed::new(Jobs::default()), SessionLimits::default());
+        machine.apply(&at(1), &codec::encode(&SessionCommand::<()>::OpenSession { client: 7, nonce: 0 }));
+        let write = |number, command: &[u8]| {
+            let request = OperationId { client: 7, session: session_id(1, 0), number };
+            let operation = serde_bytes::Bytes::new(command);
+            codec::encode(&SessionCommand::Write { request, acknowledged: number - 1, operation })
+        };
+        let done = |reply: &[u8]| match codec::decode(reply).unwrap() {
+            SessionReply::Done { outcome, .. } => {
+                decode::<Option<(u64, String)>>(&serde_bytes::ByteBuf::into_vec(outcome)).unwrap()
+            }
+            other => panic!("{other:?}"),
+        };
+        let commands = commands();
+        let first = machine.apply(&at(2), &write(1, &commands[0]));
+        assert_eq!(machine.apply(&at(3), &write(1, &commands[0])), first);
+        assert_eq!(done(&first), Some((1, "mail".into())));
+
+        let mut restored = Sessions::new(Typed::new(Jobs::default()), SessionLimits::default());
+        restore(&mut restored, &machine).unwrap();
+        assert_eq!((restored.digest(), snapshot(&restored)), (machine.digest(), snapshot(&machine)));
+        assert_eq!(restored.apply(&at(4), &write(1, &commands[0])), first);
+        assert_eq!(done(&restored.apply(&at(5), &write(2, &commands[2]))), Some((1, "mail".into())));
+        assert_ne!(restored.digest(), machine.digest());
+        assert_eq!(restored.machine().application(), &Jobs::default());
+    }
+}

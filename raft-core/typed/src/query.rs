@@ -1,0 +1,68 @@
+//! Queries of remote clients.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{NO_QUERIES, NO_REPLY, UNKNOWN, encode, strict};
+
+/// A question that a remote client asks about the state of the application `A`. Use an enum for several questions.
+///
+/// ```
+/// use raft_typed::{Application, Queries, Query};
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Clone, Serialize, Deserialize)]
+/// struct Names(Vec<String>);
+///
+/// #[derive(Serialize, Deserialize)]
+/// struct Contains(String);
+///
+/// impl Query<Names> for Contains {
+///     type Answer = bool;
+///
+///     fn answer(self, names: &Names) -> bool {
+///         names.0.contains(&self.0)
+///     }
+/// }
+///
+/// impl Application for Names {
+///     type Command = String;
+///     type Reply = ();
+///
+///     const QUERIES: Queries<Self> = Queries::of::<Contains>();
+///
+///     fn apply(&mut self, name: String) {
+///         self.0.push(name);
+///     }
+/// }
+/// ```
+pub trait Query<A>: Serialize + DeserializeOwned {
+    /// The answer to the question.
+    type Answer: Serialize + DeserializeOwned;
+
+    /// Answers the question from the current state.
+    fn answer(self, state: &A) -> Self::Answer;
+}
+
+/// Names the type of an application's queries: the value of [`Application::QUERIES`](super::Application::QUERIES).
+#[derive(Debug)]
+pub struct Queries<A>(fn(&A, &[u8]) -> Bytes);
+
+impl<A> Queries<A> {
+    /// Each query fails with [`TypedError::NoQueries`](super::TypedError::NoQueries).
+    pub const NONE: Self = Self(|_, _| Bytes::from_static(NO_QUERIES));
+
+    /// The queries have the type `Q`.
+    #[must_use]
+    pub const fn of<Q: Query<A>>() -> Self {
+        Self(|state, query| {
+            let Ok(query) = strict::decode::<Q>(query) else { return Bytes::from_static(UNKNOWN) };
+            encode(&query.answer(state)).map_or(Bytes::from_static(NO_REPLY), Bytes::from)
+        })
+    }
+
+    pub(super) fn answer(&self, state: &A, query: &[u8]) -> Bytes {
+        (self.0)(state, query)
+    }
+}

@@ -1,0 +1,135 @@
+//! The kinds of state that a server replicates: an [`Application`], a database [`OnDisk`], or a [`Raw`] state machine.
+
+use bytes::Bytes;
+use raft_core::StateMachine;
+use serde::Serialize;
+
+use super::{Application, Database, OnDisk, Typed, TypedError, decode, encode_initial_state, encode_into};
+use crate::session::{DIRECT_PREFIX, SessionLimits, Sessions};
+
+/// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. You do not implement this trait:
+/// implement [`Application`], or wrap a [`Database`] in [`OnDisk`], or a state machine in [`Raw`].
+pub trait Replicated: Send + 'static {
+    /// The argument of a write.
+    type Command;
+    /// The result of a write.
+    type Reply;
+    /// The argument of the closure of a read.
+    type State;
+    /// Applies the encoded commands.
+    type Machine: StateMachine + Send + Sync + 'static;
+
+    /// Returns the state machine before the first command.
+    fn machine(&self) -> Self::Machine;
+
+    /// Returns the state within the state machine; `None` if its database is closed.
+    fn state(machine: &Self::Machine) -> Option<&Self::State>;
+
+    /// Encodes a command.
+    fn encode(command: Self::Command) -> Result<Vec<u8>, TypedError>;
+
+    /// Decodes a reply.
+    fn decode(reply: Bytes) -> Result<Self::Reply, TypedError>;
+
+    /// Encodes the command that writes this state to the log as the initial one, if the state machine needs that.
+    fn initial_command(&self) -> Result<Option<Vec<u8>>, TypedError> {
+        Ok(None)
+    }
+
+    /// Whether the state machine still needs the [`initial_command`](Self::initial_command).
+    fn lacks_initial_state(_machine: &Self::Machine) -> bool {
+        false
+    }
+}
+
+/// A [`StateMachine`] in its initial state. Its commands and replies are bytes, and it writes its own snapshots.
+#[derive(Clone, Debug, Default)]
+pub struct Raw<M>(pub M);
+
+impl<A: Application + Sync> Replicated for A {
+    type Command = A::Command;
+    type Reply = A::Reply;
+    type State = A;
+    /// Only remote clients use the sessions.
+    type Machine = Sessions<Typed<A>>;
+
+    fn machine(&self) -> Self::Machine {
+        Sessions::new(Typed::without_initial_state(self.clone()), SessionLimits::default())
+    }
+
+    fn state(machine: &Self::Machine) -> Option<&A> {
+        Some(machine.machine().application())
+    }
+
+    fn encode(command: A::Command) -> Result<Vec<u8>, TypedError> {
+        encode_direct(&command)
+    }
+
+    fn decode(reply: Bytes) -> Result<A::Reply, TypedError> {
+        decode(&reply)
+    }
+
+    fn initial_command(&self) -> Result<Option<Vec<u8>>, TypedError> {
+        Ok(Some([DIRECT_PREFIX, &encode_initial_state(self)?].concat()))
+    }
+
+    fn lacks_initial_state(machine: &Self::Machine) -> bool {
+        machine.machine().lacks_initial_state()
+    }
+}
+
+impl<D: Database> Replicated for OnDisk<D> {
+    type Command = D::Command;
+    type Reply = D::Reply;
+    type State = D;
+    type Machine = Self;
+
+    fn machine(&self) -> Self {
+        self.unopened()
+    }
+
+    fn state(machine: &Self) -> Option<&D> {
+        machine.database()
+    }
+
+    fn encode(command: D::Command) -> Result<Vec<u8>, TypedError> {
+        encode_direct(&command)
+    }
+
+    fn decode(reply: Bytes) -> Result<D::Reply, TypedError> {
+        decode(&reply)
+    }
+}
+
+impl<M: StateMachine + Clone + Send + Sync + 'static> Replicated for Raw<M> {
+    type Command = Vec<u8>;
+    type Reply = Bytes;
+    type State = M;
+    type Machine = M;
+
+    fn machine(&self) -> M {
+        self.0.clone()
+    }
+
+    fn state(machine: &M) -> Option<&M> {
+        Some(machine)
+    }
+
+    fn encode(command: Vec<u8>) -> Result<Vec<u8>, TypedError> {
+        Ok(command)
+    }
+
+    fn decode(reply: Bytes) -> Result<Bytes, TypedError> {
+        Ok(reply)
+    }
+}
+
+fn encode_direct(command: &impl Serialize) -> Result<Vec<u8>, TypedError> {
+    let mut encoded = Vec::with_capacity(COMMAND_BYTES_TYPICAL);
+    encoded.extend_from_slice(DIRECT_PREFIX);
+    encode_into(command, &mut encoded)?;
+    Ok(encoded)
+}
+
+/// Most commands then need one allocation.
+const COMMAND_BYTES_TYPICAL: usize = 512;

@@ -1,0 +1,470 @@
+//! Client sessions: every write is applied exactly once (dissertation §6.3).
+//!
+//! A client that receives no reply cannot know whether its write was applied, so it sends the write again, and both
+//! copies may be in the log. Therefore the client opens a session and numbers its writes. The session stores the reply
+//! to each write, and returns it for another copy:
+//!
+//! ```text
+//!   log     command                     the state machine
+//!   7       open a session              creates session 3
+//!   8       session 3, write 1: add 5   adds 5, stores the reply "5"
+//!   9       session 3, write 1: add 5   returns "5"
+//!   10      session 3, write 2: add 1,  discards the reply to write 1, adds 1, stores the reply "6"
+//!           acknowledges write 1
+//! ```
+//!
+//! All servers must decide alike whether to apply a write. So decisions depend only on the log, never on a clock or on
+//! when a server started (fault C2), and snapshots contain the sessions with their replies (fault C3).
+//!
+//! **The id of a session is never used twice** (fault C6). A counter is not enough: after a forced recovery or a restore it
+//! goes back, and a client that still has the id would get the replies of another one. So the id is a hash of the counter
+//! and of a random number from the client. The counter gives a delayed copy of the request another id, so that it cannot
+//! revive an expired session.
+//!
+//! Memory is limited:
+//!
+//! * **Replies.** Each write acknowledges earlier ones, whose replies are discarded. If the remaining replies of a
+//!   session are too large, the oldest are discarded too, and another copy of such a write is refused as stale. The same
+//!   happens to the least recently used sessions if the replies of all sessions together are too large (fault N8).
+//! * **Sessions.** If there are too many, the least recently used one expires. Its writes are refused, because nothing
+//!   shows any more whether they were applied.
+//!
+//! Writes are applied in the order of the log, not of their numbers, and numbers may be missing.
+//!
+//! Servers wrap their state machine in [`Sessions`], and clients encode their writes with a [`SessionWriter`].
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::codec;
+
+mod command;
+mod hash_sum;
+mod machine;
+mod record;
+mod stored_reply;
+mod sum;
+mod writer;
+
+pub use command::{DIRECT_PREFIX, OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, session_client};
+pub use hash_sum::HashSum;
+pub use machine::Sessions;
+use record::SessionRecord;
+use stored_reply::StoredReply;
+pub use sum::SessionSum;
+use sum::SummedParts;
+pub use writer::{AppliedWrite, SessionError, SessionWriter};
+
+use raft_core::{CommandNeeds, Position, RestoreError, SnapshotReader, mark};
+
+/// Limits on the memory of sessions. They are part of the replicated state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionLimits {
+    /// The maximum number of open sessions; 0 counts as 1. Opening one more expires the least recently used one.
+    pub sessions_max: u32,
+    /// The maximum size of the stored replies per session, at most 16 MiB. The newest reply is always stored.
+    pub reply_bytes_max: u32,
+}
+
+impl Default for SessionLimits {
+    /// 4096 sessions with 1 MiB of replies each.
+    fn default() -> Self {
+        Self { sessions_max: 4096, reply_bytes_max: 1 << 20 }
+    }
+}
+
+/// A session of a client.
+#[derive(Clone, Debug)]
+pub struct Session {
+    client: u64,
+    last_used: CommandPosition,
+    acknowledged: u64,
+    /// The parts that [`SessionTable::sum`] includes. Not part of the replicated state.
+    summed: SummedParts,
+    /// The applied writes above `acknowledged`; `None` if the reply was discarded. Invariant: ascending, and at most
+    /// [`OUTSTANDING_MAX`] above `acknowledged`.
+    replies: VecDeque<(u64, Option<StoredReply>)>,
+    /// Invariant: the size of all stored replies. It exceeds the limit only if there is just one.
+    reply_bytes: usize,
+}
+
+/// The index of the log entry, and the number of the command in this entry.
+type CommandPosition = (u64, u32);
+
+/// Differs after each change of a session: its last use, and the size of its replies.
+pub(crate) type SessionChange = (CommandPosition, usize);
+
+/// The open sessions. A state machine contains this table if it decodes its [`SessionCommand`]s itself; all others use
+/// [`Sessions`].
+#[derive(Clone, Debug)]
+pub struct SessionTable {
+    limits: SessionLimits,
+    /// The number of opened sessions, including expired ones.
+    opened: u64,
+    /// A session is shared with the snapshot that is being written, until the session changes.
+    open: BTreeMap<u64, Arc<Session>>,
+    /// Invariant: the size of all stored replies. It exceeds [`TOTAL_REPLY_BYTES_MAX`] by at most one reply.
+    reply_bytes: usize,
+    /// Invariant: the sum of the [`SummedParts`] of all open sessions.
+    sum: SessionSum,
+    /// Invariant: contains each open session that `sum` does not include completely, once. Expired sessions may remain.
+    unsummed: Vec<u64>,
+    /// The changes since `sum` was last completed. A long reply counts as several.
+    changes: usize,
+}
+
+impl Session {
+    fn new(client: u64, last_used: CommandPosition, acknowledged: u64) -> Self {
+        let (replies, summed) = (VecDeque::new(), SummedParts::default());
+        Self { client, last_used, acknowledged, summed, replies, reply_bytes: 0 }
+    }
+
+    /// The client that opened the session.
+    #[must_use]
+    pub fn client(&self) -> u64 {
+        self.client
+    }
+
+    /// The client needs no reply up to this number.
+    #[must_use]
+    pub fn acknowledged(&self) -> u64 {
+        self.acknowledged
+    }
+
+    /// The numbers of the unacknowledged writes, each with its encoded [`SessionReply`]; `None` if the reply
+    /// was discarded.
+    pub fn replies(&self) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
+        self.replies.iter().map(|(number, reply)| (*number, reply.as_deref()))
+    }
+
+    /// Appends the record of this session to a snapshot. [`SessionTable::decode`] reads it.
+    pub fn encode_into(&self, id: u64, snapshot: &mut Vec<u8>) {
+        codec::encode_into(&SessionRecord::of(id, self), snapshot);
+    }
+
+    pub(crate) fn last_change(&self) -> SessionChange {
+        (self.last_used, self.reply_bytes)
+    }
+
+    #[inline]
+    fn store_reply(&mut self, request: &OperationId, index: usize, reply: &Bytes, sum: &mut SessionSum) {
+        if self.summed.has_reply(request.number) {
+            sum.add_reply(request.session, request.number, Some(reply));
+        }
+        self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
+        let stored = (request.number, Some(StoredReply::from(reply)));
+        if index == self.replies.len() {
+            self.replies.push_back(stored);
+        } else {
+            self.replies.insert(index, stored);
+        }
+    }
+
+    /// Discards the stored replies, oldest first, until their size is at most `bytes_max`. The reply to write `kept`
+    /// remains. Returns the number of bytes freed.
+    fn limit_replies(&mut self, id: u64, bytes_max: usize, kept: Option<u64>, sum: &mut SessionSum) -> usize {
+        let before = self.reply_bytes;
+        for (number, reply) in &mut self.replies {
+            if self.reply_bytes <= bytes_max {
+                break;
+            }
+            if Some(*number) != kept
+                && let Some(discarded) = reply.take()
+            {
+                if self.summed.has_reply(*number) {
+                    sum.remove_reply(id, *number, Some(&discarded));
+                    sum.add_reply(id, *number, None);
+                }
+                self.reply_bytes = self.reply_bytes.saturating_sub(discarded.len());
+            }
+        }
+        before.saturating_sub(self.reply_bytes)
+    }
+
+    /// Also discards the acknowledged replies.
+    #[inline]
+    fn touch(&mut self, id: u64, at: CommandPosition, acknowledged: u64, sum: &mut SessionSum) {
+        sum.remove_header(id, self);
+        self.summed.header = false;
+        self.last_used = at;
+        self.acknowledged = self.acknowledged.max(acknowledged);
+        while let Some((number, reply)) = self.replies.pop_front_if(|(number, _)| *number <= self.acknowledged) {
+            if self.summed.has_reply(number) {
+                sum.remove_reply(id, number, reply.as_deref());
+            }
+            self.reply_bytes = self.reply_bytes.saturating_sub(reply.map_or(0, |reply| reply.len()));
+        }
+    }
+}
+
+impl SessionTable {
+    /// The needs of [`open`](Self::open), which may search all sessions for the oldest one. Their memory has its own limits, and a
+    /// client needs a session to delete data. So opening one does not count as growth.
+    pub const OPEN_NEEDS: CommandNeeds = CommandNeeds { version: 1, work: 64 << 10, may_grow: false };
+
+    /// Creates a table without sessions.
+    #[must_use]
+    pub fn new(limits: SessionLimits) -> Self {
+        let (open, sum, unsummed) = (BTreeMap::new(), SessionSum::default(), Vec::new());
+        Self { limits, opened: 0, open, reply_bytes: 0, sum, unsummed, changes: 0 }
+    }
+
+    /// Opens a session and returns the encoded [`SessionReply`]. The least recently used session may expire.
+    pub fn open(&mut self, at: &Position, client: u64, nonce: u64) -> Bytes {
+        while self.open.len() >= sessions_max(self.limits) {
+            let Some(oldest) = self.open.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id) else {
+                break;
+            };
+            mark!(SessionEvicted);
+            self.remove(oldest);
+        }
+        self.opened = self.opened.saturating_add(1);
+        let session = session_id(self.opened, nonce);
+        if self.open.contains_key(&session) {
+            return malformed("the id of the session is in use: draw another nonce");
+        }
+        self.insert(session, Session::new(client, command_position(at), 0));
+        self.count_change();
+        encoded(&SessionReply::SessionOpened { session })
+    }
+
+    /// Applies a write unless it is a copy, and returns the encoded [`SessionReply`].
+    pub fn apply_once<R: Serialize>(
+        &mut self,
+        at: &Position,
+        request: &OperationId,
+        acknowledged: u64,
+        apply: impl FnOnce() -> R,
+    ) -> Bytes {
+        // These checks depend only on the command, so all its copies get the same reply.
+        match request.number.checked_sub(acknowledged) {
+            None | Some(0) => return malformed("the number of the write is 0 or already acknowledged"),
+            Some(ahead) if ahead > OUTSTANDING_MAX => {
+                return malformed("too many outstanding writes: acknowledge earlier replies");
+            }
+            Some(_) => {}
+        }
+        self.reply_once(at, request, acknowledged, || {
+            codec::encode(&SessionReply::Done { outcome: apply(), height: at.index.0, hash: at.digest }).into()
+        })
+    }
+
+    /// Calls `apply` only for a new write of an open session, and stores its reply.
+    #[inline]
+    fn reply_once(
+        &mut self,
+        at: &Position,
+        request: &OperationId,
+        acknowledged: u64,
+        apply: impl FnOnce() -> Bytes,
+    ) -> Bytes {
+        self.count_change();
+        if self.reply_bytes > TOTAL_REPLY_BYTES_MAX {
+            self.limit_replies();
+        }
+        let session = self.open.get_mut(&request.session).filter(|session| session.client == request.client);
+        let Some(session) = session else {
+            mark!(SessionExpired);
+            return encoded(&SessionReply::SessionExpired);
+        };
+        let session = Arc::make_mut(session);
+        if session.summed.header {
+            self.unsummed.push(request.session);
+        }
+        let before = session.reply_bytes;
+        session.touch(request.session, command_position(at), acknowledged, &mut self.sum);
+        self.reply_bytes = self.reply_bytes.saturating_sub(before.saturating_sub(session.reply_bytes));
+        if request.number <= session.acknowledged {
+            return stale();
+        }
+        let reply_index = match session.replies.binary_search_by_key(&request.number, |(number, _)| *number) {
+            Err(reply_index) => reply_index,
+            Ok(index) => {
+                let Some((_, Some(reply))) = session.replies.get(index) else { return stale() };
+                mark!(DuplicateAnswered);
+                return reply.to_bytes();
+            }
+        };
+
+        let reply = apply();
+        session.store_reply(request, reply_index, &reply, &mut self.sum);
+        self.changes = self.changes.saturating_add(reply.len() / BYTES_PER_CHANGE);
+        self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
+        let bytes_max = reply_bytes_max(self.limits);
+        if session.reply_bytes > bytes_max {
+            let freed = session.limit_replies(request.session, bytes_max, Some(request.number), &mut self.sum);
+            self.reply_bytes = self.reply_bytes.saturating_sub(freed);
+        }
+        reply
+    }
+
+    /// The limits, which a snapshot replaces.
+    #[must_use]
+    pub fn limits(&self) -> SessionLimits {
+        self.limits
+    }
+
+    /// The number of opened sessions, including expired ones.
+    #[must_use]
+    pub fn opened(&self) -> u64 {
+        self.opened
+    }
+
+    /// The number of open sessions.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.open.len()
+    }
+
+    /// The open sessions by id.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &Session)> {
+        self.open.iter().map(|(id, session)| (*id, &**session))
+    }
+
+    /// The open sessions by id, for a snapshot that is written while they change.
+    pub fn shared(&self) -> impl Iterator<Item = (u64, Arc<Session>)> {
+        self.open.iter().map(|(id, session)| (*id, Arc::clone(session)))
+    }
+
+    /// The hash of all sessions with their replies.
+    #[must_use]
+    pub fn sum(&self) -> SessionSum {
+        let mut sum = self.sum.clone();
+        for id in &self.unsummed {
+            if let Some(session) = self.open.get(id) {
+                sum.add_missing(*id, session);
+            }
+        }
+        sum
+    }
+
+    /// Decodes `count` sessions from the front of a snapshot, and checks their invariants.
+    pub fn decode(
+        limits: SessionLimits,
+        opened: u64,
+        count: u64,
+        snapshot: &mut SnapshotReader<'_>,
+    ) -> Result<Self, RestoreError> {
+        let failed = |what| RestoreError { what };
+        let mut sessions = Self { opened, ..Self::new(limits) };
+        for _ in 0..count {
+            let record: SessionRecord = snapshot.record(|bytes| codec::decode_next(bytes))?;
+            if sessions.open.last_key_value().is_some_and(|(previous, _)| record.id <= *previous) {
+                return Err(failed(format!("session {} is not in order", record.id)));
+            }
+            sessions.insert(record.id, Session::from_record(limits, record).map_err(failed)?);
+        }
+        if sessions.open.len() > sessions_max(limits) || count > opened {
+            return Err(failed("more sessions than were opened, or than its limit allows".into()));
+        }
+        sessions.complete_sum();
+        Ok(sessions)
+    }
+
+    pub(crate) fn contains(&self, id: u64) -> bool {
+        self.open.contains_key(&id)
+    }
+
+    fn insert(&mut self, id: u64, session: Session) {
+        self.unsummed.push(id);
+        self.reply_bytes = self.reply_bytes.saturating_add(session.reply_bytes);
+        self.open.insert(id, Arc::new(session));
+    }
+
+    fn remove(&mut self, id: u64) {
+        if let Some(session) = self.open.remove(&id) {
+            self.sum.remove(id, &session);
+            self.reply_bytes = self.reply_bytes.saturating_sub(session.reply_bytes);
+        }
+    }
+
+    fn limit_replies(&mut self) {
+        // One search for all: a large reply may displace those of thousands of sessions (fault P6).
+        let with_replies = self.open.iter().filter(|(_, session)| session.reply_bytes > 0);
+        let mut by_age: BinaryHeap<_> = with_replies.map(|(id, session)| Reverse((session.last_used, *id))).collect();
+        while self.reply_bytes > TOTAL_REPLY_BYTES_MAX
+            && let Some(Reverse((_, id))) = by_age.pop()
+            && let Some(oldest) = self.open.get_mut(&id)
+        {
+            let freed = Arc::make_mut(oldest).limit_replies(id, 0, None, &mut self.sum);
+            self.reply_bytes = self.reply_bytes.saturating_sub(freed);
+        }
+    }
+
+    /// Completes the sum after every [`CHANGES_MAX`] changes, so that [`sum`](Self::sum) never has much left to hash.
+    #[inline]
+    fn count_change(&mut self) {
+        self.changes = self.changes.saturating_add(1);
+        if self.changes >= CHANGES_MAX {
+            self.complete_sum();
+        }
+    }
+
+    fn complete_sum(&mut self) {
+        let Self { open, sum, unsummed, .. } = self;
+        unsummed.retain(|id| match open.get_mut(id).map(Arc::get_mut) {
+            Some(Some(session)) => {
+                sum.add_missing(*id, session);
+                session.summed = SummedParts::all(session);
+                false
+            }
+            // A snapshot shares this session. Changing `summed` would copy it, so it has to wait.
+            Some(None) => true,
+            None => false,
+        });
+        self.changes = 0;
+    }
+}
+
+/// Limits the memory of all sessions together. Usually far less is stored, because clients acknowledge replies with
+/// their next write.
+const TOTAL_REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// About a millisecond of hashing.
+const CHANGES_MAX: usize = 4096;
+
+/// Hashing 1 KiB takes about as long as the rest of a change.
+const BYTES_PER_CHANGE: usize = 1 << 10;
+
+/// Keeps the record of a session in a snapshot well below the limit of the codec.
+const REPLY_BYTES_LIMIT_MAX: u32 = 16 << 20;
+
+/// The id of a new session. `opened` counts the sessions, from 1.
+#[must_use]
+pub fn session_id(opened: u64, nonce: u64) -> u64 {
+    let hash = Sha256::new().chain_update(opened.to_le_bytes()).chain_update(nonce.to_le_bytes()).finalize();
+    hash.first_chunk().copied().map_or(0, u64::from_le_bytes)
+}
+
+/// The encoded [`SessionReply::Malformed`].
+#[must_use]
+pub fn malformed(what: &'static str) -> Bytes {
+    encoded(&SessionReply::Malformed { what: what.into() })
+}
+
+/// The write is acknowledged, or its reply was discarded.
+fn stale() -> Bytes {
+    mark!(StaleWrite);
+    encoded(&SessionReply::Stale)
+}
+
+fn encoded(reply: &SessionReply<()>) -> Bytes {
+    codec::encode(reply).into()
+}
+
+fn sessions_max(limits: SessionLimits) -> usize {
+    usize::try_from(limits.sessions_max.max(1)).unwrap_or(usize::MAX)
+}
+
+fn reply_bytes_max(limits: SessionLimits) -> usize {
+    usize::try_from(limits.reply_bytes_max.min(REPLY_BYTES_LIMIT_MAX)).unwrap_or(usize::MAX)
+}
+
+fn command_position(at: &Position) -> CommandPosition {
+    (at.index.0, at.number)
+}

@@ -1,0 +1,162 @@
+//! Commands of a state machine with sessions, and the replies to them.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use raft_core::Digest;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{self, CodecError};
+
+/// A command in the log of a state machine with sessions. `O` is the type of its operations.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionCommand<O> {
+    /// Opens a session: [`SessionReply::SessionOpened`].
+    ///
+    /// Each copy of this command opens one. A client that retries uses any of them; the others expire.
+    OpenSession {
+        /// The client.
+        client: u64,
+        /// A new random number for each session. The id of the session depends on it, so that no other cluster,
+        /// and no cluster that has lost entries, gives the same id to another session (fault C6).
+        nonce: u64,
+    },
+    /// Changes the state: [`SessionReply::Done`]. Copies with the same `request` are applied once.
+    Write {
+        /// The id of the write.
+        request: OperationId,
+        /// The client needs no reply up to this number. `request.number` is greater, by at most [`OUTSTANDING_MAX`].
+        acknowledged: u64,
+        /// The change.
+        operation: O,
+    },
+    /// Changes the state without a session: each copy is applied, and no reply is stored. A server uses it for callers in
+    /// its own process, whose writes it submits exactly once.
+    ///
+    /// Its encoding is [`DIRECT_PREFIX`], followed by a command of the state machine without a length.
+    /// [`Sessions`](super::Sessions) returns the reply of its state machine unchanged.
+    Direct {
+        /// The change.
+        operation: O,
+    },
+}
+
+/// Identifies a write. Ids are never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct OperationId {
+    /// The client.
+    pub client: u64,
+    /// The id from [`SessionReply::SessionOpened`].
+    pub session: u64,
+    /// The number of the write in its session, from 1.
+    pub number: u64,
+}
+
+/// The reply to a [`SessionCommand`]. `R` is the type of the operations' results.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionReply<R> {
+    /// The session is open.
+    SessionOpened {
+        /// The id of the session.
+        session: u64,
+    },
+    /// The write is applied. All its copies have the same reply.
+    Done {
+        /// The result.
+        outcome: R,
+        /// The height of the block that contains the write.
+        height: u64,
+        /// The hash of this block, if the log has hashes.
+        #[serde(with = "codec::digest")]
+        hash: Option<Digest>,
+    },
+    /// The client has no such session. An earlier copy of the write may have been applied. Open another session.
+    SessionExpired,
+    /// An earlier copy of the write may have been applied, but its reply was discarded. No later copy will be applied.
+    Stale,
+    /// The command is invalid.
+    Malformed {
+        /// The reason.
+        what: Cow<'static, str>,
+    },
+}
+
+/// The maximum number of unacknowledged writes in a session.
+pub const OUTSTANDING_MAX: u64 = 256;
+
+/// The first bytes of a [`SessionCommand::Direct`]: the number of the variant.
+pub const DIRECT_PREFIX: &[u8] = &[2, 0, 0, 0];
+
+/// Returns the client of an encoded [`SessionCommand`]. A direct command has none.
+#[must_use]
+pub fn session_client(mut command: &[u8]) -> Option<u64> {
+    match codec::decode_next::<SessionCommand<()>>(&mut command).ok()? {
+        SessionCommand::OpenSession { client, .. } => Some(client),
+        SessionCommand::Write { request, .. } => Some(request.client),
+        SessionCommand::Direct { .. } => None,
+    }
+}
+
+impl<O: Serialize + DeserializeOwned> SessionCommand<O> {
+    /// Encodes this command.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// Decodes the result of [`encode`](Self::encode).
+    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        codec::decode(bytes)
+    }
+}
+
+impl<R: Serialize + DeserializeOwned> SessionReply<R> {
+    /// Encodes this reply.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// Decodes the result of [`encode`](Self::encode).
+    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        codec::decode(bytes)
+    }
+}
+
+impl fmt::Display for OperationId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "write {} of session {} of client {}", self.number, self.session, self.client)
+    }
+}
+
+impl<R: fmt::Display> fmt::Display for SessionReply<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SessionOpened { session } => write!(f, "session {session} is open"),
+            Self::Done { outcome, height, hash: Some(hash) } => write!(f, "{outcome} (block {height}, {hash:.8})"),
+            Self::Done { outcome, height, hash: None } => write!(f, "{outcome} (block {height})"),
+            Self::SessionExpired => f.write_str("the session has expired: open another one"),
+            Self::Stale => f.write_str("not applied: the write is acknowledged, or its reply was discarded"),
+            Self::Malformed { what } => write!(f, "malformed: {what}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_direct_command_is_the_prefix_and_its_operation() {
+        assert_eq!(SessionCommand::Direct { operation: [7_u8; 3] }.encode(), [DIRECT_PREFIX, &[7; 3]].concat());
+    }
+
+    #[test]
+    fn n11_a_direct_command_has_no_client() {
+        let (request, operation) = (OperationId { client: 7, session: 1, number: 1 }, [7_u64; 9]);
+        assert_eq!(session_client(&SessionCommand::<()>::OpenSession { client: 7, nonce: 0 }.encode()), Some(7));
+        assert_eq!(session_client(&SessionCommand::Write { request, acknowledged: 0, operation }.encode()), Some(7));
+        assert_eq!(session_client(&SessionCommand::Direct { operation }.encode()), None);
+    }
+}

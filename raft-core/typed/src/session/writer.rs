@@ -1,0 +1,140 @@
+//! Encodes writes so that a state machine with sessions applies each of them once (dissertation §6.3, fault C1).
+//!
+//! Each write carries the id of a session and a new number. If a response is lost, the client sends the same bytes
+//! again, and gets the stored reply. Each write also acknowledges all earlier numbers, whose replies the machine then
+//! discards.
+
+use raft_core::Digest;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{OperationId, SessionCommand, SessionReply};
+use crate::codec;
+
+/// The client's side of a session, for one write at a time.
+///
+/// Send [`next_command`](Self::next_command), and pass the reply to [`on_reply`](Self::on_reply), until that returns a
+/// result.
+#[derive(Debug)]
+pub struct SessionWriter {
+    client: u64,
+    nonce: u64,
+    session: Option<OpenSession>,
+}
+
+/// A write that was applied.
+#[derive(Debug)]
+pub struct AppliedWrite<R> {
+    /// The result.
+    pub outcome: R,
+    /// The index of the entry that contains the write.
+    pub height: u64,
+    /// The hash of this entry, if the log has hashes.
+    pub hash: Option<Digest>,
+}
+
+/// A write without a result.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SessionError {
+    /// The session has expired, or has discarded the reply.
+    #[error("the write may have been applied, but the session no longer has its reply")]
+    UnknownOutcome,
+    /// The write was not applied.
+    #[error("the write is malformed: {what}")]
+    Malformed {
+        /// The reason.
+        what: String,
+    },
+    /// The reply has another type. The write may have been applied.
+    #[error("unexpected reply: the servers run another state machine")]
+    UnexpectedReply,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct OpenSession {
+    id: u64,
+    last_number: u64,
+}
+
+impl SessionWriter {
+    /// `nonce` must be a new random number for each writer (fault C6).
+    #[must_use]
+    pub const fn new(client: u64, nonce: u64) -> Self {
+        Self { client, nonce, session: None }
+    }
+
+    /// Whether the next command opens a session, instead of containing the operation.
+    #[must_use]
+    pub const fn is_opening(&self) -> bool {
+        self.session.is_none()
+    }
+
+    /// Encodes a new command. To retry it, send the same bytes again.
+    pub fn next_command<O: Serialize>(&mut self, operation: &O) -> Vec<u8> {
+        let client = self.client;
+        let command = match &mut self.session {
+            None => {
+                self.nonce = self.nonce.wrapping_add(1);
+                SessionCommand::OpenSession { client, nonce: self.nonce }
+            }
+            Some(session) => {
+                let acknowledged = session.last_number;
+                session.last_number = acknowledged.saturating_add(1);
+                let request = OperationId { client, session: session.id, number: session.last_number };
+                SessionCommand::Write { request, acknowledged, operation }
+            }
+        };
+        codec::encode(&command)
+    }
+
+    /// Returns `None` if another command must follow. `repeated` tells whether an earlier copy may have been applied.
+    pub fn on_reply<R: DeserializeOwned>(
+        &mut self,
+        reply: &[u8],
+        repeated: bool,
+    ) -> Result<Option<AppliedWrite<R>>, SessionError> {
+        let reply = codec::decode(reply).map_err(|_| SessionError::UnexpectedReply)?;
+        match (reply, self.session) {
+            (SessionReply::SessionOpened { session }, None) => {
+                self.session = Some(OpenSession { id: session, last_number: 0 });
+                Ok(None)
+            }
+            (SessionReply::Done { outcome, height, hash }, Some(_)) => Ok(Some(AppliedWrite { outcome, height, hash })),
+            // Retry in a new session, unless an earlier copy may have been applied in the old one.
+            (SessionReply::SessionExpired, Some(_)) => {
+                self.session = None;
+                if repeated { Err(SessionError::UnknownOutcome) } else { Ok(None) }
+            }
+            (SessionReply::Stale, Some(_)) => Err(SessionError::UnknownOutcome),
+            (SessionReply::Malformed { what }, _) => Err(SessionError::Malformed { what: what.into_owned() }),
+            _ => Err(SessionError::UnexpectedReply),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn c6_each_session_has_another_nonce() {
+        let mut writer = SessionWriter::new(7, 1);
+        let first = writer.next_command(&());
+        assert_ne!(first, SessionWriter::new(7, 9).next_command(&()));
+        assert_ne!(first, writer.next_command(&()));
+    }
+
+    #[test]
+    fn operations_are_numbered_in_a_session() {
+        let mut writer = SessionWriter::new(7, 0);
+        let open = SessionCommand::<u8>::decode(&writer.next_command(&9_u8));
+        assert!(matches!(open, Ok(SessionCommand::OpenSession { client: 7, .. })), "{open:?}");
+        let opened = SessionReply::<()>::SessionOpened { session: 5 }.encode();
+        assert!(writer.on_reply::<()>(&opened, false).unwrap().is_none());
+        for number in 1..3 {
+            let request = OperationId { client: 7, session: 5, number };
+            let command = SessionCommand::Write { request, acknowledged: number - 1, operation: 9_u8 };
+            assert_eq!(writer.next_command(&9_u8), command.encode());
+        }
+    }
+}

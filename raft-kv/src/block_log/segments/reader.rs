@@ -1,0 +1,162 @@
+//! Reads the file of a segment from the beginning to the end, with bounded memory.
+//!
+//! A byte of a frame has two addresses:
+//!
+//! * Its *position* counts the bytes of the stream of all frames, across segments. Frame headers contain positions.
+//! * Its *offset* counts the bytes of this file, including the segment header. The disk reads at offsets.
+//!
+//! `start` is the position of the segment's first frame, which is at offset [`SEGMENT_HEADER_LEN`].
+
+use raft_core::StorageError;
+
+use crate::block_log::frame::{
+    Checkpoint, FRAME_HEADER_LEN, FrameBody, FrameHeader, SEGMENT_HEADER_LEN, SegmentHeader,
+};
+use crate::block_log::segments::segment_name;
+use crate::disk::Disk;
+
+pub(crate) const BUFFER_LEN: usize = 1 << 18;
+
+static ZEROS: [u8; BUFFER_LEN] = [0; BUFFER_LEN];
+
+pub(crate) struct SegmentReader<'a, D> {
+    disk: &'a D,
+    file: String,
+    /// Length of the file, which limits the buffers whatever lengths the contents claim.
+    len: u64,
+    /// Offset of the first byte of `buffer`.
+    buffer_offset: u64,
+    buffer: Vec<u8>,
+}
+
+pub(crate) struct TailScan {
+    /// Evidence that the bytes at the invalid position were durable.
+    pub damage: Option<String>,
+    /// Whether a crash interrupted a write: a frame header follows the position.
+    pub is_torn: bool,
+    /// From this offset on, the file contains only zeros.
+    pub used_len: u64,
+}
+
+struct Search {
+    /// The header that was accepted, with its position.
+    found: Option<(u64, FrameHeader)>,
+    /// Offset after the last byte that was read and is not zero.
+    used_len: u64,
+}
+
+impl<'a, D: Disk> SegmentReader<'a, D> {
+    pub(crate) fn open(disk: &'a D, number: u64) -> Result<Self, StorageError> {
+        Self::open_file(disk, segment_name(number))
+    }
+
+    pub(crate) fn open_file(disk: &'a D, file: String) -> Result<Self, StorageError> {
+        let len = disk.len(&file)?;
+        Ok(Self { disk, file, len, buffer_offset: 0, buffer: Vec::new() })
+    }
+
+    pub(crate) const fn len(&self) -> u64 {
+        self.len
+    }
+
+    pub(crate) fn header(&mut self) -> Result<SegmentHeader, StorageError> {
+        Ok(self.bytes(0, SEGMENT_HEADER_LEN)?.and_then(SegmentHeader::parse).unwrap_or(SegmentHeader::Invalid))
+    }
+
+    /// Returns the checkpoint with the position after it.
+    pub(crate) fn checkpoint(&mut self, start: u64) -> Result<Option<(Checkpoint, u64)>, StorageError> {
+        let Some((header, body)) = self.frame(start, start)? else { return Ok(None) };
+        let end = start.saturating_add(FRAME_HEADER_LEN as u64).saturating_add(header.len as u64);
+        Ok(match FrameBody::parse(body) {
+            Some(FrameBody::Checkpoint(checkpoint)) => Some((*checkpoint, end)),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn frame(&mut self, start: u64, position: u64) -> Result<Option<(FrameHeader, &[u8])>, StorageError> {
+        let Some(header) = self.frame_header(start, position)? else { return Ok(None) };
+        let body = self.bytes(file_offset(start, position).saturating_add(FRAME_HEADER_LEN as u64), header.len)?;
+        Ok(body.filter(|body| header.matches(body)).map(|body| (header, body)))
+    }
+
+    pub(crate) fn frame_header(&mut self, start: u64, position: u64) -> Result<Option<FrameHeader>, StorageError> {
+        let bytes = self.bytes(file_offset(start, position), FRAME_HEADER_LEN)?;
+        Ok(bytes.and_then(|bytes| FrameHeader::parse(position, bytes.first_chunk()?)))
+    }
+
+    /// Returns the position of the first valid frame header after `position`.
+    pub(crate) fn next_frame(&mut self, start: u64, position: u64) -> Result<Option<u64>, StorageError> {
+        Ok(self.search(start, position.saturating_add(1), |_| true)?.found.map(|(next, _)| next))
+    }
+
+    /// Searches the file from `position` on for a frame that was written when the log was durable beyond `position`.
+    ///
+    /// A valid header is sufficient evidence, because its checksum covers the position. The search therefore takes
+    /// linear time.
+    pub(crate) fn scan_tail(&mut self, start: u64, position: u64) -> Result<TailScan, StorageError> {
+        let mut is_torn = false;
+        let Search { found, used_len } = self.search(start, position, |header| {
+            is_torn = true;
+            header.synced > position
+        })?;
+        let damage = found.map(|(later, header)| {
+            let known = format!("records that the log was durable up to position {}", header.synced);
+            let offset = file_offset(start, later);
+            format!("a frame at byte {offset} of {} {known}, but position {position} is invalid", self.file)
+        });
+        Ok(TailScan { damage, is_torn, used_len })
+    }
+
+    /// Reads from `position` to the first frame header that `is_hit` accepts, or to the end of the file.
+    fn search(
+        &mut self,
+        start: u64,
+        position: u64,
+        mut is_hit: impl FnMut(FrameHeader) -> bool,
+    ) -> Result<Search, StorageError> {
+        let mut offset = file_offset(start, position);
+        let mut used_len = offset;
+        loop {
+            let rest = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
+            let len = rest.min(BUFFER_LEN);
+            let bytes = self.bytes(offset, len)?.unwrap_or_default();
+            // Comparing with zeros is faster than searching for headers.
+            let is_used = bytes != ZEROS.get(..len).unwrap_or_default();
+            let bytes = if is_used { bytes } else { &[] };
+            if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
+                used_len = offset.saturating_add(last as u64).saturating_add(1);
+            }
+            let found =
+                FrameHeader::find_all(stream_position(start, offset), bytes).find(|(_, header)| is_hit(*header));
+            if found.is_some() || len < BUFFER_LEN {
+                return Ok(Search { found, used_len });
+            }
+            // Windows overlap, so that a header across a boundary is found.
+            offset = offset.saturating_add((BUFFER_LEN.saturating_sub(FRAME_HEADER_LEN - 1)) as u64);
+        }
+    }
+
+    /// Returns `None` if the file ends before `offset + len`.
+    fn bytes(&mut self, offset: u64, len: usize) -> Result<Option<&[u8]>, StorageError> {
+        let rest = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
+        if offset > self.len || len > rest {
+            return Ok(None);
+        }
+        let skip = |buffer_offset: u64| offset.checked_sub(buffer_offset).and_then(|skip| usize::try_from(skip).ok());
+        let held = skip(self.buffer_offset).is_some_and(|skip| skip.saturating_add(len) <= self.buffer.len());
+        if !held {
+            self.buffer_offset = offset;
+            self.buffer.resize(len.max(BUFFER_LEN.min(rest)), 0);
+            self.disk.read_at(&self.file, offset, &mut self.buffer)?;
+        }
+        Ok(skip(self.buffer_offset).and_then(|skip| self.buffer.get(skip..)?.get(..len)))
+    }
+}
+
+const fn file_offset(start: u64, position: u64) -> u64 {
+    position.saturating_sub(start).saturating_add(SEGMENT_HEADER_LEN as u64)
+}
+
+const fn stream_position(start: u64, offset: u64) -> u64 {
+    offset.saturating_sub(SEGMENT_HEADER_LEN as u64).saturating_add(start)
+}

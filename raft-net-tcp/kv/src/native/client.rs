@@ -1,0 +1,304 @@
+//! Client of the key-value machine.
+
+use bytes::Bytes;
+use raft_core::{LogIndex, NodeId};
+use raft_kv::proof::{BlockProof, ChainHead, ProofError};
+use raft_kv::{
+    Condition, Expiry, Key, KeyRange, Operation, OperationOutcome, Pair, Query, QueryReply, RangePage, RangeQuery,
+    SingleOperation, SingleOutcome, StoreError, StoreStatus, Value,
+};
+use raft_net_tcp::{Client, ClientError, ClientResponse};
+use raft_typed::codec;
+
+use crate::native::error::{HistoryError, KvError};
+use crate::native::history::{History, missing_proof};
+use crate::native::proofs::{ProofRequest, ProofResponse};
+
+mod lease;
+mod lock;
+mod watch;
+
+pub use lease::KeptLease;
+pub use lock::Lock;
+pub use watch::{KeyHistory, Watch};
+
+/// A client of the key-value machine. Each write is applied exactly once, and each read is linearizable.
+///
+/// It sends one request at a time. Give each task a [clone](Client::clone). [`Watch`] and [`Lock`] have further examples.
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// use raft_kv::{Condition, Expiry, Key, Operation, Value};
+/// use raft_net_kv::KvClient;
+/// use raft_net_tcp::{Client, ClientOptions};
+///
+/// # async fn example() -> Result<(), raft_net_kv::KvError> {
+/// let mut client = KvClient::new(Client::new([(Client::ANY_SERVER, "127.0.0.1:8001")], ClientOptions::default()));
+/// let (key, value) = (Key::of_bytes(b"session"), Value::of_bytes(b"ada"));
+/// client.put_with(key.clone(), value, Expiry::After(Duration::from_secs(30))).await?;
+///
+/// let exists = Condition::exists(&key.canonical, true);
+/// let was_open = client.transaction(vec![exists], vec![Operation::Delete { key }], vec![]).await?.value.holds;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct KvClient {
+    client: Client,
+    history: History,
+}
+
+/// A page of pairs, ordered by key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScanPage {
+    /// The pairs.
+    pub pairs: Vec<Pair>,
+    /// Whether there are more pairs.
+    pub more: bool,
+}
+
+/// The result of a [transaction](KvClient::transaction).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TransactionOutcome {
+    /// Whether the conditions hold, so that the first branch was applied.
+    pub holds: bool,
+    /// One per operation of the branch that was applied.
+    pub outcomes: Vec<SingleOutcome>,
+    /// The revision of the store afterwards.
+    pub revision: u64,
+}
+
+/// A head that continues the trusted one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VerifiedHead {
+    /// The server that proved it.
+    pub server: NodeId,
+    /// The new trusted head.
+    pub head: ChainHead,
+    /// The previous trusted head, if any.
+    pub since: Option<ChainHead>,
+}
+
+impl KvClient {
+    /// Sends its requests through `client`.
+    #[must_use]
+    pub fn new(client: Client) -> Self {
+        Self { client, history: History::default() }
+    }
+
+    /// Uses only servers which prove on each new connection that their history continues the
+    /// [trusted head](Self::trusted_head). They must keep every block.
+    #[must_use]
+    pub fn checking_history(self) -> Self {
+        Self { client: self.client.with_check(self.history.check(self.client.servers(), None)), ..self }
+    }
+
+    /// The underlying client, for the status and the members.
+    pub const fn cluster(&mut self) -> &mut Client {
+        &mut self.client
+    }
+
+    /// Stores `value` under `key`.
+    pub async fn put(&mut self, key: Key, value: Value) -> Result<ClientResponse<OperationOutcome>, KvError> {
+        self.write(Operation::Put { key, value }).await
+    }
+
+    /// Stores `value` under `key` until it expires. Returns the revision of this change.
+    pub async fn put_with(&mut self, key: Key, value: Value, expiry: Expiry) -> Result<ClientResponse<u64>, KvError> {
+        self.apply(Operation::Write { key, value: Some(value), expiry }).await
+    }
+
+    /// Deletes `key`.
+    pub async fn delete(&mut self, key: Key) -> Result<ClientResponse<OperationOutcome>, KvError> {
+        self.write(Operation::Delete { key }).await
+    }
+
+    /// Deletes all keys in a range, and returns their number. About 25,000 keys are deleted per revision. After an error, the first ones
+    /// may be gone.
+    pub async fn delete_range(&mut self, keys: KeyRange) -> Result<ClientResponse<u64>, KvError> {
+        let mut total = 0_u64;
+        loop {
+            let response = self.write(Operation::DeleteRange { keys: keys.clone(), may_be_partial: true }).await?;
+            let OperationOutcome::DeletedRange { count, more, .. } = response.value else {
+                return Err(ClientError::UnexpectedReply.into());
+            };
+            total = total.saturating_add(count);
+            if !more {
+                return select(response, |_| Some(total));
+            }
+        }
+    }
+
+    /// Stores `new` if the current value is `expected`.
+    pub async fn compare_and_swap(
+        &mut self,
+        key: Key,
+        expected: Value,
+        new: Value,
+    ) -> Result<ClientResponse<OperationOutcome>, KvError> {
+        self.write(Operation::CompareAndSwap { key, expected, new }).await
+    }
+
+    /// Applies `then` if all conditions hold, and else `otherwise`: atomically, and with one revision.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write). A compare-and-swap that does not swap [undoes](KvError::Undone) the transaction.
+    pub async fn transaction(
+        &mut self,
+        conditions: Vec<Condition>,
+        then: Vec<SingleOperation>,
+        otherwise: Vec<SingleOperation>,
+    ) -> Result<ClientResponse<TransactionOutcome>, KvError> {
+        let (then_len, mut operations) = (then.len(), SingleOperation::branch(conditions, then, otherwise));
+        operations.push(Operation::Read { query: Query::Status.into(), expected: None });
+        let response = self.write(Operation::Transaction { operations }).await?;
+        if matches!(response.value, OperationOutcome::Transaction { committed: false, .. }) {
+            return Err(KvError::Undone);
+        }
+        select(response, |outcome| match &outcome.into_singles()[..] {
+            [
+                OperationOutcome::Checked { holds },
+                branches @ ..,
+                OperationOutcome::Read { reply: QueryReply::Status(status), .. },
+            ] => {
+                let (then, otherwise) = branches.split_at_checked(then_len)?;
+                let outcomes = if *holds { then } else { otherwise }.to_vec();
+                Some(TransactionOutcome { holds: *holds, outcomes, revision: status.revision })
+            }
+            _ => None,
+        })
+    }
+
+    /// Removes the history before `revision`. Returns the revision of the store.
+    pub async fn compact(&mut self, revision: u64) -> Result<ClientResponse<u64>, KvError> {
+        self.apply(Operation::Compact { revision }).await
+    }
+
+    /// Sets the size above which the history loses its oldest revisions. Returns the revision of the store. A server lowers a limit that
+    /// is above a sixteenth of its quota or disk.
+    pub async fn limit_history(&mut self, bytes: u64) -> Result<ClientResponse<u64>, KvError> {
+        self.apply(Operation::LimitHistory { bytes }).await
+    }
+
+    /// Applies an operation.
+    ///
+    /// # Errors
+    /// The operation was not applied. If [`KvError::is_unknown`] holds, it may have been, or may still be until this
+    /// client's next write.
+    pub async fn write(&mut self, operation: Operation) -> Result<ClientResponse<OperationOutcome>, KvError> {
+        let response: ClientResponse<OperationOutcome> =
+            self.client.write(&operation).await.map_err(|error| self.history.explain(error))?;
+        response.value.error().map_or(Ok(response), |error| Err(error.into()))
+    }
+
+    /// Reads the value under a canonical key.
+    pub async fn get(&mut self, canonical: Bytes) -> Result<ClientResponse<Option<Value>>, KvError> {
+        let found = |reply| if let QueryReply::Value { value } = reply { Some(value) } else { None };
+        self.query(&Query::Get { key: canonical }, found).await
+    }
+
+    /// Reads records, with their revisions. A large range takes several requests, which all read the same revision.
+    pub async fn range(&mut self, mut query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
+        let mut all = RangePage::default();
+        loop {
+            let found = |reply| if let QueryReply::Range(slice) = reply { Some(*slice) } else { None };
+            let mut response = self.query(&Query::Range(query.clone().into()), found).await?;
+            if query.add_slice(std::mem::take(&mut response.value), &mut all) {
+                return Ok(ClientResponse { value: all, ..response });
+            }
+        }
+    }
+
+    /// Returns the revision of the store, and the size of its history.
+    pub async fn store_status(&mut self) -> Result<ClientResponse<StoreStatus>, KvError> {
+        self.query(&Query::Status, |reply| if let QueryReply::Status(status) = reply { Some(*status) } else { None })
+            .await
+    }
+
+    /// Reads up to `limit` pairs whose canonical keys begin with `prefix` and are greater than `after`. Unlike [`range`](Self::range), this
+    /// also works before version 2 is active.
+    pub async fn scan(
+        &mut self,
+        prefix: Option<Bytes>,
+        after: Option<Bytes>,
+        limit: u32,
+    ) -> Result<ClientResponse<ScanPage>, KvError> {
+        let found =
+            |reply| if let QueryReply::Page { pairs, more } = reply { Some(ScanPage { pairs, more }) } else { None };
+        self.query(&Query::Scan { prefix, after, limit }, found).await
+    }
+
+    /// Returns the height of the block that last wrote a canonical key.
+    pub async fn last_write(&mut self, canonical: Bytes) -> Result<ClientResponse<Option<LogIndex>>, KvError> {
+        let found =
+            |reply| if let QueryReply::Written { height, .. } = reply { Some(height.map(LogIndex)) } else { None };
+        self.query(&Query::Written { key: canonical }, found).await
+    }
+
+    /// The newest verified head of the chain. Store it apart from the servers, and pass it to the next client.
+    #[must_use]
+    pub fn trusted_head(&self) -> Option<ChainHead> {
+        self.history.lock().trusted_head
+    }
+
+    /// Sets the trusted head.
+    pub fn trust_head(&mut self, head: ChainHead) {
+        self.history.lock().trusted_head = Some(head);
+    }
+
+    /// Verifies the cluster's history, and updates the trusted head.
+    pub async fn verify(&mut self) -> Result<VerifiedHead, KvError> {
+        let since = self.trusted_head();
+        let floor = self.query(&Query::Size, Some).await?.index;
+        // A new client responds only after a server has passed the check.
+        let mut checking = self.client.with_check(self.history.check(self.client.servers(), Some(floor)));
+        let server = checking.query(&Query::Size.encode()).await.map_err(|error| self.history.explain(error))?.server;
+        Ok(VerifiedHead { server, head: self.trusted_head().ok_or(ClientError::UnexpectedReply)?, since })
+    }
+
+    /// Returns a verified proof that the history contains the block at this height.
+    pub async fn prove_block(&mut self, height: LogIndex) -> Result<BlockProof, KvError> {
+        let VerifiedHead { server, head, .. } = self.verify().await?;
+        let request = codec::encode(&ProofRequest::Block { height, head: head.height });
+        let response = self.client.ask(server, &request).await.map_err(|error| self.history.explain(error))?;
+        let proof = match ProofResponse::decode(&response) {
+            ProofResponse::Block(proof) => *proof,
+            other => return Err(missing_proof(server, other).into()),
+        };
+        let error = match proof.verify_for(&head.id()) {
+            Ok(()) if proof.block.height == height => return Ok(proof),
+            Ok(()) => ProofError::NotInChain { height, head: head.height },
+            Err(error) => error,
+        };
+        Err(HistoryError::InvalidProof { server, error }.into())
+    }
+
+    /// Writes an operation whose outcome is a revision.
+    async fn apply(&mut self, operation: Operation) -> Result<ClientResponse<u64>, KvError> {
+        let found = |outcome| if let OperationOutcome::Applied { revision } = outcome { Some(revision) } else { None };
+        select(self.write(operation).await?, found)
+    }
+
+    /// `found` returns `None` for a reply that does not match the query.
+    async fn query<T>(
+        &mut self,
+        query: &Query,
+        found: impl FnOnce(QueryReply) -> Option<T>,
+    ) -> Result<ClientResponse<T>, KvError> {
+        let response = self.client.query(&query.encode()).await.map_err(|error| self.history.explain(error))?;
+        match QueryReply::decode(&response.value) {
+            // The server is of a release without version 2.
+            Ok(QueryReply::Malformed { what }) if what == "not a query" => Err(StoreError::NoRevisions.into()),
+            Ok(QueryReply::Malformed { what }) => Err(ClientError::Malformed { what: what.into_owned() }.into()),
+            Ok(QueryReply::Failed(error)) => Err(error.into()),
+            reply => select(response, |_| reply.ok().and_then(found)),
+        }
+    }
+}
+
+/// `found` returns `None` for a value that does not match the request.
+fn select<T, U>(response: ClientResponse<T>, found: impl FnOnce(T) -> Option<U>) -> Result<ClientResponse<U>, KvError> {
+    let ClientResponse { server, index, hash, value } = response;
+    Ok(ClientResponse { server, index, hash, value: found(value).ok_or(ClientError::UnexpectedReply)? })
+}

@@ -1,0 +1,153 @@
+//! Leases, which delete their keys unless they are renewed in time.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft_kv::{
+    KeyRange, Lease, LeaseId, LeasePage, Operation, OperationOutcome, Query, QueryReply, SCAN_PAIRS_MAX, StoreError,
+};
+use raft_net_tcp::ClientResponse;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, sleep_until, timeout_at};
+
+use super::{KvClient, select};
+use crate::native::error::KvError;
+
+/// A lease that a task renews. After this is dropped, the task revokes it.
+#[derive(Debug)]
+pub struct KeptLease {
+    id: LeaseId,
+    valid_until: watch::Receiver<Instant>,
+    pub(super) task: AbortHandle,
+}
+
+impl KvClient {
+    /// Creates a lease that expires `ttl` after its last renewal. [`put_with`](Self::put_with) attaches keys to it.
+    pub async fn grant_lease(&mut self, ttl: Duration) -> Result<ClientResponse<Lease>, KvError> {
+        select(self.write(Operation::GrantLease { id: None, ttl }).await?, lease_of)
+    }
+
+    /// Restarts the time of a lease.
+    pub async fn renew_lease(&mut self, id: LeaseId) -> Result<ClientResponse<Lease>, KvError> {
+        select(self.write(Operation::RenewLease { id }).await?, lease_of)
+    }
+
+    /// Deletes a lease and its keys. Returns the revision afterwards.
+    pub async fn revoke_lease(&mut self, id: LeaseId) -> Result<ClientResponse<u64>, KvError> {
+        self.apply(Operation::RevokeLease { id }).await
+    }
+
+    /// Creates a lease, and spawns a Tokio task that renews it four times per `ttl`. It survives a failover of up to half of `ttl`.
+    pub async fn keep_lease(&mut self, ttl: Duration) -> Result<KeptLease, KvError> {
+        let (mut sent, ttl) = (Instant::now(), ttl.min(TTL_MAX));
+        let lease = self.grant_lease(ttl).await?.value;
+        if sent.elapsed() > ttl / RENEWALS_PER_TTL {
+            sent = Instant::now();
+            self.renew_lease(lease.id).await?;
+        }
+        let (sender, valid_until) = watch::channel(earliest_expiry(lease, sent));
+        let task = tokio::spawn(self.clone().keep(lease, sent, sender)).abort_handle();
+        Ok(KeptLease { id: lease.id, valid_until, task })
+    }
+
+    /// Returns a lease with all its canonical keys.
+    pub async fn lease(&mut self, id: LeaseId) -> Result<(Lease, Vec<Bytes>), KvError> {
+        let mut all: Vec<Bytes> = Vec::new();
+        loop {
+            let keys_from = all.last().map_or(Some(Bytes::new()), |last| KeyRange::key(last).end);
+            let found = |reply| if let QueryReply::Lease(page) = reply { Some(*page) } else { None };
+            let LeasePage { lease, keys, more } = self.query(&Query::Lease { id, keys_from }, found).await?.value;
+            all.extend(keys);
+            if !more {
+                return Ok((lease.ok_or(StoreError::LeaseNotFound(id))?, all));
+            }
+        }
+    }
+
+    /// Returns all leases, in the order of their ids.
+    pub async fn leases(&mut self) -> Result<Vec<Lease>, KvError> {
+        let mut all: Vec<Lease> = Vec::new();
+        loop {
+            let after = all.last().map_or(LeaseId(0), |last| last.id);
+            let found = |reply| if let QueryReply::Leases(leases) = reply { Some(leases) } else { None };
+            let page = self.query(&Query::Leases { after }, found).await?.value;
+            let is_last = u32::try_from(page.len()).is_ok_and(|len| len < SCAN_PAIRS_MAX);
+            all.extend(page);
+            if is_last {
+                return Ok(all);
+            }
+        }
+    }
+
+    async fn keep(mut self, lease: Lease, sent: Instant, valid_until: watch::Sender<Instant>) {
+        // A server that hangs must not use up the time of the lease.
+        self.client.set_timeouts(lease.ttl / 2, (lease.ttl / 8).min(ATTEMPT_MAX));
+        tokio::select! {
+            () = self.renew_until_gone(lease, sent, &valid_until) => return,
+            () = valid_until.closed() => {}
+        }
+        // Otherwise it expires.
+        drop(self.revoke_lease(lease.id).await);
+    }
+
+    async fn renew_until_gone(&mut self, lease: Lease, mut renewed: Instant, valid_until: &watch::Sender<Instant>) {
+        loop {
+            sleep_until((renewed + lease.ttl / RENEWALS_PER_TTL).into()).await;
+            let sent = Instant::now();
+            match self.renew_lease(lease.id).await {
+                Ok(_) => {
+                    renewed = sent;
+                    valid_until.send_replace(earliest_expiry(lease, sent));
+                }
+                Err(KvError::Store(StoreError::LeaseNotFound(_))) => {
+                    return valid_until.send_modify(|until| *until = sent.min(*until));
+                }
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+}
+
+impl KeptLease {
+    /// The id, for [`Expiry::Lease`](raft_kv::Expiry::Lease).
+    #[must_use]
+    pub const fn id(&self) -> LeaseId {
+        self.id
+    }
+
+    /// The lease does not expire before this time. Each renewal postpones it.
+    #[must_use]
+    pub fn valid_until(&self) -> Instant {
+        *self.valid_until.borrow()
+    }
+
+    /// Waits until the lease may have expired, or is found to be revoked.
+    pub async fn lost(&self) -> KvError {
+        let mut renewals = self.valid_until.clone();
+        while self.valid_until() > Instant::now() {
+            if let Ok(Err(_)) = timeout_at(self.valid_until().into(), renewals.changed()).await {
+                break;
+            }
+        }
+        KvError::LeaseLost(self.id)
+    }
+}
+
+fn lease_of(outcome: OperationOutcome) -> Option<Lease> {
+    if let OperationOutcome::Lease { lease, .. } = outcome { Some(lease) } else { None }
+}
+
+/// The leader applies a renewal after it was sent. Its clock may run up to 5 % faster than ours.
+fn earliest_expiry(lease: Lease, sent: Instant) -> Instant {
+    sent + (lease.ttl - lease.ttl / 20)
+}
+
+const RENEWALS_PER_TTL: u32 = 4;
+
+/// An `Instant` cannot represent every time.
+const TTL_MAX: Duration = Duration::from_hours(30 * 365 * 24);
+
+const ATTEMPT_MAX: Duration = Duration::from_secs(1);
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);

@@ -1,0 +1,183 @@
+//! Locks and elections, with the keys of etcd's recipes, so that its clients can take part.
+//!
+//! Each contender creates the key `NAME/LEASE`, which its lease deletes. The oldest key holds the lock. Every other contender watches
+//! only the key before its own, so a release wakes one of them.
+
+use std::time::Duration;
+
+use raft_kv::{
+    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, Operation, RangePage, RangeQuery, Record, SortBy,
+    Value,
+};
+use tokio::time::sleep;
+
+use super::{KeptLease, KvClient};
+use crate::native::error::KvError;
+
+/// A lock that is held, or the leadership of an election. Dropping it releases it in the background.
+///
+/// ```no_run
+/// # use std::time::Duration;
+/// # async fn send_invoices(fencing_token: u64) {}
+/// # async fn example(mut client: raft_net_kv::KvClient) -> Result<(), raft_net_kv::KvError> {
+/// let lease = client.keep_lease(Duration::from_secs(10)).await?;
+/// let lock = client.lock(b"invoices", lease).await?;
+/// tokio::select! {
+///     () = send_invoices(lock.token()) => {}
+///     error = lock.lost() => return Err(error),
+/// }
+/// client.unlock(lock).await
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Lock {
+    key: Key,
+    token: u64,
+    lease: KeptLease,
+    /// Its clones watch the key.
+    template: KvClient,
+}
+
+impl KvClient {
+    /// Waits for the lock with this name. Contenders get it in the order of their calls. Dropping the future gives up.
+    ///
+    /// All keys of type bytes that begin with the name and a slash count as contenders.
+    pub async fn lock(&mut self, name: &[u8], lease: KeptLease) -> Result<Lock, KvError> {
+        self.campaign(name, Value::of_bytes(b""), lease).await
+    }
+
+    /// Releases a lock, or resigns as the leader. This revokes the lease.
+    pub async fn unlock(&mut self, lock: Lock) -> Result<(), KvError> {
+        self.revoke_lease(lock.lease.id()).await?;
+        lock.lease.task.abort();
+        Ok(())
+    }
+
+    /// Waits until this client leads an election. That is a [lock](Self::lock) with a value, such as the address of the leader.
+    pub async fn campaign(&mut self, name: &[u8], value: Value, lease: KeptLease) -> Result<Lock, KvError> {
+        let key = Key::of_bytes(&[name, format!("/{:x}", lease.id().0).as_bytes()].concat());
+        let token = self.put_with(key.clone(), value, Expiry::Lease(lease.id())).await?.value;
+        tokio::select! {
+            biased;
+            error = lease.lost() => return Err(error),
+            turn = self.wait_for_turn(name, token) => turn?,
+        }
+        Ok(Lock { key, token, lease, template: self.clone() })
+    }
+
+    /// Changes the value of the leader, if `lock` is still held.
+    pub async fn proclaim(&mut self, lock: &Lock, value: Value) -> Result<(), KvError> {
+        let write = Operation::Write { key: lock.key.clone(), value: Some(value), expiry: Expiry::Keep };
+        let outcome = self.transaction(vec![lock.condition()], vec![write], Vec::new()).await?.value;
+        if outcome.holds { Ok(()) } else { Err(KvError::LockLost) }
+    }
+
+    /// Returns the record of an election's leader, or of a lock's holder.
+    pub async fn leader(&mut self, name: &[u8]) -> Result<Option<Record>, KvError> {
+        Ok(self.range(oldest_contender(name)).await?.value.records.pop())
+    }
+
+    /// Waits until the [leader](Self::leader) or its value differs from `known`, and returns it.
+    pub async fn next_leader(&mut self, name: &[u8], known: Option<&Record>) -> Result<Option<Record>, KvError> {
+        loop {
+            let RangePage { mut records, revision, .. } = self.range(oldest_contender(name)).await?.value;
+            if records.first() != known {
+                return Ok(records.pop());
+            }
+            let keys = known.map_or_else(|| contenders(name).keys, |leader| KeyRange::key(&leader.key.canonical));
+            self.wait_for_change(keys, revision).await;
+        }
+    }
+
+    async fn wait_for_turn(&mut self, name: &[u8], token: u64) -> Result<(), KvError> {
+        let own_and_previous =
+            RangeQuery { create_revisions: 0..=token, is_descending: true, limit: 2, ..contenders(name) };
+        loop {
+            let page = self.range_with_retries(&own_and_previous).await;
+            match &page.records[..] {
+                [own] if own.meta.create_revision == token => return Ok(()),
+                [own, previous] if own.meta.create_revision == token => {
+                    self.wait_for_change(KeyRange::key(&previous.key.canonical), page.revision).await;
+                }
+                _ => return Err(KvError::LockLost),
+            }
+        }
+    }
+
+    /// The lease of the caller limits the time.
+    async fn range_with_retries(&mut self, query: &RangeQuery) -> RangePage {
+        loop {
+            match self.range(query.clone()).await {
+                Ok(response) => return response.value,
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Also returns if the watch fails. The caller then reads the keys again.
+    async fn wait_for_change(&mut self, keys: KeyRange, after: u64) {
+        let from = Some(after.saturating_add(1));
+        let changed = async { self.watch(keys, from, EventDetail::Keys).await?.next().await };
+        if changed.await.is_err() {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+impl Lock {
+    /// The fencing token: each later holder has a higher one. A resource that refuses tokens below the highest one it has received is
+    /// safe from a holder that was paused beyond its lease.
+    #[must_use]
+    pub const fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// The key of this holder. The token is its create revision.
+    #[must_use]
+    pub const fn key(&self) -> &Key {
+        &self.key
+    }
+
+    /// The lease of that key.
+    #[must_use]
+    pub const fn lease(&self) -> &KeptLease {
+        &self.lease
+    }
+
+    /// A condition for [transactions](KvClient::transaction), which holds until this lock is lost.
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        Condition::new(&self.key.canonical, Comparison::Equal, Field::CreateRevision(self.token))
+    }
+
+    /// Waits until the lease may have expired, or the key is deleted. Each call opens a watch, so keep the future.
+    pub async fn lost(&self) -> KvError {
+        let (mut client, keys) = (self.template.clone(), KeyRange::key(&self.key.canonical));
+        let own = RangeQuery { create_revisions: self.token..=self.token, keys_only: true, ..RangeQuery::new(keys) };
+        let deleted = async {
+            loop {
+                let page = client.range_with_retries(&own).await;
+                if page.records.is_empty() {
+                    return KvError::LockLost;
+                }
+                client.wait_for_change(own.keys.clone(), page.revision).await;
+            }
+        };
+        tokio::select! {
+            error = self.lease.lost() => error,
+            error = deleted => error,
+        }
+    }
+}
+
+/// The keys of all contenders, the oldest first.
+fn contenders(name: &[u8]) -> RangeQuery {
+    let keys = KeyRange::prefix(&Key::of_bytes(&[name, b"/"].concat()).canonical);
+    RangeQuery { sort_by: SortBy::CreateRevision, keys_only: true, ..RangeQuery::new(keys) }
+}
+
+fn oldest_contender(name: &[u8]) -> RangeQuery {
+    RangeQuery { limit: 1, keys_only: false, ..contenders(name) }
+}
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);

@@ -1,0 +1,169 @@
+//! Follows the changes of keys, and reads their earlier ones.
+
+use std::time::Duration;
+
+use raft_core::NodeId;
+use raft_kv::{EventDetail, KeyEvent, KeyRange, RangeQuery, Record, StoreError};
+use raft_net_tcp::{ClientError, ClientResponse};
+use tokio::time::sleep;
+
+use super::KvClient;
+use crate::native::error::KvError;
+use crate::native::long_poll::{POLL_WAIT, PollRequest, PollResponse, decode, encode};
+
+/// The changes of a range of keys: in order, without gaps and without repeats, also if servers fail.
+///
+/// ```no_run
+/// # use raft_kv::{EventDetail, Key, KeyRange, RangeQuery};
+/// # async fn example(mut client: raft_net_kv::KvClient) -> Result<(), raft_net_kv::KvError> {
+/// let keys = KeyRange::prefix(&Key::of_bytes(b"services/").canonical);
+/// let present = client.range(RangeQuery::new(keys.clone())).await?.value;
+/// let mut watch = client.watch(keys, Some(present.revision + 1), EventDetail::Values).await?;
+/// loop {
+///     for event in watch.next().await? {
+///         println!("{:?} is now {:?}", event.key, event.new);
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Watch {
+    /// Its clones find a server, with the timeouts of the user.
+    template: KvClient,
+    /// `None` after a failure.
+    source: Option<Source>,
+    request: PollRequest,
+    /// The first events of the revision `request.from`.
+    incomplete: Vec<KeyEvent>,
+}
+
+#[derive(Debug)]
+struct Source {
+    server: NodeId,
+    client: KvClient,
+}
+
+/// The values that a key has had.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyHistory {
+    /// The oldest first. The first one may be from before `complete_since`: it has the value that the key had then.
+    pub events: Vec<KeyEvent>,
+    /// Changes before this revision may be missing, because they were compacted. It is 1 if none are.
+    pub complete_since: u64,
+}
+
+impl KvClient {
+    /// Watches `keys` from the revision `from` on, or with `None`, from the next change. The watch uses a [clone](Clone) of this client.
+    pub async fn watch(&mut self, keys: KeyRange, from: Option<u64>, detail: EventDetail) -> Result<Watch, KvError> {
+        let ClientResponse { server, value: status, .. } = self.store_status().await?;
+        let from = from.unwrap_or(status.revision.saturating_add(1));
+        let request = PollRequest { keys, detail, from, skip: 0, waits: true };
+        let source = Some(Source::new(server, self.clone()));
+        Ok(Watch { template: self.clone(), source, request, incomplete: Vec::new() })
+    }
+
+    /// Returns the changes of a canonical key that are still in the history.
+    pub async fn history(&mut self, canonical: &[u8]) -> Result<KeyHistory, KvError> {
+        let keys = KeyRange::key(canonical);
+        let current = self.range(RangeQuery::new(keys.clone())).await?.value;
+        let mut watch = self.watch(keys, Some(1), EventDetail::PreviousValues).await?;
+        watch.request.waits = false;
+        let (mut history, mut margin) = (KeyHistory { events: Vec::new(), complete_since: 1 }, 0_u64);
+        loop {
+            match watch.poll().await {
+                Ok(events) => history.events.extend(events),
+                // The history of a busy store loses revisions all the time. So each attempt begins further from its start.
+                Err(KvError::WatchBehind { oldest, .. }) => {
+                    history = KeyHistory { events: Vec::new(), complete_since: oldest.saturating_add(margin) };
+                    (watch.request.from, watch.request.skip, watch.incomplete) =
+                        (history.complete_since, 0, Vec::new());
+                    margin = margin.saturating_mul(4).max(16);
+                }
+                Err(error) => return Err(error),
+            }
+            if watch.request.from > current.revision {
+                break;
+            }
+        }
+        history.events.retain(|event| event.revision <= current.revision);
+        let oldest = history.events.first().map_or(current.records.into_iter().next(), |first| first.previous.clone());
+        history.events.splice(..0, oldest.map(event_of));
+        Ok(history)
+    }
+}
+
+impl Watch {
+    /// Waits for the next changes. The result is never empty, and has only whole revisions. Dropping the future loses none.
+    ///
+    /// # Errors
+    /// [`KvError::WatchBehind`] is final. After another error, such as a long time without a leader, the next call continues.
+    pub async fn next(&mut self) -> Result<Vec<KeyEvent>, KvError> {
+        loop {
+            let events = self.poll().await?;
+            if !events.is_empty() {
+                return Ok(events);
+            }
+        }
+    }
+
+    /// The first revision whose events have not been returned. Another watch can continue from there.
+    #[must_use]
+    pub const fn next_revision(&self) -> u64 {
+        self.request.from
+    }
+
+    /// Returns the revisions that the next response completes.
+    async fn poll(&mut self) -> Result<Vec<KeyEvent>, KvError> {
+        let page = self.ask().await?.map_err(|error| match error {
+            StoreError::Compacted { oldest } => KvError::WatchBehind { next: self.request.from, oldest },
+            error => error.into(),
+        })?;
+        (self.request.from, self.request.skip) = (page.next, page.skip);
+        self.incomplete.extend(page.events);
+        let complete = self.incomplete.partition_point(|event| event.revision < page.next);
+        Ok(self.incomplete.drain(..complete).collect())
+    }
+
+    async fn ask(&mut self) -> Result<PollResponse, KvError> {
+        let (request, mut failures) = (encode(&self.request), 0_u32);
+        loop {
+            let Some(Source { server, client }) = &mut self.source else {
+                // Only a server that is in contact with the leader answers a query.
+                let mut client = self.template.clone();
+                let server = client.store_status().await?.server;
+                self.template = client.clone();
+                self.source = Some(Source::new(server, client));
+                continue;
+            };
+            let error = match client.client.ask(*server, &request).await {
+                Ok(response) => return Ok(decode(&response).ok_or(ClientError::UnexpectedReply)?),
+                Err(error) => client.history.explain(error),
+            };
+            (self.source, failures) = (None, failures + 1);
+            if failures == FAILURES_MAX {
+                return Err(error);
+            }
+            sleep(RETRY_PAUSE * failures).await;
+        }
+    }
+}
+
+impl Source {
+    fn new(server: NodeId, mut client: KvClient) -> Self {
+        client.client.set_timeouts(POLL_WAIT + RESPONSE_TIMEOUT, RESPONSE_TIMEOUT);
+        Self { server, client }
+    }
+}
+
+fn event_of(record: Record) -> KeyEvent {
+    KeyEvent { revision: record.meta.mod_revision, key: record.key.clone(), new: Some(record), previous: None }
+}
+
+/// The time for a server to respond, beyond that for which it may wait.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Consecutive failures of servers that do answer queries, for example because they have too many watches.
+const FAILURES_MAX: u32 = 20;
+
+/// The pause grows by this time with each of these failures.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);

@@ -1,0 +1,120 @@
+//! Checks that the cluster's history continues the history that this client has seen.
+//!
+//! The client keeps the newest verified head of the chain, its *trusted head*. Each later one must come with a proof
+//! that its chain contains the trusted head.
+//!
+//! Servers only report heads of committed blocks, which never change. If a server has another head at the trusted
+//! height, or a shorter chain that nevertheless contains everything that a linearizable read has returned, its history
+//! was rewritten.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use raft_core::{LogIndex, NodeId};
+use raft_kv::proof::{ChainHead, NoProof, ProofError};
+use raft_net_tcp::{ClientError, ServerCheck};
+use raft_typed::codec;
+
+use crate::native::error::{HistoryError, KvError, RewrittenHistory};
+use crate::native::proofs::{ProofRequest, ProofResponse};
+
+/// The state of a client's checks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History(Arc<Mutex<Findings>>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) trusted_head: Option<ChainHead>,
+    /// A rewritten history stays here, and fails all checks, until it is reported.
+    last_error: Option<HistoryError>,
+}
+
+#[derive(Debug)]
+pub(crate) struct HistoryCheck {
+    history: History,
+    /// An index that a linearizable read has returned: every complete history reaches it.
+    floor: Option<LogIndex>,
+    /// The servers that may have a proof. With a `floor`, the search ends when none is left.
+    candidates: Mutex<BTreeSet<NodeId>>,
+}
+
+impl History {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Findings> {
+        lock(&self.0)
+    }
+
+    pub(crate) fn check(&self, servers: impl Iterator<Item = NodeId>, floor: Option<LogIndex>) -> Arc<HistoryCheck> {
+        Arc::new(HistoryCheck { history: self.clone(), floor, candidates: Mutex::new(servers.collect()) })
+    }
+
+    /// Replaces the text of a failed check by its error.
+    pub(crate) fn explain(&self, error: ClientError) -> KvError {
+        let found = self.lock().last_error.take_if(|_| matches!(error, ClientError::CheckFailed { .. }));
+        found.map_or(error.into(), KvError::from)
+    }
+}
+
+impl ServerCheck for HistoryCheck {
+    fn request(&self) -> Vec<u8> {
+        codec::encode(&ProofRequest::Head { since: self.history.lock().trusted_head.map(|head| head.height) })
+    }
+
+    fn check(&self, server: NodeId, response: &[u8]) -> Result<(), String> {
+        let mut findings = self.history.lock();
+        if let Some(error @ HistoryError::Rewritten(_)) = &findings.last_error {
+            return Err(error.to_string());
+        }
+        match verify(server, ProofResponse::decode(response), findings.trusted_head, self.floor) {
+            Ok(head) => findings.trusted_head = Some(head),
+            Err(error) => {
+                if let HistoryError::ProofUnavailable { reason: NoProof::Gone { .. } | NoProof::NotServed, .. } = error
+                {
+                    lock(&self.candidates).remove(&server);
+                }
+                return Err(findings.last_error.insert(error).to_string());
+            }
+        }
+        Ok(())
+    }
+
+    fn is_final(&self) -> bool {
+        matches!(self.history.lock().last_error, Some(HistoryError::Rewritten(_)))
+            || (self.floor.is_some() && lock(&self.candidates).is_empty())
+    }
+}
+
+/// A shorter chain is rewritten only if it reaches `floor`: otherwise the server may just be behind.
+fn verify(
+    server: NodeId,
+    response: ProofResponse,
+    trusted: Option<ChainHead>,
+    floor: Option<LogIndex>,
+) -> Result<ChainHead, HistoryError> {
+    let ProofResponse::Head(head, proof) = response else { return Err(missing_proof(server, response)) };
+    let needed = floor.or(trusted.map(|head| head.height)).unwrap_or_default();
+    if head.height < needed {
+        return Err(HistoryError::Behind { server, found: head.height, needed });
+    }
+    let Some(older) = trusted else { return Ok(head) };
+    let rewritten = |found| HistoryError::Rewritten(RewrittenHistory { server, trusted: older, found }.into());
+    if head.height < older.height {
+        return Err(rewritten(head));
+    }
+    let proof = proof.ok_or(HistoryError::ProofUnavailable { server, reason: NoProof::NotServed })?;
+    proof.verify().map_err(|error| HistoryError::InvalidProof { server, error })?;
+    if proof.newer != head || proof.older.height != older.height {
+        let error = ProofError::OtherHead { trusted: head.id(), found: proof.newer.id(), height: proof.newer.height };
+        return Err(HistoryError::InvalidProof { server, error });
+    }
+    if proof.older == older { Ok(head) } else { Err(rewritten(proof.older)) }
+}
+
+pub(crate) fn missing_proof(server: NodeId, response: ProofResponse) -> HistoryError {
+    let reason = if let ProofResponse::NoProof(reason) = response { reason } else { NoProof::NotServed };
+    HistoryError::ProofUnavailable { server, reason }
+}
+
+/// No code panics while it holds one of these locks.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

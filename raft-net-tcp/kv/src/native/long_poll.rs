@@ -1,0 +1,101 @@
+//! Watches of a [`KvClient`](crate::KvClient): it asks one server for the next events, and the server responds as soon as it has some.
+//!
+//! A request names its position in the history, so the server keeps no state between requests, and any server can answer the next one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::{Readiness, Refusal};
+use raft_kv::{EventDetail, EventPage, KeyRange, StoreError};
+use raft_net_tcp::{Error, Rejection};
+use raft_typed::codec;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use crate::local::{LocalError, LocalStore};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct PollRequest {
+    pub(crate) keys: KeyRange,
+    pub(crate) detail: EventDetail,
+    pub(crate) from: u64,
+    /// The number of events of the revision `from` that the client has already.
+    pub(crate) skip: u32,
+    /// Whether the server waits for events, up to [`POLL_WAIT`].
+    pub(crate) waits: bool,
+}
+
+pub(crate) type PollResponse = Result<EventPage, StoreError>;
+
+#[derive(Clone)]
+pub(crate) struct LongPolls {
+    store: LocalStore,
+    /// One permit per byte that the pending requests may occupy.
+    memory: Arc<Semaphore>,
+}
+
+impl LongPolls {
+    pub(crate) fn new(store: LocalStore) -> Self {
+        Self { store, memory: Arc::new(Semaphore::new(PENDING_BYTES_MAX)) }
+    }
+
+    /// Returns `None` if `request` is no [`PollRequest`].
+    pub(crate) fn respond(&self, request: &[u8]) -> Option<impl Future<Output = Result<Vec<u8>, Error>> + use<>> {
+        let bytes = u32::try_from(request.len().saturating_add(PENDING_OVERHEAD_BYTES)).unwrap_or(u32::MAX);
+        let (request, store) = (decode(request)?, self.store.clone());
+        let permit = self.memory.clone().try_acquire_many_owned(bytes);
+        Some(async move {
+            let _permit = permit.map_err(|_| Rejection::Refused(Refusal::Overloaded))?;
+            let response: PollResponse = match poll(&store, request).await {
+                Ok(page) => Ok(page),
+                Err(LocalError::Store(error)) => Err(error),
+                Err(LocalError::Server(error)) => return Err(error),
+            };
+            Ok(encode(&response))
+        })
+    }
+}
+
+async fn poll(store: &LocalStore, request: PollRequest) -> Result<EventPage, LocalError> {
+    let PollRequest { keys, detail, from, skip, waits } = request;
+    let (mut watcher, revision) = store.watch(keys, Some(from), detail).await?;
+    watcher.skip = skip;
+    // The rest of a revision may be empty.
+    if !waits || skip > 0 && from <= revision {
+        return watcher.read().await;
+    }
+    match timeout(POLL_WAIT, watcher.next()).await {
+        Ok(page) => page,
+        // A server that is cut off from the leader has no events either. The client must turn to another one.
+        Err(_) if !is_ready(store) => Err(Error::from(Rejection::Timeout).into()),
+        Err(_) => watcher.read().await,
+    }
+}
+
+fn is_ready(store: &LocalStore) -> bool {
+    store.inbox.status().borrow().as_ref().is_some_and(|status| status.readiness == Readiness::Ready)
+}
+
+pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
+    let mut bytes = TAG.to_vec();
+    codec::encode_into(message, &mut bytes);
+    bytes
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    codec::decode(bytes.strip_prefix(TAG)?).ok()
+}
+
+/// Begins each request and response. No message about proofs begins with it.
+const TAG: &[u8] = b"poll";
+
+/// After this time without events, the server responds anyway. So the client notices a server that hangs.
+pub(crate) const POLL_WAIT: Duration = Duration::from_secs(2);
+
+/// For all clients together (fault N7).
+const PENDING_BYTES_MAX: usize = 64 << 20;
+
+/// The future and the watcher of a request.
+const PENDING_OVERHEAD_BYTES: usize = 2 << 10;
