@@ -24,6 +24,8 @@ pub(crate) mod settings;
 pub(crate) mod version;
 
 /// Identifies a server. An id is never reused for another server.
+///
+/// It has only 32 bits, because each message contains two ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u32);

@@ -12,6 +12,9 @@
 //! every server, because a load balancer may choose any of them. Other names in a certificate are for Redis clients.
 //!
 //! One authority signs all certificates of a cluster. It must sign none for another cluster.
+//!
+//! The cryptography is from `ring`. `aws-lc-rs` has a post-quantum key exchange, but its C code makes the first build
+//! much longer.
 
 use std::{fmt, io};
 

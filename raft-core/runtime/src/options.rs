@@ -1,4 +1,6 @@
 //! Options of a server that do not depend on its storage or its transport.
+//!
+//! `raft_net_tcp::Options` contains the same type, so each option exists once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

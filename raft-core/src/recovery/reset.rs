@@ -7,6 +7,8 @@
 //! entry. A leader may still count responses that this server sent before it closed its storage. Without a quorum of newer
 //! responses it steps down within an election timeout. So the same leader must lead for longer than that, in one term.
 //! Twice the timeout allows for late messages.
+//!
+//! The leader counts this time in its own ticks, because this server may have another election timeout.
 
 use alloc::collections::BTreeMap;
 use alloc::format;

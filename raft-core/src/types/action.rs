@@ -67,6 +67,8 @@ pub enum Action {
 }
 
 /// A write to the storage. Writes become durable in the order of their ids.
+///
+/// Each has one operation, which keeps that order simple to specify. A storage may still sync several together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// The id to report.

@@ -9,6 +9,10 @@
 //!   log        version 1 is active; commands of version 2 are refused │ activation, migration │ version 2
 //! ```
 //!
+//! The version of a command is checked when its entry is applied, because an activation may be committed while the
+//! command is on its way. A new cluster begins with the newest version, and migrates its initial state from version 1
+//! on. So it needs no activation, and an application has one path to each schema.
+//!
 //! `replica/members/versions.rs` has the leader's decision, and `apply_state.rs` its effect.
 
 use alloc::vec::Vec;

@@ -3,6 +3,8 @@
 //! The format is bincode 2's `legacy` configuration: little-endian integers of fixed width, lengths as `u64`, enum
 //! variants numbered from 0 as `u32`, and one byte that says whether an `Option` has a value. `wincode`, a maintained
 //! crate, reads and writes the same bytes.
+//!
+//! bincode is unmaintained (RUSTSEC-2025-0141). It is pinned to 2.0.1, because version 3.0.0 is deliberately unusable.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,7 @@
 //! The leases, and the keys that expire. Only the leases are state of their own: the rest is derived from the pairs.
+//!
+//! Unlike in etcd, a renewal is a log entry, and a new leader does not restart the TTL. So a deposed leader cannot
+//! renew a lease, and repeated elections cannot keep the lease of a failed holder alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

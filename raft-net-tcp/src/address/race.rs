@@ -1,4 +1,7 @@
 //! Connects to a name with several addresses, of which some may be dead (Happy Eyeballs, RFC 8305).
+//!
+//! The connector of `hyper-util` would try the addresses of one family in sequence, and add an HTTP stack to the
+//! library.
 
 use std::io;
 use std::net::SocketAddr;

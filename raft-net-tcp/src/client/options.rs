@@ -5,6 +5,8 @@ use std::time::Duration;
 use crate::tls::Tls;
 
 /// Options of a client.
+///
+/// The struct is exhaustive, so that you can write `ClientOptions { deadline, ..ClientOptions::default() }`.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// The [name of the cluster](crate::RaftOptions::cluster).

@@ -1,4 +1,7 @@
 //! Connections of clients. One task per connection reads its requests, waits for all of them, and sends the responses.
+//!
+//! With a task per connection, TLS and backpressure are sequential code. A follower redirects a write unless the client
+//! asks it to forward the write, because the client then saves a round trip for each later one.
 
 use std::collections::BTreeMap;
 use std::future::{Future as _, poll_fn};

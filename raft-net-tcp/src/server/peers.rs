@@ -4,6 +4,8 @@
 //! *control* connection instead, so that they do not wait behind data (fault N12). At other times they share their system
 //! calls with the entries.
 //!
+//! A priority queue on one connection would not do, because it cannot reorder the bytes in the operating system.
+//!
 //! A new connection replaces the old one: if the old one still worked, the other server would not have dialed. A few servers
 //! that are not members may connect too, because this server's configuration may be outdated. The replica decides what
 //! their messages may cause (fault N6).

@@ -1,4 +1,6 @@
 //! Reacts to changes of the state, outside of `apply`.
+//!
+//! A watch compares values when its caller asks. So it needs no queue, and the server runs none of its code.
 
 use std::fmt;
 

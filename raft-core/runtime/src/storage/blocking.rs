@@ -4,6 +4,8 @@
 //!   Storage::write ──> layout.rs: checks the order, ──> writer.rs: a thread that commits ──> BlockingBackend
 //!                      and derives keys and values      all waiting writes at once
 //! ```
+//!
+//! It needs only reads and an atomic commit, because every embedded database has these two.
 
 use std::error::Error;
 use std::ops::Range;

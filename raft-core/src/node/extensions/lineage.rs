@@ -18,6 +18,9 @@
 //! all leaders compute the same id. It is provisional until that entry is committed, because a new leader may replace
 //! the entry. [`force_new_cluster`](crate::force_new_cluster) replaces the id by a new one.
 //!
+//! The id is not an entry of the log. After a forced recovery, a new member first receives the old entries, and an id
+//! among them would make it refuse its leader.
+//!
 //! Invariants, for storages with incarnations:
 //!
 //! * The id is durable before the first command of the log. A server without an id therefore has no data to lose.

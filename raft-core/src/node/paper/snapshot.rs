@@ -3,6 +3,9 @@
 //! The caller captures the state and describes it ([`Node::describe_snapshot`]), then passes its chunks one by one,
 //! while commands are applied. The last chunk installs the snapshot and compacts the log.
 //!
+//! Chunks pass through the same ordered writes as the log. So an entry waits only for the chunks before it, and a crash
+//! never leaves half a snapshot installed.
+//!
 //! Invariants: a snapshot is described by the entry that was applied last, and by that entry's term, hash and
 //! configuration (faults S5, M8). At most one snapshot is written at a time. One that a leader sends has precedence,
 //! because this server lacks its entries.

@@ -4,6 +4,9 @@
 //! difference, because one bad page can cover them too. A server therefore [seals](crate::Storage::seal) its log shortly
 //! after each write, whether it is idle or not. An idle server repeats the seal, so that the storage can make a second
 //! copy of it, and replace a damaged one.
+//!
+//! The seal is not a part of each write, because a second sync would double its latency. `docs/LIMITS.md` describes the
+//! remaining risk.
 
 use crate::types::{LogIndex, WriteId};
 

@@ -3,6 +3,9 @@
 //! A state in memory needs a snapshot for each compaction. A [database](crate::DurableState) only has to flush. The log then
 //! gets a *marker*: a snapshot without bytes. A real snapshot replaces the marker if a follower or a backup needs one.
 //!
+//! That snapshot is written to the storage, not streamed from the database. This costs disk space for one more copy. In
+//! return, storages and transfers need only one kind of snapshot, and a slow transfer holds no read transaction open.
+//!
 //! Invariant: a marker is before the last applied entry. So a real snapshot is always newer, as the storage requires.
 
 use alloc::boxed::Box;

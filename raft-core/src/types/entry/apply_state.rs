@@ -13,6 +13,9 @@
 //!   stamp                         5 s                               2 s
 //!   log time                      5 s     (this does not count)     7 s
 //! ```
+//!
+//! A stamp does not contain the log time itself, so that a new leader can append before it has applied the earlier
+//! entries.
 
 use alloc::vec::Vec;
 use core::time::Duration;

@@ -8,6 +8,9 @@
 //!   `floor`, which it has abandoned. An abandoned batch therefore never applies after a later one.
 //! * Numbers begin again at each start of the origin. Boot ids have no order, so the log orders the starts: `since` is an
 //!   index that was committed while the batch's process ran. A later start's first batch is always after that index.
+//!
+//! A counter of starts on the disk would be simpler, but an old copy of the disk would repeat it. The record of an
+//! origin is never removed: it is small, and the leader drops the batches of non-members.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

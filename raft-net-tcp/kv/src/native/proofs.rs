@@ -2,6 +2,10 @@
 //!
 //! The prover follows the applied blocks and keeps a Merkle tree of their hashes. Each iteration of the event loop does
 //! a bounded amount of this work (fault P4).
+//!
+//! Applied blocks never change, so a client can rely on the head. The store keeps the height of the block that wrote
+//! each value, and a client asks for a proof of that block. A proof that no later block wrote the key would need a hash
+//! tree over all keys.
 
 use std::sync::Arc;
 

@@ -186,4 +186,6 @@ fn expire<T>(caller: Waiting<T>) {
 }
 
 /// Without a timeout of its own, a request fails after this time in which no write was applied.
+///
+/// So a burst or a narrow link makes requests slow, but does not fail them.
 const STALL_MAX: Duration = Duration::from_secs(5);
