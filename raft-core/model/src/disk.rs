@@ -1,21 +1,19 @@
 //! A storage whose writes become durable one by one, when the checker decides.
 
-use std::collections::VecDeque;
 use std::fmt;
 
 use raft_core::{
     Bytes, Configuration, Digest, Entry, HardState, LogIndex, MemStorage, Payload, SnapshotMeta, Storage, StorageError,
     Term, Write, WriteId, WriteOp,
 };
+use raft_suite::{BufferedStorage, ClusterStorage};
 
 use crate::Defect;
 
 #[derive(Clone)]
 pub(crate) struct ModelDisk {
-    /// The content with all writes.
-    live: MemStorage,
-    durable: MemStorage,
-    pending: VecDeque<Write>,
+    storage: BufferedStorage,
+    written: WriteId,
     reported: WriteId,
     has_truncated: bool,
     has_reverted_configuration: bool,
@@ -24,11 +22,9 @@ pub(crate) struct ModelDisk {
 
 impl ModelDisk {
     pub(crate) fn new(storage: MemStorage) -> Self {
-        let durable = storage.clone();
         Self {
-            live: storage,
-            durable,
-            pending: VecDeque::new(),
+            storage: BufferedStorage::new(storage),
+            written: WriteId(0),
             reported: WriteId(0),
             has_truncated: false,
             has_reverted_configuration: false,
@@ -37,29 +33,26 @@ impl ModelDisk {
     }
 
     pub(crate) fn pending(&self) -> usize {
-        self.pending.len()
+        self.storage.pending()
     }
 
     pub(crate) fn persist(&mut self, count: usize) -> WriteId {
-        for write in self.pending.drain(..count.min(self.pending.len())).collect::<Vec<_>>() {
-            self.reported = self.reported.max(write.id);
-            self.durable.write(write).unwrap();
-        }
+        self.storage.sync(count);
+        self.reported = self.reported.max(self.storage.persisted().unwrap());
         self.reported
     }
 
     /// Reports the last write as durable before it is.
     pub(crate) fn report_early(&mut self) -> Option<WriteId> {
-        let last = self.pending.back()?.id;
-        let news = last > self.reported;
-        self.reported = last;
-        news.then_some(last)
+        let is_new = self.written > self.reported;
+        self.reported = self.written;
+        is_new.then_some(self.written)
     }
 
     /// Returns the disk after a crash at which `also` more writes were on disk.
     pub(crate) fn crash(mut self, also: usize, defect: Defect) -> Self {
         self.persist(also);
-        let mut storage = self.durable.reopen();
+        let mut storage = self.storage.durable().clone().reopen();
         if defect == Defect::ForgetsVote {
             let term = HardState { voted_for: None, ..storage.hard_state().unwrap() };
             storage.write(Write { id: WriteId(1), op: WriteOp::HardState(term) }).unwrap();
@@ -77,28 +70,28 @@ impl ModelDisk {
     }
 
     pub(crate) fn log(&self) -> Vec<Entry> {
-        self.live.entries(LogIndex(1), self.live.last_index(), usize::MAX).unwrap()
+        self.storage.entries(LogIndex(1), self.storage.last_index(), usize::MAX).unwrap()
     }
 
     pub(crate) fn durable_hard_state(&self) -> HardState {
-        self.durable.hard_state().unwrap()
+        self.storage.durable().hard_state().unwrap()
     }
 
     pub(crate) fn durable_term(&self, index: LogIndex) -> Option<Term> {
-        self.durable.term(index).ok()
+        self.storage.durable().term(index).ok()
     }
 }
 
 /// Prints everything that determines the future of the disk.
 impl fmt::Debug for ModelDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} {:?}", self.durable, self.pending)
+        self.storage.fmt(f)
     }
 }
 
 impl Storage for ModelDisk {
     delegate::delegate! {
-        to self.live {
+        to self.storage {
             fn hard_state(&self) -> Result<HardState, StorageError>;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
             fn first_index(&self) -> LogIndex;
@@ -111,7 +104,7 @@ impl Storage for ModelDisk {
     }
 
     fn configurations(&self) -> Result<Vec<(LogIndex, Configuration)>, StorageError> {
-        if self.forgets_configurations { Ok(Vec::new()) } else { self.live.configurations() }
+        if self.forgets_configurations { Ok(Vec::new()) } else { self.storage.configurations() }
     }
     fn write(&mut self, write: Write) -> Result<(), StorageError> {
         if let WriteOp::Truncate(from) = write.op {
@@ -120,8 +113,8 @@ impl Storage for ModelDisk {
             self.has_reverted_configuration |=
                 self.log().iter().any(|entry| entry.index >= from && is_configuration(entry));
         }
-        self.pending.push_back(write.clone());
-        self.live.write(write)
+        self.written = write.id;
+        self.storage.write(write)
     }
     fn persisted(&mut self) -> Result<WriteId, StorageError> {
         Ok(self.reported)

@@ -1,15 +1,14 @@
 //! Simulated disks, and a storage in memory.
 
 use std::cell::{Ref, RefCell};
-use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 
 use bytes::Bytes;
 use raft_core::{
-    Configuration, Digest, Entry, HardState, Incarnation, LogIndex, MemStorage, Snapshot, SnapshotMeta, Storage,
-    StorageError, Term, Write, WriteId,
+    Configuration, Digest, Entry, HardState, Incarnation, LogIndex, MemStorage, SnapshotMeta, Storage, StorageError,
+    Term, Write, WriteId,
 };
+use raft_suite::{BufferedStorage, ClusterStorage};
 use rand::RngExt;
 
 use crate::time::Rng;
@@ -71,10 +70,10 @@ pub struct SimStorage {
 #[derive(Debug)]
 struct Device {
     name: String,
-    written: MemStorage,
-    durable: MemStorage,
-    unsynced: VecDeque<Write>,
-    syncing: Option<WriteId>,
+    /// It has a hash chain, so that the oracle notices two entries that differ only in their payload.
+    storage: BufferedStorage,
+    /// The number of writes that the running sync covers.
+    syncing: Option<usize>,
     is_created: bool,
     is_damaged: bool,
     is_full: bool,
@@ -96,40 +95,36 @@ impl SimStorage {
         }
         device.check_reads().map_err(|error| error.to_string())?;
         if !device.is_created {
-            device.durable = empty(configuration)?.with_incarnation(incarnation);
+            device.storage = MemStorage::new(configuration).with_incarnation(incarnation).into();
             device.is_created = true;
         }
-        device.reopen();
+        device.reopen(0);
         drop(device);
         Ok(self)
     }
 
     /// The process crashes: the first `kept` of the unsynced writes survive.
     pub fn crash_keeping(&self, kept: usize) {
-        let device = &mut *self.device.borrow_mut();
-        // These writes succeeded on `written`, which had the same state.
-        device.unsynced.drain(..).take(kept).for_each(|write| drop(device.durable.write(write)));
-        device.reopen();
+        self.device.borrow_mut().reopen(kept);
     }
 
     /// The number of unsynced writes.
     #[must_use]
     pub fn unsynced(&self) -> usize {
-        self.device.borrow().unsynced.len()
+        self.device.borrow().storage.pending()
     }
 
     /// A copy of the disk with its durable writes only.
     #[must_use]
     pub fn durable_copy(&self) -> Self {
         let device = self.device.borrow();
-        let mut copy = Device::new(device.name.clone(), device.durable.clone());
+        let mut copy = Device::new(device.name.clone(), device.storage.durable().clone().reopen());
         copy.is_created = device.is_created;
-        copy.reopen();
         Self { device: Rc::new(RefCell::new(copy)) }
     }
 
-    fn written(&self) -> Ref<'_, MemStorage> {
-        Ref::map(self.device.borrow(), |device| &device.written)
+    fn storage(&self) -> Ref<'_, BufferedStorage> {
+        Ref::map(self.device.borrow(), |device| &device.storage)
     }
 }
 
@@ -137,9 +132,7 @@ impl Device {
     fn new(name: String, storage: MemStorage) -> Self {
         Self {
             name,
-            written: storage.clone(),
-            durable: storage,
-            unsynced: VecDeque::new(),
+            storage: storage.into(),
             syncing: None,
             is_created: false,
             is_damaged: false,
@@ -151,11 +144,9 @@ impl Device {
         }
     }
 
-    /// Write ids begin again at 1, and a failure of a write is over.
-    fn reopen(&mut self) {
-        self.durable = self.durable.clone().reopen();
-        self.written = self.durable.clone();
-        self.unsynced.clear();
+    /// Keeps the first `kept` unsynced writes. Write ids begin again at 1, and a failure of a write is over.
+    fn reopen(&mut self, kept: usize) {
+        self.storage = self.storage.clone().crash(kept);
         (self.syncing, self.failing, self.failed) = (None, None, None);
     }
 
@@ -182,18 +173,16 @@ impl SimulatedDisk for SimStorage {
         if device.syncing.is_some() || device.failed.is_some() {
             return None;
         }
-        device.syncing = device.unsynced.back().map(|write| write.id);
-        device.syncing.and(u64::try_from(device.unsynced.len()).ok())
+        device.syncing = Some(device.storage.pending()).filter(|writes| *writes > 0);
+        u64::try_from(device.syncing?).ok()
     }
 
     fn end_sync(&self) {
         let device = &mut *self.device.borrow_mut();
-        let Some(last) = device.syncing.take() else { return };
+        let Some(writes) = device.syncing.take() else { return };
         device.failed = device.failing.take();
         if device.failed.is_none() {
-            while let Some(write) = device.unsynced.pop_front_if(|write| write.id <= last) {
-                drop(device.durable.write(write));
-            }
+            device.storage.sync(writes);
         }
     }
 
@@ -239,7 +228,7 @@ impl SimulatedDisk for SimStorage {
 
 impl Storage for SimStorage {
     delegate::delegate! {
-        to self.written() {
+        to self.storage() {
             fn hard_state(&self) -> Result<HardState, StorageError>;
             fn incarnation(&self) -> Incarnation;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
@@ -247,26 +236,18 @@ impl Storage for SimStorage {
             fn last_index(&self) -> LogIndex;
             fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
             fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError>;
+            fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest>;
         }
     }
 
     fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
         self.device.borrow().check_reads()?;
-        self.written().snapshot_chunk(index, offset, max_bytes)
+        self.storage().snapshot_chunk(index, offset, max_bytes)
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
         self.device.borrow().check_reads()?;
-        self.written().entries(first, last, max_bytes)
-    }
-
-    /// Entries are linked so that the oracle notices two that differ only in their payload.
-    fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {
-        let mut hasher = DefaultHasher::new();
-        (prev.0, entry.index.0, entry.term.0, entry.payload.kind(), entry.payload.bytes()).hash(&mut hasher);
-        let mut digest = Digest([0; 32]);
-        digest.0.iter_mut().zip(hasher.finish().to_le_bytes()).for_each(|(to, byte)| *to = byte);
-        Some(digest)
+        self.storage().entries(first, last, max_bytes)
     }
 
     fn has_free_space(&self) -> bool {
@@ -280,8 +261,7 @@ impl Storage for SimStorage {
     fn write(&mut self, write: Write) -> Result<(), StorageError> {
         let mut device = self.device.borrow_mut();
         device.check_writes()?;
-        device.written.write(write.clone())?;
-        device.unsynced.push_back(write);
+        device.storage.write(write)?;
         device.writes = device.writes.saturating_add(1);
         Ok(())
     }
@@ -289,14 +269,8 @@ impl Storage for SimStorage {
     fn persisted(&mut self) -> Result<WriteId, StorageError> {
         let mut device = self.device.borrow_mut();
         device.check_writes()?;
-        device.durable.persisted()
+        device.storage.persisted()
     }
-}
-
-fn empty(configuration: Configuration) -> Result<MemStorage, String> {
-    let meta = SnapshotMeta { digest: Some(Digest([0; 32])), ..SnapshotMeta::genesis(configuration) };
-    MemStorage::with_snapshot(HardState::default(), Snapshot { meta, state: Bytes::new() })
-        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 )]
 
 use std::collections::VecDeque;
+use std::fmt;
 
 use bytes::Bytes;
 use raft_core::{
@@ -17,16 +18,21 @@ use raft_core::{
 use super::cluster::ClusterStorage;
 
 /// A storage in memory whose writes become durable only when [`sync`](ClusterStorage::sync) is called.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct BufferedStorage {
     /// Includes writes that are not durable.
     current: MemStorage,
     durable: MemStorage,
     pending: VecDeque<Write>,
-    persisted: WriteId,
 }
 
 impl BufferedStorage {
+    /// Buffers the writes to a new or reopened storage.
+    #[must_use]
+    pub fn new(storage: MemStorage) -> Self {
+        Self { durable: storage.clone(), current: storage, pending: VecDeque::new() }
+    }
+
     /// Number of writes that are not durable.
     #[must_use]
     pub fn pending(&self) -> usize {
@@ -43,15 +49,21 @@ impl BufferedStorage {
     #[must_use]
     pub fn crash(mut self, writes: usize) -> Self {
         self.sync(writes);
-        Self::from(self.durable.reopen())
+        Self::new(self.durable.reopen())
     }
 }
 
-/// A log without digests gets them.
+/// Chains the entries with [`short_hash`], including those that the log already has.
 impl From<MemStorage> for BufferedStorage {
     fn from(storage: MemStorage) -> Self {
-        let storage = link_log(storage);
-        Self { durable: storage.clone(), current: storage, pending: VecDeque::new(), persisted: WriteId(0) }
+        Self::new(link_log(storage).with_hash_chain(short_hash))
+    }
+}
+
+/// Omits the current content, which follows from the rest.
+impl fmt::Debug for BufferedStorage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {:?}", self.durable, self.pending)
     }
 }
 
@@ -94,7 +106,6 @@ pub fn short_hash(prev: &Digest, entry: &Entry) -> Digest {
 impl ClusterStorage for BufferedStorage {
     fn sync(&mut self, writes: usize) {
         for write in self.pending.drain(..writes.min(self.pending.len())) {
-            self.persisted = write.id;
             self.durable.write(write).unwrap();
         }
     }
@@ -110,8 +121,7 @@ impl Storage for BufferedStorage {
     }
 
     fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError> {
-        let meta = self.current.snapshot_meta()?;
-        Ok(SnapshotMeta { digest: meta.digest.or(Some(GENESIS)), ..meta })
+        self.current.snapshot_meta()
     }
 
     fn snapshot_chunk(&self, index: LogIndex, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
@@ -131,7 +141,7 @@ impl Storage for BufferedStorage {
     }
 
     fn digest(&self, index: LogIndex) -> Result<Option<Digest>, StorageError> {
-        if index == LogIndex(0) { Ok(Some(GENESIS)) } else { self.current.digest(index) }
+        self.current.digest(index)
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
@@ -139,7 +149,7 @@ impl Storage for BufferedStorage {
     }
 
     fn link(&self, prev: &Digest, entry: &Entry) -> Option<Digest> {
-        Some(short_hash(prev, entry))
+        self.current.link(prev, entry)
     }
 
     fn write(&mut self, write: Write) -> Result<(), StorageError> {
@@ -149,6 +159,6 @@ impl Storage for BufferedStorage {
     }
 
     fn persisted(&mut self) -> Result<WriteId, StorageError> {
-        Ok(self.persisted)
+        self.durable.persisted()
     }
 }

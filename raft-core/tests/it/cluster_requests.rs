@@ -6,8 +6,8 @@ use raft_core::{
     Replica, RoleName, StartError, Storage as _, Term,
 };
 
-use crate::replica_cluster::Sum;
 use crate::servers::{Servers, add, address, empty_storage};
+use crate::sum::Sum;
 
 fn add_learner(id: u32) -> ClusterRequest {
     ClusterRequest::AddLearner { id: NodeId(id), address: address(id) }
@@ -35,10 +35,10 @@ fn each_request_works_on_any_server_although_messages_are_lost_and_duplicated() 
             (remove(4), "1,2,3,5"),
         ] {
             assert_eq!(servers.call(origin, change), Outcome::Done);
-            assert_eq!((servers.members(origin), servers.server(origin).status().is_changing), (members.into(), false));
+            assert_eq!((servers.members(origin), servers[origin].status().is_changing), (members.into(), false));
         }
         assert_eq!(servers.call(origin, transfer(Some(5))), Outcome::Done);
-        assert_eq!(servers.server(origin).status().leader, Some(NodeId(5)));
+        assert_eq!(servers[origin].status().leader, Some(NodeId(5)));
         assert_eq!(servers.call(origin, transfer(None)), Outcome::Done);
         assert_ne!(servers.leader(), 5);
     }
@@ -57,7 +57,7 @@ fn an_impossible_request_is_refused_with_its_reason() {
     ] {
         assert_eq!(servers.call(2, change), Outcome::Refused(reason));
     }
-    assert_eq!(servers.server(2).start_change(&remove(3)), Err(Refusal::NotLeader { leader: Some(NodeId(1)) }));
+    assert_eq!(servers[2].start_change(&remove(3)), Err(Refusal::NotLeader { leader: Some(NodeId(1)) }));
 }
 
 #[test]
@@ -92,12 +92,12 @@ fn a_delayed_copy_does_not_undo_a_later_change() {
     for change in [add(4), remove(4), add_learner(4), transfer(Some(3)), transfer(Some(1))] {
         assert_eq!(servers.call(2, change), Outcome::Done);
     }
-    let before = servers.server(1).status();
+    let before = servers[1].status();
     for message in std::mem::take(&mut servers.sent) {
         servers.deliver(message);
         servers.run(1);
     }
-    let after = servers.server(1).status();
+    let after = servers[1].status();
     assert_eq!((after.term, after.last_index), (before.term, before.last_index));
 }
 
@@ -107,7 +107,7 @@ fn a_retry_does_not_undo_a_later_change() {
     let request = servers.request(2, add(4));
     // The origin receives the version, but not that the change has begun.
     for from in [2, 1] {
-        std::mem::take(servers.server(from).transport_mut()).into_iter().for_each(|sent| servers.deliver(sent));
+        std::mem::take(servers[from].transport_mut()).into_iter().for_each(|sent| servers.deliver(sent));
     }
     servers.deaf.push(2);
     servers.run(5);
@@ -123,7 +123,7 @@ fn a_cancelled_request_is_unknown_only_if_it_may_have_begun() {
     servers.run(5);
     servers.stop(1);
     let waiting = servers.request(2, remove(3));
-    servers.server(2).cancel(|_| true);
+    servers[2].cancel(|_| true);
     let no_leader = Outcome::Refused(Refusal::NotLeader { leader: None });
     assert_eq!([begun, waiting].map(|request| servers.outcome(request)), [Outcome::Unknown, no_leader]);
 }
@@ -147,7 +147,7 @@ fn a_server_joins_after_all_initial_members_have_removed_themselves() {
     servers.join(7);
     assert_eq!((servers.call(4, add(7)), servers.members(7)), (Outcome::Done, "4,5,6,7".into()));
     servers.run(300);
-    assert_eq!(servers.server(7).peers(), [4, 5, 6].map(|id| (NodeId(id), address(id))).into());
+    assert_eq!(servers[7].peers(), [4, 5, 6].map(|id| (NodeId(id), address(id))).into());
 }
 
 #[test]
@@ -159,9 +159,9 @@ fn a_removed_server_stops_unless_it_is_added_again() {
     assert_eq!(servers.call(3, add(4)), Outcome::Refused(Refusal::NoMember { id: NodeId(3) }));
     assert_eq!(servers.call(1, add(2)), Outcome::Done);
     servers.run(400);
-    assert!(!servers.server(3).is_removed());
+    assert!(!servers[3].is_removed());
     servers.run(200);
-    assert_eq!([1, 2, 3, 4].map(|id| servers.server(id).is_removed()), [false, false, true, false]);
+    assert_eq!([1, 2, 3, 4].map(|id| servers[id].is_removed()), [false, false, true, false]);
 }
 
 #[test]
@@ -170,9 +170,9 @@ fn m10_a_server_rejoins_after_a_reset_and_finds_a_leader_that_is_not_in_its_list
     servers.join(4);
     assert_eq!([add(4), transfer(Some(4))].map(|change| servers.call(1, change)), [Outcome::Done, Outcome::Done]);
     servers.reset(3, true);
-    servers.run_until(|servers| !servers.running[&3].is_rejoining());
-    let disk = servers.server(3).storage_mut().incarnation();
-    assert_eq!(servers.server(4).node().configuration().incarnation(NodeId(3)), disk);
+    servers.run_until(|servers| !servers[3].is_rejoining());
+    let disk = servers[3].storage_mut().incarnation();
+    assert_eq!(servers[4].node().configuration().incarnation(NodeId(3)), disk);
     assert_eq!((servers.role(4, 3), servers.count(3, &Notice::Rejoined)), (Some(MemberRole::Voter), 1));
     assert_eq!(servers.count(3, &Notice::DiskReplaced { id: NodeId(3) }), 0);
 }
@@ -182,7 +182,7 @@ fn m10_a_learner_rejoins_as_a_learner() {
     let mut servers = Servers::new();
     assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(3), address: address(3) }), Outcome::Done);
     servers.reset(3, false);
-    servers.run_until(|servers| !servers.running[&3].is_rejoining());
+    servers.run_until(|servers| !servers[3].is_rejoining());
     servers.run(50);
     assert_eq!([1, 3].map(|on| servers.role(on, 3)), [Some(MemberRole::Learner); 2]);
 }
@@ -193,9 +193,9 @@ fn m13_a_server_does_not_rejoin_another_history() {
     let (members, former) = (servers.members(1), FormerMembership { history: HistoryId(7), was_voter: true });
     servers.start(3, None, |config| config.rejoin = Some(former));
     servers.run(300);
-    let status = servers.server(3).status();
+    let status = servers[3].status();
     assert_eq!((status.history, status.last_index.0, status.refused.len()), (former.history, 0, 2));
-    assert_eq!((servers.members(1), servers.server(3).is_rejoining()), (members, true));
+    assert_eq!((servers.members(1), servers[3].is_rejoining()), (members, true));
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn n10_a_server_whose_storage_has_another_hash_chain_is_refused() {
     let chained = empty_storage(9).with_hash_chain(|previous, _| *previous);
     servers.start(3, Some(chained), |config| config.is_initial_member = false);
     servers.run(20);
-    let (_, mismatch) = servers.server(3).status().refused.remove(0);
+    let (_, mismatch) = servers[3].status().refused.remove(0);
     assert!(mismatch.to_string().contains("hash chain"), "{mismatch}");
 }
 
@@ -213,14 +213,14 @@ fn n10_a_follower_no_longer_reports_a_refused_server_after_it_was_added_again() 
     let mut servers = Servers::new();
     servers.start(3, None, |config| config.shared_settings.set("colour", "red"));
     servers.run(20);
-    assert_eq!(servers.server(2).status().refused.len(), 1);
+    assert_eq!(servers[2].status().refused.len(), 1);
     servers.stop(3);
     assert_eq!(servers.call(1, remove(3)), Outcome::Done);
     servers.start(3, None, |config| {
         (config.is_initial_member, config.addresses) = (false, [(NodeId(3), address(3))].into())
     });
     assert_eq!(servers.call(2, add(3)), Outcome::Done);
-    assert_eq!(servers.server(2).status().refused, []);
+    assert_eq!(servers[2].status().refused, []);
 }
 
 #[test]
@@ -247,13 +247,13 @@ fn a_server_remembers_that_it_has_joined() {
         let storage = servers.stop(id);
         servers.start(id, Some(storage), |_| ());
     }
-    assert!(servers.server(3).status().is_replaced, "it is not the initial member with this id");
+    assert!(servers[3].status().is_replaced, "it is not the initial member with this id");
 }
 
 #[test]
 fn n6_a_non_member_and_an_impossible_term_do_not_depose_the_leader() {
     let mut servers = Servers::new();
-    let leader = servers.server(1);
+    let leader = &mut servers[1];
     let (history, settings) = (leader.node().history(), leader.node().settings_digest());
     for (from, term) in [(9, 100), (2, 1 << 40)] {
         leader.receive(Message {

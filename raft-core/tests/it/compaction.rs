@@ -8,15 +8,16 @@ use raft_core::{
 
 use crate::cluster::digest;
 use crate::messages::receive;
-use crate::replica_cluster::{ReplicaCluster, Sum, add, compacting_cluster, notices, replica};
+use crate::servers::{Servers, replica};
 use crate::snapshots::meta;
+use crate::sum::Sum;
 
 #[test]
 fn automatic_snapshots_limit_the_length_of_the_log() {
-    let mut cluster = compacting_cluster();
-    assert_eq!(add(&mut cluster, 1, 100), 100);
-    cluster.ticks(&[1, 2, 3], 5);
-    for server in &cluster.servers {
+    let mut servers = Servers::compacting();
+    assert_eq!(servers.increment(1, 100), 100);
+    servers.run(5);
+    for server in servers.running.values() {
         let status = server.status();
         let held = status.last_index.0 + 1 - status.first_index.0;
         // An entry costs 29 bytes, so a snapshot is due after 11 entries.
@@ -27,23 +28,24 @@ fn automatic_snapshots_limit_the_length_of_the_log() {
 
 #[test]
 fn a_restarted_server_restores_its_snapshot_and_applies_the_rest() {
-    let mut cluster = compacting_cluster();
-    add(&mut cluster, 1, 30);
-    let status = cluster.servers[1].status();
+    let mut servers = Servers::compacting();
+    servers.increment(1, 30);
+    let status = servers[2].status();
     assert!(status.snapshot_index.0 > 10 && status.snapshot_index < status.last_index, "{status:?}");
     let covered = status.snapshot_index.0 - 1;
-    let again = cluster.restart(2, Limits::default());
+    servers.restart(2);
+    let again = &servers[2];
     assert_eq!((again.machine().sum, again.status().last_applied.0), (covered, covered + 1));
-    cluster.ticks(&[1, 2, 3], 10);
-    assert_eq!((cluster.servers[1].machine().sum, cluster.servers[1].status().last_applied), (30, LogIndex(31)));
+    servers.run(10);
+    assert_eq!((servers[2].machine().sum, servers[2].status().last_applied), (30, LogIndex(31)));
 }
 
 #[test]
 fn the_survivor_of_a_lost_majority_can_continue_alone() {
-    let mut cluster = compacting_cluster();
-    add(&mut cluster, 1, 30);
-    cluster.ticks(&[1, 2, 3], 5);
-    let mut storage = cluster.servers[1].storage_mut().inner.clone().reopen();
+    let mut servers = Servers::compacting();
+    servers.increment(1, 30);
+    servers.run(5);
+    let mut storage = servers[2].storage_mut().inner.clone().reopen();
     let last = storage.last_index();
     assert_eq!(force_new_cluster(&mut storage, NodeId(2), "db2:1", 7), Ok(Some(last)));
     storage.persisted().unwrap();
@@ -60,79 +62,79 @@ fn the_survivor_of_a_lost_majority_can_continue_alone() {
 
 #[test]
 fn s6_a_snapshot_replaces_the_state_of_a_lagging_server() {
-    let mut cluster = compacting_cluster();
-    add(&mut cluster, 1, 5);
-    cluster.ticks(&[1, 2, 3], 5);
-    cluster.cut = Some(3);
-    add(&mut cluster, 1, 40);
-    assert_eq!(cluster.servers[2].machine().sum, 5);
-    cluster.cut = None;
-    cluster.ticks(&[1, 2, 3], 10);
-    assert_eq!(cluster.servers[2].machine().sum, 45, "the state is replaced, not merged");
-    let status = cluster.servers[2].status();
+    let mut servers = Servers::compacting();
+    servers.increment(1, 5);
+    servers.run(5);
+    servers.cut = Some(3);
+    servers.increment(1, 40);
+    assert_eq!(servers[3].machine().sum, 5);
+    servers.cut = None;
+    servers.run(10);
+    assert_eq!(servers[3].machine().sum, 45, "the state is replaced, not merged");
+    let status = servers[3].status();
     assert!(status.snapshot_index > LogIndex(6) && status.last_applied == LogIndex(46), "{status:?}");
     // The server counts towards a quorum again.
-    cluster.cut = Some(2);
-    assert_eq!(add(&mut cluster, 1, 1), 46);
+    servers.cut = Some(2);
+    assert_eq!(servers.increment(1, 1), 46);
 }
 
 #[test]
 fn a_snapshot_transfer_succeeds_although_new_snapshots_are_due_meanwhile() {
-    let mut cluster = compacting_cluster();
-    add(&mut cluster, 1, 5);
-    cluster.cut = Some(3);
-    add(&mut cluster, 1, 40);
+    let mut servers = Servers::compacting();
+    servers.increment(1, 5);
+    servers.cut = Some(3);
+    servers.increment(1, 40);
     // From now on, the link to server 3 delivers one message per tick.
-    cluster.undelivered.clear();
-    let installed = |cluster: &ReplicaCluster| cluster.servers[2].status().snapshot_index;
-    assert_eq!(installed(&cluster), LogIndex(0));
+    servers.undelivered.clear();
+    let installed = |servers: &Servers| servers[3].status().snapshot_index;
+    assert_eq!(installed(&servers), LogIndex(0));
     for round in 0..60 {
         for _ in 0..15 {
-            cluster.submit(1, &[1]);
-            cluster.settle();
+            servers.submit(1, &[1]);
+            servers.settle();
         }
-        cluster.servers[0].tick();
-        if let Some(message) = cluster.undelivered.pop_front() {
-            cluster.deliver(message);
+        servers[1].tick();
+        if let Some(message) = servers.undelivered.pop_front() {
+            servers.deliver(message);
         }
-        cluster.settle();
-        if installed(&cluster) > LogIndex(0) {
+        servers.settle();
+        if installed(&servers) > LogIndex(0) {
             return assert!(round > 3, "the transfer took longer than the time between two snapshots");
         }
     }
-    panic!("{:?}", cluster.servers[0].status());
+    panic!("{:?}", servers[1].status());
 }
 
 #[test]
 fn s7_a_request_that_a_snapshot_does_not_cover_is_sent_again() {
-    let mut cluster = compacting_cluster();
-    cluster.cut = Some(1);
-    let waiting = cluster.submit(1, &[100]);
-    cluster.settle();
-    cluster.ticks(&[2, 3], 40);
-    let leader = if cluster.servers[1].status().role == RoleName::Leader { 2 } else { 3 };
-    assert_eq!(add(&mut cluster, leader, 40), 40);
-    assert_eq!(cluster.outcomes.get(&waiting), None);
-    cluster.cut = None;
-    cluster.ticks(&[1, 2, 3], 20);
-    assert_eq!(cluster.reply(waiting), "140");
-    assert_eq!(cluster.servers[0].machine().sum, 140);
-    assert!(cluster.servers[0].status().snapshot_index > LogIndex(2));
+    let mut servers = Servers::compacting();
+    servers.cut = Some(1);
+    let waiting = servers.submit(1, &[100]);
+    servers.settle();
+    servers.run_only(&[2, 3], 40);
+    let leader = if servers[2].status().role == RoleName::Leader { 2 } else { 3 };
+    assert_eq!(servers.increment(leader, 40), 40);
+    assert_eq!(servers.outcomes.get(&waiting), None);
+    servers.cut = None;
+    servers.run(20);
+    assert_eq!(servers.reply(waiting), "140");
+    assert_eq!(servers[1].machine().sum, 140);
+    assert!(servers[1].status().snapshot_index > LogIndex(2));
 }
 
 #[test]
 fn a_snapshot_can_be_requested() {
-    let mut cluster = ReplicaCluster::with(1, |config, _| config.tail_entries = 0);
-    add(&mut cluster, 1, 3);
-    cluster.servers[0].create_snapshot();
-    cluster.settle();
-    assert_eq!(cluster.servers[0].status().snapshot_index, LogIndex(4));
+    let mut servers = Servers::plain_with(1, |config, _| config.tail_entries = 0);
+    servers.increment(1, 3);
+    servers[1].create_snapshot();
+    servers.settle();
+    assert_eq!(servers[1].status().snapshot_index, LogIndex(4));
     let installed = Notice::SnapshotInstalled { index: LogIndex(4), first_index: LogIndex(5) };
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed));
-    cluster.servers[0].create_snapshot();
+    assert_eq!(servers.take_notices(1).pop(), Some(installed));
+    servers[1].create_snapshot();
     let refused = Notice::SnapshotRefused(raft_core::Refusal::Unchanged);
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(refused));
-    assert_eq!(add(&mut cluster, 1, 1), 4);
+    assert_eq!(servers.take_notices(1).pop(), Some(refused));
+    assert_eq!(servers.increment(1, 1), 4);
 }
 
 /// A storage with a snapshot of entry 50.
@@ -154,21 +156,22 @@ fn forged(state: &'static [u8], digest: Digest) -> Message {
 
 #[test]
 fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_server() {
-    let mut cluster = compacting_cluster();
-    add(&mut cluster, 1, 5);
-    cluster.ticks(&[1, 2, 3], 5);
-    receive(&mut cluster.servers[2], forged(b"short", Sum::default().digest()));
-    cluster.servers[2].poll();
+    let mut servers = Servers::compacting();
+    servers.increment(1, 5);
+    servers.run(5);
+    receive(&mut servers[3], forged(b"short", Sum::default().digest()));
+    servers[3].poll();
     let dropped = Notice::MessageDropped { from: NodeId(1), reason: PeerFault::InvalidSnapshot };
-    assert_eq!(notices(&mut cluster.servers[2]).pop(), Some(dropped));
-    assert_eq!((cluster.servers[2].machine().sum, cluster.servers[2].status().snapshot_index), (5, LogIndex(0)));
+    assert_eq!(servers.take_notices(3).pop(), Some(dropped));
+    assert_eq!((servers[3].machine().sum, servers[3].status().snapshot_index), (5, LogIndex(0)));
     // The state 7 with the digest of the state 0.
-    receive(&mut cluster.servers[2], forged(&[7, 0, 0, 0, 0, 0, 0, 0], Sum::default().digest()));
-    cluster.servers[2].poll();
+    receive(&mut servers[3], forged(&[7, 0, 0, 0, 0, 0, 0, 0], Sum::default().digest()));
+    servers[3].poll();
     let fault = Fault::SnapshotDigest { index: LogIndex(50) };
-    assert_eq!(notices(&mut cluster.servers[2]).pop(), Some(Notice::Halted(fault)));
+    assert_eq!(servers.take_notices(3).pop(), Some(Notice::Halted(fault)));
     // The snapshot was not installed, so a restart restores the previous state.
-    let again = cluster.restart(3, Limits::default());
+    servers.restart(3);
+    let again = &servers[3];
     assert_eq!((again.status().snapshot_index, again.status().last_index), (LogIndex(0), LogIndex(6)));
 }
 
@@ -211,7 +214,7 @@ fn a_large_state_is_read_completely() {
     for bytes in [(1 << 20) - 1, 1 << 20, (1 << 20) + 1, 2 << 20] {
         let storage = with_snapshot(&vec![0; bytes], LargeMachine(bytes).digest());
         let replica = Replica::new(
-            crate::replica_cluster::booted(Config::new(NodeId(3))),
+            crate::servers::booted(Config::new(NodeId(3))),
             Limits::default(),
             storage,
             Vec::<Message>::new(),

@@ -29,7 +29,9 @@ impl Databases {
             let disk = shared[id as usize].clone();
             OnDisk::new(move || Ok(disk.open(None)))
         });
-        (servers.limits.snapshot_every_bytes, servers.tail_entries) = (snapshot_every_bytes, 2);
+        servers.configure = Box::new(move |config, limits| {
+            (config.tail_entries, limits.snapshot_every_bytes) = (2, snapshot_every_bytes)
+        });
         Self { servers: servers.started(), disks, rows: 0 }
     }
 
@@ -69,7 +71,7 @@ impl Databases {
     }
 
     fn first_index(&mut self, id: u32) -> u64 {
-        self.servers.server(id).status().first_index.0
+        self.servers[id].status().first_index.0
     }
 
     /// Server 3 falls behind the compacted log, and needs a snapshot. Returns its log.
@@ -156,8 +158,7 @@ fn s12_a_restarted_leader_creates_a_snapshot_for_the_follower_that_its_quorum_ne
 fn s12_a_snapshot_is_created_for_a_backup_and_stays_while_the_backup_reads_it() {
     let mut databases = Databases::new(Some(INTERVAL_BYTES));
     databases.insert(15);
-    let chunk =
-        |databases: &mut Databases, offset| databases.servers.server(2).snapshot_chunk(offset, 8).unwrap().unwrap();
+    let chunk = |databases: &mut Databases, offset| databases.servers[2].snapshot_chunk(offset, 8).unwrap().unwrap();
     let waiting = chunk(&mut databases, 0);
     assert!(waiting.data.is_empty() && !waiting.done);
     databases.servers.settle();
@@ -167,7 +168,7 @@ fn s12_a_snapshot_is_created_for_a_backup_and_stays_while_the_backup_reads_it() 
     assert_eq!((first.data.len(), second.data.len(), &second.meta), (8, 8, &first.meta));
     databases.servers.run(300);
     databases.insert(1);
-    assert!(databases.servers.server(2).status().snapshot_index > first.meta.last_included_index);
+    assert!(databases.servers[2].status().snapshot_index > first.meta.last_included_index);
     assert_eq!(databases.snapshots(), 1);
 }
 
@@ -191,7 +192,7 @@ fn s12_an_io_error_halts_only_that_server_and_is_never_a_reply() {
     databases.disks[1].lock().is_full = true;
     assert_eq!(databases.servers.write(1, &insertion(2)), Outcome::Unknown);
     let error = DatabaseError { what: "the disk is full".into() };
-    assert_eq!(databases.servers.server(1).status().fault, Some(Fault::Database(error)));
+    assert_eq!(databases.servers[1].status().fault, Some(Fault::Database(error)));
     assert!(matches!(databases.servers.write(2, &insertion(3)), Outcome::Applied { .. }));
     assert_eq!(databases.disks[1].committed().data.rows, [0, 1]);
 
@@ -230,7 +231,7 @@ fn s12_a_reset_clears_the_database_for_good() {
     databases.insert(30);
     databases.servers.reset(3, true);
     assert!(databases.disks[3].committed().data.rows.is_empty());
-    databases.servers.run_until(|servers| !servers.running[&3].is_rejoining());
+    databases.servers.run_until(|servers| !servers[3].is_rejoining());
     databases.assert_complete();
     databases.power_failure(3, usize::MAX);
     databases.assert_complete();
@@ -269,16 +270,16 @@ fn s10_an_abandoned_transfer_does_not_stop_the_compaction_of_a_database() {
     // Only the leader compacts its log. It sends the first of several chunks.
     let leader_log = databases.servers.stop(1);
     databases.servers.start(1, Some(leader_log), |config| config.max_chunk_bytes = 8);
-    databases.servers.server(1).campaign();
+    databases.servers[1].campaign();
     databases.servers.converge();
     lead(&mut databases, 1);
-    databases.servers.server(1).create_snapshot();
+    databases.servers[1].create_snapshot();
     databases.servers.is_lost = |message| matches!(&message.body, Body::InstallSnapshot(chunk) if chunk.offset > 0);
     databases.start(3, storage).unwrap();
-    databases.servers.run_until(|servers| servers.running[&3].status().snapshot_progress.is_some());
+    databases.servers.run_until(|servers| servers[3].status().snapshot_progress.is_some());
     lead(&mut databases, 2);
     databases.assert_complete();
-    let status = databases.servers.server(3).status();
+    let status = databases.servers[3].status();
     assert_eq!((status.snapshot_index, status.snapshot_progress), (LogIndex(0), None));
     databases.insert(30);
     assert!(databases.first_index(3) > 25, "{}", databases.first_index(3));
@@ -304,10 +305,10 @@ fn s13_a_slow_snapshot_is_not_replaced_before_its_follower_has_asked_for_it() {
     databases.servers.run(30);
     // The leader applies this command directly after it has installed the snapshot.
     databases.servers.submit(1, &insertion(databases.rows));
-    databases.servers.server(1).poll();
+    databases.servers[1].poll();
     databases.rows += 1;
-    while let Some(task) = databases.servers.server(1).take_snapshot_task() {
-        let leader = databases.servers.server(1);
+    while let Some(task) = databases.servers[1].take_snapshot_task() {
+        let leader = &mut databases.servers[1];
         let task = task.run(&mut |request| leader.serve(request));
         leader.finish_snapshot_task(task);
         leader.poll();
@@ -322,7 +323,7 @@ fn s13_a_slow_snapshot_is_not_replaced_before_its_follower_has_asked_for_it() {
 #[test]
 fn s10_a_compaction_that_had_to_wait_needs_no_further_entry() {
     let mut databases = Databases::new(Some(INTERVAL_BYTES));
-    assert_eq!(databases.servers.server(2).snapshot_chunk(0, 8), Ok(None));
+    assert_eq!(databases.servers[2].snapshot_chunk(0, 8), Ok(None));
     databases.insert(30);
     assert_eq!(databases.first_index(2), 1, "a backup delays it");
     databases.servers.run(300);
@@ -335,7 +336,7 @@ fn s10_a_compaction_that_had_to_wait_needs_no_further_entry() {
 fn s5_a_restored_database_with_a_wrong_digest_is_refused_at_every_start() {
     let mut databases = Databases::new(None);
     databases.insert(3);
-    databases.servers.server(3).create_snapshot();
+    databases.servers[3].create_snapshot();
     databases.servers.settle();
     let storage = databases.servers.stop(3);
     let meta = SnapshotMeta { state: Some(Digest([7; 32])), ..storage.snapshot_meta().unwrap() };
@@ -356,7 +357,7 @@ fn s12_a_snapshot_that_fails_is_repeated_after_a_pause() {
     databases.start(3, storage).unwrap();
     databases.servers.run(100);
     assert_eq!(databases.servers.count(1, &Notice::SnapshotDiscarded("the disk is full".into())), 1);
-    assert!(databases.servers.server(1).snapshot_chunk(0, 8).is_err(), "a backup does not wait for it");
+    assert!(databases.servers[1].snapshot_chunk(0, 8).is_err(), "a backup does not wait for it");
     databases.disks[1].lock().is_full = false;
     databases.assert_complete();
     assert_eq!(databases.servers.leader(), 1);

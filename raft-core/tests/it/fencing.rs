@@ -8,20 +8,20 @@ const LOST: Outcome = Outcome::Refused(Refusal::LeadershipLost);
 
 fn submit(servers: &mut Servers, on: u32, amount: u8, term: Term) -> RequestId {
     let request = servers.next_request();
-    servers.server(on).submit_as_leader(request, &[amount], term);
+    servers[on].submit_as_leader(request, &[amount], term);
     servers.settle();
     request
 }
 
 fn sums(servers: &mut Servers) -> [u64; 3] {
     servers.converge();
-    [1, 2, 3].map(|id| servers.server(id).machine().sum)
+    [1, 2, 3].map(|id| servers[id].machine().sum)
 }
 
 #[test]
 fn a_fenced_write_is_accepted_only_by_the_leader_of_its_term() {
     let mut servers = Servers::new();
-    let term = servers.server(1).status().term;
+    let term = servers[1].status().term;
     let requests = [(2, term), (1, Term(term.0 + 1)), (1, term)].map(|(on, term)| submit(&mut servers, on, 1, term));
     let outcomes = requests.map(|request| servers.outcome(request));
     assert!(
@@ -34,7 +34,7 @@ fn a_fenced_write_is_accepted_only_by_the_leader_of_its_term() {
 #[test]
 fn the_fenced_write_of_a_deposed_leader_fails_and_its_other_writes_apply() {
     let mut servers = Servers::new();
-    let term = servers.server(1).status().term;
+    let term = servers[1].status().term;
     servers.is_lost = |message| message.from.0 == 1 || message.to.0 == 1;
     let (before, fenced) = (servers.submit(1, &[1]), submit(&mut servers, 1, 10, term));
     let after = servers.submit(1, &[1]);
@@ -48,7 +48,7 @@ fn the_fenced_write_of_a_deposed_leader_fails_and_its_other_writes_apply() {
 #[test]
 fn a_fenced_write_applies_if_the_next_leader_commits_its_entry() {
     let mut servers = Servers::new();
-    let term = servers.server(1).status().term;
+    let term = servers[1].status().term;
     servers.is_lost = |message| matches!(message.body, Body::AppendEntriesResponse(..));
     let fenced = submit(&mut servers, 1, 10, term);
     servers.is_lost = |message| message.from.0 == 1 || message.to.0 == 1;
@@ -60,17 +60,17 @@ fn a_fenced_write_applies_if_the_next_leader_commits_its_entry() {
 
 #[test]
 fn a_fenced_write_that_a_snapshot_covers_is_not_reported_as_applied() {
-    let mut servers = Servers::stopped(|_| crate::replica_cluster::Sum::default());
-    servers.tail_entries = 0;
+    let mut servers = Servers::stopped(|_| crate::sum::Sum::default());
+    servers.configure = Box::new(|config, _| config.tail_entries = 0);
     let mut servers = servers.started();
-    let term = servers.server(1).status().term;
+    let term = servers[1].status().term;
     servers.is_lost = |message| matches!(message.body, Body::AppendEntriesResponse(..));
     let (fenced, plain) = (submit(&mut servers, 1, 10, term), servers.submit(1, &[1]));
     servers.settle();
     servers.is_lost = |message| message.from.0 == 1 || message.to.0 == 1;
     servers.write(2, &[100]);
     servers.run(5);
-    [2, 3].into_iter().for_each(|id| servers.server(id).create_snapshot());
+    [2, 3].into_iter().for_each(|id| servers[id].create_snapshot());
     servers.settle();
     servers.is_lost = |_| false;
     assert_eq!([fenced, plain].map(|request| servers.outcome(request)), [Outcome::Unknown, Outcome::ReplyLost]);

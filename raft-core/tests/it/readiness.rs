@@ -2,11 +2,10 @@
 
 use raft_core::{Body, ClusterRequest, Message, NodeId, Outcome, Readiness, Refusal, RequestId};
 
-use crate::replica_cluster::{ReplicaCluster, add, compacting_cluster};
 use crate::servers::{Servers, address};
 
 fn readiness(servers: &Servers, id: u32) -> Readiness {
-    servers.running[&id].status().readiness
+    servers[id].status().readiness
 }
 
 fn ready_servers() -> Servers {
@@ -22,7 +21,7 @@ fn is_data_for_3(message: &Message) -> bool {
 
 fn check(servers: &mut Servers, on: u32, id: u32) -> Outcome {
     let request = servers.next_request();
-    servers.server(on).check_stoppable(request, NodeId(id));
+    servers[on].check_stoppable(request, NodeId(id));
     servers.outcome(request)
 }
 
@@ -38,14 +37,14 @@ fn p7_a_restarted_server_is_ready_only_when_it_has_caught_up() {
     servers.is_lost = is_data_for_3;
     servers.start(3, Some(storage), |_| ());
     assert_eq!(readiness(&servers, 3), Readiness::NoLeader);
-    servers.run_until(|servers| servers.running[&3].node().leader().is_some());
+    servers.run_until(|servers| servers[3].node().leader().is_some());
     for _ in 0..200 {
         servers.run(1);
         assert_eq!(readiness(&servers, 3), Readiness::CatchingUp);
     }
     servers.is_lost = |_| false;
     servers.run_until(|servers| readiness(servers, 3) == Readiness::Ready);
-    assert_eq!(servers.server(3).machine().sum, 1);
+    assert_eq!(servers[3].machine().sum, 1);
 }
 
 #[test]
@@ -91,19 +90,19 @@ fn p7_a_follower_that_lags_by_a_second_under_load_stays_ready() {
 
 #[test]
 fn p7_a_server_is_not_ready_while_it_receives_a_snapshot() {
-    let mut cluster = compacting_cluster();
-    cluster.ticks(&[1, 2, 3], 3);
-    assert_eq!(cluster.servers[2].status().readiness, Readiness::Ready);
-    cluster.cut = Some(3);
-    add(&mut cluster, 1, 40);
-    cluster.undelivered.clear();
+    let mut servers = Servers::compacting();
+    servers.run(3);
+    assert_eq!(servers[3].status().readiness, Readiness::Ready);
+    servers.cut = Some(3);
+    servers.increment(1, 40);
+    servers.undelivered.clear();
     let is_receiving = (0..100).any(|_| {
-        cluster.ticks(&[1], 1);
-        std::mem::take(&mut cluster.undelivered).into_iter().for_each(|message| cluster.deliver(message));
-        cluster.servers[2].status().receiving.is_some()
+        servers.run_only(&[1], 1);
+        std::mem::take(&mut servers.undelivered).into_iter().for_each(|message| servers.deliver(message));
+        servers[3].status().receiving.is_some()
     });
     assert!(is_receiving);
-    assert_eq!(cluster.servers[2].status().readiness, Readiness::CatchingUp);
+    assert_eq!(servers[3].status().readiness, Readiness::CatchingUp);
 }
 
 #[test]
@@ -123,14 +122,14 @@ fn p7_a_server_is_ready_only_as_a_member_with_a_leader() {
 
 #[test]
 fn p7_a_halted_server_is_not_ready_and_ends_its_checks() {
-    let mut cluster = ReplicaCluster::new(3);
-    cluster.ticks(&[1, 2, 3], 3);
+    let mut servers = Servers::plain(3);
+    servers.run(3);
     let request = RequestId(99);
-    cluster.servers[1].check_stoppable(request, NodeId(2));
-    cluster.servers[1].storage_mut().poisoned = true;
-    cluster.settle();
-    assert_eq!(cluster.servers[1].status().readiness, Readiness::Halted);
-    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::Halted));
+    servers[2].check_stoppable(request, NodeId(2));
+    servers[2].storage_mut().poisoned = true;
+    servers.settle();
+    assert_eq!(servers[2].status().readiness, Readiness::Halted);
+    assert_eq!(servers.outcomes[&request], Outcome::Refused(Refusal::Halted));
 }
 
 #[test]
@@ -166,7 +165,7 @@ fn p7_learners_do_not_count_and_the_check_waits_for_a_membership_change() {
     servers.converge();
     servers.is_lost = |message| message.to == NodeId(2) && matches!(message.body, Body::AppendEntries(_));
     servers.request(1, ClusterRequest::Remove { id: NodeId(3) });
-    servers.run_until(|servers| servers.running[&1].node().configuration().is_joint());
+    servers.run_until(|servers| servers[1].node().configuration().is_joint());
     assert_eq!(check(&mut servers, 2, 2), Outcome::Refused(Refusal::HealthUnknown));
 }
 
@@ -177,7 +176,7 @@ fn p7_the_check_fails_without_current_reports() {
     let old = std::mem::take(&mut servers.sent);
     servers.deaf = vec![2];
     let request = servers.next_request();
-    servers.server(2).check_stoppable(request, NodeId(2));
+    servers[2].check_stoppable(request, NodeId(2));
     old.into_iter().for_each(|message| servers.deliver(message));
     assert_eq!(servers.outcome(request), Outcome::Refused(Refusal::HealthUnknown));
 }

@@ -1,20 +1,18 @@
 //! A [`Recovery`] with a storage in memory, among running replicas.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_core::recovery::{
-    Damage, DamagedStorage, FormerMembership, GapState, Recovery, RecoveryError, RecoveryOutcome,
-};
+use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState, Recovery, RecoveryOutcome};
 use raft_core::{
     Body, ClusterRequest, Config, Configuration, Entry, HardState, HistoryId, Incarnation, Limits, LogIndex,
-    MemStorage, Message, NodeId, Notice, Payload, Replica, RequestId, RoleName, StorageError, Term,
+    MemStorage, NodeId, Notice, Payload, Replica, RequestId, RoleName, StorageError, Term,
 };
 
 use crate::cluster::storage;
-use crate::replica_cluster::{ReplicaCluster, TestReplica, notices, replica};
+use crate::servers::{Server, Servers, replica};
+use crate::sum::Sum;
 
 /// The election timeout, in ticks.
 const T: u32 = 15;
@@ -106,68 +104,35 @@ fn recovery(id: u32, size: u32, files: Files) -> Recovery {
 }
 
 /// A server that gets no ticks, and so stays a follower.
-fn follower(id: u32, terms: &[u64]) -> TestReplica {
+fn follower(id: u32, terms: &[u64]) -> Server {
     let hard_state = HardState { current_term: Term(2), ..HardState::default() };
     let storage = MemStorage::with_log(Configuration::new([1, 2, 3].map(NodeId)), hard_state, entries(terms));
     replica(config(id), Limits::default(), storage.unwrap()).unwrap()
 }
 
-#[derive(Default)]
-struct Network {
-    running: Vec<TestReplica>,
-    has_ticks: bool,
-    damaged: BTreeMap<u32, Recovery>,
-    log: Vec<String>,
-    outcomes: BTreeMap<u32, Result<RecoveryOutcome, RecoveryError>>,
-    /// Messages for which this returns `true` are lost.
-    loses: Filter,
-}
-
-type Filter = Option<Box<dyn FnMut(&Message) -> bool>>;
-
-impl Network {
-    fn new(running: impl IntoIterator<Item = TestReplica>, recovery: Recovery) -> Self {
-        Self { running: running.into_iter().collect(), damaged: [(3, recovery)].into(), ..Self::default() }
+impl Servers {
+    /// These servers, and server 3 with a damaged storage.
+    fn with_damaged(running: impl IntoIterator<Item = Server>, recovery: Recovery) -> Self {
+        let running = running.into_iter().map(|server| (server.status().id.0, server)).collect();
+        Self { running, damaged: [(3, recovery)].into(), has_addresses: false, ..Self::stopped(|_| Sum::default()) }
     }
 
-    /// Servers 1 and 2 of a cluster that server 1 leads.
+    /// Servers 1 and 2 of a cluster that server 1 leads, and the damaged server 3.
     fn with_leader(recovery: Recovery) -> Self {
-        Self { has_ticks: true, ..Self::new(ReplicaCluster::new(3).servers.into_iter().take(2), recovery) }
+        Self::with_damaged(Self::plain(3).running.into_values().take(2), recovery)
     }
 
-    /// Returns the outcome of server 3, as soon as it has one.
-    fn run(&mut self, ticks: u32) -> Option<String> {
-        for _ in 0..ticks {
-            self.running.iter_mut().filter(|_| self.has_ticks).for_each(Replica::tick);
-            self.damaged.values_mut().for_each(Recovery::tick);
-            while self.deliver() {}
-            if let Some(outcome) = self.outcomes.get(&3) {
-                return Some(outcome.as_ref().map_or_else(ToString::to_string, ToString::to_string));
-            }
-        }
-        None
-    }
-
-    fn deliver(&mut self) -> bool {
-        self.running.iter_mut().for_each(Replica::poll);
-        let mut messages: Vec<Message> =
-            self.running.iter_mut().flat_map(|it| it.transport_mut().split_off(0)).collect();
-        for (id, recovery) in &mut self.damaged {
-            messages.extend(std::iter::from_fn(|| recovery.next_message()));
-            self.log.extend(std::iter::from_fn(|| recovery.next_notice()));
-            self.outcomes.extend(recovery.take_outcome().map(|outcome| (*id, outcome)));
-        }
-        messages.retain(|message| !self.loses.as_mut().is_some_and(|loses| loses(message)));
-        for message in &messages {
-            self.damaged.values_mut().for_each(|recovery| recovery.receive(message.clone()));
-            let receivers = self.running.iter_mut().filter(|server| server.status().id == message.to);
-            receivers.for_each(|server| server.receive(message.clone()));
-        }
-        !messages.is_empty()
+    /// Returns the outcome of server 3, as soon as it has one. Of the running servers, only `ids` get ticks.
+    fn recover(&mut self, ids: &[u32], ticks: u32) -> Option<String> {
+        let outcome = (0..ticks).find_map(|_| {
+            self.run_only(ids, 1);
+            self.damaged.get_mut(&3)?.take_outcome()
+        });
+        Some(outcome?.as_ref().map_or_else(ToString::to_string, ToString::to_string))
     }
 
     fn logged(&self, text: &str) -> usize {
-        self.log.iter().filter(|line| line.contains(text)).count()
+        self.recovery_notices.iter().filter(|line| line.contains(text)).count()
     }
 }
 
@@ -176,26 +141,31 @@ const RESET: &str = "reset: a test; the old files are in the attic";
 
 #[test]
 fn d2_a_gap_is_fetched_from_one_server_even_if_it_does_not_know_what_is_committed() {
-    let mut network = Network::new([follower(2, &[1; 9])], recovery(3, 3, files((4, 6))));
-    assert_eq!(network.run(1).as_deref(), Some(FROM_2));
-    assert_eq!(network.log, ["damage: a sector"]);
+    let mut servers = Servers::with_damaged([follower(2, &[1; 9])], recovery(3, 3, files((4, 6))));
+    assert_eq!(servers.recover(&[], 1).as_deref(), Some(FROM_2));
+    assert_eq!(servers.recovery_notices, ["damage: a sector"]);
 }
 
 #[test]
 fn d2_entries_that_do_not_fit_are_fetched_again_from_another_server() {
     let running = [follower(1, &[1, 1, 1, 1, 1, 2]), follower(2, &[1; 9])];
-    assert_eq!(Network::new(running, recovery(3, 3, files((4, 6)))).run(2 * T).as_deref(), Some(FROM_2));
+    assert_eq!(
+        Servers::with_damaged(running, recovery(3, 3, files((4, 6)))).recover(&[], 2 * T).as_deref(),
+        Some(FROM_2)
+    );
 }
 
 #[test]
 fn d2_another_server_takes_over_if_the_source_fails_within_a_gap() {
-    let mut network = Network::new([follower(1, &[1; 9]), follower(2, &[1; 9])], recovery(3, 3, files((4, 6))));
-    let mut responses = 0;
-    network.loses = Some(Box::new(move |message| {
-        responses += u32::from(message.from == NodeId(1));
-        message.from == NodeId(1) && responses > 1
-    }));
-    assert_eq!(network.run(6 * T).as_deref(), Some(FROM_2));
+    let mut servers =
+        Servers::with_damaged([follower(1, &[1; 9]), follower(2, &[1; 9])], recovery(3, 3, files((4, 6))));
+    servers.is_lost = |message| {
+        let is_later = |entry: &Entry| entry.index > LogIndex(4);
+        message.from == NodeId(1) && matches!(&message.body, Body::Recovery(it) if it.entries().iter().any(is_later))
+    };
+    assert_eq!(servers.recover(&[], 1), None);
+    servers.stop(1);
+    assert_eq!(servers.recover(&[], 6 * T).as_deref(), Some(FROM_2));
 }
 
 #[test]
@@ -211,71 +181,69 @@ fn n12_a_server_whose_response_arrives_slowly_is_not_asked_again() {
 
 #[test]
 fn d2_a_repair_waits_without_a_limit_while_a_server_is_down() {
-    let mut network = Network::new([follower(1, &[1; 3])], recovery(3, 3, files((4, 6))));
-    assert_eq!(network.run(300 * T), None);
+    let mut servers = Servers::with_damaged([follower(1, &[1; 3])], recovery(3, 3, files((4, 6))));
+    assert_eq!(servers.recover(&[], 300 * T), None);
     let waiting = "blocks 4 to 6 are damaged: waiting for a server that has them";
-    assert_eq!(network.logged(&format!("{waiting} (server 1: its log does not reach them yet)")), 1);
-    assert_eq!(network.logged(&format!("{waiting} (server 2: it does not respond)")), 1);
-    assert_eq!(network.logged("must be reset"), 0);
-    network.running.push(follower(2, &[1; 9]));
-    assert_eq!(network.run(T).as_deref(), Some(FROM_2));
+    assert_eq!(servers.logged(&format!("{waiting} (server 1: its log does not reach them yet)")), 1);
+    assert_eq!(servers.logged(&format!("{waiting} (server 2: it does not respond)")), 1);
+    assert_eq!(servers.logged("must be reset"), 0);
+    servers.running.insert(2, follower(2, &[1; 9]));
+    assert_eq!(servers.recover(&[], T).as_deref(), Some(FROM_2));
 }
 
 #[test]
 fn d8_a_server_is_reset_if_no_peer_receives_the_missing_entries_for_long() {
-    let mut network = Network::with_leader(recovery(3, 3, files((7, 8))));
-    assert_eq!(network.run(100 * T), None);
-    assert!(network.run(4 * T).unwrap().starts_with("reset: no other server has blocks 7 to 8 any more"));
+    let mut servers = Servers::with_leader(recovery(3, 3, files((7, 8))));
+    assert_eq!(servers.recover(&[1, 2], 100 * T), None);
+    assert!(servers.recover(&[1, 2], 4 * T).unwrap().starts_with("reset: no other server has blocks 7 to 8 any more"));
 }
 
 #[test]
 fn d8_a_server_is_reset_if_every_peer_has_compacted_the_missing_entries() {
-    let mut cluster = ReplicaCluster::with(3, |config, _| config.tail_entries = 0);
-    cluster.submit(1, &[1]);
-    cluster.settle();
-    cluster.servers.iter_mut().for_each(Replica::create_snapshot);
-    cluster.settle();
-    let mut network = Network::new(cluster.servers.into_iter().take(2), recovery(3, 3, files((1, 1))));
-    network.has_ticks = true;
-    assert!(network.run(4 * T).unwrap().starts_with("reset: no other server has blocks 1 to 1 any more"));
-    assert_eq!(network.logged("its log begins with block"), 2);
+    let mut servers = Servers::plain_with(3, |config, _| config.tail_entries = 0);
+    servers.submit(1, &[1]);
+    servers.settle();
+    servers.running.values_mut().for_each(Replica::create_snapshot);
+    servers.settle();
+    let mut servers = Servers::with_damaged(servers.running.into_values().take(2), recovery(3, 3, files((1, 1))));
+    assert!(servers.recover(&[1, 2], 4 * T).unwrap().starts_with("reset: no other server has blocks 1 to 1 any more"));
+    assert_eq!(servers.logged("its log begins with block"), 2);
 }
 
 #[test]
 fn d14_damaged_servers_serve_their_intact_entries() {
-    let mut network = Network::new([], recovery(3, 3, files((4, 6))));
-    network.damaged.extend([(1, recovery(1, 3, files((5, 5)))), (2, recovery(2, 3, files((8, 9))))]);
+    let mut servers = Servers::with_damaged([], recovery(3, 3, files((4, 6))));
+    servers.damaged.extend([(1, recovery(1, 3, files((5, 5)))), (2, recovery(2, 3, files((8, 9))))]);
     // Server 2 must not end first: it would then open its storage, and answer as a replica.
-    network.loses = Some(Box::new(|message| {
-        message.to == NodeId(2) && matches!(&message.body, Body::Recovery(it) if !it.entries().is_empty())
-    }));
-    assert_eq!(network.run(6 * T).as_deref(), Some(FROM_2));
-    assert!(matches!(network.outcomes[&1], Ok(RecoveryOutcome::Repaired { .. })));
+    servers.is_lost =
+        |message| message.to == NodeId(2) && matches!(&message.body, Body::Recovery(it) if !it.entries().is_empty());
+    assert_eq!(servers.recover(&[], 6 * T).as_deref(), Some(FROM_2));
+    assert!(matches!(servers.damaged.get_mut(&1).unwrap().take_outcome(), Some(Ok(RecoveryOutcome::Repaired { .. }))));
 }
 
 #[test]
 fn d8_a_reset_waits_until_a_leader_has_led_for_two_election_timeouts() {
-    let mut network = Network::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
-    assert_eq!(network.run(2 * T), None);
-    assert_eq!(network.run(T).as_deref(), Some(RESET));
+    let mut servers = Servers::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
+    assert_eq!(servers.recover(&[1, 2], 2 * T), None);
+    assert_eq!(servers.recover(&[1, 2], T).as_deref(), Some(RESET));
 }
 
 #[test]
 fn d8_a_leader_that_depends_on_the_damaged_server_permits_no_reset() {
-    let mut network = Network::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
-    let second = network.running.pop().unwrap();
-    assert_eq!(network.run(50 * T), None);
-    network.running.push(second);
-    assert_eq!(network.run(8 * T).as_deref(), Some(RESET));
+    let mut servers = Servers::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
+    let second = servers.running.remove(&2).unwrap();
+    assert_eq!(servers.recover(&[1], 50 * T), None);
+    servers.running.insert(2, second);
+    assert_eq!(servers.recover(&[1, 2], 8 * T).as_deref(), Some(RESET));
 }
 
 #[test]
 fn d8_the_time_of_a_leader_counts_from_its_last_election() {
-    let mut network = Network::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
+    let mut servers = Servers::with_leader(recovery(3, 3, files((4, 6))).with_reset("a test".into()));
     for turn in 0..10 {
-        assert_eq!(network.run(T), None);
-        assert_eq!(network.running[turn % 2].status().role, RoleName::Leader);
-        network.running[turn % 2].transfer_leadership(NodeId(2 - turn as u32 % 2));
+        assert_eq!(servers.recover(&[1, 2], T), None);
+        assert_eq!(servers[1 + turn % 2].status().role, RoleName::Leader);
+        servers[1 + turn % 2].transfer_leadership(NodeId(2 - turn % 2));
     }
 }
 
@@ -283,16 +251,19 @@ fn d8_the_time_of_a_leader_counts_from_its_last_election() {
 fn d8_a_follower_names_a_leader_that_the_damaged_server_does_not_know() {
     let storage = Box::new(Damaged(Rc::default()));
     let recovery = Recovery::new(config(3), Duration::from_millis(20), [(NodeId(2), String::new())].into(), storage);
-    assert_eq!(Network::with_leader(recovery.with_reset("a test".into())).run(4 * T).as_deref(), Some(RESET));
+    assert_eq!(
+        Servers::with_leader(recovery.with_reset("a test".into())).recover(&[1, 2], 4 * T).as_deref(),
+        Some(RESET)
+    );
 }
 
 #[test]
 fn m10_a_second_reset_within_a_day_is_delayed() {
     let files = Files { reset_ages: vec![Duration::from_secs(20)], ..files((4, 6)) };
-    let mut network = Network::with_leader(recovery(3, 3, files).with_reset("a test".into()));
-    assert_eq!(network.run(500), None);
-    assert_eq!(network.logged("waiting for 10 s, because this is reset 2 within a day"), 1);
-    assert!(network.run(3 * T).unwrap().contains("2 resets within a day"));
+    let mut servers = Servers::with_leader(recovery(3, 3, files).with_reset("a test".into()));
+    assert_eq!(servers.recover(&[1, 2], 500), None);
+    assert_eq!(servers.logged("waiting for 10 s, because this is reset 2 within a day"), 1);
+    assert!(servers.recover(&[1, 2], 3 * T).unwrap().contains("2 resets within a day"));
 }
 
 #[test]
@@ -301,9 +272,9 @@ fn d8_a_reset_keeps_the_role_and_does_not_undo_a_removal() {
     for (change, expected) in
         [(learner, "the attic of a learner"), (ClusterRequest::Remove { id: NodeId(3) }, "no longer a member")]
     {
-        let mut network = Network::with_leader(recovery(3, 3, Files::default()).with_reset("damage".into()));
-        network.running[0].request(RequestId(1), change);
-        let outcome = network.run(10 * T).unwrap();
+        let mut servers = Servers::with_leader(recovery(3, 3, Files::default()).with_reset("damage".into()));
+        servers[1].request(RequestId(1), change);
+        let outcome = servers.recover(&[1, 2], 10 * T).unwrap();
         assert!(outcome.contains(expected), "{outcome}");
     }
 }
@@ -311,56 +282,58 @@ fn d8_a_reset_keeps_the_role_and_does_not_undo_a_removal() {
 #[test]
 fn d8_a_voter_that_is_reset_again_while_it_rejoins_stays_a_voter() {
     let former = Some(FormerMembership { history: HistoryId::UNKNOWN, was_voter: true });
-    let mut network =
-        Network::with_leader(recovery(3, 3, Files { former, ..Files::default() }).with_reset("damage".into()));
-    network.running[0].request(RequestId(1), ClusterRequest::Remove { id: NodeId(3) });
-    assert_eq!(network.run(10 * T).unwrap(), "reset: damage; the old files are in the attic");
+    let mut servers =
+        Servers::with_leader(recovery(3, 3, Files { former, ..Files::default() }).with_reset("damage".into()));
+    servers[1].request(RequestId(1), ClusterRequest::Remove { id: NodeId(3) });
+    assert_eq!(servers.recover(&[1, 2], 10 * T).unwrap(), "reset: damage; the old files are in the attic");
 }
 
 #[test]
 fn d8_an_interrupted_reset_is_repeated_at_once() {
-    let mut network = Network::new([], recovery(3, 3, Files { is_reset_interrupted: true, ..Files::default() }));
-    assert!(network.run(1).unwrap().starts_with("reset: an earlier reset was interrupted"));
+    let mut servers =
+        Servers::with_damaged([], recovery(3, 3, Files { is_reset_interrupted: true, ..Files::default() }));
+    assert!(servers.recover(&[], 1).unwrap().starts_with("reset: an earlier reset was interrupted"));
 }
 
 #[test]
 fn d13_a_repair_begins_again_after_a_lack_of_resources() {
-    let mut network = Network::new([follower(2, &[1; 9])], recovery(3, 3, Files { shortages: 2, ..files((4, 6)) }));
-    assert_eq!(network.run(5 * T).as_deref(), Some(FROM_2));
-    assert_eq!(network.logged("too many open files; trying again"), 2);
+    let mut servers =
+        Servers::with_damaged([follower(2, &[1; 9])], recovery(3, 3, Files { shortages: 2, ..files((4, 6)) }));
+    assert_eq!(servers.recover(&[], 5 * T).as_deref(), Some(FROM_2));
+    assert_eq!(servers.logged("too many open files; trying again"), 2);
 }
 
 #[test]
 fn d2_the_only_server_of_a_cluster_needs_its_backup() {
-    let mut network = Network::new([], recovery(3, 0, files((4, 6))));
+    let mut servers = Servers::with_damaged([], recovery(3, 0, files((4, 6))));
     let error = "blocks 4 to 6 are damaged, and there is no other server to repair it from: restore the directory";
-    assert!(network.run(1).unwrap().starts_with(error));
+    assert!(servers.recover(&[], 1).unwrap().starts_with(error));
 }
 
 #[test]
 fn m13_a_server_of_another_history_provides_no_entries() {
-    let mut network = Network::new([], recovery(3, 3, files((4, 6))).with_history(HistoryId(7)));
-    network.damaged.insert(2, recovery(2, 3, files((9, 9))).with_history(HistoryId(8)));
-    assert_eq!(network.run(200 * T), None);
-    assert_eq!((network.logged("belongs to another history"), network.logged("must be reset")), (2, 0));
+    let mut servers = Servers::with_damaged([], recovery(3, 3, files((4, 6))).with_history(HistoryId(7)));
+    servers.damaged.insert(2, recovery(2, 3, files((9, 9))).with_history(HistoryId(8)));
+    assert_eq!(servers.recover(&[], 200 * T), None);
+    assert_eq!((servers.logged("belongs to another history"), servers.logged("must be reset")), (2, 0));
 }
 
 #[test]
 fn m13_a_leader_of_another_history_permits_no_reset() {
     let recovery = recovery(3, 3, files((4, 6))).with_history(HistoryId(7)).with_reset("a test".into());
-    assert_eq!(Network::with_leader(recovery).run(20 * T), None);
+    assert_eq!(Servers::with_leader(recovery).recover(&[1, 2], 20 * T), None);
 }
 
 #[test]
 fn m12_empty_servers_create_no_cluster_while_a_damaged_one_waits() {
     let disk = |id: u32| storage(3, &[], 0).with_incarnation(Incarnation(id.into()));
     let empty = |id| replica(config(id), Limits::default(), disk(id)).unwrap();
-    let mut network = Network { has_ticks: true, ..Network::new([empty(1), empty(2)], recovery(3, 3, files((4, 6)))) };
-    let has_leader = |network: &Network| network.running.iter().any(|server| server.status().leader.is_some());
-    network.run(30 * T);
-    assert!(!has_leader(&network));
-    assert_eq!(notices(&mut network.running[0]), [Notice::PeerRepairing { peer: NodeId(3) }]);
-    network.damaged.clear();
-    network.run(30 * T);
-    assert!(has_leader(&network), "a server that does not respond at all is not awaited forever");
+    let mut servers = Servers::with_damaged([empty(1), empty(2)], recovery(3, 3, files((4, 6))));
+    let has_leader = |servers: &Servers| servers.running.values().any(|server| server.status().leader.is_some());
+    servers.run(30 * T);
+    assert!(!has_leader(&servers));
+    assert_eq!(servers.take_notices(1), [Notice::PeerRepairing { peer: NodeId(3) }]);
+    servers.damaged.clear();
+    servers.run(30 * T);
+    assert!(has_leader(&servers), "a server that does not respond at all is not awaited forever");
 }

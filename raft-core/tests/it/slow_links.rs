@@ -4,7 +4,7 @@ use raft_core::{Action, Body, Event, Incarnation, NodeId, ReadId, RoleName};
 
 use crate::cluster::{Cluster, ELECTION_TIMEOUT, elected};
 use crate::messages::{heartbeat_response, message, sent_to};
-use crate::replica_cluster::ReplicaCluster;
+use crate::servers::Servers;
 
 /// Ticks a server that receives parts of a message from `peer`. Returns its actions.
 fn receive_slowly(cluster: &mut Cluster, id: u32, peer: u32, ticks: u32) -> Vec<Action> {
@@ -102,15 +102,15 @@ fn n12_a_read_on_a_follower_waits_while_its_entries_arrive() {
 
 #[test]
 fn n12_a_follower_that_drops_entries_for_lack_of_space_reports_no_progress() {
-    let mut cluster = ReplicaCluster::new(3);
+    let mut servers = Servers::plain(3);
     let reports = [true, false].map(|is_full| {
-        cluster.servers[1].storage_mut().is_full = is_full;
-        cluster.submit(1, &[1]);
-        cluster.settle();
-        cluster.ticks(&[1, 2, 3], ELECTION_TIMEOUT);
-        cluster.servers[1].receiving(NodeId(1));
-        cluster.servers[1].tick();
-        cluster.servers[1].transport_mut().iter().any(|message| matches!(message.body, Body::Receiving(_)))
+        servers[2].storage_mut().is_full = is_full;
+        servers.submit(1, &[1]);
+        servers.settle();
+        servers.run(ELECTION_TIMEOUT);
+        servers[2].receiving(NodeId(1));
+        servers[2].tick();
+        servers[2].transport_mut().iter().any(|message| matches!(message.body, Body::Receiving(_)))
     });
     assert_eq!(reports, [false, true]);
 }

@@ -11,7 +11,7 @@ use raft_core::{
 
 use crate::cluster::{digest, snapshot_chunks};
 use crate::messages::{append_entries, message, receive};
-use crate::replica_cluster::{ReplicaCluster, add, notices};
+use crate::servers::Servers;
 use crate::snapshots::{SingleNode, chunk, install, meta, noops, write};
 
 // On a single node.
@@ -107,14 +107,14 @@ fn a_node_that_halts_refuses_its_unfinished_snapshot() {
 // On a replica.
 
 /// A single server that has counted to 3. Its state needs eight chunks of one byte.
-fn single_server(every: Option<usize>) -> ReplicaCluster {
-    let mut cluster = ReplicaCluster::with(1, |config, limits| {
+fn single_server(every: Option<usize>) -> Servers {
+    let mut servers = Servers::plain_with(1, move |config, limits| {
         (config.tail_entries, config.max_chunk_bytes) = (0, 1);
         limits.snapshot_every_bytes = every;
     });
-    add(&mut cluster, 1, 3);
-    while cluster.servers[0].next_notice().is_some() {}
-    cluster
+    servers.increment(1, 3);
+    servers.take_notices(1);
+    servers
 }
 
 fn installed(index: u64) -> Notice {
@@ -122,176 +122,177 @@ fn installed(index: u64) -> Notice {
 }
 
 /// Begins a snapshot on a disk that completes writes only in [`sync`].
-fn begin_snapshot(cluster: &mut ReplicaCluster) {
-    cluster.servers[0].storage_mut().hangs = true;
-    cluster.servers[0].create_snapshot();
-    cluster.settle();
+fn begin_snapshot(servers: &mut Servers) {
+    servers[1].storage_mut().hangs = true;
+    servers[1].create_snapshot();
+    servers.settle();
 }
 
-fn sync(cluster: &mut ReplicaCluster, times: u32) {
+fn sync(servers: &mut Servers, times: u32) {
     for _ in 0..times {
-        cluster.servers[0].storage_mut().sync();
-        cluster.settle();
+        servers[1].storage_mut().sync();
+        servers.settle();
     }
 }
 
 /// A command is waiting when the disk becomes idle.
-fn sync_under_load(cluster: &mut ReplicaCluster) {
-    cluster.submit(1, &[1]);
-    sync(cluster, 1);
+fn sync_under_load(servers: &mut Servers) {
+    servers.submit(1, &[1]);
+    sync(servers, 1);
 }
 
-fn progress(cluster: &ReplicaCluster) -> Option<SnapshotProgress> {
-    cluster.servers[0].status().snapshot_progress
+fn progress(servers: &Servers) -> Option<SnapshotProgress> {
+    servers[1].status().snapshot_progress
 }
 
 #[test]
 fn a_snapshot_contains_the_state_at_its_beginning_while_commands_continue() {
-    let mut cluster = single_server(None);
-    begin_snapshot(&mut cluster);
+    let mut servers = single_server(None);
+    begin_snapshot(&mut servers);
     for tick in 0..8 {
-        assert_eq!(progress(&cluster), Some(SnapshotProgress::Writing { done: 1 + tick }));
-        sync_under_load(&mut cluster);
-        assert_eq!(cluster.servers[0].machine().sum, 3 + tick);
-        cluster.ticks(&[1], 1);
+        assert_eq!(progress(&servers), Some(SnapshotProgress::Writing { done: 1 + tick }));
+        sync_under_load(&mut servers);
+        assert_eq!(servers[1].machine().sum, 3 + tick);
+        servers.run_only(&[1], 1);
     }
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)));
-    let again = cluster.restart(1, Limits::default());
+    assert_eq!(servers.take_notices(1).pop(), Some(installed(4)));
+    servers.restart(1);
+    let again = &servers[1];
     assert_eq!(again.node().storage().snapshot_chunk(LogIndex(4), 0, 100).unwrap(), 3_u64.to_le_bytes().as_slice());
     assert_eq!((again.machine().sum, again.status().last_index), (3, LogIndex(12)), "the later entries are in the log");
 }
 
 #[test]
 fn only_one_snapshot_is_created_at_a_time() {
-    let mut cluster = single_server(None);
-    begin_snapshot(&mut cluster);
-    sync_under_load(&mut cluster);
-    sync(&mut cluster, 1);
-    cluster.servers[0].create_snapshot();
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Notice::SnapshotRefused(Refusal::SnapshotInProgress)));
-    cluster.servers[0].storage_mut().hangs = false;
-    cluster.ticks(&[1], 1);
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)), "the first snapshot continued");
-    cluster.servers[0].create_snapshot();
-    cluster.settle();
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(5)));
+    let mut servers = single_server(None);
+    begin_snapshot(&mut servers);
+    sync_under_load(&mut servers);
+    sync(&mut servers, 1);
+    servers[1].create_snapshot();
+    assert_eq!(servers.take_notices(1).pop(), Some(Notice::SnapshotRefused(Refusal::SnapshotInProgress)));
+    servers[1].storage_mut().hangs = false;
+    servers.run_only(&[1], 1);
+    assert_eq!(servers.take_notices(1).pop(), Some(installed(4)), "the first snapshot continued");
+    servers[1].create_snapshot();
+    servers.settle();
+    assert_eq!(servers.take_notices(1).pop(), Some(installed(5)));
 }
 
 #[test]
 fn under_load_the_next_chunk_is_written_after_a_tick_and_after_the_previous_one_is_durable() {
-    let mut cluster = single_server(None);
+    let mut servers = single_server(None);
     let written = |done| Some(SnapshotProgress::Writing { done });
-    begin_snapshot(&mut cluster);
-    cluster.ticks(&[1], 5);
-    assert_eq!(progress(&cluster), written(1), "the first chunk is not durable");
-    (0..3).for_each(|_| sync_under_load(&mut cluster));
-    assert_eq!(progress(&cluster), written(2), "one chunk, although several ticks have passed");
-    cluster.ticks(&[1], 1);
-    assert_eq!(progress(&cluster), written(3));
+    begin_snapshot(&mut servers);
+    servers.run_only(&[1], 5);
+    assert_eq!(progress(&servers), written(1), "the first chunk is not durable");
+    (0..3).for_each(|_| sync_under_load(&mut servers));
+    assert_eq!(progress(&servers), written(2), "one chunk, although several ticks have passed");
+    servers.run_only(&[1], 1);
+    assert_eq!(progress(&servers), written(3));
 }
 
 #[test]
 fn s13_an_idle_server_writes_ever_more_chunks_without_waiting_for_a_tick() {
-    let mut cluster = single_server(None);
-    begin_snapshot(&mut cluster);
+    let mut servers = single_server(None);
+    begin_snapshot(&mut servers);
     for done in [1, 3, 7, 8] {
-        assert_eq!(progress(&cluster), Some(SnapshotProgress::Writing { done }));
-        sync(&mut cluster, 1);
+        assert_eq!(progress(&servers), Some(SnapshotProgress::Writing { done }));
+        sync(&mut servers, 1);
     }
-    assert_eq!((progress(&cluster), notices(&mut cluster.servers[0]).pop()), (None, Some(installed(4))));
+    assert_eq!((progress(&servers), servers.take_notices(1).pop()), (None, Some(installed(4))));
 }
 
 /// Otherwise, a log that grows faster than the snapshot is written would grow without limit.
 #[test]
 fn a_snapshot_does_not_wait_for_ticks_if_the_next_one_is_due() {
-    let mut cluster = single_server(Some(860));
-    cluster.servers[0].storage_mut().hangs = true;
+    let mut servers = single_server(Some(860));
+    servers[1].storage_mut().hangs = true;
     // An entry costs 86 bytes: after ten commands a snapshot is due, and after twenty the next one.
-    (0..15).for_each(|_| sync_under_load(&mut cluster));
-    assert_eq!(progress(&cluster), Some(SnapshotProgress::Writing { done: 1 }), "no tick has passed");
-    (0..5).for_each(|_| sync_under_load(&mut cluster));
-    assert_eq!(cluster.servers[0].status().snapshot_index, LogIndex(11));
+    (0..15).for_each(|_| sync_under_load(&mut servers));
+    assert_eq!(progress(&servers), Some(SnapshotProgress::Writing { done: 1 }), "no tick has passed");
+    (0..5).for_each(|_| sync_under_load(&mut servers));
+    assert_eq!(servers[1].status().snapshot_index, LogIndex(11));
 }
 
 #[test]
 fn a_write_error_ends_the_snapshot_with_a_notice() {
-    let mut cluster = single_server(None);
-    cluster.servers[0].create_snapshot();
-    cluster.servers[0].storage_mut().fail = true;
-    cluster.ticks(&[1], 1);
-    let notices = notices(&mut cluster.servers[0]);
+    let mut servers = single_server(None);
+    servers[1].create_snapshot();
+    servers[1].storage_mut().fail = true;
+    servers.run_only(&[1], 1);
+    let notices = servers.take_notices(1);
     assert!(matches!(notices[..], [Notice::SnapshotRefused(Refusal::Halted), Notice::Halted(_), ..]), "{notices:?}");
 }
 
 /// An unfinished snapshot would occupy space that other writes need.
 #[test]
 fn d6_a_snapshot_is_discarded_when_the_disk_is_full() {
-    let mut cluster = single_server(None);
-    begin_snapshot(&mut cluster);
-    sync(&mut cluster, 1);
-    assert_eq!(snapshot_content(&mut cluster, 4).unwrap().len(), 3);
-    cluster.servers[0].storage_mut().free_bytes = 0;
-    sync(&mut cluster, 1);
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Notice::SnapshotRefused(Refusal::DiskFull)));
-    assert_eq!(snapshot_content(&mut cluster, 4), Err(StorageError::NoSnapshot { index: LogIndex(4), offset: 0 }));
-    cluster.servers[0].storage_mut().free_bytes = 1;
-    begin_snapshot(&mut cluster);
-    sync(&mut cluster, 4);
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(installed(4)));
+    let mut servers = single_server(None);
+    begin_snapshot(&mut servers);
+    sync(&mut servers, 1);
+    assert_eq!(snapshot_content(&mut servers, 4).unwrap().len(), 3);
+    servers[1].storage_mut().free_bytes = 0;
+    sync(&mut servers, 1);
+    assert_eq!(servers.take_notices(1).pop(), Some(Notice::SnapshotRefused(Refusal::DiskFull)));
+    assert_eq!(snapshot_content(&mut servers, 4), Err(StorageError::NoSnapshot { index: LogIndex(4), offset: 0 }));
+    servers[1].storage_mut().free_bytes = 1;
+    begin_snapshot(&mut servers);
+    sync(&mut servers, 4);
+    assert_eq!(servers.take_notices(1).pop(), Some(installed(4)));
 }
 
 /// It restarts only when there is enough space for all of it. Otherwise, the server would receive and discard it again
 /// and again.
 #[test]
 fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
-    let mut cluster = single_server(None);
-    add_server_2(&mut cluster.servers[0]);
+    let mut servers = single_server(None);
+    add_server_2(&mut servers[1]);
     let meta = SnapshotMeta { state: Some(digest([7])), ..meta(9, 2) };
-    let send = |cluster: &mut ReplicaCluster, offset, data: &'static str, done, free_bytes| {
-        cluster.servers[0].storage_mut().free_bytes = free_bytes;
-        receive(&mut cluster.servers[0], install(&meta, offset, data, done));
-        cluster.servers[0].poll();
-        let sent = cluster.servers[0].transport_mut().drain(..).next_back();
+    let send = |servers: &mut Servers, offset, data: &'static str, done, free_bytes| {
+        servers[1].storage_mut().free_bytes = free_bytes;
+        receive(&mut servers[1], install(&meta, offset, data, done));
+        servers[1].poll();
+        let sent = servers[1].transport_mut().drain(..).next_back();
         let Some(Body::InstallSnapshotResponse(_, answer)) = sent.map(|message| message.body) else { return None };
         Some(answer.next_offset)
     };
-    assert_eq!(send(&mut cluster, 0, "\u{7}\0\0\0", false, 8), Some(4));
-    assert_eq!(send(&mut cluster, 4, "\0\0\0\0", true, 3), None);
-    assert_eq!(notices(&mut cluster.servers[0]).pop(), Some(Notice::SnapshotRefused(Refusal::DiskFull)));
-    assert_eq!(snapshot_content(&mut cluster, 9), Err(StorageError::NoSnapshot { index: LogIndex(9), offset: 0 }));
-    assert_eq!(send(&mut cluster, 4, "\0\0\0\0", true, 4), Some(0), "the transfer must restart");
-    assert_eq!(send(&mut cluster, 0, "\u{7}\0\0\0", false, 7), None, "not enough space for the whole snapshot");
-    assert_eq!(send(&mut cluster, 0, "\u{7}\0\0\0", false, 8), Some(4));
-    send(&mut cluster, 4, "\0\0\0\0", true, 8);
-    assert_eq!((cluster.servers[0].machine().sum, cluster.servers[0].status().snapshot_index), (7, LogIndex(9)));
+    assert_eq!(send(&mut servers, 0, "\u{7}\0\0\0", false, 8), Some(4));
+    assert_eq!(send(&mut servers, 4, "\0\0\0\0", true, 3), None);
+    assert_eq!(servers.take_notices(1).pop(), Some(Notice::SnapshotRefused(Refusal::DiskFull)));
+    assert_eq!(snapshot_content(&mut servers, 9), Err(StorageError::NoSnapshot { index: LogIndex(9), offset: 0 }));
+    assert_eq!(send(&mut servers, 4, "\0\0\0\0", true, 4), Some(0), "the transfer must restart");
+    assert_eq!(send(&mut servers, 0, "\u{7}\0\0\0", false, 7), None, "not enough space for the whole snapshot");
+    assert_eq!(send(&mut servers, 0, "\u{7}\0\0\0", false, 8), Some(4));
+    send(&mut servers, 4, "\0\0\0\0", true, 8);
+    assert_eq!((servers[1].machine().sum, servers[1].status().snapshot_index), (7, LogIndex(9)));
 }
 
 /// An entry that replaces another one needs space.
 #[test]
 fn d6_a_full_disk_accepts_only_commands_that_it_already_has() {
-    let mut cluster = ReplicaCluster::with(3, |_, _| ());
-    let last = cluster.servers[1].status().last_index.0;
-    let send = |cluster: &mut ReplicaCluster, term: u64| {
+    let mut servers = Servers::plain_with(3, |_, _| ());
+    let last = servers[2].status().last_index.0;
+    let send = |servers: &mut Servers, term: u64| {
         let payload = Payload::Command(Bytes::from_static(b"one"));
         let entry = Entry { index: LogIndex(last + 1), term: Term(term), payload };
         let body = append_entries((1, last), vec![entry], last);
-        receive(&mut cluster.servers[1], message(if term == 1 { 1 } else { 3 }, 2, term, body));
-        cluster.servers[1].poll();
-        let status = cluster.servers[1].status();
-        let answers = cluster.servers[1].transport_mut().drain(..).count();
-        (status.last_index.0, cluster.servers[1].node().storage().term(status.last_index).unwrap().0, answers)
+        receive(&mut servers[2], message(if term == 1 { 1 } else { 3 }, 2, term, body));
+        servers[2].poll();
+        let status = servers[2].status();
+        let answers = servers[2].transport_mut().drain(..).count();
+        (status.last_index.0, servers[2].node().storage().term(status.last_index).unwrap().0, answers)
     };
-    assert_eq!(send(&mut cluster, 1), (last + 1, 1, 1));
-    cluster.servers[1].storage_mut().is_full = true;
-    assert_eq!(send(&mut cluster, 1), (last + 1, 1, 1), "an existing entry is acknowledged");
-    assert_eq!(send(&mut cluster, 2), (last + 1, 1, 0), "no space for a new entry");
-    cluster.servers[1].storage_mut().is_full = false;
-    assert_eq!(send(&mut cluster, 2), (last + 1, 2, 1));
+    assert_eq!(send(&mut servers, 1), (last + 1, 1, 1));
+    servers[2].storage_mut().is_full = true;
+    assert_eq!(send(&mut servers, 1), (last + 1, 1, 1), "an existing entry is acknowledged");
+    assert_eq!(send(&mut servers, 2), (last + 1, 1, 0), "no space for a new entry");
+    servers[2].storage_mut().is_full = false;
+    assert_eq!(send(&mut servers, 2), (last + 1, 2, 1));
 }
 
 /// The part of the snapshot that the storage has.
-fn snapshot_content(cluster: &mut ReplicaCluster, index: u64) -> Result<Bytes, StorageError> {
-    cluster.servers[0].storage_mut().snapshot_chunk(LogIndex(index), 0, 100)
+fn snapshot_content(servers: &mut Servers, index: u64) -> Result<Bytes, StorageError> {
+    servers[1].storage_mut().snapshot_chunk(LogIndex(index), 0, 100)
 }
 
 /// Its state is the concatenation of all commands. It streams two bytes of a snapshot at a time.
@@ -331,7 +332,7 @@ type ChunkedServer = Replica<MemStorage, Vec<Message>, ChunkedMachine>;
 
 /// A single server with this state.
 fn server_with_state(bytes: &[u8], chunk: usize) -> ChunkedServer {
-    let mut config = crate::replica_cluster::booted(Config::new(NodeId(1)));
+    let mut config = crate::servers::booted(Config::new(NodeId(1)));
     (config.max_chunk_bytes, config.tail_entries) = (chunk, 0);
     let storage = MemStorage::new(Configuration::new([NodeId(1)]));
     let mut server = Replica::new(config, Limits::default(), storage, Vec::new(), ChunkedMachine::default()).unwrap();

@@ -64,14 +64,8 @@ fn follower_returns(is_refusing: bool, restore_rounds: u64, tail_entries: u64) -
         let config = Config { tail_entries, max_chunk_bytes: 64, ..Config::new(NodeId(id)) };
         let limits = Limits { snapshot_every_bytes: Some(500), state_digest_every: None, ..Limits::default() };
         let machine = Machine { is_refusing: is_refusing && id == 3, ..Machine::default() };
-        Replica::new(
-            crate::replica_cluster::booted(config),
-            limits,
-            MemStorage::new(voters.clone()),
-            Vec::new(),
-            machine,
-        )
-        .unwrap()
+        Replica::new(crate::servers::booted(config), limits, MemStorage::new(voters.clone()), Vec::new(), machine)
+            .unwrap()
     };
     let mut servers = [server(1), server(2), server(3)];
     let mut inboxes = [const { Vec::<Message>::new() }; 3];
@@ -140,14 +134,9 @@ fn s10_the_log_is_limited_in_bytes() {
     const INTERVAL: usize = 1 << 20;
     let limits = Limits { snapshot_every_bytes: Some(INTERVAL), ..Limits::default() };
     let storage = MemStorage::new(Configuration::new([NodeId(1)]));
-    let mut server: Server = Replica::new(
-        crate::replica_cluster::booted(Config::new(NodeId(1))),
-        limits,
-        storage,
-        Vec::new(),
-        Machine::default(),
-    )
-    .unwrap();
+    let mut server: Server =
+        Replica::new(crate::servers::booted(Config::new(NodeId(1))), limits, storage, Vec::new(), Machine::default())
+            .unwrap();
     server.campaign();
     server.poll();
     for request in 0..2000 {

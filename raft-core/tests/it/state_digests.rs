@@ -10,31 +10,31 @@ use raft_suite::Cluster;
 
 use crate::cluster::{all_entries, digest, storage};
 use crate::messages::{append_entries, message};
-use crate::replica_cluster::{ReplicaCluster, TestReplica, notices};
+use crate::servers::{Server, Servers};
 
 /// A cluster whose servers compare their states after every fourth entry.
-fn cluster(size: u32) -> ReplicaCluster {
-    ReplicaCluster::with(size, |_, limits| limits.state_digest_every = Some(4))
+fn cluster(size: u32) -> Servers {
+    Servers::plain_with(size, |_, limits| limits.state_digest_every = Some(4))
 }
 
-/// Like [`cluster`], after one command. From now on, `servers[wrong]` computes wrong states.
-fn diverging_cluster(size: u32, wrong: usize) -> ReplicaCluster {
-    let mut cluster = cluster(size);
-    submit_all(&mut cluster, 1, 1);
-    cluster.servers[wrong].machine().miscounts.set(true);
-    cluster
+/// Like [`cluster`], after one command. From now on, server `wrong` computes wrong states.
+fn diverging_cluster(size: u32, wrong: u32) -> Servers {
+    let mut servers = cluster(size);
+    submit_all(&mut servers, 1, 1);
+    servers[wrong].machine().miscounts.set(true);
+    servers
 }
 
 /// Submits this number of commands, one after the other.
-fn submit_all(cluster: &mut ReplicaCluster, leader: u32, count: u64) {
+fn submit_all(servers: &mut Servers, leader: u32, count: u64) {
     for _ in 0..count {
-        cluster.submit(leader, &[1]);
-        cluster.settle();
+        servers.submit(leader, &[1]);
+        servers.settle();
     }
 }
 
 /// The digests in the log of a server, with their indexes.
-fn decided_digests(server: &TestReplica) -> Vec<(u64, StateDigest)> {
+fn decided_digests(server: &Server) -> Vec<(u64, StateDigest)> {
     let digest = |entry: &raft_core::Entry| match &entry.payload {
         Payload::StateDigest(bytes) => Some((entry.index.0, StateDigest::from_bytes(bytes).unwrap())),
         _ => None,
@@ -42,212 +42,212 @@ fn decided_digests(server: &TestReplica) -> Vec<(u64, StateDigest)> {
     all_entries(server.node()).iter().filter_map(digest).collect()
 }
 
-fn fault(server: &TestReplica) -> Option<Fault> {
+fn fault(server: &Server) -> Option<Fault> {
     server.status().fault
 }
 
 #[test]
 fn i12_the_leader_regularly_appends_the_digest_of_the_majority() {
-    let mut cluster = cluster(3);
+    let mut servers = cluster(3);
     // Entry 1 is the no-op. Entry 5 is the digest of the state after entry 4, which includes three commands.
-    submit_all(&mut cluster, 1, 5);
+    submit_all(&mut servers, 1, 5);
     let decided = (5, StateDigest { index: LogIndex(4), state: digest([3]) });
-    assert_eq!(decided_digests(&cluster.servers[0]), [decided]);
-    submit_all(&mut cluster, 1, 3);
-    let indexes = decided_digests(&cluster.servers[0]).into_iter().map(|(at, digest)| (at, digest.index.0));
+    assert_eq!(decided_digests(&servers[1]), [decided]);
+    submit_all(&mut servers, 1, 3);
+    let indexes = decided_digests(&servers[1]).into_iter().map(|(at, digest)| (at, digest.index.0));
     assert_eq!(Vec::from_iter(indexes), [(5, 4), (9, 8)]);
     // Digest entries alone do not cause further digests.
-    let last = cluster.servers[0].status().last_index;
-    cluster.ticks(&[1, 2, 3], 100);
-    assert_eq!(cluster.servers[0].status().last_index, last);
-    assert!(cluster.servers.iter().all(|server| fault(server).is_none()));
+    let last = servers[1].status().last_index;
+    servers.run(100);
+    assert_eq!(servers[1].status().last_index, last);
+    assert!(servers.running.values().all(|server| fault(server).is_none()));
 }
 
 #[test]
 fn i12_state_digests_can_be_disabled() {
     for every in [None, Some(0)] {
-        let mut cluster = ReplicaCluster::with(3, |_, limits| limits.state_digest_every = every);
-        submit_all(&mut cluster, 1, 20);
-        assert_eq!(decided_digests(&cluster.servers[0]), []);
+        let mut servers = Servers::plain_with(3, move |_, limits| limits.state_digest_every = every);
+        submit_all(&mut servers, 1, 20);
+        assert_eq!(decided_digests(&servers[1]), []);
     }
 }
 
 #[test]
 fn i12_a_follower_with_another_state_halts_and_recovers_after_a_restart() {
-    let mut cluster = diverging_cluster(3, 2);
-    submit_all(&mut cluster, 1, 4);
+    let mut servers = diverging_cluster(3, 3);
+    submit_all(&mut servers, 1, 4);
     let expected = Fault::StateDiverged { index: LogIndex(4) };
-    assert_eq!(fault(&cluster.servers[2]), Some(expected.clone()));
-    assert!(notices(&mut cluster.servers[2]).contains(&Notice::Halted(expected)));
-    assert_eq!([0, 1].map(|at: usize| fault(&cluster.servers[at])), [None, None]);
+    assert_eq!(fault(&servers[3]), Some(expected.clone()));
+    assert!(servers.take_notices(3).contains(&Notice::Halted(expected)));
+    assert_eq!([1, 2].map(|id| fault(&servers[id])), [None, None]);
     let differs = Notice::StateDiffers { peer: NodeId(3), index: LogIndex(4) };
-    assert_eq!(notices(&mut cluster.servers[0]).iter().filter(|notice| **notice == differs).count(), 1);
+    assert_eq!(servers.take_notices(1).iter().filter(|notice| **notice == differs).count(), 1);
     // It neither writes, nor answers requests, nor acknowledges entries.
-    let (applied, written) =
-        (cluster.servers[2].status().last_applied, cluster.servers[2].storage_mut().inner.last_index());
-    submit_all(&mut cluster, 1, 6);
-    let (write, read) = (cluster.submit(3, &[1]), cluster.query(3));
-    cluster.settle();
-    cluster.ticks(&[3], 100);
-    assert_eq!(cluster.outcomes[&write], Outcome::Refused(Refusal::Halted));
-    assert_eq!(cluster.outcomes[&read], Outcome::Refused(Refusal::Halted));
-    assert_eq!(cluster.servers[2].status().last_applied, applied);
-    assert_eq!(cluster.servers[2].storage_mut().inner.last_index(), written);
+    let (applied, written) = (servers[3].status().last_applied, servers[3].storage_mut().inner.last_index());
+    submit_all(&mut servers, 1, 6);
+    let (write, read) = (servers.submit(3, &[1]), servers.query(3));
+    servers.settle();
+    servers.run_only(&[3], 100);
+    assert_eq!(servers.outcomes[&write], Outcome::Refused(Refusal::Halted));
+    assert_eq!(servers.outcomes[&read], Outcome::Refused(Refusal::Halted));
+    assert_eq!(servers[3].status().last_applied, applied);
+    assert_eq!(servers[3].storage_mut().inner.last_index(), written);
     // Only its memory was wrong. After a restart, it computes its state from the log again.
-    cluster.restart(3, Limits { state_digest_every: Some(4), ..Limits::default() });
-    cluster.ticks(&[1, 2, 3], 10);
-    assert_eq!(fault(&cluster.servers[2]), None);
-    assert_eq!(cluster.servers[2].machine().sum, cluster.servers[0].machine().sum);
+    servers.restart(3);
+    servers.run(10);
+    assert_eq!(fault(&servers[3]), None);
+    assert_eq!(servers[3].machine().sum, servers[1].machine().sum);
 }
 
 #[test]
 fn i12_a_replica_whose_state_machine_is_wrong_halts_again_after_a_restart() {
-    let mut cluster = cluster(3);
-    submit_all(&mut cluster, 1, 5);
-    cluster.restart(3, Limits { state_digest_every: Some(4), ..Limits::default() }).machine().miscounts.set(true);
-    cluster.ticks(&[1, 2, 3], 10);
-    assert_eq!(fault(&cluster.servers[2]), Some(Fault::StateDiverged { index: LogIndex(4) }));
+    let mut servers = cluster(3);
+    submit_all(&mut servers, 1, 5);
+    servers.restart(3);
+    servers[3].machine().miscounts.set(true);
+    servers.run(10);
+    assert_eq!(fault(&servers[3]), Some(Fault::StateDiverged { index: LogIndex(4) }));
 }
 
 #[test]
 fn i12_a_leader_with_another_state_halts() {
-    let mut cluster = diverging_cluster(3, 0);
-    let read = cluster.query(1);
-    submit_all(&mut cluster, 1, 3);
-    assert_eq!(fault(&cluster.servers[0]), Some(Fault::StateDiverged { index: LogIndex(4) }));
-    assert!(cluster.outcomes.contains_key(&read));
-    cluster.ticks(&[2, 3], 60);
-    let leader = (2..=3).find(|id| cluster.servers[*id as usize - 1].status().role == RoleName::Leader).unwrap();
-    submit_all(&mut cluster, leader, 8);
-    assert_eq!([1, 2].map(|at: usize| fault(&cluster.servers[at])), [None, None]);
-    assert!(!decided_digests(&cluster.servers[leader as usize - 1]).is_empty());
+    let mut servers = diverging_cluster(3, 1);
+    let read = servers.query(1);
+    submit_all(&mut servers, 1, 3);
+    assert_eq!(fault(&servers[1]), Some(Fault::StateDiverged { index: LogIndex(4) }));
+    assert!(servers.outcomes.contains_key(&read));
+    servers.run_only(&[2, 3], 60);
+    let leader = (2..=3).find(|id| servers[*id].status().role == RoleName::Leader).unwrap();
+    submit_all(&mut servers, leader, 8);
+    assert_eq!([2, 3].map(|id| fault(&servers[id])), [None, None]);
+    assert!(!decided_digests(&servers[leader]).is_empty());
 }
 
 #[test]
 fn i12_a_confirmed_read_is_refused_if_the_state_has_diverged_meanwhile() {
-    let mut cluster = diverging_cluster(3, 0);
-    submit_all(&mut cluster, 1, 1);
+    let mut servers = diverging_cluster(3, 1);
+    submit_all(&mut servers, 1, 1);
     // The read is confirmed, but its reply is not taken before the others report their digests.
-    let read = cluster.query(1);
-    cluster.submit(1, &[1]);
+    let read = servers.query(1);
+    servers.submit(1, &[1]);
     // The second follower learns of the commit with the next heartbeat.
     for _ in 0..Config::new(NodeId(1)).heartbeat_ticks {
-        cluster.servers[0].tick();
+        servers[1].tick();
         loop {
-            for server in &mut cluster.servers {
+            for server in servers.running.values_mut() {
                 server.poll();
-                cluster.network.extend(server.transport_mut().drain(..));
+                servers.in_flight.extend(server.transport_mut().drain(..));
             }
-            let Some(message) = cluster.network.pop_front() else { break };
-            cluster.deliver(message);
+            let Some(message) = servers.in_flight.pop_front() else { break };
+            servers.deliver(message);
         }
     }
-    assert_eq!(fault(&cluster.servers[0]), Some(Fault::StateDiverged { index: LogIndex(4) }));
-    cluster.settle();
-    assert_eq!(cluster.outcomes[&read], Outcome::Refused(Refusal::Halted));
+    assert_eq!(fault(&servers[1]), Some(Fault::StateDiverged { index: LogIndex(4) }));
+    servers.settle();
+    assert_eq!(servers.outcomes[&read], Outcome::Refused(Refusal::Halted));
 }
 
 #[test]
 fn i12_without_a_majority_the_leader_only_reports_the_difference() {
-    for wrong in [0, 1] {
-        let mut cluster = diverging_cluster(2, wrong);
-        submit_all(&mut cluster, 1, 6);
-        assert!(cluster.servers.iter().all(|server| fault(server).is_none()));
-        assert_eq!(decided_digests(&cluster.servers[0]), []);
+    for wrong in [1, 2] {
+        let mut servers = diverging_cluster(2, wrong);
+        submit_all(&mut servers, 1, 6);
+        assert!(servers.running.values().all(|server| fault(server).is_none()));
+        assert_eq!(decided_digests(&servers[1]), []);
         let differs = Notice::StateDiffers { peer: NodeId(2), index: LogIndex(4) };
-        assert!(notices(&mut cluster.servers[0]).contains(&differs), "server {} is wrong", wrong + 1);
+        assert!(servers.take_notices(1).contains(&differs), "server {wrong} is wrong");
     }
 }
 
 /// Like [`cluster`], but without trailing entries, so that a lagging follower needs a snapshot.
-fn compacting_cluster(every: u64) -> ReplicaCluster {
-    ReplicaCluster::with(3, |config, limits| (config.tail_entries, limits.state_digest_every) = (0, Some(every)))
+fn cluster_without_tail(every: u64) -> Servers {
+    Servers::plain_with(3, move |config, limits| (config.tail_entries, limits.state_digest_every) = (0, Some(every)))
 }
 
 /// Submits commands while a follower is isolated, and then sends it a snapshot.
-fn catch_up_by_snapshot(cluster: &mut ReplicaCluster, leader: u32, follower: u32, count: u64) {
-    cluster.cut = Some(follower);
-    submit_all(cluster, leader, count);
-    cluster.servers[leader as usize - 1].create_snapshot();
-    cluster.settle();
-    cluster.cut = None;
-    cluster.ticks(&[leader], 10);
-    let statuses = [leader, follower].map(|id| cluster.servers[id as usize - 1].status());
+fn catch_up_by_snapshot(servers: &mut Servers, leader: u32, follower: u32, count: u64) {
+    servers.cut = Some(follower);
+    submit_all(servers, leader, count);
+    servers[leader].create_snapshot();
+    servers.settle();
+    servers.cut = None;
+    servers.run_only(&[leader], 10);
+    let statuses = [leader, follower].map(|id| servers[id].status());
     assert_eq!(statuses[0].snapshot_index, statuses[1].snapshot_index);
     assert_eq!(statuses[0].last_applied, statuses[1].last_applied);
 }
 
 #[test]
 fn i12_a_state_from_a_snapshot_of_the_leader_does_not_confirm_the_state_of_the_leader() {
-    let mut cluster = compacting_cluster(4);
-    cluster.cut = Some(2);
-    submit_all(&mut cluster, 1, 1);
-    cluster.servers[0].machine().miscounts.set(true);
-    submit_all(&mut cluster, 1, 1);
-    cluster.servers[0].machine().miscounts.set(false);
-    catch_up_by_snapshot(&mut cluster, 1, 2, 5);
-    assert_eq!(cluster.servers[1].machine().sum, cluster.servers[0].machine().sum);
-    submit_all(&mut cluster, 1, 8);
-    assert!(cluster.servers.iter().all(|server| fault(server).is_none()), "there is no majority");
-    assert_eq!(decided_digests(&cluster.servers[2]), []);
-    let notices = notices(&mut cluster.servers[0]);
+    let mut servers = cluster_without_tail(4);
+    servers.cut = Some(2);
+    submit_all(&mut servers, 1, 1);
+    servers[1].machine().miscounts.set(true);
+    submit_all(&mut servers, 1, 1);
+    servers[1].machine().miscounts.set(false);
+    catch_up_by_snapshot(&mut servers, 1, 2, 5);
+    assert_eq!(servers[2].machine().sum, servers[1].machine().sum);
+    submit_all(&mut servers, 1, 8);
+    assert!(servers.running.values().all(|server| fault(server).is_none()), "there is no majority");
+    assert_eq!(decided_digests(&servers[3]), []);
+    let notices = servers.take_notices(1);
     let differs = |index| notices.contains(&Notice::StateDiffers { peer: NodeId(3), index: LogIndex(index) });
     assert!(differs(8) && differs(12), "the leader reports both differences: {notices:?}");
 }
 
 #[test]
 fn i12_a_restored_state_counts_after_a_majority_has_confirmed_it() {
-    let mut cluster = compacting_cluster(4);
-    catch_up_by_snapshot(&mut cluster, 1, 2, 5);
-    submit_all(&mut cluster, 1, 4);
-    assert!(!decided_digests(&cluster.servers[1]).is_empty(), "all servers agree");
-    cluster.servers[0].machine().miscounts.set(true);
+    let mut servers = cluster_without_tail(4);
+    catch_up_by_snapshot(&mut servers, 1, 2, 5);
+    submit_all(&mut servers, 1, 4);
+    assert!(!decided_digests(&servers[2]).is_empty(), "all servers agree");
+    servers[1].machine().miscounts.set(true);
     // The third server is isolated, so the restored state must count.
-    cluster.cut = Some(3);
-    submit_all(&mut cluster, 1, 8);
-    assert_eq!([0, 1].map(|at: usize| fault(&cluster.servers[at])), [None, None], "one against one");
-    cluster.cut = None;
-    cluster.ticks(&[1], 10);
-    assert!(matches!(fault(&cluster.servers[0]), Some(Fault::StateDiverged { .. })));
+    servers.cut = Some(3);
+    submit_all(&mut servers, 1, 8);
+    assert_eq!([1, 2].map(|id| fault(&servers[id])), [None, None], "one against one");
+    servers.cut = None;
+    servers.run_only(&[1], 10);
+    assert!(matches!(fault(&servers[1]), Some(Fault::StateDiverged { .. })));
 }
 
 #[test]
 fn i12_if_all_voters_agree_states_of_a_common_origin_count_again() {
-    let mut cluster = compacting_cluster(32);
-    catch_up_by_snapshot(&mut cluster, 1, 2, 3);
-    catch_up_by_snapshot(&mut cluster, 1, 3, 3);
-    let last = cluster.servers[0].status().last_index.0;
-    cluster.cut = Some(3);
-    submit_all(&mut cluster, 1, 40 - last);
-    assert_eq!(decided_digests(&cluster.servers[0]), [], "one independent state of three, and a copy of it");
-    cluster.cut = None;
-    cluster.ticks(&[1], 10);
-    assert_eq!(decided_digests(&cluster.servers[0]).iter().map(|(_, digest)| digest.index.0).collect::<Vec<_>>(), [32]);
+    let mut servers = cluster_without_tail(32);
+    catch_up_by_snapshot(&mut servers, 1, 2, 3);
+    catch_up_by_snapshot(&mut servers, 1, 3, 3);
+    let last = servers[1].status().last_index.0;
+    servers.cut = Some(3);
+    submit_all(&mut servers, 1, 40 - last);
+    assert_eq!(decided_digests(&servers[1]), [], "one independent state of three, and a copy of it");
+    servers.cut = None;
+    servers.run_only(&[1], 10);
+    assert_eq!(decided_digests(&servers[1]).iter().map(|(_, digest)| digest.index.0).collect::<Vec<_>>(), [32]);
     // From now on, two of three are enough.
-    cluster.cut = Some(3);
-    submit_all(&mut cluster, 1, 32);
-    assert_eq!(decided_digests(&cluster.servers[0]).last().map(|(_, digest)| digest.index.0), Some(64));
+    servers.cut = Some(3);
+    submit_all(&mut servers, 1, 32);
+    assert_eq!(decided_digests(&servers[1]).last().map(|(_, digest)| digest.index.0), Some(64));
 }
 
 #[test]
 fn i12_a_restored_state_is_compared_even_without_new_commands() {
-    let mut cluster = compacting_cluster(4);
-    submit_all(&mut cluster, 1, 2);
-    cluster.ticks(&[1], 10);
-    for server in &mut cluster.servers {
+    let mut servers = cluster_without_tail(4);
+    submit_all(&mut servers, 1, 2);
+    servers.run_only(&[1], 10);
+    for server in servers.running.values_mut() {
         server.create_snapshot();
     }
-    cluster.settle();
-    for at in 0..3 {
-        assert_eq!(cluster.servers[at].status().snapshot_index, LogIndex(3));
-        cluster.restart(at as u32 + 1, Limits { state_digest_every: Some(4), ..Limits::default() });
+    servers.settle();
+    for id in 1..=3 {
+        assert_eq!(servers[id].status().snapshot_index, LogIndex(3));
+        servers.restart(id);
     }
-    cluster.servers[0].campaign();
-    cluster.settle();
-    cluster.ticks(&[1], 10);
-    assert_eq!(cluster.servers[0].status().role, RoleName::Leader);
+    servers[1].campaign();
+    servers.settle();
+    servers.run_only(&[1], 10);
+    assert_eq!(servers[1].status().role, RoleName::Leader);
     let decided = StateDigest { index: LogIndex(4), state: digest([2]) };
-    assert_eq!(decided_digests(&cluster.servers[0]).iter().map(|(_, digest)| *digest).collect::<Vec<_>>(), [decided]);
+    assert_eq!(decided_digests(&servers[1]).iter().map(|(_, digest)| *digest).collect::<Vec<_>>(), [decided]);
 }
 
 /// The leader of a cluster of three that has committed two entries, and then received these reports.

@@ -3,7 +3,7 @@
 use raft_core::{Config, Event, Node, NodeId, ReadId, StorageError, WriteId};
 
 use crate::cluster::storage;
-use crate::replica_cluster::ControlledStorage;
+use crate::controlled_storage::ControlledStorage;
 
 #[test]
 fn a_storage_receives_the_event_and_the_actions_of_each_step() {

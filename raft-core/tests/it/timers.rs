@@ -75,11 +75,11 @@ fn lateness(servers: &mut Alarms, due: Duration) -> Duration {
 #[test]
 fn a_timer_fires_once_within_a_tick_and_an_idle_cluster_appends_nothing() {
     let mut servers = alarms();
-    let before = servers.server(1).status().last_index.0;
+    let before = servers[1].status().last_index.0;
     let due = set(&mut servers, Duration::from_millis(555));
     assert!(lateness(&mut servers, due) < TICK);
     servers.run(300);
-    assert_eq!(servers.server(1).status().last_index.0, before + 2, "the command, and the entry for its timer");
+    assert_eq!(servers[1].status().last_index.0, before + 2, "the command, and the entry for its timer");
 }
 
 #[test]
@@ -120,11 +120,11 @@ fn p3_wall_clocks_have_no_effect_on_timers() {
     servers.wall_clock = |id, now| if id == 1 { YEAR * now.as_secs() as u32 } else { 9 * YEAR - now };
     let due = set(&mut servers, 3 * SECOND);
     servers.run(105);
-    assert_eq!(servers.server(1).machine().application().unix, YEAR);
+    assert_eq!(servers[1].machine().application().unix, YEAR);
     assert_eq!(servers.call(1, ClusterRequest::TransferLeadership { target: Some(NodeId(2)) }), Outcome::Done);
     let late = lateness(&mut servers, due);
     assert!(late < SECOND, "{late:?}");
-    assert_eq!(servers.server(1).machine().application().unix, 9 * YEAR - (due + late));
+    assert_eq!(servers[1].machine().application().unix, 9 * YEAR - (due + late));
 }
 
 #[test]
@@ -144,5 +144,5 @@ fn a_deadline_that_stays_in_the_past_costs_one_entry_per_tick() {
     let mut servers = Servers::stopped(|_| Typed::new(Alarm { repeats: true, ..Alarm::default() })).started();
     set(&mut servers, Duration::ZERO);
     servers.run(20);
-    assert_eq!(servers.server(1).machine().application().fired, 20);
+    assert_eq!(servers[1].machine().application().fired, 20);
 }

@@ -6,27 +6,28 @@ use raft_core::{
 };
 
 use crate::messages::{append_entries, message, receive};
-use crate::replica_cluster::{ReplicaCluster, Sum, UNDECODABLE, add, notices, replica};
+use crate::servers::{Servers, replica};
+use crate::sum::{Sum, UNDECODABLE};
 
 /// Each server has counted to 3, in the entries 2 to 4. A snapshot is due after 900 bytes, and removes the whole log.
-fn cluster(size: u32, has_tasks: bool) -> ReplicaCluster {
-    let mut cluster = ReplicaCluster::with(size, |config, limits| {
+fn cluster(size: u32, has_tasks: bool) -> Servers {
+    let mut servers = Servers::plain_with(size, |config, limits| {
         (config.tail_entries, limits.snapshot_every_bytes) = (0, Some(900));
     });
-    add(&mut cluster, 1, 3);
-    cluster.ticks(&[1], 5);
-    cluster.servers.iter_mut().for_each(|server| drop(notices(server)));
+    servers.increment(1, 3);
+    servers.run_only(&[1], 5);
+    servers.notices.clear();
     if has_tasks {
-        cluster.servers = cluster.servers.into_iter().map(|server| server.with_tasks(Sum::default())).collect();
+        servers.map(|server| server.with_tasks(Sum::default()));
     }
-    cluster
+    servers
 }
 
 /// Runs one server and its tasks for some ticks.
-fn run(cluster: &mut ReplicaCluster, id: u32) {
+fn run(servers: &mut Servers, id: u32) {
     for _ in 0..3 {
-        cluster.ticks(&[id], 1);
-        let server = &mut cluster.servers[id as usize - 1];
+        servers.run_only(&[id], 1);
+        let server = &mut servers[id];
         while let Some(task) = server.take_task(|_| true) {
             let task = task.run(&mut |request| server.serve(request));
             server.finish_task(task);
@@ -36,7 +37,7 @@ fn run(cluster: &mut ReplicaCluster, id: u32) {
             server.finish_snapshot_task(task);
         }
     }
-    cluster.settle();
+    servers.settle();
 }
 
 fn batch(commands: &[&[u8]]) -> Bytes {
@@ -61,33 +62,33 @@ fn unreadable_batches() -> [(Payload, &'static str); 2] {
 
 #[test]
 fn v1_a_command_that_cannot_be_decoded_does_not_enter_the_log() {
-    let mut cluster = cluster(3, false);
-    let request = cluster.submit(1, UNDECODABLE);
-    cluster.settle();
-    assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::Undecodable));
-    assert_eq!(cluster.servers[0].status().last_index, LogIndex(4));
-    assert_eq!(add(&mut cluster, 1, 1), 4);
+    let mut servers = cluster(3, false);
+    let request = servers.submit(1, UNDECODABLE);
+    servers.settle();
+    assert_eq!(servers.outcomes[&request], Outcome::Refused(Refusal::Undecodable));
+    assert_eq!(servers[1].status().last_index, LogIndex(4));
+    assert_eq!(servers.increment(1, 1), 4);
 }
 
 #[test]
 fn v1_a_server_stops_at_a_committed_entry_that_it_cannot_decode() {
     for has_tasks in [false, true] {
         for (payload, what) in unreadable_batches() {
-            let mut cluster = cluster(3, has_tasks);
+            let mut servers = cluster(3, has_tasks);
             let later = (6..30).map(|index| entry(index, Payload::Command(batch(&[&[1]]))));
             let entries = [entry(5, payload)].into_iter().chain(later).collect();
-            cluster.cut = Some(2);
-            receive(&mut cluster.servers[1], message(1, 2, 1, append_entries((1, 4), entries, 29)));
-            run(&mut cluster, 2);
-            cluster.servers[1].create_snapshot();
-            cluster.servers[1].campaign();
-            run(&mut cluster, 2);
+            servers.cut = Some(2);
+            receive(&mut servers[2], message(1, 2, 1, append_entries((1, 4), entries, 29)));
+            run(&mut servers, 2);
+            servers[2].create_snapshot();
+            servers[2].campaign();
+            run(&mut servers, 2);
 
-            let status = cluster.servers[1].status();
+            let status = servers[2].status();
             let entry = UnreadableEntry { index: LogIndex(5), what: what.into() };
             assert_eq!((status.fault, status.role), (Some(Fault::Unreadable(entry)), RoleName::Follower));
             assert_eq!((status.snapshot_index, status.first_index), (LogIndex(0), LogIndex(1)));
-            assert_eq!(cluster.servers[1].machine().sum, 3, "nothing of this entry or a later one is applied");
+            assert_eq!(servers[2].machine().sum, 3, "nothing of this entry or a later one is applied");
         }
     }
 }
@@ -110,55 +111,55 @@ fn v1_a_server_does_not_start_with_a_log_that_it_cannot_decode() {
 #[test]
 fn s11_a_snapshot_that_the_state_machine_rejects_does_not_replace_the_log() {
     for has_tasks in [false, true] {
-        let mut cluster = cluster(1, has_tasks);
-        cluster.servers[0].machine().snapshot_padding.set(1);
+        let mut servers = cluster(1, has_tasks);
+        servers[1].machine().snapshot_padding.set(1);
         // Enough for one snapshot, but not for a second attempt.
         for _ in 0..12 {
-            cluster.submit(1, &[1]);
-            run(&mut cluster, 1);
+            servers.submit(1, &[1]);
+            run(&mut servers, 1);
         }
-        let server = &mut cluster.servers[0];
-        assert_eq!(notices(server), [Notice::SnapshotDiscarded("not eight bytes".into())]);
-        assert_eq!((server.machine().sum, server.status().first_index), (15, LogIndex(1)));
+        assert_eq!(servers.take_notices(1), [Notice::SnapshotDiscarded("not eight bytes".into())]);
+        assert_eq!((servers[1].machine().sum, servers[1].status().first_index), (15, LogIndex(1)));
 
-        server.machine().snapshot_padding.set(0);
-        server.create_snapshot();
-        run(&mut cluster, 1);
-        assert_eq!(cluster.servers[0].status().snapshot_index, LogIndex(16));
+        servers[1].machine().snapshot_padding.set(0);
+        servers[1].create_snapshot();
+        run(&mut servers, 1);
+        assert_eq!(servers[1].status().snapshot_index, LogIndex(16));
     }
 }
 
 #[test]
 fn s11_a_snapshot_that_omits_a_field_does_not_replace_the_log() {
     for has_tasks in [false, true] {
-        let mut cluster = cluster(1, has_tasks);
-        cluster.servers = cluster.servers.into_iter().map(|server| server.with_trial_machine(Sum::default())).collect();
-        cluster.servers[0].machine().omitted.set(1);
-        cluster.servers[0].create_snapshot();
-        run(&mut cluster, 1);
-        let server = &mut cluster.servers[0];
-        assert!(matches!(&notices(server)[..], [Notice::SnapshotDiscarded(why)] if why.contains("lacks a part")));
-        assert_eq!((server.status().fault, server.status().first_index), (None, LogIndex(1)));
+        let mut servers = cluster(1, has_tasks);
+        servers.map(|server| server.with_trial_machine(Sum::default()));
+        servers[1].machine().omitted.set(1);
+        servers[1].create_snapshot();
+        run(&mut servers, 1);
+        assert!(
+            matches!(&servers.take_notices(1)[..], [Notice::SnapshotDiscarded(why)] if why.contains("lacks a part"))
+        );
+        assert_eq!((servers[1].status().fault, servers[1].status().first_index), (None, LogIndex(1)));
 
-        server.machine().omitted.set(0);
-        server.create_snapshot();
-        run(&mut cluster, 1);
-        assert_eq!(cluster.servers[0].status().snapshot_index, LogIndex(4));
+        servers[1].machine().omitted.set(0);
+        servers[1].create_snapshot();
+        run(&mut servers, 1);
+        assert_eq!(servers[1].status().snapshot_index, LogIndex(4));
     }
 }
 
 #[test]
 fn s11_a_snapshot_of_another_state_stops_the_server_and_keeps_the_log() {
     for has_tasks in [false, true] {
-        let mut cluster = cluster(1, has_tasks);
-        cluster.servers[0].machine().snapshot_excess.set(1);
-        cluster.servers[0].create_snapshot();
-        let (write, read) = (cluster.submit(1, &[1]), cluster.query(1));
-        run(&mut cluster, 1);
-        let status = cluster.servers[0].status();
+        let mut servers = cluster(1, has_tasks);
+        servers[1].machine().snapshot_excess.set(1);
+        servers[1].create_snapshot();
+        let (write, read) = (servers.submit(1, &[1]), servers.query(1));
+        run(&mut servers, 1);
+        let status = servers[1].status();
         assert_eq!((status.fault, status.first_index), (Some(Fault::SnapshotChangedState), LogIndex(1)));
         for request in [write, read] {
-            assert!(matches!(cluster.outcomes[&request], Outcome::Unknown | Outcome::Refused(Refusal::Halted)));
+            assert!(matches!(servers.outcomes[&request], Outcome::Unknown | Outcome::Refused(Refusal::Halted)));
         }
     }
 }
@@ -166,14 +167,13 @@ fn s11_a_snapshot_of_another_state_stops_the_server_and_keeps_the_log() {
 #[test]
 fn s11_a_snapshot_that_is_damaged_on_the_disk_does_not_replace_the_log() {
     for has_tasks in [false, true] {
-        let mut cluster = cluster(1, has_tasks);
+        let mut servers = cluster(1, has_tasks);
         let damage = StorageError::Damaged { place: "byte 7".into(), what: "invalid checksum".into() };
-        cluster.servers[0].storage_mut().snapshot_error = Some(damage.clone());
-        cluster.servers[0].create_snapshot();
-        run(&mut cluster, 1);
-        let server = &mut cluster.servers[0];
-        assert_eq!(notices(server), [Notice::SnapshotDiscarded(damage.to_string())]);
-        assert_eq!((server.status().fault, server.status().first_index), (None, LogIndex(1)));
-        assert!(server.storage_mut().inner.snapshot_chunk(LogIndex(4), 0, 8).is_err(), "its space is free again");
+        servers[1].storage_mut().snapshot_error = Some(damage.clone());
+        servers[1].create_snapshot();
+        run(&mut servers, 1);
+        assert_eq!(servers.take_notices(1), [Notice::SnapshotDiscarded(damage.to_string())]);
+        assert_eq!((servers[1].status().fault, servers[1].status().first_index), (None, LogIndex(1)));
+        assert!(servers[1].storage_mut().inner.snapshot_chunk(LogIndex(4), 0, 8).is_err(), "its space is free again");
     }
 }

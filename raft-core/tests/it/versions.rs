@@ -53,7 +53,7 @@ fn release(oldest: u32, newest: u32) -> Release {
 /// A cluster that has applied one command under version 1. Then these servers were upgraded to a release with version 2.
 fn upgraded(ids: &[u32]) -> Servers<Release> {
     let mut servers = Servers::stopped(|_| release(1, 1));
-    servers.tail_entries = 0;
+    servers.configure = Box::new(|config, _| config.tail_entries = 0);
     let mut servers = servers.started();
     assert!(is_applied(&servers.write(1, &[1])));
     servers.machine = Box::new(|_| release(1, 2));
@@ -131,7 +131,7 @@ fn v2_the_migration_happens_once_at_its_entry_also_on_replay_and_after_a_restore
     servers.join(4);
     assert_eq!(servers.call(4, add(4)), Outcome::Done);
     assert_events(&mut servers, 2, &events);
-    assert!(servers.server(4).status().snapshot_index > LogIndex(0));
+    assert!(servers[4].status().snapshot_index > LogIndex(0));
 }
 
 #[test]
@@ -140,12 +140,12 @@ fn v2_the_status_names_the_members_that_block_an_activation() {
     let blocked_by = |servers: &mut Servers<Release>, ids: &[u32]| {
         servers.run(60);
         let pending = PendingUpgrade { version: 2, blocked_by: ids.iter().copied().map(NodeId).collect() };
-        assert_eq!([1, 2].map(|id| servers.server(id).status().upgrade), [Some(pending.clone()), Some(pending)]);
+        assert_eq!([1, 2].map(|id| servers[id].status().upgrade), [Some(pending.clone()), Some(pending)]);
     };
     let request = servers.request(2, ACTIVATE);
     blocked_by(&mut servers, &[3]);
-    assert_eq!(servers.server(3).status().upgrade, None, "an old release has no newer version");
-    servers.server(2).cancel(|_| true);
+    assert_eq!(servers[3].status().upgrade, None, "an old release has no newer version");
+    servers[2].cancel(|_| true);
     assert_eq!(servers.outcome(request), Outcome::Refused(Refusal::UnsupportedVersion { id: NodeId(3), version: 2 }));
 
     servers.restart(3);
@@ -154,10 +154,10 @@ fn v2_the_status_names_the_members_that_block_an_activation() {
     blocked_by(&mut servers, &[3]);
     let request = servers.request(2, ACTIVATE);
     servers.run(60);
-    assert_eq!(servers.server(1).status().version, 1, "a stopped member may return with the old release");
+    assert_eq!(servers[1].status().version, 1, "a stopped member may return with the old release");
     servers.start(3, Some(storage), |_| ());
     assert_eq!(servers.outcome(request), Outcome::Done);
-    assert_eq!(servers.server(2).status().upgrade, None);
+    assert_eq!(servers[2].status().upgrade, None);
 }
 
 #[test]
@@ -186,10 +186,10 @@ fn v1_an_old_release_does_not_start_after_the_activation_and_names_the_version()
     let mut servers = activated();
     for has_snapshot in [false, true] {
         if has_snapshot {
-            servers.server(3).create_snapshot();
+            servers[3].create_snapshot();
             servers.settle();
         }
-        let (index, storage) = (servers.server(3).status().last_index, servers.stop(3));
+        let (index, storage) = (servers[3].status().last_index, servers.stop(3));
         let error = UnsupportedVersion { index, version: 2, supported: Versions::FIRST };
         assert!(error.to_string().contains("start a release that supports version 2"));
         assert_eq!(start_error(&mut servers, &storage, release(1, 1)), Some(error.into()));
@@ -211,8 +211,8 @@ fn v1_an_old_release_that_receives_the_activation_stops_and_keeps_its_files() {
         }
         servers.settle();
         assert_eq!(start_error(&mut servers, &storage, release(1, 1)), None);
-        servers.run_until(|servers| servers.running[&3].is_halted());
-        let old = servers.server(3);
+        servers.run_until(|servers| servers[3].is_halted());
+        let old = &mut servers[3];
         assert!(matches!(old.status().fault, Some(Fault::Version(UnsupportedVersion { version: 2, .. }))));
         assert!(old.machine().events.iter().all(|event| event == "command 1"));
         assert_eq!((old.status().snapshot_index, old.status().first_index), (LogIndex(0), LogIndex(1)));
@@ -224,9 +224,10 @@ fn v1_an_old_release_that_receives_the_activation_stops_and_keeps_its_files() {
 #[test]
 fn v1_a_release_may_drop_a_version_once_a_snapshot_covers_its_entries() {
     let mut servers = upgraded(&[]);
-    servers.limits.snapshot_every_bytes = Some(1 << 20);
+    servers.configure =
+        Box::new(|config, limits| (config.tail_entries, limits.snapshot_every_bytes) = (0, Some(1 << 20)));
     (1..=3).for_each(|id| servers.restart(id));
-    let storage = servers.server(3).storage_mut().clone().reopen();
+    let storage = servers[3].storage_mut().inner.clone().reopen();
     let error = start_error(&mut servers, &storage, release(2, 2));
     assert!(matches!(error, Some(StartError::Version(UnsupportedVersion { version: 1, .. }))), "{error:?}");
 
@@ -240,7 +241,8 @@ fn v1_a_release_may_drop_a_version_once_a_snapshot_covers_its_entries() {
 #[test]
 fn v1_a_release_that_has_dropped_a_version_can_join_although_the_log_is_short() {
     let mut servers = upgraded(&[]);
-    (servers.limits.snapshot_every_bytes, servers.tail_entries) = (Some(1 << 20), 1000);
+    servers.configure =
+        Box::new(|config, limits| (config.tail_entries, limits.snapshot_every_bytes) = (1000, Some(1 << 20)));
     (1..=3).for_each(|id| servers.restart(id));
     assert_eq!(servers.call(3, ACTIVATE), Outcome::Done);
     servers.run(10);
@@ -297,7 +299,7 @@ impl Application for NewCounter {
 /// The servers compare their states after every other entry.
 fn counters<A: Application + Default>() -> Servers<Typed<A>> {
     let mut servers = Servers::stopped(|_| Typed::new(A::default()));
-    servers.limits.state_digest_every = Some(2);
+    servers.configure = Box::new(|_, limits| limits.state_digest_every = Some(2));
     servers
 }
 
@@ -326,7 +328,7 @@ fn v2_a_rollback_works_after_the_new_release_has_taken_a_snapshot() {
     count(&mut new);
     let mut old = change_release::<_, OldCounter>(new);
     count(&mut old);
-    assert_eq!(old.server(3).machine().application().count, 15);
+    assert_eq!(old[3].machine().application().count, 15);
 }
 
 #[test]
@@ -340,6 +342,6 @@ fn v3_a_new_checksum_is_not_damage() {
     count(&mut new);
     new.restart(3);
     count(&mut new);
-    let machine = new.server(3).machine();
+    let machine = new[3].machine();
     assert_eq!((machine.application().count, machine.application().count_at_upgrade), (20, 10));
 }

@@ -75,8 +75,10 @@ impl MemStorage {
     /// Chains the entries of a new, empty storage by digests: see [`Storage::link`].
     #[must_use]
     pub fn with_hash_chain(mut self, link: fn(&Digest, &Entry) -> Digest) -> Self {
-        let start = Some(Digest([0; 32]));
-        (self.link, self.before.digest, self.snapshot.meta.digest) = (Some(link), start, start);
+        let start = Digest([0; 32]);
+        self.before.digest.get_or_insert(start);
+        self.snapshot.meta.digest.get_or_insert(start);
+        self.link = Some(link);
         self
     }
 
