@@ -104,16 +104,21 @@ impl<S: Storage> Node<S> {
             self.persist_hard_state();
         }
         self.fail_reads_of_former_leader();
-        if !self.is_restoring()
-            && let Some((first, last)) = self.log.next_to_apply(self.config.max_apply_bytes)
-        {
-            self.emit(|| Action::Apply { first, last });
-        }
+        self.apply_committed();
         self.report_replacement();
         let (role, term, leader) = (self.role.name(), self.current_term, self.leader());
         if (role, term, leader) != self.reported_role {
             self.reported_role = (role, term, leader);
             self.notify(Notice::RoleChanged { role, term, leader });
+        }
+    }
+
+    /// All Servers 1 (Figure 2): apply the committed entries in order. They wait while a snapshot is restored.
+    fn apply_committed(&mut self) {
+        if !self.is_restoring()
+            && let Some((first, last)) = self.log.next_to_apply(self.config.max_apply_bytes)
+        {
+            self.emit(|| Action::Apply { first, last });
         }
     }
 

@@ -23,23 +23,31 @@ use crate::types::quorum::{Configuration, VoteResult};
 use crate::types::{Incarnation, LogIndex, NodeId, Term};
 
 impl<S: Storage> Node<S> {
-    /// Advances the election timer of a follower or candidate. The timer waits while the term or the vote is being
-    /// written: a server with a slow disk would otherwise start the next election before it can win this one (fault
-    /// E15).
+    /// Followers 2 and Candidates 4 (Figure 2): start an election when the election timeout elapses.
     pub(crate) fn tick_election(&mut self) -> Result<(), Fault> {
-        if !self.gate.is_hard_state_persisted() {
-            return Ok(());
-        }
-        self.election_elapsed = self.election_elapsed.saturating_add(1);
-        if self.election_elapsed >= self.randomized_election_timeout.saturating_add(self.extra_silence_ticks()) {
+        if self.advance_election_timer() {
             self.start_pre_vote()?;
-            if let Role::Follower { leader: Some(_) } = self.role {
-                // A server that may not campaign still forgets a leader that no longer sends, so that it refers no
-                // client to it.
-                self.become_follower(self.current_term, None);
-            }
+            self.forget_leader();
         }
         Ok(())
+    }
+
+    /// Returns whether the timeout has elapsed. It is longer on a slow link. The timer waits while the term or the vote is
+    /// being written: a server with a slow disk would otherwise start the next election before it can win this one (fault
+    /// E15).
+    fn advance_election_timer(&mut self) -> bool {
+        if !self.gate.is_hard_state_persisted() {
+            return false;
+        }
+        self.election_elapsed = self.election_elapsed.saturating_add(1);
+        self.election_elapsed >= self.randomized_election_timeout.saturating_add(self.extra_silence_ticks())
+    }
+
+    /// A server that may not campaign still forgets a leader that no longer sends, so that it refers no client to it.
+    fn forget_leader(&mut self) {
+        if let Role::Follower { leader: Some(_) } = self.role {
+            self.become_follower(self.current_term, None);
+        }
     }
 
     /// Asks all voters for a pre-vote. Does nothing on a leader (fault E12), on a server that may not campaign, and
@@ -60,12 +68,15 @@ impl<S: Storage> Node<S> {
     pub(crate) fn on_pre_vote(&mut self, from: NodeId, request: PreVote) {
         let vote_granted = request.next_term > self.current_term
             && !self.has_active_leader()
-            && !self.has_lease_promise()
-            && !self.is_discovering()
-            && self.identity.may_vote(request.voter, self.configurations.current())
-            && self.is_up_to_date(request.last_log_term, request.last_log_index);
+            && self.is_up_to_date(request.last_log_term, request.last_log_index)
+            && !self.must_withhold_pre_vote(&request);
         let response = PreVoteResponse { next_term: request.next_term, vote_granted };
         self.send(from, Body::PreVoteResponse(self.identity.incarnation, response));
+    }
+
+    /// Our further reasons to refuse a pre-vote.
+    fn must_withhold_pre_vote(&self, request: &PreVote) -> bool {
+        self.has_lease_promise() || self.may_have_lost_votes(request.voter)
     }
 
     /// Counts a pre-vote. Responses to an earlier round are ignored: that round has been won, lost or restarted (fault
@@ -85,12 +96,10 @@ impl<S: Storage> Node<S> {
     pub(crate) fn on_request_vote(&mut self, from: NodeId, request: RequestVote) {
         // RequestVote receiver 2: If votedFor is null or candidateId, and candidate's log is at least as up-to-date as
         // receiver's log, grant vote.
-        let is_protected = self.leader().is_some() || (self.has_lease_promise() && !request.leadership_transfer);
-        let has_vote_left = self.voted_for == Some(from) || (self.voted_for.is_none() && !is_protected);
+        let has_vote_left = self.voted_for.is_none_or(|candidate| candidate == from);
         let vote_granted = has_vote_left
-            && !self.is_discovering()
-            && self.identity.may_vote(request.voter, self.configurations.current())
-            && self.is_up_to_date(request.last_log_term, request.last_log_index);
+            && self.is_up_to_date(request.last_log_term, request.last_log_index)
+            && !self.must_withhold_vote(from, &request);
         if vote_granted {
             mark!(VoteGranted);
             self.vote_for(from);
@@ -99,6 +108,19 @@ impl<S: Storage> Node<S> {
         }
         // The write gate holds the response back until the vote is durable.
         self.send(from, Body::RequestVoteResponse(self.identity.incarnation, RequestVoteResponse { vote_granted }));
+    }
+
+    /// Our further reasons to refuse a vote. No new vote is cast against a known leader (§6), or against a lease unless its
+    /// leader has invited the candidate.
+    fn must_withhold_vote(&self, candidate: NodeId, request: &RequestVote) -> bool {
+        let is_new_vote = self.voted_for != Some(candidate);
+        let protects_leader = self.leader().is_some() || (self.has_lease_promise() && !request.leadership_transfer);
+        (is_new_vote && protects_leader) || self.may_have_lost_votes(request.voter)
+    }
+
+    /// Whether this disk may be the replacement of one that has voted. The candidate expects the disk `recorded`.
+    fn may_have_lost_votes(&self, recorded: Incarnation) -> bool {
+        self.is_discovering() || !self.identity.may_vote(recorded, self.configurations.current())
     }
 
     pub(crate) fn on_request_vote_response(
@@ -143,6 +165,7 @@ impl<S: Storage> Node<S> {
         match (configuration.vote_result(|id| votes.of(id)), &self.role) {
             (VoteResult::Pending, _) => Ok(()),
             (VoteResult::Won, Role::PreCandidate { .. }) => self.request_votes(false),
+            // Candidates 2 (Figure 2): with the votes of a majority, become the leader.
             (VoteResult::Won, _) => self.become_leader(),
             (VoteResult::Lost, _) => {
                 mark!(ElectionLost);

@@ -32,21 +32,29 @@ impl<S: Storage> Node<S> {
         false
     }
 
-    /// Sends heartbeats when the interval has passed, or when reads wait for a round that went to some followers only.
+    /// Leaders 1 (Figure 2): repeat heartbeats, so that no follower starts an election.
     pub(crate) fn tick_heartbeat(&mut self) {
-        let Role::Leader(leader) = &mut self.role else { return };
+        if self.advance_heartbeat_timer() {
+            self.broadcast_heartbeat();
+        }
+    }
+
+    /// Returns whether heartbeats are due: the interval has passed, or reads wait for a round that went to some followers
+    /// only. The next interval then begins.
+    fn advance_heartbeat_timer(&mut self) -> bool {
+        let Role::Leader(leader) = &mut self.role else { return false };
         leader.heartbeat_elapsed = leader.heartbeat_elapsed.saturating_add(1);
         let has_skipped_followers = leader.fastest.tick();
         let repeats_round = has_skipped_followers && leader.reads.has_unconfirmed_round();
         if leader.heartbeat_elapsed < self.config.heartbeat_ticks && !repeats_round {
-            return;
+            return false;
         }
         leader.heartbeat_elapsed = 0;
         if let Some(window) = self.config.lease_window() {
             // A lease is measured from the send time of a heartbeat, which is recorded per round.
             leader.reads.start_round(self.now, Some(window));
         }
-        self.broadcast_heartbeat();
+        true
     }
 
     /// With an entry of the leader's own term at its end, this log is a prefix of the leader's (§5.3), so the leader's
@@ -55,15 +63,19 @@ impl<S: Storage> Node<S> {
         if self.log.last().term == self.current_term {
             self.log.commit(request.leader_commit);
         }
-        let last_log_index = self.log.last().index;
-        if request.leader_commit > last_log_index {
-            // The leader's commit index is limited to the entries that this server has acknowledged, so this server has
-            // lost some of them (fault D11).
-            let response = AppendEntriesResponse::EntriesLost { last_log_index };
-            self.send(from, Body::AppendEntriesResponse(self.identity.incarnation, response));
-        }
+        self.report_lost_entries(from, &request);
         let response = HeartbeatResponse { round: request.round };
         self.send(from, Body::HeartbeatResponse(self.identity.incarnation, response));
+    }
+
+    /// The commit index of a heartbeat is limited to the entries that this server has acknowledged. If its log is shorter,
+    /// it has lost some of them (fault D11).
+    fn report_lost_entries(&mut self, leader: NodeId, request: &Heartbeat) {
+        let last_log_index = self.log.last().index;
+        if request.leader_commit > last_log_index {
+            let response = AppendEntriesResponse::EntriesLost { last_log_index };
+            self.send(leader, Body::AppendEntriesResponse(self.identity.incarnation, response));
+        }
     }
 
     /// The follower is reachable: send what it lacks. An earlier append may have been lost, so one more is sent even if

@@ -99,17 +99,12 @@ impl<S: Storage> Node<S> {
     /// `InstallSnapshot` receiver (Figure 13). Rule 1, "reply immediately if term < currentTerm", has already been
     /// applied (`term.rs`).
     pub(crate) fn on_install_snapshot(&mut self, from: NodeId, chunk: Box<SnapshotChunk>) -> Result<(), Fault> {
-        if !self.is_well_formed_chunk(&chunk) {
-            self.drop_message(from, PeerFault::Malformed);
+        if !self.admit_chunk(from, &chunk)? {
             return Ok(());
         }
         let snapshot_end = chunk.meta.last_entry();
         let (index, commit) = (snapshot_end.index, self.log.commit_index());
         let own = self.entry_at(index)?;
-        if self.contradicts(own, snapshot_end) {
-            self.report_divergence(from, index);
-            return Ok(());
-        }
         if index <= commit || own == Some(snapshot_end) {
             // Receiver 6: If existing log entry has same index and term as snapshot's last included entry, retain log
             // entries following it and reply.
@@ -123,6 +118,20 @@ impl<S: Storage> Node<S> {
         let response = InstallSnapshotResponse { last_included_index: index, offset, next_offset };
         self.send_after(write, from, Body::InstallSnapshotResponse(self.identity.incarnation, response));
         Ok(())
+    }
+
+    /// Our further conditions: the chunk is well-formed, and does not contradict this log. Reports a violation.
+    fn admit_chunk(&mut self, from: NodeId, chunk: &SnapshotChunk) -> Result<bool, StorageError> {
+        if !self.is_well_formed_chunk(chunk) {
+            self.drop_message(from, PeerFault::Malformed);
+            return Ok(false);
+        }
+        let snapshot_end = chunk.meta.last_entry();
+        if self.contradicts(self.entry_at(snapshot_end.index)?, snapshot_end) {
+            self.report_divergence(from, snapshot_end.index);
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     fn is_well_formed_chunk(&self, chunk: &SnapshotChunk) -> bool {
@@ -155,14 +164,29 @@ impl<S: Storage> Node<S> {
     /// Receiver 2 to 4 (Figure 13): Create new snapshot file if first chunk, write data into it at given offset, reply
     /// and wait for more data chunks. Returns the number of bytes received, and the write that the response waits for.
     fn receive_chunk(&mut self, from: NodeId, chunk: Box<SnapshotChunk>) -> (u64, Option<WriteId>) {
+        if let Some(next_offset) = self.chunk_refusal(from, &chunk) {
+            return (next_offset, None);
+        }
+        self.abort_own_snapshot();
+        let (term, offset) = (self.current_term, chunk.offset);
+        let (meta, is_last, next_offset) = (chunk.meta.clone(), chunk.done, chunk.end());
+        let write = self.persist(WriteOp::SnapshotChunk(chunk));
+        let phase = if is_last { ReceivePhase::Writing(write) } else { ReceivePhase::Receiving };
+        self.incoming_snapshot = Some(IncomingSnapshot { from, term, meta, next_offset, phase }.into());
+        (next_offset, (is_last || waits_for_disk(offset, next_offset)).then_some(write))
+    }
+
+    /// We write only a chunk that begins a snapshot or continues the current one. For any other, returns the offset from
+    /// which the leader must continue.
+    fn chunk_refusal(&self, from: NodeId, chunk: &SnapshotChunk) -> Option<u64> {
         let term = self.current_term;
         let is_same =
             |incoming: &IncomingSnapshot| (incoming.from, incoming.term) == (from, term) && incoming.meta == chunk.meta;
         let expected = match &self.incoming_snapshot {
             Some(incoming) if is_same(incoming) && incoming.phase == ReceivePhase::Receiving => incoming.next_offset,
-            Some(incoming) if is_same(incoming) => return (incoming.next_offset, None),
+            Some(incoming) if is_same(incoming) => return Some(incoming.next_offset),
             // The state machine cannot be interrupted.
-            Some(incoming) if incoming.phase == ReceivePhase::Restoring => return (0, None),
+            Some(incoming) if incoming.phase == ReceivePhase::Restoring => return Some(0),
             Some(_) => {
                 mark!(ReceivingRestarted);
                 0
@@ -171,17 +195,17 @@ impl<S: Storage> Node<S> {
         };
         if chunk.offset != expected {
             mark!(ChunkMismatch);
-            return (expected, None);
+            return Some(expected);
         }
+        None
+    }
+
+    /// The storage holds only one unfinished snapshot.
+    fn abort_own_snapshot(&mut self) {
         if self.own_snapshot.take().is_some() {
             mark!(OwnSnapshotAborted);
             self.notify(Notice::SnapshotRefused(Refusal::SnapshotInProgress));
         }
-        let (meta, is_last, next_offset) = (chunk.meta.clone(), chunk.done, chunk.end());
-        let write = self.persist(WriteOp::SnapshotChunk(chunk));
-        let phase = if is_last { ReceivePhase::Writing(write) } else { ReceivePhase::Receiving };
-        self.incoming_snapshot = Some(IncomingSnapshot { from, term, meta, next_offset, phase }.into());
-        (next_offset, (is_last || waits_for_disk(expected, next_offset)).then_some(write))
     }
 
     pub(crate) fn incoming_progress(&self) -> Option<(LogIndex, u64)> {
@@ -190,6 +214,7 @@ impl<S: Storage> Node<S> {
         Some((incoming.index(), incoming.next_offset))
     }
 
+    /// Receiver 8 (Figure 13): reset the state machine from the snapshot, once its last chunk is durable.
     pub(crate) fn start_restore(&mut self) {
         let commit_index = self.log.commit_index();
         let Some(incoming) = &mut self.incoming_snapshot else { return };
@@ -209,7 +234,7 @@ impl<S: Storage> Node<S> {
         self.incoming_snapshot.as_ref().is_some_and(|incoming| incoming.phase == ReceivePhase::Restoring)
     }
 
-    /// Receiver 5 to 8 (Figure 13): the restored snapshot replaces the previous one and the entries that it covers.
+    /// Receiver 5 to 7 (Figure 13): the restored snapshot replaces the previous one and the entries that it covers.
     pub(crate) fn on_restored(&mut self, index: LogIndex) -> Result<(), Fault> {
         let Some(incoming) = self.incoming_snapshot.take_if(|incoming| incoming.is_restoring(index)) else {
             return Ok(());
@@ -219,8 +244,7 @@ impl<S: Storage> Node<S> {
         if own == Some(snapshot_end) {
             mark!(SnapshotInstalledOver);
             self.compact_log(index, self.log.compacted_index().next());
-        } else if matches!(self.role, Role::Leader(_)) || self.contradicts(own, snapshot_end) {
-            // A leader never removes its own entries (§5.3), and committed entries are in every leader's log (§5.4.3).
+        } else if self.must_keep_log(own, snapshot_end) {
             return Err(Fault::Diverged { index });
         } else {
             self.replace_log(meta);
@@ -230,6 +254,11 @@ impl<S: Storage> Node<S> {
         }
         self.release_reads();
         Ok(())
+    }
+
+    /// A leader never removes its own entries (§5.3), and committed entries are in every leader's log (§5.4.3).
+    fn must_keep_log(&self, own: Option<EntryMeta>, snapshot_end: EntryMeta) -> bool {
+        matches!(self.role, Role::Leader(_)) || self.contradicts(own, snapshot_end)
     }
 
     /// Receiver 7 (Figure 13): discard the entire log.

@@ -19,10 +19,12 @@ use bytes::Bytes;
 
 use crate::node::Node;
 use crate::node::extensions::slow_link::SMALL_BYTES_MAX;
-use crate::node::state::progress::ProgressState;
+use crate::node::state::log::Log;
+use crate::node::state::progress::{Progress, ProgressState};
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
 use crate::types::action::Action;
+use crate::types::config::Config;
 use crate::types::error::{Fault, PeerFault, Refusal, StorageError};
 use crate::types::message::{AppendEntries, AppendEntriesResponse, Body, StateDigest};
 use crate::types::notice::Notice;
@@ -49,15 +51,23 @@ enum Comparison {
     Continues { verified: LogIndex, first_new: LogIndex, first_conflict: Option<LogIndex> },
     /// There is no entry at `prev_log_index` with `prev_log_term`.
     NoPreviousEntry,
-    /// The logs differ at this entry, which should be impossible.
+    /// The paper has no rule for this request.
+    Invalid(InvalidAppend),
+}
+
+/// An append that is impossible while all servers and their disks work correctly.
+#[derive(Clone, Copy)]
+enum InvalidAppend {
+    Malformed,
+    /// Both logs have this entry with the same term, but its digests differ.
     Diverged(LogIndex),
-    /// The leader has an entry of another term in place of this committed one, which should be impossible.
+    /// The leader has an entry of another term in place of this committed one.
     LacksCommitted(LogIndex),
 }
 
 // On the leader.
 impl<S: Storage> Node<S> {
-    /// Appends a client's proposal.
+    /// Leaders 2 (Figure 2): append a client's commands to the log. The caller responds once it has applied them.
     pub(crate) fn on_propose(&mut self, payloads: Vec<Bytes>) -> Result<(), Fault> {
         let bytes = payloads.iter().map(|payload| Entry::cost_of(payload)).fold(0, usize::saturating_add);
         if let Some(refusal) = self.proposal_refusal(payloads.is_empty(), bytes) {
@@ -99,8 +109,8 @@ impl<S: Storage> Node<S> {
         None
     }
 
-    /// Sends the next append to a follower, if it lacks entries and the flow control allows it. Appends are pipelined
-    /// (dissertation §10.2.1).
+    /// Leaders 3 (Figure 2): send a follower the entries from its `next_index` on, if the flow control allows it. Appends are
+    /// pipelined (dissertation §10.2.1).
     pub(crate) fn send_append(
         &mut self,
         to: NodeId,
@@ -110,35 +120,11 @@ impl<S: Storage> Node<S> {
         let Role::Leader(leader) = &mut self.role else { return Ok(AppendOutcome::Done) };
         let Some(progress) = leader.follower_mut(to) else { return Ok(AppendOutcome::Done) };
         let (next, last) = (progress.next_index(), self.log.last().index);
-        let needs_snapshot = matches!(progress.state(), ProgressState::Snapshot { .. });
-        if next > last && !allow_empty && !needs_snapshot {
-            return Ok(AppendOutcome::Done);
+        if let Some(outcome) = append_obstacle(progress, &self.log, &self.config, allow_empty) {
+            return Ok(outcome);
         }
-        let is_window_full = progress.is_window_full(&self.config);
-        if progress.is_paused(&self.config) && !(is_window_full && allow_empty) {
-            return Ok(AppendOutcome::Done);
-        }
-        if needs_snapshot || next.prev() < self.log.compacted_index() {
-            return Ok(AppendOutcome::Compacted);
-        }
-        let (request, bytes) = match shared {
-            // A probe may be rejected, and is repeated after each heartbeat. So it is small (fault N12).
-            _ if progress.state() == ProgressState::Probe => {
-                let max_bytes = self.config.max_append_bytes.min(SMALL_BYTES_MAX);
-                match self.log.append_entries(&self.storage, next, Some(max_bytes))? {
-                    (request, bytes) if bytes > SMALL_BYTES_MAX => {
-                        mark!(ProbeWithoutEntries);
-                        (AppendEntries { entries: Entries::default(), ..request }, 0)
-                    }
-                    probe => probe,
-                }
-            }
-            Some((shared, bytes)) if shared.prev_log_index == next.prev() => (shared.clone(), *bytes),
-            _ => {
-                let max_bytes = Some(self.config.max_append_bytes).filter(|_| !is_window_full);
-                shared.insert(self.log.append_entries(&self.storage, next, max_bytes)?).clone()
-            }
-        };
+        let read = |max_bytes| self.log.append_entries(&self.storage, next, max_bytes);
+        let (request, bytes) = limit_append(progress, &self.config, shared, read)?;
         progress.sent(request.entries.last().map_or(request.prev_log_index, |entry| entry.index), bytes);
         let has_more = progress.next_index() <= last;
         self.send(to, Body::AppendEntries(request));
@@ -154,11 +140,8 @@ impl<S: Storage> Node<S> {
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         let Some(progress) = leader.follower_mut(from) else { return Ok(()) };
         match response {
-            AppendEntriesResponse::Accepted { match_index } if match_index > last => {
-                self.drop_message(from, PeerFault::Malformed);
-            }
             // Leaders 3 (Figure 2): if successful: update nextIndex and matchIndex for follower.
-            AppendEntriesResponse::Accepted { match_index } => {
+            AppendEntriesResponse::Accepted { match_index } if match_index <= last => {
                 let is_new = match_index > progress.match_index();
                 if progress.accepted(match_index, self.log.compacted_index()) {
                     if is_new {
@@ -178,6 +161,18 @@ impl<S: Storage> Node<S> {
                 }
                 mark!(RejectionStale);
             }
+            _ => return self.on_follower_fault(from, response),
+        }
+        Ok(())
+    }
+
+    /// The responses for which the paper has no rule: a server or its disk does not work correctly.
+    #[cold]
+    fn on_follower_fault(&mut self, from: NodeId, response: AppendEntriesResponse) -> Result<(), Fault> {
+        let last = self.log.last().index;
+        let Role::Leader(leader) = &mut self.role else { return Ok(()) };
+        let Some(progress) = leader.follower_mut(from) else { return Ok(()) };
+        match response {
             AppendEntriesResponse::EntriesLost { last_log_index } => {
                 if last_log_index < last && progress.entries_lost(last_log_index, self.now) {
                     self.notify(Notice::EntriesLost { peer: from, last: last_log_index });
@@ -200,6 +195,8 @@ impl<S: Storage> Node<S> {
                     return Err(Fault::Diverged { index: prev_log_index });
                 }
             }
+            // The follower acknowledges entries that this leader does not have.
+            _ => self.drop_message(from, PeerFault::Malformed),
         }
         Ok(())
     }
@@ -239,13 +236,18 @@ impl<S: Storage> Node<S> {
     /// `AppendEntries` receiver (Figure 2). Rule 1, "reply false if term < currentTerm", has already been applied
     /// (`term.rs`).
     pub(crate) fn on_append_entries(&mut self, from: NodeId, request: AppendEntries) -> Result<(), Fault> {
-        if !is_well_formed(&request, self.current_term) {
-            self.drop_message(from, PeerFault::Malformed);
-            return Ok(());
-        }
         match self.compare(&request)? {
+            // AppendEntries receiver 2: Reply false if log doesn't contain an entry at prevLogIndex whose term matches
+            // prevLogTerm.
+            Comparison::NoPreviousEntry => {
+                mark!(GapRefused);
+                let prev_log_index = request.prev_log_index;
+                let (hint_index, hint_term) =
+                    self.log.last_of_term(&self.storage, prev_log_index, request.prev_log_term)?;
+                let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
+                self.send(from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+            }
             Comparison::Continues { verified, first_new, first_conflict } => {
-                self.diverged_leader = None;
                 // AppendEntries receiver 3: If an existing entry conflicts with a new one (same index but different
                 // terms), delete the existing entry and all that follow it.
                 if let Some(index) = first_conflict {
@@ -257,26 +259,32 @@ impl<S: Storage> Node<S> {
                 // AppendEntries receiver 5: If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of
                 // last new entry).
                 self.log.commit(request.leader_commit.min(verified));
-                let response = AppendEntriesResponse::Accepted { match_index: verified };
-                let write = self.log.write_for(verified);
-                self.send_after(write, from, Body::AppendEntriesResponse(self.identity.incarnation, response));
+                self.acknowledge(from, verified);
             }
-            // AppendEntries receiver 2: Reply false if log doesn't contain an entry at prevLogIndex whose term matches
-            // prevLogTerm.
-            Comparison::NoPreviousEntry => {
-                mark!(GapRefused);
-                let prev_log_index = request.prev_log_index;
-                let (hint_index, hint_term) =
-                    self.log.last_of_term(&self.storage, prev_log_index, request.prev_log_term)?;
-                let response = AppendEntriesResponse::Rejected { prev_log_index, hint_index, hint_term };
-                self.send(from, Body::AppendEntriesResponse(self.identity.incarnation, response));
-            }
-            Comparison::Diverged(index) => self.report_divergence(from, index),
-            Comparison::LacksCommitted(index) => {
+            Comparison::Invalid(reason) => self.refuse_append(from, reason, request.leader_commit)?,
+        }
+        Ok(())
+    }
+
+    /// Responds that the logs are equal up to `verified`, once that entry is durable.
+    fn acknowledge(&mut self, leader: NodeId, verified: LogIndex) {
+        self.diverged_leader = None;
+        let response = AppendEntriesResponse::Accepted { match_index: verified };
+        let write = self.log.write_for(verified);
+        self.send_after(write, leader, Body::AppendEntriesResponse(self.identity.incarnation, response));
+    }
+
+    /// Handles our further reasons to refuse an append.
+    #[cold]
+    fn refuse_append(&mut self, from: NodeId, reason: InvalidAppend, leader_commit: LogIndex) -> Result<(), Fault> {
+        match reason {
+            InvalidAppend::Malformed => self.drop_message(from, PeerFault::Malformed),
+            InvalidAppend::Diverged(index) => self.report_divergence(from, index),
+            InvalidAppend::LacksCommitted(index) => {
                 self.report_divergence(from, index);
                 // The leader has committed its own entry, so a majority has lost this one. Following the leader would
                 // remove the last copy (fault D10).
-                if request.leader_commit >= index {
+                if leader_commit >= index {
                     return Err(Fault::CommittedEntryLost { index });
                 }
             }
@@ -286,6 +294,9 @@ impl<S: Storage> Node<S> {
 
     /// Finds the entries that this log lacks. Entries that are committed or compacted here must equal the leader's.
     fn compare(&self, request: &AppendEntries) -> Result<Comparison, StorageError> {
+        if !is_well_formed(request, self.current_term) {
+            return Ok(Comparison::Invalid(InvalidAppend::Malformed));
+        }
         let (commit, last) = (self.log.commit_index(), self.log.last().index);
         let prev = request.prev_log_index;
         // Compacted entries are committed, so they equal the leader's and need no comparison (fault L8).
@@ -293,12 +304,12 @@ impl<S: Storage> Node<S> {
         if prev >= start {
             let own = if prev <= last { Some(self.log.entry_meta(&self.storage, prev)?) } else { None };
             match own.filter(|own| own.term == request.prev_log_term) {
-                None if prev <= commit => return Ok(Comparison::LacksCommitted(prev)),
+                None if prev <= commit => return Ok(Comparison::Invalid(InvalidAppend::LacksCommitted(prev))),
                 None => return Ok(Comparison::NoPreviousEntry),
                 Some(own) => {
                     let expected = request.prev_log_hash.as_deref();
                     if own.digest.zip(expected).is_some_and(|(own, expected)| own != *expected) {
-                        return Ok(Comparison::Diverged(prev));
+                        return Ok(Comparison::Invalid(InvalidAppend::Diverged(prev)));
                     }
                 }
             }
@@ -311,20 +322,60 @@ impl<S: Storage> Node<S> {
             let own = self.log.entry_meta(&self.storage, entry.index)?;
             if own.term != entry.term {
                 if entry.index <= commit {
-                    return Ok(Comparison::LacksCommitted(entry.index));
+                    return Ok(Comparison::Invalid(InvalidAppend::LacksCommitted(entry.index)));
                 }
                 first_conflict = Some(entry.index);
                 break;
             }
             digest = digest.and_then(|prev| self.storage.link(&prev, entry));
             if own.digest.zip(digest).is_some_and(|(own, expected)| own != expected) {
-                return Ok(Comparison::Diverged(entry.index));
+                return Ok(Comparison::Invalid(InvalidAppend::Diverged(entry.index)));
             }
             verified = entry.index;
         }
         let end = request.entries.last().map_or(verified, |entry| entry.index.max(verified));
         Ok(Comparison::Continues { verified: end, first_new: verified.next(), first_conflict })
     }
+}
+
+/// Our reasons to send no append to a follower now.
+fn append_obstacle(progress: &Progress, log: &Log, config: &Config, allow_empty: bool) -> Option<AppendOutcome> {
+    let next = progress.next_index();
+    let needs_snapshot = matches!(progress.state(), ProgressState::Snapshot { .. });
+    if next > log.last().index && !allow_empty && !needs_snapshot {
+        return Some(AppendOutcome::Done);
+    }
+    if progress.is_paused(config) && !(allow_empty && progress.is_window_full(config)) {
+        return Some(AppendOutcome::Done);
+    }
+    (needs_snapshot || next.prev() < log.compacted_index()).then_some(AppendOutcome::Compacted)
+}
+
+/// Our limits on the size of an append. `read` takes the limit in bytes, or `None` for an append without entries.
+fn limit_append(
+    progress: &Progress,
+    config: &Config,
+    shared: &mut Option<PreparedAppend>,
+    read: impl FnOnce(Option<usize>) -> Result<PreparedAppend, StorageError>,
+) -> Result<PreparedAppend, StorageError> {
+    Ok(match shared {
+        // A probe may be rejected, and is repeated after each heartbeat. So it is small (fault N12).
+        _ if progress.state() == ProgressState::Probe => {
+            let max_bytes = config.max_append_bytes.min(SMALL_BYTES_MAX);
+            match read(Some(max_bytes))? {
+                (request, bytes) if bytes > SMALL_BYTES_MAX => {
+                    mark!(ProbeWithoutEntries);
+                    (AppendEntries { entries: Entries::default(), ..request }, 0)
+                }
+                probe => probe,
+            }
+        }
+        Some((shared, bytes)) if shared.prev_log_index == progress.next_index().prev() => (shared.clone(), *bytes),
+        _ => {
+            let max_bytes = Some(config.max_append_bytes).filter(|_| !progress.is_window_full(config));
+            shared.insert(read(max_bytes)?).clone()
+        }
+    })
 }
 
 /// Whether the entries are consecutive, their terms never decrease or exceed the leader's term, and their payloads can

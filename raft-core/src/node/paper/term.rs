@@ -16,25 +16,14 @@ impl<S: Storage> Node<S> {
     /// All Servers 2 (Figure 2): "If RPC request or response contains term T > currentTerm: set currentTerm = T,
     /// convert to follower." Returns whether the message is to be handled.
     pub(crate) fn adopt_term(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
-        // A pre-vote is about a term that no server has started, so its term is not compared. A refused pre-vote,
-        // however, tells the sender's term: a server that has fallen behind adopts it, and can win the next round
-        // (faults E4, E5).
-        let is_pre_vote = match body {
-            Body::PreVote(_) => true,
-            Body::PreVoteResponse(_, response) => response.vote_granted,
-            _ => false,
-        };
         match term.cmp(&self.current_term) {
-            _ if is_pre_vote => true,
+            _ if is_exempt_from_terms(body) => true,
             Ordering::Equal => true,
             Ordering::Less => {
                 self.reject_old_term(from, body);
                 false
             }
-            // "If a server receives a RequestVote within the minimum election timeout of hearing from a current leader,
-            // it does not update its term or grant its vote" (§6). A removed or isolated server therefore cannot depose
-            // a leader (fault E11).
-            Ordering::Greater if (self.has_active_leader() || self.has_lease_promise()) && is_uninvited(body) => {
+            Ordering::Greater if self.must_ignore_candidate(body) => {
                 mark!(LeaderProtected);
                 false
             }
@@ -45,8 +34,15 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    /// Receiver 1 (Figure 2): reply false if term < currentTerm. The response carries the current term, so that the
-    /// sender steps down.
+    /// A server with an active leader, or with a promise for its lease, ignores a candidate that the leader has not invited
+    /// (§6). A removed or isolated server therefore cannot depose a leader (fault E11).
+    fn must_ignore_candidate(&self, body: &Body) -> bool {
+        let is_uninvited = matches!(body, Body::RequestVote(request) if !request.leadership_transfer);
+        is_uninvited && (self.has_active_leader() || self.has_lease_promise())
+    }
+
+    /// Rule 1 of each receiver (Figures 2 and 13): reply false if term < currentTerm. The response carries the current
+    /// term, so that the sender steps down.
     fn reject_old_term(&mut self, from: NodeId, body: &Body) {
         let own = self.identity.incarnation;
         let response = match body {
@@ -88,7 +84,12 @@ impl<S: Storage> Node<S> {
     }
 }
 
-/// Whether this requests a vote without an invitation by the current leader (`TimeoutNow`).
-const fn is_uninvited(body: &Body) -> bool {
-    matches!(body, Body::RequestVote(request) if !request.leadership_transfer)
+/// A pre-vote is about a term that no server has started, so its term is not compared. A refused pre-vote, however, has the
+/// sender's term: a server that has fallen behind adopts it, and can win the next round (faults E4, E5).
+const fn is_exempt_from_terms(body: &Body) -> bool {
+    match body {
+        Body::PreVote(_) => true,
+        Body::PreVoteResponse(_, response) => response.vote_granted,
+        _ => false,
+    }
 }

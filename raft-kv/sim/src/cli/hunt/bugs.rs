@@ -69,7 +69,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("VoteGivenTwice", "E1")
             .effect("A server votes for every candidate: two leaders in a term.")
             .in_file("raft-core/src/node/paper/election.rs")
-            .replace("(self.voted_for.is_none() && !is_protected)", "!is_protected"),
+            .replace("self.voted_for.is_none_or(|candidate| candidate == from)", "true"),
         SeededBug::new("MessageBeforeHardState", "E2")
             .effect("Messages do not wait for the term and the vote: after a crash a server votes twice in a term.")
             .in_file("raft-core/src/node/state/write_gate.rs")
@@ -177,6 +177,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "match self.compare(&request)? {",
                 "let tail = self.log.last().index;\n        match self.compare(&request)? {",
             )
+            .replace("self.acknowledge(from, verified);", "self.acknowledge(from, verified, tail);")
+            .replace("leader: NodeId, verified: LogIndex)", "leader: NodeId, verified: LogIndex, tail: LogIndex)")
             .replace(
                 "AppendEntriesResponse::Accepted { match_index: verified }",
                 "AppendEntriesResponse::Accepted { match_index: verified.max(tail) }",
