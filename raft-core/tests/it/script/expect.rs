@@ -5,7 +5,7 @@ use raft_core::{Action, Message, Notice, RoleName};
 use super::interpreter::Interpreter;
 use super::notation::{self, number, parse_link};
 use super::trace;
-use crate::cluster::{Cluster, all_entries, newest_leader};
+use crate::support::cluster::{Cluster, all_entries, newest_leader};
 
 /// Returns an error if a fact is false, or if it is true and `not` is set.
 pub fn check(interpreter: &mut Interpreter, not: bool, fact: &str) -> Result<(), String> {

@@ -7,7 +7,7 @@ use super::notation::{number, numbers, parse_link, parse_message, parse_payload}
 use super::setup::Setup;
 use super::trace::{self, Detail};
 use super::{expect, notation};
-use crate::cluster::{Cluster, Step, all_entries, change};
+use crate::support::cluster::{Cluster, Step, all_entries, change};
 
 pub struct Interpreter {
     pub setup: Setup,

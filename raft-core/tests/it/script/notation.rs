@@ -13,7 +13,7 @@ use raft_core::{
     SnapshotMeta, StateDigest, StateReport, Term,
 };
 
-use crate::cluster::state_digest;
+use crate::support::cluster::state_digest;
 
 /// `1->2 t3 Heartbeat commit=1 round=0`.
 pub fn message(message: &Message) -> String {

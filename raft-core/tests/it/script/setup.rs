@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raft_core::{Config, Incarnation, Lease, NodeId};
 
 use super::notation::number;
-use crate::cluster::{Cluster, storage};
+use crate::support::cluster::{Cluster, storage};
 
 pub struct Setup {
     nodes: u32,

@@ -3,7 +3,7 @@
 use raft_core::{Action, Config, Entry, HardState, Status, Write, WriteOp};
 
 use super::notation;
-use crate::cluster::Step;
+use crate::support::cluster::Step;
 
 /// Selects the lines of a trace.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,488 @@
+//! Servers that lost their disks (faults M10 and D8) are detected, and do not vote until they are removed and added
+//! again.
+
+use raft_core::{
+    Action, Body, Config, Configuration, Event, Incarnation, LogIndex, NodeId, Notice, PeerFault, PreVote, ReadId,
+    Refusal, RequestVote, RoleName, Term,
+};
+
+use crate::support::cluster::{Cluster, all_entries, change, configurations, elected, started, storage};
+use crate::support::messages::{
+    accepted, append_entries, from_disk, heartbeat_response, message, pre_vote_response, request_vote, sent_to, vote,
+};
+
+/// A response of server 3 is ignored, because it does not come from the recorded disk.
+const OTHER_DISK: Action =
+    Action::Notice(Notice::MessageDropped { from: NodeId(3), reason: PeerFault::OtherIncarnation });
+
+/// Incarnations of the members in the configuration of a node. 0 if none is recorded.
+fn recorded(cluster: &Cluster, id: u32) -> Vec<u64> {
+    let configuration = cluster.node(id).status().configuration;
+    configuration.members().into_iter().map(|member| configuration.incarnation(member).0).collect()
+}
+
+/// Kinds of the entries in a log: 0 is a no-op, 1 a command, 2 a configuration.
+fn kinds(cluster: &Cluster, id: u32) -> Vec<u8> {
+    all_entries(cluster.node(id)).iter().map(|entry| entry.payload.kind()).collect()
+}
+
+/// How often `by` has reported that the disk of `id` was replaced.
+fn count_replaced(cluster: &Cluster, by: u32, id: u32) -> usize {
+    let text = (by, Action::Notice(Notice::DiskReplaced { id: NodeId(id) }));
+    cluster.notices.iter().filter(|notice| **notice == text).count()
+}
+
+/// Elects `id` after the other servers have not received heartbeats for an election timeout.
+fn elect_after_timeout(cluster: &mut Cluster, id: u32) {
+    (1..=3).filter(|other| *other != id).for_each(|other| cluster.tick(other, 15));
+    cluster.network.clear();
+    cluster.elect(id);
+}
+
+/// Three servers with the incarnations 10, 20 and 30, which every configuration records. Server 1 leads.
+fn cluster_of_three() -> Cluster {
+    let cluster = started(3, 3);
+    for id in 1..=3 {
+        assert_eq!(recorded(&cluster, id), [10, 20, 30], "node {id}");
+    }
+    cluster
+}
+
+#[test]
+fn m10_a_leader_records_each_incarnation_once() {
+    let mut cluster = cluster_of_three();
+    assert_eq!(kinds(&cluster, 1), [0, 2, 2], "the no-op, the first quorum, and the third server");
+    cluster.run(40);
+    elect_after_timeout(&mut cluster, 2);
+    cluster.run(40);
+    assert_eq!(kinds(&cluster, 2), [0, 2, 2, 0], "the next leader has nothing to record");
+}
+
+#[test]
+fn m10_nothing_is_recorded_if_storages_have_no_incarnation() {
+    let mut cluster = elected(3);
+    cluster.run(20);
+    assert_eq!((kinds(&cluster, 1), recorded(&cluster, 1)), (vec![0], vec![0, 0, 0]));
+}
+
+#[test]
+fn m10_a_single_server_records_itself() {
+    let mut cluster = Cluster::with_incarnations(1, 1, 0);
+    cluster.elect(1);
+    assert_eq!((kinds(&cluster, 1), recorded(&cluster, 1)), (vec![0, 2], vec![10]));
+}
+
+#[test]
+fn m10_a_leader_records_nothing_before_it_commits_an_entry_of_its_term() {
+    let mut cluster = Cluster::with_incarnations(3, 3, 0);
+    cluster.sync = false;
+    cluster.step(1, Event::Campaign);
+    for _ in 0..4 {
+        for id in 1..=3 {
+            cluster.persist(id, usize::MAX);
+        }
+        cluster.network.retain(|message| !matches!(message.body, Body::AppendEntriesResponse(..)));
+        cluster.settle();
+    }
+    assert_eq!(cluster.node(1).role(), RoleName::Leader);
+    cluster.step(1, message(2, 1, 1, from_disk(20, heartbeat_response(0))));
+    assert_eq!(kinds(&cluster, 1), [0]);
+}
+
+/// Servers 1 and 3 commit an entry. Then server 3 loses its disk, and server 1 is isolated. Server 2 lacks the entry,
+/// and must not be elected with the vote of server 3.
+fn lose_the_disk_of_a_quorum_member(incarnations: bool) -> Cluster {
+    let mut cluster = if incarnations { cluster_of_three() } else { elected(3) };
+    cluster.isolate(2);
+    cluster.propose(1, "x");
+    cluster.settle();
+    assert_eq!(cluster.commit(1), cluster.node(1).status().last_index.0, "1 and 3 have committed it");
+    cluster.wipe(3, if incarnations { 31 } else { 0 });
+    cluster.network.clear();
+    cluster.reconnect();
+    cluster.isolate(1);
+    cluster.tick(2, 30);
+    cluster.settle();
+    cluster.run(60);
+    cluster
+}
+
+#[test]
+fn m10_d8_a_server_that_lost_its_disk_elects_nobody() {
+    let mut cluster = lose_the_disk_of_a_quorum_member(true);
+    assert_ne!(cluster.node(2).role(), RoleName::Leader);
+    assert_eq!(count_replaced(&cluster, 3, 3), 1, "the greeting of server 2 names the lost disk");
+    assert_eq!(cluster.term(2), 1, "its pre-vote does not count either");
+    cluster.reconnect();
+    cluster.run(60);
+    let leader = cluster.leaders()[0];
+    assert_eq!(cluster.applied[leader as usize - 1], ["x"], "nothing is lost when server 1 is back");
+}
+
+#[test]
+#[should_panic(expected = "Leader Completeness")]
+fn m10_without_incarnations_the_committed_entry_is_lost() {
+    lose_the_disk_of_a_quorum_member(false);
+}
+
+#[test]
+fn m10_a_vote_of_another_disk_is_dropped() {
+    let mut cluster = cluster_of_three();
+    cluster.isolate(2);
+    cluster.tick(2, 30);
+    let granted = |disk| message(3, 2, 1, from_disk(disk, pre_vote_response(2, true)));
+    cluster.step(2, granted(31));
+    assert_eq!(cluster.node(2).role(), RoleName::PreCandidate);
+    cluster.step(2, granted(30));
+    assert_eq!(cluster.node(2).role(), RoleName::Candidate);
+    let vote = |disk| message(3, 2, 2, from_disk(disk, vote(true)));
+    assert_eq!(cluster.step(2, vote(31)), [OTHER_DISK]);
+    assert_eq!(cluster.step(2, vote(0)), [OTHER_DISK], "a response without an incarnation does not match either");
+    assert_eq!(cluster.node(2).role(), RoleName::Candidate);
+    cluster.step(2, vote(30));
+    assert_eq!(cluster.node(2).role(), RoleName::Leader);
+}
+
+#[test]
+fn m10_a_server_with_a_replaced_disk_replicates_but_does_not_vote() {
+    let mut cluster = cluster_of_three();
+    cluster.propose(1, "x");
+    cluster.wipe(3, 31);
+    assert!(!cluster.node(3).status().is_replaced, "its log is still empty");
+    cluster.run(9);
+    let status = cluster.node(3).status();
+    assert!(status.is_replaced);
+    assert_eq!((status.incarnation, &cluster.applied[2]), (Incarnation(31), &cluster.applied[0]));
+    assert_eq!((count_replaced(&cluster, 3, 3), count_replaced(&cluster, 1, 3)), (1, 1), "each reports it once");
+    // It neither votes, nor campaigns, nor accepts leadership.
+    cluster.isolate(3);
+    cluster.tick(3, 200);
+    assert_eq!((cluster.node(3).role(), cluster.network.len()), (RoleName::Follower, 0));
+    let (last_log_index, last_log_term) = (LogIndex(99), Term(1));
+    let pre_vote =
+        Body::PreVote(PreVote { next_term: Term(2), last_log_index, last_log_term, voter: Incarnation::UNKNOWN });
+    let answers = sent_to(&cluster.step(3, message(2, 3, 1, pre_vote)), 2);
+    assert!(matches!(answers[..], [Body::PreVoteResponse(Incarnation(31), answer)] if !answer.vote_granted));
+    cluster.step(3, message(2, 3, 2, request_vote((1, 99))));
+    let answer = from_disk(31, vote(false));
+    assert_eq!(cluster.network.pop().map(|message| message.body), Some(answer));
+    assert_eq!(cluster.node(3).voted_for(), None);
+    cluster.step(3, Event::Campaign);
+    assert_eq!(cluster.node(3).role(), RoleName::Follower);
+    cluster.step(3, message(1, 3, 2, Body::TimeoutNow));
+    assert_eq!(cluster.node(3).role(), RoleName::Follower);
+}
+
+/// A server was removed and added again with its new disk. Its own log still records the old disk, and only a leader
+/// can update it. A quorum may need its vote, so the candidate names the disk that its configuration records.
+#[test]
+fn m5_m10_a_server_with_a_replaced_disk_votes_for_a_candidate_that_has_recorded_the_new_disk() {
+    let mut cluster = cluster_of_three();
+    cluster.wipe(3, 31);
+    cluster.run(9);
+    assert!(cluster.node(3).status().is_replaced);
+    cluster.isolate(3);
+    cluster.tick(3, 200);
+    let (last_log_index, last_log_term) = (LogIndex(99), Term(1));
+    for (voter, term, granted) in [(30, 2, false), (31, 3, true)] {
+        let voter = Incarnation(voter);
+        let pre_vote = Body::PreVote(PreVote { next_term: Term(term), last_log_index, last_log_term, voter });
+        let answers = sent_to(&cluster.step(3, message(2, 3, term - 1, pre_vote)), 2);
+        assert!(matches!(answers[..], [Body::PreVoteResponse(_, answer)] if answer.vote_granted == granted));
+        let request = RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter };
+        cluster.step(3, message(2, 3, term, Body::RequestVote(request)));
+        let answer = from_disk(31, vote(granted));
+        assert_eq!(cluster.network.pop().map(|message| message.body), Some(answer));
+    }
+    assert_eq!(cluster.node(3).voted_for(), Some(NodeId(2)));
+    // The opposite case: the voter's own configuration records its disk, but that of the candidate does not.
+    let request = RequestVote { last_log_index, last_log_term, leadership_transfer: false, voter: Incarnation(21) };
+    cluster.isolate(2);
+    cluster.tick(2, 200);
+    cluster.network.clear();
+    cluster.step(2, message(1, 2, 9, Body::RequestVote(request)));
+    let answer = from_disk(20, vote(false));
+    assert_eq!(cluster.network.pop().map(|message| message.body), Some(answer));
+    cluster.crash(3, 0);
+    cluster.tick(3, 1);
+    assert_eq!(count_replaced(&cluster, 3, 3), 2, "reported again after a restart");
+}
+
+#[test]
+fn m10_responses_of_a_replaced_disk_do_not_count_for_commits_reads_or_leadership() {
+    let mut cluster = cluster_of_three();
+    let commit = cluster.commit(1);
+    cluster.isolate(2);
+    cluster.wipe(3, 31);
+    cluster.propose(1, "x");
+    cluster.step(1, Event::Read(ReadId(1)));
+    cluster.run(9);
+    assert_eq!(cluster.log(3), cluster.log(1), "server 3 has all entries");
+    assert_eq!(cluster.commit(1), commit);
+    assert_eq!(cluster.observer.unanswered_reads(), 1);
+    cluster.run(15);
+    assert_eq!(cluster.node(1).role(), RoleName::Follower, "a replaced disk does not count towards its quorum");
+    cluster.reconnect();
+    cluster.run(60);
+    let leader = cluster.leaders()[0];
+    assert_eq!(cluster.applied[leader as usize - 1], ["x"], "two of three are a quorum");
+    assert_eq!(cluster.applied[2], ["x"]);
+}
+
+#[test]
+fn m10_leadership_is_not_transferred_to_a_replaced_disk() {
+    let mut cluster = cluster_of_three();
+    cluster.wipe(3, 31);
+    cluster.run(9);
+    let (target, reason) = (NodeId(3), Refusal::NotVoter { id: NodeId(3) });
+    assert_eq!(
+        cluster.step(1, Event::TransferLeadership(target)),
+        [Action::Notice(Notice::TransferRefused { target, reason })]
+    );
+    cluster.isolate(2);
+    cluster.step(1, Event::ResignLeadership);
+    cluster.reconnect();
+    cluster.propose(1, "x");
+    cluster.network.retain(|message| message.to != NodeId(2));
+    cluster.settle();
+    assert_eq!(cluster.node(1).status().transfer, Some(NodeId(2)), "although server 3 has more entries");
+}
+
+#[test]
+fn m10_d8_a_replaced_disk_counts_after_its_server_was_removed_and_added_again() {
+    let mut cluster = cluster_of_three();
+    cluster.wipe(3, 31);
+    cluster.run(9);
+    assert_eq!(
+        cluster.step(1, change(&[1, 2, 3], &[], true)),
+        [Action::Notice(Notice::MembershipRefused(Refusal::Unchanged))]
+    );
+    cluster.step(1, change(&[1, 2], &[], true));
+    cluster.run(9);
+    assert_eq!(recorded(&cluster, 1), [10, 20]);
+    cluster.step(1, change(&[1, 2, 3], &[], true));
+    cluster.run(20);
+    assert_eq!((recorded(&cluster, 1), recorded(&cluster, 3)), (vec![10, 20, 31], vec![10, 20, 31]));
+    assert!(!cluster.node(3).status().is_replaced);
+    cluster.isolate(2);
+    cluster.propose(1, "x");
+    cluster.run(3);
+    assert_eq!(cluster.commit(1), cluster.node(1).status().last_index.0, "servers 1 and 3 are a quorum");
+    elect_after_timeout(&mut cluster, 3);
+}
+
+/// This holds without `catch_up` too. Otherwise, the configuration could not record the disk of the new voter, and a
+/// server whose log records its old disk would never vote.
+#[test]
+fn m5_m10_a_new_voter_must_have_responded_first() {
+    let mut cluster = cluster_of_three();
+    cluster.wipe(3, 31);
+    cluster.run(9);
+    assert!(cluster.node(3).status().is_replaced, "its log records the old disk");
+    cluster.isolate(3);
+    cluster.step(1, change(&[1, 2], &[], false));
+    cluster.run(9);
+    cluster.step(1, change(&[1, 3], &[], false));
+    cluster.run(30);
+    let waiting = Configuration::joint([1, 2].map(NodeId), [], [NodeId(3)]);
+    let held = cluster.node(1).status().configuration;
+    assert_eq!((held.voters(), held.learners()), (waiting.voters(), waiting.learners()), "server 3 has not responded");
+    cluster.step(1, message(3, 1, 1, from_disk(31, heartbeat_response(0))));
+    cluster.run(9);
+    assert!(!cluster.node(1).status().configuration.is_voter(NodeId(3)), "the response may come from the lost disk");
+    cluster.step(1, message(3, 1, 1, from_disk(31, accepted(cluster.commit(1)))));
+    cluster.run(9);
+    let held = cluster.node(1).status().configuration;
+    assert!(held.is_joint() && held.is_voter(NodeId(3)), "{held:?}");
+    assert_eq!(held.incarnation(NodeId(3)), Incarnation(31));
+    // The leader fails before server 3 has the new configuration, and no quorum exists without server 3.
+    cluster.crash(1, 0);
+    cluster.reconnect();
+    assert!(cluster.node(3).status().is_replaced);
+    elect_after_timeout(&mut cluster, 1);
+    cluster.run(9);
+    let held = cluster.node(3).status().configuration;
+    assert_eq!((held.voters(), held.is_joint()), (&[NodeId(1), NodeId(3)][..], false));
+}
+
+#[test]
+fn without_incarnations_a_new_voter_counts_immediately() {
+    let mut cluster = elected(3);
+    cluster.run(6);
+    cluster.step(1, change(&[1, 2, 3, 4], &[], false));
+    assert!(cluster.node(1).status().configuration.is_joint());
+}
+
+/// With `catch_up`, a new voter is first a learner, and responds as one.
+#[test]
+fn m10_the_incarnation_of_a_new_voter_is_recorded_before_it_votes() {
+    let mut cluster = started(3, 4);
+    cluster.step(1, change(&[1, 2, 3, 4], &[], true));
+    cluster.run(20);
+    let held = configurations(&cluster, 1);
+    let voting: Vec<_> = held.iter().filter(|held| held.is_voter(NodeId(4))).collect();
+    assert_eq!(voting.len(), 2, "the joint configuration and the final one");
+    assert!(voting.iter().all(|held| held.incarnation(NodeId(4)) == Incarnation(40)), "{held:?}");
+}
+
+#[test]
+fn m10_a_leader_that_lost_its_disk_neither_leads_nor_votes() {
+    let mut cluster = cluster_of_three();
+    cluster.propose(1, "x");
+    cluster.settle();
+    cluster.wipe(1, 11);
+    cluster.run(60);
+    let leader = cluster.leaders()[0];
+    assert_ne!(leader, 1);
+    assert!(cluster.node(1).status().is_replaced);
+    assert_eq!(cluster.applied[0], ["x"]);
+    cluster.isolate(leader);
+    cluster.run(60);
+    assert_eq!(cluster.leaders(), Vec::<u32>::new(), "server 1 votes for nobody");
+}
+
+#[test]
+fn m10_a_restart_with_the_same_disk_changes_nothing() {
+    let mut cluster = cluster_of_three();
+    cluster.crash(3, 0);
+    cluster.isolate(2);
+    cluster.propose(1, "x");
+    cluster.run(4);
+    assert_eq!(cluster.commit(1), cluster.node(1).status().last_index.0);
+    assert_eq!((count_replaced(&cluster, 1, 3), count_replaced(&cluster, 3, 3)), (0, 0));
+}
+
+/// The leader remembers the first incarnation of each member until the log records it.
+#[test]
+fn m10_before_an_incarnation_is_recorded_the_first_disk_that_responds_counts() {
+    let mut cluster = Cluster::with_incarnations(5, 5, 0);
+    cluster.observer.trust_other_nodes();
+    cluster.step(1, Event::Campaign);
+    while cluster.node(1).role() != RoleName::Leader {
+        cluster.deliver(0);
+    }
+    cluster.network.clear();
+    cluster.isolate(1);
+    cluster.step(1, message(4, 1, 1, from_disk(40, heartbeat_response(0))));
+    let replaced = Action::Notice(Notice::DiskReplaced { id: NodeId(4) });
+    let progress = |cluster: &Cluster| cluster.node(1).status().followers[2].1.clone();
+    assert!(cluster.step(1, message(4, 1, 1, from_disk(41, accepted(1)))).contains(&replaced));
+    assert_eq!((progress(&cluster).is_recognized(), progress(&cluster).match_index()), (false, LogIndex(1)));
+    cluster.step(1, message(2, 1, 1, from_disk(20, accepted(1))));
+    assert_eq!(cluster.commit(1), 0, "servers 1 and 2, but not the new disk of server 4");
+    cluster.step(1, message(4, 1, 1, from_disk(40, heartbeat_response(0))));
+    assert_eq!(
+        (progress(&cluster).is_recognized(), progress(&cluster).match_index()),
+        (true, LogIndex(0)),
+        "the replication progress is reset"
+    );
+    cluster.step(1, message(4, 1, 1, from_disk(40, accepted(1))));
+    assert_eq!(cluster.commit(1), 1);
+    assert_eq!(recorded(&cluster, 1), [10, 20, 0, 40, 0], "the disk that responded first is recorded");
+}
+
+/// A server that lost its disk must not campaign, even if an earlier configuration did not record any disk for it.
+#[test]
+fn m10_a_server_obeys_an_uncommitted_record_of_its_old_disk() {
+    let mut cluster = Cluster::with_incarnations(3, 3, 0);
+    cluster.elect(1);
+    cluster.isolate(3);
+    cluster.wipe(3, 31);
+    let joined = all_entries(cluster.node(1)).len() as u64;
+    let pin = Configuration::new([1, 2, 3].map(NodeId)).with_incarnation(NodeId(3), Incarnation(30));
+    let payload = raft_core::Payload::Configuration(pin.to_bytes().into());
+    let mut entries = all_entries(cluster.node(1));
+    entries.push(raft_core::Entry { index: LogIndex(joined + 1), term: Term(1), payload });
+    cluster.observer.trust_other_nodes();
+    cluster.step(3, message(1, 3, 1, append_entries((0, 0), entries, 0)));
+    assert!(cluster.node(3).status().is_replaced && cluster.commit(3) == 0);
+    cluster.tick(3, 60);
+    assert_eq!(cluster.node(3).role(), RoleName::Follower);
+}
+
+/// Server 3 is unreachable when the first incarnations are recorded. Later its incarnation is recorded too, and it
+/// commits entries with server 1 that server 2 lacks.
+fn cluster_with_a_late_record() -> Cluster {
+    let mut cluster = Cluster::empty();
+    for id in 1..=3 {
+        let config = Config {
+            seed: id.into(),
+            max_append_bytes: 1,
+            boot_id: Some(1),
+            discovery_ticks: 0,
+            ..Config::new(NodeId(id))
+        };
+        cluster.add(config, storage(3, &[], 0).with_incarnation(Incarnation(u64::from(id) * 10)));
+    }
+    cluster.isolate(3);
+    cluster.elect(1);
+    cluster.run(3);
+    assert_eq!(recorded(&cluster, 2), [10, 20, 0]);
+    cluster.reconnect();
+    cluster.isolate(2);
+    cluster.run(6);
+    assert_eq!(recorded(&cluster, 3), [10, 20, 30]);
+    cluster.propose(1, "x");
+    cluster.settle();
+    cluster.run(2);
+    assert_eq!((cluster.commit(1), cluster.commit(3)), (4, 4));
+    cluster
+}
+
+/// Server 3 restarts with an empty disk and is configured to join. It receives a configuration that records no disk for
+/// its id. It must not take itself for the initial member.
+#[test]
+fn m10_a_joining_disk_does_not_vote_even_if_no_incarnation_is_recorded_for_it() {
+    let mut cluster = cluster_with_a_late_record();
+    cluster.wipe_to_join(3, 31);
+    for _ in 0..10 {
+        cluster.tick(1, 1);
+        while !cluster.network.is_empty() && cluster.node(3).status().last_index.0 < 2 {
+            cluster.deliver(0);
+        }
+    }
+    let status = cluster.node(3).status();
+    assert_eq!((status.last_index.0, status.configuration.incarnation(NodeId(3))), (2, Incarnation::UNKNOWN));
+    assert!(status.is_replaced);
+    cluster.network.clear();
+    cluster.reconnect();
+    cluster.isolate(1);
+    cluster.tick(3, 11);
+    cluster.tick(2, 30);
+    cluster.settle();
+    cluster.run(60);
+    assert_eq!(cluster.leaders(), [0_u32; 0], "server 2 lacks an entry that servers 1 and 3 have committed");
+}
+
+/// Found on a running cluster: a server that had lost its disk, and one that was removed, kept redirecting clients to a
+/// crashed leader.
+#[test]
+fn a_server_that_may_not_campaign_forgets_a_silent_leader() {
+    let mut cluster = cluster_of_three();
+    cluster.wipe(3, 31);
+    cluster.run(9);
+    let status = cluster.node(3).status();
+    assert!(status.is_replaced && status.leader == Some(NodeId(1)));
+    cluster.tick(3, 60);
+    let status = cluster.node(3).status();
+    assert_eq!((status.role, status.leader), (RoleName::Follower, None));
+    cluster.run(6);
+    assert_eq!(cluster.node(3).status().leader, Some(NodeId(1)), "it receives heartbeats again");
+}
+
+#[test]
+fn a_new_member_does_not_report_a_replaced_disk() {
+    let mut cluster = started(3, 4);
+    cluster.wipe_to_join(4, 41);
+    cluster.step(1, change(&[1, 2, 3, 4], &[], true));
+    cluster.run(20);
+    assert_eq!(recorded(&cluster, 4), [10, 20, 30, 41]);
+    assert_eq!(count_replaced(&cluster, 4, 4), 0);
+}
+
+#[test]
+fn without_incarnations_is_initial_member_has_no_effect() {
+    let mut cluster = Cluster::with_config(3, |config| config.is_initial_member = false);
+    cluster.elect(1);
+    assert!(!cluster.node(1).status().is_replaced);
+}

@@ -1,0 +1,18 @@
+//! Tests of `Node` beyond the claims of the paper.
+
+mod addresses;
+mod determinism;
+mod histories;
+mod hostile;
+mod limits;
+mod lost_disks;
+mod lost_entries;
+mod new_voters;
+mod random;
+mod random_lost_disks;
+mod reads;
+mod regressions;
+mod slow_links;
+mod snapshots;
+mod storage_hooks;
+mod transfer;

@@ -1,0 +1,267 @@
+//! Membership requests, removal and rejoin.
+
+use raft_core::recovery::FormerMembership;
+use raft_core::{
+    Body, ClusterRequest, Config, HistoryId, Limits, MemberRole, Message, NodeId, Notice, Outcome, PeerFault, Refusal,
+    Replica, RoleName, StartError, Storage as _, Term,
+};
+
+use crate::support::servers::{Servers, add, address, empty_storage};
+use crate::support::sum::Sum;
+
+fn add_learner(id: u32) -> ClusterRequest {
+    ClusterRequest::AddLearner { id: NodeId(id), address: address(id) }
+}
+
+fn remove(id: u32) -> ClusterRequest {
+    ClusterRequest::Remove { id: NodeId(id) }
+}
+
+fn transfer(target: Option<u32>) -> ClusterRequest {
+    ClusterRequest::TransferLeadership { target: target.map(NodeId) }
+}
+
+#[test]
+fn each_request_works_on_any_server_although_messages_are_lost_and_duplicated() {
+    for (origin, is_unreliable) in [(1, false), (2, false), (2, true)] {
+        let mut servers = Servers::new();
+        servers.is_unreliable = is_unreliable;
+        [4, 5].into_iter().for_each(|id| servers.join(id));
+        for (change, members) in [
+            (add(4), "1,2,3,4"),
+            (add_learner(5), "1,2,3,4, learners 5"),
+            (ClusterRequest::Promote { id: NodeId(5) }, "1,2,3,4,5"),
+            (add_learner(4), "1,2,3,5, learners 4"),
+            (remove(4), "1,2,3,5"),
+        ] {
+            assert_eq!(servers.call(origin, change), Outcome::Done);
+            assert_eq!((servers.members(origin), servers[origin].status().is_changing), (members.into(), false));
+        }
+        assert_eq!(servers.call(origin, transfer(Some(5))), Outcome::Done);
+        assert_eq!(servers[origin].status().leader, Some(NodeId(5)));
+        assert_eq!(servers.call(origin, transfer(None)), Outcome::Done);
+        assert_ne!(servers.leader(), 5);
+    }
+}
+
+#[test]
+fn an_impossible_request_is_refused_with_its_reason() {
+    let mut servers = Servers::new();
+    assert_eq!(servers.call(2, add(3)), Outcome::Done, "it records the address");
+    for (change, reason) in [
+        (add(3), Refusal::Unchanged),
+        (remove(9), Refusal::NoMember { id: NodeId(9) }),
+        (ClusterRequest::Promote { id: NodeId(9) }, Refusal::NoMember { id: NodeId(9) }),
+        (ClusterRequest::AddVoter { id: NodeId(9), address: address(1) }, Refusal::AddressTaken { holder: NodeId(1) }),
+        (transfer(Some(9)), Refusal::NotVoter { id: NodeId(9) }),
+    ] {
+        assert_eq!(servers.call(2, change), Outcome::Refused(reason));
+    }
+    assert_eq!(servers[2].start_change(&remove(3)), Err(Refusal::NotLeader { leader: Some(NodeId(1)) }));
+}
+
+#[test]
+fn an_addition_continues_after_a_failover() {
+    let mut servers = Servers::new();
+    let request = servers.request(2, add(4));
+    servers.run(10);
+    assert_eq!(servers.role(1, 4), Some(MemberRole::CatchingUp));
+    servers.stop(1);
+    servers.join(4);
+    assert_eq!((servers.outcome(request), servers.members(2)), (Outcome::Done, "1,2,3,4".into()));
+}
+
+#[test]
+fn other_changes_do_not_cancel_an_addition() {
+    let mut servers = Servers::new();
+    servers.join(5);
+    let requests = [servers.request(1, add(4)), servers.request(2, add(5))];
+    servers.run(20);
+    assert_eq!(servers.call(2, remove(1)), Outcome::Refused(Refusal::PendingVoter { id: NodeId(4) }));
+    assert_eq!(servers.call(2, remove(3)), Outcome::Done);
+    assert_eq!([4, 5].map(|id| servers.role(1, id)), [Some(MemberRole::CatchingUp); 2]);
+    servers.join(4);
+    assert_eq!(requests.map(|request| servers.outcome(request)), [Outcome::Done, Outcome::Done]);
+    assert_eq!(servers.members(2), "1,2,4,5");
+}
+
+#[test]
+fn a_delayed_copy_does_not_undo_a_later_change() {
+    let mut servers = Servers::new();
+    servers.join(4);
+    for change in [add(4), remove(4), add_learner(4), transfer(Some(3)), transfer(Some(1))] {
+        assert_eq!(servers.call(2, change), Outcome::Done);
+    }
+    let before = servers[1].status();
+    for message in std::mem::take(&mut servers.sent) {
+        servers.deliver(message);
+        servers.run(1);
+    }
+    let after = servers[1].status();
+    assert_eq!((after.term, after.last_index), (before.term, before.last_index));
+}
+
+#[test]
+fn a_retry_does_not_undo_a_later_change() {
+    let mut servers = Servers::new();
+    let request = servers.request(2, add(4));
+    // The origin receives the version, but not that the change has begun.
+    for from in [2, 1] {
+        std::mem::take(servers[from].transport_mut()).into_iter().for_each(|sent| servers.deliver(sent));
+    }
+    servers.deaf.push(2);
+    servers.run(5);
+    assert_eq!(servers.call(3, remove(4)), Outcome::Done);
+    servers.deaf.clear();
+    assert_eq!((servers.outcome(request), servers.members(1)), (Outcome::Unknown, "1,2,3".into()));
+}
+
+#[test]
+fn a_cancelled_request_is_unknown_only_if_it_may_have_begun() {
+    let mut servers = Servers::new();
+    let begun = servers.request(2, add(4));
+    servers.run(5);
+    servers.stop(1);
+    let waiting = servers.request(2, remove(3));
+    servers[2].cancel(|_| true);
+    let no_leader = Outcome::Refused(Refusal::NotLeader { leader: None });
+    assert_eq!([begun, waiting].map(|request| servers.outcome(request)), [Outcome::Unknown, no_leader]);
+}
+
+#[test]
+fn a_transfer_to_a_stopped_server_is_not_repeated() {
+    let mut servers = Servers::new();
+    servers.stop(3);
+    assert_eq!(servers.call(2, transfer(Some(3))), Outcome::Unknown);
+    assert_eq!(servers.count(1, &Notice::TransferAborted { target: NodeId(3) }), 1);
+}
+
+#[test]
+fn a_server_joins_after_all_initial_members_have_removed_themselves() {
+    let mut servers = Servers::new();
+    for (old, new) in [(1, 4), (2, 5), (3, 6)] {
+        servers.join(new);
+        assert_eq!([add(new), remove(old)].map(|change| servers.call(old, change)), [Outcome::Done, Outcome::Done]);
+        servers.stop(old);
+    }
+    servers.join(7);
+    assert_eq!((servers.call(4, add(7)), servers.members(7)), (Outcome::Done, "4,5,6,7".into()));
+    servers.run(300);
+    assert_eq!(servers[7].peers(), [4, 5, 6].map(|id| (NodeId(id), address(id))).into());
+}
+
+#[test]
+fn a_removed_server_stops_unless_it_is_added_again() {
+    let mut servers = Servers::new();
+    servers.join(4);
+    assert_eq!([remove(2), remove(3)].map(|change| servers.call(1, change)), [Outcome::Done, Outcome::Done]);
+    servers.run_until(|servers| [2, 3].map(|id| servers.count(id, &Notice::Removed)) == [1, 1]);
+    assert_eq!(servers.call(3, add(4)), Outcome::Refused(Refusal::NoMember { id: NodeId(3) }));
+    assert_eq!(servers.call(1, add(2)), Outcome::Done);
+    servers.run(400);
+    assert!(!servers[3].is_removed());
+    servers.run(200);
+    assert_eq!([1, 2, 3, 4].map(|id| servers[id].is_removed()), [false, false, true, false]);
+}
+
+#[test]
+fn m10_a_server_rejoins_after_a_reset_and_finds_a_leader_that_is_not_in_its_list() {
+    let mut servers = Servers::new();
+    servers.join(4);
+    assert_eq!([add(4), transfer(Some(4))].map(|change| servers.call(1, change)), [Outcome::Done, Outcome::Done]);
+    servers.reset(3, true);
+    servers.run_until(|servers| !servers[3].is_rejoining());
+    let disk = servers[3].storage_mut().incarnation();
+    assert_eq!(servers[4].node().configuration().incarnation(NodeId(3)), disk);
+    assert_eq!((servers.role(4, 3), servers.count(3, &Notice::Rejoined)), (Some(MemberRole::Voter), 1));
+    assert_eq!(servers.count(3, &Notice::DiskReplaced { id: NodeId(3) }), 0);
+}
+
+#[test]
+fn m10_a_learner_rejoins_as_a_learner() {
+    let mut servers = Servers::new();
+    assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(3), address: address(3) }), Outcome::Done);
+    servers.reset(3, false);
+    servers.run_until(|servers| !servers[3].is_rejoining());
+    servers.run(50);
+    assert_eq!([1, 3].map(|on| servers.role(on, 3)), [Some(MemberRole::Learner); 2]);
+}
+
+#[test]
+fn m13_a_server_does_not_rejoin_another_history() {
+    let mut servers = Servers::new();
+    let (members, former) = (servers.members(1), FormerMembership { history: HistoryId(7), was_voter: true });
+    servers.start(3, None, |config| config.rejoin = Some(former));
+    servers.run(300);
+    let status = servers[3].status();
+    assert_eq!((status.history, status.last_index.0, status.refused.len()), (former.history, 0, 2));
+    assert_eq!((servers.members(1), servers[3].is_rejoining()), (members, true));
+}
+
+#[test]
+fn n10_a_server_whose_storage_has_another_hash_chain_is_refused() {
+    let mut servers = Servers::new();
+    let chained = empty_storage(9).with_hash_chain(|previous, _| *previous);
+    servers.start(3, Some(chained), |config| config.is_initial_member = false);
+    servers.run(20);
+    let (_, mismatch) = servers[3].status().refused.remove(0);
+    assert!(mismatch.to_string().contains("hash chain"), "{mismatch}");
+}
+
+#[test]
+fn n10_a_follower_no_longer_reports_a_refused_server_after_it_was_added_again() {
+    let mut servers = Servers::new();
+    servers.start(3, None, |config| config.shared_settings.set("colour", "red"));
+    servers.run(20);
+    assert_eq!(servers[2].status().refused.len(), 1);
+    servers.stop(3);
+    assert_eq!(servers.call(1, remove(3)), Outcome::Done);
+    servers.start(3, None, |config| {
+        (config.is_initial_member, config.addresses) = (false, [(NodeId(3), address(3))].into())
+    });
+    assert_eq!(servers.call(2, add(3)), Outcome::Done);
+    assert_eq!(servers[2].status().refused, []);
+}
+
+#[test]
+fn m10_a_server_reports_its_lost_disk_only_if_the_leader_confirms_it() {
+    let lost = |id| Notice::DiskReplaced { id: NodeId(id) };
+    let mut servers = Servers::new();
+    assert_eq!(servers.call(1, remove(2)), Outcome::Done);
+    servers.join(2);
+    assert_eq!(servers.call(1, add(2)), Outcome::Done);
+    servers.join(3);
+    servers.run(300);
+    assert_eq!([2, 3].map(|id| servers.count(id, &lost(id))), [0, 1]);
+}
+
+#[test]
+fn a_server_remembers_that_it_has_joined() {
+    let config = Config { boot_id: Some(1), ..Config::new(NodeId(4)) };
+    let refused = Replica::new(config, Limits::default(), empty_storage(1), Vec::new(), Sum::default());
+    assert_eq!(refused.err(), Some(StartError::NoMember { id: NodeId(4) }));
+    let mut servers = Servers::stopped(|_| Sum::default());
+    for id in [3, 4] {
+        servers.join(id);
+        servers.run(1);
+        let storage = servers.stop(id);
+        servers.start(id, Some(storage), |_| ());
+    }
+    assert!(servers[3].status().is_replaced, "it is not the initial member with this id");
+}
+
+#[test]
+fn n6_a_non_member_and_an_impossible_term_do_not_depose_the_leader() {
+    let mut servers = Servers::new();
+    let leader = &mut servers[1];
+    let (history, settings) = (leader.node().history(), leader.node().settings_digest());
+    for (from, term) in [(9, 100), (2, 1 << 40)] {
+        leader.receive(Message {
+            history,
+            settings,
+            ..Message::new(NodeId(from), NodeId(1), Term(term), Body::TimeoutNow)
+        });
+    }
+    assert_eq!(leader.node().role(), RoleName::Leader);
+    assert_eq!(leader.next_notice(), Some(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::TermTooHigh }));
+}

@@ -1,0 +1,19 @@
+//! Tests of whole servers: `Replica` and `Recovery`.
+
+mod cluster_requests;
+mod compaction;
+mod databases;
+mod fencing;
+mod forwarding;
+mod growth;
+mod machine_tasks;
+mod readiness;
+mod recovery;
+mod requests;
+mod snapshot_creation;
+mod snapshots_under_load;
+mod state_digests;
+mod timers;
+mod unreadable;
+mod versions;
+mod work;

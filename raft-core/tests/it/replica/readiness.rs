@@ -1,0 +1,182 @@
+//! When a server is ready, and when it may be stopped (fault P7).
+
+use raft_core::{Body, ClusterRequest, Message, NodeId, Outcome, Readiness, Refusal, RequestId};
+
+use crate::support::servers::{Servers, address};
+
+fn readiness(servers: &Servers, id: u32) -> Readiness {
+    servers[id].status().readiness
+}
+
+fn ready_servers() -> Servers {
+    let mut servers = Servers::new();
+    servers.run_until(|servers| (1..=3).all(|id| readiness(servers, id) == Readiness::Ready));
+    servers
+}
+
+/// Server 3 still receives heartbeats.
+fn is_data_for_3(message: &Message) -> bool {
+    message.to == NodeId(3) && matches!(message.body, Body::AppendEntries(_) | Body::InstallSnapshot(_))
+}
+
+fn check(servers: &mut Servers, on: u32, id: u32) -> Outcome {
+    let request = servers.next_request();
+    servers[on].check_stoppable(request, NodeId(id));
+    servers.outcome(request)
+}
+
+const fn needs(missing: u32) -> Outcome {
+    Outcome::Refused(Refusal::NeededForQuorum { missing: Some(NodeId(missing)) })
+}
+
+#[test]
+fn p7_a_restarted_server_is_ready_only_when_it_has_caught_up() {
+    let mut servers = ready_servers();
+    let storage = servers.stop(3);
+    servers.write(1, &[1]);
+    servers.is_lost = is_data_for_3;
+    servers.start(3, Some(storage), |_| ());
+    assert_eq!(readiness(&servers, 3), Readiness::NoLeader);
+    servers.run_until(|servers| servers[3].node().leader().is_some());
+    for _ in 0..200 {
+        servers.run(1);
+        assert_eq!(readiness(&servers, 3), Readiness::CatchingUp);
+    }
+    servers.is_lost = |_| false;
+    servers.run_until(|servers| readiness(servers, 3) == Readiness::Ready);
+    assert_eq!(servers[3].machine().sum, 1);
+}
+
+#[test]
+fn p7_a_server_that_falls_behind_or_cannot_reach_its_leader_is_no_longer_ready() {
+    for is_lost in [is_data_for_3, |message: &Message| message.from == NodeId(3)] {
+        let mut servers = ready_servers();
+        servers.is_lost = is_lost;
+        servers.write(1, &[1]);
+        servers.run_until(|servers| readiness(servers, 3) == Readiness::CatchingUp);
+        assert_eq!([1, 2].map(|id| readiness(&servers, id)), [Readiness::Ready; 2]);
+    }
+}
+
+#[test]
+fn p7_a_server_that_was_paused_is_not_ready_until_it_has_caught_up() {
+    let mut servers = ready_servers();
+    let paused = servers.running.remove(&3).unwrap();
+    servers.write(1, &[1]);
+    servers.run(600);
+    servers.is_lost = is_data_for_3;
+    servers.running.insert(3, paused);
+    servers.run(2);
+    assert_eq!(readiness(&servers, 3), Readiness::CatchingUp);
+    servers.is_lost = |_| false;
+    servers.run_until(|servers| readiness(servers, 3) == Readiness::Ready);
+}
+
+#[test]
+fn p7_a_follower_that_lags_by_a_second_under_load_stays_ready() {
+    let mut servers = ready_servers();
+    for _ in 0..10 {
+        servers.is_lost = is_data_for_3;
+        for tick in 0..110 {
+            if tick == 100 {
+                servers.is_lost = |_| false;
+            }
+            servers.submit(1, &[1]);
+            servers.run(1);
+            assert_eq!([1, 2, 3].map(|id| readiness(&servers, id)), [Readiness::Ready; 3]);
+        }
+    }
+}
+
+#[test]
+fn p7_a_server_is_not_ready_while_it_receives_a_snapshot() {
+    let mut servers = Servers::compacting();
+    servers.run(3);
+    assert_eq!(servers[3].status().readiness, Readiness::Ready);
+    servers.cut = Some(3);
+    servers.increment(1, 40);
+    servers.undelivered.clear();
+    let is_receiving = (0..100).any(|_| {
+        servers.run_only(&[1], 1);
+        std::mem::take(&mut servers.undelivered).into_iter().for_each(|message| servers.deliver(message));
+        servers[3].status().receiving.is_some()
+    });
+    assert!(is_receiving);
+    assert_eq!(servers[3].status().readiness, Readiness::CatchingUp);
+}
+
+#[test]
+fn p7_a_server_is_ready_only_as_a_member_with_a_leader() {
+    let mut servers = ready_servers();
+    servers.join(4);
+    servers.run(50);
+    assert_eq!(readiness(&servers, 4), Readiness::NoLeader);
+    assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(4), address: address(4) }), Outcome::Done);
+    servers.run_until(|servers| readiness(servers, 4) == Readiness::Ready);
+
+    servers.start(3, None, |_| ());
+    servers.run_until(|servers| readiness(servers, 3) == Readiness::NoMember);
+    servers.stop(2);
+    servers.run_until(|servers| [1, 4].map(|id| readiness(servers, id)) == [Readiness::NoLeader; 2]);
+}
+
+#[test]
+fn p7_a_halted_server_is_not_ready_and_ends_its_checks() {
+    let mut servers = Servers::plain(3);
+    servers.run(3);
+    let request = RequestId(99);
+    servers[2].check_stoppable(request, NodeId(2));
+    servers[2].storage_mut().poisoned = true;
+    servers.settle();
+    assert_eq!(servers[2].status().readiness, Readiness::Halted);
+    assert_eq!(servers.outcomes[&request], Outcome::Refused(Refusal::Halted));
+}
+
+#[test]
+fn p7_a_server_may_be_stopped_only_if_the_others_are_a_quorum_that_has_caught_up() {
+    let mut servers = ready_servers();
+    servers.is_unreliable = true;
+    for (on, id) in [(1, 1), (2, 2), (2, 1), (1, 3)] {
+        assert_eq!(check(&mut servers, on, id), Outcome::Done);
+    }
+    assert_eq!(check(&mut servers, 2, 9), Outcome::Refused(Refusal::NoMember { id: NodeId(9) }));
+
+    servers.is_lost = is_data_for_3;
+    servers.write(1, &[1]);
+    assert_eq!([1, 2, 3].map(|id| check(&mut servers, id, id)), [needs(3), needs(3), Outcome::Done]);
+    assert_eq!(readiness(&servers, 3), Readiness::Ready, "the check is stricter than the readiness");
+
+    servers.is_lost = |_| false;
+    assert_eq!(check(&mut servers, 2, 2), Outcome::Done);
+    servers.stop(3);
+    assert_eq!(check(&mut servers, 2, 2), needs(3));
+}
+
+#[test]
+fn p7_learners_do_not_count_and_the_check_waits_for_a_membership_change() {
+    let mut servers = ready_servers();
+    servers.join(4);
+    assert_eq!(servers.call(1, ClusterRequest::AddLearner { id: NodeId(4), address: address(4) }), Outcome::Done);
+    let storage = servers.stop(3);
+    assert_eq!([2, 4].map(|id| check(&mut servers, id, id)), [needs(3), Outcome::Done]);
+
+    // The joint configuration cannot commit, although servers 1 and 3 are a quorum of the old voters.
+    servers.start(3, Some(storage), |_| ());
+    servers.converge();
+    servers.is_lost = |message| message.to == NodeId(2) && matches!(message.body, Body::AppendEntries(_));
+    servers.request(1, ClusterRequest::Remove { id: NodeId(3) });
+    servers.run_until(|servers| servers[1].node().configuration().is_joint());
+    assert_eq!(check(&mut servers, 2, 2), Outcome::Refused(Refusal::HealthUnknown));
+}
+
+#[test]
+fn p7_the_check_fails_without_current_reports() {
+    let mut servers = ready_servers();
+    assert_eq!(check(&mut servers, 2, 2), Outcome::Done);
+    let old = std::mem::take(&mut servers.sent);
+    servers.deaf = vec![2];
+    let request = servers.next_request();
+    servers[2].check_stoppable(request, NodeId(2));
+    old.into_iter().for_each(|message| servers.deliver(message));
+    assert_eq!(servers.outcome(request), Outcome::Refused(Refusal::HealthUnknown));
+}

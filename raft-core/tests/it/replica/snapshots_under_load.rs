@@ -1,0 +1,162 @@
+//! Log compaction while clients write, and followers that are slow or cannot restore a snapshot (faults S8 to S10).
+
+use bytes::Bytes;
+use raft_core::{
+    Config, Configuration, Digest, FrozenState, Limits, MemStorage, Message, NodeId, Position, Replica, RequestId,
+    RestoreError, RoleName, SnapshotReader, StateMachine,
+};
+
+type Server = Replica<MemStorage, Vec<Message>, Machine>;
+
+/// A state of 256 bytes, whatever is applied.
+#[derive(Default)]
+struct Machine {
+    applied: u8,
+    /// Whether `restore` fails, as for a snapshot of another format version.
+    is_refusing: bool,
+    /// Number of calls of `restore`.
+    restores: usize,
+}
+
+impl StateMachine for Machine {
+    fn apply(&mut self, _at: &Position, _command: &[u8]) -> Bytes {
+        self.applied = self.applied.wrapping_add(1);
+        Bytes::new()
+    }
+    fn query(&self, _query: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+    /// A stream has no trial restore, which would count in `restores`.
+    fn snapshot(&self) -> FrozenState {
+        let applied = self.applied;
+        FrozenState::stream(move |out| out.append(&[applied; 256]))
+    }
+    fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
+        self.restores += 1;
+        if self.is_refusing {
+            return Err(RestoreError { what: "another format version".into() });
+        }
+        self.applied = snapshot.bytes(1)?[0];
+        Ok(())
+    }
+    fn digest(&self) -> Digest {
+        Digest([self.applied; 32])
+    }
+}
+
+/// Result for a follower that returns after its entries were compacted.
+#[derive(Debug)]
+struct Outcome {
+    /// Number of snapshots that it had to restore.
+    restores: usize,
+    /// Number of entries that it lacks at the end.
+    behind: u64,
+    /// Length of the leader's log at the end.
+    log: u64,
+}
+
+/// Three servers create a snapshot every 500 bytes. Each round has one command, 5 rounds are a tick, and 75 an election
+/// timeout. The third server is isolated until round 1,500. It needs `restore_rounds` to restore a snapshot, and does
+/// nothing else meanwhile.
+fn follower_returns(is_refusing: bool, restore_rounds: u64, tail_entries: u64) -> Outcome {
+    let voters = Configuration::new([1, 2, 3].map(NodeId));
+    let server = |id| -> Server {
+        let config = Config { tail_entries, max_chunk_bytes: 64, ..Config::new(NodeId(id)) };
+        let limits = Limits { snapshot_every_bytes: Some(500), state_digest_every: None, ..Limits::default() };
+        let machine = Machine { is_refusing: is_refusing && id == 3, ..Machine::default() };
+        Replica::new(
+            crate::support::servers::booted(config),
+            limits,
+            MemStorage::new(voters.clone()),
+            Vec::new(),
+            machine,
+        )
+        .unwrap()
+    };
+    let mut servers = [server(1), server(2), server(3)];
+    let mut inboxes = [const { Vec::<Message>::new() }; 3];
+    let mut busy_until = 0;
+    for round in 0..8000 {
+        for at in 0..3 {
+            if at == 2 && round < busy_until {
+                continue;
+            }
+            let server = &mut servers[at];
+            if round % 5 == 0 {
+                server.tick();
+            }
+            let restores = server.machine().restores;
+            let mut messages = std::mem::take(&mut inboxes[at]).into_iter();
+            while server.machine().restores == restores
+                && let Some(message) = messages.next()
+            {
+                server.receive(message);
+                server.poll();
+            }
+            inboxes[at].extend(messages);
+            if server.machine().restores > restores {
+                busy_until = round + restore_rounds;
+            }
+            server.poll();
+            if round > 200 && server.status().role == RoleName::Leader {
+                server.submit(RequestId(round), b"command");
+                server.poll();
+            }
+            while server.next_reply().is_some() {}
+            for message in std::mem::take(server.transport_mut()) {
+                if round >= 1500 || (message.from != NodeId(3) && message.to != NodeId(3)) {
+                    inboxes[message.to.0 as usize - 1].push(message);
+                }
+            }
+        }
+    }
+    let follower = servers[2].status();
+    let leader = servers.iter().map(Replica::status).find(|status| status.role == RoleName::Leader).unwrap();
+    Outcome {
+        restores: servers[2].machine().restores,
+        behind: leader.last_applied.0 - follower.last_applied.0,
+        log: leader.last_index.0 + 1 - leader.first_index.0,
+    }
+}
+
+#[test]
+fn s8_a_follower_that_rejects_snapshots_does_not_stop_compaction() {
+    assert!(follower_returns(false, 0, 2).log < 100, "a follower that restores the snapshot");
+    assert!(follower_returns(true, 0, 2).log < 100);
+}
+
+#[test]
+fn s9_a_follower_that_restores_for_longer_than_an_election_timeout_catches_up() {
+    // The first one is less than an election timeout.
+    for (restore_rounds, tail_entries) in [(50, 10), (100, 10), (200, 50)] {
+        let outcome = follower_returns(false, restore_rounds, tail_entries);
+        assert!(outcome.restores < 5 && outcome.behind < 100, "{restore_rounds} rounds: {outcome:?}");
+    }
+}
+
+#[test]
+fn s10_the_log_is_limited_in_bytes() {
+    const ENTRY: usize = 20_000;
+    const INTERVAL: usize = 1 << 20;
+    let limits = Limits { snapshot_every_bytes: Some(INTERVAL), ..Limits::default() };
+    let storage = MemStorage::new(Configuration::new([NodeId(1)]));
+    let mut server: Server = Replica::new(
+        crate::support::servers::booted(Config::new(NodeId(1))),
+        limits,
+        storage,
+        Vec::new(),
+        Machine::default(),
+    )
+    .unwrap();
+    server.campaign();
+    server.poll();
+    for request in 0..2000 {
+        server.submit(RequestId(request), &[0; ENTRY]);
+        server.tick();
+        server.poll();
+        while server.next_reply().is_some() {}
+    }
+    let status = server.status();
+    let bytes = (status.last_index.0 + 1 - status.first_index.0) as usize * ENTRY;
+    assert!(bytes < 3 * INTERVAL, "{bytes} bytes");
+}

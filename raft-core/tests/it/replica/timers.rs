@@ -1,0 +1,148 @@
+//! Log time and timers: the bounds in the documentation of `LogTime`.
+
+use std::time::Duration;
+
+use raft_core::{ClusterRequest, LogTime, NodeId, Outcome};
+use raft_typed::{Application, Typed, encode};
+use serde::{Deserialize, Serialize};
+
+use crate::support::servers::{Servers, TICK};
+
+/// A command sets a timer. It counts each time that it finds the timer due.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Alarm {
+    now: Duration,
+    unix: Duration,
+    deadline: Option<Duration>,
+    fired: u32,
+    /// Whether it wrongly keeps its deadline.
+    repeats: bool,
+}
+
+impl Application for Alarm {
+    type Command = Duration;
+    type Reply = ();
+    fn apply(&mut self, delay: Duration) {
+        self.deadline = Some(self.now + delay);
+    }
+    fn advance(&mut self, time: LogTime) {
+        assert!(time.now >= self.now, "log time never goes back");
+        (self.now, self.unix) = (time.now, time.unix);
+        if self.deadline.is_some_and(|deadline| deadline <= time.now) {
+            self.deadline = self.deadline.filter(|_| self.repeats);
+            self.fired += 1;
+        }
+    }
+    fn next_deadline(&self) -> Option<Duration> {
+        self.deadline
+    }
+}
+
+type Alarms = Servers<Typed<Alarm>>;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The cluster has been idle for a while, so its last entry is old.
+fn alarms() -> Alarms {
+    let mut servers = Servers::stopped(|_| Typed::new(Alarm::default())).started();
+    servers.run(50);
+    servers
+}
+
+/// Returns the real time at which the timer is due.
+fn set(servers: &mut Alarms, delay: Duration) -> Duration {
+    let due = servers.now + delay;
+    assert!(matches!(servers.write(2, &encode(&delay).unwrap()), Outcome::Applied { .. }));
+    due
+}
+
+fn has_fired(servers: &Alarms) -> bool {
+    servers.running.values().any(|server| server.machine().application().fired > 0)
+}
+
+/// Waits for the timer, which must fire once on every server. Returns how late it was.
+#[track_caller]
+fn lateness(servers: &mut Alarms, due: Duration) -> Duration {
+    servers.run_until(has_fired);
+    let late = servers.now.checked_sub(due).expect("a timer is never early");
+    servers.run(50);
+    servers.converge();
+    let states: Vec<_> = servers.running.values().map(|server| server.machine().application()).collect();
+    assert!(states.iter().all(|state| state.fired == 1 && *state == states[0]), "{states:?}");
+    late
+}
+
+#[test]
+fn a_timer_fires_once_within_a_tick_and_an_idle_cluster_appends_nothing() {
+    let mut servers = alarms();
+    let before = servers[1].status().last_index.0;
+    let due = set(&mut servers, Duration::from_millis(555));
+    assert!(lateness(&mut servers, due) < TICK);
+    servers.run(300);
+    assert_eq!(servers[1].status().last_index.0, before + 2, "the command, and the entry for its timer");
+}
+
+#[test]
+fn a_failover_delays_a_timer_by_the_time_without_a_leader_and_at_most_a_second() {
+    let mut servers = alarms();
+    let due = set(&mut servers, 5 * SECOND);
+    servers.run(390);
+    servers.stop(1);
+    let stopped = servers.now;
+    servers.converge();
+    let without_leader = servers.now - stopped;
+    let late = lateness(&mut servers, due);
+    assert!(without_leader <= late && late <= without_leader + SECOND + TICK, "{late:?}");
+}
+
+#[test]
+fn a_timer_survives_a_restart_of_all_servers_and_does_not_fire_again_on_replay() {
+    for has_snapshot in [false, true] {
+        let mut servers = alarms();
+        let due = set(&mut servers, 2 * SECOND);
+        servers.run(120);
+        servers.running.values_mut().filter(|_| has_snapshot).for_each(|server| server.create_snapshot());
+        servers.settle();
+        servers.now += 60 * SECOND;
+        (1..=3).for_each(|id| servers.restart(id));
+        let late = lateness(&mut servers, due);
+        assert!((60 * SECOND..61 * SECOND).contains(&late), "the downtime does not count: {late:?}");
+        (1..=3).for_each(|id| servers.restart(id));
+        lateness(&mut servers, due);
+    }
+}
+
+#[test]
+fn p3_wall_clocks_have_no_effect_on_timers() {
+    const YEAR: Duration = Duration::from_secs(365 * 86_400);
+    let mut servers = alarms();
+    // Server 1 jumps ahead, and server 2 runs backwards.
+    servers.wall_clock = |id, now| if id == 1 { YEAR * now.as_secs() as u32 } else { 9 * YEAR - now };
+    let due = set(&mut servers, 3 * SECOND);
+    servers.run(105);
+    assert_eq!(servers[1].machine().application().unix, YEAR);
+    assert_eq!(servers.call(1, ClusterRequest::TransferLeadership { target: Some(NodeId(2)) }), Outcome::Done);
+    let late = lateness(&mut servers, due);
+    assert!(late < SECOND, "{late:?}");
+    assert_eq!(servers[1].machine().application().unix, 9 * YEAR - (due + late));
+}
+
+#[test]
+fn a_timer_fires_although_no_leader_lasts_until_its_deadline() {
+    let mut servers = alarms();
+    let due = set(&mut servers, 4 * SECOND);
+    for _ in 0..4 {
+        assert!(!has_fired(&servers));
+        servers.run(105);
+        assert_eq!(servers.call(1, ClusterRequest::TransferLeadership { target: None }), Outcome::Done);
+    }
+    assert!(lateness(&mut servers, due) < SECOND);
+}
+
+#[test]
+fn a_deadline_that_stays_in_the_past_costs_one_entry_per_tick() {
+    let mut servers = Servers::stopped(|_| Typed::new(Alarm { repeats: true, ..Alarm::default() })).started();
+    set(&mut servers, Duration::ZERO);
+    servers.run(20);
+    assert_eq!(servers[1].machine().application().fired, 20);
+}

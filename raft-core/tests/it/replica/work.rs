@@ -1,0 +1,52 @@
+//! Limits on the work of commands (fault P6).
+
+use raft_core::{Outcome, Refusal};
+
+use crate::support::servers::Servers;
+use crate::support::sum::{COSTLY, Sum, TOO_COSTLY};
+
+#[test]
+fn p6_a_command_with_too_much_work_does_not_enter_the_log() {
+    let mut servers = Servers::plain(3);
+    let last = servers[1].status().last_index;
+    let requests = [1, 2].map(|id| servers.submit(id, TOO_COSTLY));
+    servers.settle();
+    assert!(requests.iter().all(|request| servers.outcomes[request] == Outcome::Refused(Refusal::TooMuchWork)));
+    assert_eq!(servers[1].status().last_index, last);
+}
+
+#[test]
+fn p6_costly_commands_cause_an_early_snapshot_so_that_a_restart_does_not_repeat_them() {
+    let mut servers = Servers::plain_with(3, |_, limits| limits.snapshot_every_bytes = Some(50_000));
+    for (command, has_snapshot) in [(&[1; COSTLY.len()][..], false), (COSTLY, true)] {
+        for _ in 0..2 {
+            servers.submit(1, command);
+            servers.settle();
+        }
+        servers.run(9);
+        assert!(servers.running.values().all(|server| (server.status().snapshot_index.0 > 0) == has_snapshot));
+    }
+}
+
+#[test]
+fn p6_many_costly_commands_get_several_entries_and_leave_the_event_loop() {
+    let mut servers = Servers::plain_with(3, |_, limits| limits.max_batch_bytes = 1000);
+    servers.map(|it| it.with_tasks(Sum::default()).applying_itself());
+    let last = servers[1].status().last_index.0;
+    let requests = [(); 20].map(|()| servers.submit(1, COSTLY));
+    servers.settle();
+    servers.run(3);
+    assert_eq!(servers[1].status().last_index.0, last + 10);
+    let sums = servers.running.values_mut().map(|server| {
+        let mut sums = vec![server.machine().sum];
+        while let Some(task) = server.take_task(|_| true) {
+            server.finish_task(task.run(&mut |_| panic!("no snapshot is restored")));
+            sums.push(server.machine().sum);
+        }
+        sums
+    });
+    // Only the origin keeps the replies, so only its tasks are limited.
+    assert_eq!(sums.collect::<Vec<_>>(), [vec![4, 12, 20], vec![4, 20], vec![4, 20]]);
+    servers.settle();
+    assert_eq!(requests.map(|request| servers.reply(request)), std::array::from_fn(|at| (at + 1).to_string()));
+}

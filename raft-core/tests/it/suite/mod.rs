@@ -1,0 +1,4 @@
+//! Tests of the conformance suites.
+
+mod catches;
+mod passes;

@@ -1,0 +1,394 @@
+//! A cluster of replicas with any state machine. A [`Replica`] performs the actions of its node itself, so this cluster only
+//! delivers messages and collects replies. Tests of a [`Node`](raft_core::Node) use `cluster.rs`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::{Index, IndexMut};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use raft_core::recovery::{FormerMembership, Recovery};
+use raft_core::{
+    Body, Bytes, ClusterRequest, Config, Configuration, Incarnation, Limits, MemStorage, MemberRole, Message, NodeId,
+    Notice, Outcome, Replica, RequestId, RoleName, StartError, StateMachine,
+};
+
+use crate::support::cluster::storage;
+use crate::support::controlled_storage::ControlledStorage;
+use crate::support::sum::Sum;
+
+pub const TICK: Duration = Duration::from_millis(10);
+
+pub type Server<M = Sum> = Replica<ControlledStorage, Vec<Message>, M>;
+
+type Configure = dyn Fn(&mut Config, &mut Limits);
+
+/// `servers[id]` is the running server with this id.
+pub struct Servers<M = Sum> {
+    /// Creates the state machine of the server with this id.
+    pub machine: Box<dyn Fn(u32) -> M>,
+    /// Changes the defaults at each start of a server.
+    pub configure: Box<Configure>,
+    /// Whether the servers have addresses. Their transport then reaches only those in `Replica::peers`.
+    pub has_addresses: bool,
+    /// The real time. Each server's monotonic clock has another origin.
+    pub now: Duration,
+    /// The wall clock of a server at a real time.
+    pub wall_clock: fn(u32, Duration) -> Duration,
+    /// Selects the messages that are lost.
+    pub is_lost: fn(&Message) -> bool,
+    /// All messages from and to this server are lost.
+    pub cut: Option<u32>,
+    /// The messages that `is_lost` and `cut` have selected.
+    pub undelivered: VecDeque<Message>,
+    pub in_flight: VecDeque<Message>,
+    pub running: BTreeMap<u32, Server<M>>,
+    /// The servers that repair their storage instead of running.
+    pub damaged: BTreeMap<u32, Recovery>,
+    /// The notices of the damaged servers.
+    pub recovery_notices: Vec<String>,
+    /// These servers receive no responses to their requests.
+    pub deaf: Vec<u32>,
+    /// If set, each third `Body::Cluster` message is lost, and the others arrive twice.
+    pub is_unreliable: bool,
+    /// All `Body::Cluster` messages that were sent.
+    pub sent: Vec<Message>,
+    pub outcomes: BTreeMap<RequestId, Outcome>,
+    pub notices: Vec<(u32, Notice)>,
+    pub counter: u64,
+}
+
+impl Servers {
+    /// Three servers with addresses and incarnations. Server 1 leads.
+    pub fn new() -> Self {
+        Self::stopped(|_| Sum::default()).started()
+    }
+
+    /// Servers with low limits, and without addresses and incarnations. Server 1 leads, and its no-op is the only entry.
+    pub fn plain(size: u32) -> Self {
+        Self::plain_with(size, |_, _| ())
+    }
+
+    /// Like [`plain`](Self::plain), with modified configurations and limits.
+    pub fn plain_with(size: u32, change: impl Fn(&mut Config, &mut Limits) + 'static) -> Self {
+        let mut servers = Self { has_addresses: false, ..Self::stopped(|_| Sum::default()) };
+        servers.configure = Box::new(move |config, limits| {
+            *limits = Limits { max_command_bytes: 100, max_batch_bytes: 64, max_queued_bytes: 500, ..*limits };
+            change(config, limits);
+        });
+        (1..=size).for_each(|id| servers.start(id, Some(storage(size, &[], 0)), |_| ()));
+        servers[1].campaign();
+        servers.settle();
+        assert_eq!(servers.leader(), 1);
+        servers
+    }
+
+    /// Three plain servers. Each creates a snapshot after 700 bytes, and keeps two trailing entries.
+    pub fn compacting() -> Self {
+        Self::plain_with(3, |config, limits| {
+            (config.tail_entries, config.max_chunk_bytes) = (2, 3);
+            limits.snapshot_every_bytes = Some(700);
+        })
+    }
+
+    /// Adds 1 this number of times, one after the other and without a tick. Returns the sum.
+    pub fn increment(&mut self, on: u32, times: u64) -> u64 {
+        for _ in 0..times {
+            let request = self.submit(on, &[1]);
+            self.settle();
+            assert!(matches!(self.outcomes[&request], Outcome::Applied { .. }), "{:?}", self.outcomes[&request]);
+        }
+        self[on].machine().sum
+    }
+}
+
+impl<M: StateMachine> Servers<M> {
+    pub fn stopped(machine: impl Fn(u32) -> M + 'static) -> Self {
+        Self {
+            machine: Box::new(machine),
+            configure: Box::new(|_, _| ()),
+            has_addresses: true,
+            now: Duration::ZERO,
+            wall_clock: |_, now| now,
+            is_lost: |_| false,
+            cut: None,
+            undelivered: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            running: BTreeMap::new(),
+            damaged: BTreeMap::new(),
+            recovery_notices: Vec::new(),
+            deaf: Vec::new(),
+            is_unreliable: false,
+            sent: Vec::new(),
+            outcomes: BTreeMap::new(),
+            notices: Vec::new(),
+            counter: 0,
+        }
+    }
+
+    /// Starts the initial members 1, 2 and 3. Server 1 leads.
+    pub fn started(mut self) -> Self {
+        (1..=3).for_each(|id| self.start(id, None, |_| ()));
+        self.run(2);
+        self[1].campaign();
+        self.run(6);
+        assert_eq!(self.leader(), 1);
+        self
+    }
+
+    pub fn start(&mut self, id: u32, storage: Option<MemStorage>, change: impl Fn(&mut Config)) {
+        self.try_start(id, storage, (self.machine)(id), change).unwrap();
+    }
+
+    pub fn try_start(
+        &mut self,
+        id: u32,
+        storage: Option<MemStorage>,
+        machine: M,
+        change: impl Fn(&mut Config),
+    ) -> Result<(), StartError> {
+        self.counter += 1;
+        let mut config = Config { boot_id: Some(self.counter), ..Config::new(NodeId(id)) };
+        if self.has_addresses {
+            config.addresses = [1, 2, 3, id].map(|id| (NodeId(id), address(id))).into();
+        }
+        let mut limits = Limits::default();
+        (self.configure)(&mut config, &mut limits);
+        change(&mut config);
+        let storage = storage.unwrap_or_else(|| empty_storage(self.counter));
+        self.running.insert(id, Replica::new(config, limits, ControlledStorage::new(storage), Vec::new(), machine)?);
+        Ok(())
+    }
+
+    pub fn restart(&mut self, id: u32) {
+        let storage = self.stop(id);
+        self.start(id, Some(storage), |_| ());
+    }
+
+    pub fn submit(&mut self, on: u32, command: &[u8]) -> RequestId {
+        let request = self.next_request();
+        self[on].submit(request, command);
+        request
+    }
+
+    pub fn write(&mut self, on: u32, command: &[u8]) -> Outcome {
+        let request = self.submit(on, command);
+        self.settle();
+        self.outcome(request)
+    }
+
+    pub fn query(&mut self, on: u32) -> RequestId {
+        let request = self.next_request();
+        self[on].query(request, Bytes::new());
+        request
+    }
+
+    pub fn reply(&self, request: RequestId) -> String {
+        match self.outcomes.get(&request) {
+            Some(Outcome::Applied { reply, .. } | Outcome::Answered { reply, .. }) => {
+                String::from_utf8(reply.to_vec()).unwrap()
+            }
+            other => format!("{other:?}"),
+        }
+    }
+
+    pub fn next_request(&mut self) -> RequestId {
+        self.counter += 1;
+        RequestId(self.counter)
+    }
+
+    /// Runs until there is one leader, and all running servers have applied its log.
+    #[track_caller]
+    pub fn converge(&mut self) {
+        self.run_until(|servers| {
+            let mut nodes = servers.running.values().map(Replica::node);
+            let leader = nodes.clone().find(|node| node.role() == RoleName::Leader).map(|node| node.status());
+            leader
+                .is_some_and(|it| nodes.all(|node| (node.leader(), node.last_applied()) == (it.leader, it.last_index)))
+        });
+    }
+
+    pub fn join(&mut self, id: u32) {
+        self.start(id, None, |config| config.is_initial_member = false);
+    }
+
+    pub fn reset(&mut self, id: u32, was_voter: bool) {
+        let history = self[id].status().history;
+        self.start(id, None, |config| config.rejoin = Some(FormerMembership { history, was_voter }));
+    }
+
+    pub fn stop(&mut self, id: u32) -> MemStorage {
+        self.running.remove(&id).unwrap().storage_mut().inner.clone().reopen()
+    }
+
+    /// Replaces each running server.
+    pub fn map(&mut self, change: impl Fn(Server<M>) -> Server<M>) {
+        self.running = std::mem::take(&mut self.running).into_iter().map(|(id, server)| (id, change(server))).collect();
+    }
+
+    pub fn leader(&self) -> u32 {
+        *self.running.iter().find(|(_, server)| server.node().role() == RoleName::Leader).unwrap().0
+    }
+
+    pub fn members(&self, id: u32) -> String {
+        self[id].node().configuration().to_string()
+    }
+
+    pub fn role(&self, on: u32, id: u32) -> Option<MemberRole> {
+        self[on].status().members.iter().find(|member| member.id.0 == id).map(|member| member.role)
+    }
+
+    pub fn request(&mut self, on: u32, change: ClusterRequest) -> RequestId {
+        let request = self.next_request();
+        self[on].request(request, change);
+        request
+    }
+
+    pub fn outcome(&mut self, request: RequestId) -> Outcome {
+        self.run_until(|servers| servers.outcomes.contains_key(&request));
+        self.outcomes[&request].clone()
+    }
+
+    pub fn call(&mut self, on: u32, change: ClusterRequest) -> Outcome {
+        let request = self.request(on, change);
+        self.outcome(request)
+    }
+
+    #[track_caller]
+    pub fn run_until(&mut self, is_reached: impl Fn(&Self) -> bool) {
+        for _ in 0..1000 {
+            if is_reached(self) {
+                return;
+            }
+            self.run(1);
+        }
+        panic!("not reached: {:#?}", self.notices);
+    }
+
+    pub fn run(&mut self, ticks: u32) {
+        self.run_only(&Vec::from_iter(self.running.keys().copied()), ticks);
+    }
+
+    /// Only these servers and the damaged ones get the ticks. The others still handle messages.
+    pub fn run_only(&mut self, ids: &[u32], ticks: u32) {
+        for _ in 0..ticks {
+            self.now += TICK;
+            ids.iter().for_each(|id| self[*id].tick());
+            self.damaged.values_mut().for_each(Recovery::tick);
+            self.settle();
+        }
+    }
+
+    /// Delivers messages until there are none.
+    pub fn settle(&mut self) {
+        self.withhold(|_| false);
+    }
+
+    /// Like [`settle`](Self::settle), but returns these messages instead of delivering them.
+    pub fn withhold(&mut self, is_withheld: impl Fn(&Message) -> bool) -> Vec<Message> {
+        let mut withheld = Vec::new();
+        loop {
+            self.poll();
+            self.collect();
+            match self.in_flight.pop_front() {
+                Some(message) if is_withheld(&message) => withheld.push(message),
+                Some(message) => self.transmit(message),
+                None => return withheld,
+            }
+        }
+    }
+
+    fn poll(&mut self) {
+        for (id, server) in &mut self.running {
+            server.set_time(self.now + Duration::from_secs(1000) * *id, (self.wall_clock)(*id, self.now));
+            server.poll();
+        }
+    }
+
+    /// Collects the messages, notices and replies of all servers.
+    pub fn collect(&mut self) {
+        for (id, server) in &mut self.running {
+            let mut sent = std::mem::take(server.transport_mut());
+            sent.retain(|sent| !self.has_addresses || server.peers().get(&sent.to) == Some(&address(sent.to.0)));
+            self.in_flight.extend(sent);
+            self.notices.extend(std::iter::from_fn(|| server.next_notice()).map(|notice| (*id, notice)));
+            while let Some(reply) = server.next_reply() {
+                assert_eq!(self.outcomes.insert(reply.request, reply.outcome), None, "a second reply");
+            }
+        }
+        for recovery in self.damaged.values_mut() {
+            self.in_flight.extend(std::iter::from_fn(|| recovery.next_message()));
+            self.recovery_notices.extend(std::iter::from_fn(|| recovery.next_notice()));
+        }
+    }
+
+    /// Applies the faults of the network to a message.
+    fn transmit(&mut self, message: Message) {
+        let mut copies = 1;
+        if let Body::Cluster(_) = message.body {
+            self.sent.push(message.clone());
+            let is_lost = self.is_unreliable && self.sent.len().is_multiple_of(3);
+            copies = if is_lost || self.deaf.contains(&message.to.0) { 0 } else { 1 + usize::from(self.is_unreliable) };
+        }
+        if (self.is_lost)(&message) || self.cut.is_some_and(|cut| message.from.0 == cut || message.to.0 == cut) {
+            self.undelivered.push_back(message);
+        } else {
+            (0..copies).for_each(|_| self.deliver(message.clone()));
+        }
+    }
+
+    pub fn deliver(&mut self, message: Message) {
+        if let Some(server) = self.running.get_mut(&message.to.0) {
+            server.receive(message);
+        } else if let Some(recovery) = self.damaged.get_mut(&message.to.0) {
+            recovery.receive(message);
+        }
+    }
+
+    /// Removes and returns all notices of a server.
+    pub fn take_notices(&mut self, id: u32) -> Vec<Notice> {
+        let mut notices: Vec<_> = self.notices.extract_if(.., |(by, _)| *by == id).map(|(_, notice)| notice).collect();
+        notices.extend(std::iter::from_fn(|| self[id].next_notice()));
+        notices
+    }
+
+    pub fn count(&self, id: u32, notice: &Notice) -> usize {
+        self.notices.iter().filter(|(by, seen)| *by == id && seen == notice).count()
+    }
+}
+
+impl<M> Index<u32> for Servers<M> {
+    type Output = Server<M>;
+
+    fn index(&self, id: u32) -> &Server<M> {
+        self.running.get(&id).unwrap()
+    }
+}
+
+impl<M> IndexMut<u32> for Servers<M> {
+    fn index_mut(&mut self, id: u32) -> &mut Server<M> {
+        self.running.get_mut(&id).unwrap()
+    }
+}
+
+/// The configuration with a new boot id.
+pub fn booted(config: Config) -> Config {
+    static STARTS: AtomicU64 = AtomicU64::new(1);
+    Config { boot_id: Some(STARTS.fetch_add(1, Ordering::Relaxed)), ..config }
+}
+
+/// A server outside a cluster.
+pub fn replica(config: Config, limits: Limits, storage: MemStorage) -> Result<Server, StartError> {
+    Replica::new(booted(config), limits, ControlledStorage::new(storage), Vec::new(), Sum::default())
+}
+
+pub fn empty_storage(incarnation: u64) -> MemStorage {
+    MemStorage::new(Configuration::new([1, 2, 3].map(NodeId))).with_incarnation(Incarnation(incarnation))
+}
+
+pub fn address(id: u32) -> String {
+    format!("host{id}:1")
+}
+
+pub fn add(id: u32) -> ClusterRequest {
+    ClusterRequest::AddVoter { id: NodeId(id), address: address(id) }
+}

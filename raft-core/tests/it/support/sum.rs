@@ -1,0 +1,78 @@
+//! A state machine with defects that a test can turn on.
+
+use std::cell::Cell;
+
+use raft_core::{
+    Bytes, CommandNeeds, DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine,
+};
+
+use crate::support::cluster::digest;
+
+/// Adds up all commands. Each reply is the sum so far.
+#[derive(Default)]
+pub struct Sum {
+    pub sum: u64,
+    /// Number of queries.
+    pub queries: Cell<u32>,
+    /// Whether it adds one too much to each command.
+    pub miscounts: Cell<bool>,
+    /// Bytes that it wrongly appends to a snapshot.
+    pub snapshot_padding: Cell<usize>,
+    /// An amount that it wrongly adds to the sum in a snapshot.
+    pub snapshot_excess: Cell<u64>,
+    /// A part of the state that its digest covers, and that its snapshot wrongly omits.
+    pub omitted: Cell<u64>,
+    /// Whether it reports its sum as its size.
+    pub has_size: Cell<bool>,
+}
+
+/// The only command that cannot grow a [`Sum`]. It sets the sum to 0.
+pub const DELETE: &[u8] = b"delete";
+
+/// The command that may cause the most work that is allowed.
+pub const COSTLY: &[u8] = b"\x01costly";
+
+/// A command that may cause more.
+pub const TOO_COSTLY: &[u8] = b"\x01too costly";
+
+/// The only command that [`Sum`] cannot decode.
+pub const UNDECODABLE: &[u8] = b"of another version";
+
+impl StateMachine for Sum {
+    fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
+        self.sum += u64::from(command[0]) + u64::from(self.miscounts.get());
+        if command == DELETE {
+            self.sum = 0;
+        }
+        Bytes::from(self.sum.to_string())
+    }
+    fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
+        let work = match command {
+            UNDECODABLE => return Err(DecodeError { what: "unknown".into() }),
+            COSTLY => CommandNeeds::WORK_MAX,
+            TOO_COSTLY => CommandNeeds::WORK_MAX + 1,
+            _ => 0,
+        };
+        Ok(CommandNeeds { version: 1, work, may_grow: command != DELETE })
+    }
+    fn size(&self) -> Option<u64> {
+        self.has_size.get().then_some(self.sum)
+    }
+    fn query(&self, _query: &[u8]) -> Bytes {
+        self.queries.set(self.queries.get() + 1);
+        Bytes::from(self.sum.to_string())
+    }
+    fn snapshot(&self) -> FrozenState {
+        [&(self.sum + self.snapshot_excess.get()).to_le_bytes()[..], &vec![0; self.snapshot_padding.get()]]
+            .concat()
+            .into()
+    }
+    fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
+        let bytes = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "not eight bytes".into() })?;
+        self.sum = u64::from_le_bytes(bytes);
+        Ok(())
+    }
+    fn digest(&self) -> Digest {
+        digest((self.sum + self.omitted.get()).to_le_bytes())
+    }
+}
