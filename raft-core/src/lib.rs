@@ -6,6 +6,9 @@
 //!
 //! This crate does no I/O and has no clock, no threads and no random source. It works without the standard library.
 //!
+//! **New to Raft?** Read the lesson in [`paper`] (`node/paper.rs`). If you know the paper, go to [the function for each
+//! rule](#the-rules-of-figure-2).
+//!
 //! # Two ways to use it
 //!
 //! [`Replica`] is a complete server except for its network and its clock. You provide a [`Storage`], a [`Transport`]
@@ -46,36 +49,77 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # From the paper to the code
+//! # The rules of Figure 2
 //!
-//! "The paper" is Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm*. "The dissertation" is
-//! Ongaro, *Consensus: Bridging Theory and Practice*.
+//! "The paper" is Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm*. Its Figure 2 summarizes
+//! the algorithm. We number the rules under each of its headings. The functions are methods of [`Node`], and the paths
+//! begin in `src/`.
+//!
+//! | rule | subject | function | file |
+//! |---|---|---|---|
+//! | State | what a server loads at its start | `new` | [`node.rs`] |
+//! | State | writes are durable before a response | `send_after` | [`node/output.rs`] |
+//! | AppendEntries 1 | refuse an old term | `reject_old_term` | [`node/paper/term.rs`] |
+//! | AppendEntries 2 | check the preceding entry | `on_append_entries` | [`node/paper/replication.rs`] |
+//! | AppendEntries 3 | remove conflicting entries | `on_append_entries` | [`node/paper/replication.rs`] |
+//! | AppendEntries 4 | append new entries | `on_append_entries` | [`node/paper/replication.rs`] |
+//! | AppendEntries 5 | adopt the commit index | `on_append_entries` | [`node/paper/replication.rs`] |
+//! | RequestVote 1 | refuse an old term | `reject_old_term` | [`node/paper/term.rs`] |
+//! | RequestVote 2 | vote once, for an up-to-date log | `on_request_vote` | [`node/paper/election.rs`] |
+//! | All Servers 1 | apply committed entries | `apply_committed` | [`node/settle.rs`] |
+//! | All Servers 2 | adopt a higher term | `adopt_term` | [`node/paper/term.rs`] |
+//! | Followers 1 | answer requests | `on_message` | [`node.rs`] |
+//! | Followers 2 | campaign after a timeout | `tick_election` | [`node/paper/election.rs`] |
+//! | Candidates 1 | begin a term, and ask for votes | `request_votes` | [`node/paper/election.rs`] |
+//! | Candidates 2 | win with a majority | `record_vote` | [`node/paper/election.rs`] |
+//! | Candidates 3 | follow another winner | `follow` | [`node/roles.rs`] |
+//! | Candidates 4 | try again after a timeout | `tick_election` | [`node/paper/election.rs`] |
+//! | Leaders 1 | send a first append at once | `become_leader` | [`node/roles.rs`] |
+//! | Leaders 1 | repeat heartbeats | `tick_heartbeat` | [`node/paper/heartbeat.rs`] |
+//! | Leaders 2 | append a client's command | `on_propose` | [`node/paper/replication.rs`] |
+//! | Leaders 3 | send missing entries | `send_append` | [`node/paper/replication.rs`] |
+//! | Leaders 3 | record a success, or retry | `on_append_entries_response` | [`node/paper/replication.rs`] |
+//! | Leaders 4 | commit what a majority has | `update_commit_index` | [`node/paper/replication.rs`] |
+//!
+//! Figure 13 adds the transfer of a snapshot:
+//!
+//! | rule | subject | function | file |
+//! |---|---|---|---|
+//! | InstallSnapshot 1 | refuse an old term | `reject_old_term` | [`node/paper/term.rs`] |
+//! | InstallSnapshot 2 to 4 | write the chunks | `receive_chunk` | [`node/paper/install_snapshot.rs`] |
+//! | InstallSnapshot 5 | replace the older snapshot | `on_restored` | [`node/paper/install_snapshot.rs`] |
+//! | InstallSnapshot 6 | keep a matching log | `on_install_snapshot` | [`node/paper/install_snapshot.rs`] |
+//! | InstallSnapshot 7 | discard any other log | `replace_log` | [`node/paper/install_snapshot.rs`] |
+//! | InstallSnapshot 8 | restore the state | `start_restore` | [`node/paper/install_snapshot.rs`] |
+//!
+//! # The other parts
+//!
+//! "The dissertation" is Ongaro, *Consensus: Bridging Theory and Practice*.
 //!
 //! | source | file |
 //! |---|---|
-//! | Figure 2, state | `node.rs`, `log.rs`, `progress.rs` |
-//! | Figure 4, roles | `role.rs`, `node/roles.rs` |
-//! | §5.1, terms | `term.rs` |
-//! | §5.2 and §5.4.1, leader election; dissertation §9.6, pre-vote | `election.rs` |
-//! | §5.2, heartbeats; dissertation §6.2, check-quorum | `heartbeat.rs` |
-//! | §5.3, log replication; §5.4.2, commitment | `replication.rs` |
-//! | Figure 2, "updated on stable storage before responding to RPCs" | `state/write_gate.rs` |
-//! | §5.5, crashes; what survives them | `storage.rs` |
-//! | §5.6, timing and availability | `config.rs` |
-//! | §6, cluster membership changes | `quorum.rs`, `membership.rs`, `state/configurations.rs` |
-//! | §5.6, timing, on a narrow link | `slow_link.rs` |
-//! | §7, log compaction; Figure 13, `InstallSnapshot` | `snapshot.rs`, `install_snapshot.rs` |
-//! | §8, client interaction | `replica.rs`, `replica/writes.rs`, `origins.rs`, `session.rs` |
-//! | §8, read-only operations; dissertation §6.4 | `read_index.rs`, `follower_read.rs`, `lease.rs` |
-//! | dissertation §3.10, leadership transfer | `transfer.rs` |
-//! | not in the paper: membership requests on any server, addresses, removal | `replica/members.rs` |
-//! | not in the paper: servers that have lost their disk | `incarnation.rs` |
-//! | not in the paper: servers of another history, or with other settings | `history.rs`, `greeting.rs`, `settings.rs` |
-//! | not in the paper: repair and reset of a damaged storage | `recovery.rs` |
-//! | not in the paper: comparison of the replicas' states | `state_digest.rs` |
-//! | not in the paper: versions of the state machine, and time | `version.rs`, `apply_state.rs`, `replica/timers.rs` |
-//! | dissertation §5.2, disk-based state machines | `replica/database.rs`, `replica/compaction.rs` |
-//! | Figure 3, safety properties | `invariants.rs` |
+//! | Figure 2, state | `node.rs`, `node/state/log.rs`, `node/state/progress.rs` |
+//! | Figure 3, safety properties | `node/paper/invariants.rs` |
+//! | Figure 4, roles | `node/state/role.rs`, `node/roles.rs` |
+//! | §5.1, terms | `node/paper/term.rs` |
+//! | §5.2 and §5.4.1, leader election; dissertation §9.6, pre-vote | `node/paper/election.rs` |
+//! | §5.2, heartbeats; dissertation §6.2, check-quorum | `node/paper/heartbeat.rs` |
+//! | §5.3, log replication; §5.4.2, commitment | `node/paper/replication.rs` |
+//! | §5.5, crashes; what survives them | `traits/storage.rs`, `node/state/write_gate.rs` |
+//! | §5.6, timing and availability | `types/config.rs`, `node/extensions/slow_link.rs` |
+//! | §6, cluster membership changes | `node/paper/membership.rs`, `types/quorum.rs` |
+//! | §7, log compaction | `node/paper/snapshot.rs`, `node/paper/install_snapshot.rs` |
+//! | §8, client interaction | `replica/writes.rs`, `types/entry/origins.rs` |
+//! | §8, read-only operations | `node/paper/read_index.rs` |
+//! | dissertation §3.10, leadership transfer | `node/dissertation/transfer.rs` |
+//! | dissertation §5.2, disk-based state machines | `replica/apply/database.rs` |
+//! | dissertation §6.4, faster reads | `node/dissertation/follower_read.rs`, `node/dissertation/lease.rs` |
+//! | ours: membership requests on any server | `replica/members.rs` |
+//! | ours: servers that have lost their disk | `node/extensions/incarnation.rs` |
+//! | ours: servers of another lineage, or with other settings | `node/extensions/lineage.rs`, `node/extensions/greeting.rs` |
+//! | ours: repair and reset of a damaged storage | `recovery.rs` |
+//! | ours: comparison of the servers' states | `node/extensions/state_digest.rs` |
+//! | ours: versions of the state machine, and time | `types/version.rs`, `replica/writes/timers.rs` |
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -85,6 +129,16 @@
 //! * `std`: snapshots implement `io::Read` and `io::Write`, and `Digest::link` computes the hash chain.
 //! * `ring`: computes that chain with the crate `ring`.
 //! * `marks`: counts how often subtle branches are taken, for tests of the simulator.
+//!
+//! [`node.rs`]: ../src/raft_core/node.rs.html
+//! [`node/output.rs`]: ../src/raft_core/node/output.rs.html
+//! [`node/paper/election.rs`]: ../src/raft_core/node/paper/election.rs.html
+//! [`node/paper/heartbeat.rs`]: ../src/raft_core/node/paper/heartbeat.rs.html
+//! [`node/paper/install_snapshot.rs`]: ../src/raft_core/node/paper/install_snapshot.rs.html
+//! [`node/paper/replication.rs`]: ../src/raft_core/node/paper/replication.rs.html
+//! [`node/paper/term.rs`]: ../src/raft_core/node/paper/term.rs.html
+//! [`node/roles.rs`]: ../src/raft_core/node/roles.rs.html
+//! [`node/settle.rs`]: ../src/raft_core/node/settle.rs.html
 #![no_std]
 
 extern crate alloc;
@@ -103,9 +157,9 @@ mod traits;
 mod types;
 
 pub use bytes::Bytes;
-pub use node::Node;
 pub use node::state::progress::{Progress, ProgressState};
 pub use node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
+pub use node::{Node, paper};
 pub use recovery::new_cluster::force_new_cluster;
 pub use replica::request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
 pub use replica::{MachineTask, Replica, SnapshotRequest, SnapshotTask, check_entry};

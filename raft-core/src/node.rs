@@ -43,7 +43,7 @@ pub(crate) mod dissertation;
 pub(crate) mod extensions;
 mod log_changes;
 mod output;
-pub(crate) mod paper;
+pub mod paper;
 mod roles;
 mod settle;
 pub(crate) mod state;

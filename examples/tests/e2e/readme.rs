@@ -29,20 +29,6 @@ fn the_list_of_faults_names_tests_that_exist() {
     assert!(names.len() >= 60, "{} tests", names.len());
 }
 
-#[test]
-fn the_documentation_names_a_file_for_each_section_of_the_paper() {
-    let core = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("raft-core");
-    let documentation = std::fs::read_to_string(core.join("src/lib.rs")).unwrap();
-    let rows: Vec<&str> = documentation.lines().filter(|line| line.starts_with("//! | ")).collect();
-    for section in ["§5.1", "§5.2", "§5.3", "§5.4.1", "§5.4.2", "§5.5", "§5.6", "§6", "§7", "§8"] {
-        assert!(rows.iter().any(|row| row.contains(section)), "{section} has no file");
-    }
-    let files = rows.iter().flat_map(|row| row.split('`')).filter(|word| word.ends_with(".rs"));
-    let missing: Vec<&str> =
-        files.filter(|file| !core.join("src").join(file).exists() && !core.join(file).exists()).collect();
-    assert!(missing.is_empty(), "{missing:?}");
-}
-
 fn gather(folder: &Path, sources: &mut String) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();

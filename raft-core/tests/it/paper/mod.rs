@@ -19,6 +19,7 @@ use crate::support::messages::{
 use crate::support::single_node::{SingleNode, install, meta};
 
 mod clients;
+mod documentation;
 mod election;
 mod figure_2;
 mod figure_3;
