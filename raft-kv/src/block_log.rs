@@ -89,7 +89,7 @@ use frame::{BlockHeader, SEGMENT_HEADER_LEN};
 use free_space::FreeSpace;
 use reclaim::PendingReclaim;
 use seal::{LogEnd, SEAL, Seal, StoredSeal};
-use segments::{OLD_FILE, Segment, Segments, is_snapshot, segment_name, segment_number};
+use segments::{Segment, Segments, is_snapshot, segment_name, segment_number};
 use write::PendingWrite;
 
 /// Options of a log.
@@ -160,9 +160,6 @@ impl<D: Disk> BlockLog<D> {
     ) -> Result<Self, OpenError> {
         if holds_log(&disk) {
             return Err(OpenError::Exists { place: disk.place() });
-        }
-        if disk.holds(OLD_FILE) {
-            return Err(OpenError::OldFormat { place: disk.place_of(OLD_FILE) });
         }
         let genesis = Genesis { cluster, configuration };
         let bytes = recovery::first_segment_bytes(&genesis, incarnation).ok_or_else(|| write::too_long(&disk))?;

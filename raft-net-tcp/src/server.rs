@@ -228,8 +228,8 @@ impl Endpoint {
         handshake::send(&mut socket, FrameKind::Hello, &hello.response(self.policy.this)).await?;
         match peer {
             PeerIdentity::Server(server, lane) => {
-                let (version, round_trip) = (hello.version, Duration::ZERO);
-                drop(self.serve_peer(server, lane, ServerConnection { socket, frames, version, server, round_trip }));
+                let round_trip = Duration::ZERO;
+                drop(self.serve_peer(server, lane, ServerConnection { socket, frames, server, round_trip }));
             }
             PeerIdentity::Client(client) => self.serve_client(client, socket, frames),
         }

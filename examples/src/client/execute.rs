@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
 
-use raft_core::{Digest, LogIndex, MemberRole, MemberStatus, NodeId, PendingUpgrade, Refusal, RoleName};
+use raft_core::{Digest, LogIndex, MemberRole, MemberStatus, NodeId, PendingUpgrade, Readiness, Refusal, RoleName};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{BackupError, ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
 use serde_json::{Value as Json, json};
@@ -363,7 +363,7 @@ pub fn status_text(status: &ServerStatus) -> String {
     }
     let (progress, upgrade) =
         (status.snapshot_progress.map(|it| it.to_string()), status.upgrade.as_ref().map(ToString::to_string));
-    for remark in status.remarks.iter().chain(&progress).chain(&upgrade) {
+    for remark in remarks(status).iter().chain(&progress).chain(&upgrade) {
         text.push_str(&format!("\n  {remark}"));
     }
     for (id, mismatch) in &status.refused {
@@ -379,6 +379,18 @@ pub fn status_text(status: &ServerStatus) -> String {
         text.push_str(&format!("\n  halted: {fault}"));
     }
     text
+}
+
+/// The other reasons for a server to be not ready, or to refuse growth, have their own place in the output.
+fn remarks(status: &ServerStatus) -> Vec<String> {
+    let mut remarks = status.remarks.clone();
+    if status.readiness == Readiness::CatchingUp {
+        remarks.push(format!("not ready: {}", status.readiness));
+    }
+    if let Some(refusal @ Refusal::QuotaExceeded { .. }) = status.growth_refusal {
+        remarks.push(refusal.to_string());
+    }
+    remarks
 }
 
 /// A leader reports all lost disks, any other server only its own.
@@ -402,7 +414,7 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
         "applied": status.last_applied.0,
         "head": hash(status.head),
         "followers": status.followers.iter().map(follower).collect::<Vec<Json>>(),
-        "remarks": status.remarks,
+        "remarks": remarks(status),
         "history": status.history.is_known().then(|| status.history.to_string()),
         "refused": status.refused.iter().map(refused).collect::<Vec<Json>>(),
         "snapshot_progress": status.snapshot_progress.map(|progress| progress.to_string()),

@@ -15,7 +15,7 @@ use crate::types::entry::apply_state::ApplyState;
 use crate::types::quorum::Configuration;
 use crate::types::settings::SharedSettings;
 use crate::types::{Digest, Entries, EntryMeta, HistoryId, Incarnation, LogIndex, NodeId, Term};
-use cluster_request::{ClusterMessage, Content};
+use cluster_request::ClusterMessage;
 
 pub(crate) mod cluster_request;
 mod display;
@@ -125,21 +125,6 @@ impl Body {
     #[must_use]
     pub const fn carries_data(&self) -> bool {
         matches!(self, Self::AppendEntries(_) | Self::InstallSnapshot(_) | Self::Forward(_) | Self::Recovery(_))
-    }
-
-    /// The version of the wire protocol that has introduced this kind of message; 15 for those of all supported releases. During
-    /// an upgrade, a transport drops the messages that their receiver could not decode. Raft works without them.
-    #[must_use]
-    pub fn protocol(&self) -> u32 {
-        match self {
-            Self::Receiving(_) => 16,
-            Self::Cluster(message)
-                if matches!(message.content, Content::AskHealth(_) | Content::Health(_) | Content::Shortage(_)) =>
-            {
-                16
-            }
-            _ => 15,
-        }
     }
 
     /// Whether only a leader sends this message.

@@ -60,12 +60,6 @@ pub enum OpenError {
         /// Supported version.
         known: u32,
     },
-    /// The log has the single-file format of early versions.
-    #[error("{place} has the single-file format of an early version, which is not supported: nothing was changed")]
-    OldFormat {
-        /// The file.
-        place: String,
-    },
     /// A file is damaged or cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),

@@ -12,9 +12,9 @@ use super::OpenError;
 use super::block_reader::BlockReader;
 use super::frame::BlockRef;
 use super::seal::Seal;
-use super::segments::{ARCHIVE, OLD_FILE, Segment, find_segment, snapshot_name};
+use super::segments::{ARCHIVE, Segment, find_segment, snapshot_name};
 use crate::block::{Block, Genesis, payload};
-use crate::disk::{Disk, ReadOnlyDisk};
+use crate::disk::ReadOnlyDisk;
 
 mod map;
 mod sealed;
@@ -125,9 +125,6 @@ impl Inspection {
     }
 
     fn read_all(disk: ReadOnlyDisk, progress: impl FnMut(u64, u64)) -> Result<Self, OpenError> {
-        if disk.holds(OLD_FILE) {
-            return Err(OpenError::OldFormat { place: disk.place_of(OLD_FILE) });
-        }
         super::restore::check_not_restoring(&disk)?;
         let mut walk = SegmentWalk::new(&disk, progress);
         walk.segments()?;

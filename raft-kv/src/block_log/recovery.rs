@@ -18,7 +18,7 @@ use super::frame_replay::{FrameReplay, FrameReplayError};
 use super::repair::REPAIRING;
 use super::seal::{SEAL, Seal};
 use super::segments::{
-    OLD_FILE, RECEIVING, SPARE, Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers,
+    RECEIVING, SPARE, Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers,
 };
 use crate::block::Genesis;
 use crate::block_log::segments::reader::{SegmentReader, TailScan};
@@ -115,9 +115,6 @@ pub(super) fn recover_from<D: Disk>(
     from: u64,
 ) -> Result<Option<RecoveredLog>, OpenError> {
     let files = disk.files();
-    if disk.holds(OLD_FILE) {
-        return Err(OpenError::OldFormat { place: disk.place_of(OLD_FILE) });
-    }
     let mut numbers = segment_numbers(&files);
     numbers.retain(|number| *number >= from);
     let Some((first, later)) = numbers.split_first() else {

@@ -15,8 +15,6 @@ pub(super) const SPARE: &str = "spare";
 
 pub(super) const RECEIVING: &str = "receiving-";
 
-pub(super) const OLD_FILE: &str = "blocks.log";
-
 pub(super) const ARCHIVE: &str = "archive";
 
 const SEGMENT: &str = "segment-";

@@ -129,12 +129,12 @@ fn opening_a_missing_log_or_creating_an_existing_one_fails() {
 fn another_format_version_is_reported() {
     let mut disk = create(LONG).into_disk();
     disk.corrupt(FIRST, |bytes| {
-        bytes[8] = 9;
+        bytes[8] = 99;
         let crc = crate::crc::crc32c(&bytes[..28]).to_le_bytes();
         bytes[28..32].copy_from_slice(&crc);
     });
     let error = open(disk, LONG).unwrap_err();
-    assert_eq!(error, OpenError::Version { place: format!("memory/{FIRST}"), found: 9, known: 8 });
+    assert_eq!(error, OpenError::Version { place: format!("memory/{FIRST}"), found: 99, known: frame::VERSION });
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Opens a directory of the current format version, and refuses those of earlier versions.
+//! Opens a directory of the current format version, and refuses one of the previous version.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use raft_kv::{BlockLog, ClusterId, FileDisk, LogOptions, OpenError};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
-const CURRENT: &str = "v8";
+const CURRENT: &str = "v9";
 
 fn open(dir: &Path) -> Result<BlockLog<FileDisk>, OpenError> {
     let disk = FileDisk::open(dir, || ()).unwrap();
@@ -120,17 +120,12 @@ const HASHES: [&str; 2] = [
 ];
 
 #[test]
-fn earlier_versions_are_refused_and_not_changed() {
-    for version in [4, 5, 6, 7] {
-        let dir = copy_of(&format!("v{version}"));
-        let before = files_in(dir.path());
-        let error = open(dir.path()).unwrap_err().to_string();
-        assert!(
-            error.contains(&format!("has format version {version}, but this program supports version 8")),
-            "{error}"
-        );
-        assert_eq!(files_in(dir.path()), before);
-    }
+fn the_previous_version_is_refused_and_not_changed() {
+    let dir = copy_of("v8");
+    let before = files_in(dir.path());
+    let error = open(dir.path()).unwrap_err().to_string();
+    assert!(error.contains("has format version 8, but this program supports version 9"), "{error}");
+    assert_eq!(files_in(dir.path()), before);
 }
 
 /// `BLESS=1` replaces the directory of the current version.

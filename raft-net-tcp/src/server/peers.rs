@@ -58,7 +58,6 @@ pub(super) struct PeerConnection {
     pub(super) open: OpenConnection,
     /// The task that reads from it. It is aborted with the connection, unless it has closed it itself.
     pub(super) reader: Option<AbortHandle>,
-    pub(super) version: u32,
 }
 
 impl Peers {
@@ -97,8 +96,7 @@ impl Peers {
     pub(super) fn lacks(&self, id: NodeId, lane: Lane) -> bool {
         match (lane, self.peers.get(&id)) {
             (Lane::Main, peer) => peer.is_none_or(|peer| peer.main.is_none()),
-            (Lane::Control, Some(Peer { main: Some(main), control: None, .. })) => main.version >= CONTROL_SINCE,
-            (Lane::Control, _) => false,
+            (Lane::Control, peer) => peer.is_some_and(|peer| peer.main.is_some() && peer.control.is_none()),
         }
     }
 
@@ -211,7 +209,6 @@ impl Peer {
     fn send(&mut self, message: &Message) -> bool {
         let Some(main) = &mut self.main else { return false };
         match &mut self.control {
-            _ if message.body.protocol() > main.version => true,
             Some(control) if self.busy_checks > 0 && !message.body.carries_data() => control.open.push_message(message),
             _ => {
                 let is_queued = main.open.push_message(message);
@@ -264,9 +261,6 @@ impl Drop for PeerConnection {
 /// The control connection is first, because its messages are urgent.
 const LANES: [Lane; 2] = [Lane::Control, Lane::Main];
 
-/// The first protocol version with a control connection.
-const CONTROL_SINCE: u32 = 16;
-
 /// So many bytes at once may cause a backlog.
 const BUSY_BYTES_MIN: usize = 4 << 10;
 
@@ -283,14 +277,13 @@ mod tests {
     use std::future::poll_fn;
     use std::task::Poll;
 
-    use raft_core::{Body, Entry, Incarnation, LogIndex, Payload, Term};
+    use raft_core::{Body, Entry, LogIndex, Payload, Term};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::server::output::SendQueue;
     use crate::tls::Socket;
     use crate::wire::frame::PEER_FRAME_BYTES_MAX;
-    use crate::wire::handshake::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
     const PEER: NodeId = NodeId(2);
     const BUDGET: usize = 1 << 20;
@@ -310,7 +303,7 @@ mod tests {
         peers
     }
 
-    async fn connect(peers: &mut Peers, lane: Lane, version: u32) -> TcpStream {
+    async fn connect(peers: &mut Peers, lane: Lane) -> TcpStream {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (far, _) = listener.accept().await.unwrap();
@@ -318,13 +311,13 @@ mod tests {
         std::mem::forget(reading);
         let queue = SendQueue::new(Duration::ZERO, PEER_FRAME_BYTES_MAX, BUDGET);
         let open = OpenConnection::new(writing, queue, Instant::now());
-        peers.connect(PEER, lane, PeerConnection { open, reader: None, version });
+        peers.connect(PEER, lane, PeerConnection { open, reader: None });
         far
     }
 
     async fn connected() -> (Peers, TcpStream) {
         let mut peers = peers();
-        let far = connect(&mut peers, Lane::Main, PROTOCOL_VERSION).await;
+        let far = connect(&mut peers, Lane::Main).await;
         (peers, far)
     }
 
@@ -360,7 +353,7 @@ mod tests {
     async fn n12_small_messages_overtake_data_while_there_may_be_a_backlog() {
         let (mut peers, _main) = connected().await;
         assert!(peers.lacks(PEER, Lane::Control));
-        let _control = connect(&mut peers, Lane::Control, PROTOCOL_VERSION).await;
+        let _control = connect(&mut peers, Lane::Control).await;
         let small = Message { body: Body::TimeoutNow, ..message(0) };
         let overtakes = |peers: &mut Peers, message: &Message| {
             let before = queued_bytes(peers);
@@ -377,14 +370,6 @@ mod tests {
         assert!(overtakes(&mut peers, &small));
         peers.disconnect(PEER, Lane::Control, &CloseReason::Idle);
         assert!(!overtakes(&mut peers, &small) && peers.next_lost().is_none());
-    }
-
-    #[tokio::test]
-    async fn a_server_of_the_previous_protocol_gets_nothing_that_it_cannot_decode() {
-        let mut peers = peers();
-        let _main = connect(&mut peers, Lane::Main, OLDEST_PROTOCOL_VERSION).await;
-        peers.send(&Message { body: Body::Receiving(Incarnation(1)), ..message(0) });
-        assert_eq!((queued_bytes(&mut peers), peers.next_lost(), peers.lacks(PEER, Lane::Control)), (0, None, false));
     }
 
     #[tokio::test]

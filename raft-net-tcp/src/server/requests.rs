@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use raft_core::{ClusterRequest, LogIndex, NodeId, Readiness, Refusal, StorageError};
+use raft_core::{ClusterRequest, LogIndex, NodeId, Refusal, StorageError};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
 use super::{Endpoint, TcpState, lock};
@@ -119,9 +119,6 @@ impl TcpState {
         let timeout = inbox.options().election_timeout;
         let (status, (silence, election_timeout, votes), applied_commands) =
             inbox.inspect(move |server| (server.status(), server.election(timeout), server.applied_commands())).await?;
-        // Older clients could not decode another field. The other reasons follow from the existing ones.
-        let behind = (status.readiness == Readiness::CatchingUp).then(|| format!("not ready: {}", status.readiness));
-        let quota = status.growth_refusal.filter(|refusal| matches!(refusal, Refusal::QuotaExceeded { .. }));
         let peers = lock(&self.peers);
         Ok(ServerStatus {
             id: status.id,
@@ -140,12 +137,9 @@ impl TcpState {
             connected: peers.connected().collect(),
             cut: peers.cut_links.iter().copied().collect(),
             has_free_space: status.has_free_space,
-            remarks: inbox
-                .remarks()
-                .into_iter()
-                .chain(behind)
-                .chain(quota.map(|refusal| refusal.to_string()))
-                .collect(),
+            growth_refusal: status.growth_refusal,
+            readiness: status.readiness,
+            remarks: inbox.remarks(),
             history: status.history,
             refused: status.refused,
             snapshot_progress: status.snapshot_progress,

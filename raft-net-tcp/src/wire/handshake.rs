@@ -23,11 +23,11 @@ use crate::tls::{self, CertificateOwner, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
-pub const PROTOCOL_VERSION: u32 = 16;
+pub const PROTOCOL_VERSION: u32 = 17;
 
 /// The oldest version that this program speaks too, so that a cluster can be upgraded server by server. A connection has the
 /// version of its dialer, which dials again with that of an older acceptor.
-pub const OLDEST_PROTOCOL_VERSION: u32 = 15;
+pub const OLDEST_PROTOCOL_VERSION: u32 = 17;
 
 /// The first frame in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,10 +53,9 @@ pub enum Role {
     Client,
     /// An operator's tool, which may also change the members.
     Admin,
-    /// The second connection of a server, on which small messages overtake data. Since version 16.
+    /// The second connection of a server, on which small messages overtake data.
     Control,
-    /// A client that asks for a tunnel to this server. After the handshake, the connection carries that server's bytes. Since
-    /// version 16.
+    /// A client that asks for a tunnel to this server. After the handshake, the connection carries that server's bytes.
     Tunnel(NodeId),
 }
 
@@ -252,7 +251,6 @@ pub(crate) struct ServerConnection {
     pub(crate) socket: Socket,
     /// May contain bytes that follow the server's hello.
     pub(crate) frames: FrameReader,
-    pub(crate) version: u32,
     /// The id in the server's hello.
     pub(crate) server: NodeId,
     /// The time between the two hellos. Only the dialer measures it.
@@ -274,11 +272,7 @@ pub(crate) async fn connect(
         };
         match establish(socket, address, server, tls, hello).await {
             Ok(connection) => return Ok(connection),
-            Err(error) if hello.downgrade(&error) => match hello.role {
-                // Version 15 has no tunnels.
-                Role::Tunnel(id) => return Err(HandshakeError::Refused(HandshakeRefusal::NoTunnel { id })),
-                _ => continue,
-            },
+            Err(error) if hello.downgrade(&error) => continue,
             Err(error) => first_error = first_error.or(Some(error)),
         }
         failed.push(reached);
@@ -299,7 +293,7 @@ pub(crate) async fn establish(
     let response = timeout(STEP_TIME_MAX, dial(&mut socket, &mut frames, &hello)).await;
     let id = response.map_err(|_| HandshakeError::Deadline)??.sender;
     let server = u32::try_from(id).map_err(|_| HandshakeError::Refusing(HandshakeRefusal::UnknownServer { id }))?;
-    Ok(ServerConnection { socket, frames, version: hello.version, server: NodeId(server), round_trip: sent.elapsed() })
+    Ok(ServerConnection { socket, frames, server: NodeId(server), round_trip: sent.elapsed() })
 }
 
 pub(crate) async fn dial(
@@ -400,6 +394,17 @@ mod tests {
         assert_eq!(admit(&Hello { sender: 1, ..server }), Err(HandshakeRefusal::UnknownServer { id: 1 }));
         let wide = u64::from(u32::MAX) + 3;
         assert_eq!(admit(&Hello { sender: wide, ..server }), Err(HandshakeRefusal::UnknownServer { id: wide }));
+    }
+
+    #[test]
+    fn a_dialer_continues_with_an_older_version_only_if_it_supports_it() {
+        let mut hello = Hello { version: PROTOCOL_VERSION + 1, ..hello(Role::Server) };
+        let yours = hello.version;
+        let refusal = |ours| HandshakeError::Refused(HandshakeRefusal::WrongVersion { ours, yours });
+        assert!(!hello.downgrade(&refusal(OLDEST_PROTOCOL_VERSION - 1)));
+        assert!(!hello.downgrade(&refusal(yours + 1)));
+        assert!(hello.downgrade(&refusal(OLDEST_PROTOCOL_VERSION)));
+        assert_eq!(hello.version, OLDEST_PROTOCOL_VERSION);
     }
 
     #[tokio::test]

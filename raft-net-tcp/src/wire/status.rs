@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use raft_core::{
-    Body, Digest, Fault, HistoryId, LogIndex, MemberRole, MemberStatus, Mismatch, NodeId, PendingUpgrade, RoleName,
-    SnapshotProgress, Term,
+    Body, Digest, Fault, HistoryId, LogIndex, MemberRole, MemberStatus, Mismatch, NodeId, PendingUpgrade, Readiness,
+    Refusal, RoleName, SnapshotProgress, Term,
 };
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +46,11 @@ pub struct ServerStatus {
     pub cut: Vec<Link>,
     /// Whether the disk has free space. Otherwise writes are refused (fault D6).
     pub has_free_space: bool,
-    /// Lines for operators: the results of repairs, and whether the server has yet to catch up.
+    /// Why the server refuses the commands that may grow the state (fault D17).
+    pub growth_refusal: Option<Refusal>,
+    /// Whether the server is ready for requests, or why not.
+    pub readiness: Readiness,
+    /// Lines for operators: the results of repairs and of the scrub.
     pub remarks: Vec<String>,
     /// The history of its log.
     pub history: HistoryId,

@@ -191,7 +191,7 @@ pub(super) fn damaged(what: impl Into<String>) -> BackupError {
     BackupError::Damaged { what: what.into() }
 }
 
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 
 #[cfg(test)]
 mod tests {

@@ -39,7 +39,7 @@ pub(crate) struct Growth {
     extra_snapshot: (u64, u64),
     /// The shortages that others have reported, each with the tick of its arrival.
     reports: BTreeMap<NodeId, (Refusal, u64)>,
-    /// The tick of the leader's last report, with or without a shortage. A leader with protocol version 15 sends none.
+    /// The tick of the leader's last report, with or without a shortage.
     leader_reported_at: Option<u64>,
     /// This server's last report.
     reported: Option<Refusal>,

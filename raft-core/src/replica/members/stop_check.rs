@@ -2,8 +2,8 @@
 //!
 //! The server that has the check asks all members for a [`Health`] report, once per tick. The first report of a leader provides
 //! the configuration and the commit index. The check succeeds as soon as the other voters that are ready, and have applied that
-//! entry, are a quorum. Only responses to questions that were sent after the check began count. So a lost message, a server of an
-//! older release or a missing leader can only make it fail.
+//! entry, are a quorum. Only responses to questions that were sent after the check began count. So a lost message or a
+//! missing leader can only make it fail.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

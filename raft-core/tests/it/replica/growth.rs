@@ -150,9 +150,9 @@ fn d17_a_low_follower_accepts_entries_if_the_quorum_needs_it() {
 }
 
 #[test]
-fn d17_low_followers_accept_the_entries_of_a_leader_that_sends_no_reports() {
+fn d17_low_followers_accept_the_entries_of_a_leader_whose_reports_are_lost() {
     let mut servers = cluster(|_, _| ());
-    servers.is_lost = |message| message.body.protocol() > 15;
+    servers.is_lost = |message| matches!(message.body, Body::Cluster(_));
     fill_disks(&mut servers, &[2, 3]);
     assert_eq!(refusal(&mut servers, 1, &[50]), None);
 }

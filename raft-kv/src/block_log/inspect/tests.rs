@@ -90,8 +90,6 @@ fn a_directory_without_a_log_is_an_error() {
     assert!(matches!(Inspection::of(dir.path(), |_, _| ()), Err(OpenError::Missing { .. })));
     assert!(matches!(Inspection::of(dir.path().join("none"), |_, _| ()), Err(OpenError::Disk(_))));
     assert!(!dir.path().join("none").exists());
-    std::fs::write(dir.path().join("blocks.log"), "old").unwrap();
-    assert!(matches!(Inspection::of(dir.path(), |_, _| ()), Err(OpenError::OldFormat { .. })));
 }
 
 #[test]

@@ -187,19 +187,6 @@ fn a_spare_is_requested_when_a_segment_is_half_full() {
 }
 
 #[test]
-fn a_log_of_an_early_version_is_refused_and_not_changed() {
-    let mut disk = create(LONG).into_disk();
-    disk.settle(&[FileOperation::Create { file: OLD_FILE }]).unwrap();
-    for disk in [disk.clone(), MemDisk::from_files([(String::from(OLD_FILE), vec![1])])] {
-        let before = disk.contents();
-        let error = open_or_create(disk.clone(), DISK, LONG).unwrap_err();
-        assert_eq!(error, OpenError::OldFormat { place: String::from("memory/blocks.log") });
-        assert!(error.to_string().contains("single-file format"), "{error}");
-        assert_eq!(disk.contents(), before);
-    }
-}
-
-#[test]
 fn d2_a_missing_segment_or_snapshot_is_damage() {
     let mut log = small();
     // Without a tail: a first segment that the snapshot covers may be missing, as after log compaction.
