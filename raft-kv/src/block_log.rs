@@ -1,7 +1,7 @@
 //! The block log: a [`Storage`] that keeps entries, term, vote and snapshots in the files of one directory.
 //!
 //! It is a write-ahead log. Each [`Write`] (a new term or vote, an append, a truncation, an installed snapshot) becomes
-//! one *frame*: a header with checksums, followed by the data. Frames are appended to *segments*, files of 64 MiB:
+//! one *frame*: a header with checksums, followed by the data. Frames are appended to *segments*, files of up to 64 MiB:
 //!
 //! ```text
 //! segment-0000000000000007     header | checkpoint | frame | frame | frame
@@ -95,8 +95,8 @@ use write::PendingWrite;
 /// Options of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Length of a segment in bytes; 64 MiB by default. A longer write gets a longer segment. On a small device, a
-    /// segment has at most a sixteenth of its capacity.
+    /// Full length of a segment in bytes; 64 MiB by default. The first segment has at most 1 MiB, and each further one twice
+    /// as much. A longer write gets a longer segment. On a small device, a segment has at most a sixteenth of its capacity.
     pub segment_bytes: u64,
     /// Whether segments that a snapshot covers move to the directory `archive` instead of being deleted.
     pub archive: bool,

@@ -244,6 +244,7 @@ impl<D: Disk> BlockLog<D> {
         while self.unsynced.pop_front_if(|block| block.ticket <= durable).is_some() {}
         self.reclaim(durable)?;
         self.prepare_spare()?;
+        self.check_reserve();
         Ok(durable)
     }
 }

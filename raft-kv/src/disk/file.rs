@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,12 @@ const PREPARING_SUFFIX: &str = ".new";
 
 const FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// A short log checks the free space in each round of the event loop. With this much to spare, a recent measurement saves the
+/// system call.
+const AMPLE_BYTES: u64 = 256 << 20;
+
+const MEASUREMENT_AGE_MAX: Duration = Duration::from_millis(5);
+
 /// A directory, locked while this value exists.
 ///
 /// The writer thread takes all waiting operations as one batch: one write and one `fdatasync` per file (group commit).
@@ -35,6 +41,8 @@ pub struct FileDisk {
     preparing: Option<JoinHandle<()>>,
     names: BTreeMap<String, FileEntry>,
     next_file: u64,
+    /// The time of the last measurement of the device, and its free bytes.
+    measured: Mutex<(Instant, u64)>,
     _lock: DirectoryLock,
 }
 
@@ -64,7 +72,17 @@ impl FileDisk {
         let (shared, writer) = queue::spawn(Arc::clone(&directory), dir.display().to_string(), notify)?;
         let next = names.len() as u64;
         let writer = Some(writer);
-        Ok(Self { dir: dir.into(), directory, queue: shared, writer, preparing: None, names, next_file: next, _lock })
+        Ok(Self {
+            dir: dir.into(),
+            directory,
+            queue: shared,
+            writer,
+            preparing: None,
+            names,
+            next_file: next,
+            measured: Mutex::new((Instant::now(), 0)),
+            _lock,
+        })
     }
 
     /// Path of the directory.
@@ -252,7 +270,12 @@ impl Disk for FileDisk {
     }
 
     fn has_space_for(&self, bytes: u64) -> bool {
-        self.device().is_none_or(|device| device.f_bavail.saturating_mul(device.f_frsize) >= bytes)
+        let (at, free) = &mut *self.measured.lock().unwrap_or_else(PoisonError::into_inner);
+        if at.elapsed() > MEASUREMENT_AGE_MAX || *free < bytes.saturating_add(AMPLE_BYTES) {
+            *at = Instant::now();
+            *free = self.device().map_or(u64::MAX, |device| device.f_bavail.saturating_mul(device.f_frsize));
+        }
+        *free >= bytes
     }
 
     fn capacity(&self) -> u64 {
