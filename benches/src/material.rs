@@ -57,8 +57,6 @@ impl BenchMachine {
     #[must_use]
     pub fn new(keys: u64, bytes: usize) -> Self {
         let mut machine = KvMachine::default();
-        // A new cluster does this too.
-        machine.migrate(2);
         let opened = machine.apply(&position(1), &KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode());
         let KvReply::SessionOpened { session } = KvReply::decode(&opened).unwrap() else { panic!("{opened:?}") };
         let mut this = Self { machine, session, writes: 0 };

@@ -13,7 +13,7 @@ use crate::snapshot::encode;
 
 const COMMAND: u8 = 0;
 const QUERY: u8 = 1;
-/// Its bytes are milliseconds. The first such step also activates version 2.
+/// Its bytes are milliseconds.
 const WAIT: u8 = 2;
 const RESTORE: u8 = 3;
 
@@ -32,22 +32,18 @@ pub fn run(input: &[u8]) {
 pub(crate) fn final_state(input: &[u8]) -> KvMachine {
     let mut input = FuzzInput(input);
     let (mut one, mut restored) = (machine(), machine());
-    let (mut index, mut version, mut time) = (0, 1, LogTime::default());
+    let (mut index, mut time) = (0, LogTime::default());
     while !input.is_empty() && index < 100 && one.size() < Some(STATE_BYTES_MAX) {
         index += 1;
         match (input.number(1) as u8 % 4, input.sized()) {
-            // A server never applies a command before its version.
-            (COMMAND, bytes) if KvMachine::check_command(bytes).is_ok_and(|needs| needs.version > version) => {}
             (COMMAND, bytes) => assert_eq!(apply(&mut one, index, bytes), apply(&mut restored, index, bytes)),
             (QUERY, bytes) => assert_eq!(query(&one, bytes), query(&restored, bytes)),
             (WAIT, bytes) => {
                 let passed = Duration::from_millis(FuzzInput(bytes).number(4));
                 time = LogTime { now: time.now + passed, unix: time.unix + passed };
                 for machine in [&mut one, &mut restored] {
-                    (version + 1..=2).for_each(|version| machine.migrate(version));
                     machine.advance(LogIndex(index), time);
                 }
-                version = 2;
             }
             _ => restored.restore(&mut encode(&restored)[..].into()).expect("a valid snapshot"),
         }
@@ -92,10 +88,10 @@ pub fn open_session(machine: &mut KvMachine) -> u64 {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    vec![seed_of_version_1(), seed_of_version_2()]
+    vec![seed_with_session(), seed_with_history()]
 }
 
-fn seed_of_version_1() -> Vec<u8> {
+fn seed_with_session() -> Vec<u8> {
     let key = Key::from(&Literal::Str("key".into()));
     let [one, two] = [1, 2].map(|n| Value::from(&Literal::Int(n.into())));
     let session = open_session(&mut KvMachine::default());
@@ -121,7 +117,7 @@ fn seed_of_version_1() -> Vec<u8> {
 }
 
 /// It ends with a lease, keys that expire, and a history.
-pub(crate) fn seed_of_version_2() -> Vec<u8> {
+pub(crate) fn seed_with_history() -> Vec<u8> {
     let (key, id, ttl) = (|name| Key::of_bytes(&[name]), LeaseId(5), Duration::from_millis(200));
     let write = |name, expiry| SingleOperation::Write { key: key(name), value: Some(Value::of_bytes(b"1")), expiry };
     let conditions = [Field::ModRevision(9), Field::LastChange(9), Field::Text("2".into())]
@@ -151,9 +147,9 @@ pub(crate) fn seed_of_version_2() -> Vec<u8> {
         Query::Several { queries: vec![Query::Leases { after: LeaseId(0) }, Query::Status] },
     ];
     let command = |operation| (COMMAND, KvCommand::Direct { operation }.encode());
-    let upgrade = [command(Operation::Put { key: key(0), value: Value::of_bytes(b"old") }), (WAIT, vec![1])];
+    let first = [command(Operation::Put { key: key(0), value: Value::of_bytes(b"old") }), (WAIT, vec![1])];
     let later = [(RESTORE, Vec::new()), (WAIT, vec![100])].into_iter().chain(queries.map(|it| (QUERY, it.encode())));
-    steps(upgrade.into_iter().chain(operations.map(command)).chain(later))
+    steps(first.into_iter().chain(operations.map(command)).chain(later))
 }
 
 fn steps(steps: impl Iterator<Item = (u8, Vec<u8>)>) -> Vec<u8> {

@@ -56,8 +56,8 @@ fn restore(bytes: &[u8]) {
     }
     let encoded = encode(&machine);
     if encoded != bytes {
-        // Only version 2 has durations, whose decoder carries excess nanoseconds into the seconds.
-        assert!(bytes.starts_with(b"kvstate\x04") && encoded.len() == bytes.len());
+        // The decoder of a duration carries excess nanoseconds into the seconds.
+        assert_eq!(encoded.len(), bytes.len());
         let digest = machine.digest();
         machine.restore(&mut encoded[..].into()).expect("a valid snapshot");
         assert_eq!((encode(&machine), machine.digest()), (encoded, digest));
@@ -82,7 +82,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let operation = Operation::Put { key: Key::from(&key), value: Value::from(&value) };
     let request = OperationId { client: 7, session, number: 1 };
     machine.apply(&at(2), &KvCommand::Write { request, acknowledged: 0, operation }.encode());
-    let with_history = crate::requests::final_state(&crate::requests::seed_of_version_2());
+    let with_history = crate::requests::final_state(&crate::requests::seed_with_history());
     [(0, file.clone()), (1, file.clone()), (2, encode(&machine)), (2, encode(&with_history))]
         .map(|(kind, bytes)| [&[kind][..], &bytes[..]].concat())
         .into()

@@ -151,7 +151,6 @@ marks! {
     ChangeRestored "A change in the history of the store is restored from a snapshot."
     ChangeUndone "A change is undone, because its command fails."
     HistoryTrimmed "The oldest revision is removed, because the history exceeds its limit."
-    KeysMigrated "The keys of version 1 receive the first revision (V2)."
     LeaseExpired "A lease expires, and its keys are deleted."
     KeyExpired "A key is deleted at its deadline."
     EarlierRecordRead "A read follows the history of a key to an earlier revision."

@@ -2,9 +2,6 @@
 //!
 //! The type parameter `B` is the type of keys and values: [`Bytes`], or `&[u8]` when the machine reads a command from
 //! the log without copying it.
-//!
-//! Version 2 has added revisions, the history and expiry, with the variants from [`Operation::If`] and [`Query::Range`] on. A cluster
-//! that an older release has created refuses such commands until version 2 is activated.
 
 mod condition;
 mod display;
@@ -31,7 +28,6 @@ use crate::literal::Literal;
 pub use condition::{Comparison, Condition, Field};
 pub use edit::{Edit, EditError};
 pub use error::StoreError;
-pub(crate) use limits::PAIR_LENGTHS_BYTES;
 pub use limits::{
     HISTORY_BYTES_DEFAULT, HISTORY_BYTES_MAX, KEY_BYTES_MAX, LEASE_KEYS_MAX, QUERIES_MAX, SCAN_BYTES_MAX,
     SCAN_PAIRS_MAX, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,

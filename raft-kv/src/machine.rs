@@ -127,7 +127,7 @@ impl KvMachine {
 
     /// `request` is the id of the write in its session, and the last number that the client has acknowledged.
     fn write(&mut self, at: &Position, request: Option<(&OperationId, u64)>, operation: Operation<&[u8]>) -> Bytes {
-        if let Some(what) = operation.size_error_with(self.store.has_revisions) {
+        if let Some(what) = operation.size_error() {
             return malformed(what);
         }
         let (sessions, values_equal) = (count(self.sessions.count()), self.values_equal);
@@ -192,16 +192,8 @@ impl StateMachine for KvMachine {
         Versions { oldest: 1, newest: VERSION }
     }
 
-    fn migrate(&mut self, version: u32) {
-        if version == 2 {
-            self.store.begin_revisions();
-        }
-    }
-
     fn advance(&mut self, _index: LogIndex, time: LogTime) {
-        if self.store.has_revisions {
-            self.store.advance(time);
-        }
+        self.store.advance(time);
     }
 
     fn next_deadline(&self) -> Option<Duration> {
@@ -232,8 +224,7 @@ impl StateMachine for KvMachine {
 
     /// The sums are maintained incrementally, so the cost does not depend on the number of keys.
     fn digest(&self) -> Digest {
-        let revisions =
-            RevisionsHeader::of(&self.store).map(|it| (it, [self.store.timers.sum(), self.store.history.sum()]));
+        let revisions = (RevisionsHeader::of(&self.store), [self.store.timers.sum(), self.store.history.sum()]);
         self.state_header().digest(&self.sessions.sum(), &self.store.sum, revisions)
     }
 }
@@ -246,7 +237,7 @@ fn count(len: usize) -> u64 {
 const MERGED_PER_TICK: usize = 4096;
 
 /// The newest version of the commands, replies and snapshots.
-const VERSION: u32 = 2;
+const VERSION: u32 = 1;
 
 #[cfg(test)]
 mod model;

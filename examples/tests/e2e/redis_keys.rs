@@ -138,8 +138,8 @@ fn p6_pipelined_writes_succeed_although_they_are_too_much_work_together() {
     assert_eq!(cmd("STRLEN").arg("k").query(&mut redis), Ok((1 << 20) + 10));
 }
 
-/// For the test of rolling upgrades, while version 1 is active.
-pub fn assert_first_commands_work(port: u16) {
+/// For the test of rolling upgrades, before the activation.
+pub fn assert_transactions_work(port: u16) {
     let [one, other] = &mut [port; 2].map(|port| connect(port).unwrap());
     wait_for("a leader", || pipe().del("n").mset(&[("a", 1), ("b", 2)]).exec(one).ok());
     cmd("WATCH").arg("a").arg("n").exec(one).unwrap();

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use crate::redis_keys::assert_first_commands_work;
+use crate::redis_keys::assert_transactions_work;
 use crate::support::{Cluster, run_program, wait_for, wait_until};
 
 #[test]
@@ -30,7 +30,7 @@ fn v2_a_rolling_upgrade_under_load_loses_no_write_and_can_be_undone_until_its_ac
         wait_until("the status to name the old servers", || {
             status(&cluster, 1)["upgrade"]["blocked_by"] == json!([2, 3])
         });
-        assert_first_commands_work(cluster.redis_port(1));
+        assert_transactions_work(cluster.redis_port(1));
         cluster.client(1, &["activate", &version]).code(1).prints("does not support version");
 
         cluster.client(1, &["snapshot"]).ok();

@@ -55,7 +55,7 @@ struct Observations {
 
 #[derive(Debug)]
 enum LogInput {
-    Time { time: LogTime, migrates: bool },
+    Time(LogTime),
     Command { command: Bytes, reply: Bytes },
 }
 
@@ -77,7 +77,7 @@ impl CoordinationWorkload {
 
     fn follow(&mut self, index: LogIndex, input: LogInput) {
         match &input {
-            LogInput::Time { time, migrates } => self.shared.store.advance(index, *time, *migrates),
+            LogInput::Time(time) => self.shared.store.advance(index, *time),
             LogInput::Command { command, reply } => {
                 if let Err(what) = self.shared.store.apply(command, reply) {
                     self.shared.error.get_or_insert(format!("entry {index}: {what}"));
@@ -124,8 +124,8 @@ impl Workload for CoordinationWorkload {
         self.step(client, io, |step| step.receive(server, call, outcome));
     }
 
-    fn advanced(&mut self, index: LogIndex, time: LogTime, migrated_to: Option<u32>) {
-        self.follow(index, LogInput::Time { time, migrates: migrated_to.is_some() });
+    fn advanced(&mut self, index: LogIndex, time: LogTime, _: Option<u32>) {
+        self.follow(index, LogInput::Time(time));
     }
 
     /// The simulator compares the replies of the other servers with that of the first.

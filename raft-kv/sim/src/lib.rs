@@ -37,11 +37,9 @@ mod disk;
 mod jobs;
 mod kv_workload;
 pub mod model;
-mod release;
 mod simulation;
 
 pub use disk::SimDisk;
 pub use kv_workload::KvWorkload;
 pub use raft_core_sim::*;
-pub use release::KvRelease;
-pub use simulation::{KvSimulation, draw_plan, kv_simulation, open_block_log, run_plan};
+pub use simulation::{KvSimulation, draw_plan, kv_simulation, open_block_log, run_plan, with_short_history};

@@ -1,13 +1,14 @@
+use raft_core::{LogIndex, Position, StateMachine as _, Term};
 use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, StorageConfig};
-use raft_kv::{BlockLog, ClusterId, KvMachine, LogOptions, Value};
+use raft_kv::{BlockLog, ClusterId, KvCommand, KvMachine, LogOptions, Operation, Value};
 use raft_typed::session::SessionLimits;
 
 use crate::coordination::CoordinationWorkload;
-use crate::{KvRelease, KvWorkload, SimDisk, jobs};
+use crate::{KvWorkload, SimDisk, jobs};
 
 /// A simulation of the key-value machine on its block log.
-pub type KvSimulation = Simulation<KvRelease, BlockLog<SimDisk>, KvWorkload>;
+pub type KvSimulation = Simulation<KvMachine, BlockLog<SimDisk>, KvWorkload>;
 
 /// Creates a simulation of the key-value store.
 ///
@@ -17,7 +18,7 @@ pub type KvSimulation = Simulation<KvRelease, BlockLog<SimDisk>, KvWorkload>;
 /// ```
 #[must_use]
 pub fn kv_simulation() -> KvSimulation {
-    Simulation::new(|| KvRelease::new(machine()), |plan| KvWorkload::new(plan.seed, plan.shape.clients))
+    Simulation::new(|| with_short_history(machine()), |plan| KvWorkload::new(plan.seed, plan.shape.clients))
         .storage(open_block_log)
 }
 
@@ -25,15 +26,13 @@ pub fn kv_simulation() -> KvSimulation {
 ///
 /// | digit | application |
 /// |---|---|
-/// | 2, 7 | the key-value store, with clients that use transactions, ranges, watches, leases and locks |
-/// | 3 | the same, during a rolling upgrade from version 1 |
+/// | 2, 3, 7 | the key-value store, with clients that use transactions, ranges, watches, leases and locks |
 /// | 4, 9 | a job queue with timers and a rolling upgrade: the former in memory, the latter on disk |
 /// | others | the key-value store, with the sessions of [`KvWorkload`] |
 #[must_use]
 pub fn draw_plan(seed: u64) -> RunPlan {
     let (mut plan, application) = match seed % 10 {
-        2 | 7 => (RunPlan::draw(seed), COORDINATION),
-        3 => (upgraded_coordination().plan(seed), UPGRADED_COORDINATION),
+        2 | 3 | 7 => (RunPlan::draw(seed), COORDINATION),
         4 => (jobs::in_memory().plan(seed), JOBS_IN_MEMORY),
         9 => (jobs::on_disk().plan(seed), JOBS_ON_DISK),
         _ => return RunPlan::draw(seed),
@@ -47,7 +46,6 @@ pub fn draw_plan(seed: u64) -> RunPlan {
 pub fn run_plan(plan: RunPlan, with_trace: bool) -> Report {
     match plan.shape.application.as_deref() {
         Some(COORDINATION) => coordination().run_plan(plan, with_trace),
-        Some(UPGRADED_COORDINATION) => upgraded_coordination().run_plan(plan, with_trace),
         Some(JOBS_IN_MEMORY) => jobs::in_memory().storage(open_block_log).run_plan(plan, with_trace),
         Some(JOBS_ON_DISK) => jobs::on_disk().storage(open_block_log).run_plan(plan, with_trace),
         _ => kv_simulation().run_plan(plan, with_trace),
@@ -65,21 +63,26 @@ pub fn open_block_log(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<
         .map_err(|error| error.to_string())
 }
 
-fn coordination() -> Simulation<KvRelease, BlockLog<SimDisk>, CoordinationWorkload> {
-    kv_simulation().workload(CoordinationWorkload::new)
+/// Lowers the initial limit of the history to a few changes. With the default limit, no run would ever trim the history, and its snapshots
+/// would be too large for the simulated links.
+#[must_use]
+pub fn with_short_history(mut machine: KvMachine) -> KvMachine {
+    let limit = KvCommand::Direct { operation: Operation::LimitHistory { bytes: HISTORY_BYTES } };
+    machine.apply(&Position { index: LogIndex(0), term: Term(0), number: 0, digest: None }, &limit.encode());
+    machine
 }
 
-fn upgraded_coordination() -> Simulation<KvRelease, BlockLog<SimDisk>, CoordinationWorkload> {
-    coordination().old_release(|| KvRelease::old(machine()))
+fn coordination() -> Simulation<KvMachine, BlockLog<SimDisk>, CoordinationWorkload> {
+    kv_simulation().workload(CoordinationWorkload::new)
 }
 
 fn machine() -> KvMachine {
     KvMachine::new(SESSIONS, Value::same_literal)
 }
 
-const COORDINATION: &str = "coordination";
+pub(crate) const HISTORY_BYTES: u64 = 2_000;
 
-const UPGRADED_COORDINATION: &str = "coordination with an upgrade";
+const COORDINATION: &str = "coordination";
 
 const JOBS_IN_MEMORY: &str = "jobs in memory";
 

@@ -36,7 +36,4 @@ pub enum StoreError {
         "the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it into smaller ranges"
     )]
     TooMuchWork,
-    /// The store has no history, because it was created by an older release.
-    #[error("the store has no revisions yet: upgrade all servers, and activate version 2")]
-    NoRevisions,
 }

@@ -13,14 +13,8 @@ pub const TEXT_BYTES_MAX: usize = 3 << 19;
 /// The maximum length of an encoded value: such a text, with its type and length.
 pub const VALUE_BYTES_MAX: usize = TEXT_BYTES_MAX + 4;
 
-/// The same while version 1 is active.
-pub(super) const FIRST_VALUE_BYTES_MAX: usize = 1 << 20;
-
 /// The maximum number of operations in a transaction.
 pub const TRANSACTION_OPERATIONS_MAX: usize = 4096;
-
-/// The same while version 1 is active.
-pub(super) const FIRST_OPERATIONS_MAX: usize = 1024;
 
 /// The maximum size of a transaction: 2 MiB.
 pub const TRANSACTION_BYTES_MAX: usize = 2 << 20;
@@ -47,24 +41,11 @@ impl<B: AsRef<[u8]>> Operation<B> {
     /// Returns an error message if the operation is too large.
     #[must_use]
     pub fn size_error(&self) -> Option<&'static str> {
-        self.size_error_with(true)
-    }
-
-    /// Version 1, which has no revisions, has lower limits.
-    pub(crate) fn size_error_with(&self, has_revisions: bool) -> Option<&'static str> {
         let Self::Transaction { operations } = self else {
-            return self.single_size_error(has_revisions);
+            return self.single_size_error();
         };
-        if !has_revisions && operations.len() > FIRST_OPERATIONS_MAX {
-            return Some("the transaction has too many operations: the limit is 1024");
-        } else if operations.len() > TRANSACTION_OPERATIONS_MAX {
+        if operations.len() > TRANSACTION_OPERATIONS_MAX {
             return Some("the transaction has too many operations: the limit is 4096");
-        }
-        if !has_revisions {
-            let before_condition = operations.iter().rposition(SingleOperation::is_condition).unwrap_or(0);
-            if operations.iter().take(before_condition).filter_map(SingleOperation::key).count() > FIRST_UNDONE_MAX {
-                return Some("the transaction has too many writes before a condition: the limit is 128");
-            }
         }
         if operations.iter().map(SingleOperation::bytes).fold(0, usize::saturating_add) > TRANSACTION_BYTES_MAX {
             return Some("the transaction is too large: the limit is 2 MiB");
@@ -72,7 +53,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
         if !operations.iter().all(SingleOperation::can_be_undone) {
             return Some("a transaction cannot change leases or the history");
         }
-        operations.iter().find_map(|operation| operation.single_size_error(has_revisions))
+        operations.iter().find_map(SingleOperation::single_size_error)
     }
 
     /// The single keys that the operation may write.
@@ -86,12 +67,7 @@ impl<B: AsRef<[u8]>> SingleOperation<B> {
     /// Returns an error message if the operation is too large.
     #[must_use]
     pub fn size_error(&self) -> Option<&'static str> {
-        self.single_size_error(true)
-    }
-
-    /// Whether this operation can undo a transaction.
-    const fn is_condition(&self) -> bool {
-        matches!(self, Self::CompareAndSwap { .. } | Self::Read { expected: Some(_), .. })
+        self.single_size_error()
     }
 
     const fn can_be_undone(&self) -> bool {
@@ -103,22 +79,17 @@ impl<B: AsRef<[u8]>> SingleOperation<B> {
     }
 }
 
-/// The most writes before a condition while version 1 is active.
-const FIRST_UNDONE_MAX: usize = 128;
-
 impl<B: AsRef<[u8]>, List> Operation<B, List> {
     /// Keys and values have separate limits, because a snapshot combines those of different commands in one record.
-    fn single_size_error(&self, has_revisions: bool) -> Option<&'static str> {
+    fn single_size_error(&self) -> Option<&'static str> {
         let (key, values) = self.parts()?;
         if key.canonical.as_ref().len().max(literal_len(key)) > KEY_BYTES_MAX {
             return Some("the key is too large: the limit is 64 KiB");
         }
-        let (max, error) = if has_revisions {
-            (VALUE_BYTES_MAX, "the value is too large: the limit is 1.5 MiB")
-        } else {
-            (FIRST_VALUE_BYTES_MAX, "the value is too large: the limit is 1 MiB")
-        };
-        values.into_iter().any(|value| value.len() > max).then_some(error)
+        values
+            .into_iter()
+            .any(|value| value.len() > VALUE_BYTES_MAX)
+            .then_some("the value is too large: the limit is 1.5 MiB")
     }
 
     /// The key that is written; `None` unless the operation has exactly one.
@@ -179,7 +150,7 @@ impl SingleQuery {
 }
 
 impl SingleReply {
-    /// The size of a reply of version 1. Later ones count as work instead.
+    /// The size of a value or of pairs. The other replies count as work instead.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Value { value } => value.as_ref().map_or(0, |value| value.0.len()),
@@ -193,4 +164,4 @@ impl SingleReply {
 }
 
 /// The size of the encoded lengths of a pair.
-pub(crate) const PAIR_LENGTHS_BYTES: usize = 25;
+const PAIR_LENGTHS_BYTES: usize = 25;

@@ -40,8 +40,7 @@ pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
     /// Applies all operations: [`OperationOutcome::Transaction`].
     ///
     /// All changes have one revision. If an operation [fails](OperationOutcome::Failed), a compare-and-swap does not swap, or a query
-    /// has an unexpected reply, no operation is applied. Replies to
-    /// the queries of version 1 beyond [`SCAN_BYTES_MAX`](super::SCAN_BYTES_MAX) are replaced by [`QueryReply::Malformed`](super::QueryReply::Malformed).
+    /// has an unexpected reply, no operation is applied.
     ///
     /// A server refuses an operation that scans or compares more than about 25,000 pairs or elements of literals.
     Transaction {
@@ -172,7 +171,7 @@ pub enum OperationOutcome<List = Vec<SingleOutcome>> {
         /// The new number.
         sum: i64,
     },
-    /// The value is not a number. Version 1 also returns this instead of [`EditError::Overflow`].
+    /// The value is not a number.
     NotAdded,
     /// The result of a query.
     Read {

@@ -214,11 +214,13 @@ mod tests {
 
     #[test]
     fn values_are_sorted_by_their_text() {
+        const META: RecordMeta =
+            RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: crate::Lifetime::Permanent };
         let value = |text| crate::literal::Literal::parse(text).unwrap().encode();
         let mut records = vec![("a", value("10")), ("b", value("None")), ("d", value("'9'")), ("c", value("b'9'"))];
         let query =
             RangeQuery { sort_by: SortBy::Value, is_descending: true, limit: 3, ..RangeQuery::new(KeyRange::ALL) };
-        assert!(query.sort_and_limit(&mut records, |(key, value)| (key.as_bytes(), &RecordMeta::FIRST, value)));
+        assert!(query.sort_and_limit(&mut records, |(key, value)| (key.as_bytes(), &META, value)));
         assert_eq!(records.iter().map(|(key, _)| *key).collect::<String>(), "cda");
     }
 

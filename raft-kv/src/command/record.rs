@@ -148,14 +148,6 @@ pub struct StoreStatus {
     pub unix: Duration,
     /// The earliest deadline of a key or a lease, in log time.
     pub next_deadline: Option<Duration>,
-    /// Whether version 2 is active.
-    pub has_revisions: bool,
-}
-
-impl RecordMeta {
-    /// That of every key which was written before version 2 was active.
-    pub(crate) const FIRST: Self =
-        Self { create_revision: 1, mod_revision: 1, version: 1, lifetime: Lifetime::Permanent };
 }
 
 impl Lifetime {

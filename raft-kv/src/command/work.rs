@@ -4,19 +4,16 @@
 //! it also holds when the entry is applied later, and at each replay. The store keeps its side of it:
 //!
 //! * A put, a delete and an undo never copy or hash an old value.
-//! * A transaction copies at most [`SCAN_BYTES_MAX`] for its queries, and one value for a failed compare-and-swap. Version 2 counts
-//!   both as work instead, which allows about twice as much.
 //! * A scan visits only the pairs that it returns.
 //! * A comparison decodes a stored literal only if it is about as large as the expected one.
 //!
-//! The worst case of most operations of version 2 is far above their usual work. So the store counts their work while it applies them
+//! The worst case of most operations is far above their usual work. So the store counts their work while it applies them
 //! (`machine/budget.rs`), and undoes a command that exceeds the limit.
 
 use raft_core::CommandNeeds;
 
-use super::limits::{FIRST_OPERATIONS_MAX, FIRST_VALUE_BYTES_MAX};
 use super::{
-    Condition, Field, Key, Operation, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleOperation, SingleQuery, SingleReply,
+    Condition, Field, Key, Operation, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleOperation, SingleQuery,
     TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
 };
 use crate::literal::Literal;
@@ -26,7 +23,6 @@ struct Estimate {
     work: usize,
     /// The worst case of the work that the store counts.
     counted_work: usize,
-    needs_revisions: bool,
     returns_values: bool,
     may_return_actual: bool,
     may_grow: bool,
@@ -37,16 +33,15 @@ impl Operation<&[u8]> {
         let mut estimate = Estimate::default();
         match self {
             Self::Transaction { operations } => {
-                estimate.needs_revisions = operations.len() > FIRST_OPERATIONS_MAX;
                 operations.iter().for_each(|operation| estimate.add(operation));
             }
             single => estimate.add(single),
         }
-        let Estimate { work, counted_work, needs_revisions, returns_values, may_return_actual, may_grow } = estimate;
+        let Estimate { work, counted_work, returns_values, may_return_actual, may_grow } = estimate;
         let replies = usize::from(returns_values) * SCAN_BYTES_MAX + usize::from(may_return_actual) * VALUE_BYTES_MAX;
         let work = work.saturating_add(replies);
         let work = work.max(work.saturating_add(counted_work).min(CommandNeeds::WORK_MAX));
-        CommandNeeds { version: if needs_revisions { 2 } else { 1 }, work, may_grow }
+        CommandNeeds { version: 1, work, may_grow }
     }
 }
 
@@ -62,15 +57,14 @@ impl Estimate {
     fn add<List>(&mut self, operation: &Operation<&[u8], List>) {
         use Operation as Op;
         let (work, counted) = match operation {
-            Op::Put { key, .. } | Op::PutIf { key, .. } | Op::Add { key, .. } => (key_work(key), None),
-            Op::Delete { .. } | Op::Transaction { .. } => (0, None),
+            Op::Put { key, .. } | Op::PutIf { key, .. } | Op::Add { key, .. } => (key_work(key), 0),
+            Op::Delete { .. } | Op::Transaction { .. } => (0, 0),
             Op::CompareAndSwap { expected, .. } => {
                 self.may_return_actual = true;
-                (comparison_work(expected.0), None)
+                (comparison_work(expected.0), 0)
             }
-            Op::Read { query, expected } => {
+            Op::Read { query, .. } => {
                 self.returns_values |= matches!(**query, Query::Get { .. } | Query::Scan { .. });
-                self.needs_revisions |= expected.as_deref().is_some_and(is_of_version_2);
                 let pairs = if let Query::Scan { limit, .. } = **query { limit.clamp(1, SCAN_PAIRS_MAX) } else { 1 };
                 (usize::try_from(pairs).unwrap_or(usize::MAX).saturating_mul(ITEM_WORK), counted_work_of(query))
             }
@@ -79,20 +73,18 @@ impl Estimate {
                     .iter()
                     .filter_map(|it| if let Field::Value(value) = &it.field { Some(value) } else { None });
                 let counted = conditions.iter().map(condition_work).fold(0, usize::saturating_add);
-                (literals.map(|value| comparison_work(&value.0)).sum(), Some(counted))
+                (literals.map(|value| comparison_work(&value.0)).sum(), counted)
             }
-            Op::Write { key, value: Some(_), .. } => (key_work(key), Some(0)),
+            Op::Write { key, value: Some(_), .. } => (key_work(key), 0),
             Op::Write { key, value: None, .. } | Op::Edit { key, .. } | Op::Copy { key, .. } => {
-                (key_work(key), Some(VALUE_BYTES_MAX))
+                (key_work(key), VALUE_BYTES_MAX)
             }
-            Op::DeleteRange { keys, .. } => (0, Some(if keys.single().is_some() { ITEM_WORK } else { usize::MAX })),
-            Op::GrantLease { .. } | Op::RenewLease { .. } => (0, Some(0)),
-            Op::RevokeLease { .. } | Op::Compact { .. } | Op::LimitHistory { .. } => (0, Some(usize::MAX)),
+            Op::DeleteRange { keys, .. } => (0, if keys.single().is_some() { ITEM_WORK } else { usize::MAX }),
+            Op::GrantLease { .. } | Op::RenewLease { .. } => (0, 0),
+            Op::RevokeLease { .. } | Op::Compact { .. } | Op::LimitHistory { .. } => (0, usize::MAX),
         };
-        let is_large = |(_, values): (_, [&[u8]; 2])| values.iter().any(|value| value.len() > FIRST_VALUE_BYTES_MAX);
-        self.needs_revisions |= counted.is_some() || operation.parts().is_some_and(is_large);
         self.work = self.work.saturating_add(work);
-        self.counted_work = self.counted_work.saturating_add(counted.unwrap_or(0));
+        self.counted_work = self.counted_work.saturating_add(counted);
         self.may_grow |= may_grow(operation);
     }
 }
@@ -113,24 +105,19 @@ const fn may_grow<B, List>(operation: &Operation<B, List>) -> bool {
     )
 }
 
-/// `None` for a query of version 1.
-fn counted_work_of(query: &SingleQuery) -> Option<usize> {
+fn counted_work_of(query: &SingleQuery) -> usize {
     match query {
-        Query::Get { .. } | Query::Scan { .. } | Query::Size | Query::Written { .. } | Query::Several { .. } => None,
-        Query::Status | Query::Lease { keys_from: None, .. } => Some(0),
+        Query::Get { .. } | Query::Scan { .. } | Query::Size | Query::Written { .. } | Query::Several { .. } => 0,
+        Query::Status | Query::Lease { keys_from: None, .. } => 0,
         Query::Range(range) if range.keys.single().is_some() && range.revision.is_none() => {
-            Some(if range.returns_values() { VALUE_BYTES_MAX } else { 0 })
+            if range.returns_values() {
+                VALUE_BYTES_MAX
+            } else {
+                0
+            }
         }
-        Query::Range(_) | Query::Events { .. } | Query::Lease { .. } | Query::Leases { .. } => Some(usize::MAX),
+        Query::Range(_) | Query::Events { .. } | Query::Lease { .. } | Query::Leases { .. } => usize::MAX,
     }
-}
-
-const fn is_of_version_2(reply: &SingleReply) -> bool {
-    use SingleReply as Reply;
-    !matches!(
-        reply,
-        Reply::Value { .. } | Reply::Page { .. } | Reply::Size { .. } | Reply::Written { .. } | Reply::Malformed { .. }
-    )
 }
 
 fn condition_work(condition: &Condition) -> usize {

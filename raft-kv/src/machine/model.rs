@@ -226,7 +226,9 @@ impl NaiveMachine {
             }
             Operation::Add { key, amount } => {
                 let before = self.value(&key.canonical);
-                let Some((sum, value)) = sum(before, amount) else { return NotAdded };
+                let Some((sum, value)) = sum(before.clone(), amount) else {
+                    return sum(before, 0).map_or(NotAdded, |_| NotEdited(crate::EditError::Overflow));
+                };
                 self.perform(Operation::Put { key, value }, at);
                 Added { sum }
             }

@@ -14,8 +14,7 @@ use super::stored::{StoredRef, StoredValue};
 use super::{ValueEquality, count};
 use crate::command::{
     Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, LeaseId, Lifetime, Operation,
-    OperationOutcome, QueryReply, SCAN_BYTES_MAX, SingleOperation, SingleOutcome, SingleQuery, SingleReply, StoreError,
-    Value, comparison_work,
+    OperationOutcome, QueryReply, SingleOperation, SingleQuery, SingleReply, StoreError, Value, comparison_work,
 };
 
 /// One command while it is applied.
@@ -60,7 +59,6 @@ impl Execution<'_> {
 
     fn transaction(&mut self, operations: Vec<SingleOperation<&[u8]>>) -> OperationOutcome {
         let mut outcomes = Vec::with_capacity(operations.len());
-        let mut read_bytes = 0_usize;
         // The branches that were not selected, and have not ended yet.
         let mut skipped: Vec<Range<u64>> = Vec::new();
         for (index, operation) in (0_u64..).zip(operations) {
@@ -72,9 +70,6 @@ impl Execution<'_> {
                     skipped.push(if holds { middle..middle + u64::from(otherwise) } else { index + 1..middle });
                     OperationOutcome::Checked { holds }
                 }),
-                Operation::Read { query, expected } if !self.store.has_revisions => {
-                    self.read_within_limit(*query, expected.as_deref(), &mut read_bytes)
-                }
                 operation => self.single(operation),
             };
             let outcome = result.unwrap_or_else(OperationOutcome::Failed);
@@ -155,9 +150,7 @@ impl Execution<'_> {
                 self.store.put(key, &value.0, None, self.at.index);
                 OperationOutcome::Added { sum }
             }
-            None if self.store.has_revisions && Value::plus(before, 0).is_some() => {
-                OperationOutcome::NotEdited(EditError::Overflow)
-            }
+            None if Value::plus(before, 0).is_some() => OperationOutcome::NotEdited(EditError::Overflow),
             None => OperationOutcome::NotAdded,
         }
     }
@@ -170,9 +163,7 @@ impl Execution<'_> {
             }
             Some(stored) => {
                 raft_core::mark!(SwapRefused);
-                if self.store.has_revisions {
-                    self.budget.reply_with(stored.value().len());
-                }
+                self.budget.reply_with(stored.value().len());
                 OperationOutcome::NotSwapped { actual: Some(stored.owned_value()) }
             }
             None => OperationOutcome::NotSwapped { actual: None },
@@ -264,7 +255,7 @@ impl Execution<'_> {
     ) -> Result<OperationOutcome<Outcomes>, StoreError> {
         let Ok(reply) = self.store.answer(query, self.sessions, &mut self.budget);
         // All replies together must fit into a frame.
-        if self.store.has_revisions && reply.bytes() > 0 {
+        if reply.bytes() > 0 {
             self.budget.reply_with(reply.bytes());
         }
         // This also fails for a reply that is only a slice.
@@ -275,28 +266,6 @@ impl Execution<'_> {
                 Ok(OperationOutcome::Read { is_expected: expected.is_none_or(|expected| reply == *expected), reply })
             }
         }
-    }
-
-    /// Version 1 replaces a reply that is too large, and applies the transaction. `read_bytes` is the size of the earlier replies.
-    fn read_within_limit(
-        &mut self,
-        query: SingleQuery,
-        expected: Option<&SingleReply>,
-        read_bytes: &mut usize,
-    ) -> Result<SingleOutcome, StoreError> {
-        if self.store.is_too_large(&query, expected, *read_bytes) {
-            return Ok(OperationOutcome::Read { reply: TOO_LARGE, is_expected: expected.is_none() });
-        }
-        let mut outcome = self.read(query, expected)?;
-        if let OperationOutcome::Read { reply, .. } = &mut outcome {
-            let bytes = read_bytes.saturating_add(reply.bytes());
-            if *read_bytes > 0 && bytes > SCAN_BYTES_MAX {
-                *reply = TOO_LARGE;
-            } else {
-                *read_bytes = bytes;
-            }
-        }
-        Ok(outcome)
     }
 
     fn check(&mut self, conditions: &[Condition]) -> Result<bool, StoreError> {
@@ -362,6 +331,3 @@ impl Store {
         }
     }
 }
-
-const TOO_LARGE: SingleReply =
-    QueryReply::Malformed { what: Cow::Borrowed("the replies are too large: the limit is 1 MiB") };

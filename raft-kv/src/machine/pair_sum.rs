@@ -40,13 +40,10 @@ fn write_pair(canonical: &[u8], stored: &StoredValue<impl AsRef<[u8]>>, out: &mu
     out.extend_from_slice(canonical);
     out.extend_from_slice(&literal_header);
     out.extend_from_slice(stored.bytes.as_ref());
-    // The keys of version 1 keep their hashes, so that the migration need not visit them.
-    if stored.meta != RecordMeta::FIRST {
-        let RecordMeta { create_revision, mod_revision, version, lifetime } = stored.meta;
-        out.extend_from_slice([create_revision, mod_revision, version].map(u64::to_le_bytes).as_flattened());
-        if lifetime != Lifetime::Permanent {
-            crate::codec::encode_into(&lifetime, out);
-        }
+    let RecordMeta { create_revision, mod_revision, version, lifetime } = stored.meta;
+    out.extend_from_slice([create_revision, mod_revision, version].map(u64::to_le_bytes).as_flattened());
+    if lifetime != Lifetime::Permanent {
+        crate::codec::encode_into(&lifetime, out);
     }
 }
 
@@ -59,7 +56,8 @@ mod tests {
     type KeyLiteralValue = (&'static str, Option<&'static str>, &'static str);
 
     fn stored((key, literal, value): KeyLiteralValue) -> (&'static [u8], StoredValue) {
-        (key.as_bytes(), StoredValue::new(literal.map(str::as_bytes), value.as_bytes(), LogIndex(7), RecordMeta::FIRST))
+        let meta = RecordMeta { create_revision: 1, mod_revision: 1, version: 1, lifetime: Lifetime::Permanent };
+        (key.as_bytes(), StoredValue::new(literal.map(str::as_bytes), value.as_bytes(), LogIndex(7), meta))
     }
 
     fn sum(pairs: &[KeyLiteralValue]) -> [u8; 16] {
@@ -119,6 +117,7 @@ mod tests {
         let (key, stored) = stored(("k", Some("'k'"), "v"));
         let mut bytes = Vec::new();
         write_pair(key, &stored, &mut bytes);
-        assert_eq!(bytes, b"\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0k\x01\x03\0\0\0\0\0\0\0'k'v");
+        let pair = b"\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0k\x01\x03\0\0\0\0\0\0\0'k'v";
+        assert_eq!(bytes, [&pair[..], &1_u64.to_le_bytes().repeat(3)].concat());
     }
 }

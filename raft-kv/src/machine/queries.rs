@@ -12,8 +12,8 @@ use super::stored::{Slot, StoredValue};
 use super::{KvMachine, count};
 use crate::codec;
 use crate::command::{
-    LeaseId, LeasePage, PAIR_LENGTHS_BYTES, QUERIES_MAX, Query, QueryReply, SCAN_BYTES_MAX, SCAN_PAIRS_MAX,
-    SingleQuery, SingleReply, StoreStatus,
+    LeaseId, LeasePage, QUERIES_MAX, Query, QueryReply, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleQuery, SingleReply,
+    StoreStatus,
 };
 
 impl KvMachine {
@@ -111,7 +111,6 @@ impl Store {
             now: self.time.now,
             unix: self.time.unix,
             next_deadline: self.timers.next_deadline(),
-            has_revisions: self.has_revisions,
         }
     }
 
@@ -127,20 +126,6 @@ impl Store {
             page.keys.push(Bytes::copy_from_slice(canonical));
         }
         page
-    }
-
-    /// Whether the reply could neither be returned after `read_bytes` of other replies, nor be the expected one. Copies nothing.
-    pub(super) fn is_too_large(&self, query: &SingleQuery, expected: Option<&SingleReply>, read_bytes: usize) -> bool {
-        let bytes = || match query {
-            Query::Get { key } => self.get(key).map_or(0, |stored| stored.value().len()),
-            Query::Scan { prefix, after, limit } => {
-                let (pairs, _) = self.page(prefix.as_deref().unwrap_or_default(), after.as_deref(), *limit);
-                pairs.into_iter().map(|(canonical, stored)| stored.pair_bytes(canonical) + PAIR_LENGTHS_BYTES).sum()
-            }
-            _ => 0,
-        };
-        read_bytes > 0
-            && bytes() > SCAN_BYTES_MAX.saturating_sub(read_bytes).max(expected.map_or(0, SingleReply::bytes))
     }
 
     pub(super) fn scan<List>(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> QueryReply<List> {

@@ -53,7 +53,6 @@ impl Store {
     }
 
     fn check_readable(&self, revision: u64) -> Result<u64, StoreError> {
-        self.check_has_history()?;
         if revision > self.revisions.committed {
             Err(StoreError::FutureRevision { newest: self.revisions.committed })
         } else if revision < self.revisions.compacted {
@@ -102,7 +101,6 @@ impl Store {
         detail: EventDetail,
         budget: &mut Budget,
     ) -> Result<EventPage, StoreError> {
-        self.check_has_history()?;
         if from.max(1) <= self.revisions.removed {
             mark!(WatcherBehind);
             return Err(StoreError::Compacted { oldest: self.revisions.removed.saturating_add(1) });

@@ -1,4 +1,4 @@
-//! Compares version 2 of the machine with a naive model that keeps a copy of all keys for each revision.
+//! Compares the machine with a naive model that keeps a copy of all keys for each revision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +43,6 @@ struct Run {
 impl Run {
     fn new() -> Self {
         let mut machine = KvMachine::default();
-        machine.migrate(2);
         machine.store.limit_history(32 << 20);
         Self { machine, index: 0, time: LogTime::default() }
     }
@@ -620,30 +619,4 @@ fn the_last_change_of_a_missing_key_is_its_deletion_or_the_end_of_the_lost_histo
     assert_eq!([2, 3].map(|since| is_unchanged(&mut run, since)), [false, true]);
     run.apply(Operation::LimitHistory { bytes: 0 });
     assert_eq!([2, 3].map(|since| is_unchanged(&mut run, since)), [false, true]);
-}
-
-#[test]
-fn v2_the_keys_of_version_1_have_revision_1_and_new_commands_need_version_2() {
-    let mut run = Run { machine: KvMachine::default(), ..Run::new() };
-    let put = |bytes| Operation::Put { key: Key::of_bytes(b"k"), value: Value::of_bytes(&vec![7; bytes]) };
-    (0..3).for_each(|bytes| _ = run.apply(put(bytes)));
-    assert_eq!(run.events(&KeyRange::ALL, 1), Err(StoreError::NoRevisions));
-    // Later slices of a range could be from another state.
-    let first = RangeQuery { revision: Some(1), ..RangeQuery::new(KeyRange::ALL) };
-    assert_eq!(run.range(first, |_| ()), Err(StoreError::NoRevisions));
-    run.machine.migrate(2);
-    run.apply(put(TEXT_BYTES_MAX));
-    let [KeyEvent { previous: Some(previous), new: Some(new), .. }] = &run.events(&KeyRange::ALL, 2).unwrap()[..]
-    else {
-        panic!()
-    };
-    assert_eq!(
-        (previous.meta, new.meta),
-        (RecordMeta::FIRST, RecordMeta { mod_revision: 2, version: 2, ..RecordMeta::FIRST })
-    );
-    assert_eq!(run.events(&KeyRange::ALL, 1), Err(StoreError::Compacted { oldest: 2 }));
-
-    let status = Operation::Read { query: Query::Status.into(), expected: None };
-    let needs = |operation| KvMachine::check_command(&KvCommand::Direct { operation }.encode()).unwrap().version;
-    assert_eq!([put(1000), put(1 << 20), write(b"k", b"", Expiry::Never), status].map(needs), [1, 2, 2, 2]);
 }

@@ -1,12 +1,12 @@
-//! The format of snapshots. Each record is encoded by `codec.rs`. While version 1 is active, the marked parts are omitted.
+//! The format of snapshots. Each record is encoded by `codec.rs`.
 //!
 //! ```text
 //!     SnapshotHeader
-//!   * RevisionsHeader
+//!     RevisionsHeader
 //!     sessions           in the order of their ids
-//!   * leases             in the order of their ids
-//!     pairs              in the order of their canonical keys, each with (*) its revisions and lifetime
-//!   * changes            the newest first, each with the record that it has replaced
+//!     leases             in the order of their ids
+//!     pairs              in the order of their canonical keys, each with its revisions and lifetime
+//!     changes            the newest first, each with the record that it has replaced
 //! ```
 //!
 //! So each record is written once. A restore undoes all changes, and then applies them again.
@@ -58,17 +58,14 @@ pub(super) struct RevisionsHeader {
     changes: u64,
 }
 
-/// The literal of a key, the value, and the height of the block that wrote the value.
-type ValueRecord<'a> = (Option<&'a Bytes>, &'a Bytes, LogIndex);
+/// The literal of a key, the value, the height of the block that wrote the value, and the revisions.
+type ValueRecord<'a> = (Option<&'a Bytes>, &'a Bytes, LogIndex, RecordMeta);
 
 /// The canonical key, the revision, and the previous record.
-type ChangeRecord<'a> = (&'a Bytes, u64, Option<(ValueRecord<'a>, RecordMeta)>);
+type ChangeRecord<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 
 /// "kvstate" and, in the highest byte, the version of the format.
-pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x04");
-
-/// The format while version 1 of the state machine is active.
-pub(super) const FIRST_FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x03");
+pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x05");
 
 impl StateHeader {
     /// Does not cover the format of snapshots, so that programs with different formats agree on the digest. `revisions` has the sums
@@ -77,20 +74,20 @@ impl StateHeader {
         &self,
         sessions: &SessionSum,
         pairs: &PairSum,
-        revisions: Option<(RevisionsHeader, [[u8; 16]; 2])>,
+        revisions: (RevisionsHeader, [[u8; 16]; 2]),
     ) -> Digest {
         let mut hasher = Sha256::new().chain_update(codec::encode(self)).chain_update(sessions.to_bytes());
         hasher.update(pairs.to_bytes());
-        revisions.inspect(|revisions| hasher.update(codec::encode(revisions)));
+        hasher.update(codec::encode(&revisions));
         Digest(hasher.finalize().into())
     }
 }
 
 impl RevisionsHeader {
-    pub(super) fn of(store: &Store) -> Option<Self> {
+    pub(super) fn of(store: &Store) -> Self {
         let (LogTime { now, unix }, leases, changes) =
             (store.time, count(store.timers.lease_count()), store.history.len());
-        store.has_revisions.then_some(Self { revisions: store.revisions, now, unix, leases, changes })
+        Self { revisions: store.revisions, now, unix, leases, changes }
     }
 }
 
@@ -111,8 +108,7 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
             encode(&mut record);
             out.append(&record)
         };
-        let format = if header.is_some() { FORMAT } else { FIRST_FORMAT };
-        write(&mut |out| encode_with(&SnapshotHeader { format, state }, header.as_ref(), out))?;
+        write(&mut |out| _ = codec::encode_into(&(SnapshotHeader { format: FORMAT, state }, header), out))?;
         for (id, session) in sessions {
             session_sum.add(id, &session);
             write(&mut |out| session.encode_into(id, out))?;
@@ -124,9 +120,7 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
         }
         for (canonical, Slot { stored, .. }) in pairs.iter() {
             pair_sum.add_again(canonical, stored);
-            write(&mut |out| {
-                encode_with(&(Bytes::new(canonical), value_record(stored)), header.map(|_| &stored.meta), out)
-            })?;
+            write(&mut |out| _ = codec::encode_into(&(Bytes::new(canonical), value_record(stored)), out))?;
         }
         let changes = history.iter().flat_map(|chunk| chunk.changes.iter().map(move |change| (chunk, change)));
         for (chunk, Change { canonical, revision, before, .. }) in changes.rev() {
@@ -134,54 +128,47 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
             let before_hash = before.as_ref().map_or(0, |stored| pair_sum.hash(canonical, stored));
             let hash = hash_change(&mut change_sum, canonical, *revision, before_hash);
             change_sum.add(hash);
-            let change: ChangeRecord<'_> =
-                (Bytes::new(canonical), *revision, before.as_ref().map(|it| (value_record(it), it.meta)));
+            let change: ChangeRecord<'_> = (Bytes::new(canonical), *revision, before.as_ref().map(value_record));
             write(&mut |out| _ = codec::encode_into(&change, out))?;
         }
-        let revisions = header.map(|header| (header, [lease_sum.to_bytes(), change_sum.to_bytes()]));
+        let revisions = (header, [lease_sum.to_bytes(), change_sum.to_bytes()]);
         if state.digest(&session_sum, &pair_sum, revisions) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
     })
 }
 
-fn encode_with(record: &impl Serialize, since_version_2: Option<&impl Serialize>, out: &mut Vec<u8>) {
-    codec::encode_into(record, out);
-    since_version_2.inspect(|addition| _ = codec::encode_into(addition, out));
-}
-
 fn value_record(stored: &StoredValue<impl AsRef<[u8]>>) -> ValueRecord<'_> {
-    (stored.literal().map(Bytes::new), Bytes::new(stored.value()), stored.written)
+    (stored.literal().map(Bytes::new), Bytes::new(stored.value()), stored.written, stored.meta)
 }
 
 /// Accepts only states that [`freeze`] can write. No memory is reserved for the claimed numbers, which may be wrong (fault N1).
 pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<(Store, SessionTable), RestoreError> {
     let SnapshotHeader { format, state } = snapshot.record(|bytes| codec::decode_next(bytes))?;
-    let header: Option<RevisionsHeader> = match format {
-        FIRST_FORMAT => None,
-        FORMAT => Some(snapshot.record(|bytes| codec::decode_next(bytes))?),
-        _ => return Err(RestoreError { what: format_error(format) }),
-    };
+    if format != FORMAT {
+        return Err(RestoreError { what: format_error(format) });
+    }
+    let RevisionsHeader { revisions, now, unix, leases, changes } =
+        snapshot.record(|bytes| codec::decode_next(bytes))?;
     let sessions = SessionTable::decode(state.limits, state.opened, state.sessions, snapshot)?;
     let mut store = Store::default();
-    if let Some(RevisionsHeader { revisions, now, unix, leases, .. }) = header {
-        (store.has_revisions, store.revisions, store.time) = (true, revisions, LogTime { now, unix });
-        require(
-            revisions.removed <= revisions.compacted && revisions.compacted <= revisions.committed,
-            "invalid revisions",
-        )?;
-        let mut previous = None;
-        for _ in 0..leases {
-            let lease: Lease = snapshot.record(|bytes| codec::decode_next(bytes))?;
-            require(previous.replace(lease.id) < Some(lease.id), "the leases are not in order")?;
-            store.timers.set_lease(lease);
-        }
+    store.revisions = revisions;
+    store.time = LogTime { now, unix };
+    require(
+        revisions.removed <= revisions.compacted && revisions.compacted <= revisions.committed,
+        "invalid revisions",
+    )?;
+    let mut previous = None;
+    for _ in 0..leases {
+        let lease: Lease = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        require(previous.replace(lease.id) < Some(lease.id), "the leases are not in order")?;
+        store.timers.set_lease(lease);
     }
     let mut previous = None;
     for _ in 0..state.pairs {
-        let (canonical, stored) = snapshot.record(|bytes| decode_pair(bytes, header.is_some(), &mut store.sum))?;
+        let (canonical, stored) = snapshot.record(|bytes| decode_pair(bytes, &mut store.sum))?;
         require(previous.replace(canonical.clone()).is_none_or(|it| it < canonical), "the keys are not in order")?;
         store.set(&canonical, Some(Slot { stored, last_change: 0 }));
     }
-    read_history(snapshot, header.map_or(0, |header| header.changes), &mut store)?;
+    read_history(snapshot, changes, &mut store)?;
     require(snapshot.is_at_end()?, "unexpected bytes at its end")?;
     Ok((store, sessions))
 }
@@ -191,7 +178,7 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
     for _ in 0..changes {
         let (canonical, revision, before) = snapshot.record(|bytes| {
             let (canonical, revision, before): ChangeRecord<'_> = codec::decode_next(bytes)?;
-            let before = before.map(|(value, meta)| stored_value(canonical, value, meta, &mut store.sum));
+            let before = before.map(|value| stored_value(canonical, value, &mut store.sum));
             Ok::<_, CodecError>((CanonicalKey::from(&canonical[..]), revision, before))
         })?;
         require(revision <= newest, "the changes are not in order")?;
@@ -211,18 +198,13 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
     Ok(())
 }
 
-fn decode_pair(
-    bytes: &mut &[u8],
-    has_meta: bool,
-    sum: &mut PairSum,
-) -> Result<(CanonicalKey, Arc<StoredValue>), CodecError> {
+fn decode_pair(bytes: &mut &[u8], sum: &mut PairSum) -> Result<(CanonicalKey, Arc<StoredValue>), CodecError> {
     let (canonical, value): (&Bytes, ValueRecord<'_>) = codec::decode_next(bytes)?;
-    let meta = if has_meta { codec::decode_next(bytes)? } else { RecordMeta::FIRST };
-    Ok((canonical[..].into(), stored_value(canonical, value, meta, sum)))
+    Ok((canonical[..].into(), stored_value(canonical, value, sum)))
 }
 
-fn stored_value(canonical: &[u8], record: ValueRecord<'_>, meta: RecordMeta, sum: &mut PairSum) -> Arc<StoredValue> {
-    let (literal, value, written) = record;
+fn stored_value(canonical: &[u8], record: ValueRecord<'_>, sum: &mut PairSum) -> Arc<StoredValue> {
+    let (literal, value, written, meta) = record;
     let mut stored = StoredValue::new(literal.map(|literal| &literal[..]), value, written, meta);
     stored.hash = sum.hash(canonical, &stored);
     stored.into()
@@ -236,7 +218,7 @@ fn format_error(found: u64) -> String {
     let [name @ .., version] = found.to_le_bytes();
     let [expected_name @ .., expected] = FORMAT.to_le_bytes();
     if name == expected_name {
-        format!("its format has version {version}, and this program reads versions 3 to {expected}")
+        format!("its format has version {version}, and this program reads version {expected}")
     } else {
         "it is not a snapshot of the key-value machine".into()
     }

@@ -5,9 +5,6 @@
 //!
 //! Watchers read the history after a batch of commands is applied. So a compaction and a burst of changes each get a grace period, in which
 //! the history keeps its changes. Otherwise they would end all watches, also those that are up to date.
-//!
-//! While version 1 is active, the revision stays at 1, and the history is dropped after each command. The digests and snapshots are then
-//! those of the older releases.
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -38,8 +35,6 @@ pub(super) struct Store {
     /// The size of the history before these changes.
     committed_history_bytes: usize,
     pub(super) timers: Timers,
-    /// Whether version 2 is active.
-    pub(super) has_revisions: bool,
     pub(super) revisions: Revisions,
     pub(super) time: LogTime,
 }
@@ -118,16 +113,7 @@ impl Store {
 
     /// Includes the changes of the current command.
     pub(super) fn revision(&self) -> u64 {
-        self.revisions.committed.saturating_add((self.has_revisions && self.uncommitted > 0).into())
-    }
-
-    pub(super) fn begin_revisions(&mut self) {
-        self.has_revisions = true;
-        // The existing keys have revision 1, but no events.
-        if self.pairs.len() > 0 {
-            mark!(KeysMigrated);
-            (self.revisions.compacted, self.revisions.removed) = (1, 1);
-        }
+        self.revisions.committed.saturating_add((self.uncommitted > 0).into())
     }
 
     pub(super) fn get(&self, canonical: &[u8]) -> Option<&StoredValue> {
@@ -140,7 +126,7 @@ impl Store {
             (CanonicalKey::from(key.canonical), self.open_revision(), self.history.end());
         let entry = self.pairs.entry(canonical.clone());
         let before = if let Entry::Occupied(entry) = &entry { Some(entry.get()) } else { None };
-        let old = before.map(|slot| slot.stored.meta).filter(|_| self.has_revisions);
+        let old = before.map(|slot| slot.stored.meta);
         let meta = RecordMeta {
             create_revision: old.map_or(revision, |old| old.create_revision),
             mod_revision: revision,
@@ -211,7 +197,7 @@ impl Store {
         }
         for _ in 0..std::mem::take(&mut self.uncommitted).saturating_add(extra) {
             let Some(oldest) = self.has_excess_history().then(|| self.history.pop_oldest()).flatten() else { return };
-            if self.has_revisions && oldest > self.revisions.removed {
+            if oldest > self.revisions.removed {
                 mark!(HistoryTrimmed);
                 self.revisions.removed = oldest;
                 self.revisions.compacted = self.revisions.compacted.max(oldest);
@@ -222,9 +208,9 @@ impl Store {
     /// Whether the oldest change is compacted, or exceeds the limit.
     pub(super) fn has_excess_history(&self) -> bool {
         let bytes_max = self.revisions.history_bytes_max.saturating_add(self.revisions.allowed_bytes());
-        self.history.oldest_revision().is_some_and(|oldest| {
-            !self.has_revisions || oldest <= self.revisions.removed || count(self.history.bytes()) > bytes_max
-        })
+        self.history
+            .oldest_revision()
+            .is_some_and(|oldest| oldest <= self.revisions.removed || count(self.history.bytes()) > bytes_max)
     }
 
     /// The log time at which [`advance`](Self::advance) has work.
@@ -232,11 +218,6 @@ impl Store {
         let Revisions { allowance, removal_at, .. } = self.revisions;
         let excess = self.has_excess_history().then_some(Duration::ZERO);
         [excess, allowance.map(|(_, until)| until), removal_at, self.timers.next_deadline()].into_iter().flatten().min()
-    }
-
-    /// A new cluster migrates with its first entry. Until then, its store is empty and must already accept watchers.
-    pub(super) fn check_has_history(&self) -> Result<(), StoreError> {
-        if self.has_revisions || self.pairs.len() == 0 { Ok(()) } else { Err(StoreError::NoRevisions) }
     }
 
     pub(super) fn roll_back(&mut self) {

@@ -4,18 +4,15 @@ use raft_core::{LogIndex, SnapshotError, Term};
 use raft_typed::session::{OUTSTANDING_MAX, session_id};
 use sha2::{Digest as _, Sha256};
 
-use super::snapshot::{FIRST_FORMAT, SnapshotHeader};
+use super::snapshot::{FORMAT, SnapshotHeader};
 use super::stored::Slot;
 use super::*;
 use crate::command::OperationOutcome::{Added, Deleted, NotAdded, NotSwapped, Success, Swapped, Transaction};
 use crate::command::{
-    KEY_BYTES_MAX, Key, KvCommand, KvReply, OperationOutcome, QUERIES_MAX, SCAN_BYTES_MAX, SingleOperation,
-    SingleOutcome, SingleQuery, SingleReply,
+    KEY_BYTES_MAX, Key, KvCommand, KvReply, Lifetime, OperationOutcome, QUERIES_MAX, RecordMeta, SCAN_BYTES_MAX,
+    SingleOperation, SingleQuery, SingleReply, VALUE_BYTES_MAX,
 };
 use crate::literal::Literal;
-
-/// These tests run with version 1, and those in `revision_model.rs` with version 2.
-const VALUE_BYTES_MAX: usize = 1 << 20;
 
 const CLIENT: u64 = 7001;
 
@@ -462,7 +459,7 @@ fn s6_the_error_for_another_snapshot_format_names_it() {
         snapshot[at] = byte;
         KvMachine::default().restore_from(&snapshot).unwrap_err().what
     };
-    assert_eq!(refused(7, 1), "its format has version 1, and this program reads versions 3 to 4");
+    assert_eq!(refused(7, 4), "its format has version 4, and this program reads version 5");
     assert_eq!(refused(0, b'x'), "it is not a snapshot of the key-value machine");
 }
 
@@ -471,16 +468,14 @@ fn s6_equal_states_have_equal_digests_whatever_their_history() {
     let (mut one, mut other) = (Run::new(4, 0), Run::new(4, 0));
     let session = (one.open(), other.open()).0;
     one.outcome(session, 1, put("1", "'x'"));
-    one.outcome(session, 2, put("2", "'y'"));
-    one.outcome(session, 3, delete("1"));
-    other.outcome(session, 1, delete("3"));
-    other.outcome(session, 2, transaction([put("2", "'x'"), put("2", "'y'")]));
-    // The stored reply to the last write still differs.
-    other.outcome(session, 3, delete("2"));
-    assert_ne!(one.machine.digest(), other.machine.digest());
-    for (number, key) in [(4, "4"), (5, "2")] {
-        one.outcome(session, number, put(key, "'y'"));
-        other.outcome(session, number, put(key, "'y'"));
+    other.outcome(session, 1, put("2", "'y'"));
+    for run in [&mut one, &mut other] {
+        run.outcome(session, 2, transaction([delete("1"), delete("2")]));
+        run.outcome(session, 3, put("4", "'y'"));
+    }
+    assert_ne!(one.machine.digest(), other.machine.digest(), "the events are part of the state");
+    for run in [&mut one, &mut other] {
+        run.outcome(session, 4, Operation::LimitHistory { bytes: 0 });
     }
     assert_eq!(one.machine.digest(), other.machine.digest());
     // The literal of a key is part of the state.
@@ -520,8 +515,9 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
 fn i12_the_digest_does_not_depend_on_the_snapshot_format() {
     let machine = KvMachine::new(SessionLimits { sessions_max: 2, reply_bytes_max: 3 }, Value::same_literal);
     let numbers = [&2_u32.to_le_bytes()[..], &3_u32.to_le_bytes(), &[0; 24]].concat();
+    let revisions = codec::encode(&RevisionsHeader::of(&machine.store));
     let sums = [[0; 16]; 2].concat();
-    assert_eq!(machine.digest().0, <[u8; 32]>::from(Sha256::digest([numbers, sums].concat())));
+    assert_eq!(machine.digest().0, <[u8; 32]>::from(Sha256::digest([numbers, sums.clone(), revisions, sums].concat())));
     // Later versions must compute the same digest.
     let (mut run, session) = Run::with_session();
     run.outcome(session, 1, put("'k'", "1"));
@@ -549,10 +545,12 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
         let replies: Vec<(u64, Option<Bytes>)> = numbers.iter().map(|number| (*number, Some(reply.into()))).collect();
         codec::encode(&(session, CLIENT, (1_u64, 0_u32), 5_u64, replies))
     };
-    let pair = |key: &'static str| codec::encode(&(Pair { key: raw_key(key), value: raw_value("v") }, 1_u64));
+    let meta = RecordMeta { create_revision: 1, mod_revision: 1, version: 1, lifetime: Lifetime::Permanent };
+    let revisions = RevisionsHeader::of(&Store::default());
+    let pair = |key: &'static str| codec::encode(&(Pair { key: raw_key(key), value: raw_value("v") }, 1_u64, meta));
     let restore = |opened: u64, sessions: &[Vec<u8>], pairs: &[Vec<u8>]| {
         let state = StateHeader { limits, opened, sessions: count(sessions.len()), pairs: count(pairs.len()) };
-        let header = SnapshotHeader { format: FIRST_FORMAT, state };
+        let header = (SnapshotHeader { format: FORMAT, state }, revisions);
         let snapshot = [codec::encode(&header), sessions.concat(), pairs.concat()].concat();
         let mut machine = KvMachine::default();
         let restored = machine.restore_from(&snapshot).map_err(|error| error.what);
@@ -577,7 +575,7 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
         assert!(restore(opened, &sessions, &pairs).is_err(), "{opened} {sessions:?} {pairs:?}");
     }
     let state = StateHeader { limits, opened: 0, sessions: u64::MAX, pairs: u64::MAX };
-    let endless = SnapshotHeader { format: FIRST_FORMAT, state };
+    let endless = (SnapshotHeader { format: FORMAT, state }, revisions);
     assert!(KvMachine::default().restore_from(&codec::encode(&endless)).is_err());
 }
 
@@ -712,13 +710,13 @@ fn a_transaction_is_limited_in_number_and_in_size() {
     let (mut run, session) = Run::with_session();
     let value = |bytes| raw_value(vec![7; bytes]);
     let puts = |count: usize, bytes| transaction(vec![raw_put(raw_key("k"), value(bytes)); count]);
-    let whole = VALUE_BYTES_MAX - 1;
+    let whole = (1 << 20) - 1;
     for (operation, error) in [
-        (puts(1025, 0), Some("the transaction has too many operations: the limit is 1024")),
-        (puts(1024, 0), None),
+        (puts(4097, 0), Some("the transaction has too many operations: the limit is 4096")),
+        (puts(4096, 0), None),
         (puts(3, whole), Some("the transaction is too large: the limit is 2 MiB")),
         (puts(2, whole), None),
-        (puts(1, VALUE_BYTES_MAX + 1), Some("the value is too large: the limit is 1 MiB")),
+        (puts(1, VALUE_BYTES_MAX + 1), Some("the value is too large: the limit is 1.5 MiB")),
     ] {
         let reply = run.apply(&write(session, run.index, run.index - 1, operation));
         match error {
@@ -726,41 +724,6 @@ fn a_transaction_is_limited_in_number_and_in_size() {
             None => assert!(matches!(reply, KvReply::Done { .. }), "{reply}"),
         }
     }
-}
-
-#[test]
-fn n5_the_replies_and_the_undo_copies_of_a_transaction_are_limited() {
-    let (mut run, session) = Run::with_session();
-    run.outcome(session, 1, raw_put(raw_key("k"), raw_value(vec![7; SCAN_BYTES_MAX])));
-    let get = || Operation::Read { query: Query::Get { key: Bytes::from("k") }.into(), expected: None };
-    let outcome = run.outcome(session, 2, transaction([get(), get(), raw_put(raw_key("l"), raw_value("v"))]));
-    let Transaction { committed: true, outcomes } = outcome else { panic!("{outcome}") };
-    let too_large =
-        |outcome: &SingleOutcome| matches!(outcome, OperationOutcome::Read { reply: QueryReply::Malformed { .. }, .. });
-    assert_eq!(outcomes.iter().map(too_large).collect::<Vec<_>>(), [false, true, false]);
-    for (writes, is_accepted) in [(128, true), (129, false)] {
-        let mut operations = vec![raw_put(raw_key("k"), raw_value("v")); writes];
-        operations.push(Operation::CompareAndSwap { key: raw_key("k"), expected: raw_value("v"), new: raw_value("w") });
-        let reply = run.apply(&write(session, run.index, run.index - 1, transaction(operations)));
-        assert_eq!(matches!(reply, KvReply::Done { .. }), is_accepted, "{reply}");
-    }
-}
-
-#[test]
-fn p6_a_reply_that_is_too_large_is_still_compared_with_the_expected_one() {
-    let (mut run, session) = Run::with_session();
-    let large = raw_value(vec![7; SCAN_BYTES_MAX]);
-    run.outcome(session, 1, raw_put(raw_key("k"), large.clone()));
-    let get = |expected: Option<Value>| Operation::Read {
-        query: Query::Get { key: Bytes::from("k") }.into(),
-        expected: expected.map(|value| QueryReply::Value { value: Some(value) }.into()),
-    };
-    for (number, expected, commits) in [(2, large, true), (3, raw_value("v"), false)] {
-        let outcome = run.outcome(session, number, transaction([get(None), get(Some(expected))]));
-        assert!(matches!(outcome, Transaction { committed, .. } if committed == commits), "{outcome}");
-    }
-    let scan = Query::Scan { prefix: None, after: None, limit: 1 };
-    assert_eq!([0, 1].map(|read_bytes| run.machine.store.is_too_large(&scan, None, read_bytes)), [false, true]);
 }
 
 #[test]
@@ -802,6 +765,7 @@ fn d17_the_size_follows_every_change_and_covers_a_snapshot() {
     }
     assert!(run.machine.size() >= Some(count(run.machine.encoded().len())));
     run.outcome(session, 7, transaction([delete("1"), delete(&long)]));
+    run.outcome(session, 8, Operation::LimitHistory { bytes: 0 });
     assert_eq!(run.machine.size(), Some(0));
 }
 
@@ -838,7 +802,7 @@ fn c1_a_retried_addition_is_applied_once_and_has_the_same_reply() {
 #[test]
 fn several_queries_get_as_many_replies_as_the_limit_allows() {
     let (mut run, session) = Run::with_session();
-    let value = raw_value(vec![7; VALUE_BYTES_MAX / 2]);
+    let value = raw_value(vec![7; SCAN_BYTES_MAX / 2]);
     run.outcome(session, 1, Operation::Put { key: key_of("'k'"), value: value.clone() });
     let get = || Query::Get { key: key_of("'k'").canonical };
     let several = |queries: Vec<SingleQuery>| match run.query(&Query::Several { queries }) {

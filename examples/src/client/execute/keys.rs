@@ -34,7 +34,6 @@ pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, d
 }
 
 pub(super) async fn put(client: &mut KvClient, key: &Literal, value: &Literal, expiry: Expiry) -> CommandResult {
-    // This operation also works before version 2 is active.
     if expiry == Expiry::Never {
         let answer = client.put(key.into(), value.into()).await?;
         return Ok(written(client, "put", key, &answer).await);
@@ -101,7 +100,7 @@ pub(super) async fn scan(
             }
             (output, answer.value.records.is_empty())
         }
-        Err(KvError::Store(StoreError::NoRevisions | StoreError::Compacted { .. })) if !has_options => {
+        Err(KvError::Store(StoreError::Compacted { .. })) if !has_options => {
             return scan_without_revision(client, prefix, query.limit).await;
         }
         Err(error) => return Err(error),
@@ -111,7 +110,7 @@ pub(super) async fn scan(
     Ok(if has_twins { output.with_hint(&format!("there are keys that begin with {twin}: {TWINS}")) } else { output })
 }
 
-/// Each page has the newest data. This works before version 2 is active, and if the history is too short for a scan.
+/// Each page has the newest data. This also works if the history is too short for a scan.
 async fn scan_without_revision(client: &mut KvClient, prefix: Option<&Literal>, limit: u64) -> CommandResult {
     let (prefix, limit) = (prefix.map(|prefix| prefix.key().into()), u32::try_from(limit).unwrap_or(u32::MAX));
     let mut answer = client.scan(prefix.clone(), None, limit).await?;

@@ -175,22 +175,15 @@ impl CoordinatorStep<'_, '_> {
     }
 
     fn copies(&mut self) -> usize {
-        if self.shared.store.has_revisions && self.shared.mix.is_crowded(self.io.rng) { QUERIES_MAX } else { 1 }
+        if self.shared.mix.is_crowded(self.io.rng) { QUERIES_MAX } else { 1 }
     }
 
     fn next_task(&mut self) -> Task {
-        let (kind, has_revisions) = (self.shared.mix.kind(self.io.rng), self.shared.store.has_revisions);
-        match (self.client.last, kind) {
-            (Some(LastTask::Write), _) if has_revisions => {
+        match (self.client.last, self.shared.mix.kind(self.io.rng)) {
+            (Some(LastTask::Write), _) => {
                 Task::Write(write(named("last"), 0, Expiry::After(Duration::from_millis(200))))
             }
-            (Some(LastTask::Write), _) => Task::Write(self.draw().old_write()),
             (Some(LastTask::Watch), _) | (None, TaskKind::Watch) => self.watch(),
-            // The servers refuse most of the other tasks until version 2 is active.
-            _ if !has_revisions && chance(self.io.rng, 400) => Task::Write(self.draw().old_write()),
-            _ if !has_revisions && chance(self.io.rng, 400) => {
-                Task::Write(Operation::Transaction { operations: self.draw().old_transaction() })
-            }
             (None, TaskKind::Write) => Task::Write(self.draw().write()),
             (None, TaskKind::Transaction) => {
                 Task::Write(Operation::Transaction { operations: self.draw().transaction(2) })

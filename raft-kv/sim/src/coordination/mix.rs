@@ -71,8 +71,7 @@ impl TaskMix {
 }
 
 impl Draw<'_> {
-    /// A write that needs only version 1.
-    pub(super) fn old_write<List>(&mut self) -> Operation<Bytes, List> {
+    fn plain_write<List>(&mut self) -> Operation<Bytes, List> {
         match self.rng.random_range(0..5) {
             0 => Operation::Delete { key: self.key() },
             1 => Operation::CompareAndSwap { key: self.key(), expected: self.value(), new: self.value() },
@@ -82,7 +81,7 @@ impl Draw<'_> {
 
     pub(super) fn write<List>(&mut self) -> Operation<Bytes, List> {
         let expiry = match self.rng.random_range(0..12) {
-            0..3 => return self.old_write(),
+            0..3 => return self.plain_write(),
             3 => return Operation::DeleteRange { keys: self.keys(), may_be_partial: false },
             4 => Expiry::Never,
             5 => Expiry::Keep,
@@ -90,10 +89,6 @@ impl Draw<'_> {
             _ => self.lease.map_or(Expiry::Never, Expiry::Lease),
         };
         Operation::Write { key: self.key(), value: chance(self.rng, 900).then(|| self.value()), expiry }
-    }
-
-    pub(super) fn old_transaction(&mut self) -> Vec<SingleOperation> {
-        (0..self.rng.random_range(1..=4)).map(|_| self.old_write()).collect()
     }
 
     /// Branches are nested up to `depth`.

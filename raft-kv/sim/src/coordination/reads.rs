@@ -20,10 +20,6 @@ pub(super) struct WatchPosition {
 impl ReferenceStore {
     /// `page` has all slices.
     pub(super) fn check_range(&self, query: &RangeQuery, page: &RangePage) -> Result<(), String> {
-        // Under version 1, all states have this revision. The replies to the writes check them.
-        if page.revision == 1 && self.had_version_1 {
-            return Ok(());
-        }
         let revision = query.revision.unwrap_or(page.revision);
         let mut expected = select(query, &self.records_at(revision), page.revision);
         if !query.counts_all {
@@ -67,7 +63,6 @@ impl ReferenceStore {
                 revision < oldest && oldest <= self.compacted.max(self.trimmed + u64::from(is_watch))
             }
             StoreError::FutureRevision { newest } => !is_watch && (known..revision).contains(&newest),
-            StoreError::NoRevisions => self.had_version_1 && known == 1,
             _ => false,
         }
     }

@@ -13,15 +13,12 @@ use raft_kv::{
 
 use super::promises::Timer;
 use super::reads::{contains, select};
-use crate::release::HISTORY_BYTES;
+use crate::simulation::HISTORY_BYTES;
 
 pub(super) type Records = BTreeMap<Bytes, Record>;
 
 #[derive(Debug)]
 pub(super) struct ReferenceStore {
-    pub(super) has_revisions: bool,
-    /// Whether an entry was applied before version 2 was active.
-    pub(super) had_version_1: bool,
     /// That of the last complete command.
     pub(super) revision: u64,
     pub(super) records: Records,
@@ -46,8 +43,6 @@ const EVENT_BYTES_MAX: u64 = 400;
 impl ReferenceStore {
     pub(super) fn new() -> Self {
         Self {
-            has_revisions: false,
-            had_version_1: false,
             revision: 1,
             records: Records::new(),
             events: Vec::new(),
@@ -61,12 +56,8 @@ impl ReferenceStore {
     }
 
     /// Each lease has a revision of its own, and the keys with deadlines share one.
-    pub(super) fn advance(&mut self, index: LogIndex, time: LogTime, migrates: bool) {
-        if migrates && !self.records.is_empty() {
-            self.trimmed = 1;
-        }
-        (self.time, self.has_revisions) = (time, self.has_revisions || migrates);
-        self.had_version_1 |= !self.has_revisions;
+    pub(super) fn advance(&mut self, index: LogIndex, time: LogTime) {
+        self.time = time;
         let mut leases: Vec<Lease> = self.leases.values().filter(|it| it.deadline <= time.now).copied().collect();
         leases.sort_by_key(|lease| lease.deadline);
         for Lease { id, .. } in leases {
@@ -243,14 +234,14 @@ impl ReferenceStore {
 
     /// Returns whether the key existed.
     fn set(&mut self, key: &Key, new: Option<(Value, Lifetime)>) -> bool {
-        let (revision, previous) = (self.revision + u64::from(self.has_revisions), self.records.remove(&key.canonical));
-        let old = previous.as_ref().filter(|_| self.has_revisions);
+        let (revision, previous) = (self.revision + 1, self.records.remove(&key.canonical));
+        let old = previous.as_ref();
         let (create_revision, version) = old.map_or((revision, 1), |it| (it.meta.create_revision, it.meta.version + 1));
         let meta = |lifetime| RecordMeta { create_revision, mod_revision: revision, version, lifetime };
         let new = new.map(|(value, lifetime)| Record { key: key.clone(), value, meta: meta(lifetime) });
         self.records.extend(new.clone().map(|record| (key.canonical.clone(), record)));
         let existed = previous.is_some();
-        if self.has_revisions && (existed || new.is_some()) {
+        if existed || new.is_some() {
             self.events.push(KeyEvent { revision, key: key.clone(), new, previous });
         }
         existed

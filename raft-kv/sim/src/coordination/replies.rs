@@ -120,7 +120,7 @@ impl CoordinatorStep<'_, '_> {
             }
             (Task::Watch(watcher), QueryReply::Failed(error)) if store.may_fail(error, watcher.from, true, known) => {
                 let from = if let StoreError::Compacted { oldest } = error { oldest } else { watcher.from };
-                self.watched(WatchPosition { from, skip: 0, ..watcher }, error == StoreError::NoRevisions);
+                self.watched(WatchPosition { from, skip: 0, ..watcher }, false);
             }
             (task, reply) => return Err(format!("{} has the reply {reply:?}", task.name())),
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{Digest, FrozenState, RestoreError, SnapshotReader, Versions};
+use raft_core::{Digest, FrozenState, RestoreError, SnapshotReader};
 use raft_core_sim::Simulation;
 use raft_kv::{
     Expiry, Field, KvCommand, KvMachine, Operation, Query, QueryReply, SingleOperation, SingleQuery, SingleReply,
@@ -10,7 +10,7 @@ use raft_kv::{
 };
 
 use super::*;
-use crate::KvRelease;
+use crate::with_short_history;
 
 /// Changes the inputs and outputs of a correct machine.
 #[derive(Clone, Copy)]
@@ -26,7 +26,7 @@ const CORRECT: Distortion =
     Distortion { operation: |_| (), query: |_| (), reply: |_| (), time: |_| (), has_timers: true };
 
 struct WrongMachine {
-    machine: KvRelease,
+    machine: KvMachine,
     distortion: Distortion,
 }
 
@@ -36,8 +36,6 @@ impl StateMachine for WrongMachine {
             fn snapshot(&self) -> FrozenState;
             fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError>;
             fn digest(&self) -> Digest;
-            fn versions(&self) -> Versions;
-            fn migrate(&mut self, version: u32);
         }
     }
 
@@ -68,7 +66,7 @@ impl StateMachine for WrongMachine {
 }
 
 fn failure(distortion: Distortion) -> Option<String> {
-    let machine = move || WrongMachine { machine: KvRelease::new(KvMachine::default()), distortion };
+    let machine = move || WrongMachine { machine: with_short_history(KvMachine::default()), distortion };
     let mut plan = RunPlan::calm(5, 1);
     plan.shape.duration = Time::secs(4);
     Simulation::new(machine, CoordinationWorkload::new).run_plan(plan, false).failure.map(|failure| failure.details)

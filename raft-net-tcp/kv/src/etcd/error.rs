@@ -30,7 +30,6 @@ pub(super) fn of_store(error: StoreError) -> Status {
         StoreError::LeaseNotFound(_) => etcd(Code::NotFound, "requested lease not found"),
         StoreError::LeaseExists(_) => etcd(Code::FailedPrecondition, "lease already exists"),
         StoreError::LeaseFull(_) | StoreError::TooMuchWork => Status::resource_exhausted(error.to_string()),
-        _ => Status::failed_precondition(error.to_string()),
     }
 }
 
@@ -40,7 +39,7 @@ fn of_refusal(refusal: &Refusal) -> Status {
         Refusal::Overloaded => etcd(Code::ResourceExhausted, "too many requests"),
         Refusal::TooLarge { .. } => too_large(),
         Refusal::TooMuchWork => Status::resource_exhausted(refusal.to_string()),
-        Refusal::InactiveVersion { .. } => of_store(StoreError::NoRevisions),
+        Refusal::InactiveVersion { .. } => Status::failed_precondition(refusal.to_string()),
         _ => Status::unavailable(refusal.to_string()),
     }
 }

@@ -18,14 +18,14 @@ pub(crate) async fn limit_history(store: LocalStore) {
     loop {
         let mut applied = store.inbox.applied();
         match store.inbox.inspect(|server| (server.status().version, disk_capacity(server))).await {
-            // The first write of a new cluster sets its version.
+            // A new cluster has no version, and no history, until its first write.
             Ok((0, _)) => {
                 drop(timeout(CHECK_INTERVAL, applied.changed()).await);
                 continue;
             }
             // After an error, the next check tries again.
-            Ok((2.., capacity)) => drop(lower(&store, quota.min(capacity) / SHARES).await),
-            Ok((1, _)) | Err(_) => {}
+            Ok((_, capacity)) => drop(lower(&store, quota.min(capacity) / SHARES).await),
+            Err(_) => {}
         }
         drop(applied);
         sleep(CHECK_INTERVAL).await;

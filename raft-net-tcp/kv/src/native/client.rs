@@ -5,7 +5,7 @@ use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::{BlockProof, ChainHead, ProofError};
 use raft_kv::{
     Condition, Expiry, Key, KeyRange, Operation, OperationOutcome, Pair, Query, QueryReply, RangePage, RangeQuery,
-    SingleOperation, SingleOutcome, StoreError, StoreStatus, Value,
+    SingleOperation, SingleOutcome, StoreStatus, Value,
 };
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
@@ -216,8 +216,7 @@ impl KvClient {
             .await
     }
 
-    /// Reads up to `limit` pairs whose canonical keys begin with `prefix` and are greater than `after`. Unlike [`range`](Self::range), this
-    /// also works before version 2 is active.
+    /// Reads up to `limit` pairs whose canonical keys begin with `prefix` and are greater than `after`.
     pub async fn scan(
         &mut self,
         prefix: Option<Bytes>,
@@ -288,8 +287,6 @@ impl KvClient {
     ) -> Result<ClientResponse<T>, KvError> {
         let response = self.client.query(&query.encode()).await.map_err(|error| self.history.explain(error))?;
         match QueryReply::decode(&response.value) {
-            // The server is of a release without version 2.
-            Ok(QueryReply::Malformed { what }) if what == "not a query" => Err(StoreError::NoRevisions.into()),
             Ok(QueryReply::Malformed { what }) => Err(ClientError::Malformed { what: what.into_owned() }.into()),
             Ok(QueryReply::Failed(error)) => Err(error.into()),
             reply => select(response, |_| reply.ok().and_then(found)),

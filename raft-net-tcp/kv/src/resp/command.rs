@@ -153,8 +153,7 @@ pub(super) const UNEXPECTED_REPLY: &str =
 
 #[cfg(test)]
 mod tests {
-    use raft_core::StateMachine as _;
-    use raft_kv::{Key, KvCommand, KvMachine, Operation, Pair, Query, QueryReply, SingleReply, Value};
+    use raft_kv::{Key, Operation, Pair, Query, QueryReply, SingleReply, Value};
 
     use super::super::reply_buffer::ReplyBuffer;
     use super::*;
@@ -208,19 +207,6 @@ mod tests {
         assert!(error(&format!("set k {}", "v".repeat((3 << 19) + 1))).starts_with("ERR the value is too large"));
         assert!(error("\n\r").starts_with("ERR unknown command '\\n\\r'"));
         assert!(matches!(parse("POST / HTTP/1.1"), RedisCommand::Http));
-    }
-
-    #[test]
-    fn v2_the_commands_of_the_previous_release_need_only_version_1() {
-        let version = |line: &str| {
-            let RedisCommand::Write(write) = parse(line) else { panic!("{line}") };
-            let operation = Operation::Transaction { operations: write.operations.to_vec() };
-            KvMachine::check_command(&KvCommand::Direct { operation }.encode()).unwrap().version
-        };
-        for line in ["set k v", "set k v NX GET", "set k v XX", "del k l", "mset k v l w", "decrby k 2", "cas k v w"] {
-            assert_eq!(version(line), 1, "{line}");
-        }
-        assert_eq!(version("set k v EX 1"), 2);
     }
 
     #[test]

@@ -34,16 +34,6 @@ impl RedisServer {
         self.store.write(&operation, bytes).await.map(OperationOutcome::into_singles)
     }
 
-    /// A new cluster chooses its version with its first write. So if there was none, this makes one.
-    pub(super) async fn status_with_version(&self) -> Result<StoreStatus, LocalError> {
-        let status = self.store.status(Consistency::Local).await?;
-        if status.has_revisions || self.store.inbox.inspect(|server| server.status().version).await? == 1 {
-            return Ok(status);
-        }
-        self.write(OneOrMore::new()).await?;
-        self.store.status(Consistency::Local).await
-    }
-
     /// Deletes the keys with as many commands as the limit on their work requires (fault P6). Returns the reply to an error.
     pub(super) async fn delete_all(&self) -> Result<(), String> {
         let operation: Operation = Operation::DeleteRange { keys: keys::all(), may_be_partial: true };

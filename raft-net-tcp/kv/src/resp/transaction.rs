@@ -6,8 +6,6 @@
 //!
 //! The check of an existing key compares its block and its checksum. A revision would not do: after a restore, it is used again (fault C6).
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use raft_kv::{
     Comparison, Condition, Field, Operation, OperationOutcome, SingleOperation, SingleOutcome, SingleQuery,
@@ -44,10 +42,6 @@ pub(super) struct RedisTransaction {
     has_failed_watch: bool,
     /// For each watched key that did not exist: it was not created and deleted again. The commands are in a branch with these conditions.
     never_created: Vec<Condition>,
-    /// The same keys while version 1 is active, which has no history for such a condition.
-    missing: BTreeSet<Bytes>,
-    /// The client has written one of the `missing` keys, or has read it while it existed.
-    has_seen_created_key: bool,
 }
 
 impl RedisTransaction {
@@ -91,13 +85,10 @@ impl RedisTransaction {
         // A condition contains its key twice.
         let condition_bytes = missing.iter().map(|key| 2 * key.len() + 1).sum();
         self.watched = self.watched.saturating_add(self.add(checks, condition_bytes)?);
-        if status.has_revisions {
-            let next_revision = Field::LastChange(status.revision.saturating_add(1));
-            let conditions = missing.iter().map(|key| Condition::new(key, Comparison::Less, next_revision.clone()));
-            self.never_created.extend(conditions);
-        } else {
-            self.missing.extend(missing);
-        }
+        let next_revision = Field::LastChange(status.revision.saturating_add(1));
+        let conditions = missing.iter().map(|key| Condition::new(key, Comparison::Less, next_revision.clone()));
+        self.never_created.extend(conditions);
+
         Ok(())
     }
 
@@ -105,45 +96,6 @@ impl RedisTransaction {
     pub(super) fn refuse_watch(&mut self, error: &str, out: &mut ReplyBuffer) {
         self.has_failed_watch = true;
         out.error(error);
-    }
-
-    /// Call this for each read outside of `MULTI`.
-    pub(super) fn on_read(&mut self, queries: &[SingleQuery], replies: &[SingleReply]) {
-        let shows_created_key = |read: (&SingleQuery, &SingleReply)| match read {
-            (SingleQuery::Get { key }, SingleReply::Value { value: Some(_) })
-            | (SingleQuery::Written { key }, SingleReply::Written { height: Some(_), .. }) => {
-                self.missing.contains(key)
-            }
-            (_, SingleReply::Page { pairs, .. }) => pairs.iter().any(|pair| self.missing.contains(&pair.key.canonical)),
-            _ => false,
-        };
-        self.has_seen_created_key |= !self.missing.is_empty() && queries.iter().zip(replies).any(shows_created_key);
-    }
-
-    /// Call this for each write outside of `MULTI`. An operation without an outcome may have been applied.
-    pub(super) fn on_write(&mut self, operations: &[SingleOperation], outcomes: &[SingleOutcome]) {
-        if self.missing.is_empty() {
-            return;
-        }
-        for (number, operation) in operations.iter().enumerate() {
-            let key = match (operation, outcomes.get(number)) {
-                // The key is still missing.
-                (_, Some(OperationOutcome::Deleted { existed: false } | OperationOutcome::NotSwapped { actual: None }))
-                | (Operation::PutIf { exists: true, .. }, Some(OperationOutcome::PutIf { stored: false }))
-                // A read is followed by a write of its key.
-                | (Operation::Read { .. } | Operation::Transaction { .. }, _) => continue,
-                (
-                    Operation::Put { key, .. }
-                    | Operation::PutIf { key, .. }
-                    | Operation::Delete { key }
-                    | Operation::CompareAndSwap { key, .. }
-                    | Operation::Add { key, .. },
-                    _,
-                ) => key,
-                _ => continue,
-            };
-            self.has_seen_created_key |= self.missing.contains(&key.canonical);
-        }
     }
 
     pub(super) fn check_room(&self, operations: usize, bytes: usize) -> Result<(), &'static str> {
@@ -194,8 +146,8 @@ impl RedisTransaction {
         out.error(error);
     }
 
-    /// Returns the operations for `EXEC`, or `None` if a watched key is already known to have changed.
-    pub(super) fn operations(&mut self) -> Result<Option<Vec<SingleOperation>>, &'static str> {
+    /// Returns the operations for `EXEC`.
+    pub(super) fn operations(&mut self) -> Result<Vec<SingleOperation>, &'static str> {
         if self.has_error {
             return Err("EXECABORT Transaction discarded because of previous errors.");
         }
@@ -207,7 +159,7 @@ impl RedisTransaction {
             let commands = operations.split_off(self.watched);
             operations.extend(SingleOperation::branch(self.never_created.clone(), commands, Vec::new()));
         }
-        Ok((!self.has_seen_created_key).then_some(operations))
+        Ok(operations)
     }
 
     /// Returns each queued command with its outcomes, or `None` if nothing was applied.

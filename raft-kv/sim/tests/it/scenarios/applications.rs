@@ -22,15 +22,12 @@ fn v2_a_version_is_activated_only_after_the_last_upgrade_and_a_rollback_works_un
         activate,
     ];
     let plan = faults.into_iter().zip(1..).fold(world(3), |plan, (fault, at)| plan.with(Time::secs(at), fault));
-    for application in ["jobs in memory", "jobs on disk", "coordination with an upgrade"] {
+    for application in ["jobs in memory", "jobs on disk"] {
         let observed = run_application(application, plan.clone());
         assert_eq!(observed.report.faults.values().sum::<u64>(), 8, "{:?}", observed.report.faults);
         assert!(!observed.notices(NodeId(1), "SnapshotInstalled").is_empty());
         let activations: Vec<_> = (1..=3).flat_map(|id| observed.notices(NodeId(id), "activates version 2")).collect();
         assert!(matches!(activations[..], [(at, _)] if at > Time::secs(7)), "{activations:?}");
-        if application.starts_with("coordination") {
-            assert!(observed.client_events("NoRevisions") > 0 && observed.client_events("success: revision") > 0);
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use raft_core::{NodeId, Outcome, Position};
 use raft_kv::{KvCommand, KvMachine};
 use raft_sim::plan::RunPlan;
-use raft_sim::{ClientContext, KvRelease, KvWorkload, Workload, kv_simulation};
+use raft_sim::{ClientContext, KvWorkload, Workload, kv_simulation, with_short_history};
 use raft_typed::session::{OperationId, SessionLimits};
 
 use super::{ObservedRun, run_in};
@@ -55,6 +55,6 @@ pub fn watched(plan: RunPlan) -> (ObservedRun, Arc<Mutex<Seen>>) {
         seen: Arc::clone(&of_clients),
     };
     // There are enough sessions for all clients, so none may expire.
-    let machine = || KvRelease::new(KvMachine::new(SessionLimits::default(), |one, other| one == other));
+    let machine = || with_short_history(KvMachine::new(SessionLimits::default(), |one, other| one == other));
     (run_in(&kv_simulation().state_machine(machine).workload(clients), plan), seen)
 }

@@ -42,7 +42,6 @@ pub(in crate::resp) fn getrange(call: &Call<'_>) -> Translation {
     read(ReadReplyForm::Part(integer(call.word(2))?, integer(call.word(3))?), [value_of(call.word(1))])
 }
 
-/// Without an expiry, it uses only operations of version 1.
 pub(in crate::resp) fn set(call: &Call<'_>) -> Translation {
     let (name, value) = (call.word(1), call.word(2));
     if call.words_from(3).is_empty() {

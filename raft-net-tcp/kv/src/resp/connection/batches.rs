@@ -34,7 +34,6 @@ impl RedisConnection {
             let mut rest = &replies[..];
             while let Some(read) = reads.pop_front_if(|read| read.queries.len() <= rest.len()) {
                 let own = rest.split_off(..read.queries.len()).unwrap_or_default();
-                self.transaction.on_read(&read.queries, own);
                 if let (Some(pattern), [Query::Range(query)], [QueryReply::Range(slice)]) =
                     (read.keys_pattern(), &read.queries[..], own)
                 {
@@ -168,7 +167,6 @@ impl RedisConnection {
         let mut rest = &outcomes[..];
         for write in writes {
             let own = rest.split_off(..write.operations.len()).unwrap_or_default();
-            self.transaction.on_write(&write.operations, own);
             write.reply(own, &mut self.replies);
         }
         Ok(())
@@ -187,14 +185,11 @@ impl RedisConnection {
             return;
         }
         let reply = error_reply(&error);
-        for write in writes {
-            self.transaction.on_write(&write.operations, &[]);
-            self.replies.error(&reply);
-        }
+        writes.iter().for_each(|_| self.replies.error(&reply));
     }
 }
 
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Version 1 of the store allows no more.
+/// Applying so many takes about a millisecond (fault P6).
 const GROUPED_OPERATIONS_MAX: usize = 1024;

@@ -4,6 +4,7 @@ use raft_kv::{OperationOutcome, SingleOutcome, SingleQuery};
 use tokio::task::yield_now;
 
 use super::RedisConnection;
+use crate::local::Consistency;
 use crate::resp::command::{RedisCommand, UNEXPECTED_REPLY};
 use crate::resp::store::error_reply;
 use crate::resp::transaction::{RedisTransaction, TransactionCommand};
@@ -55,20 +56,14 @@ impl RedisConnection {
     async fn watch(&mut self, queries: Vec<SingleQuery>) -> Result<(), String> {
         self.transaction.check_room(queries.len(), 0)?;
         let replies = self.server.read(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
-        let status = self.server.status_with_version().await.map_err(|error| error_reply(&error))?;
+        let status = self.server.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
         Ok(self.transaction.watch(queries, replies, &status)?)
     }
 
     async fn execute_transaction(&mut self) -> Result<(), String> {
         let mut transaction = core::mem::take(&mut self.transaction);
-        let results = match transaction.operations()? {
-            Some(operations) => {
-                let outcome = self.server.execute(operations, transaction.bytes()).await;
-                transaction.results(outcome.map_err(|error| error_reply(&error))?)
-            }
-            None => None,
-        };
-        let Some(results) = results else {
+        let outcome = self.server.execute(transaction.operations()?, transaction.bytes()).await;
+        let Some(results) = transaction.results(outcome.map_err(|error| error_reply(&error))?) else {
             self.replies.null_array();
             return Ok(());
         };
