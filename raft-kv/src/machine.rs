@@ -240,8 +240,6 @@ const MERGED_PER_TICK: usize = 4096;
 const VERSION: u32 = 1;
 
 #[cfg(test)]
-mod model;
-#[cfg(test)]
 mod revision_model;
 #[cfg(test)]
 mod tests;

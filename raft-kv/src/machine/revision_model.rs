@@ -6,12 +6,16 @@ use std::time::Duration;
 use proptest::prelude::*;
 use raft_core::Term;
 
+use super::pair_sum::PairSum;
 use super::*;
 use crate::command::{
-    Comparison, Condition, Edit, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, LEASE_KEYS_MAX, Lease, LeaseId,
-    Lifetime, OperationOutcome, RangePage, RangeQuery, Record, RecordMeta, SingleOperation, SingleOutcome, SortBy,
-    StoreError, TEXT_BYTES_MAX,
+    Comparison, Condition, Edit, EditError, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, LEASE_KEYS_MAX, Lease,
+    LeaseId, Lifetime, OperationOutcome, RangePage, RangeQuery, Record, RecordMeta, SingleOperation, SingleOutcome,
+    SortBy, StoreError, TEXT_BYTES_MAX,
 };
+use crate::literal::Literal;
+
+mod sessions;
 
 type Records = BTreeMap<Bytes, Record>;
 
@@ -24,11 +28,15 @@ enum Step {
     Freeze,
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Model {
     /// The keys at each revision from 1 on.
     states: Vec<Records>,
     current: Records,
+    /// The block that last wrote each key.
+    heights: BTreeMap<Bytes, u64>,
+    /// The block of the current command.
+    height: u64,
     events: Vec<KeyEvent>,
     leases: BTreeMap<LeaseId, Lease>,
     time: LogTime,
@@ -105,6 +113,20 @@ impl Run {
     }
 }
 
+impl Default for Model {
+    fn default() -> Self {
+        Self {
+            states: vec![Records::new()],
+            current: Records::new(),
+            heights: BTreeMap::new(),
+            height: 1,
+            events: Vec::new(),
+            leases: BTreeMap::new(),
+            time: LogTime::default(),
+        }
+    }
+}
+
 impl Model {
     fn revision(&self) -> u64 {
         self.events.last().map_or(1, |event| event.revision)
@@ -112,13 +134,16 @@ impl Model {
 
     fn set(&mut self, key: &Key, new: Option<(Value, Lifetime)>) {
         let (revision, previous) = (count(self.states.len()) + 1, self.current.remove(&key.canonical));
+        // An existing key keeps its literal.
+        let key = previous.as_ref().map_or(key, |it| &it.key).clone();
+        self.heights.insert(key.canonical.clone(), self.height);
         let (create_revision, version) =
             previous.as_ref().map_or((revision, 1), |it| (it.meta.create_revision, it.meta.version + 1));
         let meta = |lifetime| RecordMeta { create_revision, mod_revision: revision, version, lifetime };
         let new = new.map(|(value, lifetime)| Record { key: key.clone(), value, meta: meta(lifetime) });
         self.current.extend(new.clone().map(|record| (key.canonical.clone(), record)));
         if new.is_some() || previous.is_some() {
-            self.events.push(KeyEvent { revision, key: key.clone(), new, previous });
+            self.events.push(KeyEvent { revision, key, new, previous });
         }
     }
 
@@ -149,38 +174,44 @@ impl Model {
         self.commit();
     }
 
-    fn apply(&mut self, operation: &Operation) -> Vec<SingleOutcome> {
+    fn apply(&mut self, operation: &Operation) -> OperationOutcome {
         let (before, mut outcomes) = (self.clone(), Vec::new());
-        let result = match operation {
-            Operation::Transaction { operations } => self.run(operations, &mut outcomes),
-            single => self.single(single).map(|outcome| outcomes.push(outcome)),
+        let outcome = match operation {
+            Operation::Transaction { operations } => {
+                OperationOutcome::Transaction { committed: self.run(operations, &mut outcomes), outcomes }
+            }
+            single => self.single(single).unwrap_or_else(OperationOutcome::Failed),
         };
-        if let Err(error) = result {
+        if let OperationOutcome::Transaction { committed: false, .. } = outcome {
             *self = before;
-            outcomes.push(OperationOutcome::Failed(error));
         }
         self.commit();
-        outcomes
+        outcome
     }
 
-    fn run(&mut self, mut operations: &[SingleOperation], outcomes: &mut Vec<SingleOutcome>) -> Result<(), StoreError> {
+    /// Returns `false` if the command must be undone.
+    fn run(&mut self, mut operations: &[SingleOperation], outcomes: &mut Vec<SingleOutcome>) -> bool {
         while let Some(operation) = operations.split_off_first() {
             let Operation::If { conditions, then, otherwise } = operation else {
-                outcomes.push(self.single(operation)?);
+                use OperationOutcome::{Failed, NotSwapped, Read};
+                outcomes.push(self.single(operation).unwrap_or_else(Failed));
+                if let Some(Failed(_) | NotSwapped { .. } | Read { is_expected: false, .. }) = outcomes.last() {
+                    return false;
+                }
                 continue;
             };
             let holds = conditions.iter().all(|condition| self.holds(condition));
             outcomes.push(OperationOutcome::Checked { holds });
             for (length, is_selected) in [(then, holds), (otherwise, !holds)] {
                 let branch = operations.split_off(..*length as usize).unwrap();
-                if is_selected {
-                    self.run(branch, outcomes)?;
-                } else {
+                if !is_selected {
                     outcomes.extend(branch.iter().map(|_| OperationOutcome::Skipped));
+                } else if !self.run(branch, outcomes) {
+                    return false;
                 }
             }
         }
-        Ok(())
+        true
     }
 
     fn holds(&self, condition: &Condition) -> bool {
@@ -198,17 +229,20 @@ impl Model {
                 Field::ModRevision(revision) => number(|meta| meta.mod_revision).cmp(revision),
                 Field::Lease(id) => number(|meta| meta.lifetime.lease().map_or(0, |id| id.0)).cmp(&id.0),
                 Field::Text(_) if record.is_none() => return false,
-                Field::Text(text) => Value::text(&record.unwrap().value.0).unwrap()[..].cmp(text),
+                Field::Text(text) => match Value::text(&record.unwrap().value.0) {
+                    Some(own) => own[..].cmp(text),
+                    None => return condition.comparison == Comparison::NotEqual,
+                },
                 other => panic!("{other:?}"),
             };
             condition.comparison.holds(Some(order))
         })
     }
 
-    fn single<List: std::fmt::Debug>(
+    fn single<List: std::fmt::Debug, Outcomes>(
         &mut self,
         operation: &Operation<Bytes, List>,
-    ) -> Result<SingleOutcome, StoreError> {
+    ) -> Result<OperationOutcome<Outcomes>, StoreError> {
         let old = operation.key().and_then(|key| self.current.get(&key.canonical)).cloned();
         let lifetime = old.as_ref().map_or(Lifetime::Permanent, |old| old.meta.lifetime);
         match operation {
@@ -221,10 +255,29 @@ impl Model {
                 }
             }
             Operation::Edit { key, edit: Edit::Append(bytes) } => {
-                let text =
-                    [&old.map_or(Vec::new(), |old| Value::text(&old.value.0).unwrap().into())[..], bytes].concat();
+                let text = old.as_ref().map_or(Some(Default::default()), |old| Value::text(&old.value.0));
+                let Some(text) = text.map(|text| [&text[..], bytes].concat()) else {
+                    return Ok(OperationOutcome::NotEdited(EditError::NoText));
+                };
                 self.set(key, Some((Value::of_bytes(&text), lifetime)));
                 return Ok(OperationOutcome::Edited { length: count(text.len()) });
+            }
+            Operation::Delete { key } => {
+                self.set(key, None);
+                return Ok(OperationOutcome::Deleted { existed: old.is_some() });
+            }
+            Operation::CompareAndSwap { key, expected, new } => return Ok(self.swap(key, expected, new)),
+            Operation::Add { key, amount } => return Ok(self.add(key, *amount, lifetime)),
+            Operation::Read { query, expected } => {
+                let reply = match &**query {
+                    Query::Get { key } => QueryReply::Value { value: self.value(key) },
+                    Query::Written { key } => self.written(key),
+                    other => panic!("{other:?}"),
+                };
+                return Ok(OperationOutcome::Read {
+                    is_expected: expected.as_ref().is_none_or(|it| **it == reply),
+                    reply,
+                });
             }
             Operation::Copy { key, source } => {
                 let source = self.current.get(source).ok_or(StoreError::KeyNotFound)?.clone();
@@ -251,11 +304,58 @@ impl Model {
         Ok(OperationOutcome::Applied { revision: self.revision() })
     }
 
-    fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> SingleOutcome {
+    fn swap<Outcomes>(&mut self, key: &Key, expected: &Value, new: &Value) -> OperationOutcome<Outcomes> {
+        let actual = self.value(&key.canonical);
+        if actual.as_ref() != Some(expected) {
+            return OperationOutcome::NotSwapped { actual };
+        }
+        self.set(key, Some((new.clone(), Lifetime::Permanent)));
+        OperationOutcome::Swapped
+    }
+
+    fn add<Outcomes>(&mut self, key: &Key, amount: i64, lifetime: Lifetime) -> OperationOutcome<Outcomes> {
+        let before = self.value(&key.canonical);
+        if sum(before.clone(), 0).is_none() {
+            return OperationOutcome::NotAdded;
+        }
+        let Some((sum, value)) = sum(before, amount) else { return OperationOutcome::NotEdited(EditError::Overflow) };
+        self.set(key, Some((value, lifetime)));
+        OperationOutcome::Added { sum }
+    }
+
+    fn value(&self, canonical: &[u8]) -> Option<Value> {
+        self.current.get(canonical).map(|record| record.value.clone())
+    }
+
+    fn written<List>(&self, canonical: &[u8]) -> QueryReply<List> {
+        let Some(Record { key, value, meta }) = self.current.get(canonical) else {
+            return QueryReply::Written { height: None, checksum: 0 };
+        };
+        let height = self.heights[canonical];
+        let mut stored = StoredValue::new(key.literal.as_deref(), &value.0, LogIndex(height), *meta);
+        stored.hash = PairSum::default().hash(canonical, &stored);
+        QueryReply::Written { height: Some(height), checksum: stored.checksum() }
+    }
+
+    fn start_lease<Outcomes>(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome<Outcomes> {
         let lease = Lease { id, ttl, deadline: self.time.now + ttl };
         self.leases.insert(id, lease);
         OperationOutcome::Lease { lease, revision: self.revision() }
     }
+}
+
+fn sum(before: Option<Value>, amount: i64) -> Option<(i64, Value)> {
+    let before = before.map_or(Ok(Literal::Bytes("0".into())), |value| Literal::decode(&value.0)).ok()?;
+    let is_int = matches!(before, Literal::Int(_));
+    let text = match before {
+        Literal::Int(number) => number.to_string(),
+        Literal::Bytes(bytes) => String::from_utf8(bytes).ok()?,
+        _ => return None,
+    };
+    let number: i128 = text.parse().ok().filter(|number: &i128| number.to_string() == text)?;
+    let sum = i64::try_from(number + i128::from(amount)).ok()?;
+    let literal = if is_int { Literal::Int(sum.into()) } else { Literal::Bytes(sum.to_string().into()) };
+    Some((sum, Value::from(&literal)))
 }
 
 fn write<List>(key: &[u8], value: &[u8], expiry: Expiry) -> Operation<Bytes, List> {
@@ -263,8 +363,25 @@ fn write<List>(key: &[u8], value: &[u8], expiry: Expiry) -> Operation<Bytes, Lis
 }
 
 fn key() -> impl Strategy<Value = Key> {
-    prop::sample::select(vec!["a", "b", "ba", "c", "a key that is too long to be stored inline"])
-        .prop_map(|it| Key::of_bytes(it.as_bytes()))
+    let names = prop::sample::select(vec!["", "a", "b", "ba", "a key that is too long to be stored inline"]);
+    let canonical = prop_oneof![7 => names.prop_map(Bytes::from), 1 => zeros().prop_map(Bytes::from)];
+    let literal = prop::option::of(text());
+    (canonical, literal).prop_map(|(canonical, literal)| Key { canonical, literal })
+}
+
+/// Keys that are often prefixes of each other, with lengths around those that `CanonicalKey` treats differently.
+fn zeros() -> impl Strategy<Value = Vec<u8>> {
+    let zeros = prop_oneof![Just(0_usize), Just(6), Just(14), Just(20)];
+    (zeros, proptest::collection::vec(0..2_u8, 0..4)).prop_map(|(zeros, end)| [vec![0; zeros], end].concat())
+}
+
+fn value() -> impl Strategy<Value = Value> {
+    prop_oneof![
+        6 => text().prop_map(|text| Value::of_bytes(&text)),
+        1 => (50..90_usize).prop_map(|len| Value(vec![b'0'; len].into())),
+        1 => (-9..99, 1..3_usize).prop_map(|(number, width)| Value::of_bytes(format!("{number:0width$}").as_bytes())),
+        1 => any::<i64>().prop_map(|number| Value::from(&Literal::Int(number.into()))),
+    ]
 }
 
 fn keys() -> impl Strategy<Value = KeyRange> {
@@ -287,12 +404,18 @@ fn single() -> impl Strategy<Value = SingleOperation> {
         4 => Just(Expiry::Never), 2 => Just(Expiry::Keep), 2 => lease().prop_map(Expiry::Lease),
         1 => seconds(9_u64).prop_map(Expiry::After), 1 => seconds(40).prop_map(Expiry::At)
     ];
-    let value = prop::option::weighted(0.9, text().prop_map(|text| Value::of_bytes(&text)));
+    let expected = prop::option::of(0..30_u64).prop_map(|height| Box::new(QueryReply::Written { height, checksum: 0 }));
     prop_oneof![
-        6 => (key(), value, expiry).prop_map(|(key, value, expiry)| Operation::Write { key, value, expiry }),
+        8 => (key(), prop::option::weighted(0.9, value()), expiry).prop_map(|(key, value, expiry)| Operation::Write { key, value, expiry }),
         1 => (key(), text()).prop_map(|(key, text)| Operation::Edit { key, edit: Edit::Append(text) }),
         1 => (key(), key()).prop_map(|(key, source)| Operation::Copy { key, source: source.canonical }),
-        3 => keys().prop_map(|keys| Operation::DeleteRange { keys, may_be_partial: false }),
+        1 => (key(), value(), value()).prop_map(|(key, expected, new)| Operation::CompareAndSwap { key, expected, new }),
+        2 => (key(), prop_oneof![-9..9_i64, any::<i64>()]).prop_map(|(key, amount)| Operation::Add { key, amount }),
+        1 => (key(), prop::option::weighted(0.2, expected))
+            .prop_map(|(key, expected)| Operation::Read { query: Query::Written { key: key.canonical }.into(), expected }),
+        1 => key().prop_map(|key| Operation::Read { query: Query::Get { key: key.canonical }.into(), expected: None }),
+        1 => key().prop_map(|key| Operation::Delete { key }),
+        2 => keys().prop_map(|keys| Operation::DeleteRange { keys, may_be_partial: false }),
     ]
 }
 
@@ -319,10 +442,17 @@ fn transaction() -> impl Strategy<Value = Vec<SingleOperation>> {
     })
 }
 
+/// A command that concerns only keys.
+fn change() -> impl Strategy<Value = Operation> {
+    prop_oneof![
+        5 => single().prop_map(Operation::from),
+        3 => transaction().prop_map(|operations| Operation::Transaction { operations }),
+    ]
+}
+
 fn step() -> impl Strategy<Value = Step> {
     let operation = prop_oneof![
-        10 => single().prop_map(Operation::from),
-        6 => transaction().prop_map(|operations| Operation::Transaction { operations }),
+        16 => change(),
         3 => (lease(), 1..9_u64).prop_map(|(id, ttl)| Operation::GrantLease { id: Some(id), ttl: Duration::from_secs(ttl) }),
         1 => lease().prop_map(|id| Operation::RenewLease { id }),
         1 => lease().prop_map(|id| Operation::RevokeLease { id }),
@@ -338,7 +468,7 @@ proptest! {
     #[test]
     fn revisions_events_and_leases_behave_like_the_naive_model(steps in prop::collection::vec(step(), 0..60), keys in keys()) {
         let (mut run, mut never_restored, mut frozen) = (Run::new(), Run::new(), Vec::new());
-        let mut model = Model { states: vec![Records::new()], ..Model::default() };
+        let mut model = Model::default();
         // The steps then cross the end of a chunk.
         for run in [&mut run, &mut never_restored] {
             let padding = vec![write(b"a", b"", Expiry::Never); 240];
@@ -352,10 +482,11 @@ proptest! {
         for step in steps {
             match step {
                 Step::Apply(operation) => {
+                    model.height += 1;
                     let (outcome, expected) = (run.apply(operation.clone()), model.apply(&operation));
                     prop_assert_eq!(&outcome, &never_restored.apply(operation.clone()));
                     if !matches!(operation, Operation::Compact { .. }) {
-                        prop_assert_eq!(outcome.into_singles(), expected);
+                        prop_assert_eq!(outcome, expected);
                     }
                 }
                 Step::Wait(seconds) => {
@@ -388,6 +519,28 @@ proptest! {
         for (snapshot, expected) in frozen {
             prop_assert_eq!(snapshot.into_bytes().unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn a_scan_returns_the_matching_keys_in_order(
+        keys in proptest::collection::btree_set(zeros(), 0..40), prefix in proptest::option::of(zeros()),
+        after in proptest::option::of(zeros()), limit in 0..6_u32
+    ) {
+        let mut store = Store::default();
+        for key in &keys {
+            store.put(&Key { canonical: key, literal: None }, b"", None, LogIndex(1));
+        }
+        let prefix = prefix.unwrap_or_default();
+        let all: Vec<&Vec<u8>> = keys
+            .iter()
+            .filter(|key| key.starts_with(&prefix) && after.as_ref().is_none_or(|after| *key > after))
+            .collect();
+        let page: QueryReply = store.scan(&prefix, after.as_deref(), limit);
+        let QueryReply::Page { pairs, more } = page else { panic!("{page:?}") };
+        prop_assert_eq!(more, all.len() > limit.max(1) as usize);
+        prop_assert!(pairs.iter().map(|pair| &pair.key.canonical[..]).eq(
+            all.iter().take(limit.max(1) as usize).map(|key| &key[..])
+        ));
     }
 
     #[test]

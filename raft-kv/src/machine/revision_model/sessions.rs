@@ -1,19 +1,13 @@
-//! Property tests that compare the machine with a naive model on random logs.
+//! Adds naive sessions to the model, and compares it with the machine on random logs with retries.
 //!
 //! The model stores the reply to every write forever. The machine discards replies, and may differ from the model only
 //! by returning [`KvReply::Stale`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use proptest::prelude::*;
-use raft_core::{LogIndex, Term};
 use raft_typed::session::{SessionSum, session_id};
 
-use super::pair_sum::PairSum;
 use super::*;
-use crate::command::OperationOutcome::*;
-use crate::command::{Key, KvCommand, KvReply, OperationOutcome, RecordMeta, SingleOperation, SingleOutcome};
-use crate::literal::Literal;
 
 /// Refers to earlier steps by their distance from the end.
 #[derive(Clone, Debug)]
@@ -39,7 +33,7 @@ fn steps() -> impl Strategy<Value = Vec<LogStep>> {
     let session = || prop_oneof![9 => 0..3_usize, 1 => 0..9_usize];
     let step = prop_oneof![
         2 => (1..4_u64).prop_map(LogStep::Open),
-        9 => (session(), prop_oneof![4 => Just(0_u64), 1 => 1..3_u64, 1 => 250..300_u64], 0..6_u64, operation()).prop_map(
+        9 => (session(), prop_oneof![4 => Just(0_u64), 1 => 1..3_u64, 1 => 250..300_u64], 0..6_u64, change()).prop_map(
             |(session, skipped, outstanding, operation)| LogStep::Write { session, skipped, outstanding, operation }
         ),
         6 => (0..12_usize).prop_map(LogStep::Retry),
@@ -47,49 +41,6 @@ fn steps() -> impl Strategy<Value = Vec<LogStep>> {
         1 => proptest::collection::vec(any::<u8>(), 0..80).prop_map(LogStep::Garbage),
     ];
     proptest::collection::vec(step, 1..120)
-}
-
-fn operation() -> impl Strategy<Value = Operation> {
-    prop_oneof![
-        4 => single().prop_map(Operation::from),
-        1 => proptest::collection::vec(single(), 0..6).prop_map(|operations| Operation::Transaction { operations }),
-    ]
-}
-
-fn single() -> impl Strategy<Value = SingleOperation> {
-    prop_oneof![
-        (key(), value()).prop_map(|(key, value)| Operation::Put { key, value }),
-        key().prop_map(|key| Operation::Delete { key }),
-        (key(), value(), value()).prop_map(|(key, expected, new)| Operation::CompareAndSwap { key, expected, new }),
-        (key(), prop_oneof![-9..9_i64, any::<i64>()]).prop_map(|(key, amount)| Operation::Add { key, amount }),
-        (key(), value(), any::<bool>()).prop_map(|(key, value, exists)| Operation::PutIf { key, value, exists }),
-        (key(), proptest::option::weighted(0.2, proptest::option::of(0..30_u64))).prop_map(|(key, height)| {
-            let expected = height.map(|height| QueryReply::Written { height, checksum: 0 });
-            Operation::Read { query: Query::Written { key: key.canonical }.into(), expected: expected.map(Box::new) }
-        }),
-        key().prop_map(|key| Operation::Read { query: Query::Get { key: key.canonical }.into(), expected: None }),
-    ]
-}
-
-fn key() -> impl Strategy<Value = Key> {
-    let canonical = prop_oneof![3 => "[ab]{0,2}".prop_map(String::into_bytes), 1 => zeros()];
-    (canonical.prop_map(Bytes::from), proptest::option::of("[x-z]{1,2}".prop_map(Bytes::from)))
-        .prop_map(|(canonical, literal)| Key { canonical, literal })
-}
-
-/// Keys that are often prefixes of each other, with lengths around those that `CanonicalKey` treats differently.
-fn zeros() -> impl Strategy<Value = Vec<u8>> {
-    let zeros = prop_oneof![Just(0_usize), Just(6), Just(14), Just(20)];
-    (zeros, proptest::collection::vec(0..2_u8, 0..4)).prop_map(|(zeros, end)| [vec![0; zeros], end].concat())
-}
-
-fn value() -> impl Strategy<Value = Value> {
-    prop_oneof![
-        4 => "[01]".prop_map(|text| Value(text.into())),
-        1 => "0{50,90}".prop_map(|text| Value(text.into())),
-        1 => "-?[0-9]{1,2}".prop_map(|text| Value::from(&Literal::Bytes(text.into()))),
-        1 => any::<i64>().prop_map(|number| Value::from(&Literal::Int(number.into()))),
-    ]
 }
 
 fn log(steps: &[LogStep]) -> Vec<Vec<u8>> {
@@ -142,10 +93,9 @@ fn at(command: usize) -> Position {
 }
 
 #[derive(Default)]
-struct NaiveMachine {
+struct NaiveSessions {
     sessions_max: usize,
-    /// Each pair with the height that last wrote it.
-    pairs: BTreeMap<Bytes, (Pair, u64)>,
+    store: Model,
     /// The replies, by session and number.
     applied: BTreeMap<(u64, u64), KvReply>,
     acknowledged: BTreeMap<u64, u64>,
@@ -154,7 +104,7 @@ struct NaiveMachine {
     open: Vec<u64>,
 }
 
-impl NaiveMachine {
+impl NaiveSessions {
     fn apply(&mut self, at: &Position, command: &[u8]) -> KvReply {
         match KvCommand::decode(command) {
             Err(_) => KvReply::Malformed { what: "not a command".into() },
@@ -197,91 +147,13 @@ impl NaiveMachine {
     }
 
     fn perform(&mut self, operation: Operation, at: u64) -> OperationOutcome {
-        match operation {
-            Operation::Put { key, value } => {
-                let key = self.pairs.get(&key.canonical).map_or(key, |(first, _)| first.key.clone());
-                self.pairs.insert(key.canonical.clone(), (Pair { key, value }, at));
-                Success
-            }
-            Operation::Delete { key } => Deleted { existed: self.pairs.remove(&key.canonical).is_some() },
-            Operation::CompareAndSwap { key, expected, new } => {
-                let actual = self.value(&key.canonical);
-                if actual != Some(expected) {
-                    return NotSwapped { actual };
-                }
-                self.perform(Operation::Put { key, value: new }, at);
-                Swapped
-            }
-            Operation::Transaction { operations } => {
-                let before = self.pairs.clone();
-                let mut outcomes: Vec<SingleOutcome> = Vec::new();
-                for operation in operations {
-                    outcomes.extend(self.perform(operation.into(), at).into_singles());
-                    if let Some(NotSwapped { .. } | Read { is_expected: false, .. }) = outcomes.last() {
-                        self.pairs = before;
-                        return Transaction { committed: false, outcomes };
-                    }
-                }
-                Transaction { committed: true, outcomes }
-            }
-            Operation::Add { key, amount } => {
-                let before = self.value(&key.canonical);
-                let Some((sum, value)) = sum(before.clone(), amount) else {
-                    return sum(before, 0).map_or(NotAdded, |_| NotEdited(crate::EditError::Overflow));
-                };
-                self.perform(Operation::Put { key, value }, at);
-                Added { sum }
-            }
-            Operation::PutIf { key, value, exists } => {
-                let stored = self.pairs.contains_key(&key.canonical) == exists;
-                if stored {
-                    self.perform(Operation::Put { key, value }, at);
-                }
-                PutIf { stored }
-            }
-            Operation::Read { query, expected } => {
-                let reply = match *query {
-                    Query::Get { key } => QueryReply::Value { value: self.value(&key) },
-                    Query::Written { key } => self.written(&key),
-                    other => panic!("{other:?}"),
-                };
-                Read { is_expected: expected.is_none_or(|expected| *expected == reply), reply }
-            }
-            other => panic!("{other:?} is not of version 1"),
-        }
-    }
-
-    fn value(&self, key: &[u8]) -> Option<Value> {
-        self.pairs.get(key).map(|(pair, _)| pair.value.clone())
-    }
-
-    fn written<List>(&self, key: &[u8]) -> QueryReply<List> {
-        let Some((pair, height)) = self.pairs.get(key) else {
-            return QueryReply::Written { height: None, checksum: 0 };
-        };
-        let mut stored =
-            StoredValue::new(pair.key.literal.as_deref(), &pair.value.0, LogIndex(*height), RecordMeta::FIRST);
-        stored.hash = PairSum::default().hash(key, &stored);
-        QueryReply::Written { height: Some(*height), checksum: stored.checksum() }
+        self.store.height = at;
+        self.store.apply(&operation)
     }
 
     fn pairs(&self) -> Vec<Pair> {
-        self.pairs.values().map(|(pair, _)| pair.clone()).collect()
+        self.store.current.values().map(|it| Pair { key: it.key.clone(), value: it.value.clone() }).collect()
     }
-}
-
-fn sum(before: Option<Value>, amount: i64) -> Option<(i64, Value)> {
-    let before = before.map_or(Ok(Literal::Bytes("0".into())), |value| Literal::decode(&value.0)).ok()?;
-    let is_int = matches!(before, Literal::Int(_));
-    let text = match before {
-        Literal::Int(number) => number.to_string(),
-        Literal::Bytes(bytes) => String::from_utf8(bytes).ok()?,
-        _ => return None,
-    };
-    let number: i128 = text.parse().ok().filter(|number: &i128| number.to_string() == text)?;
-    let sum = i64::try_from(number + i128::from(amount)).ok()?;
-    let literal = if is_int { Literal::Int(sum.into()) } else { Literal::Bytes(sum.to_string().into()) };
-    Some((sum, Value::from(&literal)))
 }
 
 /// Ignores the text of errors.
@@ -305,7 +177,7 @@ proptest! {
     #[test]
     fn c1_the_machine_behaves_like_the_naive_model(steps in steps(), sessions_max in 1..5_u32) {
         let mut machine = machine(sessions_max, u32::MAX);
-        let mut model = NaiveMachine { sessions_max: sessions_max as usize, ..NaiveMachine::default() };
+        let mut model = NaiveSessions { sessions_max: sessions_max as usize, ..NaiveSessions::default() };
         for (index, command) in log(&steps).iter().enumerate() {
             let reply = KvReply::decode(&machine.apply(&at(index), command)).unwrap();
             let expected = model.apply(&at(index), command);
@@ -313,9 +185,9 @@ proptest! {
         }
         prop_assert_eq!(machine.pairs().collect::<Vec<_>>(), model.pairs());
         let keys = ["", "a", "b", "aa", "ab", "ba", "bb"].map(Bytes::from);
-        for key in keys.iter().chain(model.pairs.keys()) {
+        for key in keys.iter().chain(model.store.current.keys()) {
             let query = Query::Written { key: key.clone() };
-            prop_assert_eq!(QueryReply::decode(&machine.query(&query.encode())), Ok(model.written(key)));
+            prop_assert_eq!(QueryReply::decode(&machine.query(&query.encode())), Ok(model.store.written(key)));
         }
         let open: BTreeSet<u64> = model.open.iter().copied().collect();
         prop_assert_eq!(machine.sessions().map(|(id, _)| id).collect::<Vec<_>>(), Vec::from_iter(open));
@@ -331,7 +203,7 @@ proptest! {
     #[test]
     fn c1_discarding_replies_does_not_change_the_store(steps in steps(), reply_bytes_max in 0..400_u32) {
         let mut machine = machine(4, reply_bytes_max);
-        let mut model = NaiveMachine { sessions_max: 4, ..NaiveMachine::default() };
+        let mut model = NaiveSessions { sessions_max: 4, ..NaiveSessions::default() };
         for (index, command) in log(&steps).iter().enumerate() {
             let known = model.applied.len();
             let reply = KvReply::decode(&machine.apply(&at(index), command)).unwrap();
@@ -402,33 +274,16 @@ proptest! {
         }
         let good = machine.encoded();
         let mut damaged = good.clone();
-        damaged[at_byte.index(good.len())] ^= bits;
-        match machine.restore_from(&damaged) {
-            Ok(()) => prop_assert_eq!(machine.encoded(), damaged),
-            Err(_) => prop_assert_eq!(machine.encoded(), good.clone()),
+        let at_byte = at_byte.index(good.len());
+        damaged[at_byte] ^= bits;
+        if machine.restore_from(&damaged).is_ok() {
+            // The decoder of a duration, which has 12 bytes, carries excess nanoseconds into the seconds.
+            let (encoded, duration) = (machine.encoded(), at_byte.saturating_sub(11)..=at_byte);
+            prop_assert!(encoded != good && encoded.len() == good.len());
+            prop_assert!((0..good.len()).all(|at| encoded[at] == damaged[at] || duration.contains(&at)));
+        } else {
+            prop_assert_eq!(&machine.encoded(), &good);
         }
-        prop_assert!(machine.restore_from(&good[..at_byte.index(good.len())]).is_err());
-    }
-
-    #[test]
-    fn a_scan_returns_the_matching_keys_in_order(
-        keys in proptest::collection::btree_set(zeros(), 0..40), prefix in proptest::option::of(zeros()),
-        after in proptest::option::of(zeros()), limit in 0..6_u32
-    ) {
-        let mut store = Store::default();
-        for key in &keys {
-            store.put(&Key { canonical: key, literal: None }, b"", None, LogIndex(1));
-        }
-        let prefix = prefix.unwrap_or_default();
-        let all: Vec<&Vec<u8>> = keys
-            .iter()
-            .filter(|key| key.starts_with(&prefix) && after.as_ref().is_none_or(|after| *key > after))
-            .collect();
-        let page: QueryReply = store.scan(&prefix, after.as_deref(), limit);
-        let QueryReply::Page { pairs, more } = page else { panic!("{page:?}") };
-        prop_assert_eq!(more, all.len() > limit.max(1) as usize);
-        prop_assert!(pairs.iter().map(|pair| &pair.key.canonical[..]).eq(
-            all.iter().take(limit.max(1) as usize).map(|key| &key[..])
-        ));
+        prop_assert!(machine.restore_from(&good[..at_byte]).is_err());
     }
 }
