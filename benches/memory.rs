@@ -16,7 +16,7 @@ use indicatif::ProgressBar;
 use raft_benches::figures::{bar, end, temporary_dir, write};
 use raft_benches::processes::{self, Processes};
 use raft_kv::literal::Literal;
-use raft_kv::{Key, Operation, OperationOutcome, Value};
+use raft_kv::{Key, Operation, Value};
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use serde_json::json;
@@ -150,9 +150,9 @@ async fn put_share(args: &MemoryArgs, mut client: KvClient, number: u64, bar: &P
     let key = |number: u64| Key::from(&Literal::Bytes(format!("key-{number:012}").into_bytes()));
     for first in (number * args.transaction..args.keys).step_by((args.transaction * args.clients) as usize) {
         let end = args.keys.min(first + args.transaction);
-        let operations = (first..end).map(|number| Operation::Put { key: key(number), value: value.clone() }).collect();
-        let outcome = client.write(Operation::Transaction { operations }).await?.value;
-        ensure!(matches!(outcome, OperationOutcome::Transaction { committed: true, .. }), "a write failed: {outcome}");
+        let operations = (first..end).map(|number| Operation::put(key(number), value.clone())).collect();
+        let outcome = client.write_all(operations).await?.value;
+        ensure!(outcome.is_committed(), "a write failed: {outcome}");
         bar.inc(end - first);
     }
     Ok(())

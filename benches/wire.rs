@@ -32,7 +32,9 @@ impl WireMessage {
 
     pub(crate) fn put_response() -> Self {
         let hash = Some(Digest([7; 32]));
-        let reply = KvReply::Done { outcome: OperationOutcome::Success, height: 1, hash }.encode().into();
+        let reply = KvReply::Done { outcome: OperationOutcome::Applied { revision: 2 }.into(), height: 1, hash }
+            .encode()
+            .into();
         let body = ResponseBody::Applied { index: LogIndex(1), term: Term(1), hash, reply };
         Self::Response(Response { number: 1, body })
     }

@@ -17,7 +17,7 @@ pub fn key(number: u64) -> Key {
 #[must_use]
 pub fn put(session: u64, number: u64, key: Key, bytes: usize) -> Vec<u8> {
     let request = OperationId { client: CLIENT, session, number };
-    let operation = Operation::Put { key, value: Value(vec![7; bytes].into()) };
+    let operation = Operation::put(key, Value(vec![7; bytes].into())).into();
     KvCommand::Write { request, acknowledged: number - 1, operation }.encode()
 }
 

@@ -6,7 +6,10 @@ use std::time::Duration;
 use raft_typed::session::{OperationId, SessionLimits};
 use raft_core::{Bytes, Digest, LogIndex, LogTime, Position, StateMachine as _, Term};
 use raft_kv::literal::Literal;
-use raft_kv::{Comparison, Condition, Edit, EventDetail, Expiry, Field, Key, KeyRange, KvCommand, KvMachine, KvReply, LeaseId, Operation, Query, QueryReply, RangeQuery, SingleOperation, SortBy, Value};
+use raft_kv::{
+    Comparison, Condition, Edit, EventDetail, Expiry, Field, InlineList, Key, KeyRange, KvCommand, KvMachine, KvReply,
+    LeaseId, Operation, Operations, Query, QueryReply, RangeQuery, SortBy, Value, codec,
+};
 
 use crate::input::{FuzzInput, sized};
 use crate::snapshot::encode;
@@ -64,18 +67,20 @@ fn apply(machine: &mut KvMachine, index: u64, bytes: &[u8]) -> Bytes {
     let before = machine.status().revision;
     let reply = machine.apply(&at, bytes);
     let may_change = match KvReply::decode(&reply).expect("a valid reply") {
-        KvReply::Done { outcome, .. } => outcome.error().is_none(),
+        KvReply::Done { outcome, .. } => outcome.is_committed(),
         _ => false,
     };
     assert!((before..=before + u64::from(may_change)).contains(&machine.status().revision));
     reply
 }
 
-fn query(machine: &KvMachine, bytes: &[u8]) -> QueryReply {
-    if let Ok(query) = Query::decode(bytes) {
-        assert_eq!(Query::decode(&query.encode()), Ok(query));
+fn query(machine: &KvMachine, bytes: &[u8]) -> InlineList<QueryReply> {
+    let replies = codec::decode(&machine.query(bytes)).expect("valid replies");
+    if let Ok(queries) = codec::decode::<InlineList<Query>>(bytes) {
+        assert_eq!(machine.read(&queries), replies);
+        assert_eq!(codec::decode(&codec::encode(&queries)), Ok(queries));
     }
-    QueryReply::decode(&machine.query(bytes)).expect("a valid reply")
+    replies
 }
 
 /// Opens a session of client 7 in entry 1, and returns its id.
@@ -95,11 +100,11 @@ fn seed_with_session() -> Vec<u8> {
     let key = Key::from(&Literal::Str("key".into()));
     let [one, two] = [1, 2].map(|n| Value::from(&Literal::Int(n.into())));
     let session = open_session(&mut KvMachine::default());
-    let write = |number, operation| {
+    let write = |number, operation: Operation| {
         let request = OperationId { client: 7, session, number };
-        KvCommand::Write { request, acknowledged: number - 1, operation }.encode()
+        KvCommand::Write { request, acknowledged: number - 1, operation: operation.into() }.encode()
     };
-    let put = Operation::Put { key: key.clone(), value: one.clone() };
+    let put = Operation::put(key.clone(), one.clone());
     let swap = Operation::CompareAndSwap { key: key.clone(), expected: one, new: two };
     let commands = [
         KvCommand::OpenSession { client: 7, nonce: 0 }.encode(),
@@ -107,48 +112,47 @@ fn seed_with_session() -> Vec<u8> {
         write(2, swap),
         write(3, Operation::Delete { key: key.clone() }),
     ];
-    let queries = [
-        Query::Get { key: key.canonical.clone() },
-        Query::Scan { prefix: None, after: None, limit: 9 },
-        Query::Size,
-        Query::Written { key: key.canonical.clone() },
-    ];
+    let queries =
+        [Query::Get { key: key.canonical.clone() }, Query::Status, Query::Written { key: key.canonical.clone() }];
     steps(commands.map(|bytes| (COMMAND, bytes)).into_iter().chain(queries.map(|query| (QUERY, query.encode()))))
 }
 
 /// It ends with a lease, keys that expire, and a history.
 pub(crate) fn seed_with_history() -> Vec<u8> {
     let (key, id, ttl) = (|name| Key::of_bytes(&[name]), LeaseId(5), Duration::from_millis(200));
-    let write = |name, expiry| SingleOperation::Write { key: key(name), value: Some(Value::of_bytes(b"1")), expiry };
+    let write = |name, expiry| Operation::Write { key: key(name), value: Some(Value::of_bytes(b"1")), expiry };
     let conditions = [Field::ModRevision(9), Field::LastChange(9), Field::Text("2".into())]
         .map(|field| Condition::new(&key(1).canonical, Comparison::Less, field));
-    let read = Operation::Read { query: Query::Range(RangeQuery::new(KeyRange::ALL).into()).into(), expected: None };
+    let read = Operation::read(Query::Range(RangeQuery::new(KeyRange::ALL).into()));
     let delete = Operation::DeleteRange { keys: KeyRange::key(&key(1).canonical), may_be_partial: false };
-    let operations = [
-        Operation::GrantLease { id: Some(id), ttl },
-        Operation::GrantLease { id: None, ttl: ttl / 4 },
+    let operations: [Operations; _] = [
+        Operation::GrantLease { id: Some(id), ttl }.into(),
+        Operation::GrantLease { id: None, ttl: ttl / 4 }.into(),
         write(1, Expiry::Lease(id)).into(),
         write(2, Expiry::After(ttl)).into(),
         write(3, Expiry::At(ttl / 4)).into(),
-        Operation::Edit { key: key(2), edit: Edit::Overwrite { offset: 3, bytes: "x".into() } },
-        Operation::Copy { key: key(4), source: key(1).canonical },
-        Operation::Transaction { operations: SingleOperation::branch(conditions.into(), vec![delete], vec![read]) },
-        Operation::Transaction { operations: vec![write(1, Expiry::Keep), write(2, Expiry::Lease(LeaseId(6)))] },
-        Operation::RenewLease { id },
-        Operation::RevokeLease { id: LeaseId(6) },
-        Operation::Compact { revision: 3 },
-        Operation::LimitHistory { bytes: 3000 },
+        Operation::Edit { key: key(2), edit: Edit::Overwrite { offset: 3, bytes: "x".into() } }.into(),
+        Operation::Copy { key: key(4), source: key(1).canonical }.into(),
+        Operation::branch(conditions.into(), vec![delete], vec![read]).into(),
+        vec![write(1, Expiry::Keep), write(2, Expiry::Lease(LeaseId(6)))].into(),
+        Operation::RenewLease { id }.into(),
+        Operation::RevokeLease { id: LeaseId(6) }.into(),
+        Operation::Compact { revision: 3 }.into(),
+        Operation::LimitHistory { bytes: 3000 }.into(),
     ];
     let earlier = RangeQuery { revision: Some(4), sort_by: SortBy::Value, limit: 2, ..RangeQuery::new(KeyRange::ALL) };
     let queries = [
         Query::Range(earlier.into()),
         Query::Events { keys: KeyRange::ALL, from: 3, skip: 1, detail: EventDetail::PreviousValues },
         Query::Lease { id, keys_from: Some(Bytes::new()) },
-        Query::Several { queries: vec![Query::Leases { after: LeaseId(0) }, Query::Status] },
+        Query::Leases { after: LeaseId(0) },
     ];
     let command = |operation| (COMMAND, KvCommand::Direct { operation }.encode());
-    let first = [command(Operation::Put { key: key(0), value: Value::of_bytes(b"old") }), (WAIT, vec![1])];
-    let later = [(RESTORE, Vec::new()), (WAIT, vec![100])].into_iter().chain(queries.map(|it| (QUERY, it.encode())));
+    let first = [command(Operation::put(key(0), Value::of_bytes(b"old")).into()), (WAIT, vec![1])];
+    let all = codec::encode(&queries.iter().collect::<InlineList<_>>());
+    let later = [(RESTORE, Vec::new()), (WAIT, vec![100]), (QUERY, all)]
+        .into_iter()
+        .chain(queries.map(|it| (QUERY, it.encode())));
     steps(first.into_iter().chain(operations.map(command)).chain(later))
 }
 

@@ -63,8 +63,8 @@ fn restore(bytes: &[u8]) {
         assert_eq!((encode(&machine), machine.digest()), (encoded, digest));
     }
     let oldest = machine.status().compact_revision;
-    let _ = machine.read(Query::Range(RangeQuery { revision: Some(oldest), ..RangeQuery::new(KeyRange::ALL) }.into()));
-    let _ = machine.read(Query::Events { keys: KeyRange::ALL, from: oldest, skip: 0, detail: EventDetail::PreviousValues });
+    let _ = machine.read(&[Query::Range(RangeQuery { revision: Some(oldest), ..RangeQuery::new(KeyRange::ALL) }.into())]);
+    let _ = machine.read(&[Query::Events { keys: KeyRange::ALL, from: oldest, skip: 0, detail: EventDetail::PreviousValues }]);
     machine.advance(LogIndex(10), LogTime { now: Duration::MAX, unix: Duration::MAX });
     encode(&machine);
 }
@@ -79,7 +79,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let at = |index| Position { index: LogIndex(index), term: Term(1), digest: Some(Digest([1; 32])), number: 0 };
     let session = crate::requests::open_session(&mut machine);
     let (key, value) = (Literal::Int(5.into()), Literal::Str("five".into()));
-    let operation = Operation::Put { key: Key::from(&key), value: Value::from(&value) };
+    let operation = Operation::put(Key::from(&key), Value::from(&value)).into();
     let request = OperationId { client: 7, session, number: 1 };
     machine.apply(&at(2), &KvCommand::Write { request, acknowledged: 0, operation }.encode());
     let with_history = crate::requests::final_state(&crate::requests::seed_with_history());

@@ -9,6 +9,7 @@ mod edit;
 mod error;
 mod float;
 mod limits;
+mod list;
 mod number;
 mod operation;
 mod query;
@@ -20,8 +21,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use raft_typed::session::{SessionCommand, SessionReply};
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::codec::ByteField;
 use crate::literal::Literal;
@@ -29,10 +29,11 @@ pub use condition::{Comparison, Condition, Field};
 pub use edit::{Edit, EditError};
 pub use error::StoreError;
 pub use limits::{
-    HISTORY_BYTES_DEFAULT, HISTORY_BYTES_MAX, KEY_BYTES_MAX, LEASE_KEYS_MAX, QUERIES_MAX, SCAN_BYTES_MAX,
-    SCAN_PAIRS_MAX, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+    HISTORY_BYTES_DEFAULT, HISTORY_BYTES_MAX, KEY_BYTES_MAX, LEASE_KEYS_MAX, PAGE_LEASES_MAX, QUERIES_MAX,
+    READ_BYTES_MAX, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
 };
-pub use operation::{Operation, OperationOutcome};
+pub use list::InlineList;
+pub use operation::{Operation, OperationOutcome, Operations, Outcomes};
 pub use query::{Query, QueryReply};
 pub use range::{KeyRange, RangePage, RangeQuery, SortBy};
 pub use record::{
@@ -67,32 +68,10 @@ pub struct Pair {
 }
 
 /// A command of the key-value machine.
-pub type KvCommand = SessionCommand<Operation>;
+pub type KvCommand = SessionCommand<Operations>;
 
 /// The reply to a [`KvCommand`].
-pub type KvReply = SessionReply<OperationOutcome>;
-
-/// An operation in a transaction.
-pub type SingleOperation<B = Bytes> = Operation<B, NoNesting>;
-
-/// The outcome of an operation in a transaction.
-pub type SingleOutcome = OperationOutcome<NoNesting>;
-
-/// A query in [`Query::Several`].
-pub type SingleQuery = Query<NoNesting>;
-
-/// A reply in [`QueryReply::Several`].
-pub type SingleReply = QueryReply<NoNesting>;
-
-/// Prevents nested lists, because it has no values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum NoNesting {}
-
-impl<'de> Deserialize<'de> for NoNesting {
-    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-        Err(D::Error::custom("a transaction in a transaction, or a list of queries in another one"))
-    }
-}
+pub type KvReply = SessionReply<Outcomes>;
 
 impl Key {
     /// The literal, or the canonical bytes if there is none.
@@ -151,61 +130,5 @@ impl From<&Literal> for Value {
 impl<B: AsRef<[u8]>> AsRef<[u8]> for Value<B> {
     fn as_ref(&self) -> &[u8] {
         self.0.as_ref()
-    }
-}
-
-impl Pair {
-    /// The size of key, literal and value.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        let literal = self.key.literal.as_ref().map_or(0, Bytes::len);
-        self.key.canonical.len().saturating_add(literal).saturating_add(self.value.0.len())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::codec;
-
-    fn key() -> Key {
-        Key { canonical: Bytes::from("k"), literal: None }
-    }
-
-    #[test]
-    fn an_operation_has_the_same_bytes_in_a_transaction() {
-        let value = Value(Bytes::from("v"));
-        let operations: [SingleOperation; 6] = [
-            Operation::Put { key: key(), value: value.clone() },
-            Operation::Delete { key: key() },
-            Operation::CompareAndSwap { key: key(), expected: value.clone(), new: value.clone() },
-            Operation::Add { key: key(), amount: -3 },
-            Operation::Read {
-                query: Query::Size.into(),
-                expected: Some(QueryReply::Written { height: None, checksum: 0 }.into()),
-            },
-            Operation::PutIf { key: key(), value, exists: true },
-        ];
-        for operation in operations {
-            let bytes = codec::encode(&operation);
-            assert_eq!(codec::encode::<Operation>(&operation.clone().into()), bytes);
-            assert_eq!(codec::decode(&bytes), Ok(operation));
-        }
-    }
-
-    #[test]
-    fn n2_nested_lists_are_refused_when_decoding() {
-        // The variant that has a list, one element in it, and this element again with an empty list.
-        let nested = |variant: u32| codec::encode(&(variant, 1_u64, variant, 0_u64));
-        let outcome = codec::encode(&(4_u32, true, 1_u64, 4_u32, true, 0_u64));
-        let errors = [
-            codec::decode::<Operation>(&nested(3)).unwrap_err(),
-            codec::decode::<OperationOutcome>(&outcome).unwrap_err(),
-            Query::decode(&nested(4)).unwrap_err(),
-            QueryReply::decode(&nested(5)).unwrap_err(),
-        ];
-        for error in errors {
-            assert!(error.to_string().contains("a transaction in a transaction"), "{error}");
-        }
     }
 }

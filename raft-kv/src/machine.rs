@@ -21,7 +21,7 @@ use raft_core::{
 use raft_typed::session::{OperationId, Session, SessionCommand, SessionLimits, SessionTable, malformed};
 
 use crate::codec;
-use crate::command::{KvReply, Operation, Pair, Query, QueryReply, StoreStatus, Value};
+use crate::command::{KvReply, Operations, Pair, StoreStatus, Value};
 
 mod budget;
 mod canonical_key;
@@ -63,11 +63,12 @@ use stored::StoredValue;
 /// let write = KvCommand::Write {
 ///     request: OperationId { client: 7001, session, number: 1 },
 ///     acknowledged: 0,
-///     operation: Operation::Put { key, value: value.clone() },
+///     operation: Operation::put(key, value.clone()).into(),
 /// };
 /// let first = machine.apply(&at(2), &write.encode());
 /// let retried = machine.apply(&at(3), &write.encode());
-/// assert_eq!(KvReply::decode(&first)?, KvReply::Done { outcome: OperationOutcome::Success, height: 2, hash: None });
+/// let outcome = OperationOutcome::Applied { revision: 2 }.into();
+/// assert_eq!(KvReply::decode(&first)?, KvReply::Done { outcome, height: 2, hash: None });
 /// assert_eq!(first, retried);
 ///
 /// let reply = machine.query(&Query::Get { key: Bytes::from("k") }.encode());
@@ -81,7 +82,7 @@ pub struct KvMachine {
     values_equal: ValueEquality,
 }
 
-/// Compares two values for [`Operation::CompareAndSwap`]. It must be a pure function and the same on every server.
+/// Compares two values for a compare-and-swap. It must be a pure function and the same on every server.
 pub type ValueEquality = fn(&[u8], &[u8]) -> bool;
 
 impl KvMachine {
@@ -126,19 +127,19 @@ impl KvMachine {
     }
 
     /// `request` is the id of the write in its session, and the last number that the client has acknowledged.
-    fn write(&mut self, at: &Position, request: Option<(&OperationId, u64)>, operation: Operation<&[u8]>) -> Bytes {
-        if let Some(what) = operation.size_error() {
+    fn write(&mut self, at: &Position, request: Option<(&OperationId, u64)>, operations: &Operations<&[u8]>) -> Bytes {
+        if let Some(what) = operations.size_error() {
             return malformed(what);
         }
-        let (sessions, values_equal) = (count(self.sessions.count()), self.values_equal);
-        let execution = Execution { store: &mut self.store, at, sessions, values_equal, budget: Budget::of_command() };
+        let execution =
+            Execution { store: &mut self.store, at, values_equal: self.values_equal, budget: Budget::of_command() };
         match request {
             Some((request, acknowledged)) => {
-                self.sessions.apply_once(at, request, acknowledged, || execution.run(operation))
+                self.sessions.apply_once(at, request, acknowledged, || execution.run(operations))
             }
-            None => {
-                KvReply::Done { outcome: execution.run(operation), height: at.index.0, hash: at.digest }.encode().into()
-            }
+            None => KvReply::Done { outcome: execution.run(operations), height: at.index.0, hash: at.digest }
+                .encode()
+                .into(),
         }
     }
 
@@ -161,19 +162,19 @@ impl Default for KvMachine {
 
 impl StateMachine for KvMachine {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
-        match codec::decode::<SessionCommand<Operation<&[u8]>>>(command) {
+        match codec::decode::<SessionCommand<Operations<&[u8]>>>(command) {
             Ok(SessionCommand::OpenSession { client, nonce }) => self.sessions.open(at, client, nonce),
             Ok(SessionCommand::Write { request, acknowledged, operation }) => {
-                self.write(at, Some((&request, acknowledged)), operation)
+                self.write(at, Some((&request, acknowledged)), &operation)
             }
-            Ok(SessionCommand::Direct { operation }) => self.write(at, None, operation),
+            Ok(SessionCommand::Direct { operation }) => self.write(at, None, &operation),
             // The decoder's message may differ between versions of this program.
             Err(_) => malformed("not a command"),
         }
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
-        Ok(match codec::decode::<SessionCommand<Operation<&[u8]>>>(command)? {
+        Ok(match codec::decode::<SessionCommand<Operations<&[u8]>>>(command)? {
             SessionCommand::OpenSession { .. } => SessionTable::OPEN_NEEDS,
             SessionCommand::Write { operation, .. } | SessionCommand::Direct { operation } => operation.needs(),
         })
@@ -201,12 +202,7 @@ impl StateMachine for KvMachine {
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
-        let reply = match Query::decode(query) {
-            Ok(Query::Get { key }) => return codec::encode(&self.answer_get(&key)).into(),
-            Ok(query) => self.answer(query),
-            Err(_) => QueryReply::Malformed { what: "not a query".into() }.encode(),
-        };
-        reply.into()
+        self.answer_encoded(query).into()
     }
 
     /// Equal states have equal snapshots.

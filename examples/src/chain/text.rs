@@ -2,7 +2,7 @@
 
 use raft_core::{Commands, Configuration, LogIndex, StateDigest};
 use raft_kv::inspect::FoundBlock;
-use raft_kv::{GENESIS_KIND, Genesis, KvCommand, Operation, Pair};
+use raft_kv::{Expiry, GENESIS_KIND, Genesis, KvCommand, Operation, Pair};
 use serde_json::{Value as Json, json};
 
 use crate::client::execute::merged;
@@ -67,17 +67,24 @@ fn transaction(command: &KvCommand) -> Json {
         KvCommand::OpenSession { client, .. } => json!({ "client": client, "operation": "open" }),
         KvCommand::Write { request, operation, .. } => merged(
             json!({ "client": request.client, "session": request.session, "number": request.number }),
-            operation_json(operation),
+            command_json(operation),
         ),
-        KvCommand::Direct { operation } => operation_json(operation),
+        KvCommand::Direct { operation } => command_json(operation),
     }
+}
+
+fn command_json(operations: &[Operation]) -> Json {
+    if let [single] = operations {
+        return operation_json(single);
+    }
+    json!({ "operation": "transaction", "operations": operations.iter().map(operation_json).collect::<Vec<_>>() })
 }
 
 fn operation_json(operation: &Operation) -> Json {
     let described =
         |name: &str, fields| merged(json!({ "operation": name, "text": operation_text(operation) }), fields);
     match operation {
-        Operation::Put { key, value } => {
+        Operation::Write { key, value: Some(value), expiry: Expiry::Never } => {
             json!({ "operation": "put", "key": key_text(key), "value": literal(&value.0) })
         }
         Operation::Delete { key } => json!({ "operation": "del", "key": key_text(key) }),
@@ -85,17 +92,10 @@ fn operation_json(operation: &Operation) -> Json {
             let (expected, new) = (literal(&expected.0), literal(&new.0));
             json!({ "operation": "cas", "key": key_text(key), "expected": expected, "new": new })
         }
-        Operation::Transaction { operations } => {
-            let operations: Vec<Json> = operations.iter().map(|one| operation_json(&one.clone().into())).collect();
-            json!({ "operation": "transaction", "operations": operations })
-        }
         Operation::Add { key, amount } => {
             json!({ "operation": "add", "key": key_text(key), "amount": amount })
         }
         Operation::Read { query, .. } => json!({ "operation": "read", "query": block_text::query_text(query) }),
-        Operation::PutIf { key, value, exists } => {
-            json!({ "operation": "put_if", "key": key_text(key), "value": literal(&value.0), "exists": exists })
-        }
         Operation::If { then, otherwise, .. } => described("if", json!({ "then": then, "else": otherwise })),
         Operation::Write { key, value, .. } => {
             described("put", json!({ "key": key_text(key), "value": value.as_ref().map(|value| literal(&value.0)) }))
@@ -130,11 +130,9 @@ mod tests {
     #[test]
     fn commands_are_decoded_and_an_unknown_payload_is_shown_in_hexadecimal() {
         let literal = |text: &str| Literal::parse(text).unwrap();
-        let put = |key: &str| Operation::Put { key: Key::from(&literal(key)), value: Value::from(&literal("[1]")) };
+        let put = |key: &str| Operation::put(Key::from(&literal(key)), Value::from(&literal("[1]")));
         let request = OperationId { client: 7, session: 1, number: 2 };
-        let operation = Operation::Transaction {
-            operations: vec![put("'a'"), Operation::Delete { key: Key::from(&literal("1")) }],
-        };
+        let operation = vec![put("'a'"), Operation::Delete { key: Key::from(&literal("1")) }].into();
         let mut batch = raft_core::Batch::default();
         batch.push(&KvCommand::OpenSession { client: 7, nonce: 0 }.encode());
         batch.push(&KvCommand::Write { request, acknowledged: 1, operation }.encode());

@@ -3,7 +3,7 @@
 
 use raft_core::NodeId;
 use raft_kv::literal::Literal;
-use raft_kv::{Condition, Expiry, KeyRange, RangeQuery, SingleOperation};
+use raft_kv::{Condition, Expiry, KeyRange, Operation, RangeQuery};
 
 mod arguments;
 mod keys;
@@ -65,9 +65,9 @@ pub enum ClientCommand {
         /// All must hold.
         conditions: Vec<Condition>,
         /// The operations if they do.
-        then: Vec<SingleOperation>,
+        then: Vec<Operation>,
         /// The operations if they do not.
-        otherwise: Vec<SingleOperation>,
+        otherwise: Vec<Operation>,
     },
     /// `lease ...`
     Lease(LeaseCommand),

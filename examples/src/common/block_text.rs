@@ -6,7 +6,7 @@ use raft_kv::{GENESIS_KIND, Genesis, Key, KvCommand, Pair};
 
 mod operations;
 
-pub(crate) use operations::{canonical_text, date_text, operation_text, query_text};
+pub(crate) use operations::{canonical_text, command_text, date_text, operation_text, query_text};
 
 /// A block as text.
 #[must_use]
@@ -40,9 +40,9 @@ pub fn request(command: &[u8]) -> String {
     match KvCommand::decode(command) {
         Ok(KvCommand::OpenSession { client, .. }) => format!("({client}, 0) open a session"),
         Ok(KvCommand::Write { request, operation, .. }) => {
-            format!("({}, {}) {}", request.client, request.number, operation_text(&operation))
+            format!("({}, {}) {}", request.client, request.number, command_text(&operation))
         }
-        Ok(KvCommand::Direct { operation }) => format!("(server) {}", operation_text(&operation)),
+        Ok(KvCommand::Direct { operation }) => format!("(server) {}", command_text(&operation)),
         Err(error) => format!("(unreadable request: {error})"),
     }
 }
@@ -75,12 +75,12 @@ mod tests {
     #[test]
     fn a_block_shows_its_requests_and_whether_it_is_committed() {
         let literal = |text| Literal::parse(text).unwrap();
-        let operation = Operation::Put { key: Key::from(&literal("'a'")), value: Value::from(&literal("[1, None]")) };
+        let operation = Operation::put(Key::from(&literal("'a'")), Value::from(&literal("[1, None]")));
         let request = OperationId { client: 7, session: 1, number: 2 };
         let mut batch = Batch::default();
-        batch.push(&KvCommand::Write { request, acknowledged: 1, operation }.encode());
+        batch.push(&KvCommand::Write { request, acknowledged: 1, operation: operation.into() }.encode());
         batch.push(b"garbage");
-        let direct = KvCommand::Direct { operation: Operation::Delete { key: Key::from(&literal("1")) } };
+        let direct = KvCommand::Direct { operation: Operation::Delete { key: Key::from(&literal("1")) }.into() };
         assert_eq!(super::request(&direct.encode()), "(server) del 1");
         let entry = Entry { index: LogIndex(3), term: Term(2), payload: Payload::Command(batch.into_payload()) };
         let text = block(&entry, Some(Digest([1; 32])), Some(Digest([2; 32])), LogIndex(2));

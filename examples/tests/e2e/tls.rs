@@ -62,7 +62,7 @@ fn n9_a_certificate_decides_who_may_do_what() {
 
     // A client cannot use the session of another one.
     let request = OperationId { client: 2, session: 1, number: 1 };
-    let operation = Operation::Delete { key: Key::of_bytes(b"k") };
+    let operation = Operation::Delete { key: Key::of_bytes(b"k") }.into();
     let forged = KvCommand::Write { request, acknowledged: 0, operation }.encode();
     let mut thief = client(&cluster, "client-1");
     let error = runtime.block_on(thief.submit(&forged)).unwrap_err();

@@ -110,7 +110,7 @@ impl TryFrom<OperationOutcome> for KvOutput {
 
     fn try_from(outcome: OperationOutcome) -> Result<Self, OperationOutcome> {
         Ok(match outcome {
-            OperationOutcome::Success => Self::Success,
+            OperationOutcome::Applied { .. } => Self::Success,
             OperationOutcome::Deleted { existed } => Self::Deleted { existed },
             OperationOutcome::Swapped => Self::Swapped,
             OperationOutcome::NotSwapped { actual } => Self::NotSwapped { actual: actual.map(|Value(bytes)| bytes) },

@@ -67,7 +67,7 @@ pub fn open_block_log(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<
 /// would be too large for the simulated links.
 #[must_use]
 pub fn with_short_history(mut machine: KvMachine) -> KvMachine {
-    let limit = KvCommand::Direct { operation: Operation::LimitHistory { bytes: HISTORY_BYTES } };
+    let limit = KvCommand::Direct { operation: Operation::LimitHistory { bytes: HISTORY_BYTES }.into() };
     machine.apply(&Position { index: LogIndex(0), term: Term(0), number: 0, digest: None }, &limit.encode());
     machine
 }

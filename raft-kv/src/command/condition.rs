@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Expiry, KeyRange, LeaseId, Operation, SingleOperation, Value};
+use super::{Expiry, KeyRange, LeaseId, Operation, Value};
 
 /// Compares a field of some keys with a constant. It holds if the comparison is true for all keys in the range.
 ///
@@ -88,7 +88,7 @@ impl Comparison {
     }
 }
 
-impl SingleOperation {
+impl Operation {
     /// The operations of a transaction that applies `then` if all conditions hold, and else `otherwise`. Both may contain further
     /// branches.
     #[must_use]

@@ -2,33 +2,33 @@
 
 use std::fmt;
 
-use super::OperationOutcome;
+use super::{OperationOutcome, Outcomes};
+
+impl fmt::Display for Outcomes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = self.len();
+        match &self[..] {
+            [single] => single.fmt(f),
+            [.., OperationOutcome::Failed(error)] => write!(f, "nothing changed: operation {count}: {error}"),
+            _ if self.is_committed() => write!(f, "committed: {count} operations"),
+            _ => write!(f, "nothing changed: the condition of operation {count} is not met"),
+        }
+    }
+}
 
 /// Without values: only the caller knows how to display them.
 impl fmt::Display for OperationOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self {
-            Self::Success => "success",
             Self::Deleted { existed: true } => "deleted",
             Self::Deleted { existed: false } => "nothing to delete: the key does not exist",
             Self::Swapped => "swapped",
             Self::NotSwapped { actual: Some(_) } => "not swapped: the value is not the expected one",
             Self::NotSwapped { actual: None } => "not swapped: the key does not exist",
-            Self::Transaction { committed: true, outcomes } => {
-                return write!(f, "committed: {} operations", outcomes.len());
-            }
-            Self::Transaction { committed: false, outcomes } => {
-                if let Some(error) = self.error() {
-                    return write!(f, "nothing changed: operation {}: {error}", outcomes.len());
-                }
-                return write!(f, "nothing changed: the condition of operation {} is not met", outcomes.len());
-            }
             Self::Added { sum } => return write!(f, "added: {sum}"),
             Self::NotAdded => "not added: the value or the sum is not a 64-bit integer",
             Self::Read { is_expected: true, .. } => "read",
             Self::Read { is_expected: false, .. } => "read: not the expected reply",
-            Self::PutIf { stored: true } => "stored",
-            Self::PutIf { stored: false } => "not stored: the condition is not met",
             Self::Checked { holds: true } => "the conditions hold",
             Self::Checked { holds: false } => "a condition does not hold",
             Self::Skipped => "skipped",

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Condition, Key, Operation, Pair, SingleOperation, SingleQuery, SingleReply};
+use super::{Condition, Key, Operation, Operations, Query, QueryReply};
 
 /// The maximum length of a key's canonical bytes, and of its literal: 64 KiB each.
 pub const KEY_BYTES_MAX: usize = 64 << 10;
@@ -19,14 +19,14 @@ pub const TRANSACTION_OPERATIONS_MAX: usize = 4096;
 /// The maximum size of a transaction: 2 MiB.
 pub const TRANSACTION_BYTES_MAX: usize = 2 << 20;
 
-/// The maximum number of queries in [`Query::Several`](super::Query::Several).
+/// The maximum number of queries in one request.
 pub const QUERIES_MAX: usize = 1024;
 
-/// The maximum number of pairs in a page.
-pub const SCAN_PAIRS_MAX: u32 = 4096;
+/// The maximum number of leases in a page.
+pub const PAGE_LEASES_MAX: u32 = 4096;
 
-/// The maximum size of a page, or of the replies to several queries: 1 MiB.
-pub const SCAN_BYTES_MAX: usize = 1 << 20;
+/// The maximum size of the values in the replies to several queries: 1 MiB.
+pub const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum number of keys of a lease, which are all deleted by one entry. A key counts once more for each 256 bytes.
 pub const LEASE_KEYS_MAX: usize = 25_000;
@@ -37,51 +37,37 @@ pub const HISTORY_BYTES_DEFAULT: u64 = 8 << 20;
 /// The highest limit of the history: 1 GiB.
 pub const HISTORY_BYTES_MAX: u64 = 1 << 30;
 
-impl<B: AsRef<[u8]>> Operation<B> {
-    /// Returns an error message if the operation is too large.
+impl<B: AsRef<[u8]>> Operations<B> {
+    /// Returns an error message if the command is too large.
     #[must_use]
     pub fn size_error(&self) -> Option<&'static str> {
-        let Self::Transaction { operations } = self else {
-            return self.single_size_error();
-        };
-        if operations.len() > TRANSACTION_OPERATIONS_MAX {
+        if let [single] = &self[..] {
+            return single.size_error();
+        }
+        if self.len() > TRANSACTION_OPERATIONS_MAX {
             return Some("the transaction has too many operations: the limit is 4096");
         }
-        if operations.iter().map(SingleOperation::bytes).fold(0, usize::saturating_add) > TRANSACTION_BYTES_MAX {
+        if self.iter().map(Operation::bytes).fold(0, usize::saturating_add) > TRANSACTION_BYTES_MAX {
             return Some("the transaction is too large: the limit is 2 MiB");
         }
-        if !operations.iter().all(SingleOperation::can_be_undone) {
+        if !self.iter().all(Operation::can_be_undone) {
             return Some("a transaction cannot change leases or the history");
         }
-        operations.iter().find_map(SingleOperation::single_size_error)
+        self.iter().find_map(Operation::size_error)
     }
 
-    /// The single keys that the operation may write.
+    /// The single keys that the command may write.
     pub fn keys(&self) -> impl Iterator<Item = &Key<B>> {
-        let operations = if let Self::Transaction { operations } = self { &operations[..] } else { &[] };
-        self.key().into_iter().chain(operations.iter().filter_map(SingleOperation::key))
+        self.iter().filter_map(Operation::key)
     }
 }
 
-impl<B: AsRef<[u8]>> SingleOperation<B> {
+impl<B: AsRef<[u8]>> Operation<B> {
     /// Returns an error message if the operation is too large.
+    ///
+    /// Keys and values have separate limits, because a snapshot combines those of different commands in one record.
     #[must_use]
     pub fn size_error(&self) -> Option<&'static str> {
-        self.single_size_error()
-    }
-
-    const fn can_be_undone(&self) -> bool {
-        use Operation::{Compact, GrantLease, LimitHistory, RenewLease, RevokeLease};
-        !matches!(
-            self,
-            GrantLease { .. } | RenewLease { .. } | RevokeLease { .. } | Compact { .. } | LimitHistory { .. }
-        )
-    }
-}
-
-impl<B: AsRef<[u8]>, List> Operation<B, List> {
-    /// Keys and values have separate limits, because a snapshot combines those of different commands in one record.
-    fn single_size_error(&self) -> Option<&'static str> {
         let (key, values) = self.parts()?;
         if key.canonical.as_ref().len().max(literal_len(key)) > KEY_BYTES_MAX {
             return Some("the key is too large: the limit is 64 KiB");
@@ -98,13 +84,13 @@ impl<B: AsRef<[u8]>, List> Operation<B, List> {
         self.parts().map(|(key, _)| key)
     }
 
-    /// The size; 0 for a transaction.
+    /// The size of its keys and values.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let Some((key, values)) = self.parts() else {
             return match self {
                 Self::Read { query, expected } => {
-                    query.bytes().saturating_add(expected.as_deref().map_or(0, SingleReply::bytes))
+                    query.bytes().saturating_add(expected.as_deref().map_or(0, QueryReply::bytes))
                 }
                 Self::If { conditions, .. } => conditions.iter().map(Condition::bytes).sum(),
                 Self::DeleteRange { keys, .. } => keys.bytes(),
@@ -115,12 +101,18 @@ impl<B: AsRef<[u8]>, List> Operation<B, List> {
         values.fold(key.canonical.as_ref().len().saturating_add(literal_len(key)), usize::saturating_add)
     }
 
+    const fn can_be_undone(&self) -> bool {
+        use Operation::{Compact, GrantLease, LimitHistory, RenewLease, RevokeLease};
+        !matches!(
+            self,
+            GrantLease { .. } | RenewLease { .. } | RevokeLease { .. } | Compact { .. } | LimitHistory { .. }
+        )
+    }
+
     /// The key that is written, and the other byte strings.
-    pub(super) fn parts(&self) -> Option<(&Key<B>, [&[u8]; 2])> {
+    fn parts(&self) -> Option<(&Key<B>, [&[u8]; 2])> {
         match self {
-            Self::Put { key, value } | Self::PutIf { key, value, .. } | Self::Write { key, value: Some(value), .. } => {
-                Some((key, [value.as_ref(), &[]]))
-            }
+            Self::Write { key, value: Some(value), .. } => Some((key, [value.as_ref(), &[]])),
             Self::Delete { key } | Self::Add { key, .. } | Self::Write { key, value: None, .. } => {
                 Some((key, [&[], &[]]))
             }
@@ -136,32 +128,24 @@ fn literal_len<B: AsRef<[u8]>>(key: &Key<B>) -> usize {
     key.literal.as_ref().map_or(0, |literal| literal.as_ref().len())
 }
 
-impl SingleQuery {
+impl Query {
     fn bytes(&self) -> usize {
         match self {
             Self::Get { key } | Self::Written { key } => key.len(),
-            Self::Scan { prefix, after, .. } => [prefix, after].into_iter().flatten().map(Bytes::len).sum(),
             Self::Range(range) => range.keys.bytes(),
             Self::Events { keys, .. } => keys.bytes(),
             Self::Lease { keys_from, .. } => keys_from.as_ref().map_or(0, Bytes::len),
-            Self::Size | Self::Several { .. } | Self::Leases { .. } | Self::Status => 0,
+            Self::Leases { .. } | Self::Status => 0,
         }
     }
 }
 
-impl SingleReply {
-    /// The size of a value or of pairs. The other replies count as work instead.
+impl QueryReply {
+    /// The size of a value. The other replies count as work instead.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Value { value } => value.as_ref().map_or(0, |value| value.0.len()),
-            Self::Page { pairs, .. } => {
-                let lengths = pairs.len().saturating_mul(PAIR_LENGTHS_BYTES);
-                pairs.iter().map(Pair::bytes).fold(lengths, usize::saturating_add)
-            }
             _ => 0,
         }
     }
 }
-
-/// The size of the encoded lengths of a pair.
-const PAIR_LENGTHS_BYTES: usize = 25;

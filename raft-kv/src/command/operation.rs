@@ -6,22 +6,32 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Condition, Edit, EditError, Expiry, Key, KeyRange, Lease, LeaseId, SingleOperation, SingleOutcome, SingleQuery,
-    SingleReply, StoreError, Value,
+    Condition, Edit, EditError, Expiry, InlineList, Key, KeyRange, Lease, LeaseId, Query, QueryReply, StoreError, Value,
 };
 use crate::codec::ByteField;
 
+/// The operations of one command. They are a transaction: all their changes have one revision, and if one of them
+/// [aborts](OperationOutcome::aborts), none is applied.
+///
+/// A command has at most [`TRANSACTION_OPERATIONS_MAX`](super::TRANSACTION_OPERATIONS_MAX) of them. Several operations have at most
+/// [`TRANSACTION_BYTES_MAX`](super::TRANSACTION_BYTES_MAX) together.
+pub type Operations<B = Bytes> = InlineList<Operation<B>>;
+
+/// One outcome per operation of a command, up to the one that aborts it, if any.
+pub type Outcomes = InlineList<OperationOutcome>;
+
 /// A change of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(bound(deserialize = "B: ByteField<'de>, List: Deserialize<'de>"))]
-pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
-    /// Stores `value`: [`OperationOutcome::Success`]. An existing key keeps its literal, as in a Python dict, but not its
-    /// expiry.
-    Put {
+#[serde(bound(deserialize = "B: ByteField<'de>"))]
+pub enum Operation<B = Bytes> {
+    /// Stores a value with a lifetime: [`OperationOutcome::Applied`]. An existing key keeps its literal, as in a Python dict.
+    Write {
         /// The key.
         key: Key<B>,
-        /// The new value.
-        value: Value<B>,
+        /// `None` keeps the value of an existing key.
+        value: Option<Value<B>>,
+        /// The new lifetime.
+        expiry: Expiry,
     },
     /// Removes `key`: [`OperationOutcome::Deleted`].
     Delete {
@@ -37,16 +47,6 @@ pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
         /// The new value.
         new: Value<B>,
     },
-    /// Applies all operations: [`OperationOutcome::Transaction`].
-    ///
-    /// All changes have one revision. If an operation [fails](OperationOutcome::Failed), a compare-and-swap does not swap, or a query
-    /// has an unexpected reply, no operation is applied.
-    ///
-    /// A server refuses an operation that scans or compares more than about 25,000 pairs or elements of literals.
-    Transaction {
-        /// At most [`TRANSACTION_OPERATIONS_MAX`](super::TRANSACTION_OPERATIONS_MAX), with at most [`TRANSACTION_BYTES_MAX`](super::TRANSACTION_BYTES_MAX).
-        operations: List,
-    },
     /// Adds to a number, or to 0 if the key does not exist: [`OperationOutcome::Added`],
     /// [`OperationOutcome::NotAdded`] or [`EditError::Overflow`].
     ///
@@ -60,21 +60,12 @@ pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
     /// Answers a query: [`OperationOutcome::Read`].
     Read {
         /// The query.
-        query: Box<SingleQuery>,
+        query: Box<Query>,
         /// A transaction is undone if it receives another reply.
-        expected: Option<Box<SingleReply>>,
-    },
-    /// Stores `value` on a condition: [`OperationOutcome::PutIf`].
-    PutIf {
-        /// The key.
-        key: Key<B>,
-        /// The new value.
-        value: Value<B>,
-        /// Whether the key must exist, or must not exist.
-        exists: bool,
+        expected: Option<Box<QueryReply>>,
     },
     /// Selects one of two branches, which follow it in its transaction: [`OperationOutcome::Checked`]. Use
-    /// [`SingleOperation::branch`] to create it.
+    /// [`Operation::branch`] to create it.
     If {
         /// The first branch is applied if all of these hold.
         conditions: Vec<Condition>,
@@ -82,15 +73,6 @@ pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
         then: u32,
         /// The number of operations in the second branch.
         otherwise: u32,
-    },
-    /// Stores a value with a lifetime: [`OperationOutcome::Applied`].
-    Write {
-        /// The key.
-        key: Key<B>,
-        /// `None` keeps the value of an existing key.
-        value: Option<Value<B>>,
-        /// The new lifetime.
-        expiry: Expiry,
     },
     /// Changes a part of a value, and keeps its expiry: [`OperationOutcome::Edited`] or [`OperationOutcome::NotEdited`].
     Edit {
@@ -113,7 +95,7 @@ pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
         /// Whether it removes only the first keys of a range that is [too large](StoreError::TooMuchWork), instead of failing.
         may_be_partial: bool,
     },
-    /// Creates a lease: [`OperationOutcome::Lease`]. This and the following operations cannot be part of a transaction.
+    /// Creates a lease: [`OperationOutcome::Lease`]. This and the following operations must be alone in their command.
     GrantLease {
         /// `None` lets the store choose an id, below 2^63.
         id: Option<LeaseId>,
@@ -144,9 +126,7 @@ pub enum Operation<B = Bytes, List = Vec<SingleOperation<B>>> {
 
 /// The result of an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OperationOutcome<List = Vec<SingleOutcome>> {
-    /// The value is stored.
-    Success,
+pub enum OperationOutcome {
     /// The key does not exist (any more).
     Deleted {
         /// Whether it existed before.
@@ -159,13 +139,6 @@ pub enum OperationOutcome<List = Vec<SingleOutcome>> {
         /// `None` if the key does not exist.
         actual: Option<Value>,
     },
-    /// The result of a transaction.
-    Transaction {
-        /// Whether all operations were applied, or none.
-        committed: bool,
-        /// The outcomes up to the operation that failed, if any.
-        outcomes: List,
-    },
     /// The sum is stored.
     Added {
         /// The new number.
@@ -176,14 +149,9 @@ pub enum OperationOutcome<List = Vec<SingleOutcome>> {
     /// The result of a query.
     Read {
         /// The reply.
-        reply: SingleReply,
+        reply: QueryReply,
         /// Whether a transaction may continue.
         is_expected: bool,
-    },
-    /// The result of a conditional put.
-    PutIf {
-        /// Whether the value is stored.
-        stored: bool,
     },
     /// The result of the conditions of an [`Operation::If`].
     Checked {
@@ -224,64 +192,38 @@ pub enum OperationOutcome<List = Vec<SingleOutcome>> {
     NotEdited(EditError),
 }
 
-impl<B> From<SingleOperation<B>> for Operation<B> {
-    fn from(operation: SingleOperation<B>) -> Self {
-        match operation {
-            Operation::Put { key, value } => Self::Put { key, value },
-            Operation::Delete { key } => Self::Delete { key },
-            Operation::CompareAndSwap { key, expected, new } => Self::CompareAndSwap { key, expected, new },
-            Operation::Add { key, amount } => Self::Add { key, amount },
-            Operation::Read { query, expected } => Self::Read { query, expected },
-            Operation::PutIf { key, value, exists } => Self::PutIf { key, value, exists },
-            Operation::If { conditions, then, otherwise } => Self::If { conditions, then, otherwise },
-            Operation::Write { key, value, expiry } => Self::Write { key, value, expiry },
-            Operation::Edit { key, edit } => Self::Edit { key, edit },
-            Operation::Copy { key, source } => Self::Copy { key, source },
-            Operation::DeleteRange { keys, may_be_partial } => Self::DeleteRange { keys, may_be_partial },
-            Operation::GrantLease { id, ttl } => Self::GrantLease { id, ttl },
-            Operation::RenewLease { id } => Self::RenewLease { id },
-            Operation::RevokeLease { id } => Self::RevokeLease { id },
-            Operation::Compact { revision } => Self::Compact { revision },
-            Operation::LimitHistory { bytes } => Self::LimitHistory { bytes },
-        }
+impl Operation {
+    /// Stores a permanent value.
+    #[must_use]
+    pub const fn put(key: Key, value: Value) -> Self {
+        Self::Write { key, value: Some(value), expiry: Expiry::Never }
+    }
+
+    /// Answers a query, and accepts any reply.
+    #[must_use]
+    pub fn read(query: Query) -> Self {
+        Self::Read { query: query.into(), expected: None }
     }
 }
 
 impl OperationOutcome {
-    /// The error of the operation, or of its last operation if it is a transaction.
+    /// Whether the command ends here, and its earlier operations are undone.
     #[must_use]
-    pub fn error(&self) -> Option<StoreError> {
-        match self {
-            Self::Failed(error) => Some(*error),
-            Self::Transaction { outcomes, .. } => match outcomes.last() {
-                Some(OperationOutcome::Failed(error)) => Some(*error),
-                _ => None,
-            },
-            _ => None,
-        }
+    pub const fn aborts(&self) -> bool {
+        matches!(self, Self::Failed(_) | Self::NotSwapped { .. } | Self::Read { is_expected: false, .. })
+    }
+}
+
+impl Outcomes {
+    /// Whether all operations were applied. Otherwise none was.
+    #[must_use]
+    pub fn is_committed(&self) -> bool {
+        !self.last().is_some_and(OperationOutcome::aborts)
     }
 
-    /// The outcomes of a transaction, or the single outcome.
+    /// The error that has aborted the command.
     #[must_use]
-    pub fn into_singles(self) -> Vec<SingleOutcome> {
-        vec![match self {
-            Self::Transaction { outcomes, .. } => return outcomes,
-            Self::Success => OperationOutcome::Success,
-            Self::Deleted { existed } => OperationOutcome::Deleted { existed },
-            Self::Swapped => OperationOutcome::Swapped,
-            Self::NotSwapped { actual } => OperationOutcome::NotSwapped { actual },
-            Self::Added { sum } => OperationOutcome::Added { sum },
-            Self::NotAdded => OperationOutcome::NotAdded,
-            Self::Read { reply, is_expected } => OperationOutcome::Read { reply, is_expected },
-            Self::PutIf { stored } => OperationOutcome::PutIf { stored },
-            Self::Checked { holds } => OperationOutcome::Checked { holds },
-            Self::Skipped => OperationOutcome::Skipped,
-            Self::Applied { revision } => OperationOutcome::Applied { revision },
-            Self::Edited { length } => OperationOutcome::Edited { length },
-            Self::DeletedRange { count, more, revision } => OperationOutcome::DeletedRange { count, more, revision },
-            Self::Lease { lease, revision } => OperationOutcome::Lease { lease, revision },
-            Self::Failed(error) => OperationOutcome::Failed(error),
-            Self::NotEdited(error) => OperationOutcome::NotEdited(error),
-        }]
+    pub fn error(&self) -> Option<StoreError> {
+        if let OperationOutcome::Failed(error) = self.last()? { Some(*error) } else { None }
     }
 }

@@ -6,43 +6,25 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    EventDetail, EventPage, KeyRange, Lease, LeaseId, LeasePage, Pair, RangePage, RangeQuery, SingleQuery, SingleReply,
-    StoreError, StoreStatus, Value,
+    EventDetail, EventPage, InlineList, KeyRange, Lease, LeaseId, LeasePage, RangePage, RangeQuery, StoreError,
+    StoreStatus, Value,
 };
 use crate::codec::{self, ByteField, CodecError};
 
-/// A query about the store.
+/// A read of the store. A request is an [`InlineList`] of them, see [`KvMachine::read`](crate::KvMachine::read).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Query<List = Vec<SingleQuery>> {
+pub enum Query {
     /// Returns the value of a key.
     Get {
         /// The canonical key.
         #[serde(deserialize_with = "ByteField::read")]
         key: Bytes,
     },
-    /// Returns pairs in the order of their canonical keys.
-    Scan {
-        /// Returns only keys that start with these bytes.
-        #[serde(deserialize_with = "ByteField::read_optional")]
-        prefix: Option<Bytes>,
-        /// The last key of the previous page.
-        #[serde(deserialize_with = "ByteField::read_optional")]
-        after: Option<Bytes>,
-        /// The maximum number of pairs, clamped to the range from 1 to [`SCAN_PAIRS_MAX`](super::SCAN_PAIRS_MAX).
-        limit: u32,
-    },
-    /// Returns the number of keys and sessions.
-    Size,
     /// Returns the last block that wrote a key.
     Written {
         /// The canonical key.
         #[serde(deserialize_with = "ByteField::read")]
         key: Bytes,
-    },
-    /// Answers these queries from the same state.
-    Several {
-        /// At most [`QUERIES_MAX`](super::QUERIES_MAX).
-        queries: List,
     },
     /// Returns records, or the first slice of them.
     Range(Box<RangeQuery>),
@@ -64,36 +46,22 @@ pub enum Query<List = Vec<SingleQuery>> {
         /// The first of its canonical keys to return; `None` returns no keys.
         keys_from: Option<Bytes>,
     },
-    /// Returns up to [`SCAN_PAIRS_MAX`](super::SCAN_PAIRS_MAX) leases, in the order of their ids.
+    /// Returns up to [`PAGE_LEASES_MAX`](super::PAGE_LEASES_MAX) leases, in the order of their ids.
     Leases {
         /// The last lease of the previous page, or 0.
         after: LeaseId,
     },
-    /// Returns the revision, the size of the history, and the time.
+    /// Returns the revision, the number of keys, the size of the history, and the time.
     Status,
 }
 
 /// The reply to a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum QueryReply<List = Vec<SingleReply>> {
+pub enum QueryReply {
     /// The reply to [`Query::Get`].
     Value {
         /// `None` if the key does not exist.
         value: Option<Value>,
-    },
-    /// The reply to [`Query::Scan`].
-    Page {
-        /// At most [`SCAN_BYTES_MAX`](super::SCAN_BYTES_MAX), unless there is only one pair.
-        pairs: Vec<Pair>,
-        /// Whether more pairs follow. If so, `pairs` is not empty.
-        more: bool,
-    },
-    /// The reply to [`Query::Size`].
-    Size {
-        /// The number of keys.
-        keys: u64,
-        /// The number of open sessions.
-        sessions: u64,
     },
     /// The reply to [`Query::Written`].
     Written {
@@ -107,11 +75,6 @@ pub enum QueryReply<List = Vec<SingleReply>> {
     Malformed {
         /// The reason.
         what: Cow<'static, str>,
-    },
-    /// The reply to [`Query::Several`].
-    Several {
-        /// The first replies, up to [`SCAN_BYTES_MAX`](super::SCAN_BYTES_MAX), but at least one. No scan follows after [`SCAN_PAIRS_MAX`](super::SCAN_PAIRS_MAX) pairs.
-        replies: List,
     },
     /// The reply to [`Query::Range`].
     Range(Box<RangePage>),
@@ -127,21 +90,19 @@ pub enum QueryReply<List = Vec<SingleReply>> {
     Failed(StoreError),
 }
 
-macro_rules! impl_codec {
-    ($($name:ident),+) => {$(
-        impl $name {
-            /// Encodes this value.
-            #[must_use]
-            pub fn encode(&self) -> Vec<u8> {
-                codec::encode(self)
-            }
-
-            /// Decodes the result of [`encode`](Self::encode).
-            pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-                codec::decode(bytes)
-            }
-        }
-    )+};
+impl Query {
+    /// Encodes a request that has only this query.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(&InlineList::from(self))
+    }
 }
 
-impl_codec!(Query, QueryReply);
+impl QueryReply {
+    /// Decodes the last reply of a response, which answers a request from [`Query::encode`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        codec::decode::<InlineList<Self>>(bytes)?
+            .pop()
+            .ok_or_else(|| CodecError::Malformed { what: "the response has no reply".into() })
+    }
+}

@@ -6,7 +6,7 @@
 //! # use raft_kv::{KeyRange, KvMachine, Query, QueryReply, RangePage, RangeQuery};
 //! # let machine = KvMachine::default();
 //! let (mut query, mut all) = (RangeQuery::new(KeyRange::prefix(b"jobs/")), RangePage::default());
-//! while let QueryReply::Range(slice) = machine.read(Query::Range(query.clone().into())) {
+//! while let Some(QueryReply::Range(slice)) = machine.read(&[Query::Range(query.clone().into())]).pop() {
 //!     if query.add_slice(*slice, &mut all) {
 //!         break;
 //!     }
@@ -102,6 +102,12 @@ impl KeyRange {
         let last = std::iter::from_fn(|| end.pop()).find_map(|byte| byte.checked_add(1));
         end.extend(last);
         Self { start: Bytes::copy_from_slice(prefix), end: last.map(|_| end.into()) }
+    }
+
+    /// The keys of this range that are greater than a key.
+    #[must_use]
+    pub fn after(self, canonical: &[u8]) -> Self {
+        Self { start: self.start.max([canonical, &[0]].concat().into()), ..self }
     }
 
     /// Whether a key is in this range.

@@ -135,6 +135,8 @@ pub struct LeasePage {
 pub struct StoreStatus {
     /// The revision of the last change. In a transaction, this includes its earlier operations.
     pub revision: u64,
+    /// The number of keys.
+    pub keys: u64,
     /// The oldest revision that can be read; 0 before the first compaction.
     pub compact_revision: u64,
     /// The size of the history: its events with their previous records.

@@ -4,7 +4,6 @@
 //! it also holds when the entry is applied later, and at each replay. The store keeps its side of it:
 //!
 //! * A put, a delete and an undo never copy or hash an old value.
-//! * A scan visits only the pairs that it returns.
 //! * A comparison decodes a stored literal only if it is about as large as the expected one.
 //!
 //! The worst case of most operations is far above their usual work. So the store counts their work while it applies them
@@ -13,8 +12,7 @@
 use raft_core::CommandNeeds;
 
 use super::{
-    Condition, Field, Key, Operation, Query, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, SingleOperation, SingleQuery,
-    TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+    Condition, Field, Key, Operation, Operations, Query, READ_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
 };
 use crate::literal::Literal;
 
@@ -28,45 +26,49 @@ struct Estimate {
     may_grow: bool,
 }
 
-impl Operation<&[u8]> {
+impl Operations<&[u8]> {
     pub(crate) fn needs(&self) -> CommandNeeds {
         let mut estimate = Estimate::default();
-        match self {
-            Self::Transaction { operations } => {
-                operations.iter().for_each(|operation| estimate.add(operation));
-            }
-            single => estimate.add(single),
-        }
+        self.iter().for_each(|operation| estimate.add(operation));
         let Estimate { work, counted_work, returns_values, may_return_actual, may_grow } = estimate;
-        let replies = usize::from(returns_values) * SCAN_BYTES_MAX + usize::from(may_return_actual) * VALUE_BYTES_MAX;
+        let replies = usize::from(returns_values) * READ_BYTES_MAX + usize::from(may_return_actual) * VALUE_BYTES_MAX;
         let work = work.saturating_add(replies);
         let work = work.max(work.saturating_add(counted_work).min(CommandNeeds::WORK_MAX));
         CommandNeeds { version: 1, work, may_grow }
     }
 }
 
-impl SingleOperation {
-    /// Whether the operation can add data. A server that is short of space refuses it.
+impl<B> Operation<B> {
+    /// Whether the operation can add data. A server that is short of space refuses it. The history does not count, because it has a
+    /// limit of its own.
     #[must_use]
     pub const fn may_grow(&self) -> bool {
-        may_grow(self)
+        use Operation::{Add, CompareAndSwap, Copy, Edit, GrantLease, Write};
+        matches!(
+            self,
+            Write { value: Some(_), .. }
+                | CompareAndSwap { .. }
+                | Add { .. }
+                | Edit { .. }
+                | Copy { .. }
+                | GrantLease { .. }
+        )
     }
 }
 
 impl Estimate {
-    fn add<List>(&mut self, operation: &Operation<&[u8], List>) {
+    fn add(&mut self, operation: &Operation<&[u8]>) {
         use Operation as Op;
         let (work, counted) = match operation {
-            Op::Put { key, .. } | Op::PutIf { key, .. } | Op::Add { key, .. } => (key_work(key), 0),
-            Op::Delete { .. } | Op::Transaction { .. } => (0, 0),
+            Op::Write { key, value: Some(_), .. } | Op::Add { key, .. } => (key_work(key), 0),
+            Op::Delete { .. } | Op::GrantLease { .. } | Op::RenewLease { .. } => (0, 0),
             Op::CompareAndSwap { expected, .. } => {
                 self.may_return_actual = true;
                 (comparison_work(expected.0), 0)
             }
             Op::Read { query, .. } => {
-                self.returns_values |= matches!(**query, Query::Get { .. } | Query::Scan { .. });
-                let pairs = if let Query::Scan { limit, .. } = **query { limit.clamp(1, SCAN_PAIRS_MAX) } else { 1 };
-                (usize::try_from(pairs).unwrap_or(usize::MAX).saturating_mul(ITEM_WORK), counted_work_of(query))
+                self.returns_values |= matches!(**query, Query::Get { .. });
+                (ITEM_WORK, counted_work_of(query))
             }
             Op::If { conditions, .. } => {
                 let literals = conditions
@@ -75,40 +77,21 @@ impl Estimate {
                 let counted = conditions.iter().map(condition_work).fold(0, usize::saturating_add);
                 (literals.map(|value| comparison_work(&value.0)).sum(), counted)
             }
-            Op::Write { key, value: Some(_), .. } => (key_work(key), 0),
             Op::Write { key, value: None, .. } | Op::Edit { key, .. } | Op::Copy { key, .. } => {
                 (key_work(key), VALUE_BYTES_MAX)
             }
             Op::DeleteRange { keys, .. } => (0, if keys.single().is_some() { ITEM_WORK } else { usize::MAX }),
-            Op::GrantLease { .. } | Op::RenewLease { .. } => (0, 0),
             Op::RevokeLease { .. } | Op::Compact { .. } | Op::LimitHistory { .. } => (0, usize::MAX),
         };
         self.work = self.work.saturating_add(work);
         self.counted_work = self.counted_work.saturating_add(counted);
-        self.may_grow |= may_grow(operation);
+        self.may_grow |= operation.may_grow();
     }
 }
 
-/// The history does not count, because it has a limit of its own.
-const fn may_grow<B, List>(operation: &Operation<B, List>) -> bool {
-    use Operation::{Add, CompareAndSwap, Copy, Edit, GrantLease, Put, PutIf, Write};
-    matches!(
-        operation,
-        Put { .. }
-            | PutIf { .. }
-            | CompareAndSwap { .. }
-            | Add { .. }
-            | Write { value: Some(_), .. }
-            | Edit { .. }
-            | Copy { .. }
-            | GrantLease { .. }
-    )
-}
-
-fn counted_work_of(query: &SingleQuery) -> usize {
+fn counted_work_of(query: &Query) -> usize {
     match query {
-        Query::Get { .. } | Query::Scan { .. } | Query::Size | Query::Written { .. } | Query::Several { .. } => 0,
-        Query::Status | Query::Lease { keys_from: None, .. } => 0,
+        Query::Get { .. } | Query::Status | Query::Written { .. } | Query::Lease { keys_from: None, .. } => 0,
         Query::Range(range) if range.keys.single().is_some() && range.revision.is_none() => {
             if range.returns_values() {
                 VALUE_BYTES_MAX
@@ -150,7 +133,7 @@ pub(super) fn may_be_equal(one: &[u8], other: &[u8]) -> bool {
     Literal::count_encoded(long, elements.saturating_add(1)) == elements
 }
 
-/// The work for a pair of a scan, or for an element of a literal: a few allocations.
+/// The work for a record of a range, or for an element of a literal: a few allocations.
 pub(crate) const ITEM_WORK: usize = 256;
 
 /// Both literals are decoded, and then converted to canonical bytes.
@@ -167,20 +150,16 @@ mod tests {
     use super::*;
     use crate::{KvCommand, KvMachine, Value};
 
-    fn needs(operations: Vec<SingleOperation>) -> CommandNeeds {
-        let command = KvCommand::Direct { operation: Operation::Transaction { operations } };
+    fn needs(operations: Vec<Operation>) -> CommandNeeds {
+        let command = KvCommand::Direct { operation: operations.into() };
         KvMachine::check_command(&command.encode()).unwrap()
     }
 
-    fn is_accepted(operations: Vec<SingleOperation>) -> bool {
+    fn is_accepted(operations: Vec<Operation>) -> bool {
         needs(operations).work <= CommandNeeds::WORK_MAX
     }
 
-    fn read(query: crate::SingleQuery) -> SingleOperation {
-        Operation::Read { query: query.into(), expected: None }
-    }
-
-    fn swap(expected: &Literal) -> SingleOperation {
+    fn swap(expected: &Literal) -> Operation {
         Operation::CompareAndSwap { key: Key::of_bytes(b"k"), expected: expected.into(), new: Value::of_bytes(b"") }
     }
 
@@ -189,11 +168,10 @@ mod tests {
     }
 
     #[test]
-    fn p6_scans_count_by_their_pairs() {
-        let scan = |limit| read(Query::Scan { prefix: None, after: None, limit });
-        assert!(is_accepted(vec![scan(u32::MAX); 6]) && is_accepted(vec![scan(10); 1024]));
-        assert!(!is_accepted(vec![scan(4096); 8]) && !is_accepted(vec![scan(100); 1024]));
-        assert!(is_accepted(vec![read(Query::Get { key: Bytes::new() }); 1024]));
+    fn p6_a_range_may_need_all_work_of_an_entry() {
+        let range = Operation::read(Query::Range(crate::RangeQuery::new(crate::KeyRange::ALL).into()));
+        assert_eq!([1, 1024].map(|count| needs(vec![range.clone(); count]).work), [CommandNeeds::WORK_MAX; 2]);
+        assert!(is_accepted(vec![Operation::read(Query::Get { key: Bytes::new() }); 1024]));
     }
 
     #[test]
@@ -208,7 +186,7 @@ mod tests {
 
     #[test]
     fn p6_a_short_key_cannot_have_a_long_literal() {
-        let put = |key| Operation::Put { key, value: Value::of_bytes(b"v") };
+        let put = |key| Operation::put(key, Value::of_bytes(b"v"));
         assert_eq!(needs(vec![put(Key::of_bytes(&[7; 60_000])), put(Key::of_bytes(b""))]).work, 0);
         assert!(is_accepted(vec![put(Key::from(&Literal::Int(num_bigint::BigInt::from(1) << 14_000)))]));
         assert!(!is_accepted(vec![put(Key { canonical: "k".into(), literal: Some(vec![7; 60_000].into()) })]));
@@ -234,7 +212,7 @@ mod tests {
     fn d17_only_deletes_and_reads_cannot_grow_the_store() {
         let (delete, add) =
             (Operation::Delete { key: Key::of_bytes(b"k") }, Operation::Add { key: Key::of_bytes(b"k"), amount: 1 });
-        assert!(!needs(vec![read(Query::Size), delete.clone()]).may_grow);
+        assert!(!needs(vec![Operation::read(Query::Status), delete.clone()]).may_grow);
         assert!(needs(vec![add, delete]).may_grow && needs(vec![swap(&Literal::None)]).may_grow);
         assert!(!KvMachine::check_command(&KvCommand::OpenSession { client: 1, nonce: 1 }.encode()).unwrap().may_grow);
     }

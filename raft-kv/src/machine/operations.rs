@@ -14,41 +14,37 @@ use super::stored::{StoredRef, StoredValue};
 use super::{ValueEquality, count};
 use crate::command::{
     Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, LeaseId, Lifetime, Operation,
-    OperationOutcome, QueryReply, SingleOperation, SingleQuery, SingleReply, StoreError, Value, comparison_work,
+    OperationOutcome, Operations, Outcomes, Query, QueryReply, StoreError, Value, comparison_work,
 };
 
 /// One command while it is applied.
 pub(super) struct Execution<'a> {
     pub(super) store: &'a mut Store,
     pub(super) at: &'a Position,
-    pub(super) sessions: u64,
     pub(super) values_equal: ValueEquality,
     pub(super) budget: Budget,
 }
 
 impl Execution<'_> {
-    pub(super) fn run(mut self, operation: Operation<&[u8]>) -> OperationOutcome {
-        self.expire_keys_of(&operation);
+    pub(super) fn run(mut self, operations: &Operations<&[u8]>) -> Outcomes {
+        self.expire_keys_of(operations);
         // Otherwise each command of a batch would remove a part of a large excess.
         let trimmed = if self.store.has_excess_history() { 0 } else { TRIMMED_PER_ENTRY };
-        let outcome = match operation {
-            Operation::Transaction { operations } => self.transaction(operations),
-            single => self.single(single).unwrap_or_else(OperationOutcome::Failed),
-        };
-        if matches!(outcome, OperationOutcome::Failed(_) | OperationOutcome::Transaction { committed: false, .. }) {
+        let outcomes = self.apply_all(operations);
+        if !outcomes.is_committed() {
             self.store.roll_back();
         }
         self.store.commit(trimmed);
-        outcome
+        outcomes
     }
 
     /// If many keys are due at once, they expire in several entries. A write must not find or revive one of them meanwhile.
-    fn expire_keys_of(&mut self, operation: &Operation<&[u8]>) {
+    fn expire_keys_of(&mut self, operations: &Operations<&[u8]>) {
         let now = self.store.time.now;
         if self.store.timers.due_key(now).is_none() {
             return;
         }
-        for key in operation.keys() {
+        for key in operations.keys() {
             let lifetime = self.store.get(key.canonical).map(|stored| stored.meta.lifetime);
             if matches!(lifetime, Some(Lifetime::Until { deadline, .. }) if deadline <= now) {
                 self.store.remove(key.canonical.into());
@@ -57,77 +53,58 @@ impl Execution<'_> {
         self.store.commit(0);
     }
 
-    fn transaction(&mut self, operations: Vec<SingleOperation<&[u8]>>) -> OperationOutcome {
-        let mut outcomes = Vec::with_capacity(operations.len());
+    fn apply_all(&mut self, operations: &[Operation<&[u8]>]) -> Outcomes {
+        let mut outcomes = Outcomes::default();
+        outcomes.0.reserve(operations.len());
         // The branches that were not selected, and have not ended yet.
         let mut skipped: Vec<Range<u64>> = Vec::new();
         for (index, operation) in (0_u64..).zip(operations) {
             skipped.retain(|branch| branch.end > index);
-            let result = match operation {
-                _ if skipped.iter().any(|branch| branch.contains(&index)) => Ok(OperationOutcome::Skipped),
-                Operation::If { conditions, then, otherwise } => self.check(&conditions).map(|holds| {
-                    let middle = index + 1 + u64::from(then);
-                    skipped.push(if holds { middle..middle + u64::from(otherwise) } else { index + 1..middle });
-                    OperationOutcome::Checked { holds }
-                }),
-                operation => self.single(operation),
+            let outcome = if skipped.iter().any(|branch| branch.contains(&index)) {
+                OperationOutcome::Skipped
+            } else {
+                self.apply(operation).unwrap_or_else(OperationOutcome::Failed)
             };
-            let outcome = result.unwrap_or_else(OperationOutcome::Failed);
-            let has_failed = matches!(
-                outcome,
-                OperationOutcome::NotSwapped { .. }
-                    | OperationOutcome::Read { is_expected: false, .. }
-                    | OperationOutcome::Failed(_)
-            );
-            outcomes.push(outcome);
-            if has_failed {
-                return OperationOutcome::Transaction { committed: false, outcomes };
+            if let (Operation::If { then, otherwise, .. }, OperationOutcome::Checked { holds }) = (operation, &outcome)
+            {
+                let middle = index + 1 + u64::from(*then);
+                skipped.push(if *holds { middle..middle + u64::from(*otherwise) } else { index + 1..middle });
+            }
+            outcomes.0.push(outcome);
+            if !outcomes.is_committed() {
+                break;
             }
         }
-        OperationOutcome::Transaction { committed: true, outcomes }
+        outcomes
     }
 
-    fn single<List, Outcomes>(
-        &mut self,
-        operation: Operation<&[u8], List>,
-    ) -> Result<OperationOutcome<Outcomes>, StoreError> {
+    fn apply(&mut self, operation: &Operation<&[u8]>) -> Result<OperationOutcome, StoreError> {
         let outcome = match operation {
-            Operation::Put { key, value } => {
-                self.put(&key, value.0);
-                OperationOutcome::Success
+            Operation::Write { key, value, expiry } => {
+                self.write(key, value.as_ref(), *expiry).map(|()| self.applied())?
             }
             Operation::Delete { key } => OperationOutcome::Deleted { existed: self.store.remove(key.canonical.into()) },
-            Operation::CompareAndSwap { key, expected, new } => self.swap(&key, expected.0, new.0),
-            // The callers have taken it apart.
-            Operation::Transaction { .. } => OperationOutcome::Skipped,
-            Operation::Add { key, amount } => self.add(&key, amount),
-            Operation::Read { query, expected } => self.read(*query, expected.as_deref())?,
-            Operation::PutIf { key, value, exists } => {
-                let stored = exists == self.store.get(key.canonical).is_some();
-                if stored {
-                    self.put(&key, value.0);
-                }
-                OperationOutcome::PutIf { stored }
-            }
-            Operation::If { conditions, .. } => OperationOutcome::Checked { holds: self.check(&conditions)? },
-            Operation::Write { key, value, expiry } => self.write(&key, value, expiry).map(|()| self.applied())?,
+            Operation::CompareAndSwap { key, expected, new } => self.swap(key, expected.0, new.0),
+            Operation::Add { key, amount } => self.add(key, *amount),
+            Operation::Read { query, expected } => self.read(query, expected.as_deref())?,
+            Operation::If { conditions, .. } => OperationOutcome::Checked { holds: self.check(conditions)? },
             Operation::Edit { key, edit } => self
-                .edit(&key, &edit)
+                .edit(key, edit)
                 .map_or_else(OperationOutcome::NotEdited, |length| OperationOutcome::Edited { length }),
-            Operation::Copy { key, source } => self.copy(&key, &source).map(|()| self.applied())?,
-            Operation::DeleteRange { keys, may_be_partial } => self.delete_range(&keys, may_be_partial)?,
-            Operation::GrantLease { id, ttl } => {
+            Operation::Copy { key, source } => self.copy(key, source).map(|()| self.applied())?,
+            Operation::DeleteRange { keys, may_be_partial } => self.delete_range(keys, *may_be_partial)?,
+            &Operation::GrantLease { id, ttl } => {
                 let id = id.filter(|id| id.0 != 0).unwrap_or_else(|| self.unused_lease_id());
                 self.store.timers.lease(id).map_or(Ok(()), |_| Err(StoreError::LeaseExists(id)))?;
                 self.start_lease(id, ttl)
             }
-            Operation::RenewLease { id } => {
+            &Operation::RenewLease { id } => {
                 let ttl = self.store.timers.lease(id).ok_or(StoreError::LeaseNotFound(id))?.ttl;
                 self.start_lease(id, ttl)
             }
-            Operation::RevokeLease { id } => self.store.revoke_lease(id).map(|_| self.applied())?,
-            Operation::Compact { revision } => self.store.compact(revision).map(|()| self.applied())?,
-            Operation::LimitHistory { bytes } => {
+            &Operation::RevokeLease { id } => self.store.revoke_lease(id).map(|_| self.applied())?,
+            &Operation::Compact { revision } => self.store.compact(revision).map(|()| self.applied())?,
+            &Operation::LimitHistory { bytes } => {
                 self.store.limit_history(bytes);
                 self.applied()
             }
@@ -135,15 +112,11 @@ impl Execution<'_> {
         self.budget.check().map(|()| outcome)
     }
 
-    fn applied<Outcomes>(&self) -> OperationOutcome<Outcomes> {
+    fn applied(&self) -> OperationOutcome {
         OperationOutcome::Applied { revision: self.store.revision() }
     }
 
-    fn put(&mut self, key: &Key<&[u8]>, value: &[u8]) {
-        self.store.put(key, value, Some(Lifetime::Permanent), self.at.index);
-    }
-
-    fn add<Outcomes>(&mut self, key: &Key<&[u8]>, amount: i64) -> OperationOutcome<Outcomes> {
+    fn add(&mut self, key: &Key<&[u8]>, amount: i64) -> OperationOutcome {
         let before = self.store.get(key.canonical).map(StoredValue::value);
         match Value::plus(before, amount) {
             Some((sum, value)) => {
@@ -155,10 +128,10 @@ impl Execution<'_> {
         }
     }
 
-    fn swap<Outcomes>(&mut self, key: &Key<&[u8]>, expected: &[u8], new: &[u8]) -> OperationOutcome<Outcomes> {
+    fn swap(&mut self, key: &Key<&[u8]>, expected: &[u8], new: &[u8]) -> OperationOutcome {
         match self.store.get(key.canonical) {
             Some(stored) if (self.values_equal)(stored.value(), expected) => {
-                self.put(key, new);
+                self.store.put(key, new, Some(Lifetime::Permanent), self.at.index);
                 OperationOutcome::Swapped
             }
             Some(stored) => {
@@ -170,7 +143,7 @@ impl Execution<'_> {
         }
     }
 
-    fn write(&mut self, key: &Key<&[u8]>, value: Option<Value<&[u8]>>, expiry: Expiry) -> Result<(), StoreError> {
+    fn write(&mut self, key: &Key<&[u8]>, value: Option<&Value<&[u8]>>, expiry: Expiry) -> Result<(), StoreError> {
         let lifetime = (expiry != Expiry::Keep).then(|| expiry.resolve(Lifetime::Permanent, self.store.time));
         if let Some(value) = value {
             return self.store_with(key, value.0, lifetime);
@@ -214,11 +187,7 @@ impl Execution<'_> {
         Ok(count(edited.len()))
     }
 
-    fn delete_range<Outcomes>(
-        &mut self,
-        keys: &KeyRange,
-        may_be_partial: bool,
-    ) -> Result<OperationOutcome<Outcomes>, StoreError> {
+    fn delete_range(&mut self, keys: &KeyRange, may_be_partial: bool) -> Result<OperationOutcome, StoreError> {
         let work = |canonical: &CanonicalKey| canonical.len().saturating_add(ITEM_WORK);
         let all = self.store.pairs.range(keys.start_bound()).map(|(canonical, _)| canonical);
         let mut all = all.take_while(|canonical| keys.ends_after(canonical)).peekable();
@@ -235,7 +204,7 @@ impl Execution<'_> {
         Ok(OperationOutcome::DeletedRange { count, more, revision: self.store.revision() })
     }
 
-    fn start_lease<Outcomes>(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome<Outcomes> {
+    fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome {
         OperationOutcome::Lease { lease: self.store.start_lease(id, ttl), revision: self.store.revision() }
     }
 
@@ -248,12 +217,8 @@ impl Execution<'_> {
         { candidates }.find(|id| id.0 != 0 && self.store.timers.lease(*id).is_none()).unwrap_or(LeaseId(1))
     }
 
-    fn read<Outcomes>(
-        &mut self,
-        query: SingleQuery,
-        expected: Option<&SingleReply>,
-    ) -> Result<OperationOutcome<Outcomes>, StoreError> {
-        let Ok(reply) = self.store.answer(query, self.sessions, &mut self.budget);
+    fn read(&mut self, query: &Query, expected: Option<&QueryReply>) -> Result<OperationOutcome, StoreError> {
+        let reply = self.store.answer(query, &mut self.budget);
         // All replies together must fit into a frame.
         if reply.bytes() > 0 {
             self.budget.reply_with(reply.bytes());

@@ -206,7 +206,16 @@ mod tests {
     }
 
     fn written_at(last_change: u64) -> Slot {
-        Slot { stored: StoredValue::new(None, b"", LogIndex(0), RecordMeta::FIRST).into(), last_change }
+        Slot {
+            stored: StoredValue::new(
+                None,
+                b"",
+                LogIndex(0),
+                RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: crate::Lifetime::Permanent },
+            )
+            .into(),
+            last_change,
+        }
     }
 
     fn from(map: &PairMap, start: u8) -> Vec<(u8, u64)> {

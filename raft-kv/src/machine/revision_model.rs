@@ -10,8 +10,8 @@ use super::pair_sum::PairSum;
 use super::*;
 use crate::command::{
     Comparison, Condition, Edit, EditError, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, LEASE_KEYS_MAX, Lease,
-    LeaseId, Lifetime, OperationOutcome, RangePage, RangeQuery, Record, RecordMeta, SingleOperation, SingleOutcome,
-    SortBy, StoreError, TEXT_BYTES_MAX,
+    LeaseId, Lifetime, Operation, OperationOutcome, Outcomes, Query, QueryReply, RangePage, RangeQuery, Record,
+    RecordMeta, SortBy, StoreError, TEXT_BYTES_MAX,
 };
 use crate::literal::Literal;
 
@@ -21,7 +21,7 @@ type Records = BTreeMap<Bytes, Record>;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Apply(Operation),
+    Apply(Operations),
     Wait(u64),
     Restore,
     /// Begins a snapshot, which stays open during the later steps.
@@ -55,7 +55,8 @@ impl Run {
         Self { machine, index: 0, time: LogTime::default() }
     }
 
-    fn apply(&mut self, operation: Operation) -> OperationOutcome {
+    fn apply(&mut self, operations: impl Into<Operations>) -> Outcomes {
+        let operation = operations.into();
         self.index += 1;
         let at = Position { index: LogIndex(self.index), term: Term(1), number: 0, digest: None };
         let reply = KvReply::decode(&self.machine.apply(&at, &KvCommand::Direct { operation }.encode())).unwrap();
@@ -72,7 +73,7 @@ impl Run {
     fn fill(&mut self, keys: std::ops::Range<u32>, expiry: Expiry) {
         let writes: Vec<_> = keys.map(|number| write(&number.to_be_bytes(), b"v", expiry)).collect();
         for operations in writes.chunks(1000) {
-            assert_eq!(self.apply(Operation::Transaction { operations: operations.into() }).error(), None);
+            assert_eq!(self.apply(operations.to_vec()).error(), None);
         }
     }
 
@@ -80,7 +81,7 @@ impl Run {
     fn range(&mut self, mut query: RangeQuery, mut between: impl FnMut(&mut Self)) -> Result<RangePage, StoreError> {
         let mut all = RangePage::default();
         loop {
-            match self.machine.read(Query::Range(query.clone().into())) {
+            match self.machine.read(&[Query::Range(query.clone().into())]).pop().unwrap() {
                 QueryReply::Range(slice) => {
                     if query.add_slice(*slice, &mut all) {
                         return Ok(all);
@@ -96,7 +97,7 @@ impl Run {
     fn events(&self, keys: &KeyRange, mut from: u64) -> Result<Vec<KeyEvent>, StoreError> {
         let (mut events, mut skip, detail) = (Vec::new(), 0, crate::EventDetail::PreviousValues);
         while from <= self.machine.status().revision {
-            match self.machine.read(Query::Events { keys: keys.clone(), from, skip, detail }) {
+            match self.machine.read(&[Query::Events { keys: keys.clone(), from, skip, detail }]).pop().unwrap() {
                 QueryReply::Events(page) => {
                     let revisions = if page.skip > 0 || skip > 0 { from..from + 1 } else { from..page.next };
                     assert!(page.events.iter().all(|event| revisions.contains(&event.revision)));
@@ -162,7 +163,7 @@ impl Model {
     fn advance(&mut self, time: LogTime) {
         self.time = time;
         while let Some(lease) = self.leases.values().filter(|it| it.deadline <= time.now).min_by_key(|it| it.deadline) {
-            self.apply(&Operation::RevokeLease { id: lease.id });
+            self.apply(&[Operation::RevokeLease { id: lease.id }]);
         }
         let deadline = |it: &Record| {
             if let Lifetime::Until { deadline, .. } = it.meta.lifetime { deadline } else { Duration::MAX }
@@ -174,23 +175,18 @@ impl Model {
         self.commit();
     }
 
-    fn apply(&mut self, operation: &Operation) -> OperationOutcome {
-        let (before, mut outcomes) = (self.clone(), Vec::new());
-        let outcome = match operation {
-            Operation::Transaction { operations } => {
-                OperationOutcome::Transaction { committed: self.run(operations, &mut outcomes), outcomes }
-            }
-            single => self.single(single).unwrap_or_else(OperationOutcome::Failed),
-        };
-        if let OperationOutcome::Transaction { committed: false, .. } = outcome {
+    fn apply(&mut self, operations: &[Operation]) -> Outcomes {
+        let before = self.clone();
+        let mut outcomes = Vec::new();
+        if !self.run(operations, &mut outcomes) {
             *self = before;
         }
         self.commit();
-        outcome
+        outcomes.into()
     }
 
     /// Returns `false` if the command must be undone.
-    fn run(&mut self, mut operations: &[SingleOperation], outcomes: &mut Vec<SingleOutcome>) -> bool {
+    fn run(&mut self, mut operations: &[Operation], outcomes: &mut Vec<OperationOutcome>) -> bool {
         while let Some(operation) = operations.split_off_first() {
             let Operation::If { conditions, then, otherwise } = operation else {
                 use OperationOutcome::{Failed, NotSwapped, Read};
@@ -239,10 +235,7 @@ impl Model {
         })
     }
 
-    fn single<List: std::fmt::Debug, Outcomes>(
-        &mut self,
-        operation: &Operation<Bytes, List>,
-    ) -> Result<OperationOutcome<Outcomes>, StoreError> {
+    fn single(&mut self, operation: &Operation) -> Result<OperationOutcome, StoreError> {
         let old = operation.key().and_then(|key| self.current.get(&key.canonical)).cloned();
         let lifetime = old.as_ref().map_or(Lifetime::Permanent, |old| old.meta.lifetime);
         match operation {
@@ -304,7 +297,7 @@ impl Model {
         Ok(OperationOutcome::Applied { revision: self.revision() })
     }
 
-    fn swap<Outcomes>(&mut self, key: &Key, expected: &Value, new: &Value) -> OperationOutcome<Outcomes> {
+    fn swap(&mut self, key: &Key, expected: &Value, new: &Value) -> OperationOutcome {
         let actual = self.value(&key.canonical);
         if actual.as_ref() != Some(expected) {
             return OperationOutcome::NotSwapped { actual };
@@ -313,7 +306,7 @@ impl Model {
         OperationOutcome::Swapped
     }
 
-    fn add<Outcomes>(&mut self, key: &Key, amount: i64, lifetime: Lifetime) -> OperationOutcome<Outcomes> {
+    fn add(&mut self, key: &Key, amount: i64, lifetime: Lifetime) -> OperationOutcome {
         let before = self.value(&key.canonical);
         if sum(before.clone(), 0).is_none() {
             return OperationOutcome::NotAdded;
@@ -327,7 +320,7 @@ impl Model {
         self.current.get(canonical).map(|record| record.value.clone())
     }
 
-    fn written<List>(&self, canonical: &[u8]) -> QueryReply<List> {
+    fn written(&self, canonical: &[u8]) -> QueryReply {
         let Some(Record { key, value, meta }) = self.current.get(canonical) else {
             return QueryReply::Written { height: None, checksum: 0 };
         };
@@ -337,7 +330,7 @@ impl Model {
         QueryReply::Written { height: Some(height), checksum: stored.checksum() }
     }
 
-    fn start_lease<Outcomes>(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome<Outcomes> {
+    fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome {
         let lease = Lease { id, ttl, deadline: self.time.now + ttl };
         self.leases.insert(id, lease);
         OperationOutcome::Lease { lease, revision: self.revision() }
@@ -358,7 +351,7 @@ fn sum(before: Option<Value>, amount: i64) -> Option<(i64, Value)> {
     Some((sum, Value::from(&literal)))
 }
 
-fn write<List>(key: &[u8], value: &[u8], expiry: Expiry) -> Operation<Bytes, List> {
+fn write(key: &[u8], value: &[u8], expiry: Expiry) -> Operation {
     Operation::Write { key: Key::of_bytes(key), value: Some(Value::of_bytes(value)), expiry }
 }
 
@@ -398,7 +391,7 @@ fn text() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(0..2_u8, 0..3).prop_map(Bytes::from)
 }
 
-fn single() -> impl Strategy<Value = SingleOperation> {
+fn single() -> impl Strategy<Value = Operation> {
     let seconds = |max| (0..max).prop_map(Duration::from_secs);
     let expiry = prop_oneof![
         4 => Just(Expiry::Never), 2 => Just(Expiry::Keep), 2 => lease().prop_map(Expiry::Lease),
@@ -413,13 +406,13 @@ fn single() -> impl Strategy<Value = SingleOperation> {
         2 => (key(), prop_oneof![-9..9_i64, any::<i64>()]).prop_map(|(key, amount)| Operation::Add { key, amount }),
         1 => (key(), prop::option::weighted(0.2, expected))
             .prop_map(|(key, expected)| Operation::Read { query: Query::Written { key: key.canonical }.into(), expected }),
-        1 => key().prop_map(|key| Operation::Read { query: Query::Get { key: key.canonical }.into(), expected: None }),
+        1 => key().prop_map(|key| Operation::read(Query::Get { key: key.canonical })),
         1 => key().prop_map(|key| Operation::Delete { key }),
         2 => keys().prop_map(|keys| Operation::DeleteRange { keys, may_be_partial: false }),
     ]
 }
 
-fn transaction() -> impl Strategy<Value = Vec<SingleOperation>> {
+fn transaction() -> impl Strategy<Value = Vec<Operation>> {
     use Comparison::{Equal, Greater, Less, NotEqual};
     let field = prop_oneof![
         (0..3_u64).prop_map(Field::Version),
@@ -436,30 +429,30 @@ fn transaction() -> impl Strategy<Value = Vec<SingleOperation>> {
     prop::collection::vec(single(), 0..3).prop_recursive(2, 12, 3, move |inner| {
         (inner.clone(), conditions.clone(), inner.clone(), inner.clone(), inner).prop_map(
             |(before, conditions, then, otherwise, after)| {
-                [before, SingleOperation::branch(conditions, then, otherwise), after].concat()
+                [before, Operation::branch(conditions, then, otherwise), after].concat()
             },
         )
     })
 }
 
 /// A command that concerns only keys.
-fn change() -> impl Strategy<Value = Operation> {
+fn change() -> impl Strategy<Value = Operations> {
     prop_oneof![
-        5 => single().prop_map(Operation::from),
-        3 => transaction().prop_map(|operations| Operation::Transaction { operations }),
+        5 => single().prop_map(Operations::from),
+        3 => transaction().prop_map(Operations::from),
     ]
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let operation = prop_oneof![
-        16 => change(),
         3 => (lease(), 1..9_u64).prop_map(|(id, ttl)| Operation::GrantLease { id: Some(id), ttl: Duration::from_secs(ttl) }),
         1 => lease().prop_map(|id| Operation::RenewLease { id }),
         1 => lease().prop_map(|id| Operation::RevokeLease { id }),
         1 => (0..20_u64).prop_map(|revision| Operation::Compact { revision }),
         1 => (0..20_000_u64).prop_map(|bytes| Operation::LimitHistory { bytes }),
     ];
-    prop_oneof![20 => operation.prop_map(Step::Apply), 3 => (0..4_u64).prop_map(Step::Wait), 1 => Just(Step::Restore), 1 => Just(Step::Freeze)]
+    let command = prop_oneof![16 => change(), 7 => operation.prop_map(Operations::from)];
+    prop_oneof![20 => command.prop_map(Step::Apply), 3 => (0..4_u64).prop_map(Step::Wait), 1 => Just(Step::Restore), 1 => Just(Step::Freeze)]
 }
 
 proptest! {
@@ -473,7 +466,7 @@ proptest! {
         for run in [&mut run, &mut never_restored] {
             let padding = vec![write(b"a", b"", Expiry::Never); 240];
             let delete = Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false };
-            let operation = Operation::Transaction { operations: padding.into_iter().chain([delete]).collect() };
+            let operation: Operations = padding.into_iter().chain([delete]).collect();
             run.apply(operation.clone());
             if model.events.is_empty() {
                 model.apply(&operation);
@@ -485,7 +478,7 @@ proptest! {
                     model.height += 1;
                     let (outcome, expected) = (run.apply(operation.clone()), model.apply(&operation));
                     prop_assert_eq!(&outcome, &never_restored.apply(operation.clone()));
-                    if !matches!(operation, Operation::Compact { .. }) {
+                    if !matches!(operation[..], [Operation::Compact { .. }]) {
                         prop_assert_eq!(outcome, expected);
                     }
                 }
@@ -535,12 +528,11 @@ proptest! {
             .iter()
             .filter(|key| key.starts_with(&prefix) && after.as_ref().is_none_or(|after| *key > after))
             .collect();
-        let page: QueryReply = store.scan(&prefix, after.as_deref(), limit);
-        let QueryReply::Page { pairs, more } = page else { panic!("{page:?}") };
-        prop_assert_eq!(more, all.len() > limit.max(1) as usize);
-        prop_assert!(pairs.iter().map(|pair| &pair.key.canonical[..]).eq(
-            all.iter().take(limit.max(1) as usize).map(|key| &key[..])
-        ));
+        let keys = after.as_deref().into_iter().fold(KeyRange::prefix(&prefix), KeyRange::after);
+        let query = RangeQuery { limit: limit.into(), ..RangeQuery::new(keys) };
+        let page = store.range(&query, &mut Budget::of_query()).unwrap();
+        prop_assert_eq!(page.more, all.len() > limit as usize);
+        prop_assert!(page.records.iter().map(|record| &record.key.canonical).eq(all.into_iter().take(limit as usize)));
     }
 
     #[test]
@@ -549,7 +541,7 @@ proptest! {
     ) {
         let mut run = Run::new();
         run.apply(Operation::GrantLease { id: Some(LeaseId(1)), ttl: Duration::from_secs(3) });
-        operations.into_iter().for_each(|operation| _ = run.apply(operation.into()));
+        operations.into_iter().for_each(|operation| _ = run.apply(operation));
         let (digest, mut damaged) = (run.machine.digest(), run.machine.encoded());
         *at_byte.get_mut(&mut damaged) ^= bits;
         if run.machine.restore_from(&damaged).is_ok() {
@@ -586,19 +578,17 @@ fn p6_a_command_that_touches_too_much_is_undone() {
     let mut run = Run::new();
     run.fill(0..40_000, Expiry::Never);
     let digest = run.machine.digest();
-    let read = Operation::Read { query: Query::Range(RangeQuery::new(KeyRange::ALL).into()).into(), expected: None };
+    let read = Operation::read(Query::Range(RangeQuery::new(KeyRange::ALL).into()));
     let delete = |may_be_partial| Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial };
     let large = write(b"large", &[7; TEXT_BYTES_MAX], Expiry::Never);
     let touch = Operation::Write { key: Key::of_bytes(b"large"), value: None, expiry: Expiry::Keep };
     for costly in [vec![read], vec![delete(false)], vec![touch; 6]] {
         let operations = [vec![large.clone()], costly].concat();
-        assert_eq!(run.apply(Operation::Transaction { operations }).error(), Some(StoreError::TooMuchWork));
+        assert_eq!(run.apply(operations).error(), Some(StoreError::TooMuchWork));
         assert_eq!(run.machine.digest(), digest);
     }
     for is_more in [true, false] {
-        assert!(
-            matches!(run.apply(delete(true).into()), OperationOutcome::DeletedRange { more, .. } if more == is_more)
-        );
+        assert!(matches!(run.apply(delete(true))[0], OperationOutcome::DeletedRange { more, .. } if more == is_more));
     }
     assert!(run.machine.is_empty());
 }
@@ -727,14 +717,14 @@ fn n5_the_replies_of_a_transaction_fit_into_a_frame() {
     [b"a", b"b", b"c"].into_iter().for_each(|key| _ = run.apply(write(key, &vec![7; 1_300_000], Expiry::Never)));
     let (key, others) = (Key::of_bytes(b"a").canonical, KeyRange { start: Key::of_bytes(b"b").canonical, end: None });
     let reads = [Query::Get { key }, Query::Range(RangeQuery::new(others).into())];
-    let operations = reads.map(|query| Operation::Read { query: query.into(), expected: None }).into();
-    assert_eq!(run.apply(Operation::Transaction { operations }).error(), Some(StoreError::TooMuchWork));
+    let operations: Vec<_> = reads.map(|query| Operation::read(query)).into();
+    assert_eq!(run.apply(operations).error(), Some(StoreError::TooMuchWork));
     let take = |key: Key| {
         let query = Query::Get { key: key.canonical.clone() }.into();
         [Operation::Read { query, expected: None }, Operation::Delete { key }]
     };
-    let operations = [b"a", b"b", b"c"].into_iter().flat_map(|key| take(Key::of_bytes(key))).collect();
-    assert_eq!(run.apply(Operation::Transaction { operations }).error(), Some(StoreError::TooMuchWork));
+    let operations: Vec<_> = [b"a", b"b", b"c"].into_iter().flat_map(|key| take(Key::of_bytes(key))).collect();
+    assert_eq!(run.apply(operations).error(), Some(StoreError::TooMuchWork));
     assert_eq!(run.machine.len(), 3, "no value is deleted without being returned");
 }
 
@@ -764,7 +754,7 @@ fn the_last_change_of_a_missing_key_is_its_deletion_or_the_end_of_the_lost_histo
     let key = Key::of_bytes(b"k");
     let is_unchanged = |run: &mut Run, since: u64| {
         let conditions = vec![Condition::new(&key.canonical, Comparison::Less, Field::LastChange(since + 1))];
-        run.apply(Operation::If { conditions, then: 0, otherwise: 0 }) == OperationOutcome::Checked { holds: true }
+        run.apply(Operation::If { conditions, then: 0, otherwise: 0 })[0] == OperationOutcome::Checked { holds: true }
     };
     assert!(is_unchanged(&mut run, 1));
     run.apply(write(b"k", b"", Expiry::Never));

@@ -7,10 +7,10 @@ use sha2::{Digest as _, Sha256};
 use super::snapshot::{FORMAT, SnapshotHeader};
 use super::stored::Slot;
 use super::*;
-use crate::command::OperationOutcome::{Added, Deleted, NotAdded, NotSwapped, Success, Swapped, Transaction};
+use crate::command::OperationOutcome::{Added, Applied, Deleted, NotAdded, NotSwapped, Swapped};
 use crate::command::{
-    KEY_BYTES_MAX, Key, KvCommand, KvReply, Lifetime, OperationOutcome, QUERIES_MAX, RecordMeta, SCAN_BYTES_MAX,
-    SingleOperation, SingleQuery, SingleReply, VALUE_BYTES_MAX,
+    InlineList, KEY_BYTES_MAX, Key, KeyRange, KvCommand, KvReply, Lifetime, Operation, OperationOutcome, Outcomes,
+    QUERIES_MAX, Query, QueryReply, READ_BYTES_MAX, RangeQuery, RecordMeta, VALUE_BYTES_MAX,
 };
 use crate::literal::Literal;
 
@@ -68,6 +68,10 @@ impl Run {
     }
 
     fn outcome(&mut self, session: u64, number: u64, operation: Operation) -> OperationOutcome {
+        self.outcomes(session, number, operation).pop().unwrap()
+    }
+
+    fn outcomes(&mut self, session: u64, number: u64, operation: impl Into<Operations>) -> Outcomes {
         let reply = self.apply(&write(session, number, number - 1, operation));
         let KvReply::Done { outcome, height, hash } = reply else { panic!("{reply:?}") };
         assert_eq!((height, hash), (self.index, at(self.index).digest));
@@ -84,11 +88,21 @@ impl Run {
         value
     }
 
-    fn scan(&self, prefix: Option<&str>, after: Option<&str>, limit: u32) -> (Vec<String>, bool) {
-        let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        let reply = self.query(&Query::Scan { prefix: prefix.map(bytes), after: after.map(bytes), limit });
-        let QueryReply::Page { pairs, more } = reply else { panic!("{reply:?}") };
-        (pairs.iter().map(|pair| String::from_utf8(pair.key.canonical.to_vec()).unwrap()).collect(), more)
+    fn scan(&self, prefix: Option<&str>, after: Option<&str>, limit: u64) -> (Vec<String>, bool) {
+        let keys = after
+            .map(str::as_bytes)
+            .into_iter()
+            .fold(KeyRange::prefix(prefix.unwrap_or_default().as_bytes()), KeyRange::after);
+        let reply = self.query(&Query::Range(RangeQuery { limit, ..RangeQuery::new(keys) }.into()));
+        let QueryReply::Range(page) = reply else { panic!("{reply:?}") };
+        let keys = page.records.iter().map(|record| String::from_utf8(record.key.canonical.to_vec()).unwrap());
+        (keys.collect(), page.more || page.next_slice.is_some())
+    }
+
+    fn several(&self, queries: Vec<Query>) -> Vec<QueryReply> {
+        let replies = self.machine.read(&queries);
+        assert_eq!(self.machine.query(&codec::encode(&InlineList::<Query>::from(queries))), codec::encode(&replies));
+        replies.into()
     }
 
     fn query(&self, query: &Query) -> QueryReply {
@@ -101,8 +115,12 @@ fn at(index: u64) -> Position {
     Position { index: LogIndex(index), term: Term(1), number: 0, digest: Some(digest) }
 }
 
-fn write(session: u64, number: u64, acknowledged: u64, operation: Operation) -> KvCommand {
-    KvCommand::Write { request: OperationId { client: CLIENT, session, number }, acknowledged, operation }
+fn write(session: u64, number: u64, acknowledged: u64, operations: impl Into<Operations>) -> KvCommand {
+    KvCommand::Write {
+        request: OperationId { client: CLIENT, session, number },
+        acknowledged,
+        operation: operations.into(),
+    }
 }
 
 fn key_of(text: &str) -> Key {
@@ -121,20 +139,16 @@ fn raw_value(text: impl Into<Bytes>) -> Value {
     Value(text.into())
 }
 
-fn raw_put<List>(key: Key, value: Value) -> Operation<Bytes, List> {
-    Operation::Put { key, value }
+fn put(key: &str, value: &str) -> Operation {
+    Operation::put(key_of(key), value_of(value))
 }
 
-fn put<List>(key: &str, value: &str) -> Operation<Bytes, List> {
-    raw_put(key_of(key), value_of(value))
-}
-
-fn delete<List>(key: &str) -> Operation<Bytes, List> {
+fn delete(key: &str) -> Operation {
     Operation::Delete { key: key_of(key) }
 }
 
 /// A compare-and-swap shows whether it is applied twice: the second time it fails.
-fn swap<List>(key: &str, expected: &str, new: &str) -> Operation<Bytes, List> {
+fn swap(key: &str, expected: &str, new: &str) -> Operation {
     Operation::CompareAndSwap { key: key_of(key), expected: value_of(expected), new: value_of(new) }
 }
 
@@ -142,7 +156,7 @@ fn swap<List>(key: &str, expected: &str, new: &str) -> Operation<Bytes, List> {
 fn put_get_delete() {
     let (mut run, session) = Run::with_session();
     assert_eq!(run.get("'k'"), None);
-    assert_eq!(run.outcome(session, 1, put("'k'", "1")), Success);
+    assert_eq!(run.outcome(session, 1, put("'k'", "1")), Applied { revision: 2 });
     assert_eq!(run.get("'k'"), Some(value_of("1")));
     assert_eq!(run.outcome(session, 2, delete("'k'")), Deleted { existed: true });
     assert_eq!(run.get("'k'"), None);
@@ -196,7 +210,7 @@ fn c1_a_retried_write_is_applied_once_and_has_the_same_reply() {
     // Only the position of the session's last use differs.
     assert_ne!(run.machine.digest(), digest);
     let hash = at(3).digest;
-    assert_eq!(KvReply::decode(&first), Ok(KvReply::Done { outcome: Swapped, height: 3, hash }));
+    assert_eq!(KvReply::decode(&first), Ok(KvReply::Done { outcome: Swapped.into(), height: 3, hash }));
 }
 
 #[test]
@@ -252,19 +266,19 @@ fn c1_a_restarted_client_gets_no_replies_of_its_old_session() {
 fn c1_a_write_whose_reply_was_discarded_is_not_applied_again() {
     let (mut run, session) = Run::new(4, 300).and_session();
     let value = raw_value(vec![b'x'; 200]);
-    run.bytes(&write(session, 1, 0, raw_put(key_of("'k'"), value.clone())));
+    run.bytes(&write(session, 1, 0, Operation::put(key_of("'k'"), value.clone())));
     let commands = [2, 3, 4].map(|number| write(session, number, 0, swap("'k'", "0", &number.to_string())));
     let replies: Vec<Bytes> = commands.iter().map(|command| run.bytes(command)).collect();
     assert!(replies.iter().all(|reply| reply.len() > 200));
     assert_eq!(run.apply(&commands[0]), KvReply::Stale);
     assert_eq!(run.apply(&commands[1]), KvReply::Stale);
     assert_eq!(run.bytes(&commands[2]), replies[2]);
-    assert_eq!(run.apply(&write(session, 1, 0, raw_put(key_of("'k'"), raw_value("y")))), KvReply::Stale);
+    assert_eq!(run.apply(&write(session, 1, 0, Operation::put(key_of("'k'"), raw_value("y")))), KvReply::Stale);
     assert_eq!(run.get("'k'"), Some(value));
 
     // A single reply is stored even if it exceeds the limit.
     let (mut run, session) = Run::new(4, 10).and_session();
-    let command = write(session, 1, 0, raw_put(key_of("'k'"), raw_value("y")));
+    let command = write(session, 1, 0, Operation::put(key_of("'k'"), raw_value("y")));
     assert_eq!(run.bytes(&command), run.bytes(&command));
 }
 
@@ -272,7 +286,7 @@ fn c1_a_write_whose_reply_was_discarded_is_not_applied_again() {
 fn c1_a_client_cannot_use_the_session_of_another() {
     let (mut run, session) = Run::with_session();
     let request = OperationId { client: CLIENT + 1, session, number: 1 };
-    let operation = put("'k'", "1");
+    let operation = put("'k'", "1").into();
     let before = run.machine.digest();
     assert_eq!(run.apply(&KvCommand::Write { request, acknowledged: 0, operation }), KvReply::SessionExpired);
     assert_eq!(run.machine.digest(), before);
@@ -307,10 +321,10 @@ fn c6_a_condition_on_a_lost_write_fails_although_another_write_has_its_height() 
     lost.outcome(session, 1, put("'k'", "1"));
     recovered.outcome(session, 1, put("'k'", "2"));
     let read = |expected| Operation::Read { query: Query::Written { key: key_of("'k'").canonical }.into(), expected };
-    let OperationOutcome::Read { reply, .. } = lost.outcome(session, 2, read(None).into()) else { panic!() };
+    let OperationOutcome::Read { reply, .. } = lost.outcome(session, 2, read(None)) else { panic!() };
     let watched = transaction([read(Some(reply.into())), put("'k'", "3")]);
-    assert!(matches!(lost.outcome(session, 3, watched.clone()), Transaction { committed: true, .. }));
-    assert!(matches!(recovered.outcome(session, 3, watched), Transaction { committed: false, .. }));
+    assert!(lost.outcomes(session, 3, watched.clone()).is_committed());
+    assert!(!recovered.outcomes(session, 3, watched).is_committed());
 }
 
 #[test]
@@ -326,7 +340,7 @@ fn write_numbers_out_of_range_are_refused_and_change_nothing() {
         assert!(matches!(run.apply(&write(session, number, 0, swap("1", "1", "1"))), KvReply::Done { .. }));
     }
     assert_eq!(run.machine.sessions().next().unwrap().1.replies().count(), 256);
-    assert_eq!(run.outcome(session, u64::MAX, put("1", "1")), Success);
+    assert_eq!(run.outcome(session, u64::MAX, put("1", "1")), Applied { revision: 2 });
     assert_eq!(run.machine.sessions().next().unwrap().1.replies().count(), 1);
 }
 
@@ -339,9 +353,9 @@ fn too_large_keys_and_values_are_refused_and_change_nothing() {
     let swap = |expected, new| Operation::CompareAndSwap { key: key(1), expected: value(expected), new: value(new) };
     let before = run.machine.digest();
     for operation in [
-        raw_put(key(KEY_BYTES_MAX + 1), value(1)),
-        raw_put(literal, value(1)),
-        raw_put(key(1), value(VALUE_BYTES_MAX + 1)),
+        Operation::put(key(KEY_BYTES_MAX + 1), value(1)),
+        Operation::put(literal, value(1)),
+        Operation::put(key(1), value(VALUE_BYTES_MAX + 1)),
         Operation::Delete { key: key(KEY_BYTES_MAX + 1) },
         swap(VALUE_BYTES_MAX + 1, 1),
         swap(1, VALUE_BYTES_MAX + 1),
@@ -349,7 +363,7 @@ fn too_large_keys_and_values_are_refused_and_change_nothing() {
         assert!(matches!(run.apply(&write(session, 1, 0, operation)), KvReply::Malformed { .. }));
         assert_eq!(run.machine.digest(), before);
     }
-    run.outcome(session, 1, raw_put(key(KEY_BYTES_MAX), value(VALUE_BYTES_MAX)));
+    run.outcome(session, 1, Operation::put(key(KEY_BYTES_MAX), value(VALUE_BYTES_MAX)));
     run.machine.clone().restore_from(&run.machine.encoded()).unwrap();
 }
 
@@ -384,7 +398,7 @@ fn c2_one_session_may_be_open_even_if_the_limit_is_0() {
     let mut run = Run::new(0, 0);
     run.open();
     let session = run.open();
-    assert_eq!(run.outcome(session, 1, put("1", "1")), Success);
+    assert_eq!(run.outcome(session, 1, put("1", "1")), Applied { revision: 2 });
     assert_eq!(run.machine.sessions().count(), 1);
     Run::new(9, 9).machine.restore_from(&run.machine.encoded()).unwrap();
 }
@@ -470,7 +484,7 @@ fn s6_equal_states_have_equal_digests_whatever_their_history() {
     one.outcome(session, 1, put("1", "'x'"));
     other.outcome(session, 1, put("2", "'y'"));
     for run in [&mut one, &mut other] {
-        run.outcome(session, 2, transaction([delete("1"), delete("2")]));
+        run.outcomes(session, 2, transaction([delete("1"), delete("2")]));
         run.outcome(session, 3, put("4", "'y'"));
     }
     assert_ne!(one.machine.digest(), other.machine.digest(), "the events are part of the state");
@@ -528,7 +542,7 @@ fn i12_the_digest_does_not_depend_on_the_snapshot_format() {
 fn s13_a_snapshot_is_restored_from_chunks_of_any_size() {
     let (mut run, session) = Run::with_session();
     run.outcome(session, 1, put("'a'", "1"));
-    run.outcome(session, 2, raw_put(raw_key("b"), raw_value("long".repeat(20))));
+    run.outcome(session, 2, Operation::put(raw_key("b"), raw_value("long".repeat(20))));
     let snapshot = run.machine.encoded();
     for size in 1..snapshot.len() {
         let mut chunks = snapshot.chunks(size).map(Bytes::copy_from_slice);
@@ -618,7 +632,7 @@ fn s11_sessions_are_frozen_together_with_the_machine() {
 fn a_scan_returns_the_keys_in_order_page_by_page() {
     let (mut run, session) = Run::new(4, 100_000).and_session();
     for (number, key) in (1..).zip(["b", "a2", "a", "c", "a1", "aa"]) {
-        run.outcome(session, number, raw_put(raw_key(key), raw_value("v")));
+        run.outcome(session, number, Operation::put(raw_key(key), raw_value("v")));
     }
     let keys = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>();
     assert_eq!(run.scan(None, None, 9), (keys(&["a", "a1", "a2", "aa", "b", "c"]), false));
@@ -627,50 +641,48 @@ fn a_scan_returns_the_keys_in_order_page_by_page() {
     assert_eq!(run.scan(Some("a"), None, 4), (keys(&["a", "a1", "a2", "aa"]), false));
     assert_eq!(run.scan(Some("a"), Some("a1"), 1), (keys(&["a2"]), true));
     assert_eq!(run.scan(Some("a"), Some("a11"), 9), (keys(&["a2", "aa"]), false));
-    assert_eq!(run.scan(Some("a"), Some("0"), 0), (keys(&["a"]), true));
+    assert_eq!(run.scan(Some("a"), Some("0"), 1), (keys(&["a"]), true));
     assert_eq!(run.scan(Some("a"), Some("b"), 9), (keys(&[]), false));
     assert_eq!(run.scan(Some("a3"), None, 9), (keys(&[]), false));
     assert_eq!(run.scan(None, Some("c"), 9), (keys(&[]), false));
-    assert_eq!(run.query(&Query::Size), QueryReply::Size { keys: 6, sessions: 1 });
+    assert!(matches!(run.query(&Query::Status), QueryReply::Status(status) if status.keys == 6));
 }
 
 #[test]
 fn a_page_is_limited_in_bytes_but_has_at_least_one_pair() {
     let (mut run, session) = Run::with_session();
-    let value = raw_value(vec![b'v'; VALUE_BYTES_MAX]);
-    run.outcome(session, 1, raw_put(raw_key("a"), value.clone()));
-    run.outcome(session, 2, raw_put(raw_key("b"), raw_value("v")));
-    run.outcome(session, 3, raw_put(raw_key("c"), raw_value(value.0.slice(..SCAN_BYTES_MAX - 3))));
+    for (number, (key, bytes)) in (1..).zip([("a", VALUE_BYTES_MAX), ("b", 1), ("c", READ_BYTES_MAX / 2), ("d", 1)]) {
+        run.outcome(session, number, Operation::put(raw_key(key), raw_value(vec![b'v'; bytes])));
+    }
     assert_eq!(run.scan(None, None, 9), (vec!["a".into()], true));
-    assert_eq!(run.scan(None, Some("a"), 9), (vec!["b".into(), "c".into()], false));
-    run.outcome(session, 4, raw_put(raw_key("b"), raw_value("v2")));
-    assert_eq!(run.scan(None, Some("a"), 9), (vec!["b".into()], true));
+    assert_eq!(run.scan(None, Some("a"), 9), (vec!["b".into(), "c".into()], true));
+    assert_eq!(run.scan(None, Some("c"), 9), (vec!["d".into()], false));
 }
 
 #[test]
 fn replies_are_readable() {
-    let done = KvReply::Done { outcome: Success, height: 12, hash: at(0xab).digest };
-    assert_eq!(done.to_string(), "success (block 12, abababab)");
-    let missing = KvReply::Done { outcome: NotSwapped { actual: None }, height: 3, hash: None };
+    let done = KvReply::Done { outcome: Applied { revision: 2 }.into(), height: 12, hash: at(0xab).digest };
+    assert_eq!(done.to_string(), "success: revision 2 (block 12, abababab)");
+    let missing = KvReply::Done { outcome: NotSwapped { actual: None }.into(), height: 3, hash: None };
     assert_eq!(missing.to_string(), "not swapped: the key does not exist (block 3)");
-    let failed = Transaction { committed: false, outcomes: vec![NotSwapped { actual: None }] };
-    assert_eq!(failed.to_string(), "nothing changed: the condition of operation 1 is not met");
-    let done = Transaction { committed: true, outcomes: vec![Success, Swapped] };
+    let failed = Outcomes::from(vec![Swapped, NotSwapped { actual: None }]);
+    assert_eq!(failed.to_string(), "nothing changed: the condition of operation 2 is not met");
+    let done = Outcomes::from(vec![Applied { revision: 2 }, Swapped]);
     assert_eq!(done.to_string(), "committed: 2 operations");
 }
 
-fn transaction(operations: impl Into<Vec<SingleOperation>>) -> Operation {
-    Operation::Transaction { operations: operations.into() }
+fn transaction(operations: impl Into<Vec<Operation>>) -> Operations {
+    operations.into().into()
 }
 
 #[test]
 fn each_operation_of_a_transaction_sees_the_changes_of_those_before_it() {
     let (mut run, session) = Run::with_session();
     let all = [put("'a'", "1"), swap("'a'", "1", "2"), put("'b'", "3"), delete("'a'")];
-    let outcomes = vec![Success, Swapped, Success, Deleted { existed: true }];
-    assert_eq!(run.outcome(session, 1, transaction(all)), Transaction { committed: true, outcomes });
+    let outcomes = vec![Applied { revision: 2 }, Swapped, Applied { revision: 2 }, Deleted { existed: true }];
+    assert_eq!(run.outcomes(session, 1, transaction(all)), Outcomes::from(outcomes));
     assert_eq!((run.get("'a'"), run.get("'b'")), (None, Some(value_of("3"))));
-    assert_eq!(run.outcome(session, 2, transaction([])), Transaction { committed: true, outcomes: vec![] });
+    assert_eq!(run.outcomes(session, 2, transaction([])), Outcomes::from(vec![]));
 }
 
 #[test]
@@ -690,8 +702,15 @@ fn a_transaction_with_a_failed_swap_changes_nothing() {
         delete("2"),
     ];
     let failed = NotSwapped { actual: Some(value_of("'c'")) };
-    let outcomes = vec![Success, Success, Deleted { existed: true }, Success, Swapped, failed];
-    assert_eq!(run.outcome(session, 3, transaction(all)), Transaction { committed: false, outcomes });
+    let outcomes = vec![
+        Applied { revision: 4 },
+        Applied { revision: 4 },
+        Deleted { existed: true },
+        Applied { revision: 4 },
+        Swapped,
+        failed,
+    ];
+    assert_eq!(run.outcomes(session, 3, transaction(all)), Outcomes::from(outcomes));
     assert_eq!(run.machine.pairs().collect::<Vec<_>>(), before);
 }
 
@@ -709,10 +728,15 @@ fn c1_a_transaction_is_applied_once() {
 fn a_transaction_is_limited_in_number_and_in_size() {
     let (mut run, session) = Run::with_session();
     let value = |bytes| raw_value(vec![7; bytes]);
-    let puts = |count: usize, bytes| transaction(vec![raw_put(raw_key("k"), value(bytes)); count]);
+    let puts = |count: usize, bytes| transaction(vec![Operation::put(raw_key("k"), value(bytes)); count]);
     let whole = (1 << 20) - 1;
     for (operation, error) in [
         (puts(4097, 0), Some("the transaction has too many operations: the limit is 4096")),
+        (puts(70_000, 0), Some("the transaction has too many operations: the limit is 4096")),
+        (
+            transaction([Operation::Compact { revision: 1 }, delete("1")]),
+            Some("a transaction cannot change leases or the history"),
+        ),
         (puts(4096, 0), None),
         (puts(3, whole), Some("the transaction is too large: the limit is 2 MiB")),
         (puts(2, whole), None),
@@ -729,10 +753,11 @@ fn a_transaction_is_limited_in_number_and_in_size() {
 #[test]
 fn p6_an_undo_copies_no_large_value_even_during_a_snapshot() {
     let (mut run, session) = Run::with_session();
-    run.outcome(session, 1, raw_put(raw_key("k"), raw_value(vec![7; 100_000])));
+    run.outcome(session, 1, Operation::put(raw_key("k"), raw_value(vec![7; 100_000])));
     let (address, frozen) = (run.machine.value(b"k").unwrap().as_ptr(), run.machine.snapshot());
-    let undone = [raw_put(raw_key("k"), raw_value("v")), Operation::Delete { key: raw_key("k") }, swap("1", "2", "3")];
-    assert!(matches!(run.outcome(session, 2, transaction(undone)), Transaction { committed: false, .. }));
+    let undone =
+        [Operation::put(raw_key("k"), raw_value("v")), Operation::Delete { key: raw_key("k") }, swap("1", "2", "3")];
+    assert!(!run.outcomes(session, 2, transaction(undone)).is_committed());
     assert_eq!(run.machine.value(b"k").unwrap().as_ptr(), address);
     assert!(frozen.into_bytes().is_ok() && run.machine.snapshot().into_bytes().is_ok());
 }
@@ -740,9 +765,9 @@ fn p6_an_undo_copies_no_large_value_even_during_a_snapshot() {
 #[test]
 fn p6_several_scans_end_after_a_page_of_pairs() {
     let (mut run, session) = Run::with_session();
-    run.outcome(session, 1, transaction((0..1024).map(|key| put(&key.to_string(), "1")).collect::<Vec<_>>()));
-    let queries = vec![Query::Scan { prefix: None, after: None, limit: u32::MAX }; QUERIES_MAX];
-    assert!(matches!(run.query(&Query::Several { queries }), QueryReply::Several { replies } if replies.len() == 4));
+    run.outcomes(session, 1, transaction((0..1024).map(|key| put(&key.to_string(), "1")).collect::<Vec<_>>()));
+    let queries = vec![Query::Range(RangeQuery::new(KeyRange::ALL).into()); QUERIES_MAX];
+    assert_eq!(run.several(queries).len(), 3);
 }
 
 #[test]
@@ -750,36 +775,23 @@ fn d17_the_size_follows_every_change_and_covers_a_snapshot() {
     let (mut run, session) = Run::with_session();
     let long = format!("'{}'", "a".repeat(5000));
     let operations = [
-        put("1", &long),
-        put(&long, "2"),
-        swap(&long, "2", &long),
+        put("1", &long).into(),
+        put(&long, "2").into(),
+        swap(&long, "2", &long).into(),
         transaction([delete("1"), put("2", &long), put(&long, "3"), swap("3", "3", "3")]),
-        put("1", "1"),
-        Operation::Add { key: key_of("1"), amount: 100_000 },
+        put("1", "1").into(),
+        Operation::Add { key: key_of("1"), amount: 100_000 }.into(),
     ];
     for (number, operation) in (1..).zip(operations) {
-        run.outcome(session, number, operation);
+        run.outcomes(session, number, operation);
         let mut restored = KvMachine::default();
         restored.restore_from(&run.machine.encoded()).unwrap();
         assert_eq!(run.machine.size(), restored.size());
     }
     assert!(run.machine.size() >= Some(count(run.machine.encoded().len())));
-    run.outcome(session, 7, transaction([delete("1"), delete(&long)]));
+    run.outcomes(session, 7, transaction([delete("1"), delete(&long)]));
     run.outcome(session, 8, Operation::LimitHistory { bytes: 0 });
     assert_eq!(run.machine.size(), Some(0));
-}
-
-#[test]
-fn n2_deeply_nested_transactions_are_refused() {
-    let (mut run, session) = Run::with_session();
-    // Recursion to this depth would overflow the stack.
-    let flat = write(session, 1, 0, transaction([])).encode();
-    let (head, level) = flat.split_at(flat.len() - 12);
-    let mut level = level.to_vec();
-    level[4] = 1;
-    let deep = [head, &level.repeat(200_000)].concat();
-    let reply = run.machine.apply(&at(9), &deep);
-    assert_eq!(KvReply::decode(&reply), Ok(KvReply::Malformed { what: "not a command".into() }));
 }
 
 #[test]
@@ -790,31 +802,27 @@ fn c1_a_retried_addition_is_applied_once_and_has_the_same_reply() {
     assert_eq!(run.bytes(&add(1, 5)), first);
     assert_eq!(run.outcome(session, 2, Operation::Add { key: key_of("'k'"), amount: -7 }), Added { sum: -2 });
     assert_eq!(run.get("'k'"), Some(Value::from(&Literal::Bytes(b"-2".to_vec()))));
-    run.outcome(session, 3, Operation::Put { key: key_of("'k'"), value: Value::from(&Literal::None) });
+    run.outcome(session, 3, Operation::put(key_of("'k'"), Value::from(&Literal::None)));
     let refused = Operation::Add { key: key_of("'k'"), amount: 1 };
     let both = transaction([refused.clone(), delete("'k'")]);
-    assert_eq!(run.outcome(session, 4, refused.into()), NotAdded);
+    assert_eq!(run.outcome(session, 4, refused), NotAdded);
     // Only a failed compare-and-swap aborts a transaction.
     let outcomes = vec![NotAdded, Deleted { existed: true }];
-    assert_eq!(run.outcome(session, 5, both), Transaction { committed: true, outcomes });
+    assert_eq!(run.outcomes(session, 5, both), Outcomes::from(outcomes));
 }
 
 #[test]
 fn several_queries_get_as_many_replies_as_the_limit_allows() {
     let (mut run, session) = Run::with_session();
-    let value = raw_value(vec![7; SCAN_BYTES_MAX / 2]);
-    run.outcome(session, 1, Operation::Put { key: key_of("'k'"), value: value.clone() });
+    let value = raw_value(vec![7; READ_BYTES_MAX / 2]);
+    run.outcome(session, 1, Operation::put(key_of("'k'"), value.clone()));
     let get = || Query::Get { key: key_of("'k'").canonical };
-    let several = |queries: Vec<SingleQuery>| match run.query(&Query::Several { queries }) {
-        QueryReply::Several { replies } => replies,
-        other => panic!("{other:?}"),
-    };
-    let found: SingleReply = QueryReply::Value { value: Some(value) };
+    let several = |queries| run.several(queries);
+    let found: QueryReply = QueryReply::Value { value: Some(value) };
     assert_eq!(several(vec![]), []);
-    assert_eq!(several(vec![get(), Query::Size]), [found.clone(), QueryReply::Size { keys: 1, sessions: 1 }]);
-    assert_eq!(several(vec![get(), get(), get(), Query::Size]), [found.clone(), found]);
-    let many = Query::Several { queries: vec![Query::Size; QUERIES_MAX + 1] };
-    assert!(matches!(run.query(&many), QueryReply::Malformed { .. }));
+    assert_eq!(several(vec![get(), Query::Status]), [found.clone(), QueryReply::Status(run.machine.status().into())]);
+    assert_eq!(several(vec![get(), get(), get(), Query::Status]), [found.clone(), found]);
+    assert!(matches!(several(vec![Query::Status; QUERIES_MAX + 1])[..], [QueryReply::Malformed { .. }]));
 }
 
 /// Each client sends a small command, but its reply contains a large value.
@@ -822,7 +830,7 @@ fn several_queries_get_as_many_replies_as_the_limit_allows() {
 fn n8_the_replies_of_all_sessions_share_one_budget() {
     const VALUE: usize = 1_000_000;
     let (mut run, first) = Run::new(4096, 1 << 20).and_session();
-    run.outcome(first, 1, raw_put(key_of("'a'"), raw_value(vec![b'x'; VALUE])));
+    run.outcome(first, 1, Operation::put(key_of("'a'"), raw_value(vec![b'x'; VALUE])));
     let swap = || Operation::CompareAndSwap { key: key_of("'a'"), expected: raw_value("y"), new: raw_value("z") };
     let sessions: Vec<u64> = (0..200).map(|_| run.open()).collect();
     for session in &sessions {
@@ -846,12 +854,14 @@ fn n8_the_replies_of_all_sessions_share_one_budget() {
 #[test]
 fn a_direct_command_needs_no_session_and_each_copy_is_applied() {
     let mut machine = KvMachine::default();
-    let mut apply = |operation| KvReply::decode(&machine.apply(&at(1), &KvCommand::Direct { operation }.encode()));
+    let mut apply = |operation: Operation| {
+        KvReply::decode(&machine.apply(&at(1), &KvCommand::Direct { operation: operation.into() }.encode()))
+    };
     for sum in [5, 10] {
-        let done = KvReply::Done { outcome: Added { sum }, height: 1, hash: at(1).digest };
+        let done = KvReply::Done { outcome: Added { sum }.into(), height: 1, hash: at(1).digest };
         assert_eq!(apply(Operation::Add { key: key_of("'k'"), amount: 5 }), Ok(done));
     }
-    let too_large = raw_put(raw_key("k"), raw_value(vec![7; VALUE_BYTES_MAX + 1]));
+    let too_large = Operation::put(raw_key("k"), raw_value(vec![7; VALUE_BYTES_MAX + 1]));
     assert!(matches!(apply(too_large), Ok(KvReply::Malformed { .. })));
     assert_eq!((machine.len(), machine.sessions().count()), (1, 0));
 }

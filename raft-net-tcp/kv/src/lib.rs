@@ -23,7 +23,7 @@ mod native;
 mod resp;
 mod server;
 
-pub use native::client::{KeptLease, KeyHistory, KvClient, Lock, ScanPage, TransactionOutcome, VerifiedHead, Watch};
+pub use native::client::{KeptLease, KeyHistory, KvClient, Lock, TransactionOutcome, VerifiedHead, Watch};
 pub use native::error::{HistoryError, KvError, RewrittenHistory};
 pub use native::extension::serve_watches_and_proofs;
 #[cfg(feature = "redis")]

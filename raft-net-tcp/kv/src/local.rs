@@ -2,11 +2,10 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
-use raft_kv::{KvReply, OperationOutcome, Query, QueryReply, StoreError, StoreStatus};
+use raft_kv::{InlineList, KvReply, Operation, Outcomes, Query, QueryReply, StoreError, StoreStatus};
 use raft_net_tcp::{Error, Inbox, Rejection};
 use raft_typed::codec;
 use raft_typed::session::DIRECT_PREFIX;
-use serde::Serialize;
 
 use watchers::Dispatcher;
 
@@ -42,11 +41,12 @@ impl LocalStore {
         Self { inbox, dispatcher: Arc::default() }
     }
 
-    /// Applies an [`Operation`](raft_kv::Operation), or a value with the same encoding, exactly once. `bytes` estimates its size.
-    pub(crate) async fn write(&self, operation: &impl Serialize, bytes: usize) -> Result<OperationOutcome, LocalError> {
+    /// Applies the operations as one command, exactly once.
+    pub(crate) async fn write(&self, operations: InlineList<&Operation>) -> Result<Outcomes, LocalError> {
+        let bytes = operations.iter().map(|operation| operation.bytes().saturating_add(OPERATION_BYTES)).sum();
         let mut command = Vec::with_capacity(bytes);
         command.extend_from_slice(DIRECT_PREFIX);
-        codec::encode_into(operation, &mut command);
+        codec::encode_into(&operations, &mut command);
         let (_, reply) = self.inbox.write(command).await?;
         match KvReply::decode(&reply) {
             Ok(KvReply::Done { outcome, .. }) => outcome.error().map_or(Ok(outcome), |error| Err(error.into())),
@@ -66,12 +66,14 @@ impl LocalStore {
     #[cfg(feature = "redis")]
     pub(crate) async fn several(
         &self,
-        queries: &[&raft_kv::SingleQuery],
-    ) -> Result<(Vec<raft_kv::SingleReply>, raft_core::LogIndex), LocalError> {
-        let (index, _, reply) = self.inbox.query(&codec::encode(&Query::Several { queries })).await?;
-        match decode(&reply)? {
-            QueryReply::Several { replies } if !replies.is_empty() => Ok((replies, index)),
-            _ => Err(unexpected_reply()),
+        queries: &[&Query],
+    ) -> Result<(Vec<QueryReply>, raft_core::LogIndex), LocalError> {
+        let (index, _, reply) = self.inbox.query(&codec::encode(&queries.iter().collect::<InlineList<_>>())).await?;
+        let replies: InlineList<QueryReply> = codec::decode(&reply).map_err(|_| unexpected_reply())?;
+        match &replies[..] {
+            [] => Err(unexpected_reply()),
+            [QueryReply::Malformed { what }] => Err(invalid(what)),
+            _ => Ok((replies.into(), index)),
         }
     }
 
@@ -98,3 +100,6 @@ pub(crate) fn unexpected_reply() -> LocalError {
 fn invalid(what: &str) -> LocalError {
     Error::from(Rejection::Invalid { what: what.into() }).into()
 }
+
+/// The encoding of an operation needs about this many bytes besides its key and its value.
+const OPERATION_BYTES: usize = 48;

@@ -65,7 +65,7 @@ async fn an_election_passes_to_the_next_candidate_and_fences_the_previous_one() 
     let second = second.await.unwrap().unwrap();
     assert!(second.token() > first.token());
     assert_eq!(client.proclaim(&first, value("late")).await, Err(KvError::LockLost));
-    let write = vec![Operation::Put { key: key("a"), value: value("1") }];
+    let write = vec![Operation::put(key("a"), value("1"))];
     assert!(client.transaction(vec![second.condition()], write, Vec::new()).await.unwrap().value.holds);
 
     drop((first, second));

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_kv::{KvCommand, KvReply, Operation, OperationOutcome};
+use raft_kv::{KeyRange, KvCommand, KvReply, Operation, OperationOutcome, RangeQuery};
 use raft_net_kv::KvError;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Link};
@@ -16,7 +16,7 @@ async fn a_cluster_elects_a_leader_and_serves_all_operations() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(7001);
     let put = client.put(key("k"), value("v")).await.unwrap();
-    assert_eq!(put.value, OperationOutcome::Success);
+    assert!(matches!(put.value, OperationOutcome::Applied { .. }));
     assert_eq!(put.server, cluster.leader().await);
     let read = client.get(Bytes::from("k")).await.unwrap();
     assert_eq!(read.value, Some(value("v")));
@@ -27,8 +27,8 @@ async fn a_cluster_elects_a_leader_and_serves_all_operations() {
     let not_swapped = client.compare_and_swap(key("k"), value("v"), value("x")).await.unwrap();
     assert_eq!(not_swapped.value, OperationOutcome::NotSwapped { actual: Some(value("w")) });
     client.put(key("l"), value("1")).await.unwrap();
-    let page = client.scan(None, None, 10).await.unwrap().value;
-    let names: Vec<_> = page.pairs.iter().map(|pair| pair.key.canonical.clone()).collect();
+    let page = client.range(RangeQuery::new(KeyRange::ALL)).await.unwrap().value;
+    let names: Vec<_> = page.records.iter().map(|pair| pair.key.canonical.clone()).collect();
     assert_eq!((names, page.more), (vec![Bytes::from("k"), Bytes::from("l")], false));
     assert_eq!(client.delete(key("k")).await.unwrap().value, OperationOutcome::Deleted { existed: true });
     assert_eq!(client.get(Bytes::from("k")).await.unwrap().value, None);
@@ -102,7 +102,7 @@ async fn a_write_without_a_response_has_an_unknown_outcome() {
     for id in cluster.ids() {
         cluster.restore(id, Link::Client(7001));
     }
-    assert_eq!(client.put(key("k"), value("3")).await.unwrap().value, OperationOutcome::Success);
+    assert!(matches!(client.put(key("k"), value("3")).await.unwrap().value, OperationOutcome::Applied { .. }));
 }
 
 #[tokio::test]
@@ -112,11 +112,11 @@ async fn c1_a_retry_after_the_leader_crashed_is_applied_once() {
     let mut client = Client::new(cluster.addresses.clone(), within(PATIENCE));
     let opened = client.submit(&KvCommand::OpenSession { client: 7001, nonce: 0 }.encode()).await.unwrap();
     let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened.value) else { panic!("{opened:?}") };
-    let write = |number, operation| {
+    let write = |number, operation: Operation| {
         let request = OperationId { client: 7001, session, number };
-        KvCommand::Write { request, acknowledged: number - 1, operation }.encode()
+        KvCommand::Write { request, acknowledged: number - 1, operation: operation.into() }.encode()
     };
-    client.submit(&write(1, Operation::Put { key: key("k"), value: value("a") })).await.unwrap();
+    client.submit(&write(1, Operation::put(key("k"), value("a")))).await.unwrap();
     let swap = write(2, Operation::CompareAndSwap { key: key("k"), expected: value("a"), new: value("b") });
 
     // The test treats the response to this write as lost.
@@ -132,7 +132,7 @@ async fn c1_a_retry_after_the_leader_crashed_is_applied_once() {
     let reply = KvReply::decode(&retried.value).unwrap();
     assert_eq!(
         reply,
-        KvReply::Done { outcome: OperationOutcome::Swapped, height: index.0, hash: None },
+        KvReply::Done { outcome: OperationOutcome::Swapped.into(), height: index.0, hash: None },
         "a second copy would not find the expected value"
     );
 }

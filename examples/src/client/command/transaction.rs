@@ -8,7 +8,7 @@
 //!              | ('version' | 'created' | 'modified') key ('==' | '!=' | '<' | '>') number
 //! ```
 
-use raft_kv::{Comparison, Condition, Expiry, Field, Operation, Query, SingleOperation};
+use raft_kv::{Comparison, Condition, Field, Operation, Query};
 
 use super::arguments::Arguments;
 use super::{ClientCommand, UsageError, keys};
@@ -41,15 +41,12 @@ fn separated<T>(
     Ok(items)
 }
 
-fn operation(arguments: &mut Arguments<'_>) -> Result<SingleOperation, UsageError> {
+fn operation(arguments: &mut Arguments<'_>) -> Result<Operation, UsageError> {
     if arguments.eat("get") {
-        Ok(Operation::Read { query: Query::Get { key: arguments.literal()?.key().into() }.into(), expected: None })
+        Ok(Operation::read(Query::Get { key: arguments.literal()?.key().into() }))
     } else if arguments.eat("put") {
         let (key, value) = ((&arguments.literal()?).into(), (&arguments.literal()?).into());
-        Ok(match keys::expiry(arguments)? {
-            Expiry::Never => Operation::Put { key, value },
-            expiry => Operation::Write { key, value: Some(value), expiry },
-        })
+        Ok(Operation::Write { key, value: Some(value), expiry: keys::expiry(arguments)? })
     } else if arguments.eat("del") {
         let key = arguments.literal()?;
         Ok(match keys::range_from(&key, arguments)? {

@@ -2,10 +2,10 @@
 
 use raft_kv::literal::Literal;
 use raft_kv::{
-    Condition, Expiry, KeyRange, Lifetime, OperationOutcome, Pair, QueryReply, RangeQuery, Record, RecordMeta,
-    SingleOperation, SingleOutcome, StoreError, Value,
+    Condition, Expiry, KeyRange, Lifetime, Operation, OperationOutcome, Pair, QueryReply, RangePage, RangeQuery,
+    Record, RecordMeta, StoreError, Value,
 };
-use raft_net_kv::{KvClient, KvError, ScanPage, TransactionOutcome};
+use raft_net_kv::{KvClient, KvError, TransactionOutcome};
 use raft_net_tcp::ClientResponse;
 use serde_json::{Value as Json, json};
 
@@ -34,12 +34,9 @@ pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, d
 }
 
 pub(super) async fn put(client: &mut KvClient, key: &Literal, value: &Literal, expiry: Expiry) -> CommandResult {
-    if expiry == Expiry::Never {
-        let answer = client.put(key.into(), value.into()).await?;
-        return Ok(written(client, "put", key, &answer).await);
-    }
     let answer = client.put_with(key.into(), value.into(), expiry).await?;
-    Ok(acknowledged("put", "success", &answer, json!({"revision": answer.value})))
+    let fields = if expiry == Expiry::Never { json!({}) } else { json!({"revision": answer.value}) };
+    Ok(acknowledged("put", "success", &answer, fields))
 }
 
 pub(super) async fn delete_range(client: &mut KvClient, keys: &KeyRange) -> CommandResult {
@@ -91,47 +88,42 @@ pub(super) async fn scan(
             )
         }
         Ok(answer) => {
-            let pair = |Record { key, value, meta }: &Record| {
-                (Pair { key: key.clone(), value: value.clone() }, details.then_some(*meta))
-            };
-            let mut output = listed(answer.value.records.iter().map(pair), answer.value.more).with_origin(&answer);
+            let mut output = listed(&answer.value, details).with_origin(&answer);
             if has_options {
                 output.json = merged(output.json, json!({"revision": query.revision.unwrap_or(answer.value.revision)}));
             }
             (output, answer.value.records.is_empty())
         }
         Err(KvError::Store(StoreError::Compacted { .. })) if !has_options => {
-            return scan_without_revision(client, prefix, query.limit).await;
+            return scan_without_revision(client, query.clone()).await;
         }
         Err(error) => return Err(error),
     };
     let Some(twin) = prefix.filter(|_| is_empty).and_then(twin) else { return Ok(output) };
-    let has_twins = client.scan(Some(twin.key().into()), None, 1).await.is_ok_and(|page| !page.value.pairs.is_empty());
+    let twins = RangeQuery { limit: 0, ..RangeQuery::new(KeyRange::prefix(&twin.key())) };
+    let has_twins = client.range(twins).await.is_ok_and(|page| page.value.more);
     Ok(if has_twins { output.with_hint(&format!("there are keys that begin with {twin}: {TWINS}")) } else { output })
 }
 
 /// Each page has the newest data. This also works if the history is too short for a scan.
-async fn scan_without_revision(client: &mut KvClient, prefix: Option<&Literal>, limit: u64) -> CommandResult {
-    let (prefix, limit) = (prefix.map(|prefix| prefix.key().into()), u32::try_from(limit).unwrap_or(u32::MAX));
-    let mut answer = client.scan(prefix.clone(), None, limit).await?;
-    // A reply contains about 1 MiB at most.
-    while let Some(last) = answer.value.pairs.last().filter(|_| answer.value.more)
-        && let left @ 1.. = limit.saturating_sub(u32::try_from(answer.value.pairs.len()).unwrap_or(u32::MAX))
-    {
-        let page = client.scan(prefix.clone(), Some(last.key.canonical.clone()), left).await?;
-        answer.value.pairs.extend(page.value.pairs);
-        answer.value.more = page.value.more;
+async fn scan_without_revision(client: &mut KvClient, mut query: RangeQuery) -> CommandResult {
+    let mut all = RangePage::default();
+    loop {
+        let mut answer = client.range_slice(RangeQuery { revision: None, ..query.clone() }).await?;
+        if query.add_slice(std::mem::take(&mut answer.value), &mut all) {
+            return Ok(listed(&all, false).with_origin(&answer));
+        }
     }
-    let ScanPage { pairs, more } = &answer.value;
-    Ok(listed(pairs.iter().map(|pair| (pair.clone(), None)), *more).with_origin(&answer))
 }
 
-fn listed(pairs: impl Iterator<Item = (Pair, Option<RecordMeta>)>, more: bool) -> CommandOutput {
+fn listed(RangePage { records, more, .. }: &RangePage, details: bool) -> CommandOutput {
     let (mut lines, mut result) = (Vec::new(), Vec::<Json>::new());
-    for (pair, meta) in pairs {
-        lines.push(block_text::pair(&pair) + &meta.as_ref().map(meta_text).unwrap_or_default());
+    for Record { key, value, meta } in records {
+        let pair = Pair { key: key.clone(), value: value.clone() };
+        let meta = details.then_some(meta);
+        lines.push(block_text::pair(&pair) + &meta.map(meta_text).unwrap_or_default());
         let fields = [key_text(&pair.key), literal(&pair.value.0)].map(Json::from);
-        result.push(fields.into_iter().chain(meta.as_ref().map(meta_json)).collect());
+        result.push(fields.into_iter().chain(meta.map(meta_json)).collect());
     }
     let note = match (more, lines.len()) {
         (true, n) => Some(format!("scan: there are more keys than the limit of {n}. To list all, give no limit")),
@@ -145,8 +137,8 @@ fn listed(pairs: impl Iterator<Item = (Pair, Option<RecordMeta>)>, more: bool) -
 pub(super) async fn transaction(
     client: &mut KvClient,
     conditions: &[Condition],
-    then: &[SingleOperation],
-    otherwise: &[SingleOperation],
+    then: &[Operation],
+    otherwise: &[Operation],
 ) -> CommandResult {
     let answer = client.transaction(conditions.into(), then.into(), otherwise.into()).await?;
     let TransactionOutcome { holds, outcomes, revision } = &answer.value;
@@ -161,10 +153,9 @@ pub(super) async fn transaction(
     Ok(acknowledged("txn", &(heading + &results.join("\n")), &answer, fields))
 }
 
-fn outcome_text(outcome: &SingleOutcome) -> String {
+fn outcome_text(outcome: &OperationOutcome) -> String {
     match outcome {
         OperationOutcome::Read { reply: QueryReply::Value { value }, .. } => value_text(value.as_ref()),
-        OperationOutcome::Read { reply: QueryReply::Malformed { what }, .. } => format!("not read: {what}"),
         OperationOutcome::Deleted { existed: false } => MISSING.into(),
         OperationOutcome::DeletedRange { count, .. } => deleted_text(*count),
         _ => "success".into(),

@@ -4,24 +4,25 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::format_duration;
 use raft_kv::literal::Literal;
-use raft_kv::{Comparison, Condition, Edit, Expiry, Field, KeyRange, Operation, Query, SingleOperation, SingleQuery};
+use raft_kv::{Comparison, Condition, Edit, Expiry, Field, KeyRange, Operation, Query};
 
 use super::{key_text, literal};
 
+pub(crate) fn command_text(operations: &[Operation]) -> String {
+    match operations {
+        [single] => operation_text(single),
+        _ => format!("transaction: {}", sequence_text(operations, NESTING_MAX)),
+    }
+}
+
 pub(crate) fn operation_text(operation: &Operation) -> String {
     match operation {
-        Operation::Put { key, value } => format!("put {} {}", key_text(key), literal(&value.0)),
         Operation::Delete { key } => format!("del {}", key_text(key)),
         Operation::CompareAndSwap { key, expected, new } => {
             format!("cas {} {} {}", key_text(key), literal(&expected.0), literal(&new.0))
         }
-        Operation::Transaction { operations } => format!("transaction: {}", sequence_text(operations, NESTING_MAX)),
         Operation::Add { key, amount } => format!("add {} {amount}", key_text(key)),
         Operation::Read { query, .. } => query_text(query),
-        Operation::PutIf { key, value, exists } => {
-            let condition = if *exists { "exists" } else { "does not exist" };
-            format!("put {} {} if the key {condition}", key_text(key), literal(&value.0))
-        }
         Operation::If { conditions, .. } if conditions.is_empty() => "if True".into(),
         Operation::If { conditions, .. } => {
             format!("if {}", conditions.iter().map(condition_text).collect::<Vec<_>>().join(" and "))
@@ -49,10 +50,10 @@ pub(crate) fn operation_text(operation: &Operation) -> String {
 }
 
 /// The branches of an `If` follow it in the list. Beyond `levels` of them, they are shown without brackets.
-fn sequence_text(mut operations: &[SingleOperation], levels: u32) -> String {
+fn sequence_text(mut operations: &[Operation], levels: u32) -> String {
     let mut texts = Vec::new();
     while let Some(operation) = operations.split_off_first() {
-        let mut text = operation_text(&operation.clone().into());
+        let mut text = operation_text(operation);
         if let (Operation::If { then, otherwise, .. }, Some(levels)) = (operation, levels.checked_sub(1)) {
             for (word, count) in [("then", *then), ("else", *otherwise)] {
                 let count = usize::try_from(count).unwrap_or(usize::MAX).min(operations.len());
@@ -67,12 +68,10 @@ fn sequence_text(mut operations: &[SingleOperation], levels: u32) -> String {
 }
 
 /// A query in a transaction.
-pub(crate) fn query_text(query: &SingleQuery) -> String {
+pub(crate) fn query_text(query: &Query) -> String {
     match query {
         Query::Get { key } => format!("get {}", canonical_text(key)),
         Query::Written { key } => format!("last write of {}", canonical_text(key)),
-        Query::Scan { .. } => "scan".into(),
-        Query::Size | Query::Several { .. } => "size".into(),
         Query::Range(range) => {
             let at = range.revision.map(|revision| format!(" --at {revision}")).unwrap_or_default();
             format!("get {}{at}", range_text(&range.keys))
@@ -162,14 +161,14 @@ mod tests {
         let expected =
             format!("transaction: {conditions} then ({then}) else ({})", otherwise.replace("None", "<key 01>"));
         let Ok(Some(ClientCommand::Transaction { conditions, then, otherwise })) = parsed else { panic!("{parsed:?}") };
-        let operations = SingleOperation::branch(conditions, then, otherwise);
-        assert_eq!(operation_text(&Operation::Transaction { operations }), expected);
+        let operations = Operation::branch(conditions, then, otherwise);
+        assert_eq!(command_text(&operations), expected);
     }
 
     #[test]
     fn invalid_branches_and_distant_dates_can_be_shown() {
         let operations = vec![Operation::If { conditions: Vec::new(), then: u32::MAX, otherwise: 9 }; 1024];
-        assert_eq!(operation_text(&Operation::Transaction { operations }).matches("if True").count(), 1024);
+        assert_eq!(command_text(&operations).matches("if True").count(), 1024);
         assert_eq!(date_text(Duration::MAX), "9999-12-31T23:59:59.000Z");
     }
 }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use raft_core::NodeId;
 use raft_core_sim::{Call, ClientContext, Time, between, chance, exponential};
 use raft_kv::{
-    Comparison, Condition, Expiry, Field, Key, KeyRange, KvCommand, LeaseId, Operation, QUERIES_MAX, Query, RangePage,
-    RangeQuery, SingleOperation, SingleQuery, Value,
+    Comparison, Condition, Expiry, Field, InlineList, Key, KeyRange, KvCommand, LeaseId, Operation, Operations,
+    QUERIES_MAX, Query, RangePage, RangeQuery, Value, codec,
 };
 use rand::RngExt;
 
@@ -60,6 +60,7 @@ pub(super) struct OpenCall {
 #[derive(Debug)]
 pub(super) enum Task {
     Write(Operation),
+    Transaction(Vec<Operation>),
     Renew(LeaseId),
     Acquire(LeaseId),
     /// A write that only the holder of the lock can make.
@@ -157,6 +158,7 @@ impl CoordinatorStep<'_, '_> {
     fn send_to(&mut self, server: NodeId, task: Task) {
         let call = match &task {
             Task::Write(operation) => command(operation.clone()),
+            Task::Transaction(operations) => command(operations.clone()),
             Task::Renew(id) => command(Operation::RenewLease { id: *id }),
             Task::Acquire(id) => command(if_token(0, write(LOCK, 0, Expiry::Lease(*id)))),
             Task::Fenced { token } => command(if_token(*token, write(GUARDED, *token, Expiry::Never))),
@@ -185,9 +187,7 @@ impl CoordinatorStep<'_, '_> {
             }
             (Some(LastTask::Watch), _) | (None, TaskKind::Watch) => self.watch(),
             (None, TaskKind::Write) => Task::Write(self.draw().write()),
-            (None, TaskKind::Transaction) => {
-                Task::Write(Operation::Transaction { operations: self.draw().transaction(2) })
-            }
+            (None, TaskKind::Transaction) => Task::Transaction(self.draw().transaction(2)),
             (None, TaskKind::Count) => Task::ReadCounter,
             (None, TaskKind::Range) => {
                 let whole = Box::new(self.draw().range());
@@ -212,7 +212,7 @@ impl CoordinatorStep<'_, '_> {
         }
         lease.token = None;
         self.shared.promises.release(token);
-        Task::Write(if_token(token, Operation::Delete { key: LOCK }))
+        Task::Transaction(if_token(token, Operation::Delete { key: LOCK }))
     }
 
     /// A client that abandons its lease is like one that hangs: the lock stays its own until the lease has expired.
@@ -237,15 +237,15 @@ impl Task {
     /// The second half of an increment. `version` is also the value of the counter.
     pub(super) fn increment(mod_revision: u64, version: u64) -> Self {
         let unchanged = Condition::new(&COUNTER.canonical, Comparison::Equal, Field::ModRevision(mod_revision));
-        let read = Operation::Read { query: Query::Range(counter_query().into()).into(), expected: None };
+        let read = Operation::read(Query::Range(counter_query().into()));
         let operations =
-            SingleOperation::branch(vec![unchanged], vec![write(COUNTER, version + 1, Expiry::Never)], vec![read]);
-        Self::Write(Operation::Transaction { operations })
+            Operation::branch(vec![unchanged], vec![write(COUNTER, version + 1, Expiry::Never)], vec![read]);
+        Self::Transaction(operations)
     }
 
     pub(super) fn name(&self) -> String {
         match self {
-            Self::Write(Operation::Transaction { operations }) => format!("transaction of {}", operations.len()),
+            Self::Transaction(operations) => format!("transaction of {}", operations.len()),
             Self::Write(operation) => format!("{operation:?}"),
             Self::Renew(id) => format!("renew lease {id}"),
             Self::Acquire(id) => format!("lock with lease {id}"),
@@ -266,12 +266,12 @@ pub(super) fn number_value(number: u64) -> Value {
 }
 
 /// The token of a free lock is 0.
-fn if_token(token: u64, then: SingleOperation) -> Operation {
+fn if_token(token: u64, then: Operation) -> Vec<Operation> {
     let has_token = Condition::new(&LOCK.canonical, Comparison::Equal, Field::CreateRevision(token));
-    Operation::Transaction { operations: SingleOperation::branch(vec![has_token], vec![then], Vec::new()) }
+    Operation::branch(vec![has_token], vec![then], Vec::new())
 }
 
-fn write<List>(key: Key, number: u64, expiry: Expiry) -> Operation<Bytes, List> {
+fn write(key: Key, number: u64, expiry: Expiry) -> Operation {
     Operation::Write { key, value: Some(number_value(number)), expiry }
 }
 
@@ -279,12 +279,12 @@ const fn named(name: &'static str) -> Key {
     Key { canonical: Bytes::from_static(name.as_bytes()), literal: None }
 }
 
-fn command(operation: Operation) -> Call {
-    Call::Command(KvCommand::Direct { operation }.encode().into())
+fn command(operations: impl Into<Operations>) -> Call {
+    Call::Command(KvCommand::Direct { operation: operations.into() }.encode().into())
 }
 
-fn query(query: SingleQuery, copies: usize) -> Call {
-    Call::Query(Query::Several { queries: vec![query; copies] }.encode().into())
+fn query(query: Query, copies: usize) -> Call {
+    Call::Query(codec::encode(&InlineList::<Query>::from(vec![query; copies])).into())
 }
 
 pub(super) const fn next_server(server: NodeId, io: &ClientContext<'_>) -> NodeId {

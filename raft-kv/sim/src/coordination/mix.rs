@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft_core_sim::{Rng, chance};
 use raft_kv::{
-    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, LeaseId, Operation, Query, RangeQuery,
-    SingleOperation, SortBy, Value,
+    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, LeaseId, Operation, Query, RangeQuery, SortBy,
+    Value,
 };
 use rand::RngExt;
 
@@ -71,15 +70,15 @@ impl TaskMix {
 }
 
 impl Draw<'_> {
-    fn plain_write<List>(&mut self) -> Operation<Bytes, List> {
+    fn plain_write(&mut self) -> Operation {
         match self.rng.random_range(0..5) {
             0 => Operation::Delete { key: self.key() },
             1 => Operation::CompareAndSwap { key: self.key(), expected: self.value(), new: self.value() },
-            _ => Operation::Put { key: self.key(), value: self.value() },
+            _ => Operation::put(self.key(), self.value()),
         }
     }
 
-    pub(super) fn write<List>(&mut self) -> Operation<Bytes, List> {
+    pub(super) fn write(&mut self) -> Operation {
         let expiry = match self.rng.random_range(0..12) {
             0..3 => return self.plain_write(),
             3 => return Operation::DeleteRange { keys: self.keys(), may_be_partial: false },
@@ -92,18 +91,18 @@ impl Draw<'_> {
     }
 
     /// Branches are nested up to `depth`.
-    pub(super) fn transaction(&mut self, depth: u32) -> Vec<SingleOperation> {
+    pub(super) fn transaction(&mut self, depth: u32) -> Vec<Operation> {
         let mut operations = Vec::new();
         for _ in 0..self.rng.random_range(depth.min(1)..=depth + 1) {
             match self.rng.random_range(0..6) {
                 0 | 1 if depth > 0 => {
                     let conditions = (0..self.rng.random_range(1..=2)).map(|_| self.condition()).collect();
                     let (then, otherwise) = (self.transaction(depth - 1), self.transaction(depth - 1));
-                    operations.extend(SingleOperation::branch(conditions, then, otherwise));
+                    operations.extend(Operation::branch(conditions, then, otherwise));
                 }
                 2 => {
                     let query = Query::Range(RangeQuery::new(self.keys()).into());
-                    operations.push(Operation::Read { query: query.into(), expected: None });
+                    operations.push(Operation::read(query));
                 }
                 _ => operations.push(self.write()),
             }

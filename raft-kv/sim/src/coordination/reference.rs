@@ -7,8 +7,7 @@ use bytes::Bytes;
 use raft_core::{LogIndex, LogTime};
 use raft_kv::{
     Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, KvReply, Lease, LeaseId, Lifetime,
-    Operation, OperationOutcome, Query, QueryReply, Record, RecordMeta, SingleOperation, SingleOutcome, StoreError,
-    Value,
+    Operation, OperationOutcome, Query, QueryReply, Record, RecordMeta, StoreError, Value,
 };
 
 use super::promises::Timer;
@@ -35,7 +34,7 @@ pub(super) struct ReferenceStore {
 }
 
 /// The outcome that undoes its command is the error.
-type Step = Result<SingleOutcome, SingleOutcome>;
+type Step = Result<OperationOutcome, OperationOutcome>;
 
 /// More than the real store counts for a change of the workload's short keys and values.
 const EVENT_BYTES_MAX: u64 = 400;
@@ -77,26 +76,22 @@ impl ReferenceStore {
 
     /// Applies a command, and compares the result with the reply of a server.
     pub(super) fn apply(&mut self, command: &[u8], reply: &[u8]) -> Result<(), String> {
-        let (Ok(KvCommand::Direct { operation }), Ok(KvReply::Done { outcome, .. })) =
+        let (Ok(KvCommand::Direct { operation }), Ok(KvReply::Done { outcome: actual, .. })) =
             (KvCommand::decode(command), KvReply::decode(reply))
         else {
             return Err(format!("{:?} has the reply {:?}", KvCommand::decode(command), KvReply::decode(reply)));
         };
         let (records, events, mut expected) = (self.records.clone(), self.events.len(), Vec::new());
-        let is_undone = matches!(outcome, OperationOutcome::Transaction { committed: false, .. });
-        let actual = outcome.into_singles();
-        let result = match &operation {
-            Operation::Transaction { operations } => self.run(operations, &records, &mut expected),
-            single => self.single(single, actual.first()).map(|outcome| expected.push(outcome)),
-        };
-        let must_be_undone = result.is_err() && matches!(operation, Operation::Transaction { .. });
+        let result = self.run(&operation, &records, &actual, &mut expected);
+        let must_be_undone = result.is_err();
         if let Err(failed) = result {
             self.records = records;
             self.events.truncate(events);
             expected.push(failed);
         }
         self.commit();
-        if (&actual, is_undone) == (&expected, must_be_undone) {
+        let is_undone = !actual.is_committed();
+        if *actual == *expected && is_undone == must_be_undone {
             return Ok(());
         }
         Err(format!("{operation:?} has the outcomes {actual:?} (undone: {is_undone}) instead of {expected:?}"))
@@ -109,13 +104,14 @@ impl ReferenceStore {
     /// `before` is the state before the transaction.
     fn run(
         &mut self,
-        mut operations: &[SingleOperation],
+        mut operations: &[Operation],
         before: &Records,
-        outcomes: &mut Vec<SingleOutcome>,
-    ) -> Result<(), SingleOutcome> {
+        actual: &[OperationOutcome],
+        outcomes: &mut Vec<OperationOutcome>,
+    ) -> Result<(), OperationOutcome> {
         while let Some(operation) = operations.split_off_first() {
             let Operation::If { conditions, then, otherwise } = operation else {
-                outcomes.push(self.single(operation, None)?);
+                outcomes.push(self.single(operation, actual.get(outcomes.len()))?);
                 continue;
             };
             let holds =
@@ -124,7 +120,7 @@ impl ReferenceStore {
             for (length, is_selected) in [(then, holds), (otherwise, !holds)] {
                 let branch = operations.split_off(..*length as usize).unwrap_or_default();
                 if is_selected {
-                    self.run(branch, before, outcomes)?;
+                    self.run(branch, before, actual, outcomes)?;
                 } else {
                     outcomes.extend(branch.iter().map(|_| OperationOutcome::Skipped));
                 }
@@ -134,12 +130,8 @@ impl ReferenceStore {
     }
 
     /// The `actual` outcome decides what the specification leaves open: the id of a lease, and the end of the trimmed history.
-    fn single<List>(&mut self, operation: &Operation<Bytes, List>, actual: Option<&SingleOutcome>) -> Step {
+    fn single(&mut self, operation: &Operation, actual: Option<&OperationOutcome>) -> Step {
         match operation {
-            Operation::Put { key, value } => {
-                self.set(key, Some((value.clone(), Lifetime::Permanent)));
-                Ok(OperationOutcome::Success)
-            }
             Operation::Delete { key } => Ok(OperationOutcome::Deleted { existed: self.set(key, None) }),
             Operation::CompareAndSwap { key, expected, new } => {
                 let actual = self.records.get(&key.canonical).map(|record| record.value.clone());
@@ -194,7 +186,7 @@ impl ReferenceStore {
         Ok(self.applied())
     }
 
-    fn compact(&mut self, revision: u64, actual: Option<&SingleOutcome>) -> Step {
+    fn compact(&mut self, revision: u64, actual: Option<&OperationOutcome>) -> Step {
         let failed = |error| Err(OperationOutcome::Failed(error));
         let may_be_oldest = self.compacted.max(revision) + 1..=self.compacted.max(self.trimmed) + 1;
         match actual {
@@ -212,11 +204,11 @@ impl ReferenceStore {
         }
     }
 
-    fn lease(&self, id: LeaseId) -> Result<Lease, SingleOutcome> {
+    fn lease(&self, id: LeaseId) -> Result<Lease, OperationOutcome> {
         self.leases.get(&id).copied().ok_or(OperationOutcome::Failed(StoreError::LeaseNotFound(id)))
     }
 
-    fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> SingleOutcome {
+    fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome {
         let lease = Lease { id, ttl, deadline: self.time.now + ttl };
         self.leases.insert(id, lease);
         OperationOutcome::Lease { lease, revision: self.revision }
@@ -247,7 +239,7 @@ impl ReferenceStore {
         existed
     }
 
-    fn applied(&self) -> SingleOutcome {
+    fn applied(&self) -> OperationOutcome {
         OperationOutcome::Applied { revision: self.open_revision() }
     }
 

@@ -2,9 +2,7 @@
 
 use raft_core::{NodeId, Outcome};
 use raft_core_sim::Time;
-use raft_kv::{
-    Expiry, KvReply, Lease, Operation, OperationOutcome, QueryReply, RangePage, SingleOutcome, SingleReply, StoreError,
-};
+use raft_kv::{Expiry, KvReply, Lease, Operation, OperationOutcome, QueryReply, RangePage, StoreError};
 
 use super::client::{CoordinatorStep, HeldLease, LastTask, OpenCall, Task, counter_query, next_server, number_value};
 use super::promises::Timer;
@@ -33,13 +31,11 @@ impl CoordinatorStep<'_, '_> {
 
     /// The reference store has already checked the outcome.
     fn applied(&mut self, open: &OpenCall, reply: &[u8]) -> Result<(), String> {
-        let Ok(KvReply::Done { outcome, .. }) = KvReply::decode(reply) else {
+        let Ok(KvReply::Done { outcome: outcomes, .. }) = KvReply::decode(reply) else {
             return Err(format!("{} has the reply {:?}", open.task.name(), KvReply::decode(reply)));
         };
-        self.io.record(|| format!("{}: {outcome}", open.task.name()));
-        let is_undone = matches!(outcome, OperationOutcome::Transaction { committed: false, .. });
-        let outcomes = outcome.into_singles();
-        if let Some(revision) = outcomes.iter().rev().find_map(revision_of).filter(|_| !is_undone) {
+        self.io.record(|| format!("{}: {outcomes}", open.task.name()));
+        if let Some(revision) = outcomes.iter().rev().find_map(revision_of).filter(|_| outcomes.is_committed()) {
             self.saw_revision(open, revision, matches!(open.task, Task::Write(Operation::Write { .. })))?;
         }
         if self.client.last == Some(LastTask::Write) {
@@ -90,12 +86,8 @@ impl CoordinatorStep<'_, '_> {
     }
 
     fn answered(&mut self, open: OpenCall, reply: &[u8]) -> Result<(), String> {
-        let last = match QueryReply::decode(reply) {
-            Ok(QueryReply::Several { mut replies }) => replies.pop(),
-            _ => None,
-        };
         let reply =
-            last.ok_or_else(|| format!("{} has the reply {:?}", open.task.name(), QueryReply::decode(reply)))?;
+            QueryReply::decode(reply).map_err(|error| format!("{} has the reply {error:?}", open.task.name()))?;
         self.io.record(|| format!("{}: {}", open.task.name(), summary(&reply)));
         match &reply {
             QueryReply::Range(page) => self.saw_revision(&open, page.revision, false)?,
@@ -153,7 +145,7 @@ impl CoordinatorStep<'_, '_> {
     }
 }
 
-const fn revision_of(outcome: &SingleOutcome) -> Option<u64> {
+const fn revision_of(outcome: &OperationOutcome) -> Option<u64> {
     match outcome {
         OperationOutcome::Applied { revision }
         | OperationOutcome::DeletedRange { revision, .. }
@@ -162,7 +154,7 @@ const fn revision_of(outcome: &SingleOutcome) -> Option<u64> {
     }
 }
 
-fn summary(reply: &SingleReply) -> String {
+fn summary(reply: &QueryReply) -> String {
     match reply {
         QueryReply::Range(page) if page.next_slice.is_some() => format!("a slice of {} records", page.records.len()),
         QueryReply::Range(page) => format!("{} records", page.records.len()),

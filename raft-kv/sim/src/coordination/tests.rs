@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use raft_core::{Digest, FrozenState, RestoreError, SnapshotReader};
 use raft_core_sim::Simulation;
-use raft_kv::{
-    Expiry, Field, KvCommand, KvMachine, Operation, Query, QueryReply, SingleOperation, SingleQuery, SingleReply,
-    StoreError,
-};
+use raft_kv::{Expiry, Field, InlineList, KvCommand, KvMachine, Operation, Query, QueryReply, StoreError, codec};
 
 use super::*;
 use crate::with_short_history;
@@ -15,9 +12,9 @@ use crate::with_short_history;
 /// Changes the inputs and outputs of a correct machine.
 #[derive(Clone, Copy)]
 struct Distortion {
-    operation: fn(&mut Operation),
-    query: fn(&mut SingleQuery),
-    reply: fn(&mut SingleReply),
+    operation: fn(&mut [Operation]),
+    query: fn(&mut Query),
+    reply: fn(&mut QueryReply),
     time: fn(&mut LogTime),
     has_timers: bool,
 }
@@ -46,13 +43,11 @@ impl StateMachine for WrongMachine {
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
-        let Ok(Query::Several { mut queries }) = Query::decode(query) else { panic!("{query:?}") };
-        queries.truncate(1);
-        queries.iter_mut().for_each(self.distortion.query);
-        let reply = QueryReply::decode(&self.machine.query(&Query::Several { queries }.encode()));
-        let Ok(QueryReply::Several { mut replies }) = reply else { panic!("{reply:?}") };
+        let mut query = codec::decode::<InlineList<Query>>(query).unwrap().pop().unwrap();
+        (self.distortion.query)(&mut query);
+        let mut replies = self.machine.read(&[query]);
         replies.iter_mut().for_each(self.distortion.reply);
-        QueryReply::Several { replies }.encode().into()
+        codec::encode(&replies).into()
     }
 
     fn advance(&mut self, index: LogIndex, mut time: LogTime) {
@@ -78,8 +73,8 @@ fn assert_found(distortion: Distortion, text: &str) {
     assert!(failure.as_ref().is_some_and(|failure| failure.contains(text)), "{failure:?}");
 }
 
-fn in_transaction(operation: &mut Operation, change: impl Fn(&mut SingleOperation)) {
-    if let Operation::Transaction { operations } = operation {
+fn in_transaction(operations: &mut [Operation], change: impl Fn(&mut Operation)) {
+    if operations.len() > 1 {
         operations.iter_mut().for_each(change);
     }
 }
@@ -91,18 +86,18 @@ fn a_correct_machine_passes() {
 
 #[test]
 fn a_gap_a_repeat_and_a_wrong_order_of_events_are_found() {
-    let gap = |query: &mut SingleQuery| {
+    let gap = |query: &mut Query| {
         if let Query::Events { from, .. } = query {
             *from += 1;
         }
     };
     assert_found(Distortion { query: gap, ..CORRECT }, "the watcher");
-    let repeat = |reply: &mut SingleReply| {
+    let repeat = |reply: &mut QueryReply| {
         if let QueryReply::Events(page) = reply {
             page.next -= u64::from(!page.events.is_empty());
         }
     };
-    let disorder = |reply: &mut SingleReply| {
+    let disorder = |reply: &mut QueryReply| {
         if let QueryReply::Events(page) = reply {
             page.events.reverse();
         }
@@ -113,7 +108,7 @@ fn a_gap_a_repeat_and_a_wrong_order_of_events_are_found() {
 
 #[test]
 fn a_history_that_is_lost_without_a_reason_is_found() {
-    let reply = |reply: &mut SingleReply| {
+    let reply = |reply: &mut QueryReply| {
         if let QueryReply::Events(page) = reply
             && !page.events.is_empty()
         {
@@ -125,13 +120,13 @@ fn a_history_that_is_lost_without_a_reason_is_found() {
 
 #[test]
 fn a_read_of_another_revision_and_a_stale_read_are_found() {
-    let query = |query: &mut SingleQuery| {
+    let query = |query: &mut Query| {
         if let Query::Range(range) = query {
             range.revision = None;
         }
     };
     assert_found(Distortion { query, ..CORRECT }, "the range");
-    let reply = |reply: &mut SingleReply| {
+    let reply = |reply: &mut QueryReply| {
         if let QueryReply::Range(page) = reply {
             page.revision = 1;
         }
@@ -141,8 +136,8 @@ fn a_read_of_another_revision_and_a_stale_read_are_found() {
 
 #[test]
 fn an_ignored_guard_and_a_lost_part_of_a_transaction_are_found() {
-    let ignores_guard = |operation: &mut Operation| {
-        in_transaction(operation, |single| {
+    let ignores_guard = |operations: &mut [Operation]| {
+        in_transaction(operations, |single| {
             if let Operation::If { conditions, .. } = single {
                 conditions.retain(|condition| !matches!(condition.field, Field::CreateRevision(_)));
             }
@@ -150,8 +145,8 @@ fn an_ignored_guard_and_a_lost_part_of_a_transaction_are_found() {
     };
     assert_found(Distortion { operation: ignores_guard, ..CORRECT }, "Checked { holds: false }");
     // The outcomes stay the same.
-    let loses_value = |operation: &mut Operation| {
-        in_transaction(operation, |single| {
+    let loses_value = |operations: &mut [Operation]| {
+        in_transaction(operations, |single| {
             if let Operation::Write { value: Some(value), .. } = single {
                 value.0.clear();
             }
@@ -163,8 +158,8 @@ fn an_ignored_guard_and_a_lost_part_of_a_transaction_are_found() {
 #[test]
 fn an_early_expiry_and_a_missing_one_are_found() {
     assert_found(Distortion { time: |time| time.now *= 2, ..CORRECT }, "instead of");
-    let permanent = |operation: &mut Operation| {
-        if let Operation::Write { expiry: expiry @ Expiry::Lease(_), .. } = operation {
+    let permanent = |operations: &mut [Operation]| {
+        if let [Operation::Write { expiry: expiry @ Expiry::Lease(_), .. }] = operations {
             *expiry = Expiry::Never;
         }
     };

@@ -1,6 +1,6 @@
 use bytes::Bytes;
 use raft_core::{NodeId, Outcome, Position, Refusal};
-use raft_kv::{Key, KvCommand, KvReply, Operation, Query, QueryReply};
+use raft_kv::{Key, KvCommand, KvReply, Operation, Operations, Query, QueryReply};
 use raft_typed::session::OperationId;
 use rand::RngExt;
 
@@ -50,7 +50,7 @@ struct PendingOperation {
 #[derive(Debug)]
 enum ClientTask {
     OpenSession { nonce: u64 },
-    Write { request: OperationId, operation: Operation },
+    Write { request: OperationId, operation: Operations },
     Read(Query),
 }
 
@@ -168,7 +168,7 @@ impl ClientStep<'_, '_> {
             Some(FinalOperation::Write) => {
                 let key = Key { canonical: self.client.own_key(), literal: None };
                 let value = self.shared.mix.value(self.io.rng);
-                self.write(Operation::Put { key, value });
+                self.write(Operation::put(key, value).into());
             }
             Some(FinalOperation::Read) => self.start(ClientTask::Read(Query::Get { key: self.client.own_key() })),
             None => self.begin_some(),
@@ -190,7 +190,7 @@ impl ClientStep<'_, '_> {
         }
     }
 
-    fn write(&mut self, operation: Operation) {
+    fn write(&mut self, operation: Operations) {
         let Some(session) = &mut self.client.session else { return };
         session.number += 1;
         let request = OperationId { client: self.client.id, session: session.name, number: session.number };
@@ -363,7 +363,7 @@ impl PendingOperation {
     fn words(&self) -> String {
         match &self.task {
             ClientTask::OpenSession { .. } => "open a session".into(),
-            ClientTask::Write { operation, .. } => words::operation(operation),
+            ClientTask::Write { operation, .. } => words::command(operation),
             ClientTask::Read(query) => words::query(query),
         }
     }

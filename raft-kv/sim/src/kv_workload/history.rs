@@ -2,7 +2,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raft_core::StateMachine;
-use raft_kv::{Operation, OperationOutcome, Pair, Query, QueryReply, SingleOperation, SingleOutcome, Value};
+use raft_kv::{
+    KeyRange, Operation, OperationOutcome, Outcomes, Query, QueryReply, RangePage, RangeQuery, Record, Value,
+};
 
 use raft_core_sim::Time;
 
@@ -31,12 +33,13 @@ impl KvHistory {
 
     /// Replaces all operations by writes of the values in `state`.
     pub(super) fn begin_again(&mut self, now: Time, state: &impl StateMachine) -> Result<(), String> {
-        let scan = Query::Scan { prefix: None, after: None, limit: u32::MAX };
-        let Ok(QueryReply::Page { pairs, more: false }) = QueryReply::decode(&state.query(&scan.encode())) else {
-            return Err(String::from("the recovered state cannot be read in one page"));
+        let scan = Query::Range(RangeQuery::new(KeyRange::ALL).into());
+        let records = match QueryReply::decode(&state.query(&scan.encode())) {
+            Ok(QueryReply::Range(page)) if page.next_slice.is_none() => page.records,
+            _ => return Err(String::from("the recovered state cannot be read in one page")),
         };
         (self.keys, self.recovered) = (BTreeMap::new(), Some(now));
-        for Pair { key, value, .. } in pairs {
+        for Record { key, value, .. } in records {
             let (invocation, returned) = (Invocation { client: 0, at: Time::ZERO }, (Time::ZERO, KvOutput::Success));
             self.add(invocation, key.canonical, KvInput::Put(name(&value)), Some(returned));
         }
@@ -47,41 +50,30 @@ impl KvHistory {
         self.keys
     }
 
-    pub(super) fn add_unknown_write(&mut self, invocation: Invocation, operation: &Operation) {
-        let add = |(key, input)| self.add(invocation, key, input, None);
-        match operation {
-            // If it has an effect, all operations succeed, as if they were separate.
-            Operation::Transaction { operations } => operations.iter().filter_map(input).for_each(add),
-            single => input(single).into_iter().for_each(add),
-        }
+    pub(super) fn add_unknown_write(&mut self, invocation: Invocation, operations: &[Operation]) {
+        // If it has an effect, all operations succeed, as if they were separate.
+        operations.iter().filter_map(input).for_each(|(key, input)| self.add(invocation, key, input, None));
     }
 
     pub(super) fn add_write(
         &mut self,
         invocation: Invocation,
-        operation: &Operation,
+        operations: &[Operation],
         now: Time,
-        outcome: &OperationOutcome,
+        outcomes: &Outcomes,
     ) -> Result<(), String> {
         if self.recovered.is_some_and(|recovered| invocation.at <= recovered) {
             // The reply may be a stored one, of a write that the recovered state already contains.
-            self.add_unknown_write(invocation, operation);
+            self.add_unknown_write(invocation, operations);
             return Ok(());
         }
-        let done = match (operation, outcome) {
-            (Operation::Transaction { operations }, OperationOutcome::Transaction { committed: true, outcomes }) => {
-                operations.len() == outcomes.len()
-                    && operations
-                        .iter()
-                        .zip(outcomes)
-                        .all(|(operation, outcome)| self.add_single_write(invocation, operation, now, outcome))
-            }
-            (Operation::Transaction { operations }, OperationOutcome::Transaction { committed: false, outcomes }) => {
-                self.add_failed_transaction(invocation, operations, now, outcomes)
-            }
-            (operation, outcome) => self.add_single_write(invocation, operation, now, outcome),
+        let done = if outcomes.is_committed() || operations.len() == 1 {
+            let add = |(operation, outcome)| self.add_single_write(invocation, operation, now, outcome);
+            operations.len() == outcomes.len() && operations.iter().zip(outcomes.iter()).all(add)
+        } else {
+            self.add_failed_transaction(invocation, operations, now, outcomes)
         };
-        if done { Ok(()) } else { Err(format!("{} got the reply: {outcome}", words::operation(operation))) }
+        if done { Ok(()) } else { Err(format!("{} got the reply: {outcomes}", words::command(operations))) }
     }
 
     pub(super) fn add_read(
@@ -96,15 +88,13 @@ impl KvHistory {
                 self.add_value(invocation, key.clone(), now, value.as_ref());
                 true
             }
-            (Query::Scan { prefix, after, limit }, QueryReply::Page { pairs, more }) => {
+            (Query::Range(range), QueryReply::Range(page)) => {
+                let RangePage { records: pairs, more, .. } = &**page;
                 let end = pairs.last().filter(|_| *more).map(|pair| &pair.key.canonical);
-                let within = |key: &Bytes| {
-                    key.starts_with(prefix.as_deref().unwrap_or_default())
-                        && after.as_ref().is_none_or(|after| key > after)
-                        && end.is_none_or(|end| key <= end)
-                };
+                let within = |key: &Bytes| range.keys.contains(key) && end.is_none_or(|end| key <= end);
                 let ordered = pairs.is_sorted_by(|a, b| a.key.canonical < b.key.canonical);
-                let fits = pairs.len() <= usize::try_from(*limit).unwrap_or(usize::MAX) && (!more || !pairs.is_empty());
+                let fits =
+                    pairs.len() <= usize::try_from(range.limit).unwrap_or(usize::MAX) && (!more || !pairs.is_empty());
                 ordered && fits && self.add_page(invocation, within, now, pairs)
             }
             _ => false,
@@ -118,7 +108,13 @@ impl KvHistory {
 
     /// Records one read per key in the range of a page. Returns `false` if the page contains a key that cannot be
     /// there.
-    fn add_page(&mut self, invocation: Invocation, within: impl Fn(&Bytes) -> bool, now: Time, pairs: &[Pair]) -> bool {
+    fn add_page(
+        &mut self,
+        invocation: Invocation,
+        within: impl Fn(&Bytes) -> bool,
+        now: Time,
+        pairs: &[Record],
+    ) -> bool {
         let keys: Vec<Bytes> = self.scanned.iter().filter(|key| within(key)).cloned().collect();
         let mut found = pairs.iter().peekable();
         for key in keys {
@@ -129,12 +125,12 @@ impl KvHistory {
         found.next().is_none()
     }
 
-    fn add_single_write<L, M>(
+    fn add_single_write(
         &mut self,
         invocation: Invocation,
-        operation: &Operation<Bytes, L>,
+        operation: &Operation,
         now: Time,
-        outcome: &OperationOutcome<M>,
+        outcome: &OperationOutcome,
     ) -> bool {
         let Some((key, input, output)) = completed(operation, outcome) else { return false };
         self.add(invocation, key, input, Some((now, output)));
@@ -145,9 +141,9 @@ impl KvHistory {
     fn add_failed_transaction(
         &mut self,
         invocation: Invocation,
-        operations: &[SingleOperation],
+        operations: &[Operation],
         now: Time,
-        outcomes: &[SingleOutcome],
+        outcomes: &[OperationOutcome],
     ) -> bool {
         let failed = outcomes.iter().position(|outcome| matches!(outcome, OperationOutcome::NotSwapped { .. }));
         if outcomes.len() > operations.len() || failed.is_none_or(|failed| failed + 1 != outcomes.len()) {
@@ -186,9 +182,9 @@ impl KvHistory {
     }
 }
 
-fn input<L>(operation: &Operation<Bytes, L>) -> Option<(Bytes, KvInput)> {
+fn input(operation: &Operation) -> Option<(Bytes, KvInput)> {
     let (key, input) = match operation {
-        Operation::Put { key, value } => (key, KvInput::Put(name(value))),
+        Operation::Write { key, value: Some(value), .. } => (key, KvInput::Put(name(value))),
         Operation::Delete { key } => (key, KvInput::Delete),
         Operation::CompareAndSwap { key, expected, new } => {
             (key, KvInput::CompareAndSwap { expected: name(expected), new: name(new) })
@@ -200,13 +196,10 @@ fn input<L>(operation: &Operation<Bytes, L>) -> Option<(Bytes, KvInput)> {
 }
 
 /// Returns `None` if the outcome belongs to another kind of operation.
-fn completed<L, M>(
-    operation: &Operation<Bytes, L>,
-    outcome: &OperationOutcome<M>,
-) -> Option<(Bytes, KvInput, KvOutput)> {
+fn completed(operation: &Operation, outcome: &OperationOutcome) -> Option<(Bytes, KvInput, KvOutput)> {
     let (key, input) = input(operation)?;
     let output = match (&input, outcome) {
-        (KvInput::Put(_), OperationOutcome::Success) => KvOutput::Success,
+        (KvInput::Put(_), OperationOutcome::Applied { .. }) => KvOutput::Success,
         (KvInput::Delete, OperationOutcome::Deleted { existed }) => KvOutput::Deleted { existed: *existed },
         (KvInput::CompareAndSwap { .. }, OperationOutcome::Swapped) => KvOutput::Swapped,
         (KvInput::CompareAndSwap { .. }, OperationOutcome::NotSwapped { actual }) => {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft_core_sim::{Rng, Time, between, chance};
-use raft_kv::{Key, Operation, OperationOutcome, Query, SingleOperation, Value};
+use raft_kv::{Key, KeyRange, Operation, OperationOutcome, Operations, Outcomes, Query, RangeQuery, Value};
 use rand::RngExt;
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) struct ClientBehaviour {
 
 #[derive(Clone, Debug)]
 pub(super) enum NextOperation {
-    Write(Operation),
+    Write(Operations),
     Read(Query),
 }
 
@@ -90,9 +90,9 @@ impl OperationMix {
             OperationKind::Transaction => {
                 let count = rng.random_range(1..=4_u32);
                 let operations = (0..count).filter_map(|_| self.single(rng)).collect();
-                Some(NextOperation::Write(Operation::Transaction { operations }))
+                Some(NextOperation::Write(operations))
             }
-            kind => self.one(kind, rng).map(NextOperation::Write),
+            kind => self.one(kind, rng).map(|operation| NextOperation::Write(operation.into())),
         }
     }
 
@@ -109,12 +109,12 @@ impl OperationMix {
         may
     }
 
-    pub(super) fn begun(&mut self, operation: &Operation) {
-        self.count_open(operation, 1);
+    pub(super) fn begun(&mut self, operations: &Operations) {
+        self.count_open(operations, 1);
     }
 
-    pub(super) fn ended(&mut self, operation: &Operation) {
-        self.count_open(operation, -1);
+    pub(super) fn ended(&mut self, operations: &Operations) {
+        self.count_open(operations, -1);
     }
 
     pub(super) fn saw(&mut self, canonical: &Bytes, value: Option<&Value>) {
@@ -123,20 +123,15 @@ impl OperationMix {
         }
     }
 
-    pub(super) fn learn(&mut self, operation: &Operation, outcome: &OperationOutcome) {
-        match (operation, outcome) {
-            (Operation::Transaction { operations }, OperationOutcome::Transaction { committed: true, outcomes }) => {
-                for (operation, outcome) in operations.iter().zip(outcomes) {
-                    self.learn_one(operation, outcome);
-                }
-            }
-            _ => self.learn_one(operation, outcome),
+    pub(super) fn learn(&mut self, operations: &[Operation], outcomes: &Outcomes) {
+        if outcomes.is_committed() || operations.len() == 1 {
+            operations.iter().zip(outcomes.iter()).for_each(|(operation, outcome)| self.learn_one(operation, outcome));
         }
     }
 
-    fn learn_one<L, M>(&mut self, operation: &Operation<Bytes, L>, outcome: &OperationOutcome<M>) {
+    fn learn_one(&mut self, operation: &Operation, outcome: &OperationOutcome) {
         match (operation, outcome) {
-            (Operation::Put { key, value }, _) => self.saw(&key.canonical, Some(value)),
+            (Operation::Write { key, value: Some(value), .. }, _) => self.saw(&key.canonical, Some(value)),
             (Operation::CompareAndSwap { key, new, .. }, OperationOutcome::Swapped) => {
                 self.saw(&key.canonical, Some(new))
             }
@@ -147,8 +142,8 @@ impl OperationMix {
         }
     }
 
-    fn count_open(&mut self, operation: &Operation, change: i32) {
-        for key in operation.keys() {
+    fn count_open(&mut self, operations: &Operations, change: i32) {
+        for key in operations.keys() {
             if let Some(open) = self.keys.binary_search(&key.canonical).ok().and_then(|at| self.open.get_mut(at)) {
                 *open = open.saturating_add_signed(change);
             }
@@ -169,7 +164,7 @@ impl OperationMix {
         OperationKind::Put
     }
 
-    fn single(&mut self, rng: &mut Rng) -> Option<SingleOperation> {
+    fn single(&mut self, rng: &mut Rng) -> Option<Operation> {
         let kind = match rng.random_range(0..4_u32) {
             0 => OperationKind::Swap,
             1 => OperationKind::Delete,
@@ -178,7 +173,7 @@ impl OperationMix {
         self.one(kind, rng)
     }
 
-    fn one<L>(&mut self, kind: OperationKind, rng: &mut Rng) -> Option<Operation<Bytes, L>> {
+    fn one(&mut self, kind: OperationKind, rng: &mut Rng) -> Option<Operation> {
         let at = self.free_key(rng)?;
         let canonical = self.keys.get(at)?.clone();
         // The literal does not identify the key, but it is part of the state.
@@ -191,7 +186,7 @@ impl OperationMix {
                 let expected = known.unwrap_or_else(|| Value(Bytes::from_static(b"never written")));
                 Operation::CompareAndSwap { key, expected, new: self.value(rng) }
             }
-            _ => Operation::Put { key, value: self.value(rng) },
+            _ => Operation::put(key, self.value(rng)),
         })
     }
 
@@ -202,8 +197,9 @@ impl OperationMix {
     }
 
     fn scan(&self, rng: &mut Rng) -> Query {
-        let after = if chance(rng, 300) { self.keys.get(rng.random_range(0..self.keys.len())).cloned() } else { None };
-        Query::Scan { prefix: Some(Bytes::from_static(b"k")), after, limit: rng.random_range(1..=10) }
+        let after = if chance(rng, 300) { self.keys.get(rng.random_range(0..self.keys.len())) } else { None };
+        let keys = KeyRange::prefix(b"k").after(after.map_or(&[], |key| key));
+        Query::Range(RangeQuery { limit: rng.random_range(1..=10_u32).into(), ..RangeQuery::new(keys) }.into())
     }
 }
 

@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use raft_core::{LogIndex, ReadKind, Refusal, StateMachine, Term};
-use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, Pair, Query, QueryReply, Value};
+use raft_kv::{
+    Key, KeyRange, KvCommand, KvMachine, KvReply, Lifetime, Operation, Operations, Query, QueryReply, RangePage,
+    RangeQuery, Record, RecordMeta, Value,
+};
 use raft_typed::session::{OperationId, SessionLimits};
 use rand::RngExt;
 
@@ -160,7 +163,7 @@ impl TestCluster {
         Ok(outcome)
     }
 
-    fn apply_in_new_session(&mut self, at: &Position, operation: Operation) -> Bytes {
+    fn apply_in_new_session(&mut self, at: &Position, operation: Operations) -> Bytes {
         let opened = self.machine.apply(at, &KvCommand::OpenSession { client: 1, nonce: 0 }.encode());
         let Ok(KvReply::SessionOpened { session }) = KvReply::decode(&opened) else { panic!("{opened:?}") };
         let request = OperationId { client: 1, session, number: 1 };
@@ -175,27 +178,29 @@ impl TestCluster {
             return self.machine.apply(at, command);
         };
         let write = |operation| KvCommand::Write { request, acknowledged, operation }.encode();
-        match (self.bug, operation) {
-            (Some(ServerBug::AppliesTwice), operation) => self.apply_in_new_session(at, operation),
+        match (self.bug, &operation[..]) {
+            (Some(ServerBug::AppliesTwice), _) => self.apply_in_new_session(at, operation),
             (Some(ServerBug::LosesWrites), _) if at.index.0.is_multiple_of(7) => {
                 self.machine.clone().apply(at, command)
             }
-            (Some(ServerBug::SwapsAlways), Operation::CompareAndSwap { key, new, .. }) => {
-                let reply = self.machine.apply(at, &write(Operation::Put { key, value: new }));
+            (Some(ServerBug::SwapsAlways), [Operation::CompareAndSwap { key, new, .. }]) => {
+                let reply = self.machine.apply(at, &write(Operation::put(key.clone(), new.clone()).into()));
                 match KvReply::decode(&reply) {
                     Ok(KvReply::Done { height, hash, .. }) => {
-                        KvReply::Done { outcome: raft_kv::OperationOutcome::Swapped, height, hash }.encode().into()
+                        KvReply::Done { outcome: raft_kv::OperationOutcome::Swapped.into(), height, hash }
+                            .encode()
+                            .into()
                     }
                     _ => reply,
                 }
             }
-            (Some(ServerBug::HalfTransacts), Operation::Transaction { operations }) if operations.len() > 1 => {
+            (Some(ServerBug::HalfTransacts), [first, _, ..]) => {
                 let reply = self.machine.apply(at, command);
                 if let Ok(KvReply::Done { outcome, height, .. }) = KvReply::decode(&reply)
-                    && matches!(outcome, raft_kv::OperationOutcome::Transaction { committed: false, .. })
+                    && !outcome.is_committed()
                     && height == at.index.0
                 {
-                    self.apply_in_new_session(at, operations[0].clone().into());
+                    self.apply_in_new_session(at, first.clone().into());
                 }
                 reply
             }
@@ -321,19 +326,30 @@ fn the_name_of_a_value_excludes_a_correct_padding_only() {
 #[test]
 fn a_page_is_a_read_of_every_key_in_its_range() {
     let keys: Vec<Bytes> = ["k0", "k1", "k2", "k3"].map(Bytes::from).to_vec();
-    let pair =
-        |key: &'static str| Pair { key: Key { canonical: key.into(), literal: None }, value: Value("v1".into()) };
-    let scan = Query::Scan { prefix: Some("k".into()), after: Some("k0".into()), limit: 2 };
-    let read = |pairs: Vec<Pair>, more| {
+    let meta = RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: Lifetime::Permanent };
+    let pair = |key: &'static str| Record {
+        meta,
+        key: Key { canonical: key.into(), literal: None },
+        value: Value("v1".into()),
+    };
+    let scan = Query::Range(RangeQuery { limit: 2, ..RangeQuery::new(KeyRange::prefix(b"k").after(b"k0")) }.into());
+    let read = |records, more| {
         let mut history = KvHistory::new(keys.clone());
         let invocation = Invocation { client: 1, at: Time(1) };
-        history.add_read(invocation, &scan, Time(2), &QueryReply::Page { pairs, more }).map(|()| {
-            let value = |operations: &[KvOperation]| match &operations[0].returned {
-                Some((_, KvOutput::Value(value))) => value.is_some(),
-                other => panic!("{other:?}"),
-            };
-            history.into_keys().iter().map(|(key, operations)| (key.clone(), value(operations))).collect::<Vec<_>>()
-        })
+        history
+            .add_read(
+                invocation,
+                &scan,
+                Time(2),
+                &QueryReply::Range(RangePage { records, more, ..RangePage::default() }.into()),
+            )
+            .map(|()| {
+                let value = |operations: &[KvOperation]| match &operations[0].returned {
+                    Some((_, KvOutput::Value(value))) => value.is_some(),
+                    other => panic!("{other:?}"),
+                };
+                history.into_keys().iter().map(|(key, operations)| (key.clone(), value(operations))).collect::<Vec<_>>()
+            })
     };
     let is = |found: [(&'static str, bool); 3]| found.map(|(key, there)| (Bytes::from(key), there)).to_vec();
     assert_eq!(read(vec![pair("k2")], false), Ok(is([("k1", false), ("k2", true), ("k3", false)])));

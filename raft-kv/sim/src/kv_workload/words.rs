@@ -2,16 +2,17 @@ use raft_kv::{Operation, Query, QueryReply, Value};
 
 use super::mix::name;
 
-pub(super) fn operation(operation: &Operation) -> String {
+pub(super) fn command(operations: &[Operation]) -> String {
+    let words = operations.iter().map(operation).collect::<Vec<_>>().join("; ");
+    if operations.len() == 1 { words } else { format!("transaction [{words}]") }
+}
+
+fn operation(operation: &Operation) -> String {
     match operation {
-        Operation::Put { key, value: new } => format!("put {} = {}", text(&key.canonical), value(new)),
+        Operation::Write { key, value: Some(new), .. } => format!("put {} = {}", text(&key.canonical), value(new)),
         Operation::Delete { key } => format!("del {}", text(&key.canonical)),
         Operation::CompareAndSwap { key, expected, new } => {
             format!("cas {} {} -> {}", text(&key.canonical), value(expected), value(new))
-        }
-        Operation::Transaction { operations } => {
-            let operations: Vec<String> = operations.iter().map(|one| self::operation(&one.clone().into())).collect();
-            format!("transaction [{}]", operations.join("; "))
         }
         // The simulated clients do not use the others.
         other => format!("{other:?}"),
@@ -21,10 +22,7 @@ pub(super) fn operation(operation: &Operation) -> String {
 pub(super) fn query(query: &Query) -> String {
     match query {
         Query::Get { key } => format!("get {}", text(key)),
-        Query::Scan { after, limit, .. } => {
-            let after = after.as_ref().map(|after| format!(" after {}", text(after))).unwrap_or_default();
-            format!("scan{after}, {limit} at most")
-        }
+        Query::Range(range) => format!("scan from {}, {} at most", range.keys.start.escape_ascii(), range.limit),
         other => format!("{other:?}"),
     }
 }
@@ -33,9 +31,10 @@ pub(super) fn found(reply: &QueryReply) -> String {
     match reply {
         QueryReply::Value { value: Some(found) } => value(found),
         QueryReply::Value { value: None } => "not found".into(),
-        QueryReply::Page { pairs, more } => {
-            let pairs = pairs.iter().map(|pair| format!("{} = {}", text(&pair.key.canonical), value(&pair.value)));
-            format!("[{}]{}", pairs.collect::<Vec<_>>().join(", "), if *more { " and more" } else { "" })
+        QueryReply::Range(page) => {
+            let pairs =
+                page.records.iter().map(|pair| format!("{} = {}", text(&pair.key.canonical), value(&pair.value)));
+            format!("[{}]{}", pairs.collect::<Vec<_>>().join(", "), if page.more { " and more" } else { "" })
         }
         QueryReply::Malformed { what } => format!("malformed: {what}"),
         other => format!("{other:?}"),

@@ -21,7 +21,7 @@ enum LogStep {
         skipped: u64,
         /// The number of earlier writes that are not acknowledged.
         outstanding: u64,
-        operation: Operation,
+        operation: Operations,
     },
     Retry(usize),
     /// Acknowledges all writes before the retried one.
@@ -146,7 +146,7 @@ impl NaiveSessions {
         }
     }
 
-    fn perform(&mut self, operation: Operation, at: u64) -> OperationOutcome {
+    fn perform(&mut self, operation: Operations, at: u64) -> Outcomes {
         self.store.height = at;
         self.store.apply(&operation)
     }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use prost::Message;
 use raft_kv::literal::Literal;
 use raft_kv::{
-    Expiry, Key, KeyRange, LeaseId, Operation, OperationOutcome, Query, QueryReply, RangePage, RangeQuery, Record,
-    SingleOperation, SortBy, TEXT_BYTES_MAX, Value,
+    Expiry, Key, KeyRange, LeaseId, Operation, OperationOutcome, Operations, Outcomes, Query, QueryReply, RangePage,
+    RangeQuery, Record, SortBy, TEXT_BYTES_MAX, Value,
 };
 use tokio::task::yield_now;
 use tonic::Status;
@@ -37,7 +37,7 @@ impl Handler {
         }
         let operation = request.operation()?;
         check_size(&request)?;
-        let revision = self.apply(operation.into()).await?;
+        let revision = self.apply(operation).await?;
         Ok(PutResponse { header: self.header(revision), prev_kv: None })
     }
 
@@ -98,16 +98,16 @@ impl Handler {
         off_event_loop_if(is_large, move || range_response(header, page, keys_only, count_only)).await
     }
 
-    pub(super) async fn write(&self, operation: Operation) -> Result<OperationOutcome, Status> {
-        if let Some(what) = operation.size_error() {
+    pub(super) async fn write(&self, operations: Operations) -> Result<Outcomes, Status> {
+        if let Some(what) = operations.size_error() {
             return Err(Status::invalid_argument(what));
         }
-        Ok(self.server.store.write(&operation, operation.bytes() + OPERATION_BYTES).await?)
+        Ok(self.server.store.write(operations.iter().collect()).await?)
     }
 
     /// For an operation whose outcome is only the revision.
     pub(super) async fn apply(&self, operation: Operation) -> Result<u64, Status> {
-        let OperationOutcome::Applied { revision } = self.write(operation).await? else {
+        let [OperationOutcome::Applied { revision }] = self.write(operation.into()).await?[..] else {
             return Err(unexpected_reply().into());
         };
         Ok(revision)
@@ -143,7 +143,7 @@ impl RangeRequest {
 }
 
 impl PutRequest {
-    pub(super) fn operation(&self) -> Result<SingleOperation, Status> {
+    pub(super) fn operation(&self) -> Result<Operation, Status> {
         check_key(&self.key)?;
         if self.ignore_value && !self.value.is_empty() {
             return Err(error::invalid("value is provided"));
@@ -252,6 +252,3 @@ const PAGE_BYTES_MAX: usize = 64 << 20;
 
 /// A record counts with about its size in a response.
 const RECORD_BYTES: usize = 64;
-
-/// The encoding of an operation needs about this many bytes besides its key and its value.
-const OPERATION_BYTES: usize = 64;

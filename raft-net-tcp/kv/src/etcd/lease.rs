@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
-use raft_kv::{Lease, LeaseId, Operation, OperationOutcome, Query, QueryReply, SCAN_PAIRS_MAX, StoreError};
+use raft_kv::{Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_LEASES_MAX, Query, QueryReply, StoreError};
 use tokio::task::yield_now;
 use tonic::{Code, Status};
 
@@ -26,7 +26,7 @@ impl Handler {
             return Err(error::etcd(Code::OutOfRange, "too large lease TTL"));
         }
         let (id, ttl) = ((id != 0).then(|| lease_id(id)), Duration::from_secs(unsigned(ttl)).max(TTL_MIN));
-        self.lease_response(self.write(Operation::GrantLease { id, ttl }).await?)
+        self.lease_response(self.write(Operation::GrantLease { id, ttl }.into()).await?)
     }
 
     pub(super) async fn revoke(&self, request: LeaseRef) -> Result<HeaderResponse, Status> {
@@ -57,8 +57,8 @@ impl Handler {
     async fn renew(&self, id: i64) -> Result<LeaseResponse, Status> {
         let (store, memory) = (&self.server.store, self.memory.connection.reservation());
         memory.grow(RENEWAL_BYTES)?;
-        let operation: Operation = Operation::RenewLease { id: lease_id(id) };
-        match store.write(&operation, size_of::<Operation>()).await {
+        let operation = Operation::RenewLease { id: lease_id(id) };
+        match store.write((&operation).into()).await {
             Err(LocalError::Store(StoreError::LeaseNotFound(_))) => {
                 Ok(LeaseResponse { header: self.header(store.status(Consistency::Local).await?.revision), id, ttl: 0 })
             }
@@ -103,7 +103,7 @@ impl Handler {
             };
             self.memory.grow(page.len() * size_of::<LeaseRef>())?;
             leases.extend(page.iter().map(|lease| LeaseRef { id: lease.id.0.cast_signed() }));
-            let Some(last) = page.get(SCAN_PAIRS_MAX as usize - 1) else {
+            let Some(last) = page.get(PAGE_LEASES_MAX as usize - 1) else {
                 return Ok(LeaseLeasesResponse { header, leases });
             };
             after = last.id;
@@ -111,8 +111,8 @@ impl Handler {
         }
     }
 
-    fn lease_response(&self, outcome: OperationOutcome) -> Result<LeaseResponse, Status> {
-        let OperationOutcome::Lease { lease, revision } = outcome else { return Err(unexpected_reply().into()) };
+    fn lease_response(&self, outcomes: Outcomes) -> Result<LeaseResponse, Status> {
+        let [OperationOutcome::Lease { lease, revision }] = outcomes[..] else { return Err(unexpected_reply().into()) };
         Ok(LeaseResponse {
             header: self.header(revision),
             id: lease.id.0.cast_signed(),

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use raft_kv::{
     Comparison, Condition, EventDetail, Field, KeyRange, Operation, OperationOutcome, Query, QueryReply, RangeQuery,
-    Record, SingleOperation, SortBy, StoreError,
+    Record, SortBy, StoreError,
 };
 use tokio::task::yield_now;
 use tonic::Status;
@@ -113,10 +113,10 @@ impl Handler {
     }
 
     /// Writes the key of a candidate, and waits until all older keys of the `queue` are deleted. Returns its record.
-    async fn enter_queue(&self, put: SingleOperation, key: KeyRange, queue: KeyRange) -> Result<Record, Status> {
+    async fn enter_queue(&self, put: Operation, key: KeyRange, queue: KeyRange) -> Result<Record, Status> {
         let read = Query::Range(RangeQuery { keys_only: true, ..RangeQuery::new(key) }.into());
-        let operations = vec![put, Operation::Read { query: read.into(), expected: None }];
-        let own = match self.write(Operation::Transaction { operations }).await?.into_singles().pop() {
+        let operations = vec![put, Operation::read(read)];
+        let own = match self.write(operations.into()).await?.pop() {
             Some(OperationOutcome::Read { reply: QueryReply::Range(mut page), .. }) => page.records.pop(),
             _ => None,
         };
@@ -151,10 +151,10 @@ impl Drop for Candidacy {
     fn drop(&mut self) {
         let Some(Record { key, meta, .. }) = self.record.take() else { return };
         let is_unchanged = Condition::new(&key.canonical, Comparison::Equal, Field::ModRevision(meta.mod_revision));
-        let operations = SingleOperation::branch(vec![is_unchanged], vec![Operation::Delete { key }], Vec::new());
-        let (store, operation): (_, Operation) = (self.store.clone(), Operation::Transaction { operations });
+        let operations = Operation::branch(vec![is_unchanged], vec![Operation::Delete { key }], Vec::new());
+        let store = self.store.clone();
         // If this fails, the key remains until its lease ends.
-        self.store.inbox.spawn(move || async move { drop(store.write(&operation, 0).await) });
+        self.store.inbox.spawn(move || async move { drop(store.write(operations.iter().collect()).await) });
     }
 }
 

@@ -10,7 +10,7 @@ use std::vec::IntoIter;
 use bytes::Bytes;
 use raft_kv::{
     Comparison, Condition, Expiry, Field, Key, KeyRange, Operation, OperationOutcome, Query, QueryReply, RangePage,
-    RangeQuery, SingleOperation, SingleOutcome, StoreError, TRANSACTION_OPERATIONS_MAX,
+    RangeQuery, StoreError, TRANSACTION_OPERATIONS_MAX,
 };
 use tokio::task::yield_now;
 use tonic::Status;
@@ -35,8 +35,8 @@ impl Handler {
             return self.read_txn(&request).await;
         }
         check_size(&request)?;
-        operations.push(Operation::Read { query: Query::Status.into(), expected: None });
-        let mut outcomes = self.write(Operation::Transaction { operations }).await?.into_singles();
+        operations.push(Operation::read(Query::Status));
+        let mut outcomes = Vec::from(self.write(operations.into()).await?);
         let Some(OperationOutcome::Read { reply: QueryReply::Status(status), .. }) = outcomes.pop() else {
             return Err(unexpected_reply().into());
         };
@@ -51,14 +51,14 @@ impl Handler {
     }
 
     /// `outcomes` are those of the operations that were not skipped.
-    fn txn_response(&self, request: &TxnRequest, outcomes: &mut IntoIter<SingleOutcome>) -> Option<TxnResponse> {
+    fn txn_response(&self, request: &TxnRequest, outcomes: &mut IntoIter<OperationOutcome>) -> Option<TxnResponse> {
         let OperationOutcome::Checked { holds } = outcomes.next()? else { return None };
         let responses = request.branch(holds).iter().map(|operation| self.response(operation, outcomes));
         let responses = responses.collect::<Option<_>>()?;
         Some(TxnResponse { header: Some(ResponseHeader::default()), succeeded: holds, responses })
     }
 
-    fn response(&self, request: &RequestOp, outcomes: &mut IntoIter<SingleOutcome>) -> Option<ResponseOp> {
+    fn response(&self, request: &RequestOp, outcomes: &mut IntoIter<OperationOutcome>) -> Option<ResponseOp> {
         let mut previous = |is_requested: bool| -> Option<Vec<KeyValue>> {
             let records = if is_requested { next_page(outcomes)?.records } else { Vec::new() };
             Some(records.into_iter().map(key_value).collect())
@@ -194,7 +194,7 @@ fn order(pair: &KeyValue, field: &Field) -> Ordering {
 }
 
 /// Each of the three lists may have `count_max` elements. The longest one reduces this number for nested requests.
-fn translate(request: &TxnRequest, count_max: usize) -> Result<Vec<SingleOperation>, Status> {
+fn translate(request: &TxnRequest, count_max: usize) -> Result<Vec<Operation>, Status> {
     let count = request.compare.len().max(request.success.len()).max(request.failure.len());
     let count_max = count_max.checked_sub(count).ok_or_else(error::too_many_operations)?;
     let conditions = request.compare.iter().map(Compare::condition).collect::<Result<_, _>>()?;
@@ -202,11 +202,11 @@ fn translate(request: &TxnRequest, count_max: usize) -> Result<Vec<SingleOperati
         let mut operations = Vec::with_capacity(requests.len());
         requests.iter().try_for_each(|request| append(request, count_max, &mut operations)).map(|()| operations)
     };
-    Ok(SingleOperation::branch(conditions, branch(&request.success)?, branch(&request.failure)?))
+    Ok(Operation::branch(conditions, branch(&request.success)?, branch(&request.failure)?))
 }
 
-fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<SingleOperation>) -> Result<(), Status> {
-    let read = |query: RangeQuery| Operation::Read { query: Query::Range(query.into()).into(), expected: None };
+fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<Operation>) -> Result<(), Status> {
+    let read = |query: RangeQuery| Operation::read(Query::Range(query.into()));
     let previous = |keys: &KeyRange| read(RangeQuery::new(keys.clone()));
     if let Some(range) = &request.request_range {
         operations.push(read(range.query()?));
@@ -216,7 +216,7 @@ fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<SingleOper
         if put.ignore_lease {
             // The key must exist. Keeping the value of a missing key fails with the right error.
             let fail = Operation::Write { key: Key::of_bytes(&put.key), value: None, expiry: Expiry::Keep };
-            operations.extend(SingleOperation::branch(vec![Condition::exists(&keys.start, false)], vec![fail], vec![]));
+            operations.extend(Operation::branch(vec![Condition::exists(&keys.start, false)], vec![fail], vec![]));
         }
         operations.push(write);
     } else if let Some(delete) = &request.request_delete_range {
@@ -265,7 +265,7 @@ impl<'a> WrittenKeys<'a> {
     }
 }
 
-fn next_page(outcomes: &mut IntoIter<SingleOutcome>) -> Option<RangePage> {
+fn next_page(outcomes: &mut IntoIter<OperationOutcome>) -> Option<RangePage> {
     if let OperationOutcome::Read { reply: QueryReply::Range(page), .. } = outcomes.next()? {
         Some(*page)
     } else {

@@ -39,8 +39,8 @@ async fn lower(store: &LocalStore, bytes: u64) -> Result<(), LocalError> {
             return Ok(());
         }
     }
-    let operation: Operation = Operation::LimitHistory { bytes };
-    store.write(&operation, 0).await?;
+    let operation = Operation::LimitHistory { bytes };
+    store.write((&operation).into()).await?;
     info!("lowered the limit of the history to {bytes} bytes, a sixteenth of this server's quota or disk");
     Ok(())
 }

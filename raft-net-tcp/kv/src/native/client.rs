@@ -4,8 +4,8 @@ use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::{BlockProof, ChainHead, ProofError};
 use raft_kv::{
-    Condition, Expiry, Key, KeyRange, Operation, OperationOutcome, Pair, Query, QueryReply, RangePage, RangeQuery,
-    SingleOperation, SingleOutcome, StoreStatus, Value,
+    Condition, Expiry, Key, KeyRange, Operation, OperationOutcome, Operations, Outcomes, Query, QueryReply, RangePage,
+    RangeQuery, StoreStatus, Value,
 };
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
@@ -49,22 +49,13 @@ pub struct KvClient {
     history: History,
 }
 
-/// A page of pairs, ordered by key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScanPage {
-    /// The pairs.
-    pub pairs: Vec<Pair>,
-    /// Whether there are more pairs.
-    pub more: bool,
-}
-
 /// The result of a [transaction](KvClient::transaction).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionOutcome {
     /// Whether the conditions hold, so that the first branch was applied.
     pub holds: bool,
     /// One per operation of the branch that was applied.
-    pub outcomes: Vec<SingleOutcome>,
+    pub outcomes: Vec<OperationOutcome>,
     /// The revision of the store afterwards.
     pub revision: u64,
 }
@@ -101,7 +92,7 @@ impl KvClient {
 
     /// Stores `value` under `key`.
     pub async fn put(&mut self, key: Key, value: Value) -> Result<ClientResponse<OperationOutcome>, KvError> {
-        self.write(Operation::Put { key, value }).await
+        self.write(Operation::put(key, value)).await
     }
 
     /// Stores `value` under `key` until it expires. Returns the revision of this change.
@@ -147,16 +138,16 @@ impl KvClient {
     pub async fn transaction(
         &mut self,
         conditions: Vec<Condition>,
-        then: Vec<SingleOperation>,
-        otherwise: Vec<SingleOperation>,
+        then: Vec<Operation>,
+        otherwise: Vec<Operation>,
     ) -> Result<ClientResponse<TransactionOutcome>, KvError> {
-        let (then_len, mut operations) = (then.len(), SingleOperation::branch(conditions, then, otherwise));
-        operations.push(Operation::Read { query: Query::Status.into(), expected: None });
-        let response = self.write(Operation::Transaction { operations }).await?;
-        if matches!(response.value, OperationOutcome::Transaction { committed: false, .. }) {
+        let (then_len, mut operations) = (then.len(), Operation::branch(conditions, then, otherwise));
+        operations.push(Operation::read(Query::Status));
+        let response = self.write_all(operations.into()).await?;
+        if !response.value.is_committed() {
             return Err(KvError::Undone);
         }
-        select(response, |outcome| match &outcome.into_singles()[..] {
+        select(response, |outcomes| match &outcomes[..] {
             [
                 OperationOutcome::Checked { holds },
                 branches @ ..,
@@ -187,8 +178,16 @@ impl KvClient {
     /// The operation was not applied. If [`KvError::is_unknown`] holds, it may have been, or may still be until this
     /// client's next write.
     pub async fn write(&mut self, operation: Operation) -> Result<ClientResponse<OperationOutcome>, KvError> {
-        let response: ClientResponse<OperationOutcome> =
-            self.client.write(&operation).await.map_err(|error| self.history.explain(error))?;
+        select(self.write_all(operation.into()).await?, |mut outcomes| outcomes.pop())
+    }
+
+    /// Applies all operations or none.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write).
+    pub async fn write_all(&mut self, operations: Operations) -> Result<ClientResponse<Outcomes>, KvError> {
+        let response: ClientResponse<Outcomes> =
+            self.client.write(&operations).await.map_err(|error| self.history.explain(error))?;
         response.value.error().map_or(Ok(response), |error| Err(error.into()))
     }
 
@@ -202,30 +201,23 @@ impl KvClient {
     pub async fn range(&mut self, mut query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
         let mut all = RangePage::default();
         loop {
-            let found = |reply| if let QueryReply::Range(slice) = reply { Some(*slice) } else { None };
-            let mut response = self.query(&Query::Range(query.clone().into()), found).await?;
+            let mut response = self.range_slice(query.clone()).await?;
             if query.add_slice(std::mem::take(&mut response.value), &mut all) {
                 return Ok(ClientResponse { value: all, ..response });
             }
         }
     }
 
+    /// Reads the first slice of a range, with one request. [`RangeQuery::add_slice`] continues it.
+    pub async fn range_slice(&mut self, query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
+        let found = |reply| if let QueryReply::Range(slice) = reply { Some(*slice) } else { None };
+        self.query(&Query::Range(query.into()), found).await
+    }
+
     /// Returns the revision of the store, and the size of its history.
     pub async fn store_status(&mut self) -> Result<ClientResponse<StoreStatus>, KvError> {
         self.query(&Query::Status, |reply| if let QueryReply::Status(status) = reply { Some(*status) } else { None })
             .await
-    }
-
-    /// Reads up to `limit` pairs whose canonical keys begin with `prefix` and are greater than `after`.
-    pub async fn scan(
-        &mut self,
-        prefix: Option<Bytes>,
-        after: Option<Bytes>,
-        limit: u32,
-    ) -> Result<ClientResponse<ScanPage>, KvError> {
-        let found =
-            |reply| if let QueryReply::Page { pairs, more } = reply { Some(ScanPage { pairs, more }) } else { None };
-        self.query(&Query::Scan { prefix, after, limit }, found).await
     }
 
     /// Returns the height of the block that last wrote a canonical key.
@@ -249,10 +241,10 @@ impl KvClient {
     /// Verifies the cluster's history, and updates the trusted head.
     pub async fn verify(&mut self) -> Result<VerifiedHead, KvError> {
         let since = self.trusted_head();
-        let floor = self.query(&Query::Size, Some).await?.index;
+        let floor = self.query(&Query::Status, Some).await?.index;
         // A new client responds only after a server has passed the check.
         let mut checking = self.client.with_check(self.history.check(self.client.servers(), Some(floor)));
-        let server = checking.query(&Query::Size.encode()).await.map_err(|error| self.history.explain(error))?.server;
+        let server = checking.query(&Query::Status.encode()).await.map_err(|error| self.history.explain(error))?.server;
         Ok(VerifiedHead { server, head: self.trusted_head().ok_or(ClientError::UnexpectedReply)?, since })
     }
 

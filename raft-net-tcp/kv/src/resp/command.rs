@@ -153,7 +153,7 @@ pub(super) const UNEXPECTED_REPLY: &str =
 
 #[cfg(test)]
 mod tests {
-    use raft_kv::{Key, Operation, Pair, Query, QueryReply, SingleReply, Value};
+    use raft_kv::{Key, KeyRange, Lifetime, Operation, Query, QueryReply, RangePage, Record, RecordMeta, Value};
 
     use super::super::reply_buffer::ReplyBuffer;
     use super::*;
@@ -171,14 +171,20 @@ mod tests {
         }
     }
 
-    fn reply(line: &str, replies: &[SingleReply]) -> String {
+    fn reply(line: &str, replies: &[QueryReply]) -> String {
         let RedisCommand::Read(read) = parse(line) else { panic!("{line}") };
         let mut out = ReplyBuffer::default();
         read.reply(replies, &mut ScanCursors::new(0), &mut out);
         String::from_utf8(out.unwritten().to_vec()).unwrap()
     }
 
-    fn value(literal: &str) -> SingleReply {
+    fn page(keys: impl IntoIterator<Item = Key>, more: bool) -> QueryReply {
+        let meta = RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: Lifetime::Permanent };
+        let records = keys.into_iter().map(|key| Record { key, value: Value(Bytes::new()), meta }).collect();
+        QueryReply::Range(RangePage { records, more, ..RangePage::default() }.into())
+    }
+
+    fn value(literal: &str) -> QueryReply {
         QueryReply::Value { value: Some(Value::from(&Literal::parse(literal).unwrap())) }
     }
 
@@ -213,10 +219,7 @@ mod tests {
     fn redis_bytes_are_stored_as_bytes_literals() {
         let RedisCommand::Write(WriteCommand { operations, .. }) = parse("SET k 5") else { panic!() };
         let literal = |text| Literal::parse(text).unwrap();
-        assert_eq!(
-            operations[..],
-            [Operation::Put { key: Key::from(&literal("b'k'")), value: Value::from(&literal("b'5'")) }]
-        );
+        assert_eq!(operations[..], [Operation::put(Key::from(&literal("b'k'")), Value::from(&literal("b'5'")))]);
         for (stored, expected) in [("b'5'", "$1\r\n5\r\n"), ("'é'", "$2\r\né\r\n"), ("-12", "$3\r\n-12\r\n")] {
             assert_eq!(reply("get k", &[value(stored)]), expected);
         }
@@ -243,9 +246,8 @@ mod tests {
         let mut cursors = ScanCursors::new(0);
         let RedisCommand::Read(read) = parse(&format!("scan 0 match *[{}]", "b".repeat(250))) else { panic!() };
         let key = |last: u8| Key::of_bytes(&[&[b'a'; 60_000][..], &[last]].concat());
-        let pairs = (0..16).map(|last| Pair { key: key(last), value: Value(Bytes::new()) }).collect();
         let mut out = ReplyBuffer::default();
-        read.reply(&[QueryReply::Page { pairs, more: false }], &mut cursors, &mut out);
+        read.reply(&[page((0..16).map(key), false)], &mut cursors, &mut out);
         assert_eq!(std::str::from_utf8(out.unwritten()).unwrap(), "*2\r\n$1\r\n1\r\n*0\r\n");
         assert_eq!(cursors.get(1), Some(key(0).canonical));
     }
@@ -254,16 +256,15 @@ mod tests {
     fn a_scan_continues_after_the_last_key_of_a_page() {
         let mut cursors = ScanCursors::new(0);
         let RedisCommand::Read(read) = parse("scan 0 match a[xy]* count 2") else { panic!() };
-        let Some(Query::Scan { prefix, after: None, limit: 2 }) = read.queries.first() else { panic!("{read:?}") };
-        assert_eq!(prefix.as_deref(), Some(&b"\x21a"[..]));
-        let pair = |key: &'static str| Pair { key: Key::of_bytes(key.as_bytes()), value: Value(Bytes::new()) };
+        let Some(Query::Range(range)) = read.queries.first() else { panic!("{read:?}") };
+        assert_eq!((&range.keys, range.limit), (&KeyRange::prefix(b"\x21a"), 2));
         let mut out = ReplyBuffer::default();
-        let page = QueryReply::Page { pairs: vec![pair("ax"), pair("az")], more: true };
+        let page = page([Key::of_bytes(b"ax"), Key::of_bytes(b"az")], true);
         read.reply(&[page], &mut cursors, &mut out);
         assert_eq!(std::str::from_utf8(out.unwritten()).unwrap(), "*2\r\n$1\r\n1\r\n*1\r\n$2\r\nax\r\n");
         let next = RedisCommand::parse(&[b"scan", b"1"], &cursors);
         let RedisCommand::Read(next) = next else { panic!() };
-        let Some(Query::Scan { after: Some(after), .. }) = next.queries.first() else { panic!("{next:?}") };
-        assert_eq!(&after[..], b"\x21az");
+        let Some(Query::Range(range)) = next.queries.first() else { panic!("{next:?}") };
+        assert_eq!(&range.keys.start[..], b"\x21az\0");
     }
 }

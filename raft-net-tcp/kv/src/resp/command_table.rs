@@ -101,7 +101,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     spec("pexpiretime", 2, "readonly", ONE_KEY, |call| expiry::ttl(call, TimeFormat::UnixMillis)),
     spec("persist", 2, "write", ONE_KEY, expiry::persist),
     spec("cas", 4, "write", ONE_KEY, strings::cas),
-    spec("setnx", 3, "write", ONE_KEY, strings::setnx),
+    spec("setnx", 3, "write", ONE_KEY, strings::msetnx),
     spec("msetnx", -3, "write", PAIRS, strings::msetnx),
     spec("getset", 3, "write", ONE_KEY, strings::getset),
     spec("getdel", 2, "write", ONE_KEY, strings::getdel),

@@ -1,12 +1,10 @@
 //! The requests that the connections send to the store.
 
-use raft_core::{Bytes, Refusal};
+use raft_core::Refusal;
 use raft_kv::{
-    KeyRange, Lifetime, Operation, OperationOutcome, Query, QueryReply, SingleOperation, SingleOutcome, SingleQuery,
-    SingleReply, StoreError, StoreStatus,
+    InlineList, KeyRange, Lifetime, Operation, OperationOutcome, Outcomes, Query, QueryReply, StoreError, StoreStatus,
 };
 use raft_net_tcp::{Error, Rejection, ServerError};
-use serde::Serialize;
 
 use super::command::expiry::wall_clock;
 use super::command::{OneOrMore, keys};
@@ -17,30 +15,17 @@ use crate::local::{Consistency, LocalError};
 impl RedisServer {
     pub(super) async fn info(&self) -> Result<ServerInfo, LocalError> {
         let status = self.store.inbox.inspect(|server| server.status()).await?;
-        let size = self.store.query(&Query::Size, Consistency::Local).await;
-        let keys = if let Ok(QueryReply::Size { keys, .. }) = size { keys } else { 0 };
+        let keys = self.store.status(Consistency::Local).await.map_or(0, |status| status.keys);
         Ok(ServerInfo { status, keys, clients: self.open.len() })
-    }
-
-    pub(super) async fn write(
-        &self,
-        operations: OneOrMore<&SingleOperation>,
-    ) -> Result<Vec<SingleOutcome>, LocalError> {
-        let operation = match &operations[..] {
-            [one] => BorrowedOperation::Single(one),
-            operations => BorrowedOperation::Transaction(Operation::Transaction { operations }),
-        };
-        let bytes = operations.iter().map(|operation| operation.bytes().saturating_add(OPERATION_BYTES)).sum();
-        self.store.write(&operation, bytes).await.map(OperationOutcome::into_singles)
     }
 
     /// Deletes the keys with as many commands as the limit on their work requires (fault P6). Returns the reply to an error.
     pub(super) async fn delete_all(&self) -> Result<(), String> {
-        let operation: Operation = Operation::DeleteRange { keys: keys::all(), may_be_partial: true };
+        let operation = Operation::DeleteRange { keys: keys::all(), may_be_partial: true };
         let mut has_deleted = false;
         loop {
-            match self.store.write(&operation, OPERATION_BYTES).await {
-                Ok(OperationOutcome::DeletedRange { more: true, .. }) => has_deleted = true,
+            match self.store.write((&operation).into()).await.map(|mut outcomes| outcomes.pop()) {
+                Ok(Some(OperationOutcome::DeletedRange { more: true, .. })) => has_deleted = true,
                 Ok(_) => return Ok(()),
                 Err(error) if has_deleted => return Err(format!("UNKNOWN only some keys were deleted, then: {error}")),
                 Err(error) => return Err(error_reply(&error)),
@@ -49,14 +34,9 @@ impl RedisServer {
     }
 
     /// A transaction that only reads is a query, so that it does not enter the log (fault P6).
-    pub(super) async fn execute(
-        &self,
-        operations: Vec<SingleOperation>,
-        bytes: usize,
-    ) -> Result<OperationOutcome, LocalError> {
+    pub(super) async fn execute(&self, operations: Vec<Operation>) -> Result<Outcomes, LocalError> {
         let Some(queries) = transaction::only_queries(&operations) else {
-            let operation: Operation = Operation::Transaction { operations };
-            return self.store.write(&operation, bytes).await;
+            return self.store.write(operations.iter().collect()).await;
         };
         let replies = if queries.is_empty() { Vec::new() } else { self.read(queries).await? };
         Ok(transaction::outcome_of_reads(&operations, replies))
@@ -66,7 +46,7 @@ impl RedisServer {
     ///
     /// A key expires with the first entry after its deadline, which may be a tick away. If the wall clock shows that a key is overdue,
     /// an empty write makes the leader check that at once. So the clock of this server never decides that a key has expired.
-    pub(super) async fn read(&self, queries: OneOrMore<&SingleQuery>) -> Result<Vec<SingleReply>, LocalError> {
+    pub(super) async fn read(&self, queries: OneOrMore<&Query>) -> Result<Vec<QueryReply>, LocalError> {
         let (replies, index) = self.store.several(&queries).await?;
         let status = match self.status.get() {
             Some((at, status)) if at == index => status,
@@ -81,32 +61,41 @@ impl RedisServer {
     }
 
     /// Returns `None` if the queries concern no overdue key. After an error, the first replies are still linearizable.
-    async fn read_after_expiry(&self, queries: &[&SingleQuery], status: &StoreStatus) -> Option<Vec<SingleReply>> {
-        let keys = queries.iter().filter(|query| !matches!(query, Query::Status)).map(|query| match query {
-            Query::Get { key } | Query::Written { key } => Some(&key[..]),
-            Query::Range(range) => range.keys.single(),
-            _ => None,
-        });
-        // A query of many keys is assumed to include the overdue one.
-        let records: Option<Vec<_>> = keys.map(|key| Some(keys::names_in(KeyRange::key(key?), 1))).collect();
-        if let Some(records) = records {
-            let reply = self.store.query(&Query::Several { queries: records }, Consistency::Local).await;
-            let Ok(QueryReply::Several { replies }) = reply else { return None };
-            let pages =
-                replies.iter().filter_map(|it| if let QueryReply::Range(page) = it { Some(page) } else { None });
-            pages.flat_map(|page| &page.records).find(|record| {
-                matches!(record.meta.lifetime, Lifetime::Until { deadline, .. } if is_overdue(deadline, status))
-            })?;
+    async fn read_after_expiry(&self, queries: &[&Query], status: &StoreStatus) -> Option<Vec<QueryReply>> {
+        if !self.may_read_overdue_key(queries, status).await {
+            return None;
         }
         // An entry expires a limited number of keys.
         loop {
-            self.write(OneOrMore::new()).await.ok()?;
+            self.store.write(InlineList::default()).await.ok()?;
             let later = self.store.status(Consistency::Local).await.ok()?;
             if later.next_deadline.is_none_or(|deadline| deadline > later.now) {
                 break;
             }
         }
         Some(self.store.several(queries).await.ok()?.0)
+    }
+
+    async fn may_read_overdue_key(&self, mut queries: &[&Query], status: &StoreStatus) -> bool {
+        loop {
+            let keys;
+            (keys, queries) = match queries {
+                [] => return false,
+                [Query::Get { key } | Query::Written { key }, rest @ ..] => (KeyRange::key(key), rest),
+                // `TTL` needs only the time from the status.
+                [Query::Range(range), Query::Status, rest @ ..] if range.keys.single().is_some() => {
+                    (range.keys.clone(), rest)
+                }
+                // A query of many keys is assumed to include the overdue one.
+                _ => return true,
+            };
+            if let Ok(QueryReply::Range(page)) = self.store.query(&keys::names_in(keys, 1), Consistency::Local).await
+                && let Some(Lifetime::Until { deadline, .. }) = page.records.first().map(|record| record.meta.lifetime)
+                && is_overdue(deadline, status)
+            {
+                return true;
+            }
+        }
     }
 }
 
@@ -144,15 +133,4 @@ pub(super) fn lacks_space(error: &LocalError) -> bool {
 
 const fn refusal(error: &LocalError) -> Option<&Refusal> {
     if let LocalError::Server(Error::NotApplied(Rejection::Refused(refusal))) = error { Some(refusal) } else { None }
-}
-
-/// The encoding of an operation needs about this many bytes besides its key and its value.
-const OPERATION_BYTES: usize = 48;
-
-/// Has the encoding of an [`Operation`].
-#[derive(Serialize)]
-#[serde(untagged)]
-enum BorrowedOperation<'a> {
-    Single(&'a SingleOperation),
-    Transaction(Operation<Bytes, &'a [&'a SingleOperation]>),
 }

@@ -8,8 +8,8 @@
 
 use bytes::Bytes;
 use raft_kv::{
-    Comparison, Condition, Field, Operation, OperationOutcome, SingleOperation, SingleOutcome, SingleQuery,
-    SingleReply, StoreStatus, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+    Comparison, Condition, Field, Operation, OperationOutcome, Outcomes, Query, QueryReply, StoreStatus,
+    TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
 };
 
 use super::command::{OneOrMore, RedisCommand};
@@ -21,7 +21,7 @@ pub(super) enum TransactionCommand {
     Exec,
     Discard,
     /// Contains a query for the last write of each key.
-    Watch(Vec<SingleQuery>),
+    Watch(Vec<Query>),
     /// A `WATCH` that gets this error.
     RefusedWatch(String),
     /// An `EXEC` that gets this error, and discards the transaction.
@@ -34,7 +34,7 @@ pub(super) struct RedisTransaction {
     /// Each command with the number of its operations. `None` outside of `MULTI`.
     queue: Option<Vec<(RedisCommand, usize)>>,
     /// One for each watched key, then those of the queued commands.
-    operations: Vec<SingleOperation>,
+    operations: Vec<Operation>,
     bytes: usize,
     watched: usize,
     /// A command could not be queued, so `EXEC` must fail.
@@ -49,14 +49,10 @@ impl RedisTransaction {
         self.queue.is_some()
     }
 
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Includes the queue, whose entries are larger than a short key.
     pub(super) fn memory_bytes(&self) -> usize {
         let queued = self.queue.as_ref().map_or(0, Vec::len) * size_of::<(RedisCommand, usize)>();
-        self.bytes + queued + self.operations.len() * size_of::<SingleOperation>()
+        self.bytes + queued + self.operations.len() * size_of::<Operation>()
     }
 
     pub(super) fn open(&mut self) {
@@ -66,15 +62,15 @@ impl RedisTransaction {
     /// `replies` are the present replies to `queries`.
     pub(super) fn watch(
         &mut self,
-        queries: Vec<SingleQuery>,
-        replies: Vec<SingleReply>,
+        queries: Vec<Query>,
+        replies: Vec<QueryReply>,
         status: &StoreStatus,
     ) -> Result<(), &'static str> {
-        if queries.len() != replies.len() || !replies.iter().all(|reply| matches!(reply, SingleReply::Written { .. })) {
+        if queries.len() != replies.len() || !replies.iter().all(|reply| matches!(reply, QueryReply::Written { .. })) {
             return Err(super::command::UNEXPECTED_REPLY);
         }
         let missing = queries.iter().zip(&replies).filter_map(|watched| match watched {
-            (SingleQuery::Written { key }, SingleReply::Written { height: None, .. }) => Some(key.clone()),
+            (Query::Written { key }, QueryReply::Written { height: None, .. }) => Some(key.clone()),
             _ => None,
         });
         let missing: Vec<Bytes> = missing.collect();
@@ -109,8 +105,8 @@ impl RedisTransaction {
     }
 
     /// Returns the number of added operations.
-    fn add(&mut self, operations: Vec<SingleOperation>, other_bytes: usize) -> Result<usize, &'static str> {
-        let (added, bytes) = (operations.len(), operations.iter().map(SingleOperation::bytes).sum::<usize>());
+    fn add(&mut self, operations: Vec<Operation>, other_bytes: usize) -> Result<usize, &'static str> {
+        let (added, bytes) = (operations.len(), operations.iter().map(Operation::bytes).sum::<usize>());
         self.check_room(added, bytes + other_bytes)?;
         self.bytes += bytes + other_bytes;
         self.operations.extend(operations);
@@ -120,7 +116,7 @@ impl RedisTransaction {
     pub(super) fn queue(&mut self, mut command: RedisCommand, out: &mut ReplyBuffer) {
         let (operations, other_bytes) = match &mut command {
             RedisCommand::Read(read) => {
-                let reads = read.queries.drain(..).map(|query| Operation::Read { query: query.into(), expected: None });
+                let reads = read.queries.drain(..).map(|query| Operation::read(query));
                 (reads.collect(), 0)
             }
             RedisCommand::Write(write) => (write.operations.drain(..).collect(), 0),
@@ -147,7 +143,7 @@ impl RedisTransaction {
     }
 
     /// Returns the operations for `EXEC`.
-    pub(super) fn operations(&mut self) -> Result<Vec<SingleOperation>, &'static str> {
+    pub(super) fn operations(&mut self) -> Result<Vec<Operation>, &'static str> {
         if self.has_error {
             return Err("EXECABORT Transaction discarded because of previous errors.");
         }
@@ -157,15 +153,17 @@ impl RedisTransaction {
         let mut operations = core::mem::take(&mut self.operations);
         if self.has_branch() {
             let commands = operations.split_off(self.watched);
-            operations.extend(SingleOperation::branch(self.never_created.clone(), commands, Vec::new()));
+            operations.extend(Operation::branch(self.never_created.clone(), commands, Vec::new()));
         }
         Ok(operations)
     }
 
     /// Returns each queued command with its outcomes, or `None` if nothing was applied.
-    pub(super) fn results(self, outcome: OperationOutcome) -> Option<Vec<(RedisCommand, Vec<SingleOutcome>)>> {
-        let OperationOutcome::Transaction { committed: true, outcomes } = outcome else { return None };
-        let mut outcomes = outcomes.into_iter().skip(self.watched);
+    pub(super) fn results(self, outcomes: Outcomes) -> Option<Vec<(RedisCommand, Vec<OperationOutcome>)>> {
+        if !outcomes.is_committed() {
+            return None;
+        }
+        let mut outcomes = Vec::from(outcomes).into_iter().skip(self.watched);
         if self.has_branch() && outcomes.next() != Some(OperationOutcome::Checked { holds: true }) {
             return None;
         }
@@ -183,20 +181,21 @@ impl RedisTransaction {
 }
 
 /// The queries of a transaction, unless it writes.
-pub(super) fn only_queries(operations: &[SingleOperation]) -> Option<OneOrMore<&SingleQuery>> {
+pub(super) fn only_queries(operations: &[Operation]) -> Option<OneOrMore<&Query>> {
     operations.iter().map(|it| if let Operation::Read { query, .. } = it { Some(&**query) } else { None }).collect()
 }
 
 /// The outcome of a transaction that only reads. `replies` answer its first queries, which include those for the watched keys.
-pub(super) fn outcome_of_reads(operations: &[SingleOperation], replies: Vec<SingleReply>) -> OperationOutcome {
-    let what = "the replies are too large: the limit is 1 MiB, or 4096 keys of SCAN; split the transaction";
-    let replies = replies.into_iter().chain(std::iter::repeat(SingleReply::Malformed { what: what.into() }));
-    let mut committed = true;
-    let outcomes = operations.iter().zip(replies).map(|(operation, reply)| {
+pub(super) fn outcome_of_reads(operations: &[Operation], replies: Vec<QueryReply>) -> Outcomes {
+    let what = "the replies are too large: the limit is 1 MiB, or about 3000 keys of SCAN; split the transaction";
+    let replies = replies.into_iter().chain(std::iter::repeat(QueryReply::Malformed { what: what.into() }));
+    let mut outcomes = Vec::with_capacity(operations.len());
+    for (operation, reply) in operations.iter().zip(replies) {
         let is_expected = !matches!(operation, Operation::Read { expected: Some(expected), .. } if **expected != reply);
-        committed &= is_expected;
-        OperationOutcome::Read { reply, is_expected }
-    });
-    let outcomes = outcomes.collect();
-    OperationOutcome::Transaction { committed, outcomes }
+        outcomes.push(OperationOutcome::Read { reply, is_expected });
+        if !is_expected {
+            break;
+        }
+    }
+    outcomes.into()
 }

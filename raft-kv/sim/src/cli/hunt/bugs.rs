@@ -621,7 +621,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("RollbackKeepsWrites", "I14")
             .effect("A transaction that fails keeps its earlier writes: it is not atomic.")
             .in_file("raft-kv/src/machine/operations.rs")
-            .replace("self.store.roll_back();", "if self.sessions > 0 { self.store.roll_back(); }"),
+            .replace("self.store.roll_back();", "if false { self.store.roll_back(); }"),
         SeededBug::new("RevisionPerChange", "I14")
             .effect("Each deleted key has a revision of its own: the keys of a lease do not disappear together.")
             .in_file("raft-kv/src/machine/store.rs")

@@ -279,7 +279,7 @@ fn the_search_stops_at_its_limit() {
 #[test]
 fn outcomes_of_the_key_value_machine_are_converted() {
     let outcomes = [
-        (OperationOutcome::Success, OK),
+        (OperationOutcome::Applied { revision: 2 }, OK),
         (OperationOutcome::Deleted { existed: true }, deleted(true)),
         (OperationOutcome::Swapped, SWAPPED),
         (OperationOutcome::NotSwapped { actual: None }, kept(None)),
@@ -288,6 +288,6 @@ fn outcomes_of_the_key_value_machine_are_converted() {
     for (outcome, output) in outcomes {
         assert_eq!(KvOutput::try_from(outcome), Ok(output));
     }
-    let transaction = OperationOutcome::Transaction { committed: true, outcomes: vec![OperationOutcome::Success] };
-    assert_eq!(KvOutput::try_from(transaction.clone()), Err(transaction));
+    let other = OperationOutcome::Checked { holds: true };
+    assert_eq!(KvOutput::try_from(other.clone()), Err(other));
 }

@@ -2,9 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_kv::{
-    Comparison, Condition, Expiry, Field, Key, KeyRange, Lifetime, Operation, Query, SingleOperation, StoreStatus,
-};
+use raft_kv::{Comparison, Condition, Expiry, Field, Key, KeyRange, Lifetime, Operation, Query, StoreStatus};
 
 use super::keys::names_in;
 use super::read::{ReadReplyForm, read};
@@ -66,7 +64,7 @@ pub(super) fn change_expiry(
     name: &[u8],
     conditions: impl IntoIterator<Item = Condition>,
     expiry: Expiry,
-) -> Vec<SingleOperation> {
+) -> Vec<Operation> {
     only_if(conditions, [Operation::Write { key: Key::of_bytes(name), value: None, expiry }])
 }
 

@@ -1,7 +1,7 @@
 //! Commands about keys, whatever their values are.
 
 use bytes::Bytes;
-use raft_kv::{Condition, Key, KeyRange, Operation, Pair, Query, RangePage, RangeQuery, SingleQuery};
+use raft_kv::{Condition, Key, KeyRange, Operation, Query, RangePage, RangeQuery, Record};
 use rand::seq::IndexedRandom as _;
 
 use super::read::{ReadReplyForm, read};
@@ -67,7 +67,7 @@ pub(in crate::resp) fn move_to(call: &Call<'_>) -> Translation {
 }
 
 pub(in crate::resp) fn dbsize(_: &Call<'_>) -> Translation {
-    read(ReadReplyForm::Size, [Query::Size])
+    read(ReadReplyForm::Size, [Query::Status])
 }
 
 pub(in crate::resp) fn flush(call: &Call<'_>) -> Translation {
@@ -103,38 +103,40 @@ pub(in crate::resp) fn scan(call: &Call<'_>) -> Translation {
             b"match" => matching = Some(pattern(value)?),
             b"count" => match integer(value)? {
                 ..1 => return Err(SYNTAX.into()),
-                count => limit = u32::try_from(count).unwrap_or(u32::MAX),
+                count => limit = count.unsigned_abs(),
             },
             b"type" => has_strings = value.eq_ignore_ascii_case(b"string"),
             _ => return Err(SYNTAX.into()),
         }
     }
-    let after = if cursor == 0 { None } else { Some(call.cursors.get(cursor).ok_or(UNKNOWN_CURSOR)?) };
-    let prefix = Some(canonical(matching.as_deref().map(glob::prefix).unwrap_or_default()));
-    read(ReadReplyForm::Page { pattern: matching, has_strings }, [Query::Scan { prefix, after, limit }])
+    let mut keys = KeyRange::prefix(&canonical(matching.as_deref().map(glob::prefix).unwrap_or_default()));
+    if cursor != 0 {
+        keys = keys.after(&call.cursors.get(cursor).ok_or(UNKNOWN_CURSOR)?);
+    }
+    read(ReadReplyForm::Page { pattern: matching, has_strings }, [names_in(keys, limit)])
 }
 
 /// Compares the pattern with at least one key. If the page would take too long, the next one continues it.
 pub(super) fn reply_with_page(
-    pairs: &[Pair],
+    records: &[Record],
     more: bool,
     pattern: Option<&[u8]>,
     cursors: &mut ScanCursors,
     out: &mut ReplyBuffer,
 ) {
     let mut bytes = 0_usize;
-    let compared = pairs.iter().take_while(|pair| {
+    let compared = records.iter().take_while(|record| {
         let continues = pattern.is_none() || bytes < MATCHED_BYTES_MAX;
-        bytes = bytes.saturating_add(pair.key.canonical.len());
+        bytes = bytes.saturating_add(record.key.canonical.len());
         continues
     });
-    let all = pairs.len();
-    let pairs = pairs.get(..compared.count()).unwrap_or_default();
-    let last = pairs.last().filter(|_| more || pairs.len() < all);
-    let cursor = last.map_or(0, |pair| cursors.insert(pair.key.canonical.clone()));
+    let all = records.len();
+    let records = records.get(..compared.count()).unwrap_or_default();
+    let last = records.last().filter(|_| more || records.len() < all);
+    let cursor = last.map_or(0, |record| cursors.insert(record.key.canonical.clone()));
     out.array(2);
     out.bulk(cursor.to_string().as_bytes());
-    reply_with_matches(pairs.iter().map(|pair| &pair.key), pattern, out);
+    reply_with_matches(records.iter().map(|record| &record.key), pattern, out);
 }
 
 /// The store cannot find the n-th key. So each call picks one of the keys that follow the previous pick, or else the first key.
@@ -155,11 +157,11 @@ pub(in crate::resp) fn all() -> KeyRange {
 }
 
 /// Reads records without their values.
-pub(in crate::resp) fn names_in(keys: KeyRange, limit: u64) -> SingleQuery {
+pub(in crate::resp) fn names_in(keys: KeyRange, limit: u64) -> Query {
     Query::Range(RangeQuery { keys_only: true, limit, ..RangeQuery::new(keys) }.into())
 }
 
-pub(super) fn written(name: &[u8]) -> SingleQuery {
+pub(super) fn written(name: &[u8]) -> Query {
     Query::Written { key: canonical(name) }
 }
 
@@ -176,7 +178,7 @@ fn reply_with_matches<'a>(keys: impl Iterator<Item = &'a Key>, pattern: Option<&
     names.into_iter().for_each(|name| out.bulk(name));
 }
 
-const SCAN_COUNT: u32 = 10;
+const SCAN_COUNT: u64 = 10;
 
 const RANDOM_CHOICES: u64 = 16;
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use raft_kv::{QUERIES_MAX, QueryReply, SingleQuery, SingleReply, Value};
+use raft_kv::{QUERIES_MAX, Query, QueryReply, Value};
 
 use super::expiry::TimeFormat;
 use super::lcs::LcsOptions;
@@ -13,7 +13,7 @@ use crate::resp::reply_buffer::ReplyBuffer;
 
 #[derive(Debug)]
 pub(in crate::resp) struct ReadCommand {
-    pub(in crate::resp) queries: OneOrMore<SingleQuery>,
+    pub(in crate::resp) queries: OneOrMore<Query>,
     form: ReadReplyForm,
 }
 
@@ -47,8 +47,8 @@ pub(super) enum ReadReplyForm {
     RandomKey,
 }
 
-pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = SingleQuery>) -> Translation {
-    let queries: OneOrMore<SingleQuery> = queries.into_iter().collect();
+pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = Query>) -> Translation {
+    let queries: OneOrMore<Query> = queries.into_iter().collect();
     if queries.len() > QUERIES_MAX && !matches!(form, ReadReplyForm::Values) {
         return Ok(RedisCommand::Refused("ERR too many keys: a read can have at most 1024, split it".into()));
     }
@@ -80,13 +80,13 @@ impl ReadCommand {
         if let ReadReplyForm::Keys(pattern) = &self.form { Some(pattern) } else { None }
     }
 
-    pub(in crate::resp) fn reply(&self, replies: &[SingleReply], cursors: &mut ScanCursors, out: &mut ReplyBuffer) {
-        use QueryReply::{Page, Range, Size, Status, Written};
+    pub(in crate::resp) fn reply(&self, replies: &[QueryReply], cursors: &mut ScanCursors, out: &mut ReplyBuffer) {
+        use QueryReply::{Range, Status, Written};
         use ReadReplyForm as Form;
         if let Some(what) = replies.iter().find_map(error_in) {
             return out.error(&format!("ERR {what}"));
         }
-        let exists = |reply: &SingleReply| matches!(reply, Written { height: Some(_), .. });
+        let exists = |reply: &QueryReply| matches!(reply, Written { height: Some(_), .. });
         match (&self.form, replies) {
             (Form::Value, [reply]) => value_or_null(reply, out),
             (Form::Values, _) => {
@@ -107,10 +107,11 @@ impl ReadCommand {
             (Form::Expiry(format), [Range(page), Status(status)]) => {
                 out.integer(page.records.first().map_or(-2, |record| format.show(record.meta.lifetime, status)));
             }
-            (Form::Size, [Size { keys, .. }]) => out.integer(*keys),
-            (Form::Page { pattern, has_strings }, [Page { pairs, more }]) => {
-                let (pairs, more) = if *has_strings { (&pairs[..], *more) } else { (&[][..], false) };
-                keys::reply_with_page(pairs, more, pattern.as_deref(), cursors, out);
+            (Form::Size, [Status(status)]) => out.integer(status.keys),
+            (Form::Page { pattern, has_strings }, [Range(page)]) => {
+                let records = if *has_strings { &page.records[..] } else { &[] };
+                let more = page.more || page.next_slice.is_some();
+                keys::reply_with_page(records, more, pattern.as_deref(), cursors, out);
             }
             (Form::Keys(pattern), [Range(page)]) => keys::reply_with_all(page, pattern, out),
             (Form::RandomKey, [Range(first), Range(next)]) => keys::reply_with_random(first, next, cursors, out),
@@ -119,11 +120,11 @@ impl ReadCommand {
     }
 }
 
-fn error_in(reply: &SingleReply) -> Option<&str> {
+fn error_in(reply: &QueryReply) -> Option<&str> {
     if let QueryReply::Malformed { what } = reply { Some(what) } else { None }
 }
 
-pub(super) fn value_or_null(reply: &SingleReply, out: &mut ReplyBuffer) {
+pub(super) fn value_or_null(reply: &QueryReply, out: &mut ReplyBuffer) {
     match text(reply) {
         Ok(text) => out.bulk_or_null(text.as_deref()),
         Err(error) => out.error(error),
@@ -131,14 +132,14 @@ pub(super) fn value_or_null(reply: &SingleReply, out: &mut ReplyBuffer) {
 }
 
 /// A missing key counts as empty.
-fn with_text(reply: &SingleReply, out: &mut ReplyBuffer, then: impl FnOnce(&[u8], &mut ReplyBuffer)) {
+fn with_text(reply: &QueryReply, out: &mut ReplyBuffer, then: impl FnOnce(&[u8], &mut ReplyBuffer)) {
     match text(reply) {
         Ok(text) => then(text.as_deref().unwrap_or_default(), out),
         Err(error) => out.error(error),
     }
 }
 
-fn text(reply: &SingleReply) -> Result<Option<Cow<'_, [u8]>>, &'static str> {
+fn text(reply: &QueryReply) -> Result<Option<Cow<'_, [u8]>>, &'static str> {
     let QueryReply::Value { value } = reply else { return Err(UNEXPECTED_REPLY) };
     value.as_ref().map(|value| Value::text(&value.0).ok_or(WRONG_TYPE)).transpose()
 }

@@ -1,7 +1,7 @@
 //! Commands that read or change values.
 
 use bytes::Bytes;
-use raft_kv::{Condition, Edit, Expiry, Key, Operation, Query, SingleOperation, SingleQuery, Value};
+use raft_kv::{Condition, Edit, Expiry, Key, Operation, Query, Value};
 
 use super::expiry::{TimeFormat, change_expiry, has_expiry};
 use super::keys::written;
@@ -48,13 +48,10 @@ pub(in crate::resp) fn set(call: &Call<'_>) -> Translation {
         return write(WriteReplyForm::Ok, [put(name, value)]);
     }
     let options = SetOptions::parse(call.words_from(3), true)?;
-    let operations = match (options.expiry(call)?, options.exists) {
-        (None, None) => vec![put(name, value)],
-        (None, Some(exists)) => vec![put_if(name, value, exists)],
-        (Some(expiry), None) => vec![put_until(name, value, expiry)],
-        (Some(expiry), Some(exists)) => {
-            only_if([Condition::exists(&canonical(name), exists)], [put_until(name, value, expiry)])
-        }
+    let put = put_until(name, value, options.expiry(call)?.unwrap_or(Expiry::Never));
+    let operations = match options.exists {
+        None => vec![put],
+        Some(exists) => only_if([Condition::exists(&canonical(name), exists)], [put]),
     };
     if options.returns_old {
         return with_old_value(name, operations);
@@ -64,10 +61,6 @@ pub(in crate::resp) fn set(call: &Call<'_>) -> Translation {
 
 pub(in crate::resp) fn setex(call: &Call<'_>, format: TimeFormat) -> Translation {
     write(WriteReplyForm::Ok, [put_until(call.word(1), call.word(3), format.parse(call, call.word(2), 1)?)])
-}
-
-pub(in crate::resp) fn setnx(call: &Call<'_>) -> Translation {
-    write(WriteReplyForm::Flag, [put_if(call.word(1), call.word(2), false)])
 }
 
 pub(in crate::resp) fn getset(call: &Call<'_>) -> Translation {
@@ -183,30 +176,26 @@ fn pairs<'a>(call: &Call<'a>) -> Result<&'a [[&'a [u8]; 2]], String> {
     if rest.is_empty() { Ok(pairs) } else { Err(call.spec.length_error()) }
 }
 
-fn with_old_value(name: &[u8], operations: Vec<SingleOperation>) -> Translation {
+fn with_old_value(name: &[u8], operations: Vec<Operation>) -> Translation {
     write(WriteReplyForm::OldValue, std::iter::once(read_value(name)).chain(operations))
 }
 
-pub(super) fn value_of(name: &[u8]) -> SingleQuery {
+pub(super) fn value_of(name: &[u8]) -> Query {
     Query::Get { key: canonical(name) }
 }
 
-fn read_value(name: &[u8]) -> SingleOperation {
-    Operation::Read { query: value_of(name).into(), expected: None }
+fn read_value(name: &[u8]) -> Operation {
+    Operation::read(value_of(name))
 }
 
-fn put(name: &[u8], value: &[u8]) -> SingleOperation {
-    Operation::Put { key: Key::of_bytes(name), value: Value::of_bytes(value) }
+fn put(name: &[u8], value: &[u8]) -> Operation {
+    Operation::put(Key::of_bytes(name), Value::of_bytes(value))
 }
 
-fn put_if(name: &[u8], value: &[u8], exists: bool) -> SingleOperation {
-    Operation::PutIf { key: Key::of_bytes(name), value: Value::of_bytes(value), exists }
-}
-
-fn put_until(name: &[u8], value: &[u8], expiry: Expiry) -> SingleOperation {
+fn put_until(name: &[u8], value: &[u8], expiry: Expiry) -> Operation {
     Operation::Write { key: Key::of_bytes(name), value: Some(Value::of_bytes(value)), expiry }
 }
 
-fn edit(call: &Call<'_>, edit: Edit) -> SingleOperation {
+fn edit(call: &Call<'_>, edit: Edit) -> Operation {
     Operation::Edit { key: Key::of_bytes(call.word(1)), edit }
 }

@@ -3,10 +3,7 @@
 //! A command that fails must not undo the others in its transaction. So each operation that needs an existing key is in a branch that
 //! checks this.
 
-use raft_kv::{
-    Condition, EditError, Operation, OperationOutcome, QueryReply, SingleOperation, SingleOutcome,
-    TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
-};
+use raft_kv::{Condition, EditError, Operation, OperationOutcome, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 
 use super::read::value_or_null;
 use super::{NOT_INTEGER, OneOrMore, RedisCommand, Translation, UNEXPECTED_REPLY, WRONG_TYPE};
@@ -14,7 +11,7 @@ use crate::resp::reply_buffer::ReplyBuffer;
 
 #[derive(Debug)]
 pub(in crate::resp) struct WriteCommand {
-    pub(in crate::resp) operations: OneOrMore<SingleOperation>,
+    pub(in crate::resp) operations: OneOrMore<Operation>,
     form: WriteReplyForm,
 }
 
@@ -42,13 +39,13 @@ pub(super) enum WriteReplyForm {
     Flush,
 }
 
-pub(super) fn write(form: WriteReplyForm, operations: impl IntoIterator<Item = SingleOperation>) -> Translation {
+pub(super) fn write(form: WriteReplyForm, operations: impl IntoIterator<Item = Operation>) -> Translation {
     let write = WriteCommand { operations: operations.into_iter().collect(), form };
     // Otherwise the machine would refuse the whole transaction, with the commands of the same batch.
     let error = if write.operations.len() > TRANSACTION_OPERATIONS_MAX || write.bytes() > TRANSACTION_BYTES_MAX {
         Some("the command is too large: a write can have at most 4096 keys and 2 MiB, split it")
     } else {
-        write.operations.iter().find_map(SingleOperation::size_error)
+        write.operations.iter().find_map(Operation::size_error)
     };
     Ok(error.map_or(RedisCommand::Write(write), |error| RedisCommand::Refused(format!("ERR {error}"))))
 }
@@ -56,9 +53,9 @@ pub(super) fn write(form: WriteReplyForm, operations: impl IntoIterator<Item = S
 /// Applies the operations only if all conditions hold.
 pub(super) fn only_if(
     conditions: impl IntoIterator<Item = Condition>,
-    operations: impl IntoIterator<Item = SingleOperation>,
-) -> Vec<SingleOperation> {
-    SingleOperation::branch(conditions.into_iter().collect(), operations.into_iter().collect(), Vec::new())
+    operations: impl IntoIterator<Item = Operation>,
+) -> Vec<Operation> {
+    Operation::branch(conditions.into_iter().collect(), operations.into_iter().collect(), Vec::new())
 }
 
 impl WriteCommand {
@@ -77,27 +74,23 @@ impl WriteCommand {
     }
 
     pub(in crate::resp) fn bytes(&self) -> usize {
-        self.operations.iter().map(SingleOperation::bytes).sum()
+        self.operations.iter().map(Operation::bytes).sum()
     }
 
-    pub(in crate::resp) fn reply(&self, outcomes: &[SingleOutcome], out: &mut ReplyBuffer) {
-        use OperationOutcome::{
-            Added, Checked, Deleted, Edited, NotAdded, NotEdited, NotSwapped, PutIf, Read, Swapped,
-        };
+    pub(in crate::resp) fn reply(&self, outcomes: &[OperationOutcome], out: &mut ReplyBuffer) {
+        use OperationOutcome::{Added, Checked, Deleted, Edited, NotAdded, NotEdited, NotSwapped, Read, Swapped};
         use WriteReplyForm as Form;
         match (self.form, outcomes) {
             (Form::Ok | Form::Flush, _)
-            | (Form::OkOrNull, [PutIf { stored: true } | Checked { holds: true }, ..])
+            | (Form::OkOrNull, [Checked { holds: true }, ..])
             | (Form::Rename, [Checked { holds: true }, ..]) => out.simple("OK"),
-            (Form::OkOrNull, [PutIf { .. } | Checked { .. }, ..]) => out.null(),
+            (Form::OkOrNull, [Checked { .. }, ..]) => out.null(),
             (Form::Rename | Form::RenameIfMissing, [Checked { holds: false }, ..]) => out.error("ERR no such key"),
-            (Form::Flag, [PutIf { stored: holds } | Checked { holds }, ..])
-            | (Form::RenameIfMissing, [_, Checked { holds }, ..]) => out.integer(u8::from(*holds)),
+            (Form::Flag, [Checked { holds }, ..]) | (Form::RenameIfMissing, [_, Checked { holds }, ..]) => {
+                out.integer(u8::from(*holds))
+            }
             (Form::OldValue, [Read { reply, .. }, ..]) | (Form::NewValue, [Edited { .. }, Read { reply, .. }]) => {
-                match reply {
-                    QueryReply::Malformed { what } => out.error(&format!("ERR the command was applied, but {what}")),
-                    reply => value_or_null(reply, out),
-                }
+                value_or_null(reply, out);
             }
             (Form::Count, _) => {
                 out.integer(outcomes.iter().filter(|it| matches!(it, Deleted { existed: true })).count())

@@ -163,7 +163,7 @@ impl RedisConnection {
     }
 
     async fn apply_writes(&mut self, writes: &[WriteCommand]) -> Result<(), LocalError> {
-        let outcomes = self.server.write(writes.iter().flat_map(|write| &write.operations).collect()).await?;
+        let outcomes = self.server.store.write(writes.iter().flat_map(|write| &write.operations).collect()).await?;
         let mut rest = &outcomes[..];
         for write in writes {
             let own = rest.split_off(..write.operations.len()).unwrap_or_default();

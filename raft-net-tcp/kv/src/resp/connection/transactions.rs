@@ -1,6 +1,6 @@
 //! Executes `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. [`RedisTransaction`] has their state.
 
-use raft_kv::{OperationOutcome, SingleOutcome, SingleQuery};
+use raft_kv::{OperationOutcome, Query};
 use tokio::task::yield_now;
 
 use super::RedisConnection;
@@ -53,7 +53,7 @@ impl RedisConnection {
 
     /// The status may be of a later state than the replies. The watch of the missing keys then begins there, which is still before the
     /// client receives the reply.
-    async fn watch(&mut self, queries: Vec<SingleQuery>) -> Result<(), String> {
+    async fn watch(&mut self, queries: Vec<Query>) -> Result<(), String> {
         self.transaction.check_room(queries.len(), 0)?;
         let replies = self.server.read(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
         let status = self.server.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
@@ -62,7 +62,7 @@ impl RedisConnection {
 
     async fn execute_transaction(&mut self) -> Result<(), String> {
         let mut transaction = core::mem::take(&mut self.transaction);
-        let outcome = self.server.execute(transaction.operations()?, transaction.bytes()).await;
+        let outcome = self.server.execute(transaction.operations()?).await;
         let Some(results) = transaction.results(outcome.map_err(|error| error_reply(&error))?) else {
             self.replies.null_array();
             return Ok(());
@@ -74,7 +74,7 @@ impl RedisConnection {
         Ok(())
     }
 
-    async fn reply_to_queued(&mut self, command: RedisCommand, outcomes: Vec<SingleOutcome>) {
+    async fn reply_to_queued(&mut self, command: RedisCommand, outcomes: Vec<OperationOutcome>) {
         match command {
             RedisCommand::Write(write) => write.reply(&outcomes, &mut self.replies),
             RedisCommand::Read(read) => {

@@ -1,0 +1,121 @@
+//! The list of operations in a command, of reads in a query, and of their results.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::{Deref, DerefMut};
+
+use serde::de::{Error as _, SeqAccess, Visitor};
+use serde::ser::SerializeTuple as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smallvec::SmallVec;
+
+/// A list that usually has one item, and then needs no allocation. Create it from an item, a `Vec` or an iterator.
+///
+/// Its encoding has a length of two bytes. It ends after 65,535 items, which is far more than the store accepts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InlineList<T>(pub(crate) SmallVec<[T; 1]>);
+
+impl<T> InlineList<T> {
+    /// Removes the last item.
+    pub fn pop(&mut self) -> Option<T> {
+        self.0.pop()
+    }
+}
+
+impl<T> Default for InlineList<T> {
+    fn default() -> Self {
+        Self(SmallVec::new())
+    }
+}
+
+impl<T> From<T> for InlineList<T> {
+    fn from(item: T) -> Self {
+        Self([item].into())
+    }
+}
+
+impl<T> From<Vec<T>> for InlineList<T> {
+    fn from(items: Vec<T>) -> Self {
+        Self(items.into())
+    }
+}
+
+impl<T> FromIterator<T> for InlineList<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        Self(items.into_iter().collect())
+    }
+}
+
+impl<T> From<InlineList<T>> for Vec<T> {
+    fn from(list: InlineList<T>) -> Self {
+        list.0.into_vec()
+    }
+}
+
+impl<T> Deref for InlineList<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        &self.0
+    }
+}
+
+impl<T> DerefMut for InlineList<T> {
+    fn deref_mut(&mut self) -> &mut [T] {
+        &mut self.0
+    }
+}
+
+impl<T: Serialize> Serialize for InlineList<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let len = u16::try_from(self.len()).unwrap_or(u16::MAX);
+        let mut tuple = serializer.serialize_tuple(usize::from(len) + 1)?;
+        tuple.serialize_element(&len)?;
+        self.iter().take(len.into()).try_for_each(|item| tuple.serialize_element(item))?;
+        tuple.end()
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for InlineList<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_tuple(usize::MAX, ListVisitor(PhantomData))
+    }
+}
+
+struct ListVisitor<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
+    type Value = InlineList<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a length, and as many items")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut tuple: A) -> Result<Self::Value, A::Error> {
+        let incomplete = || A::Error::custom("the list ends early");
+        let len: u16 = tuple.next_element()?.ok_or_else(incomplete)?;
+        let mut items = SmallVec::with_capacity(len.min(RESERVED_MAX).into());
+        for _ in 0..len {
+            items.push(tuple.next_element()?.ok_or_else(incomplete)?);
+        }
+        Ok(InlineList(items))
+    }
+}
+
+/// The claimed length may be wrong (fault N1).
+const RESERVED_MAX: u16 = 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn n1_a_list_must_have_as_many_items_as_it_claims() {
+        let decode = codec::decode::<InlineList<u8>>;
+        assert_eq!(codec::encode(&InlineList::from(7_u8)), [1, 0, 7]);
+        assert!(!decode(&[1, 0, 7]).unwrap().0.spilled());
+        assert_eq!(decode(&[2, 0, 7, 8]), Ok(vec![7, 8].into()));
+        assert!(decode(&[255, 255, 7]).is_err() && decode(&[1, 0, 7, 8]).is_err());
+    }
+}
