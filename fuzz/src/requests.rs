@@ -24,7 +24,7 @@ const RESTORE: u8 = 3;
 const STATE_BYTES_MAX: u64 = 8 << 20;
 
 fn machine() -> KvMachine {
-    KvMachine::new(SessionLimits { sessions_max: 3, reply_bytes_max: 300 }, Value::same_literal)
+    KvMachine::new(SessionLimits { sessions_max: 3, reply_bytes_max: 300 })
 }
 
 /// Input: for each step its kind, a length, and as many bytes.

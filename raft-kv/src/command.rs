@@ -39,7 +39,7 @@ pub use range::{KeyRange, RangePage, RangeQuery, SortBy};
 pub use record::{
     EventDetail, EventPage, Expiry, KeyEvent, Lease, LeaseId, LeasePage, Lifetime, Record, RecordMeta, StoreStatus,
 };
-pub(crate) use work::{ITEM_WORK, comparison_work};
+pub(crate) use work::ITEM_WORK;
 
 /// A key of the store. Equal Python literals, such as `1` and `True`, are the same key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ pub struct Key<B = Bytes> {
     /// The bytes by which the store compares and orders keys: see [`Literal::key`].
     #[serde(deserialize_with = "ByteField::read")]
     pub canonical: B,
-    /// The encoded literal, for display.
+    /// The encoded literal, for display. `None` for a str or bytes, whose canonical bytes contain it.
     #[serde(deserialize_with = "ByteField::read_optional")]
     pub literal: Option<B>,
 }
@@ -74,22 +74,26 @@ pub type KvCommand = SessionCommand<Operations>;
 pub type KvReply = SessionReply<Outcomes>;
 
 impl Key {
-    /// The literal, or the canonical bytes if there is none.
+    /// The literal with which the key was created, if any.
     #[must_use]
-    pub fn literal_or_canonical(&self) -> &Bytes {
-        self.literal.as_ref().unwrap_or(&self.canonical)
+    pub fn to_literal(&self) -> Option<Literal> {
+        match &self.literal {
+            Some(encoded) => Literal::decode(encoded).ok(),
+            None => Literal::from_text_key(&self.canonical),
+        }
     }
 
     /// The key of the Python literal `b'...'` with these bytes.
     #[must_use]
     pub fn of_bytes(bytes: &[u8]) -> Self {
-        Self { canonical: Literal::key_of_bytes(bytes).into(), literal: Some(Literal::encode_bytes(bytes).into()) }
+        Self { canonical: Literal::key_of_bytes(bytes).into(), literal: None }
     }
 }
 
 impl From<&Literal> for Key {
     fn from(literal: &Literal) -> Self {
-        Self { canonical: literal.key().into(), literal: Some(literal.encode().into()) }
+        let is_text = matches!(literal, Literal::Str(_) | Literal::Bytes(_));
+        Self { canonical: literal.key().into(), literal: (!is_text).then(|| literal.encode().into()) }
     }
 }
 
@@ -114,10 +118,12 @@ impl Value {
     }
 
     /// Whether two encoded literals are equal in Python. Other values are equal if their bytes are.
+    ///
+    /// This is for clients. The store compares only bytes, because decoding can take long (fault P6).
     #[must_use]
     pub fn same_literal(one: &[u8], other: &[u8]) -> bool {
         let key = |encoded| Literal::decode(encoded).map(|literal| literal.key());
-        one == other || work::may_be_equal(one, other) && matches!((key(one), key(other)), (Ok(a), Ok(b)) if a == b)
+        one == other || matches!((key(one), key(other)), (Ok(a), Ok(b)) if a == b)
     }
 }
 

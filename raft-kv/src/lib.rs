@@ -40,5 +40,5 @@ pub use command::{
 };
 pub use disk::{Disk, DiskError, FileDisk, FileOperation, MemDisk};
 #[cfg(feature = "kv")]
-pub use machine::{KvMachine, ValueEquality};
+pub use machine::KvMachine;
 pub use raft_typed::codec;

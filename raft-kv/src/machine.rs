@@ -21,7 +21,7 @@ use raft_core::{
 use raft_typed::session::{OperationId, Session, SessionCommand, SessionLimits, SessionTable, malformed};
 
 use crate::codec;
-use crate::command::{KvReply, Operations, Pair, StoreStatus, Value};
+use crate::command::{KvReply, Operations, Pair, StoreStatus};
 
 mod budget;
 mod canonical_key;
@@ -79,17 +79,13 @@ use stored::StoredValue;
 pub struct KvMachine {
     store: Store,
     sessions: SessionTable,
-    values_equal: ValueEquality,
 }
 
-/// Compares two values for a compare-and-swap. It must be a pure function and the same on every server.
-pub type ValueEquality = fn(&[u8], &[u8]) -> bool;
-
 impl KvMachine {
-    /// Creates an empty store. Both arguments must be the same on every server.
+    /// Creates an empty store. The limits must be the same on every server.
     #[must_use]
-    pub fn new(limits: SessionLimits, values_equal: ValueEquality) -> Self {
-        Self { store: Store::default(), sessions: SessionTable::new(limits), values_equal }
+    pub fn new(limits: SessionLimits) -> Self {
+        Self { store: Store::default(), sessions: SessionTable::new(limits) }
     }
 
     /// The number of keys.
@@ -131,8 +127,7 @@ impl KvMachine {
         if let Some(what) = operations.size_error() {
             return malformed(what);
         }
-        let execution =
-            Execution { store: &mut self.store, at, values_equal: self.values_equal, budget: Budget::of_command() };
+        let execution = Execution { store: &mut self.store, at, budget: Budget::of_command() };
         match request {
             Some((request, acknowledged)) => {
                 self.sessions.apply_once(at, request, acknowledged, || execution.run(operations))
@@ -154,9 +149,8 @@ impl KvMachine {
 }
 
 impl Default for KvMachine {
-    /// Compares values as Python does.
     fn default() -> Self {
-        Self::new(SessionLimits::default(), Value::same_literal)
+        Self::new(SessionLimits::default())
     }
 }
 

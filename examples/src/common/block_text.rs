@@ -54,7 +54,7 @@ pub fn pair(pair: &Pair) -> String {
 }
 
 pub(crate) fn key_text(key: &Key) -> String {
-    literal(key.literal_or_canonical())
+    key.to_literal().map_or_else(|| canonical_text(&key.canonical), |literal| literal.to_string())
 }
 
 /// The Python literal that the bytes encode.

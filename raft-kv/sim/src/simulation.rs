@@ -1,7 +1,7 @@
 use raft_core::{LogIndex, Position, StateMachine as _, Term};
 use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, StorageConfig};
-use raft_kv::{BlockLog, ClusterId, KvCommand, KvMachine, LogOptions, Operation, Value};
+use raft_kv::{BlockLog, ClusterId, KvCommand, KvMachine, LogOptions, Operation};
 use raft_typed::session::SessionLimits;
 
 use crate::coordination::CoordinationWorkload;
@@ -18,8 +18,11 @@ pub type KvSimulation = Simulation<KvMachine, BlockLog<SimDisk>, KvWorkload>;
 /// ```
 #[must_use]
 pub fn kv_simulation() -> KvSimulation {
-    Simulation::new(|| with_short_history(machine()), |plan| KvWorkload::new(plan.seed, plan.shape.clients))
-        .storage(open_block_log)
+    Simulation::new(
+        || with_short_history(KvMachine::new(SESSIONS)),
+        |plan| KvWorkload::new(plan.seed, plan.shape.clients),
+    )
+    .storage(open_block_log)
 }
 
 /// Draws the plan of a seed, as the command `raft-sim` does. Its last digit selects the application:
@@ -74,10 +77,6 @@ pub fn with_short_history(mut machine: KvMachine) -> KvMachine {
 
 fn coordination() -> Simulation<KvMachine, BlockLog<SimDisk>, CoordinationWorkload> {
     kv_simulation().workload(CoordinationWorkload::new)
-}
-
-fn machine() -> KvMachine {
-    KvMachine::new(SESSIONS, Value::same_literal)
 }
 
 pub(crate) const HISTORY_BYTES: u64 = 2_000;

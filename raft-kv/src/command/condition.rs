@@ -49,7 +49,7 @@ pub enum Field {
     LastChange(u64),
     /// The id of the lease, or 0.
     Lease(LeaseId),
-    /// The value as a Python literal. Literals are neither less nor greater than others.
+    /// The bytes of the encoded value. They are neither less nor greater than others.
     Value(Value),
     /// The [text](Value::text) of the value, in the order of the bytes. A value without a text is only not equal.
     Text(Bytes),

@@ -38,7 +38,7 @@ pub enum Operation<B = Bytes> {
         /// The key.
         key: Key<B>,
     },
-    /// Stores `new` if the value equals `expected`: [`OperationOutcome::Swapped`] or [`OperationOutcome::NotSwapped`].
+    /// Stores `new` if the value has the bytes of `expected`: [`OperationOutcome::Swapped`] or [`OperationOutcome::NotSwapped`].
     CompareAndSwap {
         /// The key.
         key: Key<B>,

@@ -4,7 +4,7 @@
 //! it also holds when the entry is applied later, and at each replay. The store keeps its side of it:
 //!
 //! * A put, a delete and an undo never copy or hash an old value.
-//! * A comparison decodes a stored literal only if it is about as large as the expected one.
+//! * A comparison reads at most as many bytes as the expected value has.
 //!
 //! The worst case of most operations is far above their usual work. So the store counts their work while it applies them
 //! (`machine/budget.rs`), and undoes a command that exceeds the limit.
@@ -12,9 +12,8 @@
 use raft_core::CommandNeeds;
 
 use super::{
-    Condition, Field, Key, Operation, Operations, Query, READ_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+    Condition, Key, Operation, Operations, Query, READ_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
 };
-use crate::literal::Literal;
 
 #[derive(Default)]
 struct Estimate {
@@ -62,21 +61,15 @@ impl Estimate {
         let (work, counted) = match operation {
             Op::Write { key, value: Some(_), .. } | Op::Add { key, .. } => (key_work(key), 0),
             Op::Delete { .. } | Op::GrantLease { .. } | Op::RenewLease { .. } => (0, 0),
-            Op::CompareAndSwap { expected, .. } => {
+            Op::CompareAndSwap { .. } => {
                 self.may_return_actual = true;
-                (comparison_work(expected.0), 0)
+                (0, 0)
             }
             Op::Read { query, .. } => {
                 self.returns_values |= matches!(**query, Query::Get { .. });
                 (ITEM_WORK, counted_work_of(query))
             }
-            Op::If { conditions, .. } => {
-                let literals = conditions
-                    .iter()
-                    .filter_map(|it| if let Field::Value(value) = &it.field { Some(value) } else { None });
-                let counted = conditions.iter().map(condition_work).fold(0, usize::saturating_add);
-                (literals.map(|value| comparison_work(&value.0)).sum(), counted)
-            }
+            Op::If { conditions, .. } => (0, conditions.iter().map(condition_work).fold(0, usize::saturating_add)),
             Op::Write { key, value: None, .. } | Op::Edit { key, .. } | Op::Copy { key, .. } => {
                 (key_work(key), VALUE_BYTES_MAX)
             }
@@ -115,29 +108,8 @@ fn key_work(key: &Key<&[u8]>) -> usize {
     excess.saturating_mul(TRANSACTION_OPERATIONS_MAX)
 }
 
-pub(crate) fn comparison_work(expected: &[u8]) -> usize {
-    if Literal::is_encoded_text(expected) {
-        return 0;
-    }
-    let elements = Literal::count_encoded(expected, CommandNeeds::WORK_MAX / ITEM_WORK);
-    elements.saturating_mul(ITEM_WORK).saturating_add(expected.len().saturating_mul(COPIES_PER_COMPARISON))
-}
-
-/// Whether two literals with different encodings can be equal. The time depends only on the shorter one.
-pub(super) fn may_be_equal(one: &[u8], other: &[u8]) -> bool {
-    let (short, long) = if one.len() <= other.len() { (one, other) } else { (other, one) };
-    if [one, other].into_iter().any(Literal::is_encoded_text) || long.len() / LENGTH_RATIO_MAX > short.len() {
-        return false;
-    }
-    let elements = Literal::count_encoded(short, usize::MAX);
-    Literal::count_encoded(long, elements.saturating_add(1)) == elements
-}
-
-/// The work for a record of a range, or for an element of a literal: a few allocations.
+/// The work for a record of a range: a few allocations.
 pub(crate) const ITEM_WORK: usize = 256;
-
-/// Both literals are decoded, and then converted to canonical bytes.
-const COPIES_PER_COMPARISON: usize = 4;
 
 /// The encodings of equal literals differ at most by this factor: `True` has 1 byte, and `1+0j` has 17.
 const LENGTH_RATIO_MAX: usize = 17;
@@ -148,6 +120,7 @@ mod tests {
     use raft_core::StateMachine as _;
 
     use super::*;
+    use crate::literal::Literal;
     use crate::{KvCommand, KvMachine, Value};
 
     fn needs(operations: Vec<Operation>) -> CommandNeeds {
@@ -163,10 +136,6 @@ mod tests {
         Operation::CompareAndSwap { key: Key::of_bytes(b"k"), expected: expected.into(), new: Value::of_bytes(b"") }
     }
 
-    fn encoded(text: &str) -> Vec<u8> {
-        Literal::parse(text).unwrap().encode()
-    }
-
     #[test]
     fn p6_a_range_may_need_all_work_of_an_entry() {
         let range = Operation::read(Query::Range(crate::RangeQuery::new(crate::KeyRange::ALL).into()));
@@ -175,13 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn p6_comparisons_count_by_their_elements() {
-        let list = |count| Literal::List(vec![Literal::None; count]);
-        assert!(is_accepted(vec![swap(&list(25_000))]) && !is_accepted(vec![swap(&list(30_000))]));
-        assert!(!is_accepted(vec![swap(&list(100)); 1024]));
-        assert!(!is_accepted(vec![swap(&Literal::Tuple(vec![list(100); 1000]))]));
-        let text = Literal::Str("a".repeat(1_000_000));
-        assert!(is_accepted(vec![swap(&text); 2]) && is_accepted(vec![swap(&Literal::List(vec![text]))]));
+    fn p6_a_comparison_does_not_count_the_elements_of_a_literal() {
+        let list = |count| vec![swap(&Literal::List(vec![Literal::None; count]))];
+        assert_eq!(needs(list(1_000_000)), needs(list(1)));
     }
 
     #[test]
@@ -190,22 +155,6 @@ mod tests {
         assert_eq!(needs(vec![put(Key::of_bytes(&[7; 60_000])), put(Key::of_bytes(b""))]).work, 0);
         assert!(is_accepted(vec![put(Key::from(&Literal::Int(num_bigint::BigInt::from(1) << 14_000)))]));
         assert!(!is_accepted(vec![put(Key { canonical: "k".into(), literal: Some(vec![7; 60_000].into()) })]));
-    }
-
-    #[test]
-    fn p6_a_large_literal_is_not_decoded_for_a_small_one() {
-        let many = format!("[{}]", "None,".repeat(500));
-        let (long_text, short_text) = (format!("['{}']", "a".repeat(1000)), format!("['{}']", "a".repeat(100)));
-        for (one, other) in [(&many[..], &short_text[..]), (&long_text, "['']"), ("'a'", "'b'"), ("b'a'", "1")] {
-            let (one, other) = (encoded(one), encoded(other));
-            assert!(!may_be_equal(&one, &other) && !may_be_equal(&other, &one));
-        }
-        let largest = format!("0x{}{}", "fffffffffffff8", "0".repeat(242));
-        for (one, other) in
-            [("True", "1+0j"), (&largest, "1.7976931348623157e308"), ("{1: [0], 2: ''}", "{2: '', 1.0: [0j]}")]
-        {
-            assert!(Value::same_literal(&encoded(one), &encoded(other)), "{one} == {other}");
-        }
     }
 
     #[test]

@@ -65,18 +65,6 @@ impl Literal {
         decoder.bytes().ok().filter(|_| decoder.rest.is_empty())
     }
 
-    /// Whether these bytes begin like a str or a bytes literal. Such a literal equals no literal with another encoding.
-    pub(crate) const fn is_encoded_text(encoded: &[u8]) -> bool {
-        matches!(encoded, [STR | BYTES, ..])
-    }
-
-    /// Counts an encoded literal and its elements at all levels, up to `max` and up to the first invalid byte. Unlike decoding, this
-    /// allocates nothing.
-    pub(crate) fn count_encoded(encoded: &[u8], max: usize) -> usize {
-        let mut decoder = Decoder { rest: encoded, length: encoded.len() };
-        std::iter::from_fn(|| decoder.skip_header().ok()).take(max).count()
-    }
-
     /// Decodes the result of [`encode`](Literal::encode).
     ///
     /// `bytes` may be untrusted: the allocated memory is proportional to their length, and the recursion is limited.
@@ -249,19 +237,6 @@ impl<'a> Decoder<'a> {
             DICT => Literal::Dict(self.dict(depth)?),
             tag => return Err(LiteralDecodeError::Tag { at, tag }),
         })
-    }
-
-    /// Skips a literal, but not its elements.
-    fn skip_header(&mut self) -> Result<()> {
-        let at = self.at();
-        match self.array()? {
-            [NONE | ELLIPSIS | FALSE | TRUE] => Ok(()),
-            [FLOAT] => self.array::<8>().map(drop),
-            [COMPLEX] => self.array::<16>().map(drop),
-            [INT | STR | BYTES] => self.bytes().map(drop),
-            [TUPLE..=DICT] => self.length().map(drop),
-            [tag] => Err(LiteralDecodeError::Tag { at, tag }),
-        }
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N]> {

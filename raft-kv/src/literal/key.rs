@@ -51,6 +51,16 @@ impl Literal {
     pub fn key_of_bytes(bytes: &[u8]) -> Vec<u8> {
         [&[BYTES], bytes].concat()
     }
+
+    /// Reverses [`key`](Literal::key) for a str or bytes. No other literal has the same canonical bytes as these.
+    #[must_use]
+    pub fn from_text_key(canonical: &[u8]) -> Option<Self> {
+        match canonical {
+            [STR, text @ ..] => str::from_utf8(text).ok().map(|text| Self::Str(text.into())),
+            [BYTES, bytes @ ..] => Some(Self::Bytes(bytes.into())),
+            _ => None,
+        }
+    }
 }
 
 /// Appends the canonical bytes of a literal inside a container.
@@ -350,6 +360,13 @@ mod tests {
             let inside = |literal: &Literal| Literal::List(vec![literal.clone()]).key();
             prop_assert_eq!(inside(&short).cmp(&inside(&other)), expected);
             prop_assert!(Literal::Str(left + &right).key().starts_with(&short.key()));
+        }
+
+        #[test]
+        fn a_key_of_the_store_has_a_literal_only_if_it_cannot_be_derived(literal in literals()) {
+            let key = crate::Key::from(&literal);
+            prop_assert_eq!(key.literal.is_none(), Literal::from_text_key(&key.canonical).is_some());
+            prop_assert_eq!(key.to_literal().unwrap().encode(), literal.encode());
         }
 
         #[test]

@@ -9,19 +9,18 @@ use raft_core::Position;
 
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
+use super::count;
 use super::store::{Store, TRIMMED_PER_ENTRY};
 use super::stored::{StoredRef, StoredValue};
-use super::{ValueEquality, count};
 use crate::command::{
     Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, LeaseId, Lifetime, Operation,
-    OperationOutcome, Operations, Outcomes, Query, QueryReply, StoreError, Value, comparison_work,
+    OperationOutcome, Operations, Outcomes, Query, QueryReply, StoreError, Value,
 };
 
 /// One command while it is applied.
 pub(super) struct Execution<'a> {
     pub(super) store: &'a mut Store,
     pub(super) at: &'a Position,
-    pub(super) values_equal: ValueEquality,
     pub(super) budget: Budget,
 }
 
@@ -130,7 +129,7 @@ impl Execution<'_> {
 
     fn swap(&mut self, key: &Key<&[u8]>, expected: &[u8], new: &[u8]) -> OperationOutcome {
         match self.store.get(key.canonical) {
-            Some(stored) if (self.values_equal)(stored.value(), expected) => {
+            Some(stored) if stored.value() == expected => {
                 self.store.put(key, new, Some(Lifetime::Permanent), self.at.index);
                 OperationOutcome::Swapped
             }
@@ -235,7 +234,7 @@ impl Execution<'_> {
 
     fn check(&mut self, conditions: &[Condition]) -> Result<bool, StoreError> {
         for condition in conditions {
-            if !self.store.holds(condition, self.values_equal, &mut self.budget)? {
+            if !self.store.holds(condition, &mut self.budget)? {
                 return Ok(false);
             }
         }
@@ -244,11 +243,11 @@ impl Execution<'_> {
 }
 
 impl Store {
-    fn holds(&self, condition: &Condition, equal: ValueEquality, budget: &mut Budget) -> Result<bool, StoreError> {
+    fn holds(&self, condition: &Condition, budget: &mut Budget) -> Result<bool, StoreError> {
         let Condition { keys, comparison, field, ignores_own_writes } = condition;
         let revision = if *ignores_own_writes { self.revisions.committed } else { self.revision() };
         let work = match field {
-            Field::Value(value) => comparison_work(&value.0).saturating_add(value.0.len()),
+            Field::Value(value) => value.0.len(),
             Field::Text(text) => text.len().saturating_add(ITEM_WORK),
             _ => 0,
         };
@@ -260,7 +259,7 @@ impl Store {
             is_missing = false;
             budget.spend(work);
             budget.check()?;
-            if !comparison.holds(self.compare(&stored, field, equal)) {
+            if !comparison.holds(self.compare(&stored, field)) {
                 return Ok(false);
             }
         }
@@ -268,7 +267,7 @@ impl Store {
         Ok(!is_missing || self.compare_missing(keys, field).is_some_and(|order| comparison.holds(Some(order))))
     }
 
-    fn compare(&self, stored: &StoredRef<'_>, field: &Field, equal: ValueEquality) -> Option<Ordering> {
+    fn compare(&self, stored: &StoredRef<'_>, field: &Field) -> Option<Ordering> {
         let meta = stored.meta;
         let date = |lifetime| if let Lifetime::Until { unix, .. } = lifetime { unix.as_millis() } else { u128::MAX };
         match field {
@@ -276,7 +275,7 @@ impl Store {
             Field::CreateRevision(revision) => Some(meta.create_revision.cmp(revision)),
             Field::ModRevision(revision) | Field::LastChange(revision) => Some(meta.mod_revision.cmp(revision)),
             Field::Lease(id) => Some(meta.lifetime.lease().unwrap_or(LeaseId(0)).cmp(id)),
-            Field::Value(value) => equal(stored.value(), &value.0).then_some(Ordering::Equal),
+            Field::Value(value) => (stored.value() == value.0).then_some(Ordering::Equal),
             Field::Text(text) => Value::text(stored.value()).map(|own: Cow<'_, [u8]>| own[..].cmp(text)),
             Field::Expiry(expiry) => Some(date(meta.lifetime).cmp(&date(expiry.resolve(meta.lifetime, self.time)))),
         }

@@ -11,7 +11,7 @@ use super::*;
 use crate::command::{
     Comparison, Condition, Edit, EditError, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, LEASE_KEYS_MAX, Lease,
     LeaseId, Lifetime, Operation, OperationOutcome, Outcomes, Query, QueryReply, RangePage, RangeQuery, Record,
-    RecordMeta, SortBy, StoreError, TEXT_BYTES_MAX,
+    RecordMeta, SortBy, StoreError, TEXT_BYTES_MAX, Value,
 };
 use crate::literal::Literal;
 
@@ -355,11 +355,12 @@ fn write(key: &[u8], value: &[u8], expiry: Expiry) -> Operation {
     Operation::Write { key: Key::of_bytes(key), value: Some(Value::of_bytes(value)), expiry }
 }
 
+/// The strategies are boxed, because their values would overflow the stack of a build without optimization.
 fn key() -> impl Strategy<Value = Key> {
     let names = prop::sample::select(vec!["", "a", "b", "ba", "a key that is too long to be stored inline"]);
     let canonical = prop_oneof![7 => names.prop_map(Bytes::from), 1 => zeros().prop_map(Bytes::from)];
     let literal = prop::option::of(text());
-    (canonical, literal).prop_map(|(canonical, literal)| Key { canonical, literal })
+    (canonical, literal).prop_map(|(canonical, literal)| Key { canonical, literal }).boxed()
 }
 
 /// Keys that are often prefixes of each other, with lengths around those that `CanonicalKey` treats differently.
@@ -375,6 +376,7 @@ fn value() -> impl Strategy<Value = Value> {
         1 => (-9..99, 1..3_usize).prop_map(|(number, width)| Value::of_bytes(format!("{number:0width$}").as_bytes())),
         1 => any::<i64>().prop_map(|number| Value::from(&Literal::Int(number.into()))),
     ]
+    .boxed()
 }
 
 fn keys() -> impl Strategy<Value = KeyRange> {
@@ -409,7 +411,7 @@ fn single() -> impl Strategy<Value = Operation> {
         1 => key().prop_map(|key| Operation::read(Query::Get { key: key.canonical })),
         1 => key().prop_map(|key| Operation::Delete { key }),
         2 => keys().prop_map(|keys| Operation::DeleteRange { keys, may_be_partial: false }),
-    ]
+    ].boxed()
 }
 
 fn transaction() -> impl Strategy<Value = Vec<Operation>> {
@@ -441,6 +443,7 @@ fn change() -> impl Strategy<Value = Operations> {
         5 => single().prop_map(Operations::from),
         3 => transaction().prop_map(Operations::from),
     ]
+    .boxed()
 }
 
 fn step() -> impl Strategy<Value = Step> {

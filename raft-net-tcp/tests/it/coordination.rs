@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use raft_kv::{EventDetail, Key, KeyRange, LogOptions, Operation, Value};
+use raft_kv::literal::Literal;
+use raft_kv::{
+    Comparison, Condition, EventDetail, Field, Key, KeyRange, LogOptions, Operation, OperationOutcome, Value,
+};
 use raft_net_kv::KvError;
 use raft_net_tcp::Link;
 use tempfile::TempDir;
@@ -71,4 +74,31 @@ async fn an_election_passes_to_the_next_candidate_and_fences_the_previous_one() 
     drop((first, second));
     wait_for("the leases to be revoked", async || client.leases().await.unwrap(), Vec::is_empty).await;
     assert_eq!(client.leader(name).await, Ok(None));
+}
+
+#[tokio::test]
+async fn equal_literals_match_while_another_client_changes_their_bytes() {
+    let (cluster, _dir) = start();
+    let literal = |text| Value::from(&Literal::parse(text).unwrap());
+    let is = |comparison, text| vec![Condition::new(&key("k").canonical, comparison, Field::Value(literal(text)))];
+    let mut client = cluster.client(1);
+    client.put(key("k"), literal("1")).await.unwrap();
+    let mut other = client.clone();
+    let writer = tokio::spawn(async move {
+        for text in ["1.0", "1"].repeat(20) {
+            let swapped = other.compare_and_swap(key("k"), literal("True"), literal(text)).await.unwrap();
+            assert_eq!(swapped.value, OperationOutcome::Swapped);
+        }
+    });
+    let cases =
+        [(Comparison::Equal, "True", true), (Comparison::NotEqual, "1", false), (Comparison::Equal, "2", false)];
+    for (comparison, text, holds) in cases.repeat(5) {
+        let outcome = client
+            .transaction(is(comparison, text), vec![Operation::Delete { key: key("a") }], Vec::new())
+            .await
+            .unwrap()
+            .value;
+        assert_eq!((outcome.holds, outcome.outcomes.len()), (holds, usize::from(holds)), "{comparison:?} {text}");
+    }
+    writer.await.unwrap();
 }

@@ -132,12 +132,11 @@ fn range_text(keys: &KeyRange) -> String {
     }
 }
 
-/// Only strings and bytes can be read from their canonical form, which has one byte in front.
+/// Only strings and bytes can be read from their canonical form.
 pub(crate) fn canonical_text(canonical: &[u8]) -> String {
-    let content = canonical.get(1..).unwrap_or_default();
-    let candidates = [Literal::Bytes(content.into()), Literal::Str(String::from_utf8_lossy(content).into())];
-    let found = candidates.iter().find(|literal| literal.key() == canonical);
-    found.map_or_else(|| format!("<key {}>", base16ct::lower::encode_string(canonical)), Literal::to_string)
+    Literal::from_text_key(canonical)
+        .as_ref()
+        .map_or_else(|| format!("<key {}>", base16ct::lower::encode_string(canonical)), Literal::to_string)
 }
 
 fn bytes_text(bytes: &[u8]) -> String {

@@ -53,7 +53,7 @@ enum Event {
 
 impl TestCluster {
     fn new(seed: u64, bug: Option<ServerBug>) -> Self {
-        let machine = KvMachine::new(SessionLimits { sessions_max: 40, reply_bytes_max: 10_000 }, Value::same_literal);
+        let machine = KvMachine::new(SessionLimits { sessions_max: 40, reply_bytes_max: 10_000 });
         Self {
             rng: rng(seed, "world"),
             bug,

@@ -168,7 +168,7 @@ fn fresh_sum(store: &Store) -> [u8; 16] {
 }
 
 fn machine(sessions_max: u32, reply_bytes_max: u32) -> KvMachine {
-    KvMachine::new(SessionLimits { sessions_max, reply_bytes_max }, |a, b| a == b)
+    KvMachine::new(SessionLimits { sessions_max, reply_bytes_max })
 }
 
 proptest! {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::{BlockProof, ChainHead, ProofError};
 use raft_kv::{
-    Condition, Expiry, Key, KeyRange, Operation, OperationOutcome, Operations, Outcomes, Query, QueryReply, RangePage,
-    RangeQuery, StoreStatus, Value,
+    Expiry, Key, KeyRange, Operation, OperationOutcome, Operations, Outcomes, Query, QueryReply, RangePage, RangeQuery,
+    StoreStatus, Value,
 };
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
@@ -14,10 +14,12 @@ use crate::native::error::{HistoryError, KvError};
 use crate::native::history::{History, missing_proof};
 use crate::native::proofs::{ProofRequest, ProofResponse};
 
+mod conditional;
 mod lease;
 mod lock;
 mod watch;
 
+pub use conditional::TransactionOutcome;
 pub use lease::KeptLease;
 pub use lock::Lock;
 pub use watch::{KeyHistory, Watch};
@@ -47,17 +49,6 @@ pub use watch::{KeyHistory, Watch};
 pub struct KvClient {
     client: Client,
     history: History,
-}
-
-/// The result of a [transaction](KvClient::transaction).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TransactionOutcome {
-    /// Whether the conditions hold, so that the first branch was applied.
-    pub holds: bool,
-    /// One per operation of the branch that was applied.
-    pub outcomes: Vec<OperationOutcome>,
-    /// The revision of the store afterwards.
-    pub revision: u64,
 }
 
 /// A head that continues the trusted one.
@@ -119,46 +110,6 @@ impl KvClient {
                 return select(response, |_| Some(total));
             }
         }
-    }
-
-    /// Stores `new` if the current value is `expected`.
-    pub async fn compare_and_swap(
-        &mut self,
-        key: Key,
-        expected: Value,
-        new: Value,
-    ) -> Result<ClientResponse<OperationOutcome>, KvError> {
-        self.write(Operation::CompareAndSwap { key, expected, new }).await
-    }
-
-    /// Applies `then` if all conditions hold, and else `otherwise`: atomically, and with one revision.
-    ///
-    /// # Errors
-    /// As for [`write`](Self::write). A compare-and-swap that does not swap [undoes](KvError::Undone) the transaction.
-    pub async fn transaction(
-        &mut self,
-        conditions: Vec<Condition>,
-        then: Vec<Operation>,
-        otherwise: Vec<Operation>,
-    ) -> Result<ClientResponse<TransactionOutcome>, KvError> {
-        let (then_len, mut operations) = (then.len(), Operation::branch(conditions, then, otherwise));
-        operations.push(Operation::read(Query::Status));
-        let response = self.write_all(operations.into()).await?;
-        if !response.value.is_committed() {
-            return Err(KvError::Undone);
-        }
-        select(response, |outcomes| match &outcomes[..] {
-            [
-                OperationOutcome::Checked { holds },
-                branches @ ..,
-                OperationOutcome::Read { reply: QueryReply::Status(status), .. },
-            ] => {
-                let (then, otherwise) = branches.split_at_checked(then_len)?;
-                let outcomes = if *holds { then } else { otherwise }.to_vec();
-                Some(TransactionOutcome { holds: *holds, outcomes, revision: status.revision })
-            }
-            _ => None,
-        })
     }
 
     /// Removes the history before `revision`. Returns the revision of the store.

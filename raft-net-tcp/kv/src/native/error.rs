@@ -20,6 +20,9 @@ pub enum KvError {
     /// A compare-and-swap or an expected reply in a transaction did not match.
     #[error("nothing was changed: an operation of the transaction did not find the value that it expects")]
     Undone,
+    /// A key whose value the client compares was written during each attempt.
+    #[error("nothing was changed: a key whose value is compared is written too often; retry, or compare its revision")]
+    Contended,
     /// A watch has missed changes, because the history no longer has them.
     #[error(
         "the watch has fallen behind the history: it needs revision {next}, but the oldest one is {oldest}. Read the keys again, \

@@ -613,7 +613,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("SwapIgnoresExpected", "I14")
             .effect("Compare-and-swap swaps whatever the current value is: the history of the clients is not linearizable.")
             .in_file("raft-kv/src/machine/operations.rs")
-            .replace("(self.values_equal)(stored.value(), expected)", "true"),
+            .replace("stored.value() == expected", "true"),
         SeededBug::new("DeleteKeepsKey", "I14")
             .effect("A deleted key still exists: the history of the clients is not linearizable.")
             .in_file("raft-kv/src/machine/operations.rs")

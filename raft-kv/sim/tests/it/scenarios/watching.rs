@@ -55,6 +55,6 @@ pub fn watched(plan: RunPlan) -> (ObservedRun, Arc<Mutex<Seen>>) {
         seen: Arc::clone(&of_clients),
     };
     // There are enough sessions for all clients, so none may expire.
-    let machine = || with_short_history(KvMachine::new(SessionLimits::default(), |one, other| one == other));
+    let machine = || with_short_history(KvMachine::new(SessionLimits::default()));
     (run_in(&kv_simulation().state_machine(machine).workload(clients), plan), seen)
 }
