@@ -34,9 +34,9 @@ pub use codec::CodecError;
 pub use command::{
     Comparison, Condition, Edit, EditError, EventDetail, EventPage, Expiry, Field, HISTORY_BYTES_DEFAULT,
     HISTORY_BYTES_MAX, InlineList, KEY_BYTES_MAX, Key, KeyEvent, KeyRange, KvCommand, KvReply, LEASE_KEYS_MAX, Lease,
-    LeaseId, LeasePage, Lifetime, Operation, OperationOutcome, Operations, Outcomes, PAGE_LEASES_MAX, Pair,
-    QUERIES_MAX, Query, QueryReply, READ_BYTES_MAX, RangePage, RangeQuery, Record, RecordMeta, SortBy, StoreError,
-    StoreStatus, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, Value,
+    LeaseId, LeasePage, Lifetime, Operation, OperationOutcome, Operations, Outcomes, PAGE_ITEMS_MAX, Pair, QUERIES_MAX,
+    Query, QueryReply, READ_BYTES_MAX, RangePage, RangeQuery, Record, RecordMeta, SortBy, StoreError, StoreStatus,
+    TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, Value,
 };
 pub use disk::{Disk, DiskError, FileDisk, FileOperation, MemDisk};
 #[cfg(feature = "kv")]

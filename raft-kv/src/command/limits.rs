@@ -22,8 +22,8 @@ pub const TRANSACTION_BYTES_MAX: usize = 2 << 20;
 /// The maximum number of queries in one request.
 pub const QUERIES_MAX: usize = 1024;
 
-/// The maximum number of leases in a page.
-pub const PAGE_LEASES_MAX: u32 = 4096;
+/// The maximum number of leases in a page, and of keys in a page of a scan.
+pub const PAGE_ITEMS_MAX: u32 = 4096;
 
 /// The maximum size of the values in the replies to several queries: 1 MiB.
 pub const READ_BYTES_MAX: usize = 1 << 20;

@@ -46,7 +46,7 @@ pub enum Query {
         /// The first of its canonical keys to return; `None` returns no keys.
         keys_from: Option<Bytes>,
     },
-    /// Returns up to [`PAGE_LEASES_MAX`](super::PAGE_LEASES_MAX) leases, in the order of their ids.
+    /// Returns up to [`PAGE_ITEMS_MAX`](super::PAGE_ITEMS_MAX) leases, in the order of their ids.
     Leases {
         /// The last lease of the previous page, or 0.
         after: LeaseId,

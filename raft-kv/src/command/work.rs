@@ -67,7 +67,7 @@ impl Estimate {
             }
             Op::Read { query, .. } => {
                 self.returns_values |= matches!(**query, Query::Get { .. });
-                (ITEM_WORK, counted_work_of(query))
+                (requested_items(query).saturating_mul(ITEM_WORK), counted_work_of(query))
             }
             Op::If { conditions, .. } => (0, conditions.iter().map(condition_work).fold(0, usize::saturating_add)),
             Op::Write { key, value: None, .. } | Op::Edit { key, .. } | Op::Copy { key, .. } => {
@@ -79,6 +79,14 @@ impl Estimate {
         self.work = self.work.saturating_add(work);
         self.counted_work = self.counted_work.saturating_add(counted);
         self.may_grow |= operation.may_grow();
+    }
+}
+
+/// A page of a scan counts in full, so that a command with too many pages does not enter the log.
+fn requested_items(query: &Query) -> usize {
+    match query {
+        Query::Range(range) if !range.counts_all && range.limit <= crate::PAGE_ITEMS_MAX.into() => range.records_max(),
+        _ => 1,
     }
 }
 
@@ -137,9 +145,15 @@ mod tests {
     }
 
     #[test]
-    fn p6_a_range_may_need_all_work_of_an_entry() {
-        let range = Operation::read(Query::Range(crate::RangeQuery::new(crate::KeyRange::ALL).into()));
-        assert_eq!([1, 1024].map(|count| needs(vec![range.clone(); count]).work), [CommandNeeds::WORK_MAX; 2]);
+    fn p6_a_page_counts_by_its_limit_and_a_whole_range_needs_an_entry_of_its_own() {
+        let page = |limit| {
+            Operation::read(Query::Range(
+                crate::RangeQuery { limit, ..crate::RangeQuery::new(crate::KeyRange::ALL) }.into(),
+            ))
+        };
+        assert!(is_accepted(vec![page(4096); 6]) && is_accepted(vec![page(10); 1024]));
+        assert!(!is_accepted(vec![page(4096); 9]) && !is_accepted(vec![page(100); 1024]));
+        assert_eq!([1, 1024].map(|count| needs(vec![page(u64::MAX); count]).work), [CommandNeeds::WORK_MAX; 2]);
         assert!(is_accepted(vec![Operation::read(Query::Get { key: Bytes::new() }); 1024]));
     }
 

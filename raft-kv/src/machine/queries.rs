@@ -12,7 +12,7 @@ use super::stored::StoredValue;
 use super::{KvMachine, count};
 use crate::codec;
 use crate::command::{
-    InlineList, LeaseId, LeasePage, PAGE_LEASES_MAX, QUERIES_MAX, Query, QueryReply, READ_BYTES_MAX, StoreStatus, Value,
+    InlineList, LeaseId, LeasePage, PAGE_ITEMS_MAX, QUERIES_MAX, Query, QueryReply, READ_BYTES_MAX, StoreStatus, Value,
 };
 
 impl KvMachine {
@@ -91,7 +91,7 @@ impl Store {
                 QueryReply::Lease(self.lease_page(*id, keys_from.as_deref(), budget).into())
             }
             Query::Leases { after } => {
-                let leases = self.timers.leases_after(Bound::Excluded(*after)).zip(0..PAGE_LEASES_MAX);
+                let leases = self.timers.leases_after(Bound::Excluded(*after)).zip(0..PAGE_ITEMS_MAX);
                 QueryReply::Leases(leases.map(|(lease, _)| lease).inspect(|_| budget.reply_with(0)).collect())
             }
             Query::Status => QueryReply::Status(self.status().into()),

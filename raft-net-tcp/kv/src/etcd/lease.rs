@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
-use raft_kv::{Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_LEASES_MAX, Query, QueryReply, StoreError};
+use raft_kv::{Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_ITEMS_MAX, Query, QueryReply, StoreError};
 use tokio::task::yield_now;
 use tonic::{Code, Status};
 
@@ -103,7 +103,7 @@ impl Handler {
             };
             self.memory.grow(page.len() * size_of::<LeaseRef>())?;
             leases.extend(page.iter().map(|lease| LeaseRef { id: lease.id.0.cast_signed() }));
-            let Some(last) = page.get(PAGE_LEASES_MAX as usize - 1) else {
+            let Some(last) = page.get(PAGE_ITEMS_MAX as usize - 1) else {
                 return Ok(LeaseLeasesResponse { header, leases });
             };
             after = last.id;

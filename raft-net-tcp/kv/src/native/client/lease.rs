@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_kv::{
-    KeyRange, Lease, LeaseId, LeasePage, Operation, OperationOutcome, PAGE_LEASES_MAX, Query, QueryReply, StoreError,
+    KeyRange, Lease, LeaseId, LeasePage, Operation, OperationOutcome, PAGE_ITEMS_MAX, Query, QueryReply, StoreError,
 };
 use raft_net_tcp::ClientResponse;
 use tokio::sync::watch;
@@ -72,7 +72,7 @@ impl KvClient {
             let after = all.last().map_or(LeaseId(0), |last| last.id);
             let found = |reply| if let QueryReply::Leases(leases) = reply { Some(leases) } else { None };
             let page = self.query(&Query::Leases { after }, found).await?.value;
-            let is_last = u32::try_from(page.len()).is_ok_and(|len| len < PAGE_LEASES_MAX);
+            let is_last = u32::try_from(page.len()).is_ok_and(|len| len < PAGE_ITEMS_MAX);
             all.extend(page);
             if is_last {
                 return Ok(all);

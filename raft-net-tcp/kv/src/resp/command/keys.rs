@@ -1,7 +1,7 @@
 //! Commands about keys, whatever their values are.
 
 use bytes::Bytes;
-use raft_kv::{Condition, Key, KeyRange, Operation, Query, RangePage, RangeQuery, Record};
+use raft_kv::{Condition, Key, KeyRange, Operation, PAGE_ITEMS_MAX, Query, RangePage, RangeQuery, Record};
 use rand::seq::IndexedRandom as _;
 
 use super::read::{ReadReplyForm, read};
@@ -103,7 +103,7 @@ pub(in crate::resp) fn scan(call: &Call<'_>) -> Translation {
             b"match" => matching = Some(pattern(value)?),
             b"count" => match integer(value)? {
                 ..1 => return Err(SYNTAX.into()),
-                count => limit = count.unsigned_abs(),
+                count => limit = count.unsigned_abs().min(PAGE_ITEMS_MAX.into()),
             },
             b"type" => has_strings = value.eq_ignore_ascii_case(b"string"),
             _ => return Err(SYNTAX.into()),
