@@ -161,7 +161,7 @@ pub use node::state::progress::{Progress, ProgressState};
 pub use node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
 pub use node::{Node, paper};
 pub use recovery::new_cluster::force_new_cluster;
-pub use replica::request::{Limits, Outcome, QUERY_COST, Reply, RequestId};
+pub use replica::request::{Limits, Outcome, Reply, RequestId};
 pub use replica::{MachineTask, Replica, SnapshotRequest, SnapshotTask, check_entry};
 pub use traits::snapshot_stream::{FrozenState, SnapshotError, SnapshotReader, SnapshotWriter};
 pub use traits::state_machine::{CommandNeeds, DurableState, Position, StateMachine};

@@ -3,8 +3,6 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-
 use crate::node::Node;
 use crate::node::status::Status;
 use crate::traits::state_machine::StateMachine;
@@ -18,14 +16,14 @@ use crate::types::event::{Event, MembershipChange};
 use crate::types::message::{Body, Message};
 use crate::types::notice::Notice;
 use crate::types::{Digest, Entry, LogIndex, NodeId, Payload, Term, WriteId};
-use request::{Limits, Outcome, Reply, RequestId};
+use request::{Limits, Reply};
 
 pub(crate) mod actions;
 pub(crate) mod apply;
 pub(crate) mod disk;
 mod members;
-mod queries;
 mod readiness;
+mod reads;
 pub(crate) mod request;
 mod snapshot;
 mod writes;
@@ -38,8 +36,8 @@ use apply::{database, decoding};
 use disk::growth::Growth;
 use disk::seal_timer::SealTimer;
 use members::Members;
-use queries::{ConfirmedQuery, Queries};
 use readiness::LagMonitor;
+use reads::WaitingReads;
 use snapshot::NewSnapshot;
 use snapshot::compaction::Compaction;
 pub use snapshot::task::{SnapshotRequest, SnapshotTask};
@@ -56,7 +54,7 @@ use writes::timers::LeaderClock;
 /// ```text
 /// loop {
 ///     wait until the next tick, a message, a request, or the end of a disk write
-///     call the matching input:  tick(), receive(message), submit(id, command), query(id, query)
+///     call the matching input:  tick(), receive(message), submit(id, command), read(id)
 ///     call set_time(monotonic, unix) and poll()
 ///     send each next_reply() to its client, and log each next_notice()
 /// }
@@ -125,7 +123,7 @@ pub struct Replica<S, T, M> {
     /// The role at the last change of the leader.
     was_leader: bool,
     lag: LagMonitor,
-    queries: Queries,
+    reads: WaitingReads,
     members: Members,
     /// The last write that has begun. Equal to `durable` when the disk is idle.
     begun: WriteId,
@@ -188,7 +186,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             catch_up: CatchUp::Unknown,
             was_leader: false,
             lag: LagMonitor::default(),
-            queries: Queries::default(),
+            reads: WaitingReads::default(),
             begun: WriteId(0),
             durable: WriteId(0),
             actions: Vec::new(),
@@ -297,14 +295,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.handle(Event::ChangeMembership(change));
     }
 
-    /// Submits a linearizable query. Followers answer queries too.
-    pub fn query(&mut self, request: RequestId, query: Bytes) {
-        match self.queries.push(request, query, self.limits.max_query_bytes) {
-            Some(read) => self.handle(Event::Read(read)),
-            None => self.reply(request, Outcome::Refused(Refusal::Overloaded)),
-        }
-    }
-
     /// Checks which writes are durable, proposes or forwards queued commands, and writes the next chunk of a snapshot
     /// if it is due. Call it after other inputs, and whenever the storage has completed a write.
     pub fn poll(&mut self) {
@@ -353,30 +343,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The next reply to a client.
     pub fn next_reply(&mut self) -> Option<Reply> {
-        self.next_reply_if(|_| true)
-    }
-
-    /// Like [`next_reply`](Self::next_reply), but does not run queries for which `is_awaited` returns `false`. (With
-    /// [tasks](Self::with_tasks), [`take_task`](Self::take_task) decides this.) Their
-    /// outcome is [`Outcome::Unknown`]. Each query runs when its reply is taken, so only one result is in memory at a
-    /// time.
-    pub fn next_reply_if(&mut self, is_awaited: impl Fn(RequestId) -> bool) -> Option<Reply> {
-        if let Some(reply) = self.replies.pop_front() {
-            return Some(reply);
-        }
-        if !self.applies_itself() && !self.is_halted() {
-            return None; // A `MachineTask` answers the queries.
-        }
-        let ConfirmedQuery { request, query, kind } = self.queries.pop_confirmed()?;
-        let outcome = if !is_awaited(request) {
-            Outcome::Unknown
-        } else if self.is_halted() {
-            Outcome::Refused(Refusal::Halted)
-        } else {
-            let reply = self.applier.machine.query(&query);
-            Outcome::Answered { index: self.node.last_applied(), reply, kind }
-        };
-        Some(Reply { request, outcome })
+        self.replies.pop_front()
     }
 
     /// The next event for operators, such as a role change or a halt. Only the last 100 are kept.

@@ -92,4 +92,4 @@ pub use simulation::{Simulation, StorageConfig};
 pub use storage::{SimStorage, SimulatedDisk};
 pub use time::{Rng, Time, between, chance, exponential, rng};
 pub use trace::{TraceEntry, TraceEvent};
-pub use workload::{Call, ClientContext, TypedWorkload, Workload};
+pub use workload::{Call, CallOutcome, ClientContext, TypedWorkload, Workload};

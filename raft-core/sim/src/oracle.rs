@@ -317,7 +317,7 @@ impl Oracle {
                 Ok(())
             }
             // After a snapshot from the leader, the entry need not be durable here: other servers have it.
-            Outcome::Answered { index, .. } => {
+            Outcome::Readable { index, .. } => {
                 check(*index <= self.committed(), "durable responses", || {
                     format!("server {id} responds from entry {index}, which is not committed")
                 })?;

@@ -3,7 +3,7 @@
 mod typed;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, LogTime, NodeId, Outcome, Position, StateMachine};
+use raft_core::{LogIndex, LogTime, NodeId, Position, Refusal, StateMachine};
 
 use crate::time::{Rng, Time};
 pub use typed::TypedWorkload;
@@ -25,7 +25,7 @@ pub trait Workload {
         client: u32,
         server: NodeId,
         call: u64,
-        outcome: Outcome,
+        outcome: CallOutcome,
         io: &mut ClientContext<'_>,
     );
 
@@ -110,4 +110,27 @@ pub enum Call {
     FencedCommand(Bytes),
     /// A query of the current state.
     Query(Bytes),
+}
+
+/// The response of a server to a [`Call`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CallOutcome {
+    /// The command was committed and applied.
+    Applied {
+        /// Its position in the log.
+        position: Position,
+        /// The reply of the state machine.
+        reply: Bytes,
+    },
+    /// The query was answered.
+    Answered {
+        /// An entry that the state includes.
+        index: LogIndex,
+        /// The reply of the state machine.
+        reply: Bytes,
+    },
+    /// The call had no effect, and never will.
+    Refused(Refusal),
+    /// The command may have been applied, or may be applied later.
+    Unknown,
 }

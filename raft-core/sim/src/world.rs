@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{Fault as NodeFault, Message, Node, NodeId, Notice, Outcome, RoleName, StateMachine, Storage};
+use raft_core::{Fault as NodeFault, Message, Node, NodeId, Notice, RoleName, StateMachine, Storage};
 
 use crate::network::{Network, wire_bytes};
 use crate::oracle::{AppliedBatch, LogTimes, Oracle, Submissions, WatchedStorage};
@@ -25,7 +25,7 @@ use crate::report::{Failure, Report};
 use crate::simulation::Simulation;
 use crate::time::{Rng, Time, rng};
 use crate::trace::{TraceEntry, TraceEvent};
-use crate::workload::{Call, Workload};
+use crate::workload::{Call, CallOutcome, Workload};
 
 mod broken;
 mod clients;
@@ -100,7 +100,7 @@ enum WorldEvent {
     Receiving(NodeId, NodeId),
     WakeClient(u32),
     Call(NodeId, Caller, Call),
-    Reply(NodeId, Caller, Box<Outcome>),
+    Reply(NodeId, Caller, Box<CallOutcome>),
     Fault(usize),
     FaultEnd(FaultEnd),
     Operator,
@@ -368,8 +368,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 self.submissions.replied(tag, &reply.outcome)?;
             }
             self.oracle.replied(id, &reply.outcome)?;
+            let misfit =
+                || Failure::new("answered once", format!("server {id} sends the reply to another kind of request"));
+            let outcome = process.respond(reply).ok_or_else(misfit)?;
             for at in self.network.transmit(self.now, id.0, CLIENTS.saturating_add(caller.client), 100) {
-                self.queue.push(at, WorldEvent::Reply(id, caller, Box::new(reply.outcome.clone())));
+                self.queue.push(at, WorldEvent::Reply(id, caller, Box::new(outcome.clone())));
             }
         }
     }

@@ -74,12 +74,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Action::Halt(fault) => self.notice(Notice::Halted(fault)),
             Action::ReadReady { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Done,
             Action::ReadFailed { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Failed,
-            Action::ReadReady { read, kind, .. } => self.queries.confirm(read, kind),
-            Action::ReadFailed { read, reason } => {
-                if let Some(request) = self.queries.fail(read) {
-                    self.reply(request, Outcome::Refused(reason));
-                }
+            Action::ReadReady { read, kind, .. } => {
+                self.end_read(read, Outcome::Readable { index: self.node.last_applied(), kind });
             }
+            Action::ReadFailed { read, reason } => self.end_read(read, Outcome::Refused(reason)),
             // `due_bytes` has checked that the node accepts the proposal.
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
             Action::Notice(Notice::DiskReplaced { id }) if id == self.node.config.id => self.on_own_disk_replaced(),
@@ -184,6 +182,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.snapshot = None;
                 self.transport.discard_data();
                 self.own_writes.halt(&mut self.replies);
+                self.revoke_reads();
                 self.abort_cluster_requests();
             }
             _ => {}

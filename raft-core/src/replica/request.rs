@@ -17,8 +17,6 @@ pub struct Limits {
     /// Maximum size of the submitted commands that are not applied yet. A single larger command is accepted. A leader
     /// queues as many bytes of forwarded commands.
     pub max_queued_bytes: usize,
-    /// Maximum size of all pending queries, plus [`QUERY_COST`] per query.
-    pub max_query_bytes: usize,
     /// The quota of the state: from this [size](crate::StateMachine::size) on, the cluster refuses the commands that may grow it.
     /// The lowest quota of the running members applies. `None`: no quota.
     pub max_state_bytes: Option<u64>,
@@ -28,9 +26,6 @@ pub struct Limits {
     /// different values refuse each other.
     pub state_digest_every: Option<u64>,
 }
-
-/// Memory overhead of a pending query, in bytes.
-pub const QUERY_COST: usize = 128;
 
 /// Identifies a request. The caller chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -55,19 +50,18 @@ pub enum Outcome {
         /// The reply of the state machine.
         reply: Bytes,
     },
-    /// The query was answered from a state that includes every command committed before it arrived.
-    Answered {
-        /// The last entry applied to that state.
+    /// The [read](crate::Replica::read) is confirmed. From now on, the state includes every command that was committed before the
+    /// read began.
+    Readable {
+        /// The last entry that was applied at the confirmation.
         index: LogIndex,
-        /// The reply of the state machine.
-        reply: Bytes,
         /// How the leadership was confirmed.
         kind: ReadKind,
     },
     /// The request was not executed and never will be. A retry is safe.
     Refused(Refusal),
     /// The command may have been executed, or may be executed later, because it was cancelled after it was sent, or this
-    /// server halted. A query has this outcome only if its client is gone.
+    /// server halted.
     Unknown,
     /// The command was applied, but its reply is lost: this server received a snapshot in place of the entry.
     ReplyLost,
@@ -81,7 +75,6 @@ impl Default for Limits {
             max_command_bytes: 3 << 20,
             max_batch_bytes: 1 << 20,
             max_queued_bytes: 64 << 20,
-            max_query_bytes: 16 << 20,
             max_state_bytes: None,
             snapshot_every_bytes: None,
             state_digest_every: Some(1024),

@@ -50,7 +50,7 @@ pub(super) enum CatchUp {
     Done,
 }
 
-/// The ids of queries begin at 1.
+/// The ids of the callers' reads begin at 1.
 pub(super) const CATCH_UP_READ: ReadId = ReadId(0);
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {

@@ -66,7 +66,7 @@ pub trait StateMachine {
     /// Applies a committed command and returns the reply to its client.
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes;
 
-    /// Answers a query from the current state.
+    /// Answers the encoded query of a remote client from the current state.
     fn query(&self, query: &[u8]) -> Bytes;
 
     /// Captures the current state for a snapshot. No command is applied meanwhile, so a large state should return a

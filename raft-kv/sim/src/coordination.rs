@@ -19,9 +19,9 @@ mod reference;
 mod replies;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, LogTime, NodeId, Outcome, Position, StateMachine};
+use raft_core::{LogIndex, LogTime, NodeId, Position, StateMachine};
 use raft_core_sim::plan::RunPlan;
-use raft_core_sim::{ClientContext, Time, Workload, rng};
+use raft_core_sim::{CallOutcome, ClientContext, Time, Workload, rng};
 
 use client::{Coordinator, CoordinatorStep};
 use mix::TaskMix;
@@ -118,7 +118,7 @@ impl Workload for CoordinationWorkload {
         client: u32,
         server: NodeId,
         call: u64,
-        outcome: Outcome,
+        outcome: CallOutcome,
         io: &mut ClientContext<'_>,
     ) {
         self.step(client, io, |step| step.receive(server, call, outcome));

@@ -21,9 +21,9 @@ mod words;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, Outcome, Position, StateMachine};
+use raft_core::{LogIndex, NodeId, Position, StateMachine};
 
-use raft_core_sim::{ClientContext, Rng, Time, Workload, chance, rng};
+use raft_core_sim::{CallOutcome, ClientContext, Rng, Time, Workload, chance, rng};
 
 use crate::model::{KvOperation, check_keys};
 use applications::AppliedWrites;
@@ -108,7 +108,7 @@ impl Workload for KvWorkload {
         client: u32,
         server: NodeId,
         call: u64,
-        outcome: Outcome,
+        outcome: CallOutcome,
         io: &mut ClientContext<'_>,
     ) {
         if let Some((client, shared)) = self.client(client) {

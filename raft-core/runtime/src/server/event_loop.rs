@@ -16,8 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::recovery::RecoveryPolicy;
 use raft_core::{
-    Bytes, Config, Fault, LogIndex, MachineTask, Message, NodeId, Replica, SnapshotTask, Status, Storage,
-    Transport as _,
+    Config, Fault, LogIndex, MachineTask, Message, NodeId, Replica, SnapshotTask, Status, Storage, Transport as _,
 };
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
@@ -286,7 +285,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     fn start_tasks(&mut self) {
         let is_awaited = !self.callers.is_empty() || self.ready_at.is_some() || !self.shared.applied.is_closed();
         if (is_awaited || self.last_task.elapsed() >= TASK_INTERVAL)
-            && let Some(task) = self.replica.take_task(|_| true)
+            && let Some(task) = self.replica.take_task()
         {
             (self.task_progress, self.last_task) = (Some(None), Instant::now());
             self.machine_thread.run(task);
@@ -315,7 +314,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         if self.has_initial_state(!writes.is_empty()) {
             self.submit(&mut writes);
             if let Some(request) = self.callers.begin_reads() {
-                self.replica.query(request, Bytes::new());
+                self.replica.read(request);
             }
         }
         if !writes.is_empty() {

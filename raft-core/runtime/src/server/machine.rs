@@ -156,9 +156,8 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         self.write().apply(at, command)
     }
 
-    /// The replica only confirms reads. Their callers run them.
-    fn query(&self, _query: &[u8]) -> Bytes {
-        Bytes::new()
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.read().query(query)
     }
 
     fn snapshot(&self) -> FrozenState {

@@ -74,7 +74,7 @@ impl Submissions {
             Outcome::ReplyLost => command.applied_at.is_some(),
             Outcome::Refused(_) => command.applied_at.is_none(),
             Outcome::Unknown => true,
-            Outcome::Answered { .. } | Outcome::Done => false,
+            Outcome::Readable { .. } | Outcome::Done => false,
         };
         let (server, applied_at) = (command.process.0, command.applied_at);
         check(is_true, RULE, || {

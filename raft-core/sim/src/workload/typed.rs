@@ -6,14 +6,14 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, LogTime, NodeId, Outcome, Position, Refusal, StateMachine};
+use raft_core::{LogIndex, LogTime, NodeId, Position, Refusal, StateMachine};
 use raft_typed::session::{SessionCommand, SessionWriter};
 use raft_typed::{TypedError, codec, encode};
 use rand::RngExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Call, ClientContext, Workload};
+use super::{Call, CallOutcome, ClientContext, Workload};
 use crate::time::{Rng, Time, between, chance, exponential};
 use model::Model;
 
@@ -148,20 +148,20 @@ impl Workload for TypedWorkload {
         client: u32,
         server: NodeId,
         call: u64,
-        outcome: Outcome,
+        outcome: CallOutcome,
         io: &mut ClientContext<'_>,
     ) {
         let (index, mut result) = ((client as usize).wrapping_sub(1), Ok(()));
         if let Some(client) = self.clients.get_mut(index).filter(|client| client.call == call && client.open.is_some())
         {
-            if let Outcome::Applied { reply, .. } = outcome {
+            if let CallOutcome::Applied { reply, .. } = outcome {
                 client.leader = server;
                 result = self.on_reply(index, &reply, io);
             } else {
                 match outcome {
-                    Outcome::Refused(Refusal::NotLeader { leader: Some(leader) }) => client.leader = leader,
+                    CallOutcome::Refused(Refusal::NotLeader { leader: Some(leader) }) => client.leader = leader,
                     // An old release cannot decode the commands of a later version.
-                    Outcome::Refused(Refusal::InactiveVersion { .. } | Refusal::Undecodable) => client.open = None,
+                    CallOutcome::Refused(Refusal::InactiveVersion { .. } | Refusal::Undecodable) => client.open = None,
                     _ => {}
                 }
                 client.wake_at = io.now + between(io.rng, Time::millis(5), Time::millis(100));

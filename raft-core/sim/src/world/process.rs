@@ -217,7 +217,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     None => process.replica.submit(request, &command),
                 }
             }
-            Call::Query(query) => process.replica.query(request, query),
+            Call::Query(query) => {
+                process.queries.insert(request, query);
+                process.replica.read(request);
+            }
         }
     }
 
@@ -228,7 +231,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         // After the faults all state machines are fast, like the disks.
         let limited = |time| if self.phase.has_faults() { time } else { Time::micros(500) };
         let mut ends = Vec::new();
-        if let Some(task) = process.replica.take_task(|_| true) {
+        if let Some(task) = process.replica.take_task() {
             process.machine_task = Some(task);
             ends.push((limited(time + (process.machine_busy_until - self.now)), ProcessEvent::MachineTaskDone));
         }

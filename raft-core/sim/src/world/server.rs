@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use raft_core::recovery::FormerMembership;
 use raft_core::{
-    Config, Configuration, Incarnation, LogIndex, MachineTask, Message, NodeId, Replica, RequestId, RoleName,
-    SnapshotTask, Term,
+    Bytes, Config, Configuration, Incarnation, LogIndex, MachineTask, Message, NodeId, Outcome, Replica, Reply,
+    RequestId, RoleName, SnapshotTask, StateMachine, Storage, Term,
 };
 
 use super::clocks::Clocks;
@@ -17,7 +17,7 @@ use crate::oracle::{WatchedMachine, WatchedStorage};
 use crate::plan::ClusterShape;
 use crate::simulation::{DiskWithStorage, Simulation, StorageConfig};
 use crate::time::Time;
-use crate::workload::Call;
+use crate::workload::{Call, CallOutcome};
 
 pub(super) type SimReplica<S, M> = Replica<WatchedStorage<S>, Outbox, WatchedMachine<SimMachine<M>>>;
 
@@ -63,6 +63,8 @@ pub(super) struct ServerProcess<S, M> {
     pub(super) requests: BTreeMap<RequestId, Caller>,
     /// The requests that are commands, each with its tag and the time at which it is cancelled.
     pub(super) commands: BTreeMap<RequestId, (usize, Time)>,
+    /// The requests that are queries. Each runs when its read is confirmed.
+    pub(super) queries: BTreeMap<RequestId, Bytes>,
     pub(super) changes: BTreeMap<RequestId, OpenChange>,
     pub(super) last_request: u64,
     pub(super) crash_at: Option<CrashAt>,
@@ -188,6 +190,7 @@ impl<S, M> ServerProcess<S, M> {
             is_poll_scheduled: false,
             requests: BTreeMap::new(),
             commands: BTreeMap::new(),
+            queries: BTreeMap::new(),
             changes: BTreeMap::new(),
             last_request: 0,
             crash_at: None,
@@ -200,6 +203,26 @@ impl<S, M> ServerProcess<S, M> {
             timed_commands: 0,
             machine_busy_until: Time::ZERO,
         }
+    }
+}
+
+impl<S: Storage, M: StateMachine> ServerProcess<S, M> {
+    /// Like the callers of a real server, the simulator also reads the state machine while a task has it.
+    pub(super) fn machine(&self) -> Option<&WatchedMachine<SimMachine<M>>> {
+        self.machine_task.as_ref().map(MachineTask::machine).or(Some(self.replica.machine()))
+    }
+
+    /// Runs the query of a confirmed read. Returns `None` if the reply does not fit the call.
+    pub(super) fn respond(&mut self, Reply { request, outcome }: Reply) -> Option<CallOutcome> {
+        Some(match (outcome, self.queries.remove(&request)) {
+            (Outcome::Applied { position, reply }, None) => CallOutcome::Applied { position, reply },
+            (Outcome::Readable { index, .. }, Some(query)) => {
+                CallOutcome::Answered { index, reply: self.machine()?.query(&query) }
+            }
+            (Outcome::Refused(refusal), _) => CallOutcome::Refused(refusal),
+            (Outcome::Unknown | Outcome::ReplyLost, None) => CallOutcome::Unknown,
+            _ => return None,
+        })
     }
 }
 

@@ -7,8 +7,7 @@
 //! At most one task exists at a time, because it owns the state machine. A task
 //!
 //! 1. freezes the state for a snapshot, if one is due: the replica has already recorded which entry it covers;
-//! 2. answers the confirmed queries, which need no later entries;
-//! 3. applies committed entries, or restores a received snapshot.
+//! 2. applies committed entries, or restores a received snapshot.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -19,8 +18,7 @@ use bytes::Bytes;
 
 use super::applier::{Applier, Commit, CommittedEntry};
 use crate::replica::Replica;
-use crate::replica::queries::{ConfirmedQuery, query_cost};
-use crate::replica::request::{Outcome, Reply, RequestId};
+use crate::replica::request::{Outcome, Reply};
 use crate::replica::snapshot::Phase;
 use crate::replica::snapshot::task::{SnapshotId, SnapshotRequest};
 use crate::traits::snapshot_stream::FrozenState;
@@ -40,10 +38,6 @@ pub struct MachineTask<M> {
     /// The snapshot for which the task freezes the state, and the result.
     snapshot: Option<SnapshotId>,
     frozen: Option<(Digest, FrozenState)>,
-    queries: VecDeque<ConfirmedQuery>,
-    /// Cost of the queries that have been answered.
-    answered_bytes: usize,
-    last_applied: LogIndex,
     work: TaskWork,
     /// To install if the work succeeds.
     marker: Option<Box<SnapshotMeta>>,
@@ -98,16 +92,6 @@ impl<M: StateMachine> MachineTask<M> {
                 Err(event) => self.events.push_back(event),
             }
         }
-        let mut reply_bytes = 0_usize;
-        while reply_bytes < REPLY_BYTES_MAX
-            && let Some(ConfirmedQuery { request, query, kind }) = self.queries.pop_front()
-        {
-            let reply = self.applier.machine.query(&query);
-            self.answered_bytes = self.answered_bytes.saturating_add(query_cost(&query));
-            reply_bytes = reply_bytes.saturating_add(reply.len());
-            let outcome = Outcome::Answered { index: self.last_applied, reply, kind };
-            self.replies.push_back(Reply { request, outcome });
-        }
         match core::mem::replace(&mut self.work, TaskWork::None) {
             TaskWork::None | TaskWork::Applied(_) => {}
             TaskWork::Apply(entries, commit) => self.work = TaskWork::Applied(self.apply(entries, commit)),
@@ -117,6 +101,12 @@ impl<M: StateMachine> MachineTask<M> {
             }
         }
         self
+    }
+
+    /// The state machine, for [reads](Replica::read) while the task waits for its thread.
+    #[must_use]
+    pub const fn machine(&self) -> &M {
+        &self.applier.machine
     }
 
     /// The state is wrong, so it must not produce replies. `event` halts the node.
@@ -155,7 +145,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self
     }
 
-    /// After [`with_tasks`](Self::with_tasks): applies commands and answers queries without tasks, which saves two context
+    /// After [`with_tasks`](Self::with_tasks): applies commands without tasks, which saves two context
     /// switches per batch. Use it for a large state whose commands are fast. If the committed commands may cause much
     /// [work](CommandNeeds::work) together, a task applies them nevertheless (fault P6).
     #[must_use]
@@ -204,10 +194,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether [`take_task`](Self::take_task) returns a task.
     #[must_use]
     pub fn has_task(&self) -> bool {
-        let has_queries = self.queries.has_confirmed() && !self.applies_itself();
-        let has_work = |tasks: &TaskQueue<M>| {
-            tasks.placeholder.is_some() && (!tasks.waiting.is_empty() || has_queries || self.must_freeze())
-        };
+        let has_work =
+            |tasks: &TaskQueue<M>| tasks.placeholder.is_some() && (!tasks.waiting.is_empty() || self.must_freeze());
         !self.is_halted() && self.tasks.as_ref().is_some_and(has_work)
     }
 
@@ -216,17 +204,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// The next work of the state machine. Returns `None` if there is none, or if another task is not finished. Call it
-    /// after [`poll`](Self::poll). Queries for which `is_awaited` returns `false` do not run: their outcome is
-    /// [`Outcome::Unknown`].
-    pub fn take_task(&mut self, is_awaited: impl Fn(RequestId) -> bool) -> Option<MachineTask<M>> {
+    /// after [`poll`](Self::poll).
+    pub fn take_task(&mut self) -> Option<MachineTask<M>> {
         if !self.has_task() {
             return None;
-        }
-        let (queries, abandoned): (VecDeque<_>, VecDeque<_>) =
-            self.queries.take_confirmed().into_iter().partition(|query| is_awaited(query.request));
-        for ConfirmedQuery { request, query, .. } in abandoned {
-            self.queries.release(query_cost(&query));
-            self.reply(request, Outcome::Unknown);
         }
         let (work, marker) = match self.tasks.as_mut()?.waiting.pop_front() {
             None => (TaskWork::None, None),
@@ -242,9 +223,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             applier: core::mem::replace(&mut self.applier, placeholder),
             snapshot: self.snapshot.as_ref().filter(|_| self.must_freeze()).map(|snapshot| snapshot.id),
             frozen: None,
-            queries,
-            answered_bytes: 0,
-            last_applied: self.node.last_applied(),
             work,
             marker,
             replies: VecDeque::new(),
@@ -267,14 +245,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Takes back the state machine, and the results of its work.
     pub fn finish_task(&mut self, task: MachineTask<M>) {
-        let MachineTask { applier, snapshot, frozen, queries, answered_bytes, work, marker, replies, events, .. } =
-            task;
+        let MachineTask { applier, snapshot, frozen, work, marker, replies, events } = task;
         let placeholder = core::mem::replace(&mut self.applier, applier);
         if let Some(tasks) = &mut self.tasks {
             tasks.placeholder = Some(placeholder);
         }
-        self.queries.release(answered_bytes);
-        self.queries.put_back(queries);
         self.replies.extend(replies);
         self.events.extend(events);
         if let TaskWork::Applied(event) = work {
@@ -308,6 +283,3 @@ const OWN_WORK_MAX: usize = 8 * CommandNeeds::WORK_MAX;
 
 /// Keeps the pauses between heartbeats far below an election timeout.
 const WORK_PER_POLL: usize = 2 * CommandNeeds::WORK_MAX;
-
-/// Limits the memory for the replies of a task. The remaining queries wait for the next one.
-const REPLY_BYTES_MAX: usize = 4 << 20;

@@ -16,7 +16,7 @@ fn cluster() -> Servers {
 
 fn begin_tasks(servers: &mut Servers) -> Tasks {
     servers.settle();
-    servers.running.values_mut().map(|server| server.take_task(|_| true)).collect()
+    servers.running.values_mut().map(|server| server.take_task()).collect()
 }
 
 fn finish_tasks(servers: &mut Servers, tasks: Tasks) {
@@ -63,7 +63,7 @@ fn p4_a_slow_command_costs_no_leadership() {
     assert!(!servers[1].is_idle());
     let (next, query) = (servers.submit(1, &[2]), servers.query(1));
     servers.run(200);
-    assert!(servers[1].take_task(|_| true).is_none(), "one task at a time");
+    assert!(servers[1].take_task().is_none(), "one task at a time");
     assert!(servers.outcomes.is_empty());
     assert_eq!(servers[1].status().commit_index, LogIndex(3), "the leader replicates meanwhile");
     finish_tasks(&mut servers, tasks);

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use proptest::prelude::*;
 use raft_core::{
-    LogIndex, MembershipChange, NodeId, Notice, Outcome, ProgressState, QUERY_COST, ReadKind, Refusal, Reply,
-    RequestId, RoleName, StateMachine,
+    LogIndex, MembershipChange, NodeId, Notice, Outcome, ProgressState, ReadKind, Refusal, RequestId, RoleName,
+    StateMachine,
 };
 
 use crate::support::fewer_cases;
@@ -59,25 +58,15 @@ fn a_query_sees_all_writes_that_were_answered_before_it() {
 }
 
 #[test]
-fn a_query_runs_when_its_reply_is_taken() {
+fn a_confirmed_read_is_refused_if_the_server_halts_before_the_reply_is_taken() {
     let mut servers = Servers::plain(1);
-    servers.submit(1, &[1]);
-    servers.settle();
-    for request in 100..103 {
-        servers[1].query(RequestId(request), Bytes::new());
-    }
-    let server = &mut servers[1];
-    let first = server.next_reply().unwrap();
-    assert_eq!(first.outcome, Outcome::Answered { index: LogIndex(2), reply: "1".into(), kind: ReadKind::Quorum });
-    assert_eq!(server.machine().queries.get(), 1, "the other queries have not run");
-    let abandoned = server.next_reply_if(|_| false).unwrap();
-    assert_eq!(
-        (abandoned.outcome, server.machine().queries.get()),
-        (Outcome::Unknown, 1),
-        "its client is gone, so it does not run"
-    );
-    assert!(server.next_reply().is_some());
-    assert_eq!(server.machine().queries.get(), 2);
+    servers.increment(1, 1);
+    let [_, second] = [(); 2].map(|()| servers.query(1));
+    let first = servers[1].next_reply().unwrap();
+    assert_eq!(first.outcome, Outcome::Readable { index: LogIndex(2), kind: ReadKind::Quorum });
+    servers[1].storage_mut().fail = true;
+    servers.write(1, &[1]);
+    assert_eq!(servers.outcomes[&second], Outcome::Refused(Refusal::Halted));
 }
 
 #[test]
@@ -167,39 +156,25 @@ fn the_last_hundred_notices_are_kept() {
 
 #[test]
 fn waiting_queries_are_limited() {
-    let mut servers = Servers::plain_with(3, |_, limits| limits.max_query_bytes = 3 * QUERY_COST);
+    const READS_MAX: usize = 16_384;
+    let mut servers = Servers::plain(3);
     // The leader is isolated, so no query is confirmed.
     servers.cut = Some(1);
-    let many: Vec<RequestId> = (0..4).map(|_| servers.query(1)).collect();
+    let many: Vec<RequestId> = (0..=READS_MAX).map(|_| servers.query(1)).collect();
     servers.settle();
     let answered: Vec<_> = many.iter().filter_map(|request| servers.outcomes.get(request)).collect();
     assert_eq!(answered, [&Outcome::Refused(Refusal::Overloaded)]);
-    assert_eq!(servers.outcomes[&many[3]], Outcome::Refused(Refusal::Overloaded));
+    assert_eq!(servers.outcomes[&many[READS_MAX]], Outcome::Refused(Refusal::Overloaded));
     // Failed and answered queries no longer count.
     servers.run_only(&[1], 15);
     assert!(matches!(servers.outcomes[&many[0]], Outcome::Refused(Refusal::LeadershipLost)));
     let last = servers.query(1);
     servers.settle();
     assert_eq!(servers.outcomes[&last], Outcome::Refused(Refusal::NotLeader { leader: None }));
-    let mut servers = Servers::plain_with(1, |_, limits| limits.max_query_bytes = 3 * QUERY_COST);
-    for request in 100..104 {
-        servers[1].query(RequestId(request), Bytes::new());
-    }
-    let server = &mut servers[1];
-    assert_eq!(
-        server.next_reply().map(|reply| reply.outcome),
-        Some(Outcome::Refused(Refusal::Overloaded)),
-        "the last query exceeded the limit"
-    );
-    while server.next_reply().is_some() {}
-    for request in 104..107 {
-        server.query(RequestId(request), Bytes::new());
-    }
-    assert!(matches!(server.next_reply(), Some(Reply { outcome: Outcome::Answered { .. }, .. })));
-    // A single query is accepted whatever its size.
-    while server.next_reply().is_some() {}
-    server.query(RequestId(107), vec![0; 4 * QUERY_COST].into());
-    assert!(matches!(server.next_reply(), Some(Reply { outcome: Outcome::Answered { .. }, .. })));
+    let mut servers = Servers::plain(1);
+    let many: Vec<RequestId> = (0..=READS_MAX).map(|_| servers.query(1)).collect();
+    servers.settle();
+    assert_eq!(servers.reply(many[READS_MAX]), "0");
 }
 
 #[test]

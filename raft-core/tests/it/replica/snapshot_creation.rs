@@ -430,7 +430,7 @@ fn a_frozen_state_that_is_not_needed_is_released_and_its_task_has_no_effect() {
     // The leader of a later term sends a newer snapshot.
     receive(&mut server, install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
     server.poll();
-    let restore = server.take_task(|_| true).unwrap().run(&mut |request| server.serve(request));
+    let restore = server.take_task().unwrap().run(&mut |request| server.serve(request));
     server.finish_task(restore);
     let task = task.run(&mut |request| server.serve(request));
     server.finish_snapshot_task(task);
@@ -450,7 +450,7 @@ fn s13_the_status_shows_the_progress_of_a_transfer_and_of_its_restore() {
     receive(&mut server, install(&meta, 3, "45", true));
     server.poll();
     let mut progress = Vec::new();
-    let restore = server.take_task(|_| true).unwrap().run(&mut |request| {
+    let restore = server.take_task().unwrap().run(&mut |request| {
         let response = server.serve(request);
         progress.extend(server.status().snapshot_progress);
         response

@@ -28,7 +28,7 @@ fn run(servers: &mut Servers, id: u32) {
     for _ in 0..3 {
         servers.run_only(&[id], 1);
         let server = &mut servers[id];
-        while let Some(task) = server.take_task(|_| true) {
+        while let Some(task) = server.take_task() {
             let task = task.run(&mut |request| server.serve(request));
             server.finish_task(task);
         }

@@ -39,7 +39,7 @@ fn p6_many_costly_commands_get_several_entries_and_leave_the_event_loop() {
     assert_eq!(servers[1].status().last_index.0, last + 10);
     let sums = servers.running.values_mut().map(|server| {
         let mut sums = vec![server.machine().sum];
-        while let Some(task) = server.take_task(|_| true) {
+        while let Some(task) = server.take_task() {
             server.finish_task(task.run(&mut |_| panic!("no snapshot is restored")));
             sums.push(server.machine().sum);
         }

@@ -53,6 +53,8 @@ pub struct Servers<M = Sum> {
     /// All `Body::Cluster` messages that were sent.
     pub sent: Vec<Message>,
     pub outcomes: BTreeMap<RequestId, Outcome>,
+    /// The answer to an empty query, at the moment when a read was confirmed.
+    pub answers: BTreeMap<RequestId, Bytes>,
     pub notices: Vec<(u32, Notice)>,
     pub counter: u64,
 }
@@ -120,6 +122,7 @@ impl<M: StateMachine> Servers<M> {
             is_unreliable: false,
             sent: Vec::new(),
             outcomes: BTreeMap::new(),
+            answers: BTreeMap::new(),
             notices: Vec::new(),
             counter: 0,
         }
@@ -178,15 +181,14 @@ impl<M: StateMachine> Servers<M> {
 
     pub fn query(&mut self, on: u32) -> RequestId {
         let request = self.next_request();
-        self[on].query(request, Bytes::new());
+        self[on].read(request);
         request
     }
 
     pub fn reply(&self, request: RequestId) -> String {
         match self.outcomes.get(&request) {
-            Some(Outcome::Applied { reply, .. } | Outcome::Answered { reply, .. }) => {
-                String::from_utf8(reply.to_vec()).unwrap()
-            }
+            Some(Outcome::Applied { reply, .. }) => String::from_utf8(reply.to_vec()).unwrap(),
+            Some(Outcome::Readable { .. }) => String::from_utf8(self.answers[&request].to_vec()).unwrap(),
             other => format!("{other:?}"),
         }
     }
@@ -312,6 +314,9 @@ impl<M: StateMachine> Servers<M> {
             self.in_flight.extend(sent);
             self.notices.extend(std::iter::from_fn(|| server.next_notice()).map(|notice| (*id, notice)));
             while let Some(reply) = server.next_reply() {
+                if let Outcome::Readable { .. } = reply.outcome {
+                    self.answers.insert(reply.request, server.machine().query(&[]));
+                }
                 assert_eq!(self.outcomes.insert(reply.request, reply.outcome), None, "a second reply");
             }
         }

@@ -12,8 +12,6 @@ use crate::support::cluster::digest;
 #[derive(Default)]
 pub struct Sum {
     pub sum: u64,
-    /// Number of queries.
-    pub queries: Cell<u32>,
     /// Whether it adds one too much to each command.
     pub miscounts: Cell<bool>,
     /// Bytes that it wrongly appends to a snapshot.
@@ -59,7 +57,6 @@ impl StateMachine for Sum {
         self.has_size.get().then_some(self.sum)
     }
     fn query(&self, _query: &[u8]) -> Bytes {
-        self.queries.set(self.queries.get() + 1);
         Bytes::from(self.sum.to_string())
     }
     fn snapshot(&self) -> FrozenState {

@@ -1,7 +1,7 @@
 //! A client checks a reply, and learns from it.
 
-use raft_core::{NodeId, Outcome};
-use raft_core_sim::Time;
+use raft_core::NodeId;
+use raft_core_sim::{CallOutcome, Time};
 use raft_kv::{Expiry, KvReply, Lease, Operation, OperationOutcome, QueryReply, RangePage, StoreError};
 
 use super::client::{CoordinatorStep, HeldLease, LastTask, OpenCall, Task, counter_query, next_server, number_value};
@@ -9,14 +9,14 @@ use super::promises::Timer;
 use super::reads::WatchPosition;
 
 impl CoordinatorStep<'_, '_> {
-    pub(super) fn receive(&mut self, server: NodeId, call: u64, outcome: Outcome) -> Result<(), String> {
+    pub(super) fn receive(&mut self, server: NodeId, call: u64, outcome: CallOutcome) -> Result<(), String> {
         let Some(open) = self.client.open.extract_if(.., |open| open.number == call).next() else { return Ok(()) };
         if !matches!(open.task, Task::Renew(_)) {
             self.pause();
         }
         let (index, result) = match outcome {
-            Outcome::Applied { position, reply } => (position.index, self.applied(&open, &reply)),
-            Outcome::Answered { index, reply, .. } => (index, self.answered(open, &reply)),
+            CallOutcome::Applied { position, reply } => (position.index, self.applied(&open, &reply)),
+            CallOutcome::Answered { index, reply } => (index, self.answered(open, &reply)),
             other => {
                 self.io.record(|| format!("{}: {other:?} from server {server}", open.task.name()));
                 self.client.server = next_server(server, self.io);

@@ -1,10 +1,10 @@
 use bytes::Bytes;
-use raft_core::{NodeId, Outcome, Position, Refusal};
+use raft_core::{NodeId, Position, Refusal};
 use raft_kv::{Key, KvCommand, KvReply, Operation, Operations, Query, QueryReply};
 use raft_typed::session::OperationId;
 use rand::RngExt;
 
-use raft_core_sim::{Call, ClientContext, Time, between, chance, exponential};
+use raft_core_sim::{Call, CallOutcome, ClientContext, Time, between, chance, exponential};
 
 use super::history::{Invocation, KvHistory};
 use super::mix::NextOperation;
@@ -122,24 +122,24 @@ impl ClientStep<'_, '_> {
         self.continue_work();
     }
 
-    pub(super) fn answer(&mut self, server: NodeId, call: u64, outcome: Outcome) {
+    pub(super) fn answer(&mut self, server: NodeId, call: u64, outcome: CallOutcome) {
         // The reply to another attempt may have ended the operation.
         let Some(at) = self.client.open.iter().position(|open| open.name == call >> ATTEMPT_BITS) else { return };
         let mut open = self.client.open.swap_remove(at);
         // A result counts whichever attempt it belongs to. A refusal counts only for the current attempt.
         let is_current = open.attempt & ATTEMPT_MASK == call & ATTEMPT_MASK;
         match outcome {
-            Outcome::Applied { position, reply } => {
+            CallOutcome::Applied { position, reply } => {
                 self.client.leader = server;
                 self.applied(open, &position, &reply);
             }
-            Outcome::Answered { reply, .. } => self.answered(open, &reply),
-            Outcome::Refused(refusal) if is_current => self.refused(open, server, refusal),
-            Outcome::Unknown | Outcome::ReplyLost if is_current => {
+            CallOutcome::Answered { reply, .. } => self.answered(open, &reply),
+            CallOutcome::Refused(refusal) if is_current => self.refused(open, server, refusal),
+            CallOutcome::Unknown if is_current => {
                 open.due = self.io.now + backoff(self.io, open.attempt);
                 self.client.open.push(open);
             }
-            Outcome::Refused(_) | Outcome::Unknown | Outcome::ReplyLost | Outcome::Done => self.client.open.push(open),
+            CallOutcome::Refused(_) | CallOutcome::Unknown => self.client.open.push(open),
         }
         self.continue_work();
     }

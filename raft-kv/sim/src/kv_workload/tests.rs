@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{LogIndex, ReadKind, Refusal, StateMachine, Term};
+use raft_core::{LogIndex, Refusal, StateMachine, Term};
 use raft_kv::{
     Key, KeyRange, KvCommand, KvMachine, KvReply, Lifetime, Operation, Operations, Query, QueryReply, RangePage,
     RangeQuery, Record, RecordMeta, Value,
@@ -11,7 +11,7 @@ use raft_kv::{
 use raft_typed::session::{OperationId, SessionLimits};
 use rand::RngExt;
 
-use raft_core_sim::{Call, Time, chance, exponential};
+use raft_core_sim::{Call, CallOutcome, Time, chance, exponential};
 
 use super::history::Invocation;
 use super::*;
@@ -48,7 +48,7 @@ struct TestCluster {
 enum Event {
     Wake { client: u32 },
     Call { client: u32, server: NodeId, number: u64, call: Call },
-    Answer { client: u32, server: NodeId, number: u64, outcome: Outcome },
+    Answer { client: u32, server: NodeId, number: u64, outcome: CallOutcome },
 }
 
 impl TestCluster {
@@ -135,15 +135,15 @@ impl TestCluster {
         }
     }
 
-    fn serve(&mut self, workload: &mut KvWorkload, server: NodeId, call: &Call) -> Result<Outcome, String> {
+    fn serve(&mut self, workload: &mut KvWorkload, server: NodeId, call: &Call) -> Result<CallOutcome, String> {
         let leader = NodeId(1 + u32::try_from(self.now.0 / 5_000_000).unwrap() % SERVERS);
         let outcome = match call {
             Call::Command(_) if server != leader => {
                 let leader = chance(&mut self.rng, 700).then_some(leader);
-                Outcome::Refused(Refusal::NotLeader { leader })
+                CallOutcome::Refused(Refusal::NotLeader { leader })
             }
-            Call::Command(_) if chance(&mut self.rng, 50) => Outcome::Refused(Refusal::Overloaded),
-            Call::Command(_) if chance(&mut self.rng, 30) => Outcome::Unknown,
+            Call::Command(_) if chance(&mut self.rng, 50) => CallOutcome::Refused(Refusal::Overloaded),
+            Call::Command(_) if chance(&mut self.rng, 30) => CallOutcome::Unknown,
             Call::Command(command) | Call::FencedCommand(command) => {
                 self.index += 1;
                 let number = self.rng.random_range(0..3);
@@ -153,11 +153,11 @@ impl TestCluster {
                     workload.applied(server, &position, command, &reply)?;
                     workload.applied(NodeId(server.0 % SERVERS + 1), &position, command, &reply)?;
                 }
-                if chance(&mut self.rng, 100) { Outcome::Unknown } else { Outcome::Applied { position, reply } }
+                if chance(&mut self.rng, 100) { CallOutcome::Unknown } else { CallOutcome::Applied { position, reply } }
             }
             Call::Query(query) => {
                 let machine = if self.bug == Some(ServerBug::ReadsOldState) { &self.old } else { &self.machine };
-                Outcome::Answered { index: LogIndex(self.index), reply: machine.query(query), kind: ReadKind::Quorum }
+                CallOutcome::Answered { index: LogIndex(self.index), reply: machine.query(query) }
             }
         };
         Ok(outcome)

@@ -64,14 +64,14 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 
     /// `end` is the error for requests that were cancelled because the run ends.
     pub(super) fn send_replies(&mut self, end: Option<&Error>) {
-        let (mut has_applied, mut has_answered) = (false, false);
+        let (mut has_applied, mut has_confirmed) = (false, false);
         while let Some(Reply { request, outcome }) = self.replica.next_reply() {
             let Some(caller) = self.callers.remove(request) else { continue };
             has_applied |= matches!(outcome, Outcome::Applied { .. } | Outcome::ReplyLost);
-            has_answered |= matches!(outcome, Outcome::Answered { .. });
+            has_confirmed |= matches!(outcome, Outcome::Readable { .. });
             match (caller, outcome) {
                 (Caller::Write(caller), Outcome::Applied { position, reply }) => caller.finish(Ok((position, reply))),
-                (Caller::Reads(callers), Outcome::Answered { index, .. }) => {
+                (Caller::Reads(callers), Outcome::Readable { index, .. }) => {
                     let digest = self.replica.node().digest(index).ok().flatten();
                     let state = ConfirmedState { machine: self.machine.clone(), index, digest };
                     callers.into_iter().for_each(|caller| caller.finish(Ok(state.clone())));
@@ -91,7 +91,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             self.callers.last_progress = Instant::now();
         }
         // The replica may have room again.
-        if (has_applied || has_answered)
+        if (has_applied || has_confirmed)
             && (!self.shared.queues().writes.is_empty() || !self.callers.unconfirmed.is_empty())
         {
             self.shared.woken.notify_one();

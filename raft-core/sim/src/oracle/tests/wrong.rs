@@ -215,7 +215,7 @@ fn i10_disjoint_quorums_and_two_uncommitted_changes() {
 fn i11_a_response_from_an_entry_that_is_not_applied() {
     let (mut group, leader, _) = settled();
     let index = group.oracle.committed().next();
-    let outcome = Outcome::Answered { index, reply: Bytes::new(), kind: ReadKind::Quorum };
+    let outcome = Outcome::Readable { index, kind: ReadKind::Quorum };
     assert_eq!(group.oracle.replied(NodeId(leader), &outcome).unwrap_err().rule, "durable responses");
     let position = Position { index, term: Term(1), number: 0, digest: None };
     let outcome = Outcome::Applied { position, reply: Bytes::new() };

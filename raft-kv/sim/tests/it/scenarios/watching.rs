@@ -1,10 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use raft_core::{NodeId, Outcome, Position};
+use raft_core::{NodeId, Position};
 use raft_kv::{KvCommand, KvMachine};
 use raft_sim::plan::RunPlan;
-use raft_sim::{ClientContext, KvWorkload, Workload, kv_simulation, with_short_history};
+use raft_sim::{CallOutcome, ClientContext, KvWorkload, Workload, kv_simulation, with_short_history};
 use raft_typed::session::{OperationId, SessionLimits};
 
 use super::{ObservedRun, run_in};
@@ -25,7 +25,7 @@ impl Workload for Watching {
     delegate::delegate! {
         to self.clients {
             fn wake(&mut self, client: u32, io: &mut ClientContext<'_>);
-            fn receive_response(&mut self, client: u32, from: NodeId, call: u64, outcome: Outcome, io: &mut ClientContext<'_>);
+            fn receive_response(&mut self, client: u32, from: NodeId, call: u64, outcome: CallOutcome, io: &mut ClientContext<'_>);
             fn finish(&mut self);
             fn begin_last(&mut self);
             fn pending(&self) -> usize;
