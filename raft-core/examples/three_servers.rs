@@ -23,7 +23,7 @@ impl StateMachine for Counter {
         self.0.to_string().into()
     }
     fn snapshot(&self) -> FrozenState {
-        self.0.to_le_bytes().to_vec().into()
+        FrozenState::from_bytes(self, self.0.to_le_bytes())
     }
     fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
         let bytes = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "not 8 bytes".into() })?;

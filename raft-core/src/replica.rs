@@ -70,7 +70,7 @@ use writes::timers::LeaderClock;
 /// # impl StateMachine for Counter {
 /// #     fn apply(&mut self, _: &Position, _: &[u8]) -> Bytes { self.0 += 1; self.0.to_string().into() }
 /// #     fn query(&self, _: &[u8]) -> Bytes { self.0.to_string().into() }
-/// #     fn snapshot(&self) -> FrozenState { Vec::new().into() }
+/// #     fn snapshot(&self) -> FrozenState { FrozenState::from_bytes(self, []) }
 /// #     fn restore(&mut self, _: &mut SnapshotReader) -> Result<(), RestoreError> { Ok(()) }
 /// #     fn digest(&self) -> Digest { Digest([0; 32]) }
 /// # }

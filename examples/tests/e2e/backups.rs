@@ -99,7 +99,7 @@ impl StateMachine for OtherMachine {
     }
 
     fn snapshot(&self) -> FrozenState {
-        Vec::new().into()
+        FrozenState::stream(|_| Ok(()))
     }
 
     fn restore(&mut self, _: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {

@@ -400,9 +400,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                         NodeFault::NotDeterministic { .. } => self.faults.get("altered state") >= Some(&2),
                         NodeFault::Database(_) => process.has_failing_database,
                         NodeFault::Version(_) => self.upgrade_if_too_old(id),
-                        NodeFault::Unreadable(_)
-                        | NodeFault::SnapshotChangedState
-                        | NodeFault::SnapshotDigest { .. } => false,
+                        NodeFault::Unreadable(_) | NodeFault::SnapshotDigest { .. } => false,
                     };
                     if !is_expected {
                         let what = format!("server {id} halts: {fault}");

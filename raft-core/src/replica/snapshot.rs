@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::Replica;
 use crate::node::status::SnapshotProgress;
 use crate::replica::disk::free_space::length_of;
-use crate::traits::snapshot_stream::{Frozen, VerifyState};
+use crate::traits::snapshot_stream::{FrozenState, VerifyState};
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -39,6 +39,7 @@ pub(super) struct NewSnapshot {
     pub(super) phase: Phase,
     /// Waits for [`Replica::take_snapshot_task`].
     pub(super) task: Option<SnapshotTask>,
+    /// From the end of `Freezing` to the beginning of `Verifying`.
     verify: Option<VerifyState>,
     pub(super) unwritten: VecDeque<Bytes>,
     pub(super) written_bytes: u64,
@@ -57,15 +58,6 @@ pub(super) enum Phase {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Restores each snapshot into `fresh`, a state machine in its initial state, and compares the digests (fault S11).
-    /// Only this reveals a field that [`StateMachine::snapshot`] and [`StateMachine::restore`] both omit. `fresh` keeps
-    /// a copy of the state. It is not used for [streams](crate::FrozenState::stream).
-    #[must_use]
-    pub fn with_trial_machine(mut self, fresh: M) -> Self {
-        self.applier.trial_machine = Some(fresh);
-        self
-    }
-
     /// Begins a snapshot of the current state, which then compacts the log except for
     /// [`Config::tail_entries`](crate::Config::tail_entries). [`poll`](Self::poll) writes its chunks, and a
     /// [notice](Self::next_notice) reports the result.
@@ -99,24 +91,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let freezes_now = self.applies_itself();
         self.snapshot = Some(NewSnapshot::new(meta, self.snapshot_attempts));
         if freezes_now {
-            match self.applier.freeze() {
-                Ok((state, frozen)) => self.snapshot_frozen(state, frozen),
-                Err(event) => self.handle(event),
-            }
+            self.snapshot_frozen(self.applier.machine.digest(), self.applier.machine.snapshot());
         }
     }
 
     /// The state machine has captured the state with this digest.
-    pub(super) fn snapshot_frozen(&mut self, state: Digest, frozen: Frozen) {
+    pub(super) fn snapshot_frozen(&mut self, state: Digest, frozen: FrozenState) {
         let Some(snapshot) = &mut self.snapshot else { return };
         snapshot.meta.state = Some(state);
-        match frozen {
-            Frozen::Bytes(bytes) => (snapshot.phase, snapshot.unwritten) = (Phase::Writing, [bytes].into()),
-            Frozen::Stream(write, verify) => {
-                (snapshot.phase, snapshot.verify) = (Phase::Producing, verify);
-                self.begin_snapshot_task(SnapshotStep::Write(write));
-            }
-        }
+        snapshot.phase = Phase::Producing;
+        snapshot.verify = Some(frozen.verify);
+        self.begin_snapshot_task(SnapshotStep::Write(frozen.write));
     }
 
     fn begin_snapshot_task(&mut self, step: SnapshotStep) {
@@ -167,8 +152,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.write_chunk(Bytes::new(), false);
         } else {
             snapshot.phase = Phase::Verifying;
-            let step = SnapshotStep::Verify(snapshot.verify.take(), snapshot.written_bytes);
-            self.begin_snapshot_task(step);
+            let length = snapshot.written_bytes;
+            if let Some(verify) = snapshot.verify.take() {
+                self.begin_snapshot_task(SnapshotStep::Verify(verify, length));
+            }
         }
     }
 

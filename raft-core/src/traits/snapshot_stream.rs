@@ -12,16 +12,15 @@ use core::fmt;
 
 use bytes::Bytes;
 
+use crate::traits::state_machine::StateMachine;
 use crate::types::error::RestoreError;
 
 /// The state at the beginning of a snapshot. Later commands do not change it.
 ///
-/// A small state is encoded at once: `FrozenState::from(bytes)`. A large one is a [`stream`](Self::stream).
-pub struct FrozenState(pub(crate) Frozen);
-
-pub(crate) enum Frozen {
-    Bytes(Bytes),
-    Stream(WriteState, Option<VerifyState>),
+/// A small state is encoded at once, for [`from_bytes`](Self::from_bytes). A large one is a [`stream`](Self::stream).
+pub struct FrozenState {
+    pub(crate) write: WriteState,
+    pub(crate) verify: VerifyState,
 }
 
 pub(crate) type WriteState = Box<dyn FnOnce(&mut SnapshotWriter<'_>) -> Result<(), SnapshotError> + Send>;
@@ -58,10 +57,26 @@ pub enum SnapshotError {
 }
 
 impl FrozenState {
+    /// The state of `machine`, which is in memory and has this encoding.
+    ///
+    /// The snapshot replaces the log only if a fresh state machine restores it, and then has the digest of `machine`. This also reveals
+    /// a field that [`snapshot`](StateMachine::snapshot) and [`restore`](StateMachine::restore) both omit (fault S11).
+    pub fn from_bytes<M: StateMachine + Default>(machine: &M, bytes: impl Into<Vec<u8>>) -> Self {
+        let bytes = bytes.into();
+        let digest = machine.digest();
+        let verify = move |stored: &mut SnapshotReader<'_>| {
+            let mut fresh = M::default();
+            fresh.restore(stored)?;
+            let what = "it is restored to another state: `snapshot` and `restore` must cover all that `digest` covers";
+            if fresh.digest() == digest { Ok(()) } else { Err(RestoreError { what: what.into() }) }
+        };
+        Self::verified_stream(move |out| out.append(&bytes), verify)
+    }
+
     /// A state that `write` encodes on another thread, while commands are applied. `write` owns a copy-on-write clone of the
     /// state, or a read transaction.
     pub fn stream(write: impl FnOnce(&mut SnapshotWriter<'_>) -> Result<(), SnapshotError> + Send + 'static) -> Self {
-        Self(Frozen::Stream(Box::new(write), None))
+        Self::verified_stream(write, |_| Ok(()))
     }
 
     /// Like [`stream`](Self::stream), but the snapshot replaces the log only if `verify` accepts the bytes that the storage
@@ -70,25 +85,19 @@ impl FrozenState {
         write: impl FnOnce(&mut SnapshotWriter<'_>) -> Result<(), SnapshotError> + Send + 'static,
         verify: impl FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError> + Send + 'static,
     ) -> Self {
-        Self(Frozen::Stream(Box::new(write), Some(Box::new(verify))))
+        Self { write: Box::new(write), verify: Box::new(verify) }
     }
 
     /// Puts bytes before this state. A state machine that wraps another one adds its own state this way.
     #[must_use]
     pub fn with_prefix(self, prefix: Vec<u8>) -> Self {
-        let (write, verify) = match self.0 {
-            Frozen::Bytes(bytes) => return [&prefix[..], &bytes].concat().into(),
-            Frozen::Stream(write, verify) => (write, verify),
-        };
+        let Self { write, verify } = self;
         let length = prefix.len();
         let write = move |out: &mut SnapshotWriter<'_>| out.append(&prefix).and_then(|()| write(out));
-        match verify {
-            Some(verify) => Self::verified_stream(write, move |snapshot| {
-                snapshot.bytes(length)?;
-                verify(snapshot)
-            }),
-            None => Self::stream(write),
-        }
+        Self::verified_stream(write, move |snapshot| {
+            snapshot.bytes(length)?;
+            verify(snapshot)
+        })
     }
 
     /// Encodes and verifies the whole snapshot in memory, for tests and tools.
@@ -96,24 +105,15 @@ impl FrozenState {
     /// # Errors
     /// The state cannot be encoded, or the result is refused by its verification.
     pub fn into_bytes(self) -> Result<Bytes, SnapshotError> {
-        let (write, verify) = match self.0 {
-            Frozen::Bytes(bytes) => return Ok(bytes),
-            Frozen::Stream(write, verify) => (write, verify),
-        };
+        let Self { write, verify } = self;
         let mut all = Vec::new();
         SnapshotWriter::run(write, &mut |chunk| {
             all.extend_from_slice(&chunk);
             Ok(())
         })?;
         let all = Bytes::from(all);
-        verify.map_or(Ok(()), |verify| verify(&mut SnapshotReader::from(&all[..])))?;
+        verify(&mut SnapshotReader::from(&all[..]))?;
         Ok(all)
-    }
-}
-
-impl From<Vec<u8>> for FrozenState {
-    fn from(bytes: Vec<u8>) -> Self {
-        Self(Frozen::Bytes(bytes.into()))
     }
 }
 
@@ -155,8 +155,8 @@ impl<'a> SnapshotReader<'a> {
         Self { position, ..self }
     }
 
-    /// The record that a [`DurableState`](crate::DurableState) stores together with the restored data. Empty in a trial
-    /// restore.
+    /// The record that a [`DurableState`](crate::DurableState) stores together with the restored data. Empty while a
+    /// snapshot is verified.
     #[must_use]
     pub const fn position(&self) -> &'a [u8] {
         self.position

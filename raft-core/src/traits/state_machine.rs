@@ -32,7 +32,7 @@ use crate::types::{Digest, LogIndex, Term};
 ///     }
 ///
 ///     fn snapshot(&self) -> FrozenState {
-///         self.0.to_le_bytes().to_vec().into()
+///         FrozenState::from_bytes(self, self.0.to_le_bytes())
 ///     }
 ///
 ///     fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
@@ -72,9 +72,8 @@ pub trait StateMachine {
     /// Captures the current state for a snapshot. No command is applied meanwhile, so a large state should return a
     /// [stream](FrozenState::stream).
     ///
-    /// The snapshot replaces the log, so it is verified first (fault S11). One that consists of bytes is restored as a trial.
-    /// A field that it omits keeps its value in that trial, so it takes a
-    /// [second instance](crate::Replica::with_trial_machine) to reveal it. A stream brings its own verification.
+    /// The snapshot replaces the log, so it is verified first (fault S11). Each constructor of [`FrozenState`]
+    /// describes its verification.
     fn snapshot(&self) -> FrozenState;
 
     /// Replaces the state by one that [`snapshot`](Self::snapshot) returned.

@@ -456,12 +456,6 @@ pub enum Fault {
     /// This program cannot decode a committed entry.
     #[error(transparent)]
     Unreadable(UnreadableEntry),
-    /// The trial restore of a snapshot has changed the state (fault S11).
-    #[error(
-        "the state machine has restored another state from its own snapshot. The log is kept: correct its `snapshot` or \
-         `restore`, and start this server again"
-    )]
-    SnapshotChangedState,
     /// A committed entry or a received snapshot needs another release.
     #[error(transparent)]
     Version(UnsupportedVersion),

@@ -28,7 +28,7 @@ impl StateMachine for Faulty {
         Bytes::new()
     }
     fn snapshot(&self) -> FrozenState {
-        Vec::new().into()
+        FrozenState::stream(|_| Ok(()))
     }
     fn restore(&mut self, _snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         Ok(())

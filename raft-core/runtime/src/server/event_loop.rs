@@ -86,7 +86,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         let machine = new_machine();
         let (lock, has_database) = (machine.lock.clone(), machine.is_durable);
         let replica = Replica::new(config, options.limits, storage, transport, machine)?;
-        let replica = replica.with_trial_machine(new_machine()).with_tasks(new_machine());
+        let replica = replica.with_tasks(new_machine());
         let replica = if options.apply_on_event_loop { replica.applying_itself() } else { replica };
         let replica = if options.announce_commits { replica.announcing_commits() } else { replica };
         let (name, readers) = (|role| format!("raft-{}-{role}", options.id), lock.clone());

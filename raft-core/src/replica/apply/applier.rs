@@ -9,7 +9,7 @@ use super::decoding::{check_version, needs_of_entry};
 use super::digests::DigestHistory;
 use crate::replica::request::{Outcome, Reply};
 use crate::replica::writes::own::Requests;
-use crate::traits::snapshot_stream::{Frozen, SnapshotReader};
+use crate::traits::snapshot_stream::SnapshotReader;
 use crate::traits::state_machine::{CommandNeeds, Position, StateMachine};
 use crate::types::entry::apply_state::AdmittedBatch;
 use crate::types::entry::batch::Commands;
@@ -22,8 +22,6 @@ use crate::types::{Digest, Entry, LogIndex, Payload};
 #[derive(Debug)]
 pub(crate) struct Applier<M> {
     pub(crate) machine: M,
-    /// A second instance that applies no commands, see [`Replica::with_trial_machine`](crate::replica::Replica::with_trial_machine).
-    pub(crate) trial_machine: Option<M>,
     digests: DigestHistory,
     /// These values are also valid while a task has the state machine.
     pub(crate) facts: MachineFacts,
@@ -75,7 +73,7 @@ impl<M: StateMachine> Applier<M> {
         let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
         let facts =
             MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0, work: 0 };
-        Self { machine, trial_machine: None, digests: DigestHistory::new(digest_every), facts }
+        Self { machine, digests: DigestHistory::new(digest_every), facts }
     }
 
     /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.
@@ -163,31 +161,6 @@ impl<M: StateMachine> Applier<M> {
             .durable()
             .and_then(|database| database.failure())
             .map_or(Ok(()), |error| Err(Fault::Database(error)))
-    }
-
-    /// Returns the digest of the state and its frozen view, or the event that reports a failed trial restore.
-    pub(crate) fn freeze(&mut self) -> Result<(Digest, Frozen), Event> {
-        let (state, frozen) = (self.machine.digest(), self.machine.snapshot().0);
-        let Frozen::Bytes(bytes) = &frozen else { return Ok((state, frozen)) };
-        // The log is not needed to rebuild a database, and a trial would replace its position.
-        let tried = if self.facts.is_durable { Ok(()) } else { self.try_restore(bytes, state) };
-        match tried {
-            _ if self.machine.digest() != state => Err(Fault::SnapshotChangedState.into()),
-            Ok(()) => Ok((state, frozen)),
-            Err(error) => Err(Event::SnapshotUnreadable(error.what)),
-        }
-    }
-
-    fn try_restore(&mut self, bytes: &[u8], state: Digest) -> Result<(), RestoreError> {
-        self.machine.restore(&mut bytes.into())?;
-        let Some(trial) = &mut self.trial_machine else { return Ok(()) };
-        trial.restore(&mut bytes.into())?;
-        if trial.digest() == state {
-            return Ok(());
-        }
-        Err(RestoreError {
-            what: "it lacks a part of the state: `snapshot` and `restore` must cover all that `digest` covers".into(),
-        })
     }
 
     /// Replaces the state by the one in a received snapshot. Returns the event for the node.

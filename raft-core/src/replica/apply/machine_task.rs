@@ -86,11 +86,7 @@ impl<M: StateMachine> MachineTask<M> {
     #[must_use]
     pub fn run(mut self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
         if self.snapshot.is_some() {
-            match self.applier.freeze() {
-                Ok((state, frozen)) => self.frozen = Some((state, FrozenState(frozen))),
-                Err(event @ Event::MachineFailed(_)) => return self.abort(event),
-                Err(event) => self.events.push_back(event),
-            }
+            self.frozen = Some((self.applier.machine.digest(), self.applier.machine.snapshot()));
         }
         match core::mem::replace(&mut self.work, TaskWork::None) {
             TaskWork::None | TaskWork::Applied(_) => {}
@@ -107,15 +103,6 @@ impl<M: StateMachine> MachineTask<M> {
     #[must_use]
     pub const fn machine(&self) -> &M {
         &self.applier.machine
-    }
-
-    /// The state is wrong, so it must not produce replies. `event` halts the node.
-    fn abort(mut self, event: Event) -> Self {
-        if let TaskWork::Apply(entries, _) = core::mem::replace(&mut self.work, TaskWork::None) {
-            self.replies.extend(unknown_outcomes(entries));
-        }
-        self.events.push_back(event);
-        self
     }
 
     fn apply(&mut self, mut entries: Vec<CommittedEntry>, commit: Result<Commit, Fault>) -> Event {
@@ -257,7 +244,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         // The snapshot may have been cancelled meanwhile.
         if let Some((state, frozen)) = frozen.filter(|_| self.snapshot.as_ref().map(|own| own.id) == snapshot) {
-            self.snapshot_frozen(state, frozen.0);
+            self.snapshot_frozen(state, frozen);
         }
         self.run();
     }

@@ -33,7 +33,7 @@ pub(crate) type SnapshotId = (LogIndex, u64);
 pub(crate) enum SnapshotStep {
     Write(WriteState),
     /// With the number of bytes that were written.
-    Verify(Option<VerifyState>, u64),
+    Verify(VerifyState, u64),
     Done,
     /// With the event for the node.
     Failed(Event),
@@ -90,7 +90,7 @@ fn write_state(
 /// Reads all bytes, so that the storage checks their checksums.
 fn verify_state(
     snapshot: SnapshotId,
-    verify: Option<VerifyState>,
+    verify: VerifyState,
     length: u64,
     serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>,
 ) -> Result<(), Event> {
@@ -101,7 +101,7 @@ fn verify_state(
         Ok(chunk)
     };
     let verified = read_snapshot(&mut read, &[], |stored| {
-        verify.map_or(Ok(()), |verify| verify(stored))?;
+        verify(stored)?;
         stored.drain()
     });
     Err(match verified {

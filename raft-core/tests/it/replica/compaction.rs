@@ -187,6 +187,7 @@ fn a_server_does_not_start_from_a_snapshot_that_cannot_be_restored() {
 }
 
 /// Its state consists of this number of zero bytes, and its digest contains the number.
+#[derive(Default)]
 struct LargeMachine(usize);
 
 impl StateMachine for LargeMachine {
@@ -197,7 +198,7 @@ impl StateMachine for LargeMachine {
         Bytes::new()
     }
     fn snapshot(&self) -> FrozenState {
-        vec![0; self.0].into()
+        FrozenState::from_bytes(self, vec![0; self.0])
     }
     fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
         self.0 = snapshot.remaining()?.len();

@@ -26,7 +26,6 @@ impl StateMachine for Machine {
     fn query(&self, _query: &[u8]) -> Bytes {
         Bytes::new()
     }
-    /// A stream has no trial restore, which would count in `restores`.
     fn snapshot(&self) -> FrozenState {
         let applied = self.applied;
         FrozenState::stream(move |out| out.append(&[applied; 256]))

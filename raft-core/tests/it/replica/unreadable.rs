@@ -132,12 +132,11 @@ fn s11_a_snapshot_that_the_state_machine_rejects_does_not_replace_the_log() {
 fn s11_a_snapshot_that_omits_a_field_does_not_replace_the_log() {
     for has_tasks in [false, true] {
         let mut servers = cluster(1, has_tasks);
-        servers.map(|server| server.with_trial_machine(Sum::default()));
         servers[1].machine().omitted.set(1);
         servers[1].create_snapshot();
         run(&mut servers, 1);
         assert!(
-            matches!(&servers.take_notices(1)[..], [Notice::SnapshotDiscarded(why)] if why.contains("lacks a part"))
+            matches!(&servers.take_notices(1)[..], [Notice::SnapshotDiscarded(why)] if why.contains("another state"))
         );
         assert_eq!((servers[1].status().fault, servers[1].status().first_index), (None, LogIndex(1)));
 
@@ -149,7 +148,7 @@ fn s11_a_snapshot_that_omits_a_field_does_not_replace_the_log() {
 }
 
 #[test]
-fn s11_a_snapshot_of_another_state_stops_the_server_and_keeps_the_log() {
+fn s11_a_snapshot_of_another_state_changes_neither_the_state_nor_the_log() {
     for has_tasks in [false, true] {
         let mut servers = cluster(1, has_tasks);
         servers[1].machine().snapshot_excess.set(1);
@@ -157,10 +156,11 @@ fn s11_a_snapshot_of_another_state_stops_the_server_and_keeps_the_log() {
         let (write, read) = (servers.submit(1, &[1]), servers.query(1));
         run(&mut servers, 1);
         let status = servers[1].status();
-        assert_eq!((status.fault, status.first_index), (Some(Fault::SnapshotChangedState), LogIndex(1)));
-        for request in [write, read] {
-            assert!(matches!(servers.outcomes[&request], Outcome::Unknown | Outcome::Refused(Refusal::Halted)));
-        }
+        assert_eq!((status.fault, status.first_index), (None, LogIndex(1)));
+        assert!(
+            matches!(&servers.take_notices(1)[..], [Notice::SnapshotDiscarded(why)] if why.contains("another state"))
+        );
+        assert_eq!([write, read].map(|request| servers.reply(request)), ["4", "4"]);
     }
 }
 

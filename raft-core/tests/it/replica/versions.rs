@@ -26,7 +26,8 @@ impl StateMachine for Release {
         Bytes::new()
     }
     fn snapshot(&self) -> FrozenState {
-        encode(&self.events).unwrap().into()
+        let bytes = encode(&self.events).unwrap();
+        FrozenState::stream(move |out| out.append(&bytes))
     }
     fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
         self.events = decode(snapshot.remaining()?).unwrap();

@@ -60,9 +60,8 @@ impl StateMachine for Sum {
         Bytes::from(self.sum.to_string())
     }
     fn snapshot(&self) -> FrozenState {
-        [&(self.sum + self.snapshot_excess.get()).to_le_bytes()[..], &vec![0; self.snapshot_padding.get()]]
-            .concat()
-            .into()
+        let sum = (self.sum + self.snapshot_excess.get()).to_le_bytes();
+        FrozenState::from_bytes(self, [&sum[..], &vec![0; self.snapshot_padding.get()]].concat())
     }
     fn restore(&mut self, snapshot: &mut SnapshotReader) -> Result<(), RestoreError> {
         let bytes = snapshot.remaining()?.try_into().map_err(|_| RestoreError { what: "not eight bytes".into() })?;

@@ -36,7 +36,7 @@ impl StateMachine for SumMachine {
         Bytes::from(self.sum.to_string())
     }
     fn snapshot(&self) -> FrozenState {
-        self.sum.to_le_bytes().to_vec().into()
+        FrozenState::from_bytes(self, self.sum.to_le_bytes())
     }
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         self.sum = u64::from_le_bytes(
