@@ -50,10 +50,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         for at in 0..3 {
             servers[at].tick(); // your clock
             servers[at].poll(); // reports finished writes and proposes commands
+            servers[at].run_tasks(); // applies commands; your threads may do that instead
             for message in std::mem::take(servers[at].transport_mut()) {
                 servers[message.to.0 as usize - 1].receive(message); // your network
             }
-            if servers[at].status().role == RoleName::Leader && servers[at].machine().0 == 0 {
+            if servers[at].status().role == RoleName::Leader && servers[at].machine().is_some_and(|it| it.0 == 0) {
                 servers[at].submit(RequestId(1), b"hello"); // your clients
             }
             while let Some(notice) = servers[at].next_notice() {

@@ -28,10 +28,10 @@ pub(crate) mod request;
 mod snapshot;
 mod writes;
 
-use apply::applier::Applier;
+use apply::applier::{Applier, MachineFacts};
 pub use apply::decoding::check_entry;
 pub use apply::machine_task::MachineTask;
-use apply::machine_task::TaskQueue;
+use apply::machine_task::WaitingWork;
 use apply::{database, decoding};
 use disk::growth::Growth;
 use disk::seal_timer::SealTimer;
@@ -53,9 +53,10 @@ use writes::timers::LeaderClock;
 ///
 /// ```text
 /// loop {
-///     wait until the next tick, a message, a request, or the end of a disk write
+///     wait until the next tick, a message, a request, or the end of a disk write or a task
 ///     call the matching input:  tick(), receive(message), submit(id, command), read(id)
 ///     call set_time(monotonic, unix) and poll()
+///     pass take_task() and take_snapshot_task() to other threads, or call run_tasks()
 ///     send each next_reply() to its client, and log each next_notice()
 /// }
 /// ```
@@ -85,6 +86,7 @@ use writes::timers::LeaderClock;
 ///
 /// replica.submit(RequestId(7), b"increment");
 /// replica.poll();
+/// replica.run_tasks();
 /// let reply = replica.next_reply().expect("one server commits alone");
 /// assert_eq!(reply.request, RequestId(7));
 /// assert!(matches!(reply.outcome, Outcome::Applied { reply, .. } if reply == "1"));
@@ -106,11 +108,14 @@ use writes::timers::LeaderClock;
 pub struct Replica<S, T, M> {
     node: Node<S>,
     transport: T,
-    applier: Applier<M>,
-    /// `None` if the replica calls the state machine itself.
-    tasks: Option<TaskQueue<M>>,
+    /// `None` while a [`MachineTask`] has it.
+    applier: Option<Applier<M>>,
+    /// As of the last finished task.
+    facts: MachineFacts,
+    /// For the next tasks.
+    waiting_work: VecDeque<WaitingWork>,
     limits: Limits,
-    /// As of the last entry that was passed to the applier or to a task.
+    /// As of the last entry that was passed to a task.
     apply_state: ApplyState,
     /// The last entry that the state had at the start, with its term. A database may be ahead of the snapshot.
     stored: (LogIndex, Term),
@@ -177,8 +182,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             members: Members::new(&node),
             node,
             transport,
-            applier,
-            tasks: None,
+            facts: applier.facts,
+            applier: Some(applier),
+            waiting_work: VecDeque::new(),
             limits,
             own_writes,
             announced: None,
@@ -298,7 +304,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Checks which writes are durable, proposes or forwards queued commands, and writes the next chunk of a snapshot
     /// if it is due. Call it after other inputs, and whenever the storage has completed a write.
     pub fn poll(&mut self) {
-        self.renew_work_budget();
         while self.check_writes() {
             self.start_catch_up();
             if self.due_bytes() > 0 {
@@ -358,7 +363,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         Status {
             readiness: self.readiness(),
             has_free_space: status.has_free_space && growth_refusal != Some(Refusal::DiskFull),
-            state_bytes: self.applier.facts.size,
+            state_bytes: self.facts.size,
             growth_refusal,
             members: self.member_statuses(),
             is_changing: self.is_changing(),
@@ -380,17 +385,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.node.storage_mut()
     }
 
-    /// The state machine, as of the last applied entry. While a [`MachineTask`] has it, this is the placeholder of
-    /// [`with_tasks`](Self::with_tasks).
+    /// The state machine, as of the last applied entry. `None` while a [`MachineTask`] has it.
     #[must_use]
-    pub const fn machine(&self) -> &M {
-        &self.applier.machine
+    pub fn machine(&self) -> Option<&M> {
+        self.applier.as_ref().map(|applier| &applier.machine)
     }
 
     /// The number of commands applied since the start, without those of a running [`MachineTask`].
     #[must_use]
     pub const fn applied_commands(&self) -> u64 {
-        self.applier.facts.commands
+        self.facts.commands
     }
 
     /// The transport.
@@ -407,7 +411,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// once the server has halted.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let machine_is_idle = self.tasks.as_ref().is_none_or(TaskQueue::is_idle);
+        let machine_is_idle = !self.is_machine_away() && self.waiting_work.is_empty();
         self.is_halted() || (self.durable == self.begun && self.due_bytes() == 0 && machine_is_idle)
     }
 

@@ -35,9 +35,6 @@ pub struct RaftOptions {
     pub lease_drift: Option<Duration>,
     /// Sizes of commands and queues, and the intervals of snapshots and of comparisons of the states.
     pub limits: Limits,
-    /// Apply commands on the thread of the event loop, which saves about 50 µs per batch. Only for a state machine whose
-    /// commands and reads never take more than a few milliseconds: they delay heartbeats (fault P4).
-    pub apply_on_event_loop: bool,
     /// As the leader, tell the followers of each commit at once, so that their [watches](crate::Raft::watch) do not wait for the next
     /// heartbeat. This doubles the number of messages if clients write one after another. Default: `false`.
     pub announce_commits: bool,
@@ -56,7 +53,6 @@ impl RaftOptions {
             election_timeout: Duration::from_millis(300),
             lease_drift: None,
             limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
-            apply_on_event_loop: false,
             announce_commits: false,
         }
     }

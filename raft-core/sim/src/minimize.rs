@@ -170,7 +170,7 @@ impl<F: FnMut(&RunPlan) -> bool, P: FnMut(MinimizeProgress)> Minimizer<F, P> {
     }
 }
 
-const SIMPLIFICATIONS: [fn(&mut ClusterShape); 24] = [
+const SIMPLIFICATIONS: [fn(&mut ClusterShape); 25] = [
     |shape| shape.others = 0,
     |shape| shape.network.loss = 0,
     |shape| shape.network.duplication = 0,
@@ -184,7 +184,8 @@ const SIMPLIFICATIONS: [fn(&mut ClusterShape); 24] = [
     |shape| shape.disk.sync_mean = shape.disk.sync_mean.min(Time::millis(1)),
     |shape| shape.disk.sync_min = shape.disk.sync_min.min(Time::millis(1)),
     |shape| shape.batch_window = Time::ZERO,
-    |shape| shape.snapshot_task = None,
+    |shape| shape.machine_task = Time::ZERO,
+    |shape| shape.snapshot_task = Time::ZERO,
     |shape| shape.limits = ServerLimits::default(),
     |shape| shape.limits.max_append_bytes = ServerLimits::default().max_append_bytes,
     |shape| shape.limits.max_inflight = ServerLimits::default().max_inflight,

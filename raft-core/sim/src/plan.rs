@@ -59,13 +59,12 @@ pub struct ClusterShape {
     pub network: NetworkProfile,
     /// All disks.
     pub disk: DiskProfile,
-    /// How long a task of a slow state machine takes, which runs on another thread ([`raft_core::MachineTask`]).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub machine_task: Option<Time>,
-    /// How long it takes another thread to write, verify or restore a snapshot ([`raft_core::SnapshotTask`]). Without this and
-    /// `machine_task`, a server has no other threads.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub snapshot_task: Option<Time>,
+    /// How long a task of the state machine takes ([`raft_core::MachineTask`]).
+    #[serde(default)]
+    pub machine_task: Time,
+    /// How long it takes to write or verify a snapshot ([`raft_core::SnapshotTask`]).
+    #[serde(default)]
+    pub snapshot_task: Time,
     /// The configuration of the servers.
     pub limits: ServerLimits,
     /// The number of clients.

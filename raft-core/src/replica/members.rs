@@ -273,7 +273,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
         let history = if self.node.may_change_history() { HistoryId::UNKNOWN } else { self.node.history() };
         let (from, settings) = (self.node.config.id, self.node.settings_digest());
-        let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.applier.facts.versions, content }));
+        let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
         self.transport.send(Message { from, to, term: Term(0), history, settings, body });
     }
 

@@ -61,8 +61,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Begins a snapshot of the current state, which then compacts the log except for
     /// [`Config::tail_entries`](crate::Config::tail_entries). [`poll`](Self::poll) writes its chunks, and a
     /// [notice](Self::next_notice) reports the result.
-    ///
-    /// Without [tasks](Self::with_tasks), this call encodes the whole state in memory.
     pub fn create_snapshot(&mut self) {
         self.is_snapshot_requested = false;
         if self.is_halted() || self.snapshot.is_some() {
@@ -75,7 +73,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return;
         }
         self.compaction.applied_bytes = 0;
-        self.node.discards_tail = self.growth.begin_compaction(self.applier.facts.size);
+        self.node.discards_tail = self.growth.begin_compaction(self.facts.size);
         if self.node.last_applied() <= self.node.log.snapshot_index() {
             return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));
         }
@@ -84,15 +82,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Ok(meta) => meta,
             Err(error) => return self.handle(Event::WriteFailed(error)),
         };
-        if self.applier.facts.is_durable {
+        if self.facts.is_durable {
             mark!(DatabaseSnapshot);
         }
         self.snapshot_attempts = self.snapshot_attempts.saturating_add(1);
-        let freezes_now = self.applies_itself();
         self.snapshot = Some(NewSnapshot::new(meta, self.snapshot_attempts));
-        if freezes_now {
-            self.snapshot_frozen(self.applier.machine.digest(), self.applier.machine.snapshot());
-        }
     }
 
     /// The state machine has captured the state with this digest.
@@ -101,18 +95,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         snapshot.meta.state = Some(state);
         snapshot.phase = Phase::Producing;
         snapshot.verify = Some(frozen.verify);
-        self.begin_snapshot_task(SnapshotStep::Write(frozen.write));
-    }
-
-    fn begin_snapshot_task(&mut self, step: SnapshotStep) {
-        let Some(snapshot) = &mut self.snapshot else { return };
-        let task = SnapshotTask { snapshot: snapshot.id, step };
-        if self.tasks.is_some() {
-            snapshot.task = Some(task);
-        } else {
-            let task = task.run(&mut |request| self.serve(request));
-            self.finish_snapshot_task(task);
-        }
+        snapshot.task = Some(SnapshotTask { snapshot: snapshot.id, step: SnapshotStep::Write(frozen.write) });
     }
 
     /// Takes back a task that has run. Call [`poll`](Self::poll) afterwards.
@@ -152,10 +135,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.write_chunk(Bytes::new(), false);
         } else {
             snapshot.phase = Phase::Verifying;
-            let length = snapshot.written_bytes;
-            if let Some(verify) = snapshot.verify.take() {
-                self.begin_snapshot_task(SnapshotStep::Verify(verify, length));
-            }
+            let step = snapshot.verify.take().map(|verify| SnapshotStep::Verify(verify, snapshot.written_bytes));
+            snapshot.task = step.map(|step| SnapshotTask { snapshot: snapshot.id, step });
         }
     }
 
@@ -194,7 +175,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         if has_failed {
             self.compaction.retry_at = self.node.now.saturating_add(self.election_timeouts(RETRY_TIMEOUTS));
-        } else if self.applier.facts.is_durable {
+        } else if self.facts.is_durable {
             // A marker may be due at once, but the transfer begins only with the follower's next response.
             self.pin_snapshot(1);
         }

@@ -103,7 +103,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         } else if !self.has_room(command.len()) {
             Err(Refusal::Overloaded)
         } else {
-            let needs = M::check_command(command).ok().filter(|it| it.version <= self.applier.facts.versions.newest);
+            let needs = M::check_command(command).ok().filter(|it| it.version <= self.facts.versions.newest);
             match needs.ok_or(Refusal::Undecodable)? {
                 needs if needs.work > CommandNeeds::WORK_MAX => Err(Refusal::TooMuchWork),
                 needs if needs.may_grow => self.check_growth(command.len()).map(|()| needs),
@@ -261,7 +261,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn on_forward(&mut self, from: NodeId, Forward { payload }: Forward) {
         let may_accept = self.node.role() == RoleName::Leader && self.node.configuration().is_member(from);
         let Some(batch) = BatchHeader::of(&payload).filter(|batch| may_accept && batch.origin == from) else { return };
-        if check_batch::<M>(&payload, self.applier.facts.versions).is_err() {
+        if check_batch::<M>(&payload, self.facts.versions).is_err() {
             self.notice(Notice::MessageDropped { from, reason: PeerFault::Undecodable });
         } else if let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes) {
             mark!(CopyConfirmed);

@@ -284,6 +284,7 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
             server.poll();
             server.storage_mut().disk_mut().sync();
             server.poll();
+            server.run_tasks();
             server.tick();
         }
         server.storage_mut().disk_mut().sync();

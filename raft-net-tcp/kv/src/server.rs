@@ -29,8 +29,6 @@ pub struct FrontEnds {
 /// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does.
 pub fn spawn(mut options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<KvMachine>>, Tcp), ServerError> {
     let FrontEnds { redis_port, redis_password, etcd_port } = front_ends;
-    // The commands of this state machine are short.
-    options.raft.apply_on_event_loop = true;
     options.raft.announce_commits |= etcd_port.is_some();
     let (cluster, tls) = (options.raft.cluster.clone(), options.tcp.tls.clone());
     let tcp = Tcp::new(options.tcp);

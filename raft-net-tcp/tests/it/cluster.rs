@@ -210,8 +210,7 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    pub(crate) fn start(mut options: Options, storage: impl OpenStorage, log: &Log) -> Self {
-        options.raft.apply_on_event_loop = true;
+    pub(crate) fn start(options: Options, storage: impl OpenStorage, log: &Log) -> Self {
         let tcp = Tcp::new(options.tcp);
         let opened = tcp.clone();
         let builder = Raft::builder(options.raft).storage(storage).transport(move |inbox| opened.open(inbox));

@@ -17,14 +17,14 @@ impl StateMachine for Faulty {
         if command == b"panic" {
             panic!("a bug in the state machine")
         }
-        // The server measures CPU time. On a busy machine, that is much less than the wall time.
-        let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
-        let start = cpu_time();
-        while cpu_time() - start < Duration::from_millis(200) {}
         Bytes::new()
     }
     fn query(&self, query: &[u8]) -> Bytes {
-        assert!(query.is_empty(), "a bug in the query");
+        assert!(query != b"panic", "a bug in the query");
+        // The server measures CPU time. On a busy machine, that is much less than the wall time.
+        let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
+        let start = cpu_time();
+        while query == b"slow" && cpu_time() - start < Duration::from_millis(200) {}
         Bytes::new()
     }
     fn snapshot(&self) -> FrozenState {
@@ -39,8 +39,7 @@ impl StateMachine for Faulty {
 }
 
 async fn faulty_server(log: &Log) -> (Raft<Raw<Faulty>>, Client) {
-    let mut options = RaftOptions::new(1, [(1, "127.0.0.1:0")]);
-    options.apply_on_event_loop = true;
+    let options = RaftOptions::new(1, [(1, "127.0.0.1:0")]);
     let builder = Raft::builder(options).storage(Disk::default());
     let builder = builder.transport(|inbox| Tcp::new(TcpOptions::default()).open(inbox));
     let raft = log.capture(|| builder.spawn(Raw(Faulty))).unwrap();
@@ -65,10 +64,11 @@ async fn p5_a_remote_query_that_panics_fails_alone() {
 }
 
 #[tokio::test]
-async fn p4_a_slow_command_on_the_event_loop_is_reported() {
+async fn p4_a_slow_query_on_the_event_loop_is_reported() {
     let log = Log::default();
     let (raft, _) = faulty_server(&log).await;
-    raft.write(b"slow".into()).await.unwrap();
+    let inbox = raft.inbox().clone();
+    raft.inbox().spawn(async move || drop(inbox.query(b"slow").await));
     log.wait_for("the event loop was busy").await;
 }
 

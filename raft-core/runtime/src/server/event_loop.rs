@@ -82,12 +82,10 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         initial_command: Option<Vec<u8>>,
     ) -> Result<Self, ServerError> {
         check_not_restoring(&storage)?;
-        let (options, new_machine) = (&shared.options, || SharedMachine::new(initial.machine()));
-        let machine = new_machine();
+        let options = &shared.options;
+        let machine = SharedMachine::new(initial.machine());
         let (lock, has_database) = (machine.lock.clone(), machine.is_durable);
         let replica = Replica::new(config, options.limits, storage, transport, machine)?;
-        let replica = replica.with_tasks(new_machine());
-        let replica = if options.apply_on_event_loop { replica.applying_itself() } else { replica };
         let replica = if options.announce_commits { replica.announcing_commits() } else { replica };
         let (name, readers) = (|role| format!("raft-{}-{role}", options.id), lock.clone());
         let machine_thread = Worker::start(name("machine"), shared.waker(), move |task: MachineTask<_>, serve| {
@@ -231,6 +229,8 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             self.send_replies(None);
             self.callers.abandon_overdue_writes();
         }
+        // The readers that wait for the state machine check their timeouts.
+        self.machine.unlocked.notify_waiters();
         self.continue_snapshots();
         self.publish_status();
     }
@@ -258,7 +258,6 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.replica.transport_mut().flush();
         self.start_tasks();
         self.send_replies(None);
-        self.machine.unlocked.notify_waiters();
         if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
             self.publish_status();
             self.shared.state.send_replace(ServerState::Running(self.machine.clone()));

@@ -184,6 +184,8 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
     fn release_memory(&mut self) {
         if let Ok(mut machine) = self.lock.machine.try_write() {
             machine.release_memory();
+            drop(machine);
+            self.lock.unlocked.notify_waiters();
         }
     }
 

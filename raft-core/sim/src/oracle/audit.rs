@@ -95,7 +95,9 @@ impl Oracle {
         let mut first: Option<(NodeId, Digest, Vec<u8>)> = None;
         for (id, replica) in replicas {
             self.check_settled(*id, replica)?;
-            let (state, snapshot) = (replica.machine().digest(), replica.machine().snapshot().into_bytes());
+            let busy = || Failure::new("settled", format!("at the end server {id} has an unfinished task"));
+            let machine = replica.machine().ok_or_else(busy)?;
+            let (state, snapshot) = (machine.digest(), machine.snapshot().into_bytes());
             let unreadable =
                 |error| Failure::new("snapshots", format!("at the end server {id} has no snapshot: {error}"));
             let mut bytes = Vec::from(snapshot.map_err(unreadable)?);
@@ -107,7 +109,7 @@ impl Oracle {
             })?;
             // A machine that caches its digest may return the old one after its state has changed. The files of equal databases
             // may differ.
-            check(bytes == *equal || replica.machine().is_durable, "equal states", || {
+            check(bytes == *equal || machine.is_durable, "equal states", || {
                 format!("at the end servers {id} and {other} have different states with the same digest, {state:.8}")
             })?;
         }

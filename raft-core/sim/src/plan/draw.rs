@@ -72,14 +72,15 @@ impl RunPlan {
         }
     }
 
-    /// In some plans, each task of the state machine takes up to three election timeouts (fault P4). In half of the
-    /// plans, snapshots have tasks (fault S13).
+    /// In some plans, each task of the state machine takes up to three election timeouts (fault P4).
     fn slow_down_machines(&mut self, rng: &mut Rng) {
-        if chance(rng, 100) {
-            let election = self.shape.tick.times(u64::from(self.shape.election_ticks));
-            self.shape.machine_task = Some(between(rng, Time::ZERO, election.times(3)));
-        }
-        self.shape.snapshot_task = chance(rng, 500).then(|| Time::millis(pick(rng, &[0, 1, 10, 100])));
+        let election = self.shape.tick.times(u64::from(self.shape.election_ticks));
+        self.shape.machine_task = if chance(rng, 100) {
+            between(rng, Time::ZERO, election.times(3))
+        } else {
+            Time::micros(pick(rng, &[0, 50, 50, 500, 5_000]))
+        };
+        self.shape.snapshot_task = Time::millis(pick(rng, &[0, 0, 1, 10, 100]));
     }
 
     /// The operating system refuses resources for a moment (fault D13).
@@ -134,8 +135,8 @@ fn shape(rng: &mut Rng) -> ClusterShape {
             sync_min: Time::micros(pick(rng, &[20, 100, 100, 1_000])),
             sync_mean: pick(rng, &[Time::micros(50), Time::micros(500), Time::micros(500), Time::millis(5), slowest]),
         },
-        machine_task: None,
-        snapshot_task: None,
+        machine_task: Time::ZERO,
+        snapshot_task: Time::ZERO,
         limits: limits(rng),
         clients: rng.random_range(1..=6),
         think: Time::millis(pick(rng, &[20, 100, 100, 400])),

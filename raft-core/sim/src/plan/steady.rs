@@ -44,8 +44,8 @@ impl RunPlan {
         shape.network.latency_min = Time::millis(pick(rng, &[1, 10, 50]));
         shape.network.has_control_lane = chance(rng, 500);
         shape.limits.max_chunk_bytes = pick(rng, &[64 << 10, 256 << 10]);
-        shape.machine_task = chance(rng, 300).then_some(Time::ZERO);
-        shape.snapshot_task = chance(rng, 500).then(|| Time::millis(pick(rng, &[1, 100])));
+        shape.machine_task = Time::micros(pick(rng, &[0, 50]));
+        shape.snapshot_task = Time::millis(pick(rng, &[0, 1, 100]));
         let target = FaultTarget::Server(rng.random_range(1..=shape.voters));
         for _ in 0..rng.random_range(1..=2) {
             let (at, lasts) = (between(rng, Time::secs(6), Time::secs(15)), between(rng, Time::ZERO, Time::secs(15)));

@@ -45,7 +45,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     /// The deadline of the leader's next timer, if that is soon.
     pub(super) fn next_timer(&self) -> Option<Duration> {
-        let deadline = self.servers.get(self.leader()?)?.replica()?.machine().next_deadline()?;
+        let deadline = self.servers.get(self.leader()?)?.process.as_ref()?.machine()?.next_deadline()?;
         (deadline <= self.log_times.last()? + AWAITED_MAX).then_some(deadline)
     }
 

@@ -38,17 +38,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
         server.clocks = Clocks::draw(&mut self.clock_rng);
         let old = self.simulation.old_machine.as_ref().filter(|_| server.release != Release::New);
-        let machine = || SimMachine::new(old.unwrap_or(&self.simulation.machine)(), &server.database, shape);
+        let machine = SimMachine::new(old.unwrap_or(&self.simulation.machine)(), &server.database, shape);
         let mut refusal = None;
         let opened = storage.and_then(|storage| {
-            let (storage, watched) = (self.oracle.watch(id, storage), self.oracle.watch_machine(id, machine()));
+            let (storage, watched) = (self.oracle.watch(id, storage), self.oracle.watch_machine(id, machine));
             let replica = Replica::new(config, shape.limits.replica_limits(), storage, Outbox::new(id), watched);
-            let replica = replica.map_err(|error| refusal.insert(error).to_string())?;
-            if shape.machine_task.or(shape.snapshot_task).is_none() {
-                return Ok(replica);
-            }
-            let replica = replica.with_tasks(self.oracle.watch_machine(id, machine()));
-            Ok(if shape.machine_task.is_some() { replica } else { replica.applying_itself() })
+            replica.map_err(|error| refusal.insert(error).to_string())
         });
         match opened {
             Ok(replica) => {
@@ -227,17 +222,17 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     /// A task does all its work at the end of its time.
     pub(super) fn begin_tasks(&mut self, id: NodeId) {
         let ClusterShape { machine_task, snapshot_task, .. } = self.plan.shape;
-        let Some((time, process)) = machine_task.or(snapshot_task).zip(self.servers.process_mut(id)) else { return };
+        let Some(process) = self.servers.process_mut(id) else { return };
         // After the faults all state machines are fast, like the disks.
-        let limited = |time| if self.phase.has_faults() { time } else { Time::micros(500) };
+        let limited = |time: Time| if self.phase.has_faults() { time } else { time.min(Time::micros(500)) };
         let mut ends = Vec::new();
         if let Some(task) = process.replica.take_task() {
             process.machine_task = Some(task);
-            ends.push((limited(time + (process.machine_busy_until - self.now)), ProcessEvent::MachineTaskDone));
+            ends.push((limited(machine_task + (process.machine_busy_until - self.now)), ProcessEvent::MachineTaskDone));
         }
         if let Some(task) = process.replica.take_snapshot_task() {
             process.snapshot_tasks.push_back(task);
-            ends.push((limited(snapshot_task.unwrap_or(time)), ProcessEvent::SnapshotTaskDone));
+            ends.push((limited(snapshot_task), ProcessEvent::SnapshotTaskDone));
         }
         for (after, event) in ends {
             self.schedule(id, after, event);

@@ -209,7 +209,7 @@ impl<S, M> ServerProcess<S, M> {
 impl<S: Storage, M: StateMachine> ServerProcess<S, M> {
     /// Like the callers of a real server, the simulator also reads the state machine while a task has it.
     pub(super) fn machine(&self) -> Option<&WatchedMachine<SimMachine<M>>> {
-        self.machine_task.as_ref().map(MachineTask::machine).or(Some(self.replica.machine()))
+        self.machine_task.as_ref().map(MachineTask::machine).or(self.replica.machine())
     }
 
     /// Runs the query of a confirmed read. Returns `None` if the reply does not fit the call.

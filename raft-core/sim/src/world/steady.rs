@@ -10,8 +10,8 @@
 
 use raft_core::{LogIndex, NodeId, StateMachine, Storage, Term};
 
+use super::World;
 use super::server::SimServer;
-use super::{ProcessEvent, World};
 use crate::oracle::check;
 use crate::report::Failure;
 use crate::time::Time;
@@ -50,19 +50,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         Some(padding)
     }
 
-    /// Lets the time pass that a server needs for the commands which it has just applied. Unless they run on another thread, it
-    /// does nothing else meanwhile.
+    /// Delays the next task of a server by the time that it needs for the commands which it has just applied.
     pub(super) fn spend_command_time(&mut self, id: NodeId) {
         let Some(load) = self.plan.shape.steady.filter(|_| self.phase.has_faults()) else { return };
         let Some(process) = self.servers.process_mut(id).filter(|process| process.held.is_none()) else { return };
         let applied = process.replica.applied_commands();
         let time = load.command_time.times(applied - std::mem::replace(&mut process.timed_commands, applied));
-        if self.plan.shape.machine_task.is_some() {
-            process.machine_busy_until = process.machine_busy_until.max(self.now) + time;
-        } else if time > Time::ZERO {
-            process.held = Some(Vec::new());
-            self.schedule(id, time, ProcessEvent::Resume);
-        }
+        process.machine_busy_until = process.machine_busy_until.max(self.now) + time;
     }
 
     /// Call this after each event.

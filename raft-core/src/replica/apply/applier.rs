@@ -10,7 +10,7 @@ use super::digests::DigestHistory;
 use crate::replica::request::{Outcome, Reply};
 use crate::replica::writes::own::Requests;
 use crate::traits::snapshot_stream::SnapshotReader;
-use crate::traits::state_machine::{CommandNeeds, Position, StateMachine};
+use crate::traits::state_machine::{Position, StateMachine};
 use crate::types::entry::apply_state::AdmittedBatch;
 use crate::types::entry::batch::Commands;
 use crate::types::error::{Fault, RestoreError, StorageError};
@@ -23,10 +23,12 @@ use crate::types::{Digest, Entry, LogIndex, Payload};
 pub(crate) struct Applier<M> {
     pub(crate) machine: M,
     digests: DigestHistory,
-    /// These values are also valid while a task has the state machine.
     pub(crate) facts: MachineFacts,
+    /// The work of the entries that the interval between snapshots does not include yet.
+    pub(crate) work: usize,
 }
 
+/// The replica keeps a copy of these values, because it also needs them while a task has the state machine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MachineFacts {
     pub(crate) versions: Versions,
@@ -35,8 +37,6 @@ pub(crate) struct MachineFacts {
     pub(crate) size: Option<u64>,
     /// Number of commands applied since the start.
     pub(crate) commands: u64,
-    /// The work of the entries that the interval between snapshots does not include yet.
-    pub(crate) work: usize,
 }
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub(crate) struct CommittedEntry {
     pub(crate) batch: Option<AdmittedBatch>,
     /// Empty if no request on this server waits for the commands.
     pub(crate) requests: Requests,
-    /// The [work](crate::CommandNeeds::work) of the commands. For those of another origin, it is 0 until they are applied.
+    /// The [work](crate::CommandNeeds::work) of the commands. It is 0 for those of another origin.
     pub(crate) work: usize,
 }
 
@@ -71,9 +71,8 @@ pub(crate) enum RestoreFault {
 impl<M: StateMachine> Applier<M> {
     pub(crate) fn new(mut machine: M, digest_every: Option<u64>) -> Self {
         let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
-        let facts =
-            MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0, work: 0 };
-        Self { machine, digests: DigestHistory::new(digest_every), facts }
+        let facts = MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0 };
+        Self { machine, digests: DigestHistory::new(digest_every), facts, work: 0 }
     }
 
     /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.
@@ -83,26 +82,20 @@ impl<M: StateMachine> Applier<M> {
         replies: &mut VecDeque<Reply>,
         events: &mut VecDeque<Event>,
     ) -> Result<(), Fault> {
-        let CommittedEntry { ref entry, digest, batch, ref mut requests, ref mut work } = *committed;
+        let CommittedEntry { ref entry, digest, batch, ref mut requests, mut work } = *committed;
         if let Some(batch) = batch {
             check_version(entry.index, batch.version, self.facts.versions).map_err(Fault::Version)?;
         }
         // This server has checked its own commands when they were submitted.
         if requests.is_empty() {
-            *work = needs_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?.work;
+            work = needs_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?.work;
         }
-        self.facts.work = self.facts.work.saturating_add(*work);
+        self.work = self.work.saturating_add(work);
         if let Some(index) = self.digests.contradicted_by(entry) {
             return Err(Fault::StateDiverged { index });
         }
         if let (Payload::Command(payload), Some(batch)) = (&entry.payload, batch) {
             begin_batch(&batch, entry.index, &mut self.machine);
-            // A state machine fires many timers in a series of entries without commands. Each of them is slow (fault P6).
-            if Commands::of(payload).next().is_none()
-                && self.machine.next_deadline().is_some_and(|at| at <= batch.time.now)
-            {
-                *work = CommandNeeds::WORK_MAX / 4;
-            }
             let mut requests = requests.drain(..);
             for ((condition, command), number) in Commands::of(payload).with_conditions().zip(0..) {
                 let outcome = if let Some(refusal) = condition.and_then(|it| batch.refusal(it, entry.term)) {
@@ -123,14 +116,8 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    /// Ends a run of [`apply`](Self::apply) that had this `result`, and produced the `replies` from `first_reply` on. Returns
-    /// the event for the node.
-    pub(crate) fn commit(
-        &mut self,
-        result: Result<Commit, Fault>,
-        replies: &mut VecDeque<Reply>,
-        first_reply: usize,
-    ) -> Event {
+    /// Ends a run of [`apply`](Self::apply) that had this `result`, and produced these `replies`. Returns the event for the node.
+    pub(crate) fn commit(&mut self, result: Result<Commit, Fault>, replies: &mut VecDeque<Reply>) -> Event {
         match result.and_then(|commit| self.commit_database(&commit).map(|()| commit.last)) {
             Ok(last) => {
                 self.update_facts();
@@ -138,7 +125,7 @@ impl<M: StateMachine> Applier<M> {
             }
             Err(fault) => {
                 // The database lacks these commands, and an I/O error may have changed their replies.
-                for reply in replies.iter_mut().skip(first_reply).filter(|_| self.facts.is_durable) {
+                for reply in replies.iter_mut().filter(|_| self.facts.is_durable) {
                     reply.outcome = Outcome::Unknown;
                 }
                 fault.into()

@@ -133,7 +133,7 @@ fn open_database<S: Storage>(node: &Node<S>, machine: &mut impl StateMachine) ->
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The position after the entry that was admitted last. Empty unless the state is in a database.
     pub(crate) fn position_after(&self, index: LogIndex, term: Term) -> Bytes {
-        if !self.applier.facts.is_durable {
+        if !self.facts.is_durable {
             return Bytes::new();
         }
         let position = StoredPosition::new(&self.node, index, term, &self.apply_state);

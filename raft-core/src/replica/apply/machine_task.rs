@@ -1,8 +1,7 @@
-//! Runs a slow state machine on another thread.
+//! The work of the state machine, which may run on another thread.
 //!
-//! Normally a [`Replica`] calls its state machine itself, and does nothing else meanwhile. A command that takes longer than
-//! an election timeout would then cost a leader its leadership (fault P4). Instead, the replica can hand out all work as
-//! [`MachineTask`]s, and continue with the protocol while a task runs.
+//! A command may take longer than an election timeout, and must not cost a leader its leadership (fault P4). So a [`Replica`] hands out
+//! this work as [`MachineTask`]s, and continues with the protocol while a task runs.
 //!
 //! At most one task exists at a time, because it owns the state machine. A task
 //!
@@ -12,7 +11,6 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
@@ -28,7 +26,7 @@ use crate::traits::transport::Transport;
 use crate::types::error::{Fault, StorageError};
 use crate::types::event::Event;
 use crate::types::message::SnapshotMeta;
-use crate::types::{Digest, LogIndex};
+use crate::types::{Digest, LogIndex, Term};
 
 /// Work of a state machine, from [`Replica::take_task`]. Call [`run`](Self::run) on any thread, then
 /// [`Replica::finish_task`].
@@ -53,24 +51,6 @@ enum TaskWork {
     Applied(Event),
     /// With the position for a database.
     Restore(Box<SnapshotMeta>, Bytes),
-}
-
-#[derive(Debug)]
-pub(crate) struct TaskQueue<M> {
-    /// For the next task.
-    waiting: VecDeque<WaitingWork>,
-    /// Replaces the state machine while a task has it. `None` meanwhile.
-    placeholder: Option<Applier<M>>,
-    /// See [`Replica::applying_itself`].
-    only_snapshots: bool,
-    /// The [work](CommandNeeds::work) that the replica may still do itself before the next [`poll`](Replica::poll).
-    work_budget: usize,
-}
-
-impl<M> TaskQueue<M> {
-    pub(crate) fn is_idle(&self) -> bool {
-        self.placeholder.is_some() && self.waiting.is_empty()
-    }
 }
 
 /// Work of the state machine.
@@ -106,141 +86,70 @@ impl<M: StateMachine> MachineTask<M> {
     }
 
     fn apply(&mut self, mut entries: Vec<CommittedEntry>, commit: Result<Commit, Fault>) -> Event {
-        let first_reply = self.replies.len();
         let result = commit.and_then(|commit| {
             let apply = |entry| self.applier.apply(entry, &mut self.replies, &mut self.events);
             entries.iter_mut().try_for_each(apply).map(|()| commit)
         });
-        self.replies.extend(unknown_outcomes(entries));
-        self.applier.commit(result, &mut self.replies, first_reply)
+        let not_applied = entries.into_iter().flat_map(|entry| entry.requests).flatten();
+        self.replies.extend(not_applied.map(|request| Reply { request, outcome: Outcome::Unknown }));
+        self.applier.commit(result, &mut self.replies)
     }
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Hands out the work of the state machine as [`MachineTask`]s, and that on snapshots as
-    /// [`SnapshotTask`](crate::replica::SnapshotTask)s. Use it for a state machine that may take longer than a fraction of the election
-    /// timeout. [`machine`](Self::machine) returns `placeholder` while a task has the state machine.
-    #[must_use]
-    pub fn with_tasks(mut self, placeholder: M) -> Self {
-        let placeholder = Some(Applier::new(placeholder, None));
-        self.tasks = Some(TaskQueue {
-            waiting: VecDeque::new(),
-            placeholder,
-            only_snapshots: false,
-            work_budget: WORK_PER_POLL,
-        });
-        self
-    }
-
-    /// After [`with_tasks`](Self::with_tasks): applies commands without tasks, which saves two context
-    /// switches per batch. Use it for a large state whose commands are fast. If the committed commands may cause much
-    /// [work](CommandNeeds::work) together, a task applies them nevertheless (fault P6).
-    #[must_use]
-    pub fn applying_itself(mut self) -> Self {
-        self.tasks.iter_mut().for_each(|tasks| tasks.only_snapshots = true);
-        self
-    }
-
-    /// Whether the replica calls the state machine now, instead of leaving that to a task.
-    pub(crate) fn applies_itself(&self) -> bool {
-        self.tasks.as_ref().is_none_or(|tasks| tasks.only_snapshots && tasks.is_idle()) && !self.must_freeze()
-    }
-
-    pub(crate) fn queue_work(&mut self, work: WaitingWork) {
-        if let Some(tasks) = &mut self.tasks {
-            tasks.waiting.push_back(work);
-        }
-    }
-
-    /// Without tasks, the replica has to do all work itself.
-    pub(crate) fn work_budget(&self) -> usize {
-        self.tasks.as_ref().map_or(usize::MAX, |tasks| tasks.work_budget)
-    }
-
-    pub(crate) fn spend_work(&mut self, work: usize) {
-        self.tasks.iter_mut().for_each(|tasks| tasks.work_budget = tasks.work_budget.saturating_sub(work));
-    }
-
-    pub(crate) fn renew_work_budget(&mut self) {
-        self.tasks.iter_mut().for_each(|tasks| tasks.work_budget = WORK_PER_POLL);
-    }
-
-    /// Leaves the entries after `commit`, up to `last`, to the next task.
-    pub(crate) fn queue_remaining(&mut self, commit: &Result<Commit, Fault>, last: LogIndex) {
-        if let (Some(tasks), Ok(commit)) = (&mut self.tasks, commit)
-            && commit.last < last
-        {
-            tasks.waiting.push_front(WaitingWork::Apply { first: commit.last.next(), last });
-        }
-    }
-
-    pub(crate) fn is_machine_away(&self) -> bool {
-        self.tasks.as_ref().is_some_and(|tasks| tasks.placeholder.is_none())
-    }
-
-    /// Whether [`take_task`](Self::take_task) returns a task.
-    #[must_use]
-    pub fn has_task(&self) -> bool {
-        let has_work =
-            |tasks: &TaskQueue<M>| tasks.placeholder.is_some() && (!tasks.waiting.is_empty() || self.must_freeze());
-        !self.is_halted() && self.tasks.as_ref().is_some_and(has_work)
-    }
-
-    fn must_freeze(&self) -> bool {
-        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.phase == Phase::Freezing)
-    }
-
     /// The next work of the state machine. Returns `None` if there is none, or if another task is not finished. Call it
     /// after [`poll`](Self::poll).
     pub fn take_task(&mut self) -> Option<MachineTask<M>> {
-        if !self.has_task() {
+        let snapshot = self.snapshot.as_ref().filter(|own| own.phase == Phase::Freezing).map(|own| own.id);
+        if self.is_halted() || (snapshot.is_none() && self.waiting_work.is_empty()) {
             return None;
         }
-        let (work, marker) = match self.tasks.as_mut()?.waiting.pop_front() {
-            None => (TaskWork::None, None),
-            Some(WaitingWork::Apply { first, last }) => self.committed_entries(first, last),
-            Some(WaitingWork::Restore(meta)) => {
-                let position = self.position_of_snapshot(&meta);
-                (TaskWork::Restore(meta, position), None)
-            }
-        };
-        let mut placeholder = self.tasks.as_mut()?.placeholder.take()?;
-        placeholder.facts = self.applier.facts;
-        Some(MachineTask {
-            applier: core::mem::replace(&mut self.applier, placeholder),
-            snapshot: self.snapshot.as_ref().filter(|_| self.must_freeze()).map(|snapshot| snapshot.id),
+        let mut task = MachineTask {
+            applier: self.applier.take()?,
+            snapshot,
             frozen: None,
-            work,
-            marker,
+            work: TaskWork::None,
+            marker: None,
             replies: VecDeque::new(),
             events: VecDeque::new(),
-        })
-    }
-
-    /// If there are too many entries for one task, the others wait for the next one.
-    fn committed_entries(&mut self, first: LogIndex, last: LogIndex) -> (TaskWork, Option<Box<SnapshotMeta>>) {
-        let (mut committed, mut bytes, mut work) = (Vec::new(), 0_usize, 0_usize);
-        let (commit, marker) = split_marker(self.admit_entries(first, last, |_, next, _, _| {
-            (bytes, work) = (bytes.saturating_add(next.entry.cost()), work.saturating_add(next.work));
-            committed.push(next);
-            let has_room = bytes < ENTRY_BYTES_MAX && work < OWN_WORK_MAX;
-            Ok(if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-        }));
-        self.queue_remaining(&commit, last);
-        (TaskWork::Apply(committed, commit), marker)
-    }
-
-    /// Takes back the state machine, and the results of its work.
-    pub fn finish_task(&mut self, task: MachineTask<M>) {
-        let MachineTask { applier, snapshot, frozen, work, marker, replies, events } = task;
-        let placeholder = core::mem::replace(&mut self.applier, applier);
-        if let Some(tasks) = &mut self.tasks {
-            tasks.placeholder = Some(placeholder);
+        };
+        match self.waiting_work.pop_front() {
+            None => {}
+            Some(WaitingWork::Apply { first, last }) => {
+                let mut entries = Vec::new();
+                let commit = self.next_marker().map_err(Fault::from).and_then(|marker| {
+                    task.marker = marker.map(Box::new);
+                    let (last, term) = self.admit_entries(first, last, &mut entries)?;
+                    Ok(Commit { last, position: self.position_after(last, term), must_flush: task.marker.is_some() })
+                });
+                task.work = TaskWork::Apply(entries, commit);
+            }
+            Some(WaitingWork::Restore(meta)) => {
+                let position = self.position_of_snapshot(&meta);
+                task.work = TaskWork::Restore(meta, position);
+            }
         }
-        self.replies.extend(replies);
-        self.events.extend(events);
-        if let TaskWork::Applied(event) = work {
-            self.finish_apply(event, marker);
+        Some(task)
+    }
+
+    /// Takes back the state machine, and the results of its work. Call [`poll`](Self::poll) afterwards.
+    pub fn finish_task(&mut self, task: MachineTask<M>) {
+        let MachineTask { mut applier, snapshot, frozen, work, marker, mut replies, mut events } = task;
+        // A restart repeats the work since the last snapshot (fault P6).
+        let work_bytes = core::mem::take(&mut applier.work) / WORK_PER_BYTE;
+        self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(work_bytes);
+        self.facts = applier.facts;
+        self.applier = Some(applier);
+        self.replies.append(&mut replies);
+        self.events.append(&mut events);
+        match work {
+            TaskWork::Applied(applied @ Event::Applied(_)) => {
+                self.events.push_back(applied);
+                self.compaction.flushed = marker.or(self.compaction.flushed.take());
+            }
+            // A fault comes first, so that the node appends no report of a wrong state.
+            TaskWork::Applied(fault) => self.events.push_front(fault),
+            TaskWork::None | TaskWork::Apply(..) | TaskWork::Restore(..) => {}
         }
         // The snapshot may have been cancelled meanwhile.
         if let Some((state, frozen)) = frozen.filter(|_| self.snapshot.as_ref().map(|own| own.id) == snapshot) {
@@ -248,18 +157,60 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.run();
     }
-}
 
-pub(crate) fn split_marker(
-    admitted: Result<(Commit, Option<Box<SnapshotMeta>>), Fault>,
-) -> (Result<Commit, Fault>, Option<Box<SnapshotMeta>>) {
-    admitted.map_or_else(|fault| (Err(fault), None), |(commit, marker)| (Ok(commit), marker))
-}
+    /// Runs all [`MachineTask`]s and [`SnapshotTask`](crate::replica::SnapshotTask)s in place, for a program without threads. Call it after
+    /// [`poll`](Self::poll). The server sends no heartbeats meanwhile, and has each new snapshot in memory as a whole.
+    pub fn run_tasks(&mut self) {
+        loop {
+            if let Some(task) = self.take_task() {
+                let task = task.run(&mut |request| self.serve(request));
+                self.finish_task(task);
+            } else if let Some(task) = self.take_snapshot_task() {
+                let task = task.run(&mut |request| self.serve(request));
+                self.finish_snapshot_task(task);
+            } else {
+                return;
+            }
+            self.poll();
+        }
+    }
 
-/// The replies to the requests whose commands were not applied.
-pub(crate) fn unknown_outcomes(entries: impl IntoIterator<Item = CommittedEntry>) -> impl Iterator<Item = Reply> {
-    let requests = entries.into_iter().flat_map(|entry| entry.requests).flatten();
-    requests.map(|request| Reply { request, outcome: Outcome::Unknown })
+    pub(crate) const fn is_machine_away(&self) -> bool {
+        self.applier.is_none()
+    }
+
+    /// Adds the committed entries from `first` to `last` to `admitted`, and returns the index and term of the last one added. If there
+    /// are too many for one task, the others wait for the next one.
+    fn admit_entries(
+        &mut self,
+        first: LogIndex,
+        last: LogIndex,
+        admitted: &mut Vec<CommittedEntry>,
+    ) -> Result<(LogIndex, Term), StorageError> {
+        let (mut next, mut bytes, mut own_work) = (first, 0_usize, 0_usize);
+        loop {
+            let entries = self.node.entries(next, last)?;
+            entries.first().ok_or(StorageError::OutOfRange { index: next, last: next.prev() })?;
+            for entry in entries.iter() {
+                let digest = self.node.digest(entry.index)?;
+                let (batch, requests, work) = self.own_writes.admit(&mut self.apply_state, entry);
+                // A snapshot follows an upgrade, so that a later release need not support the previous version.
+                let cost = if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.cost() };
+                self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(cost);
+                admitted.push(CommittedEntry { entry: entry.clone(), digest, batch, requests, work });
+                next = entry.index.next();
+                bytes = bytes.saturating_add(entry.cost());
+                own_work = own_work.saturating_add(work);
+                if next > last {
+                    return Ok((entry.index, entry.term));
+                }
+                if bytes >= ENTRY_BYTES_MAX || own_work >= OWN_WORK_MAX {
+                    self.waiting_work.push_front(WaitingWork::Apply { first: next, last });
+                    return Ok((entry.index, entry.term));
+                }
+            }
+        }
+    }
 }
 
 /// Limits the memory for the entries of a task. A single larger entry is still applied.
@@ -268,5 +219,5 @@ const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// Limits the work of a task for this server's own commands, and with it the memory for their replies.
 const OWN_WORK_MAX: usize = 8 * CommandNeeds::WORK_MAX;
 
-/// Keeps the pauses between heartbeats far below an election timeout.
-const WORK_PER_POLL: usize = 2 * CommandNeeds::WORK_MAX;
+/// This much [work](CommandNeeds::work) counts as one byte towards the next snapshot. It is a worst case, which few commands reach.
+const WORK_PER_BYTE: usize = 256;

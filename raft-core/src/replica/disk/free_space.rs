@@ -43,8 +43,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 let is_new =
                     |entry: &Entry| entry.index >= storage.first_index() && storage.term(entry.index) != Ok(entry.term);
                 let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
-                let may_grow =
-                    |entry| needs_of_entry::<M>(entry, self.applier.facts.versions).is_ok_and(|it| it.may_grow);
+                let may_grow = |entry| needs_of_entry::<M>(entry, self.facts.versions).is_ok_and(|it| it.may_grow);
                 let mut new = append.entries.iter().filter(|entry| is_new(entry));
                 if self.has_free_space() {
                     !(self.is_saving_space() && new.any(may_grow))

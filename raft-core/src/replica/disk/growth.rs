@@ -89,7 +89,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Why the state must not grow, after commands with a size of `pending_bytes`.
     pub(crate) fn growth_refusal(&self, pending_bytes: usize) -> Option<Refusal> {
-        let size = self.applier.facts.size?.saturating_add(length_of(pending_bytes));
+        let size = self.facts.size?.saturating_add(length_of(pending_bytes));
         let reported = self.growth.reports.values().filter_map(|(shortage, _)| match shortage {
             Refusal::QuotaExceeded { limit } => Some(*limit),
             _ => None,
@@ -100,7 +100,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// A short command can create much data, but no more than its work. Other servers also accept commands meanwhile.
     pub(crate) fn may_outgrow_quota(&self) -> bool {
-        let Some((quota, size)) = self.limits.max_state_bytes.zip(self.applier.facts.size) else { return false };
+        let Some((quota, size)) = self.limits.max_state_bytes.zip(self.facts.size) else { return false };
         let share = quota.saturating_sub(size) / HEADROOM_SHARES;
         length_of(self.own_writes.work()) > share.max(length_of(CommandNeeds::WORK_MAX))
     }
@@ -124,10 +124,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.is_halted() {
             return;
         }
-        if !self.is_machine_away() {
-            self.applier.machine.release_memory();
+        if let Some(applier) = &mut self.applier {
+            applier.machine.release_memory();
         }
-        let Some(size) = self.applier.facts.size else { return };
+        let Some(size) = self.facts.size else { return };
         let (now, lifetime) = (self.node.now, self.election_timeouts(REPORT_TIMEOUTS));
         self.growth.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         self.growth.size_max = self.growth.size_max.max(size);
@@ -143,7 +143,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn check_disk(&mut self) {
         self.growth.unchecked_bytes = 0;
-        let Some(size) = self.applier.facts.size else { return };
+        let Some(size) = self.facts.size else { return };
         let now = self.node.now;
         if let Some(snapshot) = &self.snapshot {
             self.growth.extra_snapshot = (snapshot.written_bytes, now.saturating_add(self.election_timeouts(1)));
@@ -163,7 +163,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         // A low disk may stay low, however often it is compacted.
         let is_paused = now < self.compaction.retry_at
             || (self.growth.low_since.is_some() && !now.is_multiple_of(self.election_timeouts(1)));
-        if is_paused || self.snapshot.is_some() || self.applier.facts.is_durable {
+        if is_paused || self.snapshot.is_some() || self.facts.is_durable {
             return false;
         }
         let deleted = self.growth.size_max.saturating_sub(size);

@@ -41,12 +41,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         let is_member = |id: &NodeId| self.node.configuration().is_member(*id);
         let others = self.members.versions.reports.iter().filter(|(id, _)| is_member(id));
-        let own = self.applier.facts.versions;
+        let own = self.facts.versions;
         others.map(|(_, (versions, _))| versions.newest).fold(own.newest, u32::min).max(own.oldest)
     }
 
     pub(in crate::replica) fn pending_upgrade(&self) -> Option<PendingUpgrade> {
-        let version = self.applier.facts.versions.newest;
+        let version = self.facts.versions.newest;
         (1..version).contains(&self.apply_state.version()).then(|| {
             let mut blocked_by = self.node.configuration().members();
             blocked_by.retain(|id| self.check_support(*id, version).is_err());
@@ -78,7 +78,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn may_activate(&self) -> bool {
-        let Versions { oldest, newest } = self.applier.facts.versions;
+        let Versions { oldest, newest } = self.facts.versions;
         newest > self.active_version().max(oldest)
     }
 
@@ -144,7 +144,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn check_support(&self, id: NodeId, version: u32) -> Result<(), Refusal> {
         let reported = || self.members.versions.reports.get(&id).map(|(versions, _)| *versions);
-        let versions = if id == self.node.config.id { Some(self.applier.facts.versions) } else { reported() };
+        let versions = if id == self.node.config.id { Some(self.facts.versions) } else { reported() };
         let versions = versions.ok_or(Refusal::UnknownVersions { id })?;
         if versions.contains(version) { Ok(()) } else { Err(Refusal::UnsupportedVersion { id, version }) }
     }

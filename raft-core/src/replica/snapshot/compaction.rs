@@ -83,7 +83,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether a real snapshot should begin now.
     pub(crate) fn is_snapshot_due(&self) -> bool {
-        if self.applier.facts.is_durable {
+        if self.facts.is_durable {
             return self.is_snapshot_awaited()
                 && self.node.now >= self.compaction.retry_at
                 && self.may_begin_snapshot();
@@ -98,7 +98,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// The marker to install once the database has flushed the entries that are applied next, if one is due.
     pub(crate) fn next_marker(&mut self) -> Result<Option<SnapshotMeta>, StorageError> {
-        if !(self.applier.facts.is_durable && self.needs_compaction() && self.has_new_state()) {
+        if !(self.facts.is_durable && self.needs_compaction() && self.has_new_state()) {
             return Ok(None);
         }
         self.compaction.applied_bytes = 0;
@@ -154,7 +154,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return false;
         }
         let removed = self.node.log.last_removed(self.node.last_applied(), self.node.config.tail_entries);
-        let is_cheap = self.applier.facts.is_durable && !self.has_active_follower(|its| its.match_index() < removed);
+        let is_cheap = self.facts.is_durable && !self.has_active_follower(|its| its.match_index() < removed);
         is_cheap || crate::replica::disk::free_space::length_of(applied_bytes) >= snapshot_bytes
     }
 

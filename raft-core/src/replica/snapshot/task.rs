@@ -116,7 +116,7 @@ fn verify_state(
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// The next work on a snapshot, if the replica [has tasks](Self::with_tasks). Call it after [`poll`](Self::poll).
+    /// The next work on a snapshot. Call it after [`poll`](Self::poll).
     pub fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
         self.snapshot.as_mut()?.task.take()
     }

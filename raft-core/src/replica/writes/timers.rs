@@ -57,7 +57,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether this leader must append an entry, even without commands.
     pub(crate) fn is_timer_due(&self) -> bool {
-        let Some(deadline) = self.applier.facts.next_deadline.filter(|_| self.clock.has_ticked) else { return false };
+        let Some(deadline) = self.facts.next_deadline.filter(|_| self.clock.has_ticked) else { return false };
         if !self.has_applied_as_leader(self.clock.last_entry) {
             return false;
         }

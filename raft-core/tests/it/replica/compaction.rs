@@ -8,7 +8,7 @@ use raft_core::{
 
 use crate::support::cluster::digest;
 use crate::support::messages::receive;
-use crate::support::servers::{Servers, replica};
+use crate::support::servers::{Servers, poll_and_run, replica};
 use crate::support::single_node::meta;
 use crate::support::sum::Sum;
 
@@ -22,7 +22,7 @@ fn automatic_snapshots_limit_the_length_of_the_log() {
         let held = status.last_index.0 + 1 - status.first_index.0;
         // An entry costs 29 bytes, so a snapshot is due after 11 entries.
         assert!(held <= 2 + 11, "{status:?}");
-        assert_eq!((status.last_applied, server.machine().sum), (LogIndex(101), 100));
+        assert_eq!((status.last_applied, server.machine().unwrap().sum), (LogIndex(101), 100));
     }
 }
 
@@ -35,9 +35,9 @@ fn a_restarted_server_restores_its_snapshot_and_applies_the_rest() {
     let covered = status.snapshot_index.0 - 1;
     servers.restart(2);
     let again = &servers[2];
-    assert_eq!((again.machine().sum, again.status().last_applied.0), (covered, covered + 1));
+    assert_eq!((again.machine().unwrap().sum, again.status().last_applied.0), (covered, covered + 1));
     servers.run(10);
-    assert_eq!((servers[2].machine().sum, servers[2].status().last_applied), (30, LogIndex(31)));
+    assert_eq!((servers[2].machine().unwrap().sum, servers[2].status().last_applied), (30, LogIndex(31)));
 }
 
 #[test]
@@ -53,9 +53,9 @@ fn the_survivor_of_a_lost_majority_can_continue_alone() {
     assert_eq!(force_new_cluster(&mut storage, NodeId(2), "db2:1", 8), Ok(None), "it is already alone");
     let mut alone = replica(Config::new(NodeId(2)), Limits::default(), storage.reopen()).unwrap();
     alone.campaign();
-    alone.poll();
+    poll_and_run(&mut alone);
     alone.submit(RequestId(1), &[1]);
-    alone.poll();
+    poll_and_run(&mut alone);
     let Outcome::Applied { reply, .. } = alone.next_reply().unwrap().outcome else { panic!() };
     assert_eq!((reply, alone.status().configuration.members()), (Bytes::from("31"), vec![NodeId(2)]));
 }
@@ -67,10 +67,10 @@ fn s6_a_snapshot_replaces_the_state_of_a_lagging_server() {
     servers.run(5);
     servers.cut = Some(3);
     servers.increment(1, 40);
-    assert_eq!(servers[3].machine().sum, 5);
+    assert_eq!(servers[3].machine().unwrap().sum, 5);
     servers.cut = None;
     servers.run(10);
-    assert_eq!(servers[3].machine().sum, 45, "the state is replaced, not merged");
+    assert_eq!(servers[3].machine().unwrap().sum, 45, "the state is replaced, not merged");
     let status = servers[3].status();
     assert!(status.snapshot_index > LogIndex(6) && status.last_applied == LogIndex(46), "{status:?}");
     // The server counts towards a quorum again.
@@ -118,7 +118,7 @@ fn s7_a_request_that_a_snapshot_does_not_cover_is_sent_again() {
     servers.cut = None;
     servers.run(20);
     assert_eq!(servers.reply(waiting), "140");
-    assert_eq!(servers[1].machine().sum, 140);
+    assert_eq!(servers[1].machine().unwrap().sum, 140);
     assert!(servers[1].status().snapshot_index > LogIndex(2));
 }
 
@@ -160,13 +160,13 @@ fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_serve
     servers.increment(1, 5);
     servers.run(5);
     receive(&mut servers[3], forged(b"short", Sum::default().digest()));
-    servers[3].poll();
+    poll_and_run(&mut servers[3]);
     let dropped = Notice::MessageDropped { from: NodeId(1), reason: PeerFault::InvalidSnapshot };
     assert_eq!(servers.take_notices(3).pop(), Some(dropped));
-    assert_eq!((servers[3].machine().sum, servers[3].status().snapshot_index), (5, LogIndex(0)));
+    assert_eq!((servers[3].machine().unwrap().sum, servers[3].status().snapshot_index), (5, LogIndex(0)));
     // The state 7 with the digest of the state 0.
     receive(&mut servers[3], forged(&[7, 0, 0, 0, 0, 0, 0, 0], Sum::default().digest()));
-    servers[3].poll();
+    poll_and_run(&mut servers[3]);
     let fault = Fault::SnapshotDigest { index: LogIndex(50) };
     assert_eq!(servers.take_notices(3).pop(), Some(Notice::Halted(fault)));
     // The snapshot was not installed, so a restart restores the previous state.
@@ -222,6 +222,6 @@ fn a_large_state_is_read_completely() {
             LargeMachine(0),
         )
         .unwrap();
-        assert_eq!(replica.machine().0, bytes);
+        assert_eq!(replica.machine().unwrap().0, bytes);
     }
 }

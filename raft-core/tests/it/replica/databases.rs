@@ -8,7 +8,7 @@ use raft_typed::session::{DIRECT_PREFIX, OperationId, SessionCommand, session_id
 use raft_typed::{OnDisk, decode, encode};
 
 use crate::support::faulty_database::{Disk, SharedDisk, Table};
-use crate::support::servers::{Servers, add};
+use crate::support::servers::{Servers, add, poll_and_apply};
 
 struct Databases {
     servers: Servers<OnDisk<Table>>,
@@ -297,8 +297,7 @@ fn lead(databases: &mut Databases, id: u32) {
 fn s13_a_slow_snapshot_is_not_replaced_before_its_follower_has_asked_for_it() {
     let mut databases = Databases::new(Some(INTERVAL_BYTES));
     let storage = databases.leave_behind();
-    let leader = databases.servers.running.remove(&1).unwrap();
-    databases.servers.running.insert(1, leader.with_tasks((databases.servers.machine)(1)).applying_itself());
+    databases.servers.run_tasks = poll_and_apply;
     databases.start(3, storage).unwrap();
     databases.servers.run(10);
     databases.insert(30);
@@ -307,12 +306,7 @@ fn s13_a_slow_snapshot_is_not_replaced_before_its_follower_has_asked_for_it() {
     databases.servers.submit(1, &insertion(databases.rows));
     databases.servers[1].poll();
     databases.rows += 1;
-    while let Some(task) = databases.servers[1].take_snapshot_task() {
-        let leader = &mut databases.servers[1];
-        let task = task.run(&mut |request| leader.serve(request));
-        leader.finish_snapshot_task(task);
-        leader.poll();
-    }
+    databases.servers[1].run_tasks();
     databases.servers.run(10);
     assert_eq!(databases.snapshots(), 1);
     databases.assert_complete();

@@ -15,7 +15,7 @@ fn submit(servers: &mut Servers, on: u32, amount: u8, term: Term) -> RequestId {
 
 fn sums(servers: &mut Servers) -> [u64; 3] {
     servers.converge();
-    [1, 2, 3].map(|id| servers[id].machine().sum)
+    [1, 2, 3].map(|id| servers[id].machine().unwrap().sum)
 }
 
 #[test]

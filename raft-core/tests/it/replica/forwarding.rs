@@ -26,7 +26,7 @@ impl Servers {
 
     fn sums(&mut self) -> Vec<u64> {
         self.run(30);
-        self.running.values().map(|server| server.machine().sum).collect()
+        self.running.values().map(|server| server.machine().unwrap().sum).collect()
     }
 }
 
@@ -61,11 +61,11 @@ fn a_leader_that_announces_commits_lets_all_followers_apply_without_a_tick() {
     for (announces, expected) in [(false, [1, 0, 0]), (true, [1, 1, 1])] {
         let mut servers = cluster();
         if announces {
-            servers.map(Replica::announcing_commits);
+            servers.running = servers.running.into_iter().map(|(id, it)| (id, it.announcing_commits())).collect();
         }
         servers.submit(1, &[1]);
         servers.settle();
-        assert_eq!(servers.running.values().map(|server| server.machine().sum).collect::<Vec<_>>(), expected);
+        assert_eq!(servers.running.values().map(|server| server.machine().unwrap().sum).collect::<Vec<_>>(), expected);
     }
 }
 

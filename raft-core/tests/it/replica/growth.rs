@@ -10,7 +10,7 @@ const FULL: Option<Refusal> = Some(Refusal::DiskFull);
 /// Three servers whose state has the size 100.
 fn cluster(change: impl Fn(NodeId, &mut Limits) + 'static) -> Servers {
     let mut servers = Servers::plain_with(3, move |config, limits| change(config.id, limits));
-    servers.running.values().for_each(|server| server.machine().has_size.set(true));
+    servers.running.values().for_each(|server| server.machine().unwrap().has_size.set(true));
     assert_eq!(refusal(&mut servers, 1, &[100]), None);
     servers.run(5);
     servers
@@ -119,9 +119,9 @@ fn d17_deleting_most_data_causes_a_snapshot_for_a_follower_without_space() {
     (storage.growth_bytes, storage.is_full) = (0, true);
     timeouts(&mut servers, &[1, 2, 3], 1);
     assert_eq!((refusal(&mut servers, 1, &[50]), refusal(&mut servers, 1, DELETE)), (None, None));
-    assert_eq!(servers[3].machine().sum, 100);
+    assert_eq!(servers[3].machine().unwrap().sum, 100);
     timeouts(&mut servers, &[1, 2, 3], 9);
-    assert_eq!(servers[3].machine().sum, 0);
+    assert_eq!(servers[3].machine().unwrap().sum, 0);
 }
 
 #[test]
@@ -130,10 +130,10 @@ fn d17_a_low_follower_keeps_its_space_and_catches_up_after_a_delete() {
     fill_disks(&mut servers, &[3]);
     assert_eq!(refusal(&mut servers, 1, &[50]), None);
     timeouts(&mut servers, &[1, 2, 3], 9);
-    assert_eq!(servers[3].machine().sum, 100);
+    assert_eq!(servers[3].machine().unwrap().sum, 100);
     assert_eq!(refusal(&mut servers, 1, DELETE), None);
     timeouts(&mut servers, &[1, 2, 3], 9);
-    assert_eq!((servers[3].machine().sum, refusals(&mut servers)), (0, [None; 3]));
+    assert_eq!((servers[3].machine().unwrap().sum, refusals(&mut servers)), (0, [None; 3]));
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn d17_a_large_entry_is_not_sent_again_and_again_to_a_follower_that_drops_it() {
     servers.is_lost = |_| false;
     servers[3].storage_mut().growth_bytes = u64::MAX;
     timeouts(&mut servers, &[1, 2, 3], 3);
-    assert_eq!(servers[3].machine().sum, 101);
+    assert_eq!(servers[3].machine().unwrap().sum, 101);
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn d17_a_follower_that_drops_snapshots_does_not_delay_the_compaction_of_the_lead
     let mut servers = Servers::plain_with(3, |config, limits| {
         (config.tail_entries, limits.snapshot_every_bytes) = (2, Some(700));
     });
-    servers.running.values().for_each(|server| server.machine().has_size.set(true));
+    servers.running.values().for_each(|server| server.machine().unwrap().has_size.set(true));
     let storage = servers[3].storage_mut();
     (storage.growth_bytes, storage.free_bytes, storage.is_full) = (0, 0, true);
     for _ in 0..5 {

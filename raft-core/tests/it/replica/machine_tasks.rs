@@ -1,16 +1,16 @@
 //! Slow state machines, which work on another thread (fault P4).
 
-use raft_core::{LogIndex, MachineTask, Outcome, RoleName};
+use raft_core::{LogIndex, MachineTask, Replica, RoleName};
 
 use crate::support::servers::Servers;
 use crate::support::sum::Sum;
 
 type Tasks = Vec<Option<MachineTask<Sum>>>;
 
-/// Three servers whose state machines work in tasks. The log keeps two entries below a snapshot.
+/// Three servers whose tasks the test runs. The log keeps two entries below a snapshot.
 fn cluster() -> Servers {
     let mut servers = Servers::compacting();
-    servers.map(|server| server.with_tasks(Sum::default()));
+    servers.run_tasks = |_| ();
     servers
 }
 
@@ -19,6 +19,7 @@ fn begin_tasks(servers: &mut Servers) -> Tasks {
     servers.running.values_mut().map(|server| server.take_task()).collect()
 }
 
+/// Later tasks run at once.
 fn finish_tasks(servers: &mut Servers, tasks: Tasks) {
     for (server, task) in servers.running.values_mut().zip(tasks) {
         if let Some(task) = task {
@@ -26,32 +27,9 @@ fn finish_tasks(servers: &mut Servers, tasks: Tasks) {
             server.finish_task(task);
         }
     }
+    servers.collect();
+    servers.run_tasks = Replica::run_tasks;
     servers.settle();
-    for server in servers.running.values_mut() {
-        if let Some(task) = server.take_snapshot_task() {
-            let task = task.run(&mut |request| server.serve(request));
-            server.finish_snapshot_task(task);
-        }
-    }
-    servers.settle();
-}
-
-fn settle(servers: &mut Servers) {
-    loop {
-        let tasks = begin_tasks(servers);
-        if tasks.iter().all(Option::is_none) {
-            return;
-        }
-        finish_tasks(servers, tasks);
-    }
-}
-
-fn add(servers: &mut Servers, count: u32) {
-    for _ in 0..count {
-        let request = servers.submit(1, &[1]);
-        settle(servers);
-        assert!(matches!(servers.outcomes[&request], Outcome::Applied { .. }), "{:?}", servers.outcomes[&request]);
-    }
 }
 
 #[test]
@@ -67,7 +45,6 @@ fn p4_a_slow_command_costs_no_leadership() {
     assert!(servers.outcomes.is_empty());
     assert_eq!(servers[1].status().commit_index, LogIndex(3), "the leader replicates meanwhile");
     finish_tasks(&mut servers, tasks);
-    settle(&mut servers);
     assert_eq!([slow, next, query].map(|request| servers.reply(request)), ["1", "3", "1"]);
     let status = servers[1].status();
     assert_eq!((status.role, status.term), (RoleName::Leader, term));
@@ -76,17 +53,14 @@ fn p4_a_slow_command_costs_no_leadership() {
 
 #[test]
 fn tasks_create_and_restore_snapshots() {
-    let mut servers = cluster();
-    add(&mut servers, 5);
+    let mut servers = Servers::compacting();
+    servers.increment(1, 5);
     servers.cut = Some(3);
-    add(&mut servers, 40);
+    servers.increment(1, 40);
     assert!(servers[1].status().first_index > LogIndex(10), "the log is compacted");
     servers.cut = None;
-    for _ in 0..20 {
-        servers.run(1);
-        settle(&mut servers);
-    }
-    assert_eq!(servers[3].machine().sum, 45);
+    servers.run(20);
+    assert_eq!(servers[3].machine().unwrap().sum, 45);
     assert!(servers[3].status().snapshot_index > LogIndex(6));
 }
 
@@ -97,7 +71,6 @@ fn a_snapshot_can_be_requested_during_a_task() {
     let tasks = begin_tasks(&mut servers);
     servers[1].create_snapshot();
     finish_tasks(&mut servers, tasks);
-    settle(&mut servers);
     servers.run_only(&[1], 5);
     assert_eq!(servers[1].status().snapshot_index, LogIndex(2));
 }

@@ -44,7 +44,7 @@ fn p7_a_restarted_server_is_ready_only_when_it_has_caught_up() {
     }
     servers.is_lost = |_| false;
     servers.run_until(|servers| readiness(servers, 3) == Readiness::Ready);
-    assert_eq!(servers[3].machine().sum, 1);
+    assert_eq!(servers[3].machine().unwrap().sum, 1);
 }
 
 #[test]

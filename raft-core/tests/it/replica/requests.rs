@@ -9,7 +9,7 @@ use raft_core::{
 };
 
 use crate::support::fewer_cases;
-use crate::support::servers::Servers;
+use crate::support::servers::{Servers, poll_and_run};
 
 #[test]
 fn commands_that_arrive_together_share_an_entry() {
@@ -192,7 +192,7 @@ fn a_deposed_leader_forwards_its_writes_to_the_next() {
     servers.cut = None;
     servers.run(10);
     assert_eq!(servers.reply(lost), "105");
-    assert_eq!(servers[1].machine().digest(), servers[2].machine().digest());
+    assert_eq!(servers[1].machine().unwrap().digest(), servers[2].machine().unwrap().digest());
 }
 
 #[test]
@@ -288,7 +288,7 @@ impl Servers {
             Op::Hang { server, hangs } => self[server].storage_mut().hangs = hangs,
             Op::Fail { server } => self[server].storage_mut().fail = true,
             Op::Campaign { server } => self[server].campaign(),
-            Op::Poll { server } => self[server].poll(),
+            Op::Poll { server } => poll_and_run(&mut self[server]),
             Op::Deliver { .. } | Op::Lose { .. } => {}
         }
         self.collect();
@@ -325,8 +325,8 @@ proptest! {
                 _ => {}
             }
         }
-        let sum = servers[1].machine().sum;
-        prop_assert_eq!(sum, servers[2].machine().sum);
+        let sum = servers[1].machine().unwrap().sum;
+        prop_assert_eq!(sum, servers[2].machine().unwrap().sum);
         prop_assert!((applied..=applied + unknown).contains(&sum), "{} of {}..{}", sum, applied, applied + unknown);
     }
 }

@@ -11,7 +11,7 @@ use raft_core::{
 
 use crate::support::cluster::{digest, snapshot_chunks};
 use crate::support::messages::{append_entries, message, receive};
-use crate::support::servers::Servers;
+use crate::support::servers::{Servers, poll_and_apply, poll_and_run};
 use crate::support::single_node::{SingleNode, chunk, install, meta, noops, write};
 
 // On a single node.
@@ -152,14 +152,18 @@ fn a_snapshot_contains_the_state_at_its_beginning_while_commands_continue() {
     for tick in 0..8 {
         assert_eq!(progress(&servers), Some(SnapshotProgress::Writing { done: 1 + tick }));
         sync_under_load(&mut servers);
-        assert_eq!(servers[1].machine().sum, 3 + tick);
+        assert_eq!(servers[1].machine().unwrap().sum, 3 + tick);
         servers.run_only(&[1], 1);
     }
     assert_eq!(servers.take_notices(1).pop(), Some(installed(4)));
     servers.restart(1);
     let again = &servers[1];
     assert_eq!(again.node().storage().snapshot_chunk(LogIndex(4), 0, 100).unwrap(), 3_u64.to_le_bytes().as_slice());
-    assert_eq!((again.machine().sum, again.status().last_index), (3, LogIndex(12)), "the later entries are in the log");
+    assert_eq!(
+        (again.machine().unwrap().sum, again.status().last_index),
+        (3, LogIndex(12)),
+        "the later entries are in the log"
+    );
 }
 
 #[test]
@@ -251,7 +255,7 @@ fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
     let send = |servers: &mut Servers, offset, data: &'static str, done, free_bytes| {
         servers[1].storage_mut().free_bytes = free_bytes;
         receive(&mut servers[1], install(&meta, offset, data, done));
-        servers[1].poll();
+        poll_and_run(&mut servers[1]);
         let sent = servers[1].transport_mut().drain(..).next_back();
         let Some(Body::InstallSnapshotResponse(_, answer)) = sent.map(|message| message.body) else { return None };
         Some(answer.next_offset)
@@ -264,7 +268,7 @@ fn d6_a_received_snapshot_is_discarded_when_the_disk_is_full() {
     assert_eq!(send(&mut servers, 0, "\u{7}\0\0\0", false, 7), None, "not enough space for the whole snapshot");
     assert_eq!(send(&mut servers, 0, "\u{7}\0\0\0", false, 8), Some(4));
     send(&mut servers, 4, "\0\0\0\0", true, 8);
-    assert_eq!((servers[1].machine().sum, servers[1].status().snapshot_index), (7, LogIndex(9)));
+    assert_eq!((servers[1].machine().unwrap().sum, servers[1].status().snapshot_index), (7, LogIndex(9)));
 }
 
 /// An entry that replaces another one needs space.
@@ -337,15 +341,11 @@ fn server_with_state(bytes: &[u8], chunk: usize) -> ChunkedServer {
     let storage = MemStorage::new(Configuration::new([NodeId(1)]));
     let mut server = Replica::new(config, Limits::default(), storage, Vec::new(), ChunkedMachine::default()).unwrap();
     server.campaign();
-    server.poll();
+    poll_and_run(&mut server);
     server.submit(RequestId(1), bytes);
-    server.poll();
+    poll_and_run(&mut server);
     assert!(matches!(server.next_reply(), Some(Reply { outcome: Outcome::Applied { .. }, .. })));
     server
-}
-
-fn with_tasks(server: ChunkedServer) -> ChunkedServer {
-    server.with_tasks(ChunkedMachine::default()).applying_itself()
 }
 
 #[test]
@@ -355,7 +355,7 @@ fn parts_of_a_state_machines_snapshot_are_combined_into_chunks() {
         let mut server = server_with_state(b"abcdefg", chunk);
         let before = server.storage_mut().persisted().unwrap().0;
         server.create_snapshot();
-        server.poll();
+        poll_and_run(&mut server);
         // An empty last chunk and the installation follow.
         assert_eq!(server.storage_mut().persisted().unwrap().0, before + count + 2, "{chunk}");
         assert_eq!(server.node().storage().snapshot_chunk(LogIndex(2), 0, 100).unwrap(), "abcdefg");
@@ -366,9 +366,9 @@ fn parts_of_a_state_machines_snapshot_are_combined_into_chunks() {
 #[test]
 fn i12_a_state_that_was_corrupted_in_memory_is_not_written() {
     let mut server = server_with_state(b"abcdefg", 2);
-    server.machine().corrupts.set(true);
+    server.machine().unwrap().corrupts.set(true);
     server.create_snapshot();
-    server.poll();
+    poll_and_run(&mut server);
     assert_eq!(server.status().snapshot_index, LogIndex(0));
     assert_eq!(server.status().fault, Some(Fault::StateCorrupted { index: LogIndex(2) }));
 }
@@ -376,45 +376,47 @@ fn i12_a_state_that_was_corrupted_in_memory_is_not_written() {
 #[test]
 fn s13_commands_are_applied_while_a_task_writes_and_verifies_the_frozen_state() {
     const MIB: u64 = 1 << 20;
-    let mut server = with_tasks(server_with_state(&[7; MIB as usize / 2], MIB as usize));
+    let mut server = server_with_state(&[7; MIB as usize / 2], MIB as usize);
     (2..6).for_each(|request| server.submit(RequestId(request), &[7; MIB as usize / 2]));
-    server.poll();
+    poll_and_apply(&mut server);
     while server.next_reply().is_some() {}
-    let state = server.machine().state.clone();
+    let state = server.machine().unwrap().state.clone();
     server.create_snapshot();
+    poll_and_apply(&mut server);
     let mut progress = Vec::new();
     while let Some(task) = server.take_snapshot_task() {
         let task = task.run(&mut |request| {
             let response = server.serve(request);
             server.submit(RequestId(9), b"later");
             server.tick();
-            server.poll();
+            poll_and_apply(&mut server);
             assert!(matches!(server.next_reply(), Some(Reply { outcome: Outcome::Applied { .. }, .. })));
             progress.extend(server.status().snapshot_progress);
             response
         });
         server.finish_snapshot_task(task);
-        server.poll();
+        poll_and_apply(&mut server);
     }
     let total = 5 * MIB / 2;
     let written = [MIB, 2 * MIB, total].map(|done| SnapshotProgress::Writing { done });
     let verified = [0, MIB, 2 * MIB, total].map(|done| SnapshotProgress::Verifying { done, total });
     assert_eq!(progress, [&written[..], &verified].concat());
     let snapshot = server.snapshot_chunk(0, usize::MAX).unwrap().unwrap();
-    assert!(snapshot.data == *state && server.machine().state.ends_with(b"later"));
+    assert!(snapshot.data == *state && server.machine().unwrap().state.ends_with(b"later"));
 }
 
 #[test]
 fn s13_a_task_waits_while_the_disk_is_behind() {
-    let mut server = with_tasks(server_with_state(&[7; 1 << 20], 1 << 20));
+    let mut server = server_with_state(&[7; 1 << 20], 1 << 20);
     (2..7).for_each(|request| server.submit(RequestId(request), &[7; 1 << 20]));
-    server.poll();
+    poll_and_apply(&mut server);
     server.create_snapshot();
+    poll_and_apply(&mut server);
     let mut accepted = Vec::new();
     let _ = server.take_snapshot_task().unwrap().run(&mut |request| {
         accepted.push(server.is_ready_for(&request));
         if !server.is_ready_for(&request) {
-            server.poll();
+            poll_and_apply(&mut server);
         }
         server.serve(request)
     });
@@ -423,10 +425,11 @@ fn s13_a_task_waits_while_the_disk_is_behind() {
 
 #[test]
 fn a_frozen_state_that_is_not_needed_is_released_and_its_task_has_no_effect() {
-    let mut server = with_tasks(server_with_state(b"abcdefg", 3));
+    let mut server = server_with_state(b"abcdefg", 3);
     add_server_2(&mut server);
     server.create_snapshot();
-    let (state, task) = (Arc::downgrade(&server.machine().state), server.take_snapshot_task().unwrap());
+    poll_and_apply(&mut server);
+    let (state, task) = (Arc::downgrade(&server.machine().unwrap().state), server.take_snapshot_task().unwrap());
     // The leader of a later term sends a newer snapshot.
     receive(&mut server, install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
     server.poll();
@@ -434,15 +437,18 @@ fn a_frozen_state_that_is_not_needed_is_released_and_its_task_has_no_effect() {
     server.finish_task(restore);
     let task = task.run(&mut |request| server.serve(request));
     server.finish_snapshot_task(task);
-    server.poll();
-    assert_eq!((server.machine().state.as_slice(), server.status().snapshot_index), (&b"xyz"[..], LogIndex(9)));
+    poll_and_apply(&mut server);
+    assert_eq!(
+        (server.machine().unwrap().state.as_slice(), server.status().snapshot_index),
+        (&b"xyz"[..], LogIndex(9))
+    );
     assert_eq!((state.upgrade(), server.status().snapshot_progress), (None, None));
     assert!(server.take_snapshot_task().is_none() && !server.is_halted());
 }
 
 #[test]
 fn s13_the_status_shows_the_progress_of_a_transfer_and_of_its_restore() {
-    let mut server = with_tasks(server_with_state(b"old", 3));
+    let mut server = server_with_state(b"old", 3);
     add_server_2(&mut server);
     let meta = SnapshotMeta { state: Some(digest("12345")), ..meta(9, 2) };
     receive(&mut server, install(&meta, 0, "123", false));
@@ -464,5 +470,5 @@ fn s13_the_status_shows_the_progress_of_a_transfer_and_of_its_restore() {
 fn add_server_2(server: &mut raft_core::Replica<impl Storage, Vec<raft_core::Message>, impl StateMachine>) {
     let (voters, learners) = (vec![raft_core::NodeId(1)], vec![raft_core::NodeId(2)]);
     server.change_membership(raft_core::MembershipChange { voters, learners, catch_up: false, addresses: Vec::new() });
-    server.poll();
+    poll_and_run(server);
 }

@@ -6,6 +6,8 @@ use raft_core::{
     RestoreError, RoleName, SnapshotReader, StateMachine,
 };
 
+use crate::support::servers::poll_and_run;
+
 type Server = Replica<MemStorage, Vec<Message>, Machine>;
 
 /// A state of 256 bytes, whatever is applied.
@@ -84,22 +86,22 @@ fn follower_returns(is_refusing: bool, restore_rounds: u64, tail_entries: u64) -
             if round % 5 == 0 {
                 server.tick();
             }
-            let restores = server.machine().restores;
+            let restores = server.machine().unwrap().restores;
             let mut messages = std::mem::take(&mut inboxes[at]).into_iter();
-            while server.machine().restores == restores
+            while server.machine().unwrap().restores == restores
                 && let Some(message) = messages.next()
             {
                 server.receive(message);
-                server.poll();
+                poll_and_run(server);
             }
             inboxes[at].extend(messages);
-            if server.machine().restores > restores {
+            if server.machine().unwrap().restores > restores {
                 busy_until = round + restore_rounds;
             }
-            server.poll();
+            poll_and_run(server);
             if round > 200 && server.status().role == RoleName::Leader {
                 server.submit(RequestId(round), b"command");
-                server.poll();
+                poll_and_run(server);
             }
             while server.next_reply().is_some() {}
             for message in std::mem::take(server.transport_mut()) {
@@ -112,7 +114,7 @@ fn follower_returns(is_refusing: bool, restore_rounds: u64, tail_entries: u64) -
     let follower = servers[2].status();
     let leader = servers.iter().map(Replica::status).find(|status| status.role == RoleName::Leader).unwrap();
     Outcome {
-        restores: servers[2].machine().restores,
+        restores: servers[2].machine().unwrap().restores,
         behind: leader.last_applied.0 - follower.last_applied.0,
         log: leader.last_index.0 + 1 - leader.first_index.0,
     }
@@ -148,11 +150,11 @@ fn s10_the_log_is_limited_in_bytes() {
     )
     .unwrap();
     server.campaign();
-    server.poll();
+    poll_and_run(&mut server);
     for request in 0..2000 {
         server.submit(RequestId(request), &[0; ENTRY]);
         server.tick();
-        server.poll();
+        poll_and_run(&mut server);
         while server.next_reply().is_some() {}
     }
     let status = server.status();

@@ -10,7 +10,7 @@ use raft_suite::Cluster;
 
 use crate::support::cluster::{all_entries, digest, storage};
 use crate::support::messages::{append_entries, message};
-use crate::support::servers::{Server, Servers};
+use crate::support::servers::{Server, Servers, poll_and_run};
 
 /// A cluster whose servers compare their states after every fourth entry.
 fn cluster(size: u32) -> Servers {
@@ -21,7 +21,7 @@ fn cluster(size: u32) -> Servers {
 fn diverging_cluster(size: u32, wrong: u32) -> Servers {
     let mut servers = cluster(size);
     submit_all(&mut servers, 1, 1);
-    servers[wrong].machine().miscounts.set(true);
+    servers[wrong].machine().unwrap().miscounts.set(true);
     servers
 }
 
@@ -96,7 +96,7 @@ fn i12_a_follower_with_another_state_halts_and_recovers_after_a_restart() {
     servers.restart(3);
     servers.run(10);
     assert_eq!(fault(&servers[3]), None);
-    assert_eq!(servers[3].machine().sum, servers[1].machine().sum);
+    assert_eq!(servers[3].machine().unwrap().sum, servers[1].machine().unwrap().sum);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn i12_a_replica_whose_state_machine_is_wrong_halts_again_after_a_restart() {
     let mut servers = cluster(3);
     submit_all(&mut servers, 1, 5);
     servers.restart(3);
-    servers[3].machine().miscounts.set(true);
+    servers[3].machine().unwrap().miscounts.set(true);
     servers.run(10);
     assert_eq!(fault(&servers[3]), Some(Fault::StateDiverged { index: LogIndex(4) }));
 }
@@ -135,7 +135,7 @@ fn i12_a_confirmed_read_is_refused_if_the_state_has_diverged_meanwhile() {
         servers[1].tick();
         loop {
             for server in servers.running.values_mut() {
-                server.poll();
+                poll_and_run(server);
                 servers.in_flight.extend(server.transport_mut().drain(..));
             }
             let Some(message) = servers.in_flight.pop_front() else { break };
@@ -182,11 +182,11 @@ fn i12_a_state_from_a_snapshot_of_the_leader_does_not_confirm_the_state_of_the_l
     let mut servers = cluster_without_tail(4);
     servers.cut = Some(2);
     submit_all(&mut servers, 1, 1);
-    servers[1].machine().miscounts.set(true);
+    servers[1].machine().unwrap().miscounts.set(true);
     submit_all(&mut servers, 1, 1);
-    servers[1].machine().miscounts.set(false);
+    servers[1].machine().unwrap().miscounts.set(false);
     catch_up_by_snapshot(&mut servers, 1, 2, 5);
-    assert_eq!(servers[2].machine().sum, servers[1].machine().sum);
+    assert_eq!(servers[2].machine().unwrap().sum, servers[1].machine().unwrap().sum);
     submit_all(&mut servers, 1, 8);
     assert!(servers.running.values().all(|server| fault(server).is_none()), "there is no majority");
     assert_eq!(decided_digests(&servers[3]), []);
@@ -201,7 +201,7 @@ fn i12_a_restored_state_counts_after_a_majority_has_confirmed_it() {
     catch_up_by_snapshot(&mut servers, 1, 2, 5);
     submit_all(&mut servers, 1, 4);
     assert!(!decided_digests(&servers[2]).is_empty(), "all servers agree");
-    servers[1].machine().miscounts.set(true);
+    servers[1].machine().unwrap().miscounts.set(true);
     // The third server is isolated, so the restored state must count.
     servers.cut = Some(3);
     submit_all(&mut servers, 1, 8);

@@ -57,7 +57,7 @@ fn set(servers: &mut Alarms, delay: Duration) -> Duration {
 }
 
 fn has_fired(servers: &Alarms) -> bool {
-    servers.running.values().any(|server| server.machine().application().fired > 0)
+    servers.running.values().any(|server| server.machine().unwrap().application().fired > 0)
 }
 
 /// Waits for the timer, which must fire once on every server. Returns how late it was.
@@ -67,7 +67,7 @@ fn lateness(servers: &mut Alarms, due: Duration) -> Duration {
     let late = servers.now.checked_sub(due).expect("a timer is never early");
     servers.run(50);
     servers.converge();
-    let states: Vec<_> = servers.running.values().map(|server| server.machine().application()).collect();
+    let states: Vec<_> = servers.running.values().map(|server| server.machine().unwrap().application()).collect();
     assert!(states.iter().all(|state| state.fired == 1 && *state == states[0]), "{states:?}");
     late
 }
@@ -120,11 +120,11 @@ fn p3_wall_clocks_have_no_effect_on_timers() {
     servers.wall_clock = |id, now| if id == 1 { YEAR * now.as_secs() as u32 } else { 9 * YEAR - now };
     let due = set(&mut servers, 3 * SECOND);
     servers.run(105);
-    assert_eq!(servers[1].machine().application().unix, YEAR);
+    assert_eq!(servers[1].machine().unwrap().application().unix, YEAR);
     assert_eq!(servers.call(1, ClusterRequest::TransferLeadership { target: Some(NodeId(2)) }), Outcome::Done);
     let late = lateness(&mut servers, due);
     assert!(late < SECOND, "{late:?}");
-    assert_eq!(servers[1].machine().application().unix, 9 * YEAR - (due + late));
+    assert_eq!(servers[1].machine().unwrap().application().unix, 9 * YEAR - (due + late));
 }
 
 #[test]
@@ -144,5 +144,5 @@ fn a_deadline_that_stays_in_the_past_costs_one_entry_per_tick() {
     let mut servers = Servers::stopped(|_| Typed::new(Alarm { repeats: true, ..Alarm::default() })).started();
     set(&mut servers, Duration::ZERO);
     servers.run(20);
-    assert_eq!(servers[1].machine().application().fired, 20);
+    assert_eq!(servers[1].machine().unwrap().application().fired, 20);
 }

@@ -1,4 +1,4 @@
-//! Entries and snapshots that a server cannot read (faults V1, S11). Each case runs with and without machine tasks.
+//! Entries and snapshots that a server cannot read (faults V1, S11).
 
 use raft_core::{
     Batch, Bytes, Config, Configuration, Entry, Fault, HardState, Limits, LogIndex, MemStorage, NodeId, Notice,
@@ -7,37 +7,17 @@ use raft_core::{
 
 use crate::support::messages::{append_entries, message, receive};
 use crate::support::servers::{Servers, replica};
-use crate::support::sum::{Sum, UNDECODABLE};
+use crate::support::sum::UNDECODABLE;
 
 /// Each server has counted to 3, in the entries 2 to 4. A snapshot is due after 900 bytes, and removes the whole log.
-fn cluster(size: u32, has_tasks: bool) -> Servers {
+fn cluster(size: u32) -> Servers {
     let mut servers = Servers::plain_with(size, |config, limits| {
         (config.tail_entries, limits.snapshot_every_bytes) = (0, Some(900));
     });
     servers.increment(1, 3);
     servers.run_only(&[1], 5);
     servers.notices.clear();
-    if has_tasks {
-        servers.map(|server| server.with_tasks(Sum::default()));
-    }
     servers
-}
-
-/// Runs one server and its tasks for some ticks.
-fn run(servers: &mut Servers, id: u32) {
-    for _ in 0..3 {
-        servers.run_only(&[id], 1);
-        let server = &mut servers[id];
-        while let Some(task) = server.take_task() {
-            let task = task.run(&mut |request| server.serve(request));
-            server.finish_task(task);
-        }
-        if let Some(task) = server.take_snapshot_task() {
-            let task = task.run(&mut |request| server.serve(request));
-            server.finish_snapshot_task(task);
-        }
-    }
-    servers.settle();
 }
 
 fn batch(commands: &[&[u8]]) -> Bytes {
@@ -62,7 +42,7 @@ fn unreadable_batches() -> [(Payload, &'static str); 2] {
 
 #[test]
 fn v1_a_command_that_cannot_be_decoded_does_not_enter_the_log() {
-    let mut servers = cluster(3, false);
+    let mut servers = cluster(3);
     let request = servers.submit(1, UNDECODABLE);
     servers.settle();
     assert_eq!(servers.outcomes[&request], Outcome::Refused(Refusal::Undecodable));
@@ -72,24 +52,22 @@ fn v1_a_command_that_cannot_be_decoded_does_not_enter_the_log() {
 
 #[test]
 fn v1_a_server_stops_at_a_committed_entry_that_it_cannot_decode() {
-    for has_tasks in [false, true] {
-        for (payload, what) in unreadable_batches() {
-            let mut servers = cluster(3, has_tasks);
-            let later = (6..30).map(|index| entry(index, Payload::Command(batch(&[&[1]]))));
-            let entries = [entry(5, payload)].into_iter().chain(later).collect();
-            servers.cut = Some(2);
-            receive(&mut servers[2], message(1, 2, 1, append_entries((1, 4), entries, 29)));
-            run(&mut servers, 2);
-            servers[2].create_snapshot();
-            servers[2].campaign();
-            run(&mut servers, 2);
+    for (payload, what) in unreadable_batches() {
+        let mut servers = cluster(3);
+        let later = (6..30).map(|index| entry(index, Payload::Command(batch(&[&[1]]))));
+        let entries = [entry(5, payload)].into_iter().chain(later).collect();
+        servers.cut = Some(2);
+        receive(&mut servers[2], message(1, 2, 1, append_entries((1, 4), entries, 29)));
+        servers.run_only(&[2], 3);
+        servers[2].create_snapshot();
+        servers[2].campaign();
+        servers.run_only(&[2], 3);
 
-            let status = servers[2].status();
-            let entry = UnreadableEntry { index: LogIndex(5), what: what.into() };
-            assert_eq!((status.fault, status.role), (Some(Fault::Unreadable(entry)), RoleName::Follower));
-            assert_eq!((status.snapshot_index, status.first_index), (LogIndex(0), LogIndex(1)));
-            assert_eq!(servers[2].machine().sum, 3, "nothing of this entry or a later one is applied");
-        }
+        let status = servers[2].status();
+        let entry = UnreadableEntry { index: LogIndex(5), what: what.into() };
+        assert_eq!((status.fault, status.role), (Some(Fault::Unreadable(entry)), RoleName::Follower));
+        assert_eq!((status.snapshot_index, status.first_index), (LogIndex(0), LogIndex(1)));
+        assert_eq!(servers[2].machine().unwrap().sum, 3, "nothing of this entry or a later one is applied");
     }
 }
 
@@ -110,70 +88,58 @@ fn v1_a_server_does_not_start_with_a_log_that_it_cannot_decode() {
 
 #[test]
 fn s11_a_snapshot_that_the_state_machine_rejects_does_not_replace_the_log() {
-    for has_tasks in [false, true] {
-        let mut servers = cluster(1, has_tasks);
-        servers[1].machine().snapshot_padding.set(1);
-        // Enough for one snapshot, but not for a second attempt.
-        for _ in 0..12 {
-            servers.submit(1, &[1]);
-            run(&mut servers, 1);
-        }
-        assert_eq!(servers.take_notices(1), [Notice::SnapshotDiscarded("not eight bytes".into())]);
-        assert_eq!((servers[1].machine().sum, servers[1].status().first_index), (15, LogIndex(1)));
-
-        servers[1].machine().snapshot_padding.set(0);
-        servers[1].create_snapshot();
-        run(&mut servers, 1);
-        assert_eq!(servers[1].status().snapshot_index, LogIndex(16));
+    let mut servers = cluster(1);
+    servers[1].machine().unwrap().snapshot_padding.set(1);
+    // Enough for one snapshot, but not for a second attempt.
+    for _ in 0..12 {
+        servers.submit(1, &[1]);
+        servers.run_only(&[1], 3);
     }
+    assert_eq!(servers.take_notices(1), [Notice::SnapshotDiscarded("not eight bytes".into())]);
+    assert_eq!((servers[1].machine().unwrap().sum, servers[1].status().first_index), (15, LogIndex(1)));
+
+    servers[1].machine().unwrap().snapshot_padding.set(0);
+    servers[1].create_snapshot();
+    servers.run_only(&[1], 3);
+    assert_eq!(servers[1].status().snapshot_index, LogIndex(16));
 }
 
 #[test]
 fn s11_a_snapshot_that_omits_a_field_does_not_replace_the_log() {
-    for has_tasks in [false, true] {
-        let mut servers = cluster(1, has_tasks);
-        servers[1].machine().omitted.set(1);
-        servers[1].create_snapshot();
-        run(&mut servers, 1);
-        assert!(
-            matches!(&servers.take_notices(1)[..], [Notice::SnapshotDiscarded(why)] if why.contains("another state"))
-        );
-        assert_eq!((servers[1].status().fault, servers[1].status().first_index), (None, LogIndex(1)));
+    let mut servers = cluster(1);
+    servers[1].machine().unwrap().omitted.set(1);
+    servers[1].create_snapshot();
+    servers.run_only(&[1], 3);
+    assert!(matches!(&servers.take_notices(1)[..], [Notice::SnapshotDiscarded(why)] if why.contains("another state")));
+    assert_eq!((servers[1].status().fault, servers[1].status().first_index), (None, LogIndex(1)));
 
-        servers[1].machine().omitted.set(0);
-        servers[1].create_snapshot();
-        run(&mut servers, 1);
-        assert_eq!(servers[1].status().snapshot_index, LogIndex(4));
-    }
+    servers[1].machine().unwrap().omitted.set(0);
+    servers[1].create_snapshot();
+    servers.run_only(&[1], 3);
+    assert_eq!(servers[1].status().snapshot_index, LogIndex(4));
 }
 
 #[test]
 fn s11_a_snapshot_of_another_state_changes_neither_the_state_nor_the_log() {
-    for has_tasks in [false, true] {
-        let mut servers = cluster(1, has_tasks);
-        servers[1].machine().snapshot_excess.set(1);
-        servers[1].create_snapshot();
-        let (write, read) = (servers.submit(1, &[1]), servers.query(1));
-        run(&mut servers, 1);
-        let status = servers[1].status();
-        assert_eq!((status.fault, status.first_index), (None, LogIndex(1)));
-        assert!(
-            matches!(&servers.take_notices(1)[..], [Notice::SnapshotDiscarded(why)] if why.contains("another state"))
-        );
-        assert_eq!([write, read].map(|request| servers.reply(request)), ["4", "4"]);
-    }
+    let mut servers = cluster(1);
+    servers[1].machine().unwrap().snapshot_excess.set(1);
+    servers[1].create_snapshot();
+    let (write, read) = (servers.submit(1, &[1]), servers.query(1));
+    servers.run_only(&[1], 3);
+    let status = servers[1].status();
+    assert_eq!((status.fault, status.first_index), (None, LogIndex(1)));
+    assert!(matches!(&servers.take_notices(1)[..], [Notice::SnapshotDiscarded(why)] if why.contains("another state")));
+    assert_eq!([write, read].map(|request| servers.reply(request)), ["4", "4"]);
 }
 
 #[test]
 fn s11_a_snapshot_that_is_damaged_on_the_disk_does_not_replace_the_log() {
-    for has_tasks in [false, true] {
-        let mut servers = cluster(1, has_tasks);
-        let damage = StorageError::Damaged { place: "byte 7".into(), what: "invalid checksum".into() };
-        servers[1].storage_mut().snapshot_error = Some(damage.clone());
-        servers[1].create_snapshot();
-        run(&mut servers, 1);
-        assert_eq!(servers.take_notices(1), [Notice::SnapshotDiscarded(damage.to_string())]);
-        assert_eq!((servers[1].status().fault, servers[1].status().first_index), (None, LogIndex(1)));
-        assert!(servers[1].storage_mut().inner.snapshot_chunk(LogIndex(4), 0, 8).is_err(), "its space is free again");
-    }
+    let mut servers = cluster(1);
+    let damage = StorageError::Damaged { place: "byte 7".into(), what: "invalid checksum".into() };
+    servers[1].storage_mut().snapshot_error = Some(damage.clone());
+    servers[1].create_snapshot();
+    servers.run_only(&[1], 3);
+    assert_eq!(servers.take_notices(1), [Notice::SnapshotDiscarded(damage.to_string())]);
+    assert_eq!((servers[1].status().fault, servers[1].status().first_index), (None, LogIndex(1)));
+    assert!(servers[1].storage_mut().inner.snapshot_chunk(LogIndex(4), 0, 8).is_err(), "its space is free again");
 }

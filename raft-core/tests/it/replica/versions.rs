@@ -80,7 +80,7 @@ fn is_applied(outcome: &Outcome) -> bool {
 fn assert_events(servers: &mut Servers<Release>, version: u32, events: &[&str]) {
     servers.converge();
     for (id, server) in &servers.running {
-        assert_eq!(server.machine().events, events, "server {id}");
+        assert_eq!(server.machine().unwrap().events, events, "server {id}");
         assert_eq!(server.status().version, version, "server {id}");
     }
 }
@@ -215,7 +215,7 @@ fn v1_an_old_release_that_receives_the_activation_stops_and_keeps_its_files() {
         servers.run_until(|servers| servers[3].is_halted());
         let old = &mut servers[3];
         assert!(matches!(old.status().fault, Some(Fault::Version(UnsupportedVersion { version: 2, .. }))));
-        assert!(old.machine().events.iter().all(|event| event == "command 1"));
+        assert!(old.machine().unwrap().events.iter().all(|event| event == "command 1"));
         assert_eq!((old.status().snapshot_index, old.status().first_index), (LogIndex(0), LogIndex(1)));
         servers.restart(3);
         assert_events(&mut servers, 2, &["command 1", "migration 2", "command 2"]);
@@ -311,6 +311,7 @@ fn count<A: Application>(servers: &mut Servers<Typed<A>>) {
     for server in servers.running.values_mut() {
         server.create_snapshot();
         server.poll();
+        server.run_tasks();
         assert_eq!((server.status().fault, server.status().snapshot_index), (None, server.status().last_applied));
     }
 }
@@ -329,7 +330,7 @@ fn v2_a_rollback_works_after_the_new_release_has_taken_a_snapshot() {
     count(&mut new);
     let mut old = change_release::<_, OldCounter>(new);
     count(&mut old);
-    assert_eq!(old[3].machine().application().count, 15);
+    assert_eq!(old[3].machine().unwrap().application().count, 15);
 }
 
 #[test]
@@ -343,6 +344,6 @@ fn v3_a_new_checksum_is_not_damage() {
     count(&mut new);
     new.restart(3);
     count(&mut new);
-    let machine = new[3].machine();
+    let machine = new[3].machine().unwrap();
     assert_eq!((machine.application().count, machine.application().count_at_upgrade), (20, 10));
 }

@@ -3,7 +3,7 @@
 use raft_core::{Outcome, Refusal};
 
 use crate::support::servers::Servers;
-use crate::support::sum::{COSTLY, Sum, TOO_COSTLY};
+use crate::support::sum::{COSTLY, TOO_COSTLY};
 
 #[test]
 fn p6_a_command_with_too_much_work_does_not_enter_the_log() {
@@ -31,22 +31,23 @@ fn p6_costly_commands_cause_an_early_snapshot_so_that_a_restart_does_not_repeat_
 #[test]
 fn p6_many_costly_commands_get_several_entries_and_leave_the_event_loop() {
     let mut servers = Servers::plain_with(3, |_, limits| limits.max_batch_bytes = 1000);
-    servers.map(|it| it.with_tasks(Sum::default()).applying_itself());
+    servers.converge();
+    servers.run_tasks = |_| ();
     let last = servers[1].status().last_index.0;
     let requests = [(); 20].map(|()| servers.submit(1, COSTLY));
     servers.settle();
     servers.run(3);
     assert_eq!(servers[1].status().last_index.0, last + 10);
     let sums = servers.running.values_mut().map(|server| {
-        let mut sums = vec![server.machine().sum];
+        let mut sums = vec![server.machine().unwrap().sum];
         while let Some(task) = server.take_task() {
             server.finish_task(task.run(&mut |_| panic!("no snapshot is restored")));
-            sums.push(server.machine().sum);
+            sums.push(server.machine().unwrap().sum);
         }
         sums
     });
     // Only the origin keeps the replies, so only its tasks are limited.
-    assert_eq!(sums.collect::<Vec<_>>(), [vec![4, 12, 20], vec![4, 20], vec![4, 20]]);
+    assert_eq!(sums.collect::<Vec<_>>(), [vec![0, 8, 16, 20], vec![0, 20], vec![0, 20]]);
     servers.settle();
     assert_eq!(requests.map(|request| servers.reply(request)), std::array::from_fn(|at| (at + 1).to_string()));
 }

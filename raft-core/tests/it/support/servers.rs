@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::recovery::{FormerMembership, Recovery};
 use raft_core::{
     Body, Bytes, ClusterRequest, Config, Configuration, Incarnation, Limits, MemStorage, MemberRole, Message, NodeId,
-    Notice, Outcome, Replica, RequestId, RoleName, StartError, StateMachine,
+    Notice, Outcome, Replica, RequestId, RoleName, StartError, StateMachine, Storage,
 };
 
 use crate::support::cluster::storage;
@@ -28,6 +28,8 @@ pub struct Servers<M = Sum> {
     pub machine: Box<dyn Fn(u32) -> M>,
     /// Changes the defaults at each start of a server.
     pub configure: Box<Configure>,
+    /// Follows each poll of a server. By default, it runs all tasks at once.
+    pub run_tasks: fn(&mut Server<M>),
     /// Whether the servers have addresses. Their transport then reaches only those in `Replica::peers`.
     pub has_addresses: bool,
     /// The real time. Each server's monotonic clock has another origin.
@@ -99,7 +101,7 @@ impl Servers {
             self.settle();
             assert!(matches!(self.outcomes[&request], Outcome::Applied { .. }), "{:?}", self.outcomes[&request]);
         }
-        self[on].machine().sum
+        self[on].machine().unwrap().sum
     }
 }
 
@@ -108,6 +110,7 @@ impl<M: StateMachine> Servers<M> {
         Self {
             machine: Box::new(machine),
             configure: Box::new(|_, _| ()),
+            run_tasks: Replica::run_tasks,
             has_addresses: true,
             now: Duration::ZERO,
             wall_clock: |_, now| now,
@@ -222,11 +225,6 @@ impl<M: StateMachine> Servers<M> {
         self.running.remove(&id).unwrap().storage_mut().inner.clone().reopen()
     }
 
-    /// Replaces each running server.
-    pub fn map(&mut self, change: impl Fn(Server<M>) -> Server<M>) {
-        self.running = std::mem::take(&mut self.running).into_iter().map(|(id, server)| (id, change(server))).collect();
-    }
-
     pub fn leader(&self) -> u32 {
         *self.running.iter().find(|(_, server)| server.node().role() == RoleName::Leader).unwrap().0
     }
@@ -303,6 +301,7 @@ impl<M: StateMachine> Servers<M> {
         for (id, server) in &mut self.running {
             server.set_time(self.now + Duration::from_secs(1000) * *id, (self.wall_clock)(*id, self.now));
             server.poll();
+            (self.run_tasks)(server);
         }
     }
 
@@ -315,7 +314,7 @@ impl<M: StateMachine> Servers<M> {
             self.notices.extend(std::iter::from_fn(|| server.next_notice()).map(|notice| (*id, notice)));
             while let Some(reply) = server.next_reply() {
                 if let Outcome::Readable { .. } = reply.outcome {
-                    self.answers.insert(reply.request, server.machine().query(&[]));
+                    self.answers.insert(reply.request, server.machine().unwrap().query(&[]));
                 }
                 assert_eq!(self.outcomes.insert(reply.request, reply.outcome), None, "a second reply");
             }
@@ -372,6 +371,22 @@ impl<M> Index<u32> for Servers<M> {
 impl<M> IndexMut<u32> for Servers<M> {
     fn index_mut(&mut self, id: u32) -> &mut Server<M> {
         self.running.get_mut(&id).unwrap()
+    }
+}
+
+/// Polls a server, and runs all its tasks.
+pub fn poll_and_run(server: &mut Replica<impl Storage, Vec<Message>, impl StateMachine>) {
+    server.poll();
+    server.run_tasks();
+}
+
+/// Polls a server, and runs the tasks of its state machine, but not those that write or verify a snapshot.
+pub fn poll_and_apply(server: &mut Replica<impl Storage, Vec<Message>, impl StateMachine>) {
+    server.poll();
+    while let Some(task) = server.take_task() {
+        let task = task.run(&mut |request| server.serve(request));
+        server.finish_task(task);
+        server.poll();
     }
 }
 

@@ -156,6 +156,7 @@ impl TestGroup {
         let fail = |failure: Failure| panic!("{failure}");
         give(server);
         server.poll();
+        server.run_tasks();
         self.oracle.stepped(NodeId(id), server).unwrap_or_else(fail);
         self.oracle.take_applied(NodeId(id));
         for message in std::mem::take(server.transport_mut()) {

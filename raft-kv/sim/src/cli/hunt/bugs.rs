@@ -390,8 +390,8 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace("self.own_writes.restored(&self.apply_state.origins, &mut self.replies);", "self.own_writes.restored(&self.apply_state.origins, &mut Default::default());"),
         SeededBug::new("CompactedBeforeFlush", "S12")
             .effect("The log is compacted before the database has flushed: after a power failure, the server does not start.")
-            .in_file("raft-core/src/replica/actions.rs")
-            .replace("must_flush: marker.is_some()", "must_flush: false"),
+            .in_file("raft-core/src/replica/apply/machine_task.rs")
+            .replace("must_flush: task.marker.is_some()", "must_flush: false"),
         SeededBug::new("TransferRestarted", "S14")
             .effect("Log compaction does not wait for a transfer: on a narrow link, a follower never catches up.")
             .in_file("raft-core/src/node/paper/install_snapshot.rs")

@@ -148,7 +148,7 @@ fn s3_a_crash_while_creating_a_snapshot_leaves_nothing() {
     let mut plan = away();
     plan.shape.limits.snapshot_every_bytes = None;
     // The chunks are written between two tasks of this length.
-    plan.shape.snapshot_task = Some(Time::millis(100));
+    plan.shape.snapshot_task = Time::millis(100);
     let begun = Time::secs(4);
     let plan = plan.with(begun, InjectedFault::Snapshot { target: server(1) });
     let calm = run(plan.clone());
