@@ -221,6 +221,12 @@ pub enum InjectedFault {
         /// The number of calls that succeed before.
         calls: u32,
     },
+    /// The connections of the server break. The messages on their way are lost, and the transports report that.
+    Disconnect {
+        target: FaultTarget,
+        /// Whether its first new handshake is refused, as by a server of another release.
+        is_refused: bool,
+    },
     /// Only servers of the same side can communicate. A server on no side is isolated.
     Partition {
         /// A server may be on several sides and connect them.
@@ -302,6 +308,10 @@ pub enum InjectedFault {
     Snapshot { target: FaultTarget },
     /// The operator requests a snapshot as soon as the server has applied another entry.
     NextSnapshot { target: FaultTarget },
+    /// The operator asks the server whether it may be stopped, and restarts it if so.
+    PlannedRestart { target: FaultTarget, down: Time },
+    /// The operator copies the snapshot of the server, one chunk per tick.
+    Backup { target: FaultTarget },
 }
 
 /// The part of the world that a fault affects.
@@ -334,6 +344,7 @@ impl InjectedFault {
             Self::Upgrade { .. } => "upgrade",
             Self::Rollback { .. } => "rollback",
             Self::FailedDatabase { .. } => "failed database",
+            Self::Disconnect { .. } => "disconnect",
             Self::Partition { .. } => "partition",
             Self::Isolate { .. } => "isolation",
             Self::OneWay { .. } => "one-way cut",
@@ -357,6 +368,8 @@ impl InjectedFault {
             Self::Request { change: ClusterRequest::Activate { .. }, .. } => "activation request",
             Self::Request { .. } => "cluster request",
             Self::Snapshot { .. } | Self::NextSnapshot { .. } => "snapshot",
+            Self::PlannedRestart { .. } => "planned restart",
+            Self::Backup { .. } => "backup",
         }
     }
 
@@ -373,6 +386,7 @@ impl InjectedFault {
         match self {
             Self::Crash { down: lasts, .. }
             | Self::CrashAtWrite { down: lasts, .. }
+            | Self::PlannedRestart { down: lasts, .. }
             | Self::Upgrade { down: lasts, .. }
             | Self::Rollback { down: lasts, .. }
             | Self::FailedWrite { down: lasts, .. }
@@ -402,7 +416,9 @@ impl InjectedFault {
             | Self::HandOver
             | Self::Request { .. }
             | Self::Snapshot { .. }
-            | Self::NextSnapshot { .. } => None,
+            | Self::NextSnapshot { .. }
+            | Self::Disconnect { .. }
+            | Self::Backup { .. } => None,
         }
     }
 
@@ -416,7 +432,8 @@ impl InjectedFault {
             | Self::Upgrade { .. }
             | Self::Rollback { .. }
             | Self::FailedDatabase { .. }
-            | Self::AlteredState { .. } => FaultCategory::Process,
+            | Self::AlteredState { .. }
+            | Self::Disconnect { .. } => FaultCategory::Process,
             Self::Partition { .. }
             | Self::Isolate { .. }
             | Self::OneWay { .. }
@@ -436,7 +453,9 @@ impl InjectedFault {
             | Self::HandOver
             | Self::Request { .. }
             | Self::Snapshot { .. }
-            | Self::NextSnapshot { .. } => FaultCategory::Operator,
+            | Self::NextSnapshot { .. }
+            | Self::PlannedRestart { .. }
+            | Self::Backup { .. } => FaultCategory::Operator,
             Self::WipedMajority { .. } | Self::ForcedRecovery { .. } | Self::Restore { .. } => FaultCategory::Disaster,
         }
     }
@@ -467,7 +486,10 @@ impl InjectedFault {
             | Self::Restore { target, .. }
             | Self::Request { target, .. }
             | Self::Snapshot { target }
-            | Self::NextSnapshot { target } => Some(*target),
+            | Self::NextSnapshot { target }
+            | Self::Disconnect { target, .. }
+            | Self::PlannedRestart { target, .. }
+            | Self::Backup { target } => Some(*target),
             Self::Partition { .. } | Self::Chain { .. } | Self::Clog { .. } | Self::Detour { .. } => None,
             Self::Membership { .. } | Self::Transfer { .. } | Self::HandOver => None,
         }

@@ -35,6 +35,7 @@ mod faults;
 mod healing;
 mod leases;
 mod machine;
+mod maintenance;
 mod operator;
 mod process;
 mod queue;
@@ -116,6 +117,7 @@ enum ProcessEvent {
     MachineTaskDone,
     SnapshotTaskDone,
     Resume,
+    Stop { down: Time },
 }
 
 /// Servers have the network addresses up to this one, and clients those after it.
@@ -218,6 +220,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
                 self.give(id, ServerInput::SnapshotTaskDone)?
             }
             WorldEvent::Process(id, _, ProcessEvent::Resume) => self.resume(id)?,
+            WorldEvent::Process(id, _, ProcessEvent::Stop { down }) => self.stop(id, down),
             WorldEvent::Start(id) => self.start(id)?,
             WorldEvent::RepairTick(id, boot_id) => self.tick_repair(id, boot_id)?,
             WorldEvent::Message(number, message) => {
@@ -358,6 +361,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             let Some(reply) = process.replica.next_reply() else { return Ok(()) };
             if let Some(open) = process.changes.remove(&reply.request) {
                 self.check_change(id, &open, &reply.outcome)?;
+                continue;
+            }
+            if let Some(down) = process.stop_checks.remove(&reply.request) {
+                self.end_stop_check(id, &reply.outcome, down)?;
                 continue;
             }
             let Some(caller) = process.requests.remove(&reply.request) else {

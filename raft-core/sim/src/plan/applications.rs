@@ -38,7 +38,7 @@ impl RunPlan {
         }
     }
 
-    fn add_some(&mut self, rng: &mut Rng, draw: impl Fn(FaultTarget, &mut Rng) -> InjectedFault) {
+    pub(super) fn add_some(&mut self, rng: &mut Rng, draw: impl Fn(FaultTarget, &mut Rng) -> InjectedFault) {
         for _ in 0..rng.random_range(1..=20) {
             let server = FaultTarget::Server(rng.random_range(1..=self.shape.voters + self.shape.others));
             let target = if chance(rng, 400) { FaultTarget::Leader } else { server };

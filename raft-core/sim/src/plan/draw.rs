@@ -34,6 +34,7 @@ impl RunPlan {
         plan.refuse_resources(&mut stream("resources"));
         plan.slow_down_machines(&mut stream("machines"));
         plan.add_disasters(&mut stream("disasters"));
+        plan.add_routine_events(&mut stream("routine"));
         plan.narrow_links(&mut stream("narrow links"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
@@ -61,6 +62,17 @@ impl RunPlan {
                 let fault = InjectedFault::Isolate { target, lasts: between(rng, Time(lasts.0 / 2), lasts) };
                 self.faults.push(ScheduledFault { at: isolated_from, fault });
             }
+        }
+    }
+
+    /// Some plans also have the events of a normal day: broken connections, planned restarts and backups.
+    fn add_routine_events(&mut self, rng: &mut Rng) {
+        if !self.faults.is_empty() && chance(rng, 300) {
+            self.add_some(rng, |target, rng| match rng.random_range(0..4) {
+                0 => InjectedFault::PlannedRestart { target, down: down(rng) },
+                1 => InjectedFault::Backup { target },
+                _ => InjectedFault::Disconnect { target, is_refused: chance(rng, 300) },
+            });
         }
     }
 

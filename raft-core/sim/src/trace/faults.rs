@@ -63,6 +63,9 @@ impl fmt::Display for InjectedFault {
             }
             Self::Transfer { to } => write!(f, "the operator requests server {to} as leader"),
             Self::Request { target, change } => write!(f, "the operator asks {target}: {change}"),
+            Self::Disconnect { target, .. } => write!(f, "the connections of {target} break"),
+            Self::PlannedRestart { target, .. } => write!(f, "the operator restarts {target} if it may be stopped"),
+            Self::Backup { target } => write!(f, "the operator begins a backup of {target}"),
             Self::HandOver => f.write_str("the leader is asked to transfer leadership"),
             Self::Snapshot { target } => write!(f, "the operator requests a snapshot of {target}"),
             Self::NextSnapshot { target } => {

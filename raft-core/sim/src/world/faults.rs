@@ -1,6 +1,7 @@
 use raft_core::{MembershipChange, NodeId, StateMachine, Storage};
 
 use super::clocks::Clocks;
+use super::maintenance::PartialBackup;
 use super::releases::Release;
 use super::server::{CrashAt, ServerInput, SimServer};
 use super::{ProcessEvent, World, WorldEvent};
@@ -93,6 +94,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 process.has_failing_database = true;
                 server.database.borrow_mut().fails_after = Some(*calls);
             }
+            InjectedFault::Disconnect { is_refused, .. } => self.disconnect(id, *is_refused)?,
             InjectedFault::Jump { ticks, .. } => {
                 server.clocks.unix = Clocks::draw(&mut self.clock_rng).unix;
                 for _ in 0..*ticks {
@@ -102,6 +104,15 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    fn disconnect(&mut self, id: NodeId, is_refused: bool) -> Result<(), Failure> {
+        self.queue.retain(|event| !matches!(event, WorldEvent::Message(_, sent) if sent.from == id || sent.to == id));
+        for peer in self.plan.shape.servers().filter(|peer| *peer != id) {
+            self.give(id, ServerInput::Unreachable(peer))?;
+            self.give(peer, ServerInput::Unreachable(id))?;
+        }
+        if is_refused { self.give(id, ServerInput::PeerCannotGreet) } else { Ok(()) }
     }
 
     fn inject_disk_fault(&mut self, id: NodeId, fault: &InjectedFault) -> bool {
@@ -228,6 +239,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     return Ok(false);
                 }
             }
+            InjectedFault::PlannedRestart { down, .. } => {
+                let request = process.next_request();
+                process.stop_checks.insert(request, *down);
+                process.replica.check_stoppable(request, id);
+            }
+            InjectedFault::Backup { .. } => process.backup = Some(PartialBackup::default()),
             InjectedFault::HandOver => process.replica.resign_leadership(),
             InjectedFault::Membership { voters, learners, catch_up } if !is_disk_lost => {
                 let ids = |of: &[u32]| of.iter().copied().map(NodeId).collect();

@@ -211,7 +211,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let works = |server: &&SimServer<S, M>| !server.is_lost && !server.is_broken;
         let members = self.servers.iter().filter(|server| current.is_member(server.id)).filter(works);
         for (id, process) in members.clone().filter_map(|server| Some((server.id, server.process.as_ref()?))) {
-            let pending = process.requests.len().saturating_add(process.changes.len());
+            let pending = process.requests.len() + process.changes.len() + process.stop_checks.len();
             if pending > 0 && !process.replica.is_halted() {
                 let what = format!("server {id} has never replied to {pending} requests");
                 return Err(Failure::new("answered once", what));

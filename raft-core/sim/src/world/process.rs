@@ -1,4 +1,4 @@
-use raft_core::{Config, NodeId, Replica, RequestId, StartError, StateMachine, Storage};
+use raft_core::{Config, NodeId, Replica, StartError, StateMachine, Storage};
 
 use super::clocks::Clocks;
 use super::machine::SimMachine;
@@ -114,7 +114,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Ok(());
         }
         process.replica.set_time(clocks.monotonic, clocks.unix);
-        process.replica.poll();
+        // Like the runtime, the server sends its replies and accepts more commands before it closes a batch.
+        process.is_batch_open = process.replica.poll_writes() > 0 && !process.is_batch_open;
+        if process.is_batch_open {
+            self.schedule_poll(id);
+        } else {
+            process.replica.poll();
+        }
         self.after_input(id)
     }
 
@@ -166,9 +172,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                     process.changes.get(&request).is_some_and(|open| open.cancel_at <= self.now || !has_faults)
                 };
                 process.replica.cancel(|request| (has_faults && is_overdue(request)) || is_given_up(request));
+                self.continue_backup(id)?;
             }
             ServerInput::Message(message) => process.replica.receive(*message),
             ServerInput::Receiving(from) => process.replica.receiving(from),
+            ServerInput::Unreachable(peer) => process.replica.unreachable(peer),
+            ServerInput::Resign => process.replica.resign_leadership(),
+            ServerInput::PeerCannotGreet => process.replica.peer_cannot_greet(),
             ServerInput::MachineTaskDone => {
                 if let Some(task) = process.machine_task.take() {
                     let task = task.run(&mut |request| process.replica.serve(request));
@@ -197,8 +207,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         else {
             return;
         };
-        process.last_request = process.last_request.saturating_add(1);
-        let request = RequestId(process.last_request);
+        let request = process.next_request();
         process.requests.insert(request, caller);
         let fence = matches!(call, Call::FencedCommand(_)).then(|| process.replica.node().current_term());
         match call {

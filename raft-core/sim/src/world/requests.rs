@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::{
-    Body, ClusterRequest, Configuration, HistoryId, LogIndex, Message, NodeId, Outcome, RequestId, RoleName,
-    StateMachine, Storage,
+    Body, ClusterRequest, Configuration, HistoryId, LogIndex, Message, NodeId, Outcome, RoleName, StateMachine, Storage,
 };
 
 use super::server::SimServer;
@@ -48,8 +47,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let recorded = self.membership.configurations.get(&process.replica.node().history());
         let since = recorded.and_then(|recorded| recorded.keys().next_back().copied()).unwrap_or_default();
         let cancel_at = exponential(&mut self.timeout_rng, self.now, Time::secs(3));
-        process.last_request = process.last_request.saturating_add(1);
-        let request = RequestId(process.last_request);
+        let request = process.next_request();
         process.changes.insert(request, OpenChange { change: change.clone(), started: self.now, since, cancel_at });
         process.replica.request(request, change.clone());
         self.membership.has_requests = true;

@@ -10,6 +10,7 @@ use raft_core::{
 
 use super::clocks::Clocks;
 use super::machine::{Journal, SimMachine};
+use super::maintenance::PartialBackup;
 use super::releases::Release;
 use super::requests::OpenChange;
 use crate::network::Outbox;
@@ -60,13 +61,17 @@ pub(super) struct ServerProcess<S, M> {
     pub(super) snapshot_tasks: VecDeque<SnapshotTask>,
     pub(super) held: Option<Vec<ServerInput>>,
     pub(super) is_poll_scheduled: bool,
+    pub(super) is_batch_open: bool,
     pub(super) requests: BTreeMap<RequestId, Caller>,
     /// The requests that are commands, each with its tag and the time at which it is cancelled.
     pub(super) commands: BTreeMap<RequestId, (usize, Time)>,
     /// The requests that are queries. Each runs when its read is confirmed.
     pub(super) queries: BTreeMap<RequestId, Bytes>,
     pub(super) changes: BTreeMap<RequestId, OpenChange>,
-    pub(super) last_request: u64,
+    /// Each with the time for which the server stays down.
+    pub(super) stop_checks: BTreeMap<RequestId, Time>,
+    pub(super) backup: Option<PartialBackup>,
+    last_request: u64,
     pub(super) crash_at: Option<CrashAt>,
     pub(super) snapshot_beyond: Option<LogIndex>,
     pub(super) role: (RoleName, Term),
@@ -97,6 +102,9 @@ pub(super) enum ServerInput {
     Tick,
     Message(Box<Message>),
     Receiving(NodeId),
+    Unreachable(NodeId),
+    PeerCannotGreet,
+    Resign,
     Call(Caller, Call),
     MachineTaskDone,
     SnapshotTaskDone,
@@ -188,10 +196,13 @@ impl<S, M> ServerProcess<S, M> {
             snapshot_tasks: VecDeque::new(),
             held: None,
             is_poll_scheduled: false,
+            is_batch_open: false,
             requests: BTreeMap::new(),
             commands: BTreeMap::new(),
             queries: BTreeMap::new(),
             changes: BTreeMap::new(),
+            stop_checks: BTreeMap::new(),
+            backup: None,
             last_request: 0,
             crash_at: None,
             snapshot_beyond: None,
@@ -207,6 +218,11 @@ impl<S, M> ServerProcess<S, M> {
 }
 
 impl<S: Storage, M: StateMachine> ServerProcess<S, M> {
+    pub(super) const fn next_request(&mut self) -> RequestId {
+        self.last_request = self.last_request.saturating_add(1);
+        RequestId(self.last_request)
+    }
+
     /// Like the callers of a real server, the simulator also reads the state machine while a task has it.
     pub(super) fn machine(&self) -> Option<&WatchedMachine<SimMachine<M>>> {
         self.machine_task.as_ref().map(MachineTask::machine).or(self.replica.machine())

@@ -11,6 +11,7 @@
 mod disk;
 mod linearizability;
 mod regressions;
+mod same_paths;
 mod scenarios;
 
 /// With `UPDATE=1` the file is written instead.

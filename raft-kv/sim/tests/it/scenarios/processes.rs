@@ -144,3 +144,21 @@ fn a_follower_that_lags_far_behind_can_catch_up() {
     (plan.shape.limits.max_append_bytes, plan.shape.limits.max_inflight, plan.shape.limits.max_batch_bytes) = (1, 1, 1);
     run(plan.with(Time::ZERO, InjectedFault::Isolate { target: server(3), lasts: Time::secs(26) }));
 }
+
+#[test]
+fn p7_a_planned_restart_happens_only_while_the_others_are_a_quorum() {
+    let restart = InjectedFault::PlannedRestart { target: FaultTarget::Leader, down: Time::secs(3) };
+    let plan = world(3).with(Time::secs(2), restart.clone()).with(Time::secs(3), restart);
+    let faults = run_whatever_happens(&raft_sim::kv_simulation(), plan).report.faults;
+    assert_eq!((faults["planned restart"], faults["planned stop"]), (2, 1));
+}
+
+#[test]
+fn a_backup_gets_a_whole_snapshot_while_the_log_is_compacted_and_connections_break() {
+    let target = FaultTarget::Leader;
+    let plan = super::compacting(world(3))
+        .with(Time::secs(4), InjectedFault::Backup { target })
+        .with(Time::secs(4), InjectedFault::Disconnect { target, is_refused: true });
+    let faults = run_whatever_happens(&raft_sim::kv_simulation(), plan).report.faults;
+    assert_eq!((faults["disconnect"], faults["complete backup"]), (1, 1));
+}

@@ -1,0 +1,76 @@
+//! The operator's routine work on a running server: planned restarts (fault P7) and backups.
+
+use std::rc::Rc;
+
+use raft_core::{Digest, LogIndex, NodeId, Outcome, StateMachine, Storage};
+
+use super::machine::SimMachine;
+use super::server::ServerInput;
+use super::{ProcessEvent, World};
+use crate::oracle::check;
+use crate::report::Failure;
+use crate::time::Time;
+use crate::trace::TraceEvent;
+use crate::workload::Workload;
+
+/// The part of a snapshot that a backup has read.
+#[derive(Default)]
+pub(super) struct PartialBackup {
+    index: LogIndex,
+    bytes: Vec<u8>,
+}
+
+impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
+    /// A server that may be stopped first transfers its leadership.
+    pub(super) fn end_stop_check(&mut self, id: NodeId, outcome: &Outcome, down: Time) -> Result<(), Failure> {
+        self.record(|| TraceEvent::Server { server: id, words: format!("check for a stop: {outcome:?}") });
+        if *outcome != Outcome::Done || !self.phase.has_faults() {
+            return Ok(());
+        }
+        self.schedule(id, TRANSFER_TIME, ProcessEvent::Stop { down });
+        self.give(id, ServerInput::Resign)
+    }
+
+    /// The power fails directly afterwards, so the seal may be lost or torn.
+    pub(super) fn stop(&mut self, id: NodeId, down: Time) {
+        if let Some(process) = self.servers.process_mut(id).filter(|_| self.phase.has_faults()) {
+            process.replica.seal();
+            *self.faults.entry("planned stop").or_default() += 1;
+            self.restart(id, down);
+        }
+    }
+
+    /// Reads the next chunk. A backup gives up after an error, and if the snapshot was replaced.
+    pub(super) fn continue_backup(&mut self, id: NodeId) -> Result<(), Failure> {
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
+        let Some(PartialBackup { index, mut bytes }) = process.backup.take() else { return Ok(()) };
+        let Ok(Some(chunk)) = process.replica.snapshot_chunk(bytes.len() as u64, CHUNK_BYTES) else { return Ok(()) };
+        if !bytes.is_empty() && chunk.meta.last_included_index != index {
+            return Ok(());
+        }
+        bytes.extend_from_slice(&chunk.data);
+        if !chunk.done {
+            process.backup = Some(PartialBackup { index: chunk.meta.last_included_index, bytes });
+            return Ok(());
+        }
+        *self.faults.entry("complete backup").or_default() += 1;
+        let restored = self.digest_of_snapshot(&bytes);
+        check(restored.as_ref().is_ok_and(|digest| Some(*digest) == chunk.meta.state), "snapshots", || {
+            format!("the backup of server {id} is restored to {restored:?}, instead of {:?}", chunk.meta.state)
+        })
+    }
+
+    fn digest_of_snapshot(&self, snapshot: &[u8]) -> Result<Digest, Box<dyn std::error::Error>> {
+        let mut machine = SimMachine::<M>::new((self.simulation.machine)(), &Rc::default(), &self.plan.shape);
+        if let Some(database) = machine.durable() {
+            database.open()?;
+        }
+        machine.restore(&mut snapshot.into())?;
+        Ok(machine.digest())
+    }
+}
+
+const TRANSFER_TIME: Time = Time::millis(100);
+
+/// Small, so that most backups take several ticks.
+const CHUNK_BYTES: usize = 512;
