@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
-use raft_kv::{InlineList, KvReply, Operation, Outcomes, Query, QueryReply, StoreError, StoreStatus};
+use raft_kv::{InlineList, KvMachine, KvReply, Operation, Outcomes, Query, QueryReply, StoreError, StoreStatus};
 use raft_net_tcp::{Error, Inbox, Rejection};
 use raft_typed::codec;
 use raft_typed::session::DIRECT_PREFIX;
@@ -13,6 +13,9 @@ pub(crate) mod history_limit;
 #[cfg(any(feature = "etcd", feature = "redis"))]
 pub(crate) mod open_connections;
 pub(crate) mod watchers;
+
+/// The state machine of a server of the store.
+pub(crate) type StoreMachine = KvMachine;
 
 /// Clones share the dispatcher of their watchers.
 #[derive(Clone, Debug)]
@@ -56,45 +59,39 @@ impl LocalStore {
     }
 
     pub(crate) async fn query(&self, query: &Query, consistency: Consistency) -> Result<QueryReply, LocalError> {
-        match consistency {
-            Consistency::Linearizable => decode(&self.inbox.query(&query.encode()).await?.2),
-            Consistency::Local => decode(&self.inbox.query_local(&query.encode()).await?),
+        match self.read(consistency, |store| store.read(&[query]).pop()).await? {
+            Some(QueryReply::Failed(error)) => Err(error.into()),
+            Some(QueryReply::Malformed { what }) => Err(invalid(&what)),
+            reply => reply.ok_or_else(unexpected_reply),
         }
     }
 
-    /// Answers the first queries from one state, and at least one of them. The read is linearizable, and includes the returned entry.
+    /// Answers the first queries from one state, and at least one of them. Also returns the status of that state. The read is linearizable.
     #[cfg(feature = "redis")]
-    pub(crate) async fn several(
-        &self,
-        queries: &[&Query],
-    ) -> Result<(Vec<QueryReply>, raft_core::LogIndex), LocalError> {
-        let (index, _, reply) = self.inbox.query(&codec::encode(&queries.iter().collect::<InlineList<_>>())).await?;
-        let replies: InlineList<QueryReply> = codec::decode(&reply).map_err(|_| unexpected_reply())?;
+    pub(crate) async fn several(&self, queries: &[&Query]) -> Result<(Vec<QueryReply>, StoreStatus), LocalError> {
+        let (replies, status) =
+            self.read(Consistency::Linearizable, |store| (store.read(queries), store.status())).await?;
         match &replies[..] {
             [] => Err(unexpected_reply()),
             [QueryReply::Malformed { what }] => Err(invalid(what)),
-            _ => Ok((replies.into(), index)),
+            _ => Ok((replies.into(), status)),
         }
     }
 
     pub(crate) async fn status(&self, consistency: Consistency) -> Result<StoreStatus, LocalError> {
-        let QueryReply::Status(status) = self.query(&Query::Status, consistency).await? else {
-            return Err(unexpected_reply());
-        };
-        Ok(*status)
+        Ok(self.read(consistency, KvMachine::status).await?)
     }
-}
 
-fn decode(reply: &[u8]) -> Result<QueryReply, LocalError> {
-    match QueryReply::decode(reply) {
-        Ok(QueryReply::Failed(error)) => Err(error.into()),
-        Ok(QueryReply::Malformed { what }) => Err(invalid(&what)),
-        reply => reply.map_err(|_| unexpected_reply()),
+    async fn read<R>(&self, consistency: Consistency, read: impl Fn(&KvMachine) -> R) -> Result<R, Error> {
+        match consistency {
+            Consistency::Linearizable => self.inbox.read::<StoreMachine, R>(read).await,
+            Consistency::Local => self.inbox.read_local::<StoreMachine, R>(read).await,
+        }
     }
 }
 
 pub(crate) fn unexpected_reply() -> LocalError {
-    invalid("unexpected reply: the state machine of this server is not the key-value store")
+    invalid("unexpected reply of the store")
 }
 
 fn invalid(what: &str) -> LocalError {

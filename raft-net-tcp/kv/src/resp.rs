@@ -17,8 +17,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use raft_core::LogIndex;
-use raft_kv::StoreStatus;
 use raft_net_tcp::{ConnectionLimits, Inbox, Tcp, TcpError};
 use tracing::info;
 
@@ -48,8 +46,6 @@ struct RedisServer {
     password: Option<Arc<str>>,
     cursors: RefCell<ScanCursors>,
     open: OpenConnections,
-    /// The reads that include the same entry share this status.
-    status: Cell<Option<(LogIndex, StoreStatus)>>,
 }
 
 /// Serves Redis clients on `address`, for the server with this inbox, whose state machine must be a
@@ -63,8 +59,7 @@ pub fn serve_redis(tcp: &Tcp, inbox: &Inbox, address: SocketAddr, password: Opti
     tcp.listen(inbox, address, &[], move || {
         let (cursors, open) =
             (RefCell::new(ScanCursors::new(rand::random())), OpenConnections::new("raft_network_redis_connections"));
-        let (server, last_id) =
-            (Rc::new(RedisServer { limits, store, password, cursors, open, status: None.into() }), Cell::new(0));
+        let (server, last_id) = (Rc::new(RedisServer { limits, store, password, cursors, open }), Cell::new(0));
         move |socket| {
             last_id.update(|id| id + 1);
             RedisConnection::new(server.clone(), socket, last_id.get()).admit()

@@ -7,8 +7,8 @@ use raft_net_tcp::{ClientOptions, Inbox, Options, Raft, Raw, ServerError, Tcp};
 
 #[cfg(feature = "etcd")]
 use crate::etcd::serve_etcd;
-use crate::local::LocalStore;
 use crate::local::history_limit::limit_history;
+use crate::local::{LocalStore, StoreMachine};
 use crate::native::extension;
 #[cfg(feature = "redis")]
 use crate::serve_redis;
@@ -48,7 +48,10 @@ pub fn spawn(mut options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<Kv
         }
         Ok(transport)
     };
-    Ok((Raft::builder(options.raft).storage(options.files).transport(transport).spawn(Raw::default())?, tcp))
+    Ok((
+        Raft::builder(options.raft).storage(options.files).transport(transport).spawn(Raw(StoreMachine::default()))?,
+        tcp,
+    ))
 }
 
 #[cfg(not(feature = "redis"))]

@@ -1,6 +1,5 @@
 //! The handle of a server.
 
-use std::any::Any;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -80,9 +79,7 @@ impl<A: Replicated> Raft<A> {
     async fn read_from<R>(&self, machine: &MachineLock, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
         let read = machine.read(self.inbox.timeout, |machine| {
             // Only a `TestCluster` has handles of another type.
-            let other_type = || Rejection::Invalid { what: "the server runs another release: use its handle".into() };
-            let machine = (machine as &dyn Any).downcast_ref().ok_or_else(other_type)?;
-            A::state(machine).map(read).ok_or(Rejection::Recovering)
+            A::state(machine.downcast()?).map(read).ok_or(Rejection::Recovering)
         });
         Ok(read.await??)
     }

@@ -6,6 +6,7 @@
 //! A write stays here until the replica has room for it (backpressure). Until then its bytes belong to its caller, who takes
 //! them back when it gives up.
 
+use std::any::Any;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::Pin;
@@ -180,15 +181,24 @@ impl Inbox {
     /// entry that the state includes, the digest of that entry, and the answer.
     pub async fn query(&self, query: &[u8]) -> Result<(LogIndex, Option<Digest>, Bytes), Error> {
         let ConfirmedState { machine, index, digest } = self.confirm().await?;
-        Ok((index, digest, machine.answer(self.timeout, query).await?))
+        Ok((index, digest, machine.read_in_turn(self.timeout, |machine| machine.query(query)).await?))
     }
 
-    /// Like [`Raft::read_local`](crate::Raft::read_local), for a query of the [`StateMachine`](raft_core::StateMachine).
-    pub async fn query_local(&self, query: &[u8]) -> Result<Bytes, Error> {
-        self.machine().await?.answer(self.timeout, query).await
+    /// Like [`query`](Self::query), but without an encoding: `read` gets the state machine, which must have the type `M`.
+    ///
+    /// The future never blocks its thread. After 2 ms of such reads, the other tasks of that thread run first (fault P6).
+    pub async fn read<M: Any, R>(&self, read: impl Fn(&M) -> R) -> Result<R, Error> {
+        let machine = self.confirm().await?.machine;
+        Ok(machine.read_in_turn(self.timeout, |machine| machine.downcast().map(&read)).await??)
     }
 
-    /// Changes after entries were applied, or a snapshot was restored. With [`query_local`](Self::query_local), this gives what
+    /// Like [`read`](Self::read), but with the guarantees of [`Raft::read_local`](crate::Raft::read_local).
+    pub async fn read_local<M: Any, R>(&self, read: impl Fn(&M) -> R) -> Result<R, Error> {
+        let machine = self.machine().await?;
+        Ok(machine.read_in_turn(self.timeout, |machine| machine.downcast().map(&read)).await??)
+    }
+
+    /// Changes after entries were applied, or a snapshot was restored. With [`read_local`](Self::read_local), this gives what
     /// [`Raft::watch`](crate::Raft::watch) does. Keep it only while you wait for changes, because each one wakes the receiver.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<()> {

@@ -90,28 +90,46 @@ impl<M: ?Sized> MachineLock<M> {
     }
 }
 
-impl<M: StateMachine + ?Sized> MachineLock<M> {
-    /// Answers the query of a remote client. That usually happens on the thread of the event loop, and many queries can become ready
-    /// at once. So they share a time limit, after which the other tasks run first (fault P6).
-    pub(crate) async fn answer(&self, timeout: Option<Duration>, query: &[u8]) -> Result<Bytes, Error> {
+impl MachineLock {
+    /// Reads for a remote client. That usually happens on the thread of the event loop, and many reads can become ready at once. So they
+    /// share a time limit, after which the other tasks run first (fault P6).
+    pub(crate) async fn read_in_turn<R>(
+        &self,
+        timeout: Option<Duration>,
+        read: impl Fn(&dyn AnyMachine) -> R,
+    ) -> Result<R, Error> {
         thread_local! {
-            /// The number of the current turn, and the time that its queries have taken.
+            /// The number of the current turn, and the time that its reads have taken.
             static TURN: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
         }
-        while let (turn, spent) = TURN.get()
-            && spent > QUERY_TIME_PER_TURN
-        {
+        // The check is under the lock, because the end of a task also makes many reads ready.
+        let read_if_in_time = |machine: &dyn AnyMachine| {
+            let (turn, spent) = TURN.get();
+            if spent > READ_TIME_PER_TURN {
+                return Err(turn);
+            }
+            let start = Instant::now();
+            let result = read(machine);
+            TURN.set((turn, spent.saturating_add(start.elapsed())));
+            Ok(result)
+        };
+        loop {
+            let turn = match self.read(timeout, read_if_in_time).await? {
+                Ok(result) => return Ok(result),
+                Err(turn) => turn,
+            };
             yield_now().await;
             if TURN.get().0 == turn {
                 TURN.set((turn.wrapping_add(1), Duration::ZERO));
             }
         }
-        let timed = |machine: &M| {
-            let (start, reply) = (Instant::now(), machine.query(query));
-            TURN.set((TURN.get().0, TURN.get().1.saturating_add(start.elapsed())));
-            reply
-        };
-        self.read(timeout, timed).await
+    }
+}
+
+impl dyn AnyMachine {
+    pub(crate) fn downcast<M: Any>(&self) -> Result<&M, Rejection> {
+        let what = "the server runs another state machine, or another release: use its handle";
+        (self as &dyn Any).downcast_ref().ok_or_else(|| Rejection::Invalid { what: what.into() })
     }
 }
 
@@ -242,4 +260,4 @@ const WAIT_MAX: Duration = Duration::from_millis(10);
 
 const READERS_PAUSE: Duration = Duration::from_millis(1);
 
-const QUERY_TIME_PER_TURN: Duration = Duration::from_millis(2);
+const READ_TIME_PER_TURN: Duration = Duration::from_millis(2);

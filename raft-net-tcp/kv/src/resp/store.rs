@@ -47,12 +47,7 @@ impl RedisServer {
     /// A key expires with the first entry after its deadline, which may be a tick away. If the wall clock shows that a key is overdue,
     /// an empty write makes the leader check that at once. So the clock of this server never decides that a key has expired.
     pub(super) async fn read(&self, queries: OneOrMore<&Query>) -> Result<Vec<QueryReply>, LocalError> {
-        let (replies, index) = self.store.several(&queries).await?;
-        let status = match self.status.get() {
-            Some((at, status)) if at == index => status,
-            _ => self.store.status(Consistency::Local).await?,
-        };
-        self.status.set(Some((index, status)));
+        let (replies, status) = self.store.several(&queries).await?;
         if !status.next_deadline.is_some_and(|deadline| is_overdue(deadline, &status)) {
             return Ok(replies);
         }
