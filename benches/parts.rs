@@ -9,6 +9,7 @@ use raft_benches::group::NodeGroup;
 use raft_benches::material::{BenchMachine, PseudoRandom, get, key, position, put};
 use raft_core::{Bytes, Digest, Entry, LogIndex, Payload, StateMachine as _, Term};
 use raft_kv::KvMachine;
+use raft_typed::session::Sessions;
 use std::hint::black_box;
 
 mod wire;
@@ -93,7 +94,7 @@ fn snapshot(criterion: &mut Criterion) {
     group.bench_function("create", |bencher| bencher.iter(|| machine.snapshot().into_bytes().unwrap()));
     group.bench_function("restore", |bencher| {
         bencher.iter_batched_ref(
-            KvMachine::default,
+            Sessions::<KvMachine>::default,
             |machine| machine.restore(&mut black_box(&snapshot[..]).into()).unwrap(),
             BatchSize::PerIteration,
         );

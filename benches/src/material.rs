@@ -2,7 +2,7 @@
 
 use raft_core::{Batch, Bytes, LogIndex, Position, StateMachine, Term};
 use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, Query, Value};
-use raft_typed::session::OperationId;
+use raft_typed::session::{OperationId, Sessions};
 
 /// The client of all writes.
 pub const CLIENT: u64 = 7001;
@@ -45,7 +45,7 @@ pub fn block(commands: usize, bytes: usize) -> Bytes {
 #[derive(Clone, Debug)]
 pub struct BenchMachine {
     /// The state machine.
-    pub machine: KvMachine,
+    pub machine: Sessions<KvMachine>,
     /// The session.
     pub session: u64,
     /// Number of writes in that session.
@@ -56,7 +56,7 @@ impl BenchMachine {
     /// Creates a state machine with `keys` keys and values of `bytes` bytes.
     #[must_use]
     pub fn new(keys: u64, bytes: usize) -> Self {
-        let mut machine = KvMachine::default();
+        let mut machine = Sessions::<KvMachine>::default();
         let opened = machine.apply(&position(1), &KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode());
         let KvReply::SessionOpened { session } = KvReply::decode(&opened).unwrap() else { panic!("{opened:?}") };
         let mut this = Self { machine, session, writes: 0 };

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use raft_core::{ApplyState, Entry, LogIndex, Payload, SnapshotMeta, StateMachine as _};
 use raft_kv::KvMachine;
 use raft_kv::inspect::{FoundBlock, Inspection};
+use raft_typed::session::Sessions;
 use serde_json::json;
 
 use crate::client::execute::merged;
@@ -191,7 +192,7 @@ fn print_gap(
     print_note(&missing_blocks(inspection, first, last));
     let Some(meta) = inspection.snapshot().filter(|meta| last <= meta.last_included_index) else { return Ok(false) };
     let index = meta.last_included_index;
-    let mut machine = KvMachine::default();
+    let mut machine = Sessions::<KvMachine>::default();
     let state = inspection.snapshot_state().map_err(|error| error.to_string());
     if let Err(error) =
         state.and_then(|state| machine.restore(&mut state.as_slice().into()).map_err(|error| error.to_string()))
@@ -204,7 +205,7 @@ fn print_gap(
         return Ok(false);
     }
     print_note(&format!("printing the keys and values after block {index} instead"));
-    for pair in machine.pairs() {
+    for pair in machine.machine().pairs() {
         print(match output {
             ChainOutputFormat::Text => format!("after block {index}  {}", block_text::pair(&pair)),
             ChainOutputFormat::Json => text::snapshot_pair(index, &pair).to_string(),

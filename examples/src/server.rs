@@ -13,6 +13,7 @@ use raft_net_kv::FrontEnds;
 use raft_net_tcp::{
     BackupError, ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, Tls, port_of,
 };
+use raft_typed::session::Sessions;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
@@ -142,7 +143,7 @@ pub(crate) const DELAY_MS_MAX: u64 = 500;
 /// responses.
 const DELAYS_PER_ELECTION: u32 = 6;
 
-type KvStore = Raw<KvMachine>;
+type KvStore = Raw<Sessions<KvMachine>>;
 
 /// The running server.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use raft_typed::session::{OperationId, SessionLimits};
+use raft_typed::session::{DIRECT_PREFIX, Sessions, OperationId, SessionLimits};
 use raft_core::{Bytes, Digest, LogIndex, LogTime, Position, StateMachine as _, Term};
 use raft_kv::literal::Literal;
 use raft_kv::{
@@ -23,8 +23,8 @@ const RESTORE: u8 = 3;
 /// A short edit can create a value of 1.5 MiB.
 const STATE_BYTES_MAX: u64 = 8 << 20;
 
-fn machine() -> KvMachine {
-    KvMachine::new(SessionLimits { sessions_max: 3, reply_bytes_max: 300 })
+fn machine() -> Sessions<KvMachine> {
+    Sessions::new(KvMachine::default(), SessionLimits { sessions_max: 3, reply_bytes_max: 300 })
 }
 
 /// Input: for each step its kind, a length, and as many bytes.
@@ -32,7 +32,7 @@ pub fn run(input: &[u8]) {
     final_state(input);
 }
 
-pub(crate) fn final_state(input: &[u8]) -> KvMachine {
+pub(crate) fn final_state(input: &[u8]) -> Sessions<KvMachine> {
     let mut input = FuzzInput(input);
     let (mut one, mut restored) = (machine(), machine());
     let (mut index, mut time) = (0, LogTime::default());
@@ -50,7 +50,7 @@ pub(crate) fn final_state(input: &[u8]) -> KvMachine {
             }
             _ => restored.restore(&mut encode(&restored)[..].into()).expect("a valid snapshot"),
         }
-        let facts = |machine: &KvMachine| (machine.digest(), machine.size(), machine.next_deadline());
+        let facts = |machine: &Sessions<KvMachine>| (machine.digest(), machine.size(), machine.next_deadline());
         assert_eq!(facts(&one), facts(&restored));
     }
     let snapshot = encode(&one);
@@ -59,32 +59,34 @@ pub(crate) fn final_state(input: &[u8]) -> KvMachine {
     one
 }
 
-fn apply(machine: &mut KvMachine, index: u64, bytes: &[u8]) -> Bytes {
+fn apply(machine: &mut Sessions<KvMachine>, index: u64, bytes: &[u8]) -> Bytes {
     if let Ok(command) = KvCommand::decode(bytes) {
         assert_eq!(KvCommand::decode(&command.encode()), Ok(command));
     }
     let at = Position { index: LogIndex(index), term: Term(1), number: 0, digest: Some(Digest([1; 32])) };
-    let before = machine.status().revision;
+    let before = machine.machine().status().revision;
     let reply = machine.apply(&at, bytes);
-    let may_change = match KvReply::decode(&reply).expect("a valid reply") {
-        KvReply::Done { outcome, .. } => outcome.is_committed(),
-        _ => false,
+    let may_change = if bytes.starts_with(DIRECT_PREFIX) {
+        codec::decode::<raft_kv::Outcomes>(&reply).expect("a valid reply").is_committed()
+    } else {
+        let reply = KvReply::decode(&reply).expect("a valid reply");
+        matches!(reply, KvReply::Done { outcome, .. } if outcome.is_committed())
     };
-    assert!((before..=before + u64::from(may_change)).contains(&machine.status().revision));
+    assert!((before..=before + u64::from(may_change)).contains(&machine.machine().status().revision));
     reply
 }
 
-fn query(machine: &KvMachine, bytes: &[u8]) -> InlineList<QueryReply> {
+fn query(machine: &Sessions<KvMachine>, bytes: &[u8]) -> InlineList<QueryReply> {
     let replies = codec::decode(&machine.query(bytes)).expect("valid replies");
     if let Ok(queries) = codec::decode::<InlineList<Query>>(bytes) {
-        assert_eq!(machine.read(&queries), replies);
+        assert_eq!(machine.machine().read(&queries), replies);
         assert_eq!(codec::decode(&codec::encode(&queries)), Ok(queries));
     }
     replies
 }
 
 /// Opens a session of client 7 in entry 1, and returns its id.
-pub fn open_session(machine: &mut KvMachine) -> u64 {
+pub fn open_session(machine: &mut Sessions<KvMachine>) -> u64 {
     let at = Position { index: LogIndex(1), term: Term(1), digest: None, number: 0 };
     match KvReply::decode(&machine.apply(&at, &KvCommand::OpenSession { client: 7, nonce: 0 }.encode())) {
         Ok(KvReply::SessionOpened { session }) => session,
@@ -99,7 +101,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 fn seed_with_session() -> Vec<u8> {
     let key = Key::from(&Literal::Str("key".into()));
     let [one, two] = [1, 2].map(|n| Value::from(&Literal::Int(n.into())));
-    let session = open_session(&mut KvMachine::default());
+    let session = open_session(&mut Sessions::<KvMachine>::default());
     let write = |number, operation: Operation| {
         let request = OperationId { client: 7, session, number };
         KvCommand::Write { request, acknowledged: number - 1, operation: operation.into() }.encode()

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use raft_typed::session::OperationId;
+use raft_typed::session::{Sessions, OperationId};
 use raft_core::{Bytes, Digest, LogIndex, LogTime, Position, SnapshotReader, StateMachine as _, Storage as _, StorageError, Term};
 use raft_kv::literal::Literal;
 use raft_kv::{EventDetail, Key, KeyRange, KvCommand, KvMachine, Operation, Query, RangeQuery, Value};
@@ -48,7 +48,7 @@ fn open(bytes: Vec<u8>) {
 
 /// A state that can be restored must equal the next snapshot, and must be usable.
 fn restore(bytes: &[u8]) {
-    let mut machine = KvMachine::default();
+    let mut machine = Sessions::<KvMachine>::default();
     // Short chunks, so that records span several of them.
     let mut chunks = bytes.chunks(61).map(Bytes::copy_from_slice);
     if machine.restore(&mut SnapshotReader::new(|| Ok(chunks.next().unwrap_or_default()))).is_err() {
@@ -62,20 +62,20 @@ fn restore(bytes: &[u8]) {
         machine.restore(&mut encoded[..].into()).expect("a valid snapshot");
         assert_eq!((encode(&machine), machine.digest()), (encoded, digest));
     }
-    let oldest = machine.status().compact_revision;
-    let _ = machine.read(&[Query::Range(RangeQuery { revision: Some(oldest), ..RangeQuery::new(KeyRange::ALL) }.into())]);
-    let _ = machine.read(&[Query::Events { keys: KeyRange::ALL, from: oldest, skip: 0, detail: EventDetail::PreviousValues }]);
+    let oldest = machine.machine().status().compact_revision;
+    let _ = machine.machine().read(&[Query::Range(RangeQuery { revision: Some(oldest), ..RangeQuery::new(KeyRange::ALL) }.into())]);
+    let _ = machine.machine().read(&[Query::Events { keys: KeyRange::ALL, from: oldest, skip: 0, detail: EventDetail::PreviousValues }]);
     machine.advance(LogIndex(10), LogTime { now: Duration::MAX, unix: Duration::MAX });
     encode(&machine);
 }
 
-pub(crate) fn encode(machine: &KvMachine) -> Vec<u8> {
+pub(crate) fn encode(machine: &Sessions<KvMachine>) -> Vec<u8> {
     machine.snapshot().into_bytes().expect("an intact state").into()
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
     let file = &VALID[NAME];
-    let mut machine = KvMachine::default();
+    let mut machine = Sessions::<KvMachine>::default();
     let at = |index| Position { index: LogIndex(index), term: Term(1), digest: Some(Digest([1; 32])), number: 0 };
     let session = crate::requests::open_session(&mut machine);
     let (key, value) = (Literal::Int(5.into()), Literal::Str("five".into()));

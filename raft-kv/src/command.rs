@@ -67,10 +67,10 @@ pub struct Pair {
     pub value: Value,
 }
 
-/// A command of the key-value machine.
+/// A command of the key-value machine with [`Sessions`](raft_typed::session::Sessions).
 pub type KvCommand = SessionCommand<Operations>;
 
-/// The reply to a [`KvCommand`].
+/// The reply to a [`KvCommand`]. That to a [direct](SessionCommand::Direct) one consists only of its [`Outcomes`].
 pub type KvReply = SessionReply<Outcomes>;
 
 impl Key {

@@ -1,4 +1,4 @@
-//! The replicated state machine: a key-value store (`store.rs`) with client sessions ([`raft_typed::session`]).
+//! The replicated state machine: a key-value store (`store.rs`).
 //!
 //! With each value, the store records the height of the block that wrote it, so that a client can ask for a proof of
 //! this block (`proof.rs`).
@@ -18,14 +18,14 @@ use raft_core::{
     CommandNeeds, DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader,
     StateMachine, Versions,
 };
-use raft_typed::session::{OperationId, Session, SessionCommand, SessionLimits, SessionTable, malformed};
 
 use crate::codec;
-use crate::command::{KvReply, Operations, Pair, StoreStatus};
+use crate::command::{OperationOutcome, Operations, Outcomes, Pair, StoreStatus};
 
 mod budget;
 mod canonical_key;
 mod chunk;
+mod hash_sum;
 mod history;
 mod operations;
 mod pair_map;
@@ -39,19 +39,21 @@ mod timers;
 
 use budget::Budget;
 use operations::Execution;
-use snapshot::{RevisionsHeader, StateHeader};
+use snapshot::StateHeader;
 use store::Store;
 use stored::StoredValue;
 
-/// A replicated key-value store whose writes are applied exactly once.
+/// A key-value store. Its commands are [`Operations`], and its replies are [`Outcomes`].
+///
+/// A server wraps it in [`Sessions`](raft_typed::session::Sessions), so that each write is applied exactly once:
 ///
 /// ```
 /// use bytes::Bytes;
-/// use raft_typed::session::OperationId;
+/// use raft_typed::session::{OperationId, Sessions};
 /// use raft_core::{LogIndex, Position, StateMachine, Term};
 /// use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, OperationOutcome, Query, QueryReply, Value};
 ///
-/// let mut machine = KvMachine::default();
+/// let mut machine = Sessions::<KvMachine>::default();
 /// let at = |index| Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
 ///
 /// let nonce = 0x9e37_79b9_7f4a_7c15; // A real client draws a random number.
@@ -75,19 +77,12 @@ use stored::StoredValue;
 /// assert_eq!(QueryReply::decode(&reply)?, QueryReply::Value { value: Some(value) });
 /// # Ok::<(), raft_kv::CodecError>(())
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct KvMachine {
     store: Store,
-    sessions: SessionTable,
 }
 
 impl KvMachine {
-    /// Creates an empty store. The limits must be the same on every server.
-    #[must_use]
-    pub fn new(limits: SessionLimits) -> Self {
-        Self { store: Store::default(), sessions: SessionTable::new(limits) }
-    }
-
     /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -116,65 +111,23 @@ impl KvMachine {
     pub fn status(&self) -> StoreStatus {
         self.store.status()
     }
-
-    /// The open sessions by id.
-    pub fn sessions(&self) -> impl Iterator<Item = (u64, &Session)> {
-        self.sessions.iter()
-    }
-
-    /// `request` is the id of the write in its session, and the last number that the client has acknowledged.
-    fn write(&mut self, at: &Position, request: Option<(&OperationId, u64)>, operations: &Operations<&[u8]>) -> Bytes {
-        if let Some(what) = operations.size_error() {
-            return malformed(what);
-        }
-        let execution = Execution { store: &mut self.store, at, budget: Budget::of_command() };
-        match request {
-            Some((request, acknowledged)) => {
-                self.sessions.apply_once(at, request, acknowledged, || execution.run(operations))
-            }
-            None => KvReply::Done { outcome: execution.run(operations), height: at.index.0, hash: at.digest }
-                .encode()
-                .into(),
-        }
-    }
-
-    fn state_header(&self) -> StateHeader {
-        StateHeader {
-            limits: self.sessions.limits(),
-            opened: self.sessions.opened(),
-            sessions: count(self.sessions.count()),
-            pairs: count(self.len()),
-        }
-    }
-}
-
-impl Default for KvMachine {
-    fn default() -> Self {
-        Self::new(SessionLimits::default())
-    }
 }
 
 impl StateMachine for KvMachine {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
-        match codec::decode::<SessionCommand<Operations<&[u8]>>>(command) {
-            Ok(SessionCommand::OpenSession { client, nonce }) => self.sessions.open(at, client, nonce),
-            Ok(SessionCommand::Write { request, acknowledged, operation }) => {
-                self.write(at, Some((&request, acknowledged)), &operation)
-            }
-            Ok(SessionCommand::Direct { operation }) => self.write(at, None, &operation),
-            // The decoder's message may differ between versions of this program.
-            Err(_) => malformed("not a command"),
+        // The decoder's message may differ between versions of this program.
+        let Ok(operations) = codec::decode::<Operations<&[u8]>>(command) else { return malformed("not a command") };
+        if let Some(what) = operations.size_error() {
+            return malformed(what);
         }
+        let execution = Execution { store: &mut self.store, at, budget: Budget::of_command() };
+        codec::encode(&execution.run(&operations)).into()
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
-        Ok(match codec::decode::<SessionCommand<Operations<&[u8]>>>(command)? {
-            SessionCommand::OpenSession { .. } => SessionTable::OPEN_NEEDS,
-            SessionCommand::Write { operation, .. } | SessionCommand::Direct { operation } => operation.needs(),
-        })
+        Ok(codec::decode::<Operations<&[u8]>>(command)?.needs())
     }
 
-    /// Does not count the sessions, which have limits of their own, and which a client cannot delete.
     fn size(&self) -> Option<u64> {
         Some(count(self.store.size()))
     }
@@ -205,18 +158,21 @@ impl StateMachine for KvMachine {
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
-        let (store, sessions) = snapshot::read(snapshot)?;
+        let store = snapshot::read(snapshot)?;
         raft_core::mark!(StateRestored);
         self.store = store;
-        self.sessions = sessions;
         Ok(())
     }
 
     /// The sums are maintained incrementally, so the cost does not depend on the number of keys.
     fn digest(&self) -> Digest {
-        let revisions = (RevisionsHeader::of(&self.store), [self.store.timers.sum(), self.store.history.sum()]);
-        self.state_header().digest(&self.sessions.sum(), &self.store.sum, revisions)
+        let store = &self.store;
+        StateHeader::of(store).digest([store.sum.to_bytes(), store.timers.sum(), store.history.sum()])
     }
+}
+
+fn malformed(what: &'static str) -> Bytes {
+    codec::encode(&Outcomes::from(OperationOutcome::Malformed { what: what.into() })).into()
 }
 
 fn count(len: usize) -> u64 {

@@ -21,8 +21,6 @@ use bytes::Bytes;
 use raft_core::{Digest, Entry, LogIndex, NodeId};
 use raft_kv::ClusterId;
 use raft_typed::session::{AppliedWrite, SessionWriter};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::tls::{CertificateOwner, Tls};
 use crate::wire::handshake::Role;
@@ -179,16 +177,12 @@ impl Client {
         self.servers.keys().copied()
     }
 
-    /// Applies an operation exactly once. The state machine must have [sessions](raft_typed::session), whose operations are
-    /// `O` and whose outcomes are `R`.
+    /// Applies an operation exactly once. The state machine must have [sessions](raft_typed::session).
     ///
     /// # Errors
     /// The operation was not applied. If [`ClientError::is_unknown`] holds, it may have been, or may still be until this
     /// client's next write.
-    pub async fn write<O: Serialize, R: DeserializeOwned>(
-        &mut self,
-        operation: &O,
-    ) -> Result<ClientResponse<R>, ClientError> {
+    pub async fn write(&mut self, operation: &[u8]) -> Result<ClientResponse, ClientError> {
         let mut deadline = self.deadline();
         loop {
             let (is_opening, mut search) = (self.session.is_opening(), self.search(deadline));
@@ -199,7 +193,7 @@ impl Client {
                 response => response?,
             };
             if let Some(AppliedWrite { outcome, height, hash }) =
-                self.session.on_reply(&response.value, search.outcome_unknown)?
+                self.session.on_reply(response.value, search.outcome_unknown)?
             {
                 return Ok(ClientResponse { server: response.server, index: LogIndex(height), hash, value: outcome });
             }

@@ -71,7 +71,7 @@ async fn run_line(args: &ServerArgs, server: &Server, line: &str) -> Output {
         [command @ ("failLink" | "fixLink"), ..] => format!("usage: {command} <port>"),
         ["print", "blockchain" | "bc"] => print_blocks(server).await?,
         ["print", "kvstore" | "kv"] => {
-            let pairs: Vec<_> = server.raft.read_local(|store| store.pairs().collect()).await?;
+            let pairs: Vec<_> = server.raft.read_local(|store| store.machine().pairs().collect()).await?;
             lines_or(pairs.iter().map(block_text::pair), "the store is empty")
         }
         ["print", "depth"] => server.status().await?.last_index.to_string(),

@@ -38,7 +38,7 @@ pub(crate) fn start(address: SocketAddr, server: Server, client: ClientOptions) 
         let raft = server.raft.status().borrow().clone();
         let quota = server.raft.inbox().options().limits.max_state_bytes;
         let status = status(server.clone()).await?;
-        let store = server.raft.read_local(|store| store.status()).await.ok();
+        let store = server.raft.read_local(|store| store.machine().status()).await.ok();
         HttpResult::Ok(metrics(&status, raft.as_ref(), store, quota) + &rendered.render())
     };
     let (page, observe) = read_only::page(server.clone(), client);

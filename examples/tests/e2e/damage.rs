@@ -8,6 +8,7 @@ use raft_core::{
     Write, WriteId, WriteOp,
 };
 use raft_kv::{BlockLog, ClusterId, FileDisk, KvCommand, KvMachine, LogOptions};
+use raft_typed::session::Sessions;
 use serde_json::Value;
 
 use crate::support::{Cluster, run_program, wait_for, wait_until};
@@ -225,7 +226,7 @@ fn alter_state(cluster: &Cluster, id: u16) {
     let initial_members = Configuration::new((1..=3).map(NodeId));
     let mut log =
         BlockLog::open(disk, ClusterId::from_name("example"), initial_members, LogOptions::default()).unwrap();
-    let mut machine = KvMachine::default();
+    let mut machine = Sessions::<KvMachine>::default();
     for block in log.blocks(LogIndex(1)).map(Result::unwrap) {
         for (command, number) in Commands::of(&block.payload).zip(0..).filter(|_| block.kind == 1) {
             let at = Position { index: block.height, term: block.term, number, digest: Some(block.hash) };

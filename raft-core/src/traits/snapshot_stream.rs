@@ -7,8 +7,10 @@
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
+use core::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
@@ -88,14 +90,25 @@ impl FrozenState {
         Self { write: Box::new(write), verify: Box::new(verify) }
     }
 
-    /// Puts bytes before this state. A state machine that wraps another one adds its own state this way.
+    /// Puts these parts before this state. A state machine that wraps another one adds its own state this way. The iterator runs on
+    /// the thread that writes the snapshot.
     #[must_use]
-    pub fn with_prefix(self, prefix: Vec<u8>) -> Self {
+    pub fn with_prefix(self, parts: impl IntoIterator<Item = Vec<u8>> + Send + 'static) -> Self {
         let Self { write, verify } = self;
-        let length = prefix.len();
-        let write = move |out: &mut SnapshotWriter<'_>| out.append(&prefix).and_then(|()| write(out));
+        let prefix_bytes = Arc::new(AtomicUsize::new(0));
+        let written_bytes = Arc::clone(&prefix_bytes);
+        let write = move |out: &mut SnapshotWriter<'_>| {
+            for part in parts {
+                written_bytes.fetch_add(part.len(), Ordering::Release);
+                out.append(&part)?;
+            }
+            write(out)
+        };
         Self::verified_stream(write, move |snapshot| {
-            snapshot.bytes(length)?;
+            let mut left = prefix_bytes.load(Ordering::Acquire);
+            while left > 0 {
+                left = left.saturating_sub(snapshot.bytes(left.min(CHUNK_BYTES))?.len());
+            }
             verify(snapshot)
         })
     }
@@ -350,6 +363,6 @@ mod tests {
             Ok(())
         };
         let frozen = FrozenState::verified_stream(|out| out.append(b"state"), verify);
-        assert_eq!(frozen.with_prefix(b"my ".into()).into_bytes().unwrap(), "my state");
+        assert_eq!(frozen.with_prefix([b"my ".into(), b"own ".into()]).into_bytes().unwrap(), "my own state");
     }
 }

@@ -33,6 +33,16 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     encoded.ok().and_then(|len| short.get(..len)).map_or_else(|| encode_long(value), <[u8]>::to_vec)
 }
 
+/// Returns the encoding of `head`, followed by `tail` without a length. [`decode_next`] separates them.
+pub(crate) fn encode_with_tail(head: &impl Serialize, tail: &[u8]) -> Vec<u8> {
+    let mut short = [0; 64];
+    let encoded = bincode::serde::encode_into_slice(head, &mut short, CONFIGURATION);
+    match encoded.ok().and_then(|len| short.get(..len)) {
+        Some(head) => [head, tail].concat(),
+        None => [&encode_long(head), tail].concat(),
+    }
+}
+
 /// Measures the value first, because a buffer without spare capacity becomes [`Bytes`] without a copy.
 fn encode_long<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut counter = ByteCounter(0);

@@ -237,7 +237,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
         let frozen = FrozenState::stream(move |out| {
             write.and_then(|write| write(out)).map_err(|cause| SnapshotError::Failed { what: cause.to_string() })
         });
-        frozen.with_prefix([self.sessions.to_bytes(), codec::encode(&self.history.hash)].concat())
+        frozen.with_prefix(self.sessions.freeze().chain([codec::encode(&self.history.hash)]))
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {

@@ -325,7 +325,7 @@ impl<A: Application> StateMachine for Typed<A> {
 
     fn snapshot(&self) -> FrozenState {
         let frozen = state::freeze(self.application.clone(), self.version, self.application.checksum(self.version));
-        frozen.with_prefix(codec::encode(&(self.history.hash, self.version)))
+        frozen.with_prefix([codec::encode(&(self.history.hash, self.version))])
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
@@ -608,7 +608,8 @@ mod tests {
         let owned = JobCommandWithOwner::Push { owner: Some("ann".into()), name: "mail".into() };
         for command in [JobCommandWithOwner::Clear, owned] {
             let (request, operation) = (OperationId { client: 7, session: 1, number: 1 }, encode(&command).unwrap());
-            let write = codec::encode(&SessionCommand::Write { request, acknowledged: 0, operation });
+            let write =
+                codec::encode_with_tail(&SessionCommand::Write { request, acknowledged: 0, operation: () }, &operation);
             assert_eq!(Sessions::<Typed<JobsWithOwner>>::check_command(&write), Ok(CommandNeeds::of_version(1)));
             assert!(Sessions::<Typed<Jobs>>::check_command(&write).is_err(), "{command:?}");
         }
@@ -666,13 +667,13 @@ mod tests {
         machine.apply(&at(1), &codec::encode(&SessionCommand::<()>::OpenSession { client: 7, nonce: 0 }));
         let write = |number, command: &[u8]| {
             let request = OperationId { client: 7, session: session_id(1, 0), number };
-            let operation = serde_bytes::Bytes::new(command);
-            codec::encode(&SessionCommand::Write { request, acknowledged: number - 1, operation })
+            codec::encode_with_tail(
+                &SessionCommand::Write { request, acknowledged: number - 1, operation: () },
+                command,
+            )
         };
-        let done = |reply: &[u8]| match codec::decode(reply).unwrap() {
-            SessionReply::Done { outcome, .. } => {
-                decode::<Option<(u64, String)>>(&serde_bytes::ByteBuf::into_vec(outcome)).unwrap()
-            }
+        let done = |mut reply: &[u8]| match codec::decode_next(&mut reply).unwrap() {
+            SessionReply::Done { outcome: (), .. } => decode::<Option<(u64, String)>>(reply).unwrap(),
             other => panic!("{other:?}"),
         };
         let commands = commands();

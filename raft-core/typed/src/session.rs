@@ -40,24 +40,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use twox_hash::XxHash3_128;
 
 use crate::codec;
 
 mod command;
-mod hash_sum;
 mod machine;
 mod record;
 mod stored_reply;
-mod sum;
 mod writer;
 
 pub use command::{DIRECT_PREFIX, OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, session_client};
-pub use hash_sum::HashSum;
 pub use machine::Sessions;
 use record::SessionRecord;
 use stored_reply::StoredReply;
-pub use sum::SessionSum;
-use sum::SummedParts;
 pub use writer::{AppliedWrite, SessionError, SessionWriter};
 
 use raft_core::{CommandNeeds, Position, RestoreError, SnapshotReader, mark};
@@ -84,8 +80,6 @@ pub struct Session {
     client: u64,
     last_used: CommandPosition,
     acknowledged: u64,
-    /// The parts that [`SessionTable::sum`] includes. Not part of the replicated state.
-    summed: SummedParts,
     /// The applied writes above `acknowledged`; `None` if the reply was discarded. Invariant: ascending, and at most
     /// [`OUTSTANDING_MAX`] above `acknowledged`.
     replies: VecDeque<(u64, Option<StoredReply>)>,
@@ -99,10 +93,9 @@ type CommandPosition = (u64, u32);
 /// Differs after each change of a session: its last use, and the size of its replies.
 pub(crate) type SessionChange = (CommandPosition, usize);
 
-/// The open sessions. A state machine contains this table if it decodes its [`SessionCommand`]s itself; all others use
-/// [`Sessions`].
+/// The open sessions.
 #[derive(Clone, Debug)]
-pub struct SessionTable {
+pub(crate) struct SessionTable {
     limits: SessionLimits,
     /// The number of opened sessions, including expired ones.
     opened: u64,
@@ -110,18 +103,11 @@ pub struct SessionTable {
     open: BTreeMap<u64, Arc<Session>>,
     /// Invariant: the size of all stored replies. It exceeds [`TOTAL_REPLY_BYTES_MAX`] by at most one reply.
     reply_bytes: usize,
-    /// Invariant: the sum of the [`SummedParts`] of all open sessions.
-    sum: SessionSum,
-    /// Invariant: contains each open session that `sum` does not include completely, once. Expired sessions may remain.
-    unsummed: Vec<u64>,
-    /// The changes since `sum` was last completed. A long reply counts as several.
-    changes: usize,
 }
 
 impl Session {
     fn new(client: u64, last_used: CommandPosition, acknowledged: u64) -> Self {
-        let (replies, summed) = (VecDeque::new(), SummedParts::default());
-        Self { client, last_used, acknowledged, summed, replies, reply_bytes: 0 }
+        Self { client, last_used, acknowledged, replies: VecDeque::new(), reply_bytes: 0 }
     }
 
     /// The client that opened the session.
@@ -142,9 +128,9 @@ impl Session {
         self.replies.iter().map(|(number, reply)| (*number, reply.as_deref()))
     }
 
-    /// Appends the record of this session to a snapshot. [`SessionTable::decode`] reads it.
-    pub fn encode_into(&self, id: u64, snapshot: &mut Vec<u8>) {
-        codec::encode_into(&SessionRecord::of(id, self), snapshot);
+    /// The record of this session in a snapshot. [`SessionTable::decode`] reads it.
+    pub(crate) fn encode(&self, id: u64) -> Vec<u8> {
+        codec::encode(&SessionRecord::of(id, self))
     }
 
     pub(crate) fn last_change(&self) -> SessionChange {
@@ -152,12 +138,9 @@ impl Session {
     }
 
     #[inline]
-    fn store_reply(&mut self, request: &OperationId, index: usize, reply: &Bytes, sum: &mut SessionSum) {
-        if self.summed.has_reply(request.number) {
-            sum.add_reply(request.session, request.number, Some(reply));
-        }
+    fn store_reply(&mut self, number: u64, index: usize, reply: &Bytes) {
         self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
-        let stored = (request.number, Some(StoredReply::from(reply)));
+        let stored = (number, Some(StoredReply::from(reply)));
         if index == self.replies.len() {
             self.replies.push_back(stored);
         } else {
@@ -167,7 +150,7 @@ impl Session {
 
     /// Discards the stored replies, oldest first, until their size is at most `bytes_max`. The reply to write `kept`
     /// remains. Returns the number of bytes freed.
-    fn limit_replies(&mut self, id: u64, bytes_max: usize, kept: Option<u64>, sum: &mut SessionSum) -> usize {
+    fn limit_replies(&mut self, bytes_max: usize, kept: Option<u64>) -> usize {
         let before = self.reply_bytes;
         for (number, reply) in &mut self.replies {
             if self.reply_bytes <= bytes_max {
@@ -176,10 +159,6 @@ impl Session {
             if Some(*number) != kept
                 && let Some(discarded) = reply.take()
             {
-                if self.summed.has_reply(*number) {
-                    sum.remove_reply(id, *number, Some(&discarded));
-                    sum.add_reply(id, *number, None);
-                }
                 self.reply_bytes = self.reply_bytes.saturating_sub(discarded.len());
             }
         }
@@ -188,15 +167,10 @@ impl Session {
 
     /// Also discards the acknowledged replies.
     #[inline]
-    fn touch(&mut self, id: u64, at: CommandPosition, acknowledged: u64, sum: &mut SessionSum) {
-        sum.remove_header(id, self);
-        self.summed.header = false;
+    fn touch(&mut self, at: CommandPosition, acknowledged: u64) {
         self.last_used = at;
         self.acknowledged = self.acknowledged.max(acknowledged);
-        while let Some((number, reply)) = self.replies.pop_front_if(|(number, _)| *number <= self.acknowledged) {
-            if self.summed.has_reply(number) {
-                sum.remove_reply(id, number, reply.as_deref());
-            }
+        while let Some((_, reply)) = self.replies.pop_front_if(|(number, _)| *number <= self.acknowledged) {
             self.reply_bytes = self.reply_bytes.saturating_sub(reply.map_or(0, |reply| reply.len()));
         }
     }
@@ -205,17 +179,15 @@ impl Session {
 impl SessionTable {
     /// The needs of [`open`](Self::open), which may search all sessions for the oldest one. Their memory has its own limits, and a
     /// client needs a session to delete data. So opening one does not count as growth.
-    pub const OPEN_NEEDS: CommandNeeds = CommandNeeds { version: 1, work: 64 << 10, may_grow: false };
+    const OPEN_NEEDS: CommandNeeds = CommandNeeds { version: 1, work: 64 << 10, may_grow: false };
 
     /// Creates a table without sessions.
-    #[must_use]
-    pub fn new(limits: SessionLimits) -> Self {
-        let (open, sum, unsummed) = (BTreeMap::new(), SessionSum::default(), Vec::new());
-        Self { limits, opened: 0, open, reply_bytes: 0, sum, unsummed, changes: 0 }
+    pub(crate) fn new(limits: SessionLimits) -> Self {
+        Self { limits, opened: 0, open: BTreeMap::new(), reply_bytes: 0 }
     }
 
     /// Opens a session and returns the encoded [`SessionReply`]. The least recently used session may expire.
-    pub fn open(&mut self, at: &Position, client: u64, nonce: u64) -> Bytes {
+    pub(crate) fn open(&mut self, at: &Position, client: u64, nonce: u64) -> Bytes {
         while self.open.len() >= sessions_max(self.limits) {
             let Some(oldest) = self.open.iter().min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id) else {
                 break;
@@ -229,17 +201,16 @@ impl SessionTable {
             return malformed("the id of the session is in use: draw another nonce");
         }
         self.insert(session, Session::new(client, command_position(at), 0));
-        self.count_change();
         encoded(&SessionReply::SessionOpened { session })
     }
 
     /// Applies a write unless it is a copy, and returns the encoded [`SessionReply`].
-    pub fn apply_once<R: Serialize>(
+    pub(crate) fn apply_once(
         &mut self,
         at: &Position,
         request: &OperationId,
         acknowledged: u64,
-        apply: impl FnOnce() -> R,
+        apply: impl FnOnce() -> Bytes,
     ) -> Bytes {
         // These checks depend only on the command, so all its copies get the same reply.
         match request.number.checked_sub(acknowledged) {
@@ -250,7 +221,8 @@ impl SessionTable {
             Some(_) => {}
         }
         self.reply_once(at, request, acknowledged, || {
-            codec::encode(&SessionReply::Done { outcome: apply(), height: at.index.0, hash: at.digest }).into()
+            codec::encode_with_tail(&SessionReply::Done { height: at.index.0, hash: at.digest, outcome: () }, &apply())
+                .into()
         })
     }
 
@@ -263,7 +235,6 @@ impl SessionTable {
         acknowledged: u64,
         apply: impl FnOnce() -> Bytes,
     ) -> Bytes {
-        self.count_change();
         if self.reply_bytes > TOTAL_REPLY_BYTES_MAX {
             self.limit_replies();
         }
@@ -273,11 +244,8 @@ impl SessionTable {
             return encoded(&SessionReply::SessionExpired);
         };
         let session = Arc::make_mut(session);
-        if session.summed.header {
-            self.unsummed.push(request.session);
-        }
         let before = session.reply_bytes;
-        session.touch(request.session, command_position(at), acknowledged, &mut self.sum);
+        session.touch(command_position(at), acknowledged);
         self.reply_bytes = self.reply_bytes.saturating_sub(before.saturating_sub(session.reply_bytes));
         if request.number <= session.acknowledged {
             return stale();
@@ -292,59 +260,42 @@ impl SessionTable {
         };
 
         let reply = apply();
-        session.store_reply(request, reply_index, &reply, &mut self.sum);
-        self.changes = self.changes.saturating_add(reply.len() / BYTES_PER_CHANGE);
+        session.store_reply(request.number, reply_index, &reply);
         self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
         let bytes_max = reply_bytes_max(self.limits);
         if session.reply_bytes > bytes_max {
-            let freed = session.limit_replies(request.session, bytes_max, Some(request.number), &mut self.sum);
+            let freed = session.limit_replies(bytes_max, Some(request.number));
             self.reply_bytes = self.reply_bytes.saturating_sub(freed);
         }
         reply
     }
 
     /// The limits, which a snapshot replaces.
-    #[must_use]
-    pub fn limits(&self) -> SessionLimits {
+    pub(crate) fn limits(&self) -> SessionLimits {
         self.limits
     }
 
     /// The number of opened sessions, including expired ones.
-    #[must_use]
-    pub fn opened(&self) -> u64 {
+    pub(crate) fn opened(&self) -> u64 {
         self.opened
     }
 
-    /// The number of open sessions.
-    #[must_use]
-    pub fn count(&self) -> usize {
-        self.open.len()
-    }
-
     /// The open sessions by id.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &Session)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Session)> {
         self.open.iter().map(|(id, session)| (*id, &**session))
     }
 
-    /// The open sessions by id, for a snapshot that is written while they change.
-    pub fn shared(&self) -> impl Iterator<Item = (u64, Arc<Session>)> {
-        self.open.iter().map(|(id, session)| (*id, Arc::clone(session)))
-    }
-
-    /// The hash of all sessions with their replies.
-    #[must_use]
-    pub fn sum(&self) -> SessionSum {
-        let mut sum = self.sum.clone();
-        for id in &self.unsummed {
-            if let Some(session) = self.open.get(id) {
-                sum.add_missing(*id, session);
-            }
+    /// Covers the number of stored replies, but not their bytes, which may differ between versions of the program.
+    fn hash(&self) -> u128 {
+        let mut bytes = codec::encode(&(self.limits, self.opened));
+        for (id, Session { client, last_used, acknowledged, replies, .. }) in self.iter() {
+            codec::encode_into(&(id, client, last_used, acknowledged, replies.len()), &mut bytes);
         }
-        sum
+        XxHash3_128::oneshot(&bytes)
     }
 
     /// Decodes `count` sessions from the front of a snapshot, and checks their invariants.
-    pub fn decode(
+    pub(crate) fn decode(
         limits: SessionLimits,
         opened: u64,
         count: u64,
@@ -362,7 +313,6 @@ impl SessionTable {
         if sessions.open.len() > sessions_max(limits) || count > opened {
             return Err(failed("more sessions than were opened, or than its limit allows".into()));
         }
-        sessions.complete_sum();
         Ok(sessions)
     }
 
@@ -371,14 +321,12 @@ impl SessionTable {
     }
 
     fn insert(&mut self, id: u64, session: Session) {
-        self.unsummed.push(id);
         self.reply_bytes = self.reply_bytes.saturating_add(session.reply_bytes);
         self.open.insert(id, Arc::new(session));
     }
 
     fn remove(&mut self, id: u64) {
         if let Some(session) = self.open.remove(&id) {
-            self.sum.remove(id, &session);
             self.reply_bytes = self.reply_bytes.saturating_sub(session.reply_bytes);
         }
     }
@@ -391,45 +339,15 @@ impl SessionTable {
             && let Some(Reverse((_, id))) = by_age.pop()
             && let Some(oldest) = self.open.get_mut(&id)
         {
-            let freed = Arc::make_mut(oldest).limit_replies(id, 0, None, &mut self.sum);
+            let freed = Arc::make_mut(oldest).limit_replies(0, None);
             self.reply_bytes = self.reply_bytes.saturating_sub(freed);
         }
-    }
-
-    /// Completes the sum after every [`CHANGES_MAX`] changes, so that [`sum`](Self::sum) never has much left to hash.
-    #[inline]
-    fn count_change(&mut self) {
-        self.changes = self.changes.saturating_add(1);
-        if self.changes >= CHANGES_MAX {
-            self.complete_sum();
-        }
-    }
-
-    fn complete_sum(&mut self) {
-        let Self { open, sum, unsummed, .. } = self;
-        unsummed.retain(|id| match open.get_mut(id).map(Arc::get_mut) {
-            Some(Some(session)) => {
-                sum.add_missing(*id, session);
-                session.summed = SummedParts::all(session);
-                false
-            }
-            // A snapshot shares this session. Changing `summed` would copy it, so it has to wait.
-            Some(None) => true,
-            None => false,
-        });
-        self.changes = 0;
     }
 }
 
 /// Limits the memory of all sessions together. Usually far less is stored, because clients acknowledge replies with
 /// their next write.
 const TOTAL_REPLY_BYTES_MAX: usize = 64 << 20;
-
-/// About a millisecond of hashing.
-const CHANGES_MAX: usize = 4096;
-
-/// Hashing 1 KiB takes about as long as the rest of a change.
-const BYTES_PER_CHANGE: usize = 1 << 10;
 
 /// Keeps the record of a session in a snapshot well below the limit of the codec.
 const REPLY_BYTES_LIMIT_MAX: u32 = 16 << 20;
@@ -441,9 +359,7 @@ pub fn session_id(opened: u64, nonce: u64) -> u64 {
     hash.first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
-/// The encoded [`SessionReply::Malformed`].
-#[must_use]
-pub fn malformed(what: &'static str) -> Bytes {
+fn malformed(what: &'static str) -> Bytes {
     encoded(&SessionReply::Malformed { what: what.into() })
 }
 

@@ -2,13 +2,13 @@ use raft_core::{LogIndex, Position, StateMachine as _, Term};
 use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, StorageConfig};
 use raft_kv::{BlockLog, ClusterId, KvCommand, KvMachine, LogOptions, Operation};
-use raft_typed::session::SessionLimits;
+use raft_typed::session::{SessionLimits, Sessions};
 
 use crate::coordination::CoordinationWorkload;
 use crate::{KvWorkload, SimDisk, jobs};
 
 /// A simulation of the key-value machine on its block log.
-pub type KvSimulation = Simulation<KvMachine, BlockLog<SimDisk>, KvWorkload>;
+pub type KvSimulation = Simulation<Sessions<KvMachine>, BlockLog<SimDisk>, KvWorkload>;
 
 /// Creates a simulation of the key-value store.
 ///
@@ -19,7 +19,7 @@ pub type KvSimulation = Simulation<KvMachine, BlockLog<SimDisk>, KvWorkload>;
 #[must_use]
 pub fn kv_simulation() -> KvSimulation {
     Simulation::new(
-        || with_short_history(KvMachine::new(SESSIONS)),
+        || with_short_history(Sessions::new(KvMachine::default(), SESSIONS)),
         |plan| KvWorkload::new(plan.seed, plan.shape.clients),
     )
     .storage(open_block_log)
@@ -69,13 +69,13 @@ pub fn open_block_log(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<
 /// Lowers the initial limit of the history to a few changes. With the default limit, no run would ever trim the history, and its snapshots
 /// would be too large for the simulated links.
 #[must_use]
-pub fn with_short_history(mut machine: KvMachine) -> KvMachine {
+pub fn with_short_history(mut machine: Sessions<KvMachine>) -> Sessions<KvMachine> {
     let limit = KvCommand::Direct { operation: Operation::LimitHistory { bytes: HISTORY_BYTES }.into() };
     machine.apply(&Position { index: LogIndex(0), term: Term(0), number: 0, digest: None }, &limit.encode());
     machine
 }
 
-fn coordination() -> Simulation<KvMachine, BlockLog<SimDisk>, CoordinationWorkload> {
+fn coordination() -> Simulation<Sessions<KvMachine>, BlockLog<SimDisk>, CoordinationWorkload> {
     kv_simulation().workload(CoordinationWorkload::new)
 }
 

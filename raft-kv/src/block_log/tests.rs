@@ -275,7 +275,7 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
     let disk = MemDisk::new();
     let members = Configuration::new([NodeId(1)]);
     let log = Log::create(disk, genesis().cluster, members.clone(), DISK, LONG).unwrap();
-    let machine = crate::KvMachine::default();
+    let machine = raft_typed::session::Sessions::<crate::KvMachine>::default();
     let config = Config { boot_id: Some(1), ..Config::new(NodeId(1)) };
     let mut server = Replica::new(config, Limits::default(), log, Vec::<Message>::new(), machine).unwrap();
     let mut run = |ticks, command: Option<&[u8]>| {

@@ -39,6 +39,7 @@ impl fmt::Display for OperationOutcome {
                 return write!(f, "deleted {count} keys{}", if *more { ", and more remain" } else { "" });
             }
             Self::Lease { lease, .. } => return write!(f, "lease {} for {:?}", lease.id, lease.ttl),
+            Self::Malformed { what } => return write!(f, "malformed: {what}"),
             Self::Failed(error) => return write!(f, "nothing changed: {error}"),
         };
         f.write_str(text)

@@ -1,5 +1,6 @@
 //! The changes of the store, and their results.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -190,6 +191,11 @@ pub enum OperationOutcome {
     Failed(StoreError),
     /// The value is unchanged. A transaction continues.
     NotEdited(EditError),
+    /// The command is invalid or too large. This is its only outcome.
+    Malformed {
+        /// The reason.
+        what: Cow<'static, str>,
+    },
 }
 
 impl Operation {
@@ -210,7 +216,10 @@ impl OperationOutcome {
     /// Whether the command ends here, and its earlier operations are undone.
     #[must_use]
     pub const fn aborts(&self) -> bool {
-        matches!(self, Self::Failed(_) | Self::NotSwapped { .. } | Self::Read { is_expected: false, .. })
+        matches!(
+            self,
+            Self::Failed(_) | Self::Malformed { .. } | Self::NotSwapped { .. } | Self::Read { is_expected: false, .. }
+        )
     }
 }
 

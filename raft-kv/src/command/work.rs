@@ -124,6 +124,8 @@ const LENGTH_RATIO_MAX: usize = 17;
 
 #[cfg(test)]
 mod tests {
+    use raft_typed::session::Sessions;
+
     use bytes::Bytes;
     use raft_core::StateMachine as _;
 
@@ -133,7 +135,7 @@ mod tests {
 
     fn needs(operations: Vec<Operation>) -> CommandNeeds {
         let command = KvCommand::Direct { operation: operations.into() };
-        KvMachine::check_command(&command.encode()).unwrap()
+        Sessions::<KvMachine>::check_command(&command.encode()).unwrap()
     }
 
     fn is_accepted(operations: Vec<Operation>) -> bool {
@@ -177,6 +179,10 @@ mod tests {
             (Operation::Delete { key: Key::of_bytes(b"k") }, Operation::Add { key: Key::of_bytes(b"k"), amount: 1 });
         assert!(!needs(vec![Operation::read(Query::Status), delete.clone()]).may_grow);
         assert!(needs(vec![add, delete]).may_grow && needs(vec![swap(&Literal::None)]).may_grow);
-        assert!(!KvMachine::check_command(&KvCommand::OpenSession { client: 1, nonce: 1 }.encode()).unwrap().may_grow);
+        assert!(
+            !Sessions::<KvMachine>::check_command(&KvCommand::OpenSession { client: 1, nonce: 1 }.encode())
+                .unwrap()
+                .may_grow
+        );
     }
 }

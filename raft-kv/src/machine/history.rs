@@ -15,11 +15,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use raft_typed::session::HashSum;
-
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
 use super::chunk::{Change, Chunk, KeptRecord};
+use super::hash_sum::HashSum;
 use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredRef, StoredValue};
 
 #[derive(Clone, Debug)]

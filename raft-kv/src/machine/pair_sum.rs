@@ -1,7 +1,6 @@
 //! The incremental hash of all pairs in the store, for the digest of the state.
 
-use raft_typed::session::HashSum;
-
+use super::hash_sum::HashSum;
 use super::stored::StoredValue;
 use crate::command::{Lifetime, RecordMeta};
 

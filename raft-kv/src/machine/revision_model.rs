@@ -7,11 +7,12 @@ use proptest::prelude::*;
 use raft_core::Term;
 
 use super::pair_sum::PairSum;
+use super::tests::SnapshotBytes as _;
 use super::*;
 use crate::command::{
-    Comparison, Condition, Edit, EditError, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, LEASE_KEYS_MAX, Lease,
-    LeaseId, Lifetime, Operation, OperationOutcome, Outcomes, Query, QueryReply, RangePage, RangeQuery, Record,
-    RecordMeta, SortBy, StoreError, TEXT_BYTES_MAX, Value,
+    Comparison, Condition, Edit, EditError, Expiry, Field, Key, KeyEvent, KeyRange, LEASE_KEYS_MAX, Lease, LeaseId,
+    Lifetime, Operation, OperationOutcome, Outcomes, Query, QueryReply, RangePage, RangeQuery, Record, RecordMeta,
+    SortBy, StoreError, TEXT_BYTES_MAX, Value,
 };
 use crate::literal::Literal;
 
@@ -59,9 +60,7 @@ impl Run {
         let operation = operations.into();
         self.index += 1;
         let at = Position { index: LogIndex(self.index), term: Term(1), number: 0, digest: None };
-        let reply = KvReply::decode(&self.machine.apply(&at, &KvCommand::Direct { operation }.encode())).unwrap();
-        let KvReply::Done { outcome, .. } = reply else { panic!("{reply:?}") };
-        outcome
+        codec::decode(&self.machine.apply(&at, &codec::encode(&operation))).unwrap()
     }
 
     fn wait(&mut self, seconds: u64) {

@@ -1,9 +1,8 @@
 //! The format of snapshots. Each record is encoded by `codec.rs`.
 //!
 //! ```text
-//!     SnapshotHeader
-//!     RevisionsHeader
-//!     sessions           in the order of their ids
+//!     FORMAT
+//!     StateHeader
 //!     leases             in the order of their ids
 //!     pairs              in the order of their canonical keys, each with its revisions and lifetime
 //!     changes            the newest first, each with the record that it has replaced
@@ -18,13 +17,13 @@ use std::time::Duration;
 use raft_core::{
     Digest, FrozenState, LogIndex, LogTime, RestoreError, SnapshotError, SnapshotReader, StateMachine as _,
 };
-use raft_typed::session::{HashSum, SessionLimits, SessionSum, SessionTable};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::canonical_key::CanonicalKey;
 use super::chunk::Change;
+use super::hash_sum::HashSum;
 use super::history::hash_change;
 use super::pair_sum::PairSum;
 use super::store::{Revisions, Store};
@@ -34,23 +33,9 @@ use super::{KvMachine, count};
 use crate::codec::{self, CodecError};
 use crate::command::{Lease, RecordMeta};
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct SnapshotHeader {
-    pub(super) format: u64,
-    pub(super) state: StateHeader,
-}
-
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct StateHeader {
-    pub(super) limits: SessionLimits,
-    /// The number of opened sessions, including expired ones.
-    pub(super) opened: u64,
-    pub(super) sessions: u64,
     pub(super) pairs: u64,
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct RevisionsHeader {
     revisions: Revisions,
     now: Duration,
     unix: Duration,
@@ -68,26 +53,16 @@ type ChangeRecord<'a> = (&'a Bytes, u64, Option<ValueRecord<'a>>);
 pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x05");
 
 impl StateHeader {
-    /// Does not cover the format of snapshots, so that programs with different formats agree on the digest. `revisions` has the sums
-    /// of the leases and of the changes.
-    pub(super) fn digest(
-        &self,
-        sessions: &SessionSum,
-        pairs: &PairSum,
-        revisions: (RevisionsHeader, [[u8; 16]; 2]),
-    ) -> Digest {
-        let mut hasher = Sha256::new().chain_update(codec::encode(self)).chain_update(sessions.to_bytes());
-        hasher.update(pairs.to_bytes());
-        hasher.update(codec::encode(&revisions));
-        Digest(hasher.finalize().into())
-    }
-}
-
-impl RevisionsHeader {
     pub(super) fn of(store: &Store) -> Self {
         let (LogTime { now, unix }, leases, changes) =
             (store.time, count(store.timers.lease_count()), store.history.len());
-        Self { revisions: store.revisions, now, unix, leases, changes }
+        Self { pairs: count(store.pairs.len()), revisions: store.revisions, now, unix, leases, changes }
+    }
+
+    /// Does not cover the format of snapshots, so that programs with different formats agree on the digest. The sums are those of
+    /// the pairs, the leases and the changes.
+    pub(super) fn digest(&self, sums: [[u8; 16]; 3]) -> Digest {
+        Digest(Sha256::new().chain_update(codec::encode(self)).chain_update(sums.as_flattened()).finalize().into())
     }
 }
 
@@ -95,24 +70,19 @@ impl RevisionsHeader {
 /// (fault I12).
 pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
     let store = &machine.store;
-    let (state, header, digest) = (machine.state_header(), RevisionsHeader::of(store), machine.digest());
+    let header = StateHeader::of(store);
+    let digest = machine.digest();
     let (pairs, history) = (store.pairs.freeze(), store.history.freeze());
-    let sessions: Vec<_> = machine.sessions.shared().collect();
     let leases: Vec<Lease> = store.timers.leases_after(Bound::Unbounded).collect();
     FrozenState::stream(move |out| {
-        let (mut session_sum, mut pair_sum, mut lease_sum, mut change_sum) =
-            <(SessionSum, PairSum, HashSum, HashSum)>::default();
+        let (mut pair_sum, mut lease_sum, mut change_sum) = <(PairSum, HashSum, HashSum)>::default();
         let mut record = Vec::new();
         let mut write = |encode: &mut dyn FnMut(&mut Vec<u8>)| {
             record.clear();
             encode(&mut record);
             out.append(&record)
         };
-        write(&mut |out| _ = codec::encode_into(&(SnapshotHeader { format: FORMAT, state }, header), out))?;
-        for (id, session) in sessions {
-            session_sum.add(id, &session);
-            write(&mut |out| session.encode_into(id, out))?;
-        }
+        write(&mut |out| _ = codec::encode_into(&(FORMAT, header), out))?;
         for lease in leases {
             let hash = hash_lease(&mut lease_sum, &lease);
             lease_sum.add(hash);
@@ -131,8 +101,8 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
             let change: ChangeRecord<'_> = (Bytes::new(canonical), *revision, before.as_ref().map(value_record));
             write(&mut |out| _ = codec::encode_into(&change, out))?;
         }
-        let revisions = (header, [lease_sum.to_bytes(), change_sum.to_bytes()]);
-        if state.digest(&session_sum, &pair_sum, revisions) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
+        let sums = [pair_sum.to_bytes(), lease_sum.to_bytes(), change_sum.to_bytes()];
+        if header.digest(sums) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
     })
 }
 
@@ -141,14 +111,13 @@ fn value_record(stored: &StoredValue<impl AsRef<[u8]>>) -> ValueRecord<'_> {
 }
 
 /// Accepts only states that [`freeze`] can write. No memory is reserved for the claimed numbers, which may be wrong (fault N1).
-pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<(Store, SessionTable), RestoreError> {
-    let SnapshotHeader { format, state } = snapshot.record(|bytes| codec::decode_next(bytes))?;
+pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Store, RestoreError> {
+    let format: u64 = snapshot.record(|bytes| codec::decode_next(bytes))?;
     if format != FORMAT {
         return Err(RestoreError { what: format_error(format) });
     }
-    let RevisionsHeader { revisions, now, unix, leases, changes } =
+    let StateHeader { pairs, revisions, now, unix, leases, changes } =
         snapshot.record(|bytes| codec::decode_next(bytes))?;
-    let sessions = SessionTable::decode(state.limits, state.opened, state.sessions, snapshot)?;
     let mut store = Store::default();
     store.revisions = revisions;
     store.time = LogTime { now, unix };
@@ -163,14 +132,14 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<(Store, SessionT
         store.timers.set_lease(lease);
     }
     let mut previous = None;
-    for _ in 0..state.pairs {
+    for _ in 0..pairs {
         let (canonical, stored) = snapshot.record(|bytes| decode_pair(bytes, &mut store.sum))?;
         require(previous.replace(canonical.clone()).is_none_or(|it| it < canonical), "the keys are not in order")?;
         store.set(&canonical, Some(Slot { stored, last_change: 0 }));
     }
     read_history(snapshot, changes, &mut store)?;
     require(snapshot.is_at_end()?, "unexpected bytes at its end")?;
-    Ok((store, sessions))
+    Ok(store)
 }
 
 fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Store) -> Result<(), RestoreError> {

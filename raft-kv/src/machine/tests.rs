@@ -1,10 +1,10 @@
 use std::collections::BTreeSet;
 
 use raft_core::{LogIndex, SnapshotError, Term};
-use raft_typed::session::{OUTSTANDING_MAX, session_id};
+use raft_typed::session::{OUTSTANDING_MAX, OperationId, SessionLimits, Sessions, session_id};
 use sha2::{Digest as _, Sha256};
 
-use super::snapshot::{FORMAT, SnapshotHeader};
+use super::snapshot::FORMAT;
 use super::stored::Slot;
 use super::*;
 use crate::command::OperationOutcome::{Added, Applied, Deleted, NotAdded, NotSwapped, Swapped};
@@ -16,26 +16,28 @@ use crate::literal::Literal;
 
 const CLIENT: u64 = 7001;
 
-impl KvMachine {
-    pub(super) fn encoded(&self) -> Vec<u8> {
+pub(super) trait SnapshotBytes: StateMachine {
+    fn encoded(&self) -> Vec<u8> {
         self.snapshot().into_bytes().unwrap().into()
     }
 
-    pub(super) fn restore_from(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+    fn restore_from(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.restore(&mut snapshot.into())
     }
 }
 
+impl<M: StateMachine> SnapshotBytes for M {}
+
 /// Applies each command in an entry of its own, which has a hash.
 struct Run {
-    machine: KvMachine,
+    machine: Sessions<KvMachine>,
     index: u64,
 }
 
 impl Run {
     fn new(sessions_max: u32, reply_bytes_max: u32) -> Self {
         let limits = SessionLimits { sessions_max, reply_bytes_max };
-        Self { machine: KvMachine::new(limits), index: 0 }
+        Self { machine: Sessions::new(KvMachine::default(), limits), index: 0 }
     }
 
     fn with_session() -> (Self, u64) {
@@ -100,7 +102,7 @@ impl Run {
     }
 
     fn several(&self, queries: Vec<Query>) -> Vec<QueryReply> {
-        let replies = self.machine.read(&queries);
+        let replies = self.machine.machine().read(&queries);
         assert_eq!(self.machine.query(&codec::encode(&InlineList::<Query>::from(queries))), codec::encode(&replies));
         replies.into()
     }
@@ -169,11 +171,11 @@ fn equal_python_keys_are_one_key_that_keeps_its_first_literal() {
     run.outcome(session, 1, put("1", "'a'"));
     run.outcome(session, 2, put("True", "'b'"));
     assert_eq!(run.outcome(session, 3, swap("1.0", "'b'", "'c'")), Swapped);
-    assert_eq!(Vec::from_iter(run.machine.pairs()), [Pair { key: key_of("1"), value: value_of("'c'") }]);
+    assert_eq!(Vec::from_iter(run.machine.machine().pairs()), [Pair { key: key_of("1"), value: value_of("'c'") }]);
 
     run.outcome(session, 4, delete("1.0"));
     run.outcome(session, 5, put("True", "'d'"));
-    assert_eq!(Vec::from_iter(run.machine.pairs()), [Pair { key: key_of("True"), value: value_of("'d'") }]);
+    assert_eq!(Vec::from_iter(run.machine.machine().pairs()), [Pair { key: key_of("True"), value: value_of("'d'") }]);
 }
 
 #[test]
@@ -358,7 +360,7 @@ fn too_large_keys_and_values_are_refused_and_change_nothing() {
     let value = |len| raw_value(vec![b'v'; len]);
     let literal = Key { canonical: "k".into(), literal: Some(vec![b'k'; KEY_BYTES_MAX + 1].into()) };
     let swap = |expected, new| Operation::CompareAndSwap { key: key(1), expected: value(expected), new: value(new) };
-    let before = run.machine.digest();
+    let before = run.machine.machine().digest();
     for operation in [
         Operation::put(key(KEY_BYTES_MAX + 1), value(1)),
         Operation::put(literal, value(1)),
@@ -367,10 +369,10 @@ fn too_large_keys_and_values_are_refused_and_change_nothing() {
         swap(VALUE_BYTES_MAX + 1, 1),
         swap(1, VALUE_BYTES_MAX + 1),
     ] {
-        assert!(matches!(run.apply(&write(session, 1, 0, operation)), KvReply::Malformed { .. }));
-        assert_eq!(run.machine.digest(), before);
+        assert!(matches!(run.outcome(session, run.index, operation), OperationOutcome::Malformed { .. }));
+        assert_eq!(run.machine.machine().digest(), before);
     }
-    run.outcome(session, 1, Operation::put(key(KEY_BYTES_MAX), value(VALUE_BYTES_MAX)));
+    run.outcome(session, run.index, Operation::put(key(KEY_BYTES_MAX), value(VALUE_BYTES_MAX)));
     run.machine.clone().restore_from(&run.machine.encoded()).unwrap();
 }
 
@@ -393,7 +395,7 @@ fn c2_the_session_least_recently_used_in_the_log_expires() {
 #[test]
 fn c2_commands_of_one_entry_are_ordered_by_their_number() {
     let limits = SessionLimits { sessions_max: 2, reply_bytes_max: 1000 };
-    let mut machine = KvMachine::new(limits);
+    let mut machine = Sessions::new(KvMachine::default(), limits);
     for number in 0..3 {
         machine.apply(&Position { number, ..at(1) }, &KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode());
     }
@@ -507,42 +509,38 @@ fn s6_equal_states_have_equal_digests_whatever_their_history() {
 
 #[test]
 fn i12_writing_a_snapshot_detects_damaged_memory() {
-    let (mut run, session) = Run::with_session();
-    for (number, key) in (1..).zip(["'a'", "'b'", "'c'"]) {
-        run.bytes(&write(session, number, 0, put(key, "1")));
+    let mut machine = KvMachine::default();
+    let command = |key, value| codec::encode(&Operations::from(put(key, value)));
+    for (index, key) in (1..).zip(["'a'", "'b'", "'c'"]) {
+        machine.apply(&at(index), &command(key, "1"));
     }
-    let intact = run.machine.digest();
-    let good = run.machine.encoded();
-    let set = |run: &mut Run, value: &str| {
+    let intact = machine.digest();
+    let good = machine.encoded();
+    let set = |machine: &mut KvMachine, value: &str| {
         let canonical = key_of("'b'").canonical[..].into();
-        let Slot { stored, last_change } = run.machine.store.pairs.get(&key_of("'b'").canonical).unwrap().clone();
+        let Slot { stored, last_change } = machine.store.pairs.get(&key_of("'b'").canonical).unwrap().clone();
         let damaged = StoredValue::new(stored.literal(), &value_of(value).0, stored.written, stored.meta);
-        run.machine
-            .store
-            .pairs
-            .insert(canonical, Slot { stored: stored.with_bytes(damaged.bytes).into(), last_change });
+        machine.store.pairs.insert(canonical, Slot { stored: stored.with_bytes(damaged.bytes).into(), last_change });
     };
-    set(&mut run, "3");
-    assert_eq!(run.machine.digest(), intact, "the incremental digest does not notice");
-    assert_eq!(run.machine.snapshot().into_bytes(), Err(SnapshotError::Corrupted));
+    set(&mut machine, "3");
+    assert_eq!(machine.digest(), intact, "the incremental digest does not notice");
+    assert_eq!(machine.snapshot().into_bytes(), Err(SnapshotError::Corrupted));
     // The snapshot contains the value from before the write, which was intact.
-    set(&mut run, "1");
-    let frozen = run.machine.snapshot();
-    run.bytes(&write(session, 4, 0, put("'b'", "2")));
+    set(&mut machine, "1");
+    let frozen = machine.snapshot();
+    machine.apply(&at(4), &command("'b'", "2"));
     assert_eq!(frozen.into_bytes().unwrap(), good);
 }
 
 #[test]
 fn i12_the_digest_does_not_depend_on_the_snapshot_format() {
-    let machine = KvMachine::new(SessionLimits { sessions_max: 2, reply_bytes_max: 3 });
-    let numbers = [&2_u32.to_le_bytes()[..], &3_u32.to_le_bytes(), &[0; 24]].concat();
-    let revisions = codec::encode(&RevisionsHeader::of(&machine.store));
-    let sums = [[0; 16]; 2].concat();
-    assert_eq!(machine.digest().0, <[u8; 32]>::from(Sha256::digest([numbers, sums.clone(), revisions, sums].concat())));
+    let machine = KvMachine::default();
+    let header = codec::encode(&StateHeader::of(&machine.store));
+    assert_eq!(machine.digest().0, <[u8; 32]>::from(Sha256::digest([header, vec![0; 3 * 16]].concat())));
     // Later versions must compute the same digest.
     let (mut run, session) = Run::with_session();
     run.outcome(session, 1, put("'k'", "1"));
-    assert_eq!(run.machine.digest().to_string(), "c5ed470e1d94efba46dcf52e0e4b6504ac081c0abf15250e99c7ba6c68630b35");
+    assert_eq!(run.machine.digest().to_string(), "6225d21cf1c8d5140adcf0416e921f19056fa5b34886040526f6d8ecc155dc4a");
 }
 
 #[test]
@@ -553,7 +551,7 @@ fn s13_a_snapshot_is_restored_from_chunks_of_any_size() {
     let snapshot = run.machine.encoded();
     for size in 1..snapshot.len() {
         let mut chunks = snapshot.chunks(size).map(Bytes::copy_from_slice);
-        let mut restored = KvMachine::default();
+        let mut restored = Sessions::<KvMachine>::default();
         restored.restore(&mut SnapshotReader::new(|| Ok(chunks.next().unwrap_or_default()))).unwrap();
         assert_eq!(restored.digest(), run.machine.digest());
     }
@@ -567,13 +565,17 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
         codec::encode(&(session, CLIENT, (1_u64, 0_u32), 5_u64, replies))
     };
     let meta = RecordMeta { create_revision: 1, mod_revision: 1, version: 1, lifetime: Lifetime::Permanent };
-    let revisions = RevisionsHeader::of(&Store::default());
+    let sessions_header = |opened: u64, sessions: u64| codec::encode(&(*b"session\x04", limits, opened, sessions));
+    let store_header = |pairs| {
+        let mut header = StateHeader::of(&Store::default());
+        header.pairs = pairs;
+        codec::encode(&(FORMAT, header))
+    };
     let pair = |key: &'static str| codec::encode(&(Pair { key: raw_key(key), value: raw_value("v") }, 1_u64, meta));
     let restore = |opened: u64, sessions: &[Vec<u8>], pairs: &[Vec<u8>]| {
-        let state = StateHeader { limits, opened, sessions: count(sessions.len()), pairs: count(pairs.len()) };
-        let header = (SnapshotHeader { format: FORMAT, state }, revisions);
-        let snapshot = [codec::encode(&header), sessions.concat(), pairs.concat()].concat();
-        let mut machine = KvMachine::default();
+        let sessions = [sessions_header(opened, count(sessions.len())), sessions.concat()].concat();
+        let snapshot = [sessions, store_header(count(pairs.len())), pairs.concat()].concat();
+        let mut machine = Sessions::<KvMachine>::default();
         let restored = machine.restore_from(&snapshot).map_err(|error| error.what);
         assert!(restored.is_err() || machine.encoded() == snapshot);
         restored
@@ -595,9 +597,8 @@ fn n2_a_snapshot_that_no_machine_can_create_is_refused() {
     ] {
         assert!(restore(opened, &sessions, &pairs).is_err(), "{opened} {sessions:?} {pairs:?}");
     }
-    let state = StateHeader { limits, opened: 0, sessions: u64::MAX, pairs: u64::MAX };
-    let endless = (SnapshotHeader { format: FORMAT, state }, revisions);
-    assert!(KvMachine::default().restore_from(&codec::encode(&endless)).is_err());
+    assert!(Sessions::<KvMachine>::default().restore_from(&sessions_header(0, u64::MAX)).is_err());
+    assert!(KvMachine::default().restore_from(&store_header(u64::MAX)).is_err());
 }
 
 #[test]
@@ -605,9 +606,10 @@ fn n2_random_bytes_get_a_reply_and_change_nothing() {
     let mut run = Run::new(4, 1000);
     let before = run.machine.digest();
     for garbage in [&b""[..], b"\xff\xff\xff\xff", &[0; 64], &[255; 64]] {
-        assert!(KvMachine::check_command(garbage).is_err());
+        assert!(Sessions::<KvMachine>::check_command(garbage).is_err());
         let reply = KvReply::decode(&run.machine.apply(&at(1), garbage)).unwrap();
         assert_eq!(reply, KvReply::Malformed { what: "not a command".into() });
+        assert_eq!(KvMachine::default().apply(&at(1), garbage), malformed("not a command"));
         let reply = QueryReply::decode(&run.machine.query(garbage)).unwrap();
         assert_eq!(reply, QueryReply::Malformed { what: "not a query".into() });
     }
@@ -617,14 +619,14 @@ fn n2_random_bytes_get_a_reply_and_change_nothing() {
 #[test]
 fn v1_only_a_complete_command_passes_the_check() {
     let command = write(1, 1, 0, put("1", "2")).encode();
-    assert_eq!(KvMachine::check_command(&command), Ok(CommandNeeds::of_version(1)));
-    assert!(KvMachine::check_command(&command[..command.len() - 1]).is_err());
-    assert!(KvMachine::check_command(&[&command[..], &[0]].concat()).is_err());
+    assert_eq!(Sessions::<KvMachine>::check_command(&command), Ok(CommandNeeds::of_version(1)));
+    assert!(Sessions::<KvMachine>::check_command(&command[..command.len() - 1]).is_err());
+    assert!(Sessions::<KvMachine>::check_command(&[&command[..], &[0]].concat()).is_err());
 }
 
 #[test]
 fn s11_sessions_are_frozen_together_with_the_machine() {
-    let mut machine = raft_typed::session::Sessions::new(KvMachine::default(), SessionLimits::default());
+    let mut machine = Sessions::<KvMachine>::default();
     let open = KvCommand::OpenSession { client: CLIENT, nonce: 0 }.encode();
     machine.apply(&at(1), &open);
     let before = machine.digest();
@@ -697,7 +699,7 @@ fn a_transaction_with_a_failed_swap_changes_nothing() {
     let (mut run, session) = Run::with_session();
     run.outcome(session, 1, put("1", "'a'"));
     run.outcome(session, 2, put("2", "'b'"));
-    let before: Vec<Pair> = run.machine.pairs().collect();
+    let before: Vec<Pair> = run.machine.machine().pairs().collect();
     let all = [
         put("3", "'new'"),
         put("3", "'newer'"),
@@ -718,7 +720,7 @@ fn a_transaction_with_a_failed_swap_changes_nothing() {
         failed,
     ];
     assert_eq!(run.outcomes(session, 3, transaction(all)), Outcomes::from(outcomes));
-    assert_eq!(run.machine.pairs().collect::<Vec<_>>(), before);
+    assert_eq!(run.machine.machine().pairs().collect::<Vec<_>>(), before);
 }
 
 #[test]
@@ -749,10 +751,10 @@ fn a_transaction_is_limited_in_number_and_in_size() {
         (puts(2, whole), None),
         (puts(1, VALUE_BYTES_MAX + 1), Some("the value is too large: the limit is 1.5 MiB")),
     ] {
-        let reply = run.apply(&write(session, run.index, run.index - 1, operation));
+        let outcomes = run.outcomes(session, run.index, operation);
         match error {
-            Some(error) => assert_eq!(reply, KvReply::Malformed { what: error.into() }),
-            None => assert!(matches!(reply, KvReply::Done { .. }), "{reply}"),
+            Some(error) => assert_eq!(outcomes[..], [OperationOutcome::Malformed { what: error.into() }]),
+            None => assert!(outcomes.is_committed(), "{outcomes}"),
         }
     }
 }
@@ -761,11 +763,11 @@ fn a_transaction_is_limited_in_number_and_in_size() {
 fn p6_an_undo_copies_no_large_value_even_during_a_snapshot() {
     let (mut run, session) = Run::with_session();
     run.outcome(session, 1, Operation::put(raw_key("k"), raw_value(vec![7; 100_000])));
-    let (address, frozen) = (run.machine.value(b"k").unwrap().as_ptr(), run.machine.snapshot());
+    let (address, frozen) = (run.machine.machine().value(b"k").unwrap().as_ptr(), run.machine.snapshot());
     let undone =
         [Operation::put(raw_key("k"), raw_value("v")), Operation::Delete { key: raw_key("k") }, swap("1", "2", "3")];
     assert!(!run.outcomes(session, 2, transaction(undone)).is_committed());
-    assert_eq!(run.machine.value(b"k").unwrap().as_ptr(), address);
+    assert_eq!(run.machine.machine().value(b"k").unwrap().as_ptr(), address);
     assert!(frozen.into_bytes().is_ok() && run.machine.snapshot().into_bytes().is_ok());
 }
 
@@ -791,7 +793,7 @@ fn d17_the_size_follows_every_change_and_covers_a_snapshot() {
     ];
     for (number, operation) in (1..).zip(operations) {
         run.outcomes(session, number, operation);
-        let mut restored = KvMachine::default();
+        let mut restored = Sessions::<KvMachine>::default();
         restored.restore_from(&run.machine.encoded()).unwrap();
         assert_eq!(run.machine.size(), restored.size());
     }
@@ -827,7 +829,10 @@ fn several_queries_get_as_many_replies_as_the_limit_allows() {
     let several = |queries| run.several(queries);
     let found: QueryReply = QueryReply::Value { value: Some(value) };
     assert_eq!(several(vec![]), []);
-    assert_eq!(several(vec![get(), Query::Status]), [found.clone(), QueryReply::Status(run.machine.status().into())]);
+    assert_eq!(
+        several(vec![get(), Query::Status]),
+        [found.clone(), QueryReply::Status(run.machine.machine().status().into())]
+    );
     assert_eq!(several(vec![get(), get(), get(), Query::Status]), [found.clone(), found]);
     assert!(matches!(several(vec![Query::Status; QUERIES_MAX + 1])[..], [QueryReply::Malformed { .. }]));
 }
@@ -853,22 +858,22 @@ fn n8_the_replies_of_all_sessions_share_one_budget() {
     assert!(matches!(repeated, KvReply::Done { .. }), "{repeated:?}");
     let discarded = run.apply(&write(sessions[0], 1, 0, swap()));
     assert!(!matches!(discarded, KvReply::Done { .. }), "{discarded:?}");
-    let mut restored = KvMachine::default();
+    let mut restored = Sessions::<KvMachine>::default();
     restored.restore_from(&run.machine.encoded()).unwrap();
     assert_eq!(restored.digest(), run.machine.digest());
 }
 
 #[test]
 fn a_direct_command_needs_no_session_and_each_copy_is_applied() {
-    let mut machine = KvMachine::default();
+    let mut machine = Sessions::<KvMachine>::default();
     let mut apply = |operation: Operation| {
-        KvReply::decode(&machine.apply(&at(1), &KvCommand::Direct { operation: operation.into() }.encode()))
+        codec::decode::<Outcomes>(&machine.apply(&at(1), &KvCommand::Direct { operation: operation.into() }.encode()))
     };
     for sum in [5, 10] {
-        let done = KvReply::Done { outcome: Added { sum }.into(), height: 1, hash: at(1).digest };
+        let done = Added { sum }.into();
         assert_eq!(apply(Operation::Add { key: key_of("'k'"), amount: 5 }), Ok(done));
     }
     let too_large = Operation::put(raw_key("k"), raw_value(vec![7; VALUE_BYTES_MAX + 1]));
-    assert!(matches!(apply(too_large), Ok(KvReply::Malformed { .. })));
-    assert_eq!((machine.len(), machine.sessions().count()), (1, 0));
+    assert!(matches!(apply(too_large).unwrap()[..], [OperationOutcome::Malformed { .. }]));
+    assert_eq!((machine.machine().len(), machine.sessions().count()), (1, 0));
 }

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-use raft_typed::session::HashSum;
-
 use super::canonical_key::CanonicalKey;
+use super::hash_sum::HashSum;
 use crate::codec;
 use crate::command::{ITEM_WORK, LEASE_KEYS_MAX, Lease, LeaseId, Lifetime};
 

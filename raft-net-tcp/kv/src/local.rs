@@ -2,10 +2,12 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
-use raft_kv::{InlineList, KvMachine, KvReply, Operation, Outcomes, Query, QueryReply, StoreError, StoreStatus};
+use raft_kv::{
+    InlineList, KvMachine, Operation, OperationOutcome, Outcomes, Query, QueryReply, StoreError, StoreStatus,
+};
 use raft_net_tcp::{Error, Inbox, Rejection};
 use raft_typed::codec;
-use raft_typed::session::DIRECT_PREFIX;
+use raft_typed::session::{DIRECT_PREFIX, Sessions};
 
 use watchers::Dispatcher;
 
@@ -15,7 +17,7 @@ pub(crate) mod open_connections;
 pub(crate) mod watchers;
 
 /// The state machine of a server of the store.
-pub(crate) type StoreMachine = KvMachine;
+pub(crate) type StoreMachine = Sessions<KvMachine>;
 
 /// Clones share the dispatcher of their watchers.
 #[derive(Clone, Debug)]
@@ -51,10 +53,10 @@ impl LocalStore {
         command.extend_from_slice(DIRECT_PREFIX);
         codec::encode_into(&operations, &mut command);
         let (_, reply) = self.inbox.write(command).await?;
-        match KvReply::decode(&reply) {
-            Ok(KvReply::Done { outcome, .. }) => outcome.error().map_or(Ok(outcome), |error| Err(error.into())),
-            Ok(KvReply::Malformed { what }) => Err(invalid(&what)),
-            _ => Err(Error::ReplyLost.into()),
+        let outcomes: Outcomes = codec::decode(&reply).map_err(|_| Error::ReplyLost)?;
+        match outcomes.last() {
+            Some(OperationOutcome::Malformed { what }) => Err(invalid(what)),
+            _ => outcomes.error().map_or(Ok(outcomes), |error| Err(error.into())),
         }
     }
 
@@ -83,9 +85,10 @@ impl LocalStore {
     }
 
     async fn read<R>(&self, consistency: Consistency, read: impl Fn(&KvMachine) -> R) -> Result<R, Error> {
+        let read = move |sessions: &StoreMachine| read(sessions.machine());
         match consistency {
-            Consistency::Linearizable => self.inbox.read::<StoreMachine, R>(read).await,
-            Consistency::Local => self.inbox.read_local::<StoreMachine, R>(read).await,
+            Consistency::Linearizable => self.inbox.read(read).await,
+            Consistency::Local => self.inbox.read_local(read).await,
         }
     }
 }

@@ -49,7 +49,8 @@ struct RedisServer {
 }
 
 /// Serves Redis clients on `address`, for the server with this inbox, whose state machine must be a
-/// [`KvMachine`](raft_kv::KvMachine). The port has the protections of [`Tcp::listen`]. Clients must send
+/// [`KvMachine`](raft_kv::KvMachine) in [`Sessions`](raft_typed::session::Sessions).
+/// The port has the protections of [`Tcp::listen`]. Clients must send
 /// `password` with `AUTH`, and can then read and write all keys.
 ///
 /// # Errors

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use raft_kv::KvMachine;
 use raft_net_tcp::{ClientOptions, Inbox, Options, Raft, Raw, ServerError, Tcp};
+use raft_typed::session::Sessions;
 
 #[cfg(feature = "etcd")]
 use crate::etcd::serve_etcd;
@@ -27,7 +28,10 @@ pub struct FrontEnds {
 
 /// Starts a server with the block log that [serves watches and proofs](crate::serve_watches_and_proofs), and returns at once, as
 /// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does.
-pub fn spawn(mut options: Options, front_ends: FrontEnds) -> Result<(Raft<Raw<KvMachine>>, Tcp), ServerError> {
+pub fn spawn(
+    mut options: Options,
+    front_ends: FrontEnds,
+) -> Result<(Raft<Raw<Sessions<KvMachine>>>, Tcp), ServerError> {
     let FrontEnds { redis_port, redis_password, etcd_port } = front_ends;
     options.raft.announce_commits |= etcd_port.is_some();
     let (cluster, tls) = (options.raft.cluster.clone(), options.tcp.tls.clone());

@@ -6,7 +6,6 @@ use raft_runtime::{Query, Replicated};
 use raft_typed::TypedError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_bytes::ByteBuf;
 
 use super::{Client, ClientError, ClientOptions};
 
@@ -42,8 +41,8 @@ impl<A: Replicated<Command: Serialize, Reply: DeserializeOwned>> RaftClient<A> {
     /// The command was not applied. If [`ClientError::is_unknown`] holds, it may have been, or may still be until this
     /// client's next write.
     pub async fn write(&mut self, command: &A::Command) -> Result<A::Reply, ClientError> {
-        let command = ByteBuf::from(raft_typed::encode(command).map_err(malformed)?);
-        let reply: ByteBuf = self.client.write(&command).await?.value;
+        let command = raft_typed::encode(command).map_err(malformed)?;
+        let reply = self.client.write(&command).await?.value;
         raft_typed::decode(&reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
     }
 

@@ -16,6 +16,7 @@ use raft_net_tcp::internals::handshake::{HandshakeError, Role};
 use raft_net_tcp::internals::protocol::RequestBody;
 use raft_net_tcp::internals::{ClientConnection, Identity};
 use raft_net_tcp::{Client, ClientOptions, Link, OpenStorage, Options, Raft, Raw, ServerStatus, ServerView, Tcp};
+use raft_typed::session::Sessions;
 use tokio::net::TcpSocket;
 
 use crate::disk::Disk;
@@ -142,7 +143,7 @@ impl Cluster {
 
     /// The value in the state machine of this server.
     pub(crate) async fn stored(&self, id: NodeId, key: &'static [u8]) -> Option<Value> {
-        let read = self.running[&id].raft.read_local(|store| store.value(key).map(Bytes::copy_from_slice));
+        let read = self.running[&id].raft.read_local(|store| store.machine().value(key).map(Bytes::copy_from_slice));
         read.await.unwrap().map(Value)
     }
 
@@ -205,7 +206,7 @@ impl Cluster {
 
 /// Dropping this stops the server, and waits for that.
 pub(crate) struct Running {
-    pub(crate) raft: Raft<Raw<KvMachine>>,
+    pub(crate) raft: Raft<Raw<Sessions<KvMachine>>>,
     pub(crate) tcp: Tcp,
 }
 
@@ -214,7 +215,7 @@ impl Running {
         let tcp = Tcp::new(options.tcp);
         let opened = tcp.clone();
         let builder = Raft::builder(options.raft).storage(storage).transport(move |inbox| opened.open(inbox));
-        let raft = log.capture(|| builder.spawn(Raw(KvMachine::default()))).unwrap();
+        let raft = log.capture(|| builder.spawn(Raw(Sessions::<KvMachine>::default()))).unwrap();
         block_on(raft.started()).unwrap();
         Self { raft, tcp }
     }

@@ -76,7 +76,7 @@ async fn a_refused_retry_leaves_the_outcome_unknown() {
     let mut opened = Some(ResponseBody::Applied { index: LogIndex(1), term: Term(1), hash: None, reply: reply.into() });
     let first = FakeServer::spawn(1, 7001, move |_| opened.take().unwrap_or(ResponseBody::Unknown)).await;
     let mut client = Client::new([(1, first), (2, server(2, too_large).await)], within(PATIENCE));
-    let error = client.write::<_, ()>(&()).await.unwrap_err();
+    let error = client.write(&[]).await.unwrap_err();
     assert!(error.is_unknown(), "{error}");
 }
 

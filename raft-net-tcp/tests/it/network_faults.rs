@@ -11,6 +11,7 @@ use raft_net_tcp::internals::handshake::{HandshakeError, HandshakeRefusal, Role}
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::internals::{ConnectionError, Identity};
 use raft_net_tcp::{ClientError, Options, Raw, ServerError, TcpError};
+use raft_typed::session::Sessions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -229,8 +230,9 @@ async fn n7_a_handshake_without_a_hello_times_out() {
 async fn the_error_for_a_port_in_use_contains_the_port() {
     let taken = StdListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let error =
-        raft_net_tcp::start(Options::new(1, [(1, address)], "unused"), Raw(KvMachine::default())).await.unwrap_err();
+    let error = raft_net_tcp::start(Options::new(1, [(1, address)], "unused"), Raw(Sessions::<KvMachine>::default()))
+        .await
+        .unwrap_err();
     let ServerError::Transport(cause) = &error else { panic!("{error}") };
     assert!(matches!(cause.downcast_ref(), Some(TcpError::AddressInUse { address: named }) if *named == address));
     assert!(error.to_string().contains(&format!("port {}", address.port())), "{error}");

@@ -92,14 +92,16 @@ impl TypedWorkload {
     fn on_reply(&mut self, index: usize, reply: &[u8], io: &mut ClientContext<'_>) -> Result<(), String> {
         let Some(client) = self.clients.get_mut(index) else { return Ok(()) };
         let Some(open) = client.open.take() else { return Ok(()) };
-        let Some(applied) = client.session.on_reply::<Bytes>(reply, true).map_err(|error| error.to_string())? else {
+        let Some(applied) =
+            client.session.on_reply(Bytes::copy_from_slice(reply), true).map_err(|error| error.to_string())?
+        else {
             client.begin_call(open.operation, io);
             return Ok(());
         };
         io.record(|| format!("receives {}", (self.model.show_reply)(&applied.outcome)));
         client.wake_at = exponential(io.rng, io.now + Time::millis(1), io.think);
         self.completed += 1;
-        match codec::decode::<SessionCommand<&[u8]>>(&open.command) {
+        match codec::decode_next::<SessionCommand<()>>(&mut &open.command[..]) {
             Ok(SessionCommand::Write { request, .. }) => self.model.check(request, &applied.outcome),
             _ => Err("a command that is not a write has a result".into()),
         }
@@ -174,9 +176,9 @@ impl Workload for TypedWorkload {
         self.model.advance(index, time, migrated_to);
     }
 
-    fn applied(&mut self, _: NodeId, at: &Position, command: &[u8], _: &[u8]) -> Result<(), String> {
-        match codec::decode(command) {
-            Ok(SessionCommand::Write { request, operation, .. }) => self.model.apply(at, request, operation),
+    fn applied(&mut self, _: NodeId, at: &Position, mut command: &[u8], _: &[u8]) -> Result<(), String> {
+        match codec::decode_next(&mut command) {
+            Ok(SessionCommand::Write { request, operation: (), .. }) => self.model.apply(at, request, command),
             _ => Ok(()),
         }
     }

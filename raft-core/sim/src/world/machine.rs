@@ -142,7 +142,7 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        self.inner.snapshot().with_prefix(vec![0; self.padding])
+        self.inner.snapshot().with_prefix([vec![0; self.padding]])
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {

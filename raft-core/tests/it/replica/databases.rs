@@ -246,7 +246,8 @@ fn c1_a_session_applies_a_repeated_write_once_across_crashes_and_restores() {
     };
     write(&mut databases, 1, &SessionCommand::<()>::OpenSession { client: 7, nonce: 0 }.encode());
     let request = OperationId { client: 7, session: session_id(1, 0), number: 1 };
-    let command = SessionCommand::Write { request, acknowledged: 0, operation: encode(&0).unwrap() }.encode();
+    let command =
+        [SessionCommand::Write { request, acknowledged: 0, operation: () }.encode(), encode(&0).unwrap()].concat();
     let storage = databases.servers.stop(3);
     let reply = write(&mut databases, 1, &command);
     databases.rows = 1;

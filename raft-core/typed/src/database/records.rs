@@ -58,7 +58,7 @@ impl SessionRecords {
                 }),
             };
             self.stored.insert(id, (slot, session.last_change()));
-            session.encode_into(id, changed.entry(slot).or_default());
+            changed.insert(slot, session.encode(id));
         }
         changed.into_iter().collect()
     }
@@ -111,13 +111,16 @@ mod tests {
         for client in 1..10 {
             sessions.open(&at(2 * client), client, client);
             let request = OperationId { client: 1, session: session_id(1, 1), number: client };
-            sessions.apply_once(&at(2 * client + 1), &request, 0, || client);
+            sessions.apply_once(&at(2 * client + 1), &request, 0, || client.to_string().into());
             let changes = stored.changes(&sessions);
             assert_eq!(changes.len() as u64, client.min(2), "the new session, and the one that has written");
             database.extend(changes.into_iter().chain([Head::record(b"position", 7, &sessions, &stored)]));
 
             let (head, decoded, reloaded) = decode(database.clone().into_iter().collect()).unwrap();
-            assert_eq!((decoded.to_bytes(), u64::from(head.unwrap().slots)), (sessions.to_bytes(), client.min(3)));
+            assert_eq!(
+                (decoded.freeze().collect::<Vec<_>>(), u64::from(head.unwrap().slots)),
+                (sessions.freeze().collect::<Vec<_>>(), client.min(3))
+            );
             (sessions, stored) = (decoded, reloaded);
         }
         database.remove(&2);

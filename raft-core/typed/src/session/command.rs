@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, CodecError};
 
 /// A command in the log of a state machine with sessions. `O` is the type of its operations.
+///
+/// The operation is the end of the encoding, and the state machine receives these bytes as its command. For a state machine with
+/// another codec, encode a `SessionCommand<()>`, and append the operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionCommand<O> {
     /// Opens a session: [`SessionReply::SessionOpened`].
@@ -34,7 +37,7 @@ pub enum SessionCommand<O> {
     /// Changes the state without a session: each copy is applied, and no reply is stored. A server uses it for callers in
     /// its own process, whose writes it submits exactly once.
     ///
-    /// Its encoding is [`DIRECT_PREFIX`], followed by a command of the state machine without a length.
+    /// Its encoding is [`DIRECT_PREFIX`], followed by a command of the state machine.
     /// [`Sessions`](super::Sessions) returns the reply of its state machine unchanged.
     Direct {
         /// The change.
@@ -54,6 +57,8 @@ pub struct OperationId {
 }
 
 /// The reply to a [`SessionCommand`]. `R` is the type of the operations' results.
+///
+/// The outcome is the end of the encoding: the bytes that the state machine has returned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionReply<R> {
     /// The session is open.
@@ -63,13 +68,13 @@ pub enum SessionReply<R> {
     },
     /// The write is applied. All its copies have the same reply.
     Done {
-        /// The result.
-        outcome: R,
         /// The height of the block that contains the write.
         height: u64,
         /// The hash of this block, if the log has hashes.
         #[serde(with = "codec::digest")]
         hash: Option<Digest>,
+        /// The result.
+        outcome: R,
     },
     /// The client has no such session. An earlier copy of the write may have been applied. Open another session.
     SessionExpired,

@@ -1,5 +1,6 @@
 //! Client sessions for any state machine.
 
+use std::iter;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use raft_core::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{DIRECT_PREFIX, SessionCommand, SessionLimits, SessionTable, malformed};
+use super::{Session, SessionCommand, SessionLimits, SessionTable, malformed};
 use crate::codec;
 
 /// Applies each command of a state machine exactly once.
@@ -45,6 +46,17 @@ impl<M: StateMachine> Sessions<M> {
     pub const fn machine(&self) -> &M {
         &self.machine
     }
+
+    /// The open sessions by id.
+    pub fn sessions(&self) -> impl Iterator<Item = (u64, &Session)> {
+        self.sessions.iter()
+    }
+}
+
+impl<M: StateMachine + Default> Default for Sessions<M> {
+    fn default() -> Self {
+        Self::new(M::default(), SessionLimits::default())
+    }
 }
 
 impl<M: StateMachine> StateMachine for Sessions<M> {
@@ -57,7 +69,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        self.machine.snapshot().with_prefix(self.sessions.to_bytes())
+        self.machine.snapshot().with_prefix(self.sessions.freeze())
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
@@ -67,9 +79,9 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         Ok(())
     }
 
-    /// Does not cover the stored replies: their encoding may differ between versions of the program.
+    /// Does not cover the bytes of stored replies: their encoding may differ between versions of the program.
     fn digest(&self) -> Digest {
-        let sessions = codec::encode(&(self.sessions.limits(), self.sessions.opened()));
+        let sessions = self.sessions.hash().to_le_bytes();
         Digest(Sha256::new().chain_update(sessions).chain_update(self.machine.digest().0).finalize().into())
     }
 
@@ -77,6 +89,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         SessionTable::check_command(command, M::check_command)
     }
 
+    /// Does not count the sessions, which have limits of their own, and which a client cannot delete.
     fn size(&self) -> Option<u64> {
         self.machine.size()
     }
@@ -109,7 +122,7 @@ impl SessionTable {
         match decode_command(command) {
             Ok(SessionCommand::OpenSession { client, nonce }) => self.open(at, client, nonce),
             Ok(SessionCommand::Write { request, acknowledged, operation }) => {
-                self.apply_once(at, &request, acknowledged, || serde_bytes::ByteBuf::from(apply(operation)))
+                self.apply_once(at, &request, acknowledged, || apply(operation))
             }
             Ok(SessionCommand::Direct { operation }) => apply(operation),
             // The decoder's message may differ between versions of this program.
@@ -130,18 +143,15 @@ impl SessionTable {
         }
     }
 
-    /// The beginning of a snapshot.
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        let sessions = u64::try_from(self.count()).unwrap_or(u64::MAX);
-        let mut snapshot =
-            codec::encode(&Header { format: FORMAT, limits: self.limits, opened: self.opened, sessions });
-        for (id, session) in self.iter() {
-            session.encode_into(id, &mut snapshot);
-        }
-        snapshot
+    /// The beginning of a snapshot. The iterator shares the sessions, and encodes one at a time (fault S13).
+    pub(crate) fn freeze(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
+        let shared = self.open.clone();
+        let sessions = u64::try_from(shared.len()).unwrap_or(u64::MAX);
+        let header = Header { format: FORMAT, limits: self.limits, opened: self.opened, sessions };
+        iter::once(codec::encode(&header)).chain(shared.into_iter().map(|(id, session)| session.encode(id)))
     }
 
-    /// Reads the result of [`to_bytes`](Self::to_bytes).
+    /// Reads the result of [`freeze`](Self::freeze).
     pub(crate) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Self, RestoreError> {
         let Header { format, limits, opened, sessions } = snapshot.record(|bytes| codec::decode_next(bytes))?;
         if format != FORMAT {
@@ -153,12 +163,18 @@ impl SessionTable {
 }
 
 #[inline]
-fn decode_command(command: &[u8]) -> Result<SessionCommand<&[u8]>, codec::CodecError> {
-    match command.strip_prefix(DIRECT_PREFIX) {
-        Some(operation) => Ok(SessionCommand::Direct { operation }),
-        None => codec::decode(command),
+fn decode_command(mut rest: &[u8]) -> Result<SessionCommand<&[u8]>, codec::CodecError> {
+    match codec::decode_next::<SessionCommand<()>>(&mut rest)? {
+        SessionCommand::OpenSession { .. } if !rest.is_empty() => {
+            Err(codec::CodecError::Trailing { bytes: rest.len() })
+        }
+        SessionCommand::OpenSession { client, nonce } => Ok(SessionCommand::OpenSession { client, nonce }),
+        SessionCommand::Write { request, acknowledged, .. } => {
+            Ok(SessionCommand::Write { request, acknowledged, operation: rest })
+        }
+        SessionCommand::Direct { .. } => Ok(SessionCommand::Direct { operation: rest }),
     }
 }
 
 /// "session" and, in the highest byte, the version of the format.
-const FORMAT: u64 = u64::from_le_bytes(*b"session\x03");
+const FORMAT: u64 = u64::from_le_bytes(*b"session\x04");

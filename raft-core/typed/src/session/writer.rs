@@ -4,9 +4,8 @@
 //! again, and gets the stored reply. Each write also acknowledges all earlier numbers, whose replies the machine then
 //! discards.
 
+use bytes::{Buf as _, Bytes};
 use raft_core::Digest;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use super::{OperationId, SessionCommand, SessionReply};
 use crate::codec;
@@ -24,9 +23,9 @@ pub struct SessionWriter {
 
 /// A write that was applied.
 #[derive(Debug)]
-pub struct AppliedWrite<R> {
-    /// The result.
-    pub outcome: R,
+pub struct AppliedWrite {
+    /// The reply of the state machine.
+    pub outcome: Bytes,
     /// The index of the entry that contains the write.
     pub height: u64,
     /// The hash of this entry, if the log has hashes.
@@ -70,36 +69,35 @@ impl SessionWriter {
     }
 
     /// Encodes a new command. To retry it, send the same bytes again.
-    pub fn next_command<O: Serialize>(&mut self, operation: &O) -> Vec<u8> {
+    pub fn next_command(&mut self, operation: &[u8]) -> Vec<u8> {
         let client = self.client;
-        let command = match &mut self.session {
+        match &mut self.session {
             None => {
                 self.nonce = self.nonce.wrapping_add(1);
-                SessionCommand::OpenSession { client, nonce: self.nonce }
+                SessionCommand::<()>::OpenSession { client, nonce: self.nonce }.encode()
             }
             Some(session) => {
                 let acknowledged = session.last_number;
                 session.last_number = acknowledged.saturating_add(1);
                 let request = OperationId { client, session: session.id, number: session.last_number };
-                SessionCommand::Write { request, acknowledged, operation }
+                codec::encode_with_tail(&SessionCommand::Write { request, acknowledged, operation: () }, operation)
             }
-        };
-        codec::encode(&command)
+        }
     }
 
     /// Returns `None` if another command must follow. `repeated` tells whether an earlier copy may have been applied.
-    pub fn on_reply<R: DeserializeOwned>(
-        &mut self,
-        reply: &[u8],
-        repeated: bool,
-    ) -> Result<Option<AppliedWrite<R>>, SessionError> {
-        let reply = codec::decode(reply).map_err(|_| SessionError::UnexpectedReply)?;
-        match (reply, self.session) {
+    pub fn on_reply(&mut self, mut reply: Bytes, repeated: bool) -> Result<Option<AppliedWrite>, SessionError> {
+        let mut outcome = &reply[..];
+        let head = codec::decode_next(&mut outcome).map_err(|_| SessionError::UnexpectedReply)?;
+        reply.advance(reply.len().saturating_sub(outcome.len()));
+        match (head, self.session) {
             (SessionReply::SessionOpened { session }, None) => {
                 self.session = Some(OpenSession { id: session, last_number: 0 });
                 Ok(None)
             }
-            (SessionReply::Done { outcome, height, hash }, Some(_)) => Ok(Some(AppliedWrite { outcome, height, hash })),
+            (SessionReply::Done { outcome: (), height, hash }, Some(_)) => {
+                Ok(Some(AppliedWrite { outcome: reply, height, hash }))
+            }
             // Retry in a new session, unless an earlier copy may have been applied in the old one.
             (SessionReply::SessionExpired, Some(_)) => {
                 self.session = None;
@@ -119,22 +117,22 @@ mod tests {
     #[test]
     fn c6_each_session_has_another_nonce() {
         let mut writer = SessionWriter::new(7, 1);
-        let first = writer.next_command(&());
-        assert_ne!(first, SessionWriter::new(7, 9).next_command(&()));
-        assert_ne!(first, writer.next_command(&()));
+        let first = writer.next_command(&[]);
+        assert_ne!(first, SessionWriter::new(7, 9).next_command(&[]));
+        assert_ne!(first, writer.next_command(&[]));
     }
 
     #[test]
     fn operations_are_numbered_in_a_session() {
         let mut writer = SessionWriter::new(7, 0);
-        let open = SessionCommand::<u8>::decode(&writer.next_command(&9_u8));
+        let open = SessionCommand::<u8>::decode(&writer.next_command(&[9]));
         assert!(matches!(open, Ok(SessionCommand::OpenSession { client: 7, .. })), "{open:?}");
         let opened = SessionReply::<()>::SessionOpened { session: 5 }.encode();
-        assert!(writer.on_reply::<()>(&opened, false).unwrap().is_none());
+        assert!(writer.on_reply(opened.into(), false).unwrap().is_none());
         for number in 1..3 {
             let request = OperationId { client: 7, session: 5, number };
             let command = SessionCommand::Write { request, acknowledged: number - 1, operation: 9_u8 };
-            assert_eq!(writer.next_command(&9_u8), command.encode());
+            assert_eq!(writer.next_command(&[9]), command.encode());
         }
     }
 }

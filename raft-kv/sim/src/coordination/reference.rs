@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{LogIndex, LogTime};
 use raft_kv::{
-    Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, KvReply, Lease, LeaseId, Lifetime,
-    Operation, OperationOutcome, Query, QueryReply, Record, RecordMeta, StoreError, Value,
+    Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, Lease, LeaseId, Lifetime, Operation,
+    OperationOutcome, Outcomes, Query, QueryReply, Record, RecordMeta, StoreError, Value,
 };
+use raft_typed::codec;
 
 use super::promises::Timer;
 use super::reads::{contains, select};
@@ -76,10 +77,14 @@ impl ReferenceStore {
 
     /// Applies a command, and compares the result with the reply of a server.
     pub(super) fn apply(&mut self, command: &[u8], reply: &[u8]) -> Result<(), String> {
-        let (Ok(KvCommand::Direct { operation }), Ok(KvReply::Done { outcome: actual, .. })) =
-            (KvCommand::decode(command), KvReply::decode(reply))
+        let (Ok(KvCommand::Direct { operation }), Ok(actual)) =
+            (KvCommand::decode(command), codec::decode::<Outcomes>(reply))
         else {
-            return Err(format!("{:?} has the reply {:?}", KvCommand::decode(command), KvReply::decode(reply)));
+            return Err(format!(
+                "{:?} has the reply {:?}",
+                KvCommand::decode(command),
+                codec::decode::<Outcomes>(reply)
+            ));
         };
         let (records, events, mut expected) = (self.records.clone(), self.events.len(), Vec::new());
         let result = self.run(&operation, &records, &actual, &mut expected);

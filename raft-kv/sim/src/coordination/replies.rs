@@ -2,7 +2,8 @@
 
 use raft_core::NodeId;
 use raft_core_sim::{CallOutcome, Time};
-use raft_kv::{Expiry, KvReply, Lease, Operation, OperationOutcome, QueryReply, RangePage, StoreError};
+use raft_kv::{Expiry, Lease, Operation, OperationOutcome, Outcomes, QueryReply, RangePage, StoreError};
+use raft_typed::codec;
 
 use super::client::{CoordinatorStep, HeldLease, LastTask, OpenCall, Task, counter_query, next_server, number_value};
 use super::promises::Timer;
@@ -31,8 +32,8 @@ impl CoordinatorStep<'_, '_> {
 
     /// The reference store has already checked the outcome.
     fn applied(&mut self, open: &OpenCall, reply: &[u8]) -> Result<(), String> {
-        let Ok(KvReply::Done { outcome: outcomes, .. }) = KvReply::decode(reply) else {
-            return Err(format!("{} has the reply {:?}", open.task.name(), KvReply::decode(reply)));
+        let Ok(outcomes) = codec::decode::<Outcomes>(reply) else {
+            return Err(format!("{} has the reply {:?}", open.task.name(), codec::decode::<Outcomes>(reply)));
         };
         self.io.record(|| format!("{}: {outcomes}", open.task.name()));
         if let Some(revision) = outcomes.iter().rev().find_map(revision_of).filter(|_| outcomes.is_committed()) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use raft_core::{Digest, FrozenState, RestoreError, SnapshotReader};
 use raft_core_sim::Simulation;
 use raft_kv::{Expiry, Field, InlineList, KvCommand, KvMachine, Operation, Query, QueryReply, StoreError, codec};
+use raft_typed::session::Sessions;
 
 use super::*;
 use crate::with_short_history;
@@ -23,7 +24,7 @@ const CORRECT: Distortion =
     Distortion { operation: |_| (), query: |_| (), reply: |_| (), time: |_| (), has_timers: true };
 
 struct WrongMachine {
-    machine: KvMachine,
+    machine: Sessions<KvMachine>,
     distortion: Distortion,
 }
 
@@ -45,7 +46,7 @@ impl StateMachine for WrongMachine {
     fn query(&self, query: &[u8]) -> Bytes {
         let mut query = codec::decode::<InlineList<Query>>(query).unwrap().pop().unwrap();
         (self.distortion.query)(&mut query);
-        let mut replies = self.machine.read(&[query]);
+        let mut replies = self.machine.machine().read(&[query]);
         replies.iter_mut().for_each(self.distortion.reply);
         codec::encode(&replies).into()
     }
@@ -61,7 +62,7 @@ impl StateMachine for WrongMachine {
 }
 
 fn failure(distortion: Distortion) -> Option<String> {
-    let machine = move || WrongMachine { machine: with_short_history(KvMachine::default()), distortion };
+    let machine = move || WrongMachine { machine: with_short_history(Sessions::<KvMachine>::default()), distortion };
     let mut plan = RunPlan::calm(5, 1);
     plan.shape.duration = Time::secs(4);
     Simulation::new(machine, CoordinationWorkload::new).run_plan(plan, false).failure.map(|failure| failure.details)

@@ -8,7 +8,7 @@ use raft_kv::{
     Key, KeyRange, KvCommand, KvMachine, KvReply, Lifetime, Operation, Operations, Query, QueryReply, RangePage,
     RangeQuery, Record, RecordMeta, Value,
 };
-use raft_typed::session::{OperationId, SessionLimits};
+use raft_typed::session::{OperationId, SessionLimits, Sessions};
 use rand::RngExt;
 
 use raft_core_sim::{Call, CallOutcome, Time, chance, exponential};
@@ -32,8 +32,8 @@ const SERVERS: u32 = 3;
 struct TestCluster {
     rng: Rng,
     bug: Option<ServerBug>,
-    machine: KvMachine,
-    old: KvMachine,
+    machine: Sessions<KvMachine>,
+    old: Sessions<KvMachine>,
     last_reply: Bytes,
     index: u64,
     now: Time,
@@ -53,7 +53,7 @@ enum Event {
 
 impl TestCluster {
     fn new(seed: u64, bug: Option<ServerBug>) -> Self {
-        let machine = KvMachine::new(SessionLimits { sessions_max: 40, reply_bytes_max: 10_000 });
+        let machine = Sessions::new(KvMachine::default(), SessionLimits { sessions_max: 40, reply_bytes_max: 10_000 });
         Self {
             rng: rng(seed, "world"),
             bug,

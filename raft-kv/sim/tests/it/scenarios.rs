@@ -14,8 +14,9 @@ mod watching;
 use raft_core::{NodeId, RoleName, Term};
 use raft_sim::plan::{FaultTarget, RunPlan};
 use raft_sim::{Report, SimDisk, Simulation, Time, TraceEntry, TraceEvent, Workload, kv_simulation};
+use raft_typed::session::Sessions;
 
-type SimulationWith<W> = Simulation<raft_kv::KvMachine, raft_kv::BlockLog<SimDisk>, W>;
+type SimulationWith<W> = Simulation<Sessions<raft_kv::KvMachine>, raft_kv::BlockLog<SimDisk>, W>;
 
 /// A small cluster: elections take 0.2 to 0.4 s, links and disks about a millisecond. Clients are busy for ten seconds.
 fn world(voters: u32) -> RunPlan {

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use raft_typed::session::{SessionSum, session_id};
+use raft_typed::session::{OperationId, SessionLimits, Sessions, session_id};
 
 use super::*;
+use crate::{KvCommand, KvReply};
 
 /// Refers to earlier steps by their distance from the end.
 #[derive(Clone, Debug)]
@@ -117,9 +118,7 @@ impl NaiveSessions {
                 }
                 KvReply::SessionOpened { session }
             }
-            Ok(KvCommand::Direct { operation }) => {
-                KvReply::Done { outcome: self.perform(operation, at.index.0), height: at.index.0, hash: at.digest }
-            }
+            Ok(KvCommand::Direct { .. }) => panic!("the log has no direct commands"),
             Ok(KvCommand::Write { request, acknowledged, operation }) => {
                 if request.number <= acknowledged || request.number - acknowledged > 256 {
                     return KvReply::Malformed { what: "".into() };
@@ -167,8 +166,8 @@ fn fresh_sum(store: &Store) -> [u8; 16] {
     sum.to_bytes()
 }
 
-fn machine(sessions_max: u32, reply_bytes_max: u32) -> KvMachine {
-    KvMachine::new(SessionLimits { sessions_max, reply_bytes_max })
+fn machine(sessions_max: u32, reply_bytes_max: u32) -> Sessions<KvMachine> {
+    Sessions::new(KvMachine::default(), SessionLimits { sessions_max, reply_bytes_max })
 }
 
 proptest! {
@@ -183,7 +182,7 @@ proptest! {
             let expected = model.apply(&at(index), command);
             prop_assert!(alike(&reply, &expected), "{} instead of {}", reply, expected);
         }
-        prop_assert_eq!(machine.pairs().collect::<Vec<_>>(), model.pairs());
+        prop_assert_eq!(machine.machine().pairs().collect::<Vec<_>>(), model.pairs());
         let keys = ["", "a", "b", "aa", "ab", "ba", "bb"].map(Bytes::from);
         for key in keys.iter().chain(model.store.current.keys()) {
             let query = Query::Written { key: key.clone() };
@@ -215,7 +214,7 @@ proptest! {
                 prop_assert!(kept.len() <= 1 || kept.iter().sum::<usize>() <= reply_bytes_max as usize);
             }
         }
-        prop_assert_eq!(machine.pairs().collect::<Vec<_>>(), model.pairs());
+        prop_assert_eq!(machine.machine().pairs().collect::<Vec<_>>(), model.pairs());
     }
 
     #[test]
@@ -236,10 +235,7 @@ proptest! {
             prop_assert_eq!(one.apply(&at(index), command), other.apply(&at(index), command));
             prop_assert_eq!(one.digest(), other.digest());
             for machine in [&one, &other] {
-                prop_assert_eq!(machine.store.sum.to_bytes(), fresh_sum(&machine.store));
-                let mut sessions = SessionSum::default();
-                machine.sessions().for_each(|(id, session)| sessions.add(id, session));
-                prop_assert_eq!(machine.sessions.sum().to_bytes(), sessions.to_bytes());
+                prop_assert_eq!(machine.machine().store.sum.to_bytes(), fresh_sum(&machine.machine().store));
             }
         }
         prop_assert_eq!(one.encoded(), other.encoded());

@@ -137,9 +137,14 @@ impl KvClient {
     /// # Errors
     /// As for [`write`](Self::write).
     pub async fn write_all(&mut self, operations: Operations) -> Result<ClientResponse<Outcomes>, KvError> {
-        let response: ClientResponse<Outcomes> =
-            self.client.write(&operations).await.map_err(|error| self.history.explain(error))?;
-        response.value.error().map_or(Ok(response), |error| Err(error.into()))
+        let response = self.client.write(&codec::encode(&operations)).await;
+        let ClientResponse { server, index, hash, value } = response.map_err(|error| self.history.explain(error))?;
+        let value: Outcomes = codec::decode(&value).map_err(|_| ClientError::UnexpectedReply)?;
+        match value.last() {
+            Some(OperationOutcome::Malformed { what }) => Err(ClientError::Malformed { what: what.to_string() }.into()),
+            Some(OperationOutcome::Failed(error)) => Err((*error).into()),
+            _ => Ok(ClientResponse { server, index, hash, value }),
+        }
     }
 
     /// Reads the value under a canonical key.

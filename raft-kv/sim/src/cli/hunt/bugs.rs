@@ -470,9 +470,12 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("SessionsExpireLocally", "C2")
             .effect("Sessions expire by a counter that starts at 0 when a server starts: the states of servers differ at the same index.")
             .in_file("raft-core/typed/src/session.rs")
+            .replace("struct SessionTable {", "struct SessionTable { writes: u64,")
+            .replace("Self { limits, opened: 0,", "Self { writes: 0, limits, opened: 0,")
             .replace(
                 "let session = self.open.get_mut(&request.session)",
-                "if self.changes % 50 == 49
+                "self.writes += 1;
+        if self.writes % 50 == 49
             && let Some(first) = self.open.keys().next().copied()
         {
             self.remove(first);
@@ -481,17 +484,16 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             ),
         SeededBug::new("SessionsNotInSnapshot", "C3")
             .effect("Snapshots contain no sessions: a server that starts from one refuses writes that the others apply, and the states differ.")
-            .in_file("raft-kv/src/machine.rs")
-            .replace("sessions: count(self.sessions.count()),\n", "sessions: 0,\n")
-            .in_file("raft-kv/src/machine/snapshot.rs")
-            .replace("machine.sessions.shared()", "machine.sessions.shared().take(0)")
-            .replace("chain_update(sessions.to_bytes())", "chain_update(SessionSum::default().to_bytes())"),
+            .in_file("raft-core/typed/src/session/machine.rs")
+            .replace("let shared = self.open.clone();", "let shared = Self::new(self.limits).open;")
+            .in_file("raft-core/typed/src/session.rs")
+            .replace(".. }) in self.iter() {", ".. }) in self.iter().take(0) {"),
         SeededBug::new("RepliesNotInSnapshot", "C3")
             .effect("Snapshots contain the sessions without their replies: a server that starts from one applies a retried write again.")
             .in_file("raft-core/typed/src/session/record.rs")
             .replace("let replies = session.replies.iter();", "let replies = session.replies.iter().take(0);")
-            .in_file("raft-core/typed/src/session/sum.rs")
-            .replace("self.0.hash(|out| write_reply(id, number, reply, out))", "0"),
+            .in_file("raft-core/typed/src/session.rs")
+            .replace("acknowledged, replies.len())", "acknowledged)"),
         SeededBug::new("SessionIdFromCounter", "C6")
             .effect("The id of a session is a counter: after a recovery, another client gets it, and its writes are taken for duplicates.")
             .in_file("raft-core/typed/src/session.rs")

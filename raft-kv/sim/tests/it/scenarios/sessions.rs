@@ -4,7 +4,7 @@ use raft_core::NodeId;
 use raft_kv::KvMachine;
 use raft_sim::plan::{InjectedFault, RunPlan};
 use raft_sim::{Time, kv_simulation, with_short_history};
-use raft_typed::session::SessionLimits;
+use raft_typed::session::{SessionLimits, Sessions};
 
 use super::watching::watched;
 use super::{compacting, run_in, server, world};
@@ -40,7 +40,8 @@ fn c2_sessions_do_not_expire_by_a_clock() {
 #[test]
 fn c2_sessions_expire_only_by_the_log() {
     let limits = SessionLimits { sessions_max: 2, ..SessionLimits::default() };
-    let simulation = kv_simulation().state_machine(move || with_short_history(KvMachine::new(limits)));
+    let simulation =
+        kv_simulation().state_machine(move || with_short_history(Sessions::new(KvMachine::default(), limits)));
     let isolation = InjectedFault::Isolate { target: server(3), lasts: Time::secs(2) };
     let observed = run_in(&simulation, compacting(world(3)).with(Time::secs(3), isolation));
     assert!(observed.client_events("has expired") > 10, "hardly any session expired");

@@ -5,7 +5,7 @@ use raft_core::{NodeId, Position};
 use raft_kv::{KvCommand, KvMachine};
 use raft_sim::plan::RunPlan;
 use raft_sim::{CallOutcome, ClientContext, KvWorkload, Workload, kv_simulation, with_short_history};
-use raft_typed::session::{OperationId, SessionLimits};
+use raft_typed::session::{OperationId, SessionLimits, Sessions};
 
 use super::{ObservedRun, run_in};
 
@@ -55,6 +55,6 @@ pub fn watched(plan: RunPlan) -> (ObservedRun, Arc<Mutex<Seen>>) {
         seen: Arc::clone(&of_clients),
     };
     // There are enough sessions for all clients, so none may expire.
-    let machine = || with_short_history(KvMachine::new(SessionLimits::default()));
+    let machine = || with_short_history(Sessions::new(KvMachine::default(), SessionLimits::default()));
     (run_in(&kv_simulation().state_machine(machine).workload(clients), plan), seen)
 }

@@ -7,7 +7,7 @@ use twox_hash::XxHash3_128;
 
 /// An incremental hash of a set: the sum of the hashes of its elements. It detects accidents, but not attackers.
 #[derive(Clone, Debug, Default)]
-pub struct HashSum {
+pub(super) struct HashSum {
     total: u128,
     /// Reused to avoid allocations.
     buffer: Vec<u8>,
@@ -16,33 +16,31 @@ pub struct HashSum {
 impl HashSum {
     /// Adds the [hash](Self::hash) of an element. No two elements may have the same bytes.
     #[inline]
-    pub fn add(&mut self, hash: u128) {
+    pub(super) fn add(&mut self, hash: u128) {
         self.total = self.total.wrapping_add(hash);
     }
 
     /// Removes the hash of an element that was added before.
     #[inline]
-    pub fn remove(&mut self, hash: u128) {
+    pub(super) fn remove(&mut self, hash: u128) {
         self.total = self.total.wrapping_sub(hash);
     }
 
     /// Hashes the bytes that `write` appends to an empty buffer.
-    pub fn hash(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> u128 {
+    pub(super) fn hash(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> u128 {
         self.buffer.clear();
         write(&mut self.buffer);
         XxHash3_128::oneshot(&self.buffer)
     }
 
     /// The sum, in little-endian order.
-    #[must_use]
-    pub fn to_bytes(&self) -> [u8; 16] {
+    pub(super) fn to_bytes(&self) -> [u8; 16] {
         self.total.to_le_bytes()
     }
 }
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     /// The sum is part of the digest that replicas of different versions compare.
