@@ -1,7 +1,15 @@
 //! Encodes and decodes the body of a frame that carries a [`Message`] between servers.
 //!
-//! The bytes are those of `raft_kv::codec`. `AppendEntries` and its acceptance, the most frequent messages, are encoded
-//! field by field because that is faster than serde.
+//! The bytes are those of `raft_typed::codec`. `AppendEntries` and its acceptance, the most frequent messages, are encoded
+//! field by field. These are the instructions to encode and decode one frame, counted with callgrind:
+//!
+//! | message | this file | serde |
+//! |---|---|---|
+//! | an entry of 256 bytes | 2,331 | 5,157 |
+//! | an entry of 16 KiB | 46,419 | 81,838 |
+//! | an acceptance | 636 | 900 |
+//!
+//! With serde, a single short write on three servers would need about 7 % more than the sum of its paths in `benches/instructions`.
 //!
 //! ```text
 //!   every message    from u32 | to u32 | term u64 | history u64 | settings u64 | type u32 | ...
