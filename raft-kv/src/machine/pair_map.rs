@@ -9,6 +9,10 @@
 //! Removed keys are recorded as runs, so that a scan skips any number of them in one step (fault P6).
 //!
 //! Once the view is dropped, each write and each tick moves a few changes to the base, so no single command pays for all of them.
+//!
+//! The persistent `OrdMap` of imbl 7 would be simpler, but its licence (MPL-2.0) is not among those of `deny.toml`. With it, a store of
+//! 50,000 keys needs 29 % more instructions to add a key, 6 % more to overwrite one, and 12 % fewer to read one. A store of 500,000
+//! short pairs needs 1 to 5 % more memory.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
