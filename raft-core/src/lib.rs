@@ -38,6 +38,7 @@
 //!                 events.push(Event::Applied(last));
 //!             }
 //!             Action::Restore(_) => unreachable!("only a follower receives a snapshot"),
+//!             Action::Forwarded { .. } | Action::ForwardConfirmed(_) => unreachable!("no follower forwards proposals"),
 //!             Action::Halt(fault) => return Err(fault.into()),
 //!             Action::ProposalAppended { .. } | Action::ReadReady { .. } => { /* continue the client's request */ }
 //!             Action::ProposalRefused(reason) | Action::ReadFailed { reason, .. } => return Err(reason.into()),

@@ -98,8 +98,6 @@ pub struct Node<S> {
     pub(crate) confirmed_reads: VecDeque<ConfirmedRead>,
     /// Reads of a follower that wait for the leader.
     pub(crate) forwarded_reads: ForwardedReads,
-    /// The last message about forwarded writes that has passed all checks, with its sender. A `Replica` takes it.
-    pub(crate) write_message: Option<(NodeId, Body)>,
 
     /// The write that installs the latest snapshot.
     pub(crate) last_install: WriteId,
@@ -164,7 +162,6 @@ impl<S: Storage> Node<S> {
             slow_transfers: SlowTransfers::default(),
             confirmed_reads: VecDeque::new(),
             forwarded_reads: ForwardedReads::default(),
-            write_message: None,
             last_install: WriteId(0),
             incoming_snapshot: None,
             own_snapshot: None,
@@ -258,7 +255,10 @@ impl<S: Storage> Node<S> {
             Event::Tick => self.on_tick()?,
             Event::Message(message) => self.on_message(message)?,
             Event::Propose(payloads) => self.on_propose(payloads)?,
+            Event::Forward(payload) => self.forward(payload),
+            Event::ConfirmForward(follower, response) => self.confirm_forward(follower, response),
             Event::Read(read) => self.on_read(read),
+            Event::RequestReadIndex => self.request_read_index(),
             Event::Campaign => self.start_pre_vote()?,
             Event::ChangeMembership(change) => self.on_change_membership(change)?,
             Event::TransferLeadership(target) => self.on_transfer_leadership(target),
@@ -341,7 +341,8 @@ impl<S: Storage> Node<S> {
             Body::Receiving(_) => self.on_peer_receiving(from),
             Body::Greeting(_) | Body::Recovery(_) => {} // Handled above.
             Body::Cluster(_) => {}                      // For a `Replica`.
-            Body::Forward(_) | Body::ForwardResponse(_) => self.write_message = Some((from, body)),
+            Body::Forward(request) => self.on_forward(from, *request),
+            Body::ForwardResponse(response) => self.on_forward_response(from, *response),
         }
         self.record_incarnations()
     }

@@ -1,6 +1,6 @@
 //! The connection between a [`Node`], its storage, its state machine and its clients.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::node::Node;
@@ -122,8 +122,6 @@ pub struct Replica<S, T, M> {
     clock: LeaderClock,
     own_writes: OwnWrites,
     forwarded_writes: ForwardedWrites,
-    /// The commit index that each follower was sent last. `None` unless the replica [announces](Self::announcing_commits) them.
-    announced: Option<BTreeMap<NodeId, LogIndex>>,
     catch_up: CatchUp,
     /// The role at the last change of the leader.
     was_leader: bool,
@@ -187,7 +185,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             waiting_work: VecDeque::new(),
             limits,
             own_writes,
-            announced: None,
             forwarded_writes: ForwardedWrites::default(),
             catch_up: CatchUp::Unknown,
             was_leader: false,
@@ -249,9 +246,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         if has_space {
             self.handle(Event::Message(message));
-            if let Some((from, body)) = self.node.write_message.take() {
-                self.on_write_message(from, body);
-            }
         } else {
             mark!(FullDiskLoses);
             self.drop_for_space(&message);
@@ -331,10 +325,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     self.durable = durable;
                     self.handle(Event::Persisted(durable));
                 }
-                Ok(_) => {
-                    self.announce_commits();
-                    return true;
-                }
+                Ok(_) => return true,
                 Err(error) => {
                     self.handle(Event::WriteFailed(error));
                     return false;

@@ -94,7 +94,7 @@ impl RaftOptions {
         let own = address.map(|address| (self.id, address.to_owned()));
         let mut config = Config {
             election_timeout_ticks: ELECTION_TICKS,
-            announce_commits: false,
+            announce_commits: self.announce_commits,
             seed: rand::random(),
             boot_id: Some(rand::random()),
             is_initial_member: !self.join,

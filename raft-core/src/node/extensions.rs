@@ -1,6 +1,7 @@
 //! Our additions, for faults that the paper rules out: lost and damaged disks, servers of another cluster, diverged states
-//! and narrow links.
+//! and narrow links. Followers also forward proposals to their leader.
 
+mod forwarding;
 pub(crate) mod greeting;
 pub(crate) mod incarnation;
 pub(crate) mod lineage;

@@ -78,17 +78,12 @@ impl<S: Storage> Node<S> {
     /// Sends a heartbeat. Its commit index is limited to the entries that the follower has acknowledged: later entries
     /// of its log may differ from the leader's (fault L3).
     pub(crate) fn send_heartbeat(&mut self, to: NodeId) {
-        let Role::Leader(leader) = &self.role else { return };
-        let Some(progress) = leader.follower(to) else { return };
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(progress) = leader.follower_mut(to) else { return };
         let leader_commit = self.log.commit_index().min(progress.match_index());
+        progress.commit_sent(leader_commit);
         let request = Heartbeat { leader_commit, round: leader.reads.round() };
         self.send(to, Body::Heartbeat(request));
-    }
-
-    /// The last committed entry that this follower has acknowledged; 0 unless this server is its leader.
-    pub(crate) fn commit_index_for(&self, follower: NodeId) -> LogIndex {
-        let Role::Leader(leader) = &self.role else { return LogIndex(0) };
-        leader.follower(follower).map_or(LogIndex(0), |progress| progress.match_index()).min(self.log.commit_index())
     }
 
     /// Reports to the leader that its log differs from this one at an entry with the same index and term. One of the

@@ -38,15 +38,14 @@ impl<S: Storage> Node<S> {
     /// `follower`. Each step may enable the ones after it:
     pub(crate) fn settle(&mut self, match_index: LogIndex, follower: Option<NodeId>) -> Result<(), Fault> {
         // 1. Entries commit once a quorum has them.
-        let committed = match_index > self.log.commit_index() && self.advance_commit_index();
-        // 2. The follower gets the next entries, with the new commit index. Followers without an append in flight get a
-        //    heartbeat with it.
+        if match_index > self.log.commit_index() {
+            self.advance_commit_index();
+        }
+        // 2. The follower gets the next entries, with the new commit index. Followers that need it sooner get a heartbeat.
         if let Some(follower) = follower {
             self.replicate(follower, false, &mut None)?;
         }
-        if committed {
-            self.announce_commit_index();
-        }
+        self.announce_commit_index();
         // 3. A committed configuration may have a successor, and an up-to-date server may be promoted.
         self.advance_membership()?;
         // 4. Leadership is transferred to the follower once its log is complete.
@@ -63,9 +62,8 @@ impl<S: Storage> Node<S> {
         self.advance_membership()
     }
 
-    /// Commits what a quorum has. Returns whether the commit index has increased. Reads that waited for the first
-    /// commit of this term continue (fault R1).
-    fn advance_commit_index(&mut self) -> bool {
+    /// Commits what a quorum has. Reads that waited for the first commit of this term continue (fault R1).
+    fn advance_commit_index(&mut self) {
         let is_first_of_term = !self.has_committed_in_term();
         let committed = self.update_commit_index();
         if committed {
@@ -74,7 +72,6 @@ impl<S: Storage> Node<S> {
         if committed && is_first_of_term {
             self.start_read_round();
         }
-        committed
     }
 
     /// Takes the next step of a membership change, if there is one.

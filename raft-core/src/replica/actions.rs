@@ -43,7 +43,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    pub(crate) fn perform(&mut self, action: Action) {
+    fn perform(&mut self, action: Action) {
         match action {
             Action::Send(message) => self.transport.send(message),
             Action::Persist(write) => {
@@ -69,6 +69,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.end_read(read, Outcome::Readable { index: self.node.last_applied(), kind });
             }
             Action::ReadFailed { read, reason } => self.end_read(read, Outcome::Refused(reason)),
+            Action::Forwarded { from, payload } => self.on_forwarded(from, payload),
+            Action::ForwardConfirmed(response) => self.own_writes.confirm(&response),
             // `due_bytes` has checked that the node accepts the proposal.
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
             Action::Notice(Notice::DiskReplaced { id }) if id == self.node.config.id => self.on_own_disk_replaced(),

@@ -16,6 +16,7 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::LogIndex;
 use crate::types::action::RoleName;
+use crate::types::event::Event;
 use crate::types::readiness::Readiness;
 
 #[derive(Debug, Default)]
@@ -117,8 +118,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return self.node.has_committed_in_term().then(|| self.node.commit_index());
         }
         let index = self.node.forwarded_reads.index_after(sequence);
-        if index.is_none() && self.node.forwarded_reads.request().is_none() {
-            self.send(Node::send_read_index);
+        if index.is_none() {
+            self.handle(Event::RequestReadIndex);
         }
         index
     }

@@ -9,15 +9,11 @@
 //! This file connects the origin's side (`own_writes.rs`), the leader's side (`forwarded_writes.rs`) and the replicated
 //! table that skips copies (`origins.rs`) with the node.
 
-use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
 use super::Replica;
-use crate::node::Node;
-use crate::node::state::role::Role;
 use crate::replica::apply::decoding::check_batch;
 use crate::replica::disk::free_space::length_of;
 use crate::replica::request::{Outcome, RequestId};
@@ -28,7 +24,6 @@ use crate::types::action::RoleName;
 use crate::types::entry::batch::{Batch, BatchHeader, Condition, Stamp};
 use crate::types::error::{PeerFault, Refusal};
 use crate::types::event::Event;
-use crate::types::message::{Body, Forward};
 use crate::types::notice::Notice;
 use crate::types::{Entry, NodeId, ReadId, Term};
 use forwarded::ForwardedWrites;
@@ -54,15 +49,6 @@ pub(super) enum CatchUp {
 pub(super) const CATCH_UP_READ: ReadId = ReadId(0);
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// As the leader, this server sends a heartbeat to each follower as soon as that has further committed entries. So followers apply
-    /// them without delay. Unlike [`Config::announce_commits`](crate::Config::announce_commits), this includes followers that
-    /// acknowledge an entry after the quorum.
-    #[must_use]
-    pub fn announcing_commits(mut self) -> Self {
-        self.announced = Some(BTreeMap::new());
-        self
-    }
-
     /// Submits a command, on any server. A later [`poll`](Self::poll) proposes it, or forwards it to the leader. It waits
     /// while there is no leader, until it is [cancelled](Self::cancel).
     pub fn submit(&mut self, request: RequestId, command: &[u8]) {
@@ -167,8 +153,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn send_batches(&mut self) {
         let commit_index = self.node.commit_index();
         if self.node.role() == RoleName::Leader {
-            let (stamp, first) = (self.stamp(), self.node.log.last().index.next());
-            let (forwarded, responses) = self.forwarded_writes.take(first);
+            let stamp = self.stamp();
+            let (forwarded, responses) = self.forwarded_writes.take();
             let mut payloads: Vec<Bytes> = forwarded.into_iter().map(|payload| stamp.put_on(payload)).collect();
             payloads.extend(core::iter::from_fn(|| self.own_writes.next_payload(commit_index, &stamp)));
             if payloads.is_empty() {
@@ -178,12 +164,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.own_writes.confirm_all();
             self.propose(payloads);
             for (origin, response) in responses {
-                self.send(|node| node.send(origin, Body::ForwardResponse(Box::new(response))));
+                self.handle(Event::ConfirmForward(origin, response));
             }
-        } else if let Some(leader) = self.node.leader()
-            && let Some(payload) = self.own_writes.next_payload(commit_index, &Stamp::default())
-        {
-            self.send(|node| node.send(leader, Body::Forward(Box::new(Forward { payload }))));
+        } else if let Some(payload) = self.own_writes.next_payload(commit_index, &Stamp::default()) {
+            self.handle(Event::Forward(payload));
         }
     }
 
@@ -201,32 +185,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// An origin replies only after it has applied its batch, so it must not wait for the next heartbeat.
-    pub(super) fn announce_commits(&mut self) {
-        while let Some(origin) = self.forwarded_writes.next_to_announce(|origin| self.node.commit_index_for(origin)) {
-            if self.announced.is_none() {
-                self.send(|node| node.send_heartbeat(origin));
-            }
-        }
-        while let Some(follower) = self.next_follower_to_announce() {
-            self.send(|node| node.send_heartbeat(follower));
-        }
-    }
-
-    fn next_follower_to_announce(&mut self) -> Option<NodeId> {
-        let (Some(announced), Role::Leader(leader)) = (&mut self.announced, &self.node.role) else { return None };
-        leader.followers().iter().map(|(follower, _)| *follower).find(|follower| {
-            let commit_index = self.node.commit_index_for(*follower);
-            announced.insert(*follower, commit_index).unwrap_or_default() < commit_index
-        })
-    }
-
     pub(super) fn tick_writes(&mut self) {
         self.own_writes.window.tick(self.node.config.retry_ticks(self.own_writes.unconfirmed_bytes()));
-        if self.node.is_transferring() {
-            // An origin with a fast link sees nothing of the transfer to the others.
-            self.forwarded_writes.waiting_origins().for_each(|origin| self.node.report_progress_to(origin));
-        }
         if self.catch_up == CatchUp::Failed {
             self.catch_up = CatchUp::Unknown;
         }
@@ -239,7 +199,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.own_writes.send_all_again();
         self.forwarded_writes = ForwardedWrites::default();
-        self.announced.iter_mut().for_each(BTreeMap::clear);
         self.catch_up = CatchUp::Unknown;
         self.lag.reset();
         self.restart_clock();
@@ -248,34 +207,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.is_dropping_data = false;
     }
 
-    /// Handles a message that has passed the node's checks of history, settings and term.
-    pub(super) fn on_write_message(&mut self, from: NodeId, body: Body) {
-        match body {
-            Body::Forward(forward) => self.on_forward(from, *forward),
-            Body::ForwardResponse(response) if self.node.leader() == Some(from) => self.own_writes.confirm(&response),
-            _ => {}
-        }
-    }
-
-    /// A refusal needs no response: the origin sends the batch again, perhaps to another leader.
-    fn on_forward(&mut self, from: NodeId, Forward { payload }: Forward) {
-        let may_accept = self.node.role() == RoleName::Leader && self.node.configuration().is_member(from);
-        let Some(batch) = BatchHeader::of(&payload).filter(|batch| may_accept && batch.origin == from) else { return };
+    pub(super) fn on_forwarded(&mut self, from: NodeId, payload: Bytes) {
+        let Some(batch) = BatchHeader::of(&payload).filter(|batch| batch.origin == from) else { return };
         if check_batch::<M>(&payload, self.facts.versions).is_err() {
             self.notice(Notice::MessageDropped { from, reason: PeerFault::Undecodable });
         } else if let Some(response) = self.forwarded_writes.receive(batch, payload, self.limits.max_queued_bytes) {
             mark!(CopyConfirmed);
-            self.send(|node| node.send(from, Body::ForwardResponse(Box::new(response))));
-        }
-    }
-
-    /// Lets the node send a message between two steps.
-    pub(super) fn send(&mut self, send: impl FnOnce(&mut Node<S>)) {
-        if !self.is_halted() {
-            send(&mut self.node);
-        }
-        while let Some(action) = self.node.actions.pop() {
-            self.perform(action);
+            self.events.push_back(Event::ConfirmForward(from, response));
         }
     }
 }

@@ -6,10 +6,11 @@
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::types::error::{Fault, Refusal};
-use crate::types::message::{Message, SnapshotChunk, SnapshotMeta};
+use crate::types::message::{ForwardResponse, Message, SnapshotChunk, SnapshotMeta};
 use crate::types::notice::Notice;
 use crate::types::{Digest, Entries, HistoryId, LogIndex, NodeId, ReadId, Term, WriteId};
 
@@ -62,6 +63,16 @@ pub enum Action {
         /// The reason.
         reason: Refusal,
     },
+    /// A member has [forwarded](crate::Event::Forward) a proposal to this leader. Propose it unless it is a copy, then
+    /// [confirm](crate::Event::ConfirmForward) it.
+    Forwarded {
+        /// The member.
+        from: NodeId,
+        /// The proposal.
+        payload: Bytes,
+    },
+    /// The leader has appended proposals that this server has forwarded.
+    ForwardConfirmed(ForwardResponse),
     /// Log this notice, or ignore it.
     Notice(Notice),
 }

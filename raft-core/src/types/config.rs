@@ -44,9 +44,9 @@ pub struct Config {
     /// Maximum size of these entries in bytes (fault S10). A [`Replica`](crate::Replica) uses its interval between
     /// snapshots if that is smaller.
     pub tail_bytes: usize,
-    /// Whether the leader sends a new commit index at once to followers without an append in flight. Otherwise they
-    /// receive it with the next append or heartbeat. That saves half of the messages if clients write one after
-    /// another.
+    /// Whether the leader sends a new commit index to each follower as soon as that has no append in flight. Otherwise followers
+    /// receive it with the next append or heartbeat, which saves half of the messages if clients write one after another. A follower
+    /// that has [forwarded](crate::Event::Forward) entries always receives it at once.
     pub announce_commits: bool,
     /// Seed of the random election timeouts, the only randomness in the protocol. Use another seed on each server.
     pub seed: u64,

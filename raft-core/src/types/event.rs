@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::action::Action;
 use crate::types::error::{Fault, Refusal, StorageError};
-use crate::types::message::{Message, SnapshotChunk, StateReport};
+use crate::types::message::{ForwardResponse, Message, SnapshotChunk, StateReport};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId, ReadId, WriteId};
@@ -73,6 +73,13 @@ pub enum Event {
     /// The transport has received a part of a message from this peer. On a narrow link, this keeps a large message from
     /// causing an election, and from being sent again (fault N12). Once per tick is enough.
     Receiving(NodeId),
+    /// Send this proposal to the leader, whose node returns [`Forwarded`](crate::Action::Forwarded). It may be lost or repeated.
+    Forward(Bytes),
+    /// The leader's log has the proposals that this follower has forwarded. Its node returns
+    /// [`ForwardConfirmed`](crate::Action::ForwardConfirmed), and receives their commit without delay.
+    ConfirmForward(NodeId, ForwardResponse),
+    /// Ask the leader for its commit index, as for a read. A [`Replica`](crate::Replica) measures its lag with the response.
+    RequestReadIndex,
 }
 
 /// The members after a change.

@@ -82,7 +82,7 @@ pub enum Body {
     Greeting(Box<Greeting>),
     /// From or to a server that repairs or resets its storage (`recovery.rs`).
     Recovery(Box<RecoveryMessage>),
-    /// A follower sends a batch of commands to its leader (`replica/writes.rs`). A [`Node`](crate::Node) ignores it.
+    /// A follower sends a batch of commands to its leader (`replica/writes.rs`).
     Forward(Box<Forward>),
     /// The response.
     ForwardResponse(Box<ForwardResponse>),

@@ -86,7 +86,6 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         let machine = SharedMachine::new(initial.machine());
         let (lock, has_database) = (machine.lock.clone(), machine.is_durable);
         let replica = Replica::new(config, options.limits, storage, transport, machine)?;
-        let replica = if options.announce_commits { replica.announcing_commits() } else { replica };
         let (name, readers) = (|role| format!("raft-{}-{role}", options.id), lock.clone());
         let machine_thread = Worker::start(name("machine"), shared.waker(), move |task: MachineTask<_>, serve| {
             readers.between_reads(|| task.run(serve))

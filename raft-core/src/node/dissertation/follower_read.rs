@@ -23,19 +23,21 @@ impl<S: Storage> Node<S> {
             return;
         }
         self.forwarded_reads.push(read);
-        if self.forwarded_reads.request().is_none() {
+        self.request_read_index();
+    }
+
+    /// Continues with the reads that arrived during the previous request.
+    fn forward_waiting_reads(&mut self) {
+        if !self.forwarded_reads.is_empty() {
             self.request_read_index();
         }
     }
 
-    fn request_read_index(&mut self) {
-        if !self.forwarded_reads.is_empty() {
-            self.send_read_index();
+    /// Starts a request for all waiting reads, also if there are none. Only one request is in progress at a time.
+    pub(crate) fn request_read_index(&mut self) {
+        if self.forwarded_reads.request().is_some() {
+            return;
         }
-    }
-
-    /// Starts a request for all waiting reads, also if there are none.
-    pub(crate) fn send_read_index(&mut self) {
         let (Some(leader), Some(boot_id)) = (self.leader(), self.config.boot_id) else { return };
         let token = self.forwarded_reads.start_request(boot_id, leader, self.current_term, self.now);
         self.send(leader, Body::ReadIndex(ReadIndex { token }));
@@ -62,7 +64,7 @@ impl<S: Storage> Node<S> {
         let confirmed = self.forwarded_reads.end_request().map(|read| ConfirmedRead { index, read, kind, since });
         self.confirmed_reads.extend(confirmed);
         self.release_reads();
-        self.request_read_index();
+        self.forward_waiting_reads();
     }
 
     pub(crate) fn tick_forwarded_reads(&mut self) {
@@ -82,7 +84,7 @@ impl<S: Storage> Node<S> {
         if elapsed >= timeout.saturating_mul(REQUEST_TIMEOUTS) {
             mark!(ForwardedTimedOut);
             self.actions.extend(self.forwarded_reads.end_request().map(|read| Action::ReadFailed { read, reason }));
-            self.request_read_index();
+            self.forward_waiting_reads();
         } else if elapsed.is_multiple_of(u64::from(self.config.heartbeat_ticks)) {
             mark!(ForwardedResent);
             self.send(request.leader, Body::ReadIndex(ReadIndex { token: request.token }));

@@ -75,10 +75,6 @@ impl<S: Storage> Node<S> {
             _ => return,
         }
         self.record_transfer(peer);
-        self.report_progress_to(peer);
-    }
-
-    pub(crate) fn report_progress_to(&mut self, peer: NodeId) {
         if !self.receiving_from.contains(&peer) {
             self.receiving_from.push(peer);
         }
@@ -86,6 +82,16 @@ impl<S: Storage> Node<S> {
 
     /// Reports the progress since the last tick to the senders.
     pub(crate) fn tick_receiving(&mut self) {
+        if let Role::Leader(leader) = &self.role
+            && self.is_transferring()
+        {
+            // A follower that has forwarded entries over a fast link sees nothing of their transfer to the others.
+            for (follower, progress) in leader.followers() {
+                if progress.awaits_commit() && !self.receiving_from.contains(follower) {
+                    self.receiving_from.push(*follower);
+                }
+            }
+        }
         while let Some(peer) = self.receiving_from.pop() {
             mark!(ReceivingReported);
             self.send(peer, Body::Receiving(self.identity.incarnation));

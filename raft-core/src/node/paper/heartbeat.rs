@@ -91,18 +91,17 @@ impl<S: Storage> Node<S> {
         self.settle_heartbeat(from, response.round)
     }
 
-    /// Sends the new commit index to the followers without an append in flight, if the configuration asks for it. The
-    /// others receive it with their next append.
+    /// Sends a heartbeat to each follower that lacks the commit index and should not wait for the next regular message: its
+    /// clients wait, or [`announce_commits`](crate::Config::announce_commits) is set. In the second case, the response to an append
+    /// in flight comes first, because the next append often carries the index.
     pub(crate) fn announce_commit_index(&mut self) {
-        if !self.config.announce_commits {
-            return;
-        }
         for at in 0.. {
             let Role::Leader(leader) = &self.role else { return };
             let Some((follower, progress)) = leader.followers().get(at) else { return };
-            if progress.state() == ProgressState::Replicate && progress.in_flight() == 0 {
-                let follower = *follower;
-                self.send_heartbeat(follower);
+            let is_idle = progress.state() == ProgressState::Replicate && progress.in_flight() == 0;
+            let is_urgent = progress.awaits_commit() || (self.config.announce_commits && is_idle);
+            if is_urgent && progress.lacks_commit(self.log.commit_index()) {
+                self.send_heartbeat(*follower);
             }
         }
     }

@@ -125,7 +125,9 @@ impl<S: Storage> Node<S> {
         }
         let read = |max_bytes| self.log.append_entries(&self.storage, next, max_bytes);
         let (request, bytes) = limit_append(progress, &self.config, shared, read)?;
-        progress.sent(request.entries.last().map_or(request.prev_log_index, |entry| entry.index), bytes);
+        let last_sent = request.entries.last().map_or(request.prev_log_index, |entry| entry.index);
+        progress.sent(last_sent, bytes);
+        progress.commit_sent(request.leader_commit.min(last_sent));
         let has_more = progress.next_index() <= last;
         self.send(to, Body::AppendEntries(request));
         Ok(if has_more { AppendOutcome::MoreEntries } else { AppendOutcome::Done })

@@ -39,6 +39,10 @@ pub struct Progress {
     in_flight_bytes: usize,
     /// Limits the number of appends in flight after a rejection. `Config::max_inflight` applies too.
     congestion_window: usize,
+    /// The highest commit index that a message has carried to the follower.
+    announced_commit: LogIndex,
+    /// The follower has forwarded entries up to this one, and its clients wait until it applies them.
+    pub(crate) awaited_commit: LogIndex,
     /// Number of bytes of the snapshot that the follower has.
     snapshot_offset: u64,
     /// Tick at which the last chunk was sent, and its size.
@@ -102,6 +106,8 @@ impl Progress {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             congestion_window: usize::MAX,
+            announced_commit: LogIndex(0),
+            awaited_commit: LogIndex(0),
             snapshot_offset: 0,
             chunk_sent: 0,
             chunk_bytes: 0,
@@ -234,6 +240,21 @@ impl Progress {
             }
             ProgressState::Replicate | ProgressState::Snapshot { .. } => {}
         }
+    }
+
+    /// Records a message that lets the follower commit the entries up to `index`.
+    pub(crate) fn commit_sent(&mut self, index: LogIndex) {
+        self.announced_commit = self.announced_commit.max(index);
+    }
+
+    /// Whether a heartbeat would let the follower commit more entries than the messages so far.
+    pub(crate) fn lacks_commit(&self, commit_index: LogIndex) -> bool {
+        self.announced_commit < commit_index.min(self.match_index)
+    }
+
+    /// Whether the follower waits for the commit of entries that it has forwarded.
+    pub(crate) fn awaits_commit(&self) -> bool {
+        self.announced_commit < self.awaited_commit
     }
 
     /// Records that the follower's log agrees with the leader's up to `index`. `compacted` is the last entry that the

@@ -3,14 +3,14 @@
 //! Safety does not depend on this file: `origins.rs` skips every batch that must not apply. The leader only keeps copies
 //! out of the log, and accepts the batches of an origin in order, so that a confirmed batch is never skipped for a gap.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::types::NodeId;
 use crate::types::entry::batch::BatchHeader;
 use crate::types::message::ForwardResponse;
-use crate::types::{LogIndex, NodeId};
 
 #[derive(Debug, Default)]
 pub(crate) struct ForwardedWrites {
@@ -19,8 +19,6 @@ pub(crate) struct ForwardedWrites {
     queue: Vec<(BatchHeader, Bytes)>,
     /// Size of their payloads.
     bytes: usize,
-    /// For each origin, its entries whose commit it has not been told, ascending.
-    unannounced: BTreeMap<NodeId, VecDeque<LogIndex>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,34 +50,18 @@ impl ForwardedWrites {
         self.queue.iter().map(|(_, payload)| payload.len())
     }
 
-    /// Takes the queued payloads, which become the entries from `first` on, and the responses that confirm them.
-    pub(crate) fn take(&mut self, first: LogIndex) -> (Vec<Bytes>, BTreeMap<NodeId, ForwardResponse>) {
+    /// Takes the queued payloads, and the responses that confirm them.
+    pub(super) fn take(&mut self) -> (Vec<Bytes>, BTreeMap<NodeId, ForwardResponse>) {
         let (mut payloads, mut responses) = (Vec::new(), BTreeMap::new());
         self.bytes = 0;
-        for ((batch, payload), index) in self.queue.drain(..).zip(first.0..) {
+        for (batch, payload) in self.queue.drain(..) {
             payloads.push(payload);
-            self.unannounced.entry(batch.origin).or_default().push_back(LogIndex(index));
             if let Some(progress) = self.origins.get_mut(&batch.origin).filter(|progress| progress.is_for(&batch)) {
                 progress.appended.number = batch.number;
                 responses.insert(batch.origin, progress.appended);
             }
         }
         (payloads, responses)
-    }
-
-    /// The origins with batches in the log that are not committed.
-    pub(crate) fn waiting_origins(&self) -> impl Iterator<Item = NodeId> {
-        self.unannounced.iter().filter(|(_, entries)| !entries.is_empty()).map(|(origin, _)| *origin)
-    }
-
-    /// An origin that needs the commit index, to apply one of its batches. `commit_index` returns the one that a heartbeat
-    /// to this server would carry.
-    pub(crate) fn next_to_announce(&mut self, commit_index: impl Fn(NodeId) -> LogIndex) -> Option<NodeId> {
-        self.unannounced.iter_mut().find_map(|(origin, entries)| {
-            let committed = entries.partition_point(|index| *index <= commit_index(*origin));
-            entries.drain(..committed);
-            (committed > 0).then_some(*origin)
-        })
     }
 }
 
@@ -92,6 +74,7 @@ impl OriginProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::LogIndex;
 
     /// Each payload is the batch's number. Returns the number that is confirmed again.
     fn receive(writes: &mut ForwardedWrites, boot_id: u64, number: u8, floor: u64) -> Option<u64> {
@@ -99,8 +82,8 @@ mod tests {
         writes.receive(batch, Bytes::copy_from_slice(&[number]), 3).map(|response| response.number)
     }
 
-    fn take(writes: &mut ForwardedWrites, first: u64) -> (Vec<u8>, u64) {
-        let (payloads, responses) = writes.take(LogIndex(first));
+    fn take(writes: &mut ForwardedWrites) -> (Vec<u8>, u64) {
+        let (payloads, responses) = writes.take();
         (payloads.concat(), responses[&NodeId(2)].number)
     }
 
@@ -108,25 +91,16 @@ mod tests {
     fn batches_are_accepted_once_in_order_and_within_the_limit() {
         let mut writes = ForwardedWrites::default();
         assert_eq!([5, 4, 4, 6, 5, 6, 7].map(|number| receive(&mut writes, 7, number, 4)), [None; 7]);
-        assert_eq!(take(&mut writes, 1), ([4, 5, 6].into(), 6));
+        assert_eq!(take(&mut writes), ([4, 5, 6].into(), 6));
         assert_eq!(receive(&mut writes, 7, 5, 4), Some(6));
         assert_eq!([receive(&mut writes, 7, 9, 9), receive(&mut writes, 7, 7, 4)], [None; 2]);
-        assert_eq!(take(&mut writes, 4), ([9].into(), 9));
+        assert_eq!(take(&mut writes), ([9].into(), 9));
     }
 
     #[test]
     fn a_batch_of_one_start_confirms_nothing_to_another() {
         let mut writes = ForwardedWrites::default();
         assert_eq!([receive(&mut writes, 7, 5, 5), receive(&mut writes, 8, 1, 1)], [None; 2]);
-        assert_eq!(take(&mut writes, 1), ([5, 1].into(), 1));
-    }
-
-    #[test]
-    fn each_commit_of_a_forwarded_batch_is_announced_once() {
-        let mut writes = ForwardedWrites::default();
-        assert_eq!([1, 2, 3].map(|number| receive(&mut writes, 7, number, 1)), [None; 3]);
-        take(&mut writes, 10);
-        let announced = [9, 11, 11, 12, 13].map(|commit| writes.next_to_announce(|_| LogIndex(commit)).is_some());
-        assert_eq!(announced, [false, true, false, true, false]);
+        assert_eq!(take(&mut writes), ([5, 1].into(), 1));
     }
 }

@@ -1,7 +1,7 @@
 //! Flow control: every limit is enforced, and released again.
 
 use bytes::Bytes;
-use raft_core::{Action, Event, LogIndex, Storage as _, WriteId};
+use raft_core::{Action, Event, ForwardResponse, LogIndex, Storage as _, WriteId};
 use raft_suite::ClusterStorage as _;
 
 use crate::support::cluster::Cluster;
@@ -80,6 +80,20 @@ fn an_apply_action_ends_at_the_limit_or_at_the_commit_index() {
 }
 
 #[test]
+fn only_the_commit_of_a_forwarded_proposal_is_announced_to_its_origin() {
+    let mut cluster = Cluster::with_config(3, |config| config.announce_commits = false);
+    cluster.elect(1);
+    cluster.propose(1, "forwarded");
+    let response = ForwardResponse { boot_id: 1, since: LogIndex(0), number: 1 };
+    cluster.step(1, Event::ConfirmForward(NodeId(3), response));
+    cluster.settle();
+    assert_eq!([1, 2, 3].map(|id| cluster.commit(id)), [2, 1, 2]);
+    cluster.propose(1, "own");
+    cluster.settle();
+    assert_eq!([1, 2, 3].map(|id| cluster.commit(id)), [3, 2, 2]);
+}
+
+#[test]
 fn a_commit_is_announced_immediately_or_with_the_next_message() {
     for announced in [true, false] {
         let mut cluster = Cluster::with_config(3, |config| config.announce_commits = announced);
@@ -89,12 +103,12 @@ fn a_commit_is_announced_immediately_or_with_the_next_message() {
         cluster.settle();
         assert_eq!(
             commits(&cluster),
-            if announced { [2, 2, 1] } else { [2, 1, 1] },
+            if announced { [2, 2, 2] } else { [2, 1, 1] },
             "server 3 responded after the commit"
         );
         cluster.propose(1, "b");
         cluster.settle();
-        assert_eq!(commits(&cluster), if announced { [3, 3, 2] } else { [3, 2, 2] }, "announced by the next append");
+        assert_eq!(commits(&cluster), if announced { [3, 3, 3] } else { [3, 2, 2] }, "announced by the next append");
         cluster.run(3);
         assert_eq!(commits(&cluster), [3, 3, 3], "announced by a heartbeat");
     }

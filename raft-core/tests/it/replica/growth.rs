@@ -178,6 +178,8 @@ fn d17_a_follower_that_drops_snapshots_does_not_delay_the_compaction_of_the_lead
         (config.tail_entries, limits.snapshot_every_bytes) = (2, Some(700));
     });
     servers.running.values().for_each(|server| server.machine().unwrap().has_size.set(true));
+    // A replica reads the size after it has applied an entry.
+    servers.increment(1, 1);
     let storage = servers[3].storage_mut();
     (storage.growth_bytes, storage.free_bytes, storage.is_full) = (0, 0, true);
     for _ in 0..5 {
