@@ -103,8 +103,6 @@ pub struct Node<S> {
     pub(crate) last_install: WriteId,
     pub(crate) incoming_snapshot: Option<Box<IncomingSnapshot>>,
     pub(crate) own_snapshot: Option<Box<OwnSnapshot>>,
-    /// Whether that snapshot must free space, and therefore keeps no entries for lagging followers (fault D17).
-    pub(crate) discards_tail: bool,
 
     // These conditions are reported only once.
     /// The leader whose log has the digests of another history.
@@ -165,13 +163,13 @@ impl<S: Storage> Node<S> {
             last_install: WriteId(0),
             incoming_snapshot: None,
             own_snapshot: None,
-            discards_tail: false,
             diverged_leader: None,
             must_check_replacement: true,
             replacement_reported: false,
             reported_role: (RoleName::Follower, current_term, None),
             fault: None,
         };
+        node.record_join();
         node.reset_election_timer();
         if node.current_term > Term(0) {
             // This server may have promised its leader not to vote, shortly before it restarted.
@@ -270,7 +268,8 @@ impl<S: Storage> Node<S> {
                 self.configurations.forget_before(self.log.last_applied());
                 self.release_reads();
             }
-            Event::SnapshotChunk(chunk) => self.on_own_snapshot_chunk(chunk)?,
+            Event::AppliedBeforeRestart(index, term) => self.on_applied_before_restart(index, term),
+            Event::SnapshotChunk { chunk, discards_tail } => self.on_own_snapshot_chunk(chunk, discards_tail)?,
             Event::SnapshotOutOfSpace => self.on_snapshot_out_of_space(),
             Event::SnapshotUnreadable(reason) => self.on_snapshot_unreadable(reason),
             Event::Restored(index) => self.on_restored(index)?,
@@ -345,6 +344,14 @@ impl<S: Storage> Node<S> {
             Body::ForwardResponse(response) => self.on_forward_response(from, *response),
         }
         self.record_incarnations()
+    }
+
+    /// Only committed entries are applied. A restarted leader may have no other evidence of their commit: it must apply them before
+    /// it can create a snapshot, and may commit nothing in its term before a follower has that snapshot.
+    fn on_applied_before_restart(&mut self, index: LogIndex, term: Term) {
+        if self.log.term(&self.storage, index) == Ok(term) {
+            self.log.commit(index);
+        }
     }
 
     /// A leader confirms its leadership; a follower asks its leader.

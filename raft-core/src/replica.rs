@@ -164,14 +164,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(ConfigError::Versions.into());
         }
         decoding::check_configurations::<M>(&storage, versions)?;
-        let mut node = Node::new(node_config(config, &limits, &storage, &machine), storage)?;
+        let node = Node::new(node_config(config, &limits, &storage, &machine), storage)?;
         let mut applier = Applier::new(machine, limits.state_digest_every);
         let (stored, snapshot_bytes) = database::load_state(&node, &mut applier)?;
         decoding::check_log::<M>(node.storage(), stored.index, stored.apply_state.clone(), versions)?;
-        let must_record_join = members::is_joining(&node)?;
-        node.has_joined |= must_record_join;
-        // The first step of the node writes it.
-        node.hard_state_changed |= must_record_join;
+        members::check_initial_member(&node)?;
         Ok(Self {
             stored: (stored.index, stored.term),
             apply_state: stored.apply_state,
@@ -214,7 +211,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.clock.has_ticked = true;
         self.tick_writes();
-        self.commit_stored();
+        self.report_stored();
         self.tick_growth();
         self.handle(Event::Tick);
         self.tick_readiness();

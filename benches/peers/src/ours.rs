@@ -110,7 +110,8 @@ impl RaftCoreReplica {
         self.compacted = count;
         let meta = self.node.describe_snapshot(Digest([0; 32])).unwrap();
         let data = Bytes::copy_from_slice(&count.to_le_bytes());
-        Some(Event::SnapshotChunk(SnapshotChunk { meta, offset: 0, data, done: true }.into()))
+        let chunk = SnapshotChunk { meta, offset: 0, data, done: true }.into();
+        Some(Event::SnapshotChunk { chunk, discards_tail: false })
     }
 }
 

@@ -287,13 +287,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-/// Whether this server begins to join a cluster with this start.
-pub(super) fn is_joining<S: Storage>(node: &Node<S>) -> Result<bool, StartError> {
+/// An empty server that does not join a cluster must be one of the initial members.
+pub(super) fn check_initial_member<S: Storage>(node: &Node<S>) -> Result<(), StartError> {
     let id = node.config.id;
-    if node.is_empty() && node.identity.is_initial_member && !node.configuration().is_member(id) {
+    if node.is_empty() && !node.hard_state().has_joined && !node.configuration().is_member(id) {
         return Err(StartError::NoMember { id });
     }
-    Ok(node.is_empty() && !node.identity.is_initial_member && !node.has_joined)
+    Ok(())
 }
 
 const REQUESTS_MAX: usize = 256;

@@ -73,7 +73,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return;
         }
         self.compaction.applied_bytes = 0;
-        self.node.discards_tail = self.growth.begin_compaction(self.facts.size);
+        self.compaction.discards_tail = self.growth.begin_compaction(self.facts.size);
         if self.node.last_applied() <= self.node.log.snapshot_index() {
             return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));
         }
@@ -162,7 +162,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let (id, chunk) =
             (snapshot.id, SnapshotChunk { meta: snapshot.meta.clone(), offset: snapshot.written_bytes, data, done });
         snapshot.written_bytes = chunk.end();
-        self.handle(Event::SnapshotChunk(chunk.into()));
+        self.handle(Event::SnapshotChunk { chunk: chunk.into(), discards_tail: self.compaction.discards_tail });
         if let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == id) {
             snapshot.write = Some(self.begun);
         }

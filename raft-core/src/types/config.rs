@@ -59,7 +59,7 @@ pub struct Config {
     /// server that joins a running cluster, also if it had the same id before it lost its disk. Such a server does not
     /// vote before a configuration names its disk (fault M10).
     ///
-    /// A [`Replica`](crate::Replica) records `false` in its empty storage, so later starts may use either value. It does not
+    /// A node records `false` in its empty storage, so later starts may use either value. A [`Replica`](crate::Replica) does not
     /// start with `true` and an empty storage whose initial members lack this server.
     pub is_initial_member: bool,
     /// After a reset of its storage, a [`Replica`](crate::Replica) asks the cluster to remove it and to add it again as

@@ -13,7 +13,7 @@ use crate::types::error::{Fault, Refusal, StorageError};
 use crate::types::message::{ForwardResponse, Message, SnapshotChunk, StateReport};
 use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
-use crate::types::{LogIndex, NodeId, ReadId, WriteId};
+use crate::types::{LogIndex, NodeId, ReadId, Term, WriteId};
 
 /// An input of a [`Node`](crate::Node).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,13 @@ pub enum Event {
     /// A chunk at offset 0 replaces an unfinished snapshot. The last one compacts the log and returns
     /// [`SnapshotInstalled`](crate::Notice::SnapshotInstalled). [`SnapshotRefused`](crate::Notice::SnapshotRefused), in
     /// this step or later, ends the snapshot.
-    SnapshotChunk(Box<SnapshotChunk>),
+    SnapshotChunk {
+        /// The chunk.
+        chunk: Box<SnapshotChunk>,
+        /// Whether the compaction must free space, and keeps no [entries](crate::Config::tail_entries) for lagging followers
+        /// (fault D17).
+        discards_tail: bool,
+    },
     /// The state machine has [restored](crate::Action::Restore) this snapshot.
     Restored(LogIndex),
     /// The state machine has rejected this snapshot and kept its state.
@@ -80,6 +86,9 @@ pub enum Event {
     ConfirmForward(NodeId, ForwardResponse),
     /// Ask the leader for its commit index, as for a read. A [`Replica`](crate::Replica) measures its lag with the response.
     RequestReadIndex,
+    /// A durable state machine had applied the entry with this index and term before the restart. If the log has that entry, the
+    /// node commits it.
+    AppliedBeforeRestart(LogIndex, Term),
 }
 
 /// The members after a change.
@@ -115,7 +124,7 @@ impl Event {
         match self {
             Self::Propose(_) => Some(Action::ProposalRefused(Refusal::Halted)),
             Self::Read(read) => Some(Action::ReadFailed { read: *read, reason: Refusal::Halted }),
-            Self::SnapshotChunk(_) | Self::SnapshotOutOfSpace => {
+            Self::SnapshotChunk { .. } | Self::SnapshotOutOfSpace => {
                 Some(Action::Notice(Notice::SnapshotRefused(Refusal::Halted)))
             }
             Self::ChangeMembership(_) => Some(Action::Notice(Notice::MembershipRefused(Refusal::Halted))),

@@ -496,6 +496,7 @@ pub fn snapshot_chunks(Snapshot { meta, state }: Snapshot, max_bytes: usize) -> 
     (0..state.len().max(1)).step_by(max_bytes).map(move |start| {
         let end = state.len().min(start.saturating_add(max_bytes));
         let (offset, data, done) = (u64::try_from(start).unwrap(), state.slice(start..end), end == state.len());
-        Event::SnapshotChunk(Box::new(SnapshotChunk { meta: meta.clone(), offset, data, done }))
+        let chunk = Box::new(SnapshotChunk { meta: meta.clone(), offset, data, done });
+        Event::SnapshotChunk { chunk, discards_tail: false }
     })
 }

@@ -34,6 +34,14 @@ use crate::types::notice::Notice;
 use crate::types::quorum::Configuration;
 
 impl<S: Storage> Node<S> {
+    /// A server that joins a cluster must not act as an initial member after a restart. The first step writes this to the storage.
+    pub(crate) fn record_join(&mut self) {
+        if self.is_empty() && !self.identity.is_initial_member && !self.has_joined {
+            self.has_joined = true;
+            self.hard_state_changed = true;
+        }
+    }
+
     /// Whether a vote comes from the recorded disk. Other messages are not checked here.
     pub(crate) fn is_vote_recognized(&mut self, from: NodeId, body: &Body) -> bool {
         let (Body::PreVoteResponse(incarnation, _) | Body::RequestVoteResponse(incarnation, _)) = body else {

@@ -46,7 +46,11 @@ impl<S: Storage> Node<S> {
         self.config.max_chunk_bytes
     }
 
-    pub(crate) fn on_own_snapshot_chunk(&mut self, chunk: Box<SnapshotChunk>) -> Result<(), Fault> {
+    pub(crate) fn on_own_snapshot_chunk(
+        &mut self,
+        chunk: Box<SnapshotChunk>,
+        discards_tail: bool,
+    ) -> Result<(), Fault> {
         if chunk.offset == 0 {
             self.own_snapshot = None;
             if let Some(refusal) = self.snapshot_refusal(&chunk.meta)? {
@@ -66,7 +70,7 @@ impl<S: Storage> Node<S> {
         own.next_offset = chunk.end();
         self.persist(WriteOp::SnapshotChunk(chunk));
         if is_last {
-            let tail_entries = if self.discards_tail { 0 } else { self.config.tail_entries };
+            let tail_entries = if discards_tail { 0 } else { self.config.tail_entries };
             self.compact_log(index, self.log.last_removed(index, tail_entries).max(removed_min).next());
         } else {
             self.own_snapshot = Some(own);

@@ -26,6 +26,7 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::entry::apply_state::ApplyState;
 use crate::types::error::{Fault, RestoreError, StartError};
+use crate::types::event::Event;
 use crate::types::message::SnapshotMeta;
 use crate::types::{HistoryId, Incarnation, LogIndex, Term};
 
@@ -144,12 +145,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         StoredPosition::of_snapshot(&self.node, meta).to_bytes()
     }
 
-    /// The database has only committed entries. A restarted leader may have no other way to learn that: it must apply them before
-    /// it can create a snapshot, and may commit nothing in its term before a follower has that snapshot.
-    pub(crate) fn commit_stored(&mut self) {
+    /// Reports the last entry of the database until the node has committed it. The log may receive that entry only later.
+    pub(crate) fn report_stored(&mut self) {
         let (index, term) = self.stored;
-        if index > self.node.commit_index() && self.node.log.term(self.node.storage(), index) == Ok(term) {
-            self.node.log.commit(index);
+        if index > self.node.commit_index() {
+            self.handle(Event::AppliedBeforeRestart(index, term));
         }
     }
 

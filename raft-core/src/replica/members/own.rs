@@ -66,7 +66,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// while it catches up, so the report waits for the leader's confirmation. An empty initial member reports it at once,
     /// because a peer has told it so, and there may never be a leader again.
     pub(in crate::replica) fn on_own_disk_replaced(&mut self) {
-        if self.node.is_empty() && !self.node.has_joined {
+        if self.node.is_empty() && !self.node.hard_state().has_joined {
             self.report_lost_disk();
         }
     }

@@ -24,6 +24,8 @@ use crate::types::{Digest, LogIndex};
 
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
+    /// Whether the latest snapshot must free space, and therefore keeps no entries for lagging followers (fault D17).
+    pub(crate) discards_tail: bool,
     /// Size of the entries applied since the last snapshot has begun, or since the last flush.
     pub(crate) applied_bytes: usize,
     /// Size of the last real snapshot in bytes.
@@ -93,7 +95,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether a snapshot may delay writes. Otherwise the log could grow faster than its snapshot is written.
     pub(crate) fn is_snapshot_urgent(&self) -> bool {
-        self.needs_compaction() || self.is_snapshot_awaited() || self.node.discards_tail
+        self.needs_compaction() || self.is_snapshot_awaited() || self.compaction.discards_tail
     }
 
     /// The marker to install once the database has flushed the entries that are applied next, if one is due.
@@ -120,7 +122,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             *self.compaction.flushed.take().filter(|it| it.last_included_index > self.node.log.snapshot_index())?;
         mark!(DatabaseCompacted);
         self.compaction.marker_index = meta.last_included_index;
-        Some(Event::SnapshotChunk(SnapshotChunk { meta, offset: 0, data: Bytes::new(), done: true }.into()))
+        let chunk = SnapshotChunk { meta, offset: 0, data: Bytes::new(), done: true }.into();
+        Some(Event::SnapshotChunk { chunk, discards_tail: self.compaction.discards_tail })
     }
 
     fn may_install_marker(&self) -> bool {

@@ -59,10 +59,7 @@ fn a_follower_replies_to_writes_without_waiting_for_a_tick() {
 #[test]
 fn a_leader_that_announces_commits_lets_all_followers_apply_without_a_tick() {
     for (announces, expected) in [(false, [1, 0, 0]), (true, [1, 1, 1])] {
-        let mut servers = cluster();
-        if announces {
-            servers.running = servers.running.into_iter().map(|(id, it)| (id, it.announcing_commits())).collect();
-        }
+        let mut servers = Servers::plain_with(3, move |config, _| config.announce_commits = announces);
         servers.submit(1, &[1]);
         servers.settle();
         assert_eq!(servers.running.values().map(|server| server.machine().unwrap().sum).collect::<Vec<_>>(), expected);
