@@ -258,7 +258,7 @@ impl<S: Storage> Node<S> {
             Event::Read(read) => self.on_read(read),
             Event::RequestReadIndex => self.request_read_index(),
             Event::Campaign => self.start_pre_vote()?,
-            Event::ChangeMembership(change) => self.on_change_membership(change)?,
+            Event::ChangeMembership(change) => self.on_membership_change(change)?,
             Event::TransferLeadership(target) => self.on_transfer_leadership(target),
             Event::ResignLeadership => self.transfer_to_best_voter(),
             Event::Persisted(write) => self.on_persisted(write)?,

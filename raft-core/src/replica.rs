@@ -12,7 +12,7 @@ use crate::types::action::Action;
 use crate::types::config::Config;
 use crate::types::entry::apply_state::ApplyState;
 use crate::types::error::{ConfigError, Refusal, StartError};
-use crate::types::event::{Event, MembershipChange};
+use crate::types::event::Event;
 use crate::types::message::{Body, Message};
 use crate::types::notice::Notice;
 use crate::types::{Digest, Entry, LogIndex, NodeId, Payload, Term, WriteId};
@@ -275,21 +275,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.handle(Event::Campaign);
     }
 
-    /// Transfers leadership to this voter. A [notice](Self::next_notice) reports the result.
-    pub fn transfer_leadership(&mut self, target: NodeId) {
-        self.handle(Event::TransferLeadership(target));
-    }
-
     /// Transfers leadership to the most up-to-date voter, if this server is the leader. Call it before a planned
     /// shutdown.
     pub fn resign_leadership(&mut self) {
         self.handle(Event::ResignLeadership);
-    }
-
-    /// Changes the members. A [notice](Self::next_notice) reports the result.
-    pub fn change_membership(&mut self, change: MembershipChange) {
-        self.resume_deferred_change();
-        self.handle(Event::ChangeMembership(change));
     }
 
     /// Checks which writes are durable, proposes or forwards queued commands, and writes the next chunk of a snapshot

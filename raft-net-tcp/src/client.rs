@@ -335,7 +335,7 @@ impl Client {
         mut deadline: Instant,
     ) -> Result<ResponseBody, ClientError> {
         let key = self.connection_key(server);
-        match self.attempt(key, body, Need::ThisServer, timeout, search, &mut deadline).await {
+        match self.attempt(key, body.clone(), Need::ThisServer, timeout, search, &mut deadline).await {
             Ok((_, ResponseBody::Refused(refusal))) => Err(ClientError::Refused(refusal)),
             Ok((reached, response)) if key == server || reached == server => Ok(response),
             // The connection was replaced by one to another server.

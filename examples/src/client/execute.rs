@@ -91,8 +91,7 @@ impl From<&KvError> for Exit {
             KvError::Client(
                 ClientError::Refused(_)
                 | ClientError::Panicked { .. }
-                | ClientError::LeaderChanged { .. }
-                | ClientError::ChangeReplaced
+                | ClientError::ChangeInterrupted
                 | ClientError::NotTakenOver { .. }
                 | ClientError::WrongAddress { .. }
                 | ClientError::CheckFailed { .. }

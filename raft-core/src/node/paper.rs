@@ -125,7 +125,7 @@
 //!
 //! # The rest of the paper
 //!
-//! **Members change** through entries of the log (§6: `on_change_membership`). The servers receive such an entry at
+//! **Members change** through entries of the log (§6: `on_membership_change`). The servers receive such an entry at
 //! different times, and a majority of the old members need not overlap with one of the new. So a change has two steps.
 //! Between them, each decision needs both majorities.
 //!

@@ -21,13 +21,22 @@ impl Client {
     pub(super) async fn attempt(
         &mut self,
         server: NodeId,
-        body: RequestBody<'_>,
+        mut body: RequestBody<'_>,
         need: Need,
         timeout: Duration,
         search: &mut LeaderSearch,
         deadline: &mut Instant,
     ) -> Result<(NodeId, ResponseBody), AttemptError> {
         let now = self.connect(server, need, search, *deadline).await?;
+        let mut response_deadline;
+        let deadline = if let RequestBody::Change { timeout, .. } = &mut body {
+            // The server gives up at the deadline, and its response gives the reason.
+            *timeout = deadline.saturating_duration_since(now).min(*timeout);
+            response_deadline = deadline.checked_add(self.options.attempt_max / 2).unwrap_or(*deadline);
+            &mut response_deadline
+        } else {
+            deadline
+        };
         let connection = self.connections.get_mut(&server).ok_or(AttemptError::NoResponse)?;
         let (reached, response) = (connection.info.server, connection.request(body, now, timeout, deadline).await);
         if response.is_none() {

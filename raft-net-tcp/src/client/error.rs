@@ -57,15 +57,11 @@ pub enum ClientError {
         /// The reason.
         reason: String,
     },
-    /// A new leader has abandoned a change of the members.
-    #[error("the change was not finished, because server {leader} became the leader: check the members, and try again")]
-    LeaderChanged {
-        /// The new leader.
-        leader: NodeId,
-    },
-    /// The leader has begun another change of the members.
-    #[error("the change was not finished, because another change replaced it: check the members, and try again")]
-    ChangeReplaced,
+    /// Another change has replaced this one, or a new leader cannot continue it.
+    #[error(
+        "the change was not finished, because another change or an election interrupted it: check the members, and try again"
+    )]
+    ChangeInterrupted,
     /// The target of a leadership transfer has not taken over.
     #[error(
         "the change was not finished, because server {id} has not become the leader: check the members, and try again"

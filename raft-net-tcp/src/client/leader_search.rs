@@ -51,20 +51,22 @@ impl Client {
             self.target = self.target.or_else(|| self.search_order().next());
             let Some(server) = self.target.filter(|_| !is_over) else { return Err(search.final_error()) };
             search.start_at(server);
-            let body = match body {
+            let copy = match body {
                 RequestBody::Submit(command) if self.has_address_without_id() => RequestBody::Forward(command),
-                body => body,
+                _ => body.clone(),
             };
             let mut deadline = search.deadline;
             let result =
-                self.attempt(server, body, Need::AnyServer, search.attempt_timeout, search, &mut deadline).await;
+                self.attempt(server, copy, Need::AnyServer, search.attempt_timeout, search, &mut deadline).await;
             search.record(server, result.is_ok(), deadline);
             let reached = result.as_ref().map_or(server, |(reached, _)| *reached);
             match result.map(|(_, response)| response) {
                 Ok(
                     done @ (ResponseBody::Applied { .. }
                     | ResponseBody::Answered { .. }
-                    | ResponseBody::ChangeBegun { .. }
+                    | ResponseBody::Changed(_)
+                    | ResponseBody::ChangeTimedOut(_)
+                    | ResponseBody::ChangeInterrupted
                     | ResponseBody::Done),
                 ) => {
                     if !search.failed.contains(&Self::ANY_SERVER) {

@@ -1,12 +1,12 @@
 //! Lists and changes the members of the cluster.
 //!
-//! The leader responds as soon as a change is in its log, and the client then polls until the change is complete.
+//! The client sends a change to the leader, which executes it like one of its own [`Raft`](crate::Raft) handle, and responds at its end.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use raft_core::{MemberRole, MemberStatus, NodeId, Refusal, RoleName};
+use raft_core::{ClusterRequest, MemberRole, MemberStatus, NodeId, Refusal, RoleName};
 
 use super::leader_search::LeaderSearch;
 use super::{Client, ClientError, Delivery, deadline_after};
@@ -52,7 +52,7 @@ impl Client {
         if is_address_change {
             self.check_new_address(id, address, server).await?;
         }
-        self.change_members(RequestBody::AddMember { id, address }, id, Some(MemberRole::Voter), deadline).await
+        self.request(ClusterRequest::AddVoter { id, address: address.into() }, deadline).await
     }
 
     /// Adds the server at `address`, which then receives the log but does not vote. A voter becomes such a server. Requires
@@ -62,27 +62,12 @@ impl Client {
         if !members.iter().any(|member| member.id == id && member.address.as_deref() == Some(address)) {
             self.check_new_address(id, address, server).await?;
         }
-        self.change_members(RequestBody::AddLearner { id, address }, id, Some(MemberRole::Learner), self.deadline())
-            .await
+        self.request(ClusterRequest::AddLearner { id, address: address.into() }, self.deadline()).await
     }
 
     /// Transfers the leadership to this server, and waits until it leads. Requires an [`operator`](Self::operator).
     pub async fn transfer_leadership(&mut self, target: NodeId) -> Result<(), ClientError> {
-        let mut search = self.search(self.deadline());
-        let body = RequestBody::TransferLeadership { target };
-        match self.send_with_retries(body, Delivery::AtLeastOnce, &mut search).await {
-            // It leads already.
-            Ok(_) | Err(ClientError::Refused(Refusal::Unchanged)) => {}
-            Err(error) => return Err(search.unless_unknown(error)),
-        }
-        while !search.remaining().is_zero() {
-            let statuses = self.poll_statuses(&mut search).await;
-            if newest_leader(&statuses).is_some_and(|leader| leader.id == target) {
-                return Ok(());
-            }
-            search.pause().await;
-        }
-        Err(ClientError::NotTakenOver { id: target })
+        self.request(ClusterRequest::TransferLeadership { target: Some(target) }, self.deadline()).await.map(drop)
     }
 
     /// Activates a version of the state machine after all members were upgraded, and waits until it is active. Requires an
@@ -91,24 +76,7 @@ impl Client {
     /// # Errors
     /// A member does not support the version, or does not respond. The error names it.
     pub async fn activate(&mut self, version: u32) -> Result<(), ClientError> {
-        let mut search = self.search(self.deadline());
-        let last_refusal = deadline_after(OLD_REPORT_TIME_MAX);
-        // The leader refuses the request once the version is active. Until then, a new leader may have to begin again.
-        while !search.remaining().is_zero() {
-            match self.send_with_retries(RequestBody::Activate { version }, Delivery::AtLeastOnce, &mut search).await {
-                Ok(_) => search.outcome_unknown = true,
-                Err(ClientError::Refused(Refusal::Unchanged)) => return Ok(()),
-                // The report of a member may be from just before its upgrade.
-                Err(error @ ClientError::Refused(Refusal::UnsupportedVersion { .. }))
-                    if Instant::now() < last_refusal =>
-                {
-                    search.last_error = error;
-                    search.pause().await;
-                }
-                Err(error) => return Err(search.unless_unknown(error)),
-            }
-        }
-        Err(search.final_error())
+        self.request(ClusterRequest::Activate { version }, self.deadline()).await.map(drop)
     }
 
     /// Checks that a server may be stopped now: see [`Raft::check_stoppable`](crate::Raft::check_stoppable). Any server can
@@ -139,42 +107,27 @@ impl Client {
 
     /// Removes a server, and waits until the change is committed. Requires an [`operator`](Self::operator).
     pub async fn remove_member(&mut self, id: NodeId) -> Result<Vec<MemberStatus>, ClientError> {
-        self.change_members(RequestBody::RemoveMember { id }, id, None, self.deadline()).await
+        self.request(ClusterRequest::Remove { id }, self.deadline()).await
     }
 
-    /// Sends the request, and waits until server `id` has this role.
-    async fn change_members(
-        &mut self,
-        body: RequestBody<'_>,
-        id: NodeId,
-        role: Option<MemberRole>,
-        deadline: Instant,
-    ) -> Result<Vec<MemberStatus>, ClientError> {
+    /// Returns the members after the change.
+    async fn request(&mut self, request: ClusterRequest, deadline: Instant) -> Result<Vec<MemberStatus>, ClientError> {
+        let is_activation = matches!(request, ClusterRequest::Activate { .. });
+        let timeout = if is_activation { OLD_REPORT_TIME_MAX } else { Duration::MAX };
+        let body = RequestBody::Change { request: request.clone().into(), timeout };
         let mut search = self.search(deadline);
-        let term = match self.send_with_retries(body, Delivery::AtLeastOnce, &mut search).await {
-            Ok((_, ResponseBody::ChangeBegun { term, .. })) => Some(term),
-            Ok(_) => return Err(ClientError::UnexpectedReply),
-            // An earlier copy of the request has made the change.
-            Err(error) if search.outcome_unknown && is_already_done(&error) => None,
-            Err(error) => return Err(search.unless_unknown(error)),
-        };
-        let mut newest: Option<ServerStatus> = None;
-        while !search.remaining().is_zero() {
-            let statuses = self.poll_statuses(&mut search).await;
-            let leader = newest_leader(&statuses).filter(|leader| term.is_none_or(|term| leader.term >= term));
-            newest = leader.cloned().or(newest);
-            match newest.as_ref().filter(|leader| leader.is_settled()) {
-                Some(leader) if leader.member_role(id) == role => return Ok(leader.members.clone()),
-                Some(leader) if leader.member_role(id) != Some(MemberRole::CatchingUp) => {
-                    return Err(match term {
-                        Some(term) if leader.term > term => ClientError::LeaderChanged { leader: leader.id },
-                        _ => ClientError::ChangeReplaced,
-                    });
-                }
-                _ => search.pause().await,
+        match self.send_with_retries(body, Delivery::AtLeastOnce, &mut search).await {
+            Ok((_, ResponseBody::Changed(members))) => {
+                self.discover_servers(&members);
+                Ok(members)
             }
+            Ok((_, response)) => Err(unfinished_error(&request, &response)),
+            // An earlier copy of the request has made the change, and its response was lost.
+            Err(error) if search.outcome_unknown && is_already_done(&error) => {
+                self.members().await.map(|status| status.members).map_err(|error| search.unless_unknown(error))
+            }
+            Err(error) => Err(search.unless_unknown(error)),
         }
-        Err(newest.and_then(|leader| waiting_error(&leader, id)).unwrap_or(ClientError::Timeout { unknown: true }))
     }
 
     async fn poll_statuses(&mut self, search: &mut LeaderSearch) -> Vec<ServerStatus> {
@@ -219,6 +172,21 @@ fn members_without_leader(responses: &BTreeMap<NodeId, ServerStatus>) -> Option<
     };
     let leader = source.leader.filter(|leader| !responses.contains_key(leader));
     Some(ServerStatus { members: source.members.iter().map(merged).collect(), leader, ..source.clone() })
+}
+
+fn unfinished_error(request: &ClusterRequest, response: &ResponseBody) -> ClientError {
+    let timeout = ClientError::Timeout { unknown: true };
+    match (response, request) {
+        (ResponseBody::ChangeTimedOut(status), ClusterRequest::AddVoter { id, .. }) => {
+            waiting_error(status, *id).unwrap_or(timeout)
+        }
+        (ResponseBody::ChangeTimedOut(_), _) => timeout,
+        (ResponseBody::ChangeInterrupted, ClusterRequest::TransferLeadership { target: Some(id) }) => {
+            ClientError::NotTakenOver { id: *id }
+        }
+        (ResponseBody::ChangeInterrupted, _) => ClientError::ChangeInterrupted,
+        _ => ClientError::UnexpectedReply,
+    }
 }
 
 fn waiting_error(leader: &ServerStatus, added: NodeId) -> Option<ClientError> {

@@ -30,7 +30,7 @@ use crate::codec;
 use crate::tls::Socket;
 use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
-use crate::wire::protocol::{ClientRequest, CloseReason, RequestProgress, Response, ResponseBody};
+use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
 
 /// The open connections, by a number that is never reused.
 #[derive(Debug, Default)]
@@ -72,10 +72,10 @@ struct ClientTask {
     pending: FuturesUnordered<PendingResponse>,
     /// The incomplete request, and the responses that the socket has not accepted.
     buffers: BufferShare,
-    /// Since this time, the client has received nothing about its incomplete or large request.
+    /// Since this time, the client has received nothing about its incomplete or slow request.
     silent_since: Option<Instant>,
-    /// Whether a large request has arrived since `pending` was last empty.
-    has_large_request: bool,
+    /// Whether a large request or a change of the cluster has arrived since `pending` was last empty.
+    has_slow_request: bool,
     /// After this is set, input is ignored.
     is_closing: bool,
     /// Expires at or before the next deadline. To change it for each request would cost more.
@@ -208,7 +208,7 @@ impl Endpoint {
                 output: OpenConnection::new(output, queue, now),
                 pending: FuturesUnordered::new(),
                 silent_since: None,
-                has_large_request: false,
+                has_slow_request: false,
                 is_closing: false,
                 timer: Box::pin(sleep(Duration::ZERO)),
             };
@@ -257,16 +257,16 @@ impl ClientTask {
     }
 
     fn report_progress(&mut self, now: Instant, has_received: bool) {
-        self.has_large_request &= !self.pending.is_empty();
+        self.has_slow_request &= !self.pending.is_empty();
         let is_incomplete = self.frames.unread_bytes() > 0;
-        if !(is_incomplete || self.has_large_request) || self.output.queued_bytes() > 0 {
+        if !(is_incomplete || self.has_slow_request) || self.output.queued_bytes() > 0 {
             self.silent_since = None;
             return;
         }
         let silence = now.saturating_duration_since(*self.silent_since.get_or_insert(now));
         let progress = match () {
             () if has_received && silence >= PROGRESS_INTERVAL / 2 => RequestProgress::Receiving,
-            () if self.has_large_request && silence >= PROGRESS_INTERVAL => RequestProgress::Executing,
+            () if self.has_slow_request && silence >= PROGRESS_INTERVAL => RequestProgress::Executing,
             () => return,
         };
         self.output.push(FrameKind::Ping, &progress);
@@ -297,14 +297,15 @@ impl ClientTask {
     fn try_start_requests(&mut self) -> Result<(), CloseReason> {
         let is_cut = self.is_cut();
         while let Some(frame) = self.frames.next_frame().map_err(malformed)? {
-            self.has_large_request |= frame.body.len() >= LARGE_REQUEST_BYTES;
+            self.has_slow_request |= frame.body.len() >= LARGE_REQUEST_BYTES;
             let ClientRequest { number, body } = match frame.kind {
                 FrameKind::Request if !is_cut => codec::decode(frame.body).map_err(malformed)?,
                 FrameKind::Request | FrameKind::Ping => continue,
                 FrameKind::Goodbye => return Err(codec::decode(frame.body).map_err(malformed)?),
                 _ => return Err(CloseReason::NotAllowed),
             };
-            if !self.endpoint.permits(self.client, body) {
+            self.has_slow_request |= matches!(body, RequestBody::Change { .. });
+            if !self.endpoint.permits(self.client, &body) {
                 return Err(CloseReason::NotAllowed);
             }
             if self.pending.len() < self.endpoint.tcp.options.connections.requests_max {
@@ -356,7 +357,7 @@ impl ClientTask {
     fn flush(&mut self, context: &mut Context<'_>, now: Instant) -> Result<(), Option<CloseReason>> {
         let limits = &self.endpoint.tcp.options.connections;
         let due = match self.output.flush(context, now) {
-            AfterFlush::Done if self.has_large_request => now + PROGRESS_INTERVAL,
+            AfterFlush::Done if self.has_slow_request => now + PROGRESS_INTERVAL,
             AfterFlush::Done => now + limits.client_idle_max.min(IDLE_CHECK_INTERVAL),
             AfterFlush::Continue(due) => due.unwrap_or(now + STALL_CHECK_INTERVAL),
             AfterFlush::Remove(_) => return Err(None),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::future::ready;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
@@ -23,7 +23,7 @@ pub(super) struct Extension(pub(super) Box<Respond>);
 type Respond = dyn Fn(&[u8]) -> LocalBoxFuture<'static, Result<Vec<u8>, Error>> + Send + Sync;
 
 impl Endpoint {
-    pub(super) fn permits(&self, client: ClientIdentity, body: RequestBody<'_>) -> bool {
+    pub(super) fn permits(&self, client: ClientIdentity, body: &RequestBody<'_>) -> bool {
         match body {
             _ if client.is_admin => true,
             RequestBody::Submit(command) | RequestBody::Forward(command) if client.is_certified => {
@@ -34,12 +34,8 @@ impl Endpoint {
     }
 
     pub(super) fn start_request(&self, number: u64, body: RequestBody<'_>) -> PendingResponse {
-        let change = |change: ClusterRequest| {
-            let begun = |(index, term)| ResponseBody::ChangeBegun { index, term };
-            self.inspect(number, move |server| server.start_change(&change).map_or_else(ResponseBody::Refused, begun))
-        };
         match body {
-            RequestBody::Submit(command) | RequestBody::Forward(command) => match self.redirection(body) {
+            RequestBody::Submit(command) | RequestBody::Forward(command) => match self.redirection(&body) {
                 Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
                 None => pending(number, self.write(command)),
             },
@@ -63,16 +59,11 @@ impl Endpoint {
                 server.start_snapshot();
                 ResponseBody::Done
             }),
-            RequestBody::TransferLeadership { target } => {
-                change(ClusterRequest::TransferLeadership { target: Some(target) })
-            }
-            RequestBody::AddMember { id, address } => change(ClusterRequest::AddVoter { id, address: address.into() }),
-            RequestBody::AddLearner { id, address } => {
-                change(ClusterRequest::AddLearner { id, address: address.into() })
-            }
-            RequestBody::RemoveMember { id } => change(ClusterRequest::Remove { id }),
+            RequestBody::Change { ref request, timeout } => match self.redirection(&body) {
+                Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
+                None => pending(number, self.clone().change(ClusterRequest::clone(request), timeout)),
+            },
             RequestBody::CheckAddress { id, address } => pending(number, self.check_address(id, address.into())),
-            RequestBody::Activate { version } => change(ClusterRequest::Activate { version }),
             RequestBody::CheckStoppable { id } => {
                 let inbox = self.inbox.clone();
                 pending(number, async move { inbox.check_stoppable(id).await.map(|()| ResponseBody::Done) })
@@ -81,7 +72,7 @@ impl Endpoint {
     }
 
     /// A client that can reach the leader saves a round trip there.
-    fn redirection(&self, body: RequestBody<'_>) -> Option<Refusal> {
+    fn redirection(&self, body: &RequestBody<'_>) -> Option<Refusal> {
         let status = self.status.borrow();
         let leader = status.as_ref().filter(|status| status.fault.is_none())?.leader;
         let accepts = leader.is_some_and(|id| id == self.policy.this || matches!(body, RequestBody::Forward(_)));
@@ -92,6 +83,22 @@ impl Endpoint {
         self.inbox.write(command.to_vec()).map(|applied| {
             let (at, reply) = applied?;
             Ok(ResponseBody::Applied { index: at.index, term: at.term, hash: at.digest, reply })
+        })
+    }
+
+    async fn change(self, request: ClusterRequest, timeout: Duration) -> Result<ResponseBody, Error> {
+        let start = Instant::now();
+        let is_complete = match self.inbox.change(request, timeout).await {
+            Ok(()) => true,
+            Err(Error::OutcomeUnknown) => false,
+            Err(error) => return Err(error),
+        };
+        Ok(match self.tcp.status(&self.inbox).await {
+            Ok(status) if is_complete => ResponseBody::Changed(status.members),
+            Ok(status) if start.elapsed() >= timeout => ResponseBody::ChangeTimedOut(status.into()),
+            Ok(status) if status.fault.is_none() => ResponseBody::ChangeInterrupted,
+            // This server stops, so the client continues with another one.
+            _ => ResponseBody::Unknown,
         })
     }
 

@@ -3,14 +3,16 @@
 //! Responses arrive in any order, and each contains the number of its request. If a connection closes, the outcome of
 //! its pending requests is unknown.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use raft_core::{Digest, Entry, LogIndex, NodeId, Refusal, SnapshotChunk, Term};
+use raft_core::{ClusterRequest, Digest, Entry, LogIndex, MemberStatus, NodeId, Refusal, SnapshotChunk, Term};
 use serde::{Deserialize, Serialize};
 
 use super::status::ServerStatus;
 
 /// A client's request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientRequest<'a> {
     /// Chosen by the client and repeated in the response.
     pub number: u64,
@@ -20,7 +22,7 @@ pub struct ClientRequest<'a> {
 }
 
 /// The kinds of requests. Most need the role of an operator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestBody<'a> {
     /// Replicate and apply this command. A follower refuses it, and names the leader.
     Submit(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
@@ -35,17 +37,13 @@ pub enum RequestBody<'a> {
         /// The last height.
         last: LogIndex,
     },
-    /// Add a server to the cluster, or change its address.
-    AddMember {
-        /// The server.
-        id: NodeId,
-        /// Its host and port.
-        address: &'a str,
-    },
-    /// Remove a server from the cluster.
-    RemoveMember {
-        /// The server.
-        id: NodeId,
+    /// Change the members, the leader or the version: [`ResponseBody::Changed`]. A follower refuses it, and names the leader.
+    Change {
+        /// The change.
+        #[serde(serialize_with = "rare")]
+        request: Box<ClusterRequest>,
+        /// The server responds after this time, even if the change is not complete.
+        timeout: Duration,
     },
     /// Pass this request to the [extension](crate::Tcp::extend) of the server.
     Extension(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
@@ -54,27 +52,10 @@ pub enum RequestBody<'a> {
         /// Position in the snapshot, in bytes.
         offset: u64,
     },
-    /// Begin to transfer the leadership to this server.
-    TransferLeadership {
-        /// The next leader.
-        target: NodeId,
-    },
     /// Begin a snapshot on this server, which compacts its log.
     CreateSnapshot,
-    /// Add a server that receives the log but does not vote, or make a voter such a server.
-    AddLearner {
-        /// The server.
-        id: NodeId,
-        /// Its host and port.
-        address: &'a str,
-    },
     /// Like [`Submit`](Self::Submit), but a follower forwards the command to the leader.
     Forward(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Activate a version of the state machine.
-    Activate {
-        /// The version.
-        version: u32,
-    },
     /// Check whether a server may be stopped now: [`ResponseBody::Done`] if so.
     CheckStoppable {
         /// The server.
@@ -143,13 +124,9 @@ pub enum ResponseBody {
     Compacted(LogIndex),
     /// The server cannot read its storage, or has halted.
     Unreadable,
-    /// The membership change is in the log. It is complete when [`ServerStatus::is_changing`] is `false`.
-    ChangeBegun {
-        /// Its first log entry.
-        index: LogIndex,
-        /// The term of that entry.
-        term: Term,
-    },
+    /// The change is complete, and these are the members.
+    #[serde(serialize_with = "rare")]
+    Changed(Vec<MemberStatus>),
     /// The response of the extension.
     Extension(Bytes),
     /// A part of the newest snapshot. `None` if there is no snapshot.
@@ -159,6 +136,11 @@ pub enum ResponseBody {
     Done,
     /// The query has panicked, with this message.
     Panicked(String),
+    /// The change may have begun, but was not complete in time. The status shows what it waits for.
+    #[serde(serialize_with = "rare")]
+    ChangeTimedOut(Box<ServerStatus>),
+    /// The change may have begun, but the server cannot continue it.
+    ChangeInterrupted,
 }
 
 /// Encodes as usual, but lets the compiler optimize for the other responses (`benches/instructions`).
@@ -167,7 +149,7 @@ fn rare<S: serde::Serializer>(value: &impl Serialize, serializer: S) -> Result<S
     value.serialize(serializer)
 }
 
-/// The body of a ping to a client. It shows that a large request makes progress, so that the client does not send it again
+/// The body of a ping to a client. It shows that a slow request makes progress, so that the client does not send it again
 /// (fault N12). The client cannot see this itself, because its system buffers megabytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RequestProgress {

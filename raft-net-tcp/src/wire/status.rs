@@ -82,12 +82,6 @@ impl ServerStatus {
     /// The kinds of messages in [`sent`](Self::sent). Snapshots count as entries, and pre-votes as votes.
     pub const MESSAGE_KINDS: [&str; 5] = ["heartbeat", "entries", "vote_request", "vote", "response"];
 
-    /// Returns whether the configuration is committed and no second step of a joint change follows.
-    pub(crate) fn is_settled(&self) -> bool {
-        let is_leaving = |member: &MemberStatus| member.role == MemberRole::Leaving;
-        self.configuration_index <= self.commit_index && !self.members.iter().any(is_leaving)
-    }
-
     /// Returns `None` if the server is not a member.
     #[must_use]
     pub fn member_role(&self, id: NodeId) -> Option<MemberRole> {

@@ -289,7 +289,7 @@ pub(crate) async fn wait_for<T: Debug>(
 
 /// Sends the requests together, and returns their numbers.
 pub(crate) async fn send(connection: &mut ClientConnection, requests: &[RequestBody<'_>]) -> Vec<u64> {
-    let numbers = requests.iter().map(|request| connection.enqueue(*request).unwrap()).collect();
+    let numbers = requests.iter().map(|request| connection.enqueue(request.clone()).unwrap()).collect();
     connection.flush().await.unwrap();
     numbers
 }

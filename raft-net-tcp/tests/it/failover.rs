@@ -182,7 +182,7 @@ async fn many_requests_are_in_flight_on_one_connection() {
     let leader = cluster.leader().await;
     let mut connection = cluster.connect(leader, 7001).await;
     let open = KvCommand::OpenSession { client: 7001, nonce: 0 }.encode();
-    let mut waiting = send(&mut connection, &[RequestBody::Submit(&open); 500]).await;
+    let mut waiting = send(&mut connection, &vec![RequestBody::Submit(&open); 500]).await;
     while !waiting.is_empty() {
         let response = connection.receive().await.unwrap();
         assert!(matches!(response.body, ResponseBody::Applied { .. }), "{response:?}");

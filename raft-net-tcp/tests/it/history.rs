@@ -185,7 +185,7 @@ async fn proofs_do_not_block_other_requests() {
     let head = writer.verify().await.unwrap();
     let mut connection = cluster.connect(head.server, 7002).await;
     let request = codec::encode(&ProofRequest::Block { height, head: height });
-    send(&mut connection, &[RequestBody::Extension(&request); 1100]).await;
+    send(&mut connection, &vec![RequestBody::Extension(&request); 1100]).await;
     put(&mut writer, 2).await;
     let (mut proofs, mut refused) = (0, 0);
     while proofs + refused < 1100 {

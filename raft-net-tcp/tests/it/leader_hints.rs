@@ -88,8 +88,10 @@ async fn a_request_without_a_time_limit_is_sent() {
 
 #[tokio::test]
 async fn an_activation_waits_for_the_new_report_of_an_upgraded_server() {
-    let mut old_report = Some(Refusal::UnsupportedVersion { id: NodeId(2), version: 2 });
-    let respond = move |_: RequestBody<'_>| ResponseBody::Refused(old_report.take().unwrap_or(Refusal::Unchanged));
+    let respond = |body: RequestBody<'_>| match body {
+        RequestBody::Change { timeout, .. } if timeout >= Duration::from_secs(1) => ResponseBody::Changed(Vec::new()),
+        _ => ResponseBody::Refused(Refusal::UnsupportedVersion { id: NodeId(2), version: 2 }),
+    };
     let leader = FakeServer::spawn(1, 7001, respond).await;
     assert_eq!(Client::new([(1, leader)], within(PATIENCE)).operator().activate(2).await, Ok(()));
 }

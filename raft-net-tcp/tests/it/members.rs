@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::{LogIndex, MemberRole, NodeId, Refusal};
+use raft_core::{ClusterRequest, LogIndex, MemberRole, NodeId, Refusal};
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::protocol::{CloseReason, RequestBody, ResponseBody};
 use raft_net_tcp::internals::{ConnectionError, Identity};
@@ -15,6 +15,10 @@ const UNREACHABLE: &str = "127.0.0.1:1";
 fn voters(status: &ServerStatus) -> Vec<u32> {
     let voters = status.members.iter().filter(|member| member.role == MemberRole::Voter);
     voters.map(|member| member.id.0).collect()
+}
+
+fn change(request: ClusterRequest) -> RequestBody<'static> {
+    RequestBody::Change { request: request.into(), timeout: PATIENCE }
 }
 
 fn short_deadline() -> ClientOptions {
@@ -104,17 +108,17 @@ async fn n6_a_client_cannot_change_the_members() {
     let cluster = Cluster::new(1);
     cluster.leader().await;
     for request in [
-        RequestBody::RemoveMember { id: NodeId(1) },
-        RequestBody::AddMember { id: NodeId(2), address: UNREACHABLE },
-        RequestBody::AddLearner { id: NodeId(2), address: UNREACHABLE },
-        RequestBody::TransferLeadership { target: NodeId(1) },
+        change(ClusterRequest::Remove { id: NodeId(1) }),
+        change(ClusterRequest::AddVoter { id: NodeId(2), address: UNREACHABLE.into() }),
+        change(ClusterRequest::AddLearner { id: NodeId(2), address: UNREACHABLE.into() }),
+        change(ClusterRequest::TransferLeadership { target: Some(NodeId(1)) }),
         RequestBody::CheckAddress { id: NodeId(2), address: UNREACHABLE },
         RequestBody::CreateSnapshot,
         RequestBody::SnapshotChunk { offset: 0 },
         RequestBody::Blocks { first: LogIndex(1), last: LogIndex(1) },
     ] {
         let mut connection = cluster.connect(NodeId(1), 7001).await;
-        send(&mut connection, &[request]).await;
+        send(&mut connection, std::slice::from_ref(&request)).await;
         let closed = connection.receive().await.unwrap_err();
         assert!(matches!(closed, ConnectionError::Closed(CloseReason::NotAllowed)), "{request:?}: {closed}");
     }
@@ -181,18 +185,27 @@ async fn an_operator_learns_why_a_change_was_not_completed() {
         second.remove_member(NodeId(4)).await
     };
     let (added, removed) = tokio::join!(first.add_member(NodeId(4), UNREACHABLE), cancel);
-    assert_eq!((added, removed.unwrap().len()), (Err(ClientError::ChangeReplaced), 3));
+    assert_eq!((added, removed.unwrap().len()), (Err(ClientError::ChangeInterrupted), 3));
 
+    let id = cluster.others(leader)[0];
+    cluster.stop(id);
+    assert_eq!(first.transfer_leadership(id).await, Err(ClientError::NotTakenOver { id }));
+}
+
+#[tokio::test]
+async fn an_addition_continues_with_the_next_leader() {
+    let (mut cluster, leader) = Cluster::settled(3).await;
+    let mut operator = cluster.client(7001).cluster().operator();
+    let address = cluster.join(NodeId(4));
+    cluster.stop(NodeId(4));
     let stop_leader = async {
-        wait_until_catching_up(&cluster, leader, NodeId(5)).await;
+        wait_until_catching_up(&cluster, leader, NodeId(4)).await;
         cluster.wait_until_equal().await;
         cluster.stop(leader);
+        cluster.restart(NodeId(4));
     };
-    let (added, ()) = tokio::join!(first.add_member(NodeId(5), UNREACHABLE), stop_leader);
-    let unfinished = added.unwrap_err();
-    assert!(matches!(unfinished, ClientError::LeaderChanged { .. }), "{unfinished}");
-    let members = first.members().await.unwrap().members;
-    assert_eq!(members.iter().find(|member| member.id == NodeId(5)).unwrap().role, MemberRole::Learner);
+    let (added, ()) = tokio::join!(operator.add_member(NodeId(4), &address), stop_leader);
+    assert_eq!(added.unwrap().iter().filter(|member| member.role == MemberRole::Voter).count(), 4);
 }
 
 #[tokio::test]
@@ -201,7 +214,7 @@ async fn a_follower_redirects_an_operator_without_a_notice() {
     let follower = cluster.others(leader)[0];
     let operator = Identity { role: Role::Admin, ..identity(7001) };
     let mut connection = cluster.connect_as(follower, Some(follower), operator).await.unwrap();
-    send(&mut connection, &[RequestBody::RemoveMember { id: NodeId(3) }]).await;
+    send(&mut connection, &[change(ClusterRequest::Remove { id: NodeId(3) })]).await;
     let refused = ResponseBody::Refused(Refusal::NotLeader { leader: Some(leader) });
     assert_eq!(connection.receive().await.unwrap().body, refused);
     assert!(!cluster.log.contains("the members were not changed"));

@@ -111,7 +111,7 @@ async fn n5_a_client_that_does_not_read_uses_its_budget_and_is_disconnected() {
     cluster.client(7001).put(key("k"), value(&"v".repeat(1 << 19))).await.unwrap();
     let mut connection = cluster.connect(NodeId(1), 7002).await;
     let get = Query::Get { key: key("k").canonical }.encode();
-    send(&mut connection, &[RequestBody::Query(&get); 100]).await;
+    send(&mut connection, &vec![RequestBody::Query(&get); 100]).await;
     cluster.log.wait_for("client 7002: messages were not read fast enough").await;
     let error = loop {
         if let Err(error) = connection.receive().await {
@@ -139,7 +139,7 @@ async fn n5_incomplete_requests_and_unread_responses_share_a_budget() {
 
     let mut connection = cluster.connect(NodeId(1), 7003).await;
     let get = Query::Get { key: key("k").canonical }.encode();
-    send(&mut connection, &[RequestBody::Query(&get); 100]).await;
+    send(&mut connection, &vec![RequestBody::Query(&get); 100]).await;
     cluster.log.wait_for("client 7003: messages were not read fast enough").await;
     cluster.client(7001).put(key("k"), value("v")).await.unwrap();
 }

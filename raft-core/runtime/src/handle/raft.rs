@@ -162,11 +162,11 @@ impl<A> Raft<A> {
     /// # Errors
     /// A member does not support the version, or does not respond, until the timeout (default: 3 s). The error names it.
     pub async fn activate(&self, version: u32) -> Result<(), Error> {
-        self.inbox.request(ACTIVATION_TIMEOUT, |caller| Job::Change(ClusterRequest::Activate { version }, caller)).await
+        self.inbox.change(ClusterRequest::Activate { version }, ACTIVATION_TIMEOUT).await
     }
 
     async fn change(&self, change: ClusterRequest) -> Result<(), Error> {
-        self.inbox.request(CHANGE_TIMEOUT, |caller| Job::Change(change, caller)).await
+        self.inbox.change(change, CHANGE_TIMEOUT).await
     }
 
     /// Writes a snapshot of this server's state, and compacts its log. This also happens by itself.

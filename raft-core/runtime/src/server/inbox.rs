@@ -205,6 +205,12 @@ impl Inbox {
         self.shared.applied.subscribe()
     }
 
+    /// Changes the members, the leader or the version, and waits for at most `timeout` until that is complete. The request always
+    /// continues during an election, which it may cause itself.
+    pub async fn change(&self, request: ClusterRequest, timeout: Duration) -> Result<(), Error> {
+        self.request(timeout, |caller| Job::Change(request, Waiting { needs_leader: false, ..caller })).await
+    }
+
     /// Like [`Raft::check_stoppable`](crate::Raft::check_stoppable), for any member.
     pub async fn check_stoppable(&self, server: NodeId) -> Result<(), Error> {
         self.request(Duration::MAX, |caller| Job::CheckStoppable(server, caller)).await

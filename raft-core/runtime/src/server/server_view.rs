@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use raft_core::{
-    ClusterRequest, Digest, Entry, LogIndex, Refusal, Replica, SnapshotChunk, StateMachine, Status, Storage,
-    StorageError, Term, Transport,
+    Digest, Entry, LogIndex, Replica, SnapshotChunk, StateMachine, Status, Storage, StorageError, Transport,
 };
 
 /// A running server, within [`Inbox::inspect`](crate::Inbox::inspect).
@@ -38,9 +37,6 @@ pub trait ServerView {
     /// The state of elections: the parts of the election timeout `timeout` that have passed and after which this server
     /// asks for votes, and the votes that it has.
     fn election(&self, timeout: Duration) -> (Duration, Duration, usize);
-
-    /// On the leader: begins a change without waiting for its end. Returns its first entry.
-    fn start_change(&mut self, change: &ClusterRequest) -> Result<(LogIndex, Term), Refusal>;
 
     /// Begins a snapshot without waiting for its end.
     fn start_snapshot(&mut self);
@@ -82,10 +78,6 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
     fn election(&self, timeout: Duration) -> (Duration, Duration, usize) {
         let (tick, (elapsed, randomized)) = (timeout / crate::options::ELECTION_TICKS, self.node().election_timer());
         (tick.saturating_mul(elapsed), tick.saturating_mul(randomized), self.node().votes())
-    }
-
-    fn start_change(&mut self, change: &ClusterRequest) -> Result<(LogIndex, Term), Refusal> {
-        self.start_change(change)
     }
 
     fn start_snapshot(&mut self) {

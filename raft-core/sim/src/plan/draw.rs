@@ -7,7 +7,7 @@
 
 use std::iter::repeat_n;
 
-use raft_core::{ClusterRequest, NodeId};
+use raft_core::{ClusterRequest, MembershipChange, NodeId};
 use rand::RngExt;
 
 use super::scenarios::FaultScenario;
@@ -357,7 +357,12 @@ impl FaultMix {
     fn request(&self, rng: &mut Rng) -> InjectedFault {
         let id = NodeId(self.server(rng));
         let change = match rng.random_range(0..10) {
-            0..4 => ClusterRequest::AddVoter { id, address: address(id) },
+            0..3 => ClusterRequest::AddVoter { id, address: address(id) },
+            3 => {
+                let (voters, learners) =
+                    (1..=self.servers).map(NodeId).partition(|server| *server == id || chance(rng, 700));
+                ClusterRequest::SetMembers(MembershipChange { voters, learners, catch_up: true, addresses: Vec::new() })
+            }
             4 => ClusterRequest::AddLearner { id, address: address(id) },
             5 => ClusterRequest::Promote { id },
             6..8 => ClusterRequest::Remove { id },

@@ -1,6 +1,6 @@
 //! Servers that stay broken after the world heals. They must not hold the others back.
 
-use raft_core::{NodeId, StateMachine, Storage};
+use raft_core::{ClusterRequest, NodeId, StateMachine, Storage};
 use rand::RngExt;
 
 use super::World;
@@ -51,7 +51,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         if process.held.is_some() || !chance(&mut self.fault_rng, 500) {
             return Ok(());
         }
-        process.replica.transfer_leadership(to);
+        self.request_without_waiting(leader, ClusterRequest::TransferLeadership { target: Some(to) });
         self.record(|| TraceEvent::Fault {
             words: format!("the operator transfers leadership to server {to}, which is broken"),
         });

@@ -1,4 +1,4 @@
-use raft_core::{MembershipChange, NodeId, StateMachine, Storage};
+use raft_core::{ClusterRequest, MembershipChange, NodeId, StateMachine, Storage};
 
 use super::clocks::Clocks;
 use super::maintenance::PartialBackup;
@@ -233,7 +233,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         match fault {
             InjectedFault::Snapshot { .. } => process.replica.create_snapshot(),
             InjectedFault::NextSnapshot { .. } => process.snapshot_beyond = Some(process.replica.node().last_applied()),
-            InjectedFault::Transfer { to } => process.replica.transfer_leadership(NodeId(*to)),
+            InjectedFault::Transfer { to } => {
+                self.request_without_waiting(id, ClusterRequest::TransferLeadership { target: Some(NodeId(*to)) });
+            }
             InjectedFault::Request { change, .. } => {
                 if !self.request_change(id, change) {
                     return Ok(false);
@@ -250,7 +252,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 let ids = |of: &[u32]| of.iter().copied().map(NodeId).collect();
                 let (voters, learners, addresses) = (ids(voters), ids(learners), Vec::new());
                 let change = MembershipChange { voters, learners, catch_up: *catch_up, addresses };
-                process.replica.change_membership(change);
+                self.request_without_waiting(id, ClusterRequest::SetMembers(change));
             }
             _ => return Ok(false),
         }

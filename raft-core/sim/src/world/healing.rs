@@ -175,7 +175,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         };
         let configurations: Vec<Configuration> = statuses.flat_map(known).collect();
         let mut broken: Vec<NodeId> = Vec::new();
-        if chance(&mut self.fault_rng, 500) && !self.may_change_members() {
+        if chance(&mut self.fault_rng, 500) && !self.has_open_request() {
             let attempts = self.fault_rng.random_range(0..self.servers.0.len().max(1));
             for _ in 0..attempts {
                 let drawn = self.fault_rng.random_range(0..self.servers.0.len());

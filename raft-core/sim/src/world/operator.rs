@@ -5,7 +5,7 @@
 //! every acknowledged entry, and any loss is a bug.
 
 use raft_core::recovery::FormerMembership;
-use raft_core::{Configuration, MembershipChange, NodeId, StateMachine, Storage};
+use raft_core::{ClusterRequest, Configuration, NodeId, StateMachine, Storage};
 
 use super::{ServerProcess, World, WorldEvent};
 use crate::report::Failure;
@@ -38,7 +38,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             current.incarnation(server.id) == server.incarnation && server.process.as_ref().is_some_and(agrees)
         });
         // A change that waits for new voters to catch up may need this server.
-        let has_pending_change = node.status().promotion.is_some() || self.may_change_members();
+        let has_pending_change = node.status().promotion.is_some() || self.has_open_request();
         is_settled && !has_pending_change && all_agree && current.is_member(id) && current.voters().len() >= 3
     }
 
@@ -106,11 +106,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let recorded = current.incarnation(id);
         let (change, verb) = if !current.is_member(id) {
             self.operator.replacing = Some((id, true));
-            (with(current, id), "adds")
+            (ClusterRequest::AddVoter { id, address: String::new() }, "adds")
         } else if !was_removed || (recorded.is_known() && recorded != disk) {
             // The leader may have recorded the old disk again, from a delayed response.
             self.operator.replacing = Some((id, false));
-            (without(current, id), "removes")
+            (ClusterRequest::Remove { id }, "removes")
         } else if recorded == disk && (current.is_voter(id) || is_hasty) {
             // A hasty operator leaves it to another change to make the server a voter, maybe before it has caught up.
             self.operator.replacing = self.operator.waiting.pop().map(|next| (next, true));
@@ -120,22 +120,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             self.record(|| TraceEvent::Fault { words: format!("server {id} is a member again") });
             return Ok(());
         } else {
-            (with(current, id), "promotes")
+            (ClusterRequest::Promote { id }, "promotes")
         };
-        process.replica.change_membership(change);
+        self.request_without_waiting(leader, change);
         self.record(|| TraceEvent::Fault { words: format!("the operator {verb} server {id}") });
         self.after_input(leader)
     }
-}
-
-fn without(current: &Configuration, id: NodeId) -> MembershipChange {
-    let others = |ids: &[NodeId]| ids.iter().copied().filter(|other| *other != id).collect();
-    let (voters, learners) = (others(current.voters()), others(current.learners()));
-    MembershipChange { voters, learners, catch_up: false, addresses: Vec::new() }
-}
-
-fn with(current: &Configuration, id: NodeId) -> MembershipChange {
-    let mut change = without(current, id);
-    change.voters.push(id);
-    MembershipChange { catch_up: true, ..change }
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use raft_core::{
-    Body, ClusterRequest, Configuration, HistoryId, LogIndex, Message, NodeId, Outcome, RoleName, StateMachine, Storage,
+    Body, ClusterRequest, Configuration, HistoryId, LogIndex, Message, NodeId, Outcome, RequestId, RoleName,
+    StateMachine, Storage,
 };
 
 use super::server::SimServer;
@@ -36,26 +37,44 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     /// Returns `false` if the request is skipped.
     pub(super) fn request_change(&mut self, id: NodeId, change: &ClusterRequest) -> bool {
         let is_transfer = matches!(change, ClusterRequest::TransferLeadership { .. });
-        let removes_voter = matches!(change, ClusterRequest::Remove { .. } | ClusterRequest::AddLearner { .. });
+        let removes_voter = matches!(
+            change,
+            ClusterRequest::Remove { .. } | ClusterRequest::AddLearner { .. } | ClusterRequest::SetMembers(_)
+        );
         // An altered state is only noticed while there are other voters.
         let alters_states =
             self.plan.faults.iter().any(|timed| matches!(timed.fault, InjectedFault::AlteredState { .. }));
         if (!is_transfer && self.servers.iter().any(|server| server.is_lost)) || (removes_voter && alters_states) {
             return false;
         }
-        let Some(process) = self.servers.process_mut(id) else { return false };
+        let cancel_at = exponential(&mut self.timeout_rng, self.now, Time::secs(3));
+        self.membership.has_requests = true;
+        self.open_request(id, change.clone(), cancel_at).is_some()
+    }
+
+    /// The operator does not wait for the result. So the leader begins the change now or never, and no copies remain.
+    pub(super) fn request_without_waiting(&mut self, leader: NodeId, change: ClusterRequest) {
+        // The leader may defer a promotion for a removal, and resume it later.
+        self.membership.has_requests |= matches!(change, ClusterRequest::Remove { .. });
+        if let Some(request) = self.open_request(leader, change, self.now)
+            && let Some(process) = self.servers.process_mut(leader)
+        {
+            process.replica.cancel(|open| open == request);
+        }
+    }
+
+    fn open_request(&mut self, id: NodeId, change: ClusterRequest, cancel_at: Time) -> Option<RequestId> {
+        let process = self.servers.process_mut(id)?;
         let recorded = self.membership.configurations.get(&process.replica.node().history());
         let since = recorded.and_then(|recorded| recorded.keys().next_back().copied()).unwrap_or_default();
-        let cancel_at = exponential(&mut self.timeout_rng, self.now, Time::secs(3));
         let request = process.next_request();
         process.changes.insert(request, OpenChange { change: change.clone(), started: self.now, since, cancel_at });
-        process.replica.request(request, change.clone());
-        self.membership.has_requests = true;
-        true
+        process.replica.request(request, change);
+        Some(request)
     }
 
     /// Whether a request may still change the members. The copies of a cancelled one can arrive later.
-    pub(super) fn may_change_members(&self) -> bool {
+    pub(super) fn has_open_request(&self) -> bool {
         let is_busy = |server: &SimServer<S, M>| {
             let mut process = server.process.iter();
             process.any(|it| !it.changes.is_empty() || it.held.is_some() || it.replica.status().is_changing)
@@ -91,6 +110,12 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }
             ClusterRequest::AddLearner { id: learner, .. } => {
                 self.was_committed(*since, |members| members.learners().contains(learner))
+            }
+            ClusterRequest::SetMembers(change) => {
+                let target = change.configuration();
+                self.was_committed(*since, |members| {
+                    members.voters() == target.voters() && members.learners() == target.learners()
+                })
             }
             ClusterRequest::Activate { version } => *version <= self.oldest_version() || self.may_need_new_release,
             ClusterRequest::Remove { id: removed } => {

@@ -37,7 +37,7 @@ pub(crate) enum MembershipStep {
 }
 
 impl<S: Storage> Node<S> {
-    pub(crate) fn on_change_membership(&mut self, change: MembershipChange) -> Result<(), Fault> {
+    pub(crate) fn on_membership_change(&mut self, change: MembershipChange) -> Result<(), Fault> {
         let (configuration, must_wait) = match self.plan_change(&change) {
             Ok(plan) => plan,
             Err(refusal) => {

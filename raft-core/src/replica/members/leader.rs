@@ -14,12 +14,12 @@ use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
+use crate::types::NodeId;
 use crate::types::action::RoleName;
 use crate::types::error::{Refusal, StorageError};
 use crate::types::event::{Event, MembershipChange};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
 use crate::types::quorum::Configuration;
-use crate::types::{LogIndex, NodeId, Term};
 
 enum Plan {
     Change { change: MembershipChange, deferred: Option<MembershipChange> },
@@ -28,15 +28,6 @@ enum Plan {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Begins a change on the leader, without retries and without a reply: see [`request`](Self::request) for those.
-    /// Returns the first entry of a membership change or an activation, or the last entry before a leadership transfer.
-    ///
-    /// # Errors
-    /// This server is not the leader, or the change is impossible now.
-    pub fn start_change(&mut self, change: &ClusterRequest) -> Result<(LogIndex, Term), Refusal> {
-        self.plan(change).inspect_err(|refusal| self.ask_again(change, *refusal)).map(|plan| self.begin(plan))
-    }
-
     pub(super) fn respond(&mut self, from: NodeId, attempt: &Attempt) -> Response {
         let verdict = self.judge(from, attempt).unwrap_or_else(Verdict::Refused);
         let (commit_index, is_member) = (self.node.commit_index(), self.node.configuration().is_member(from));
@@ -65,27 +56,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         Version { term, configuration_index, changes: self.members.changes }
     }
 
-    fn begin(&mut self, plan: Plan) -> (LogIndex, Term) {
-        let (last, term) = (self.node.log.last().index, self.node.current_term());
+    fn begin(&mut self, plan: Plan) {
         self.members.changes = self.members.changes.saturating_add(1);
         match plan {
             Plan::Change { change, deferred } => {
-                self.members.deferred = deferred.map(|deferred| (term, deferred));
+                self.members.deferred = deferred.map(|deferred| (self.node.current_term(), deferred));
                 self.handle(Event::ChangeMembership(change));
-                (last.next(), term)
             }
-            Plan::Transfer(target) => {
-                self.handle(Event::TransferLeadership(target));
-                (last, term)
-            }
-            Plan::Activate(version) => {
-                self.activate(version);
-                (last.next(), term)
-            }
+            Plan::Transfer(target) => self.handle(Event::TransferLeadership(target)),
+            Plan::Activate(version) => self.activate(version),
         }
     }
 
-    pub(in crate::replica) fn resume_deferred_change(&mut self) {
+    pub(super) fn resume_deferred_change(&mut self) {
         let Some(change) = self.deferred_change() else { return };
         let must_wait = matches!(
             self.node.plan_change(change),
@@ -108,6 +91,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 let target = target.or_else(|| self.node.best_voter()).ok_or(Refusal::NoOtherVoter)?;
                 return self.node.transfer_refusal(target).map_or(Ok(Plan::Transfer(target)), Err);
             }
+            ClusterRequest::SetMembers(ref change) => return self.plan_to_set(change),
             // `Unchanged` and `NoMember` confirm a change, so they must describe the final, committed configuration.
             _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
             _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
@@ -127,15 +111,26 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         Ok(plan)
     }
 
+    fn plan_to_set(&self, change: &MembershipChange) -> Result<Plan, Refusal> {
+        // The node cannot cancel a deferred change before it has resumed.
+        if self.deferred_change().is_some() {
+            return Err(Refusal::ChangeInProgress);
+        }
+        self.node.plan_change(change)?;
+        change.addresses.iter().try_for_each(|(id, address)| self.check_address_is_free(*id, address))?;
+        let members = change.voters.iter().chain(&change.learners);
+        members
+            .filter(|id| !self.node.configuration().is_member(**id))
+            .try_for_each(|id| self.check_new_member(*id))?;
+        Ok(Plan::Change { change: change.clone(), deferred: None })
+    }
+
     fn plan_to_add(&self, id: NodeId, address: &str, role: MemberRole) -> Result<Plan, Refusal> {
         let current = self.node.configuration();
         if self.member_role(id) == Some(MemberRole::Replaced) {
             return Err(Refusal::DiskLost { id });
         }
-        let has_address = |other: &NodeId| self.address_of(*other).is_some_and(|its| is_same_address(its, address));
-        if let Some(holder) = current.members().into_iter().filter(|other| *other != id).find(has_address) {
-            return Err(Refusal::AddressTaken { holder });
-        }
+        self.check_address_is_free(id, address)?;
         if self.member_role(id) == Some(role) && is_at(current, id, address) {
             return Err(Refusal::Unchanged);
         }
@@ -153,6 +148,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         let base = self.pending_change().map_or_else(|| current.clone(), MembershipChange::configuration);
         Ok(Plan::Change { change: with_member(&base), deferred: None })
+    }
+
+    fn check_address_is_free(&self, id: NodeId, address: &str) -> Result<(), Refusal> {
+        let has_address = |other: &NodeId| self.address_of(*other).is_some_and(|its| is_same_address(its, address));
+        let holder = self.node.configuration().members().into_iter().filter(|other| *other != id).find(has_address);
+        holder.map_or(Ok(()), |holder| Err(Refusal::AddressTaken { holder }))
     }
 
     /// The change of server `id` does not wait for a new voter that is catching up.
@@ -175,6 +176,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.member_role(id) == Some(MemberRole::CatchingUp)
                     && is_at(self.node.configuration(), id, change.address())
             }
+            ClusterRequest::SetMembers(ref change) => self.pending_change() == Some(change),
             ClusterRequest::TransferLeadership { .. } => self.as_leader().is_some_and(|own| own.transfer.is_some()),
             ClusterRequest::AddLearner { .. } | ClusterRequest::Remove { .. } | ClusterRequest::Activate { .. } => {
                 false
@@ -185,6 +187,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Whether the configurations after `version` may have moved towards the change, and then away from it.
     fn may_be_overtaken(&self, change: &ClusterRequest, version: Version) -> Result<bool, StorageError> {
         let (since, current) = (version.configuration_index, self.node.configuration());
+        if let ClusterRequest::SetMembers(_) = change {
+            return Ok(self.node.configuration_index() > since);
+        }
         let Some(id) = change.member().filter(|_| self.node.configuration_index() > since) else { return Ok(false) };
         let is_learner =
             |members: &Configuration| members.learners().contains(&id) && is_at(members, id, change.address());

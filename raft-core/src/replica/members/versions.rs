@@ -119,12 +119,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn ask_again(&mut self, request: &ClusterRequest, refusal: Refusal) {
         match refusal {
             // The operator may upgrade the new member before its report expires.
-            Refusal::UnsupportedVersion { id, .. } if request.member() == Some(id) => {
+            Refusal::UnsupportedVersion { id, .. } if request.address_of_added(id).is_some() => {
                 self.members.versions.reports.remove(&id);
             }
             Refusal::UnknownVersions { id } => {
-                if request.member() == Some(id) {
-                    let contact = Contact { id, address: request.address().into(), recorded_at: LogIndex(0) };
+                if let Some(address) = request.address_of_added(id) {
+                    let contact = Contact { id, address, recorded_at: LogIndex(0) };
                     self.members.contacts.insert(&contact, false, self.node.now);
                     if self.members.versions.asked.len() < REPORTS_MAX {
                         self.members.versions.asked.entry(id).or_insert(self.node.now);

@@ -6,6 +6,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::types::error::Refusal;
+use crate::types::event::MembershipChange;
 use crate::types::quorum::Configuration;
 use crate::types::version::Versions;
 use crate::types::{LogIndex, NodeId, Term};
@@ -37,6 +38,9 @@ pub enum ClusterRequest {
         /// The member.
         id: NodeId,
     },
+    /// Replaces the members, so that several change at once. This cancels a change that waits for its new voters. It would also undo
+    /// concurrent changes, so a new leader does not begin it again.
+    SetMembers(MembershipChange),
     /// Makes another voter the leader.
     TransferLeadership {
         /// The next leader. `None`: any other voter.
@@ -141,21 +145,32 @@ pub(crate) enum Verdict {
 }
 
 impl ClusterRequest {
-    /// The server whose membership changes.
+    /// The server whose membership changes, if the request names only one.
     pub(crate) const fn member(&self) -> Option<NodeId> {
         match self {
             Self::AddVoter { id, .. } | Self::AddLearner { id, .. } | Self::Promote { id } | Self::Remove { id } => {
                 Some(*id)
             }
-            Self::TransferLeadership { .. } | Self::Activate { .. } => None,
+            Self::SetMembers(_) | Self::TransferLeadership { .. } | Self::Activate { .. } => None,
         }
     }
 
-    /// The new address of that server; empty if it does not change.
+    /// The address of server `id` if the request makes it a member; empty if the request has none.
+    pub(crate) fn address_of_added(&self, id: NodeId) -> Option<String> {
+        let Self::SetMembers(change) = self else { return (self.member() == Some(id)).then(|| self.address().into()) };
+        let members = change.configuration();
+        members.is_member(id).then(|| members.address(id).unwrap_or_default().into())
+    }
+
+    /// The new address of the [`member`](Self::member); empty if it does not change.
     pub(crate) fn address(&self) -> &str {
         match self {
             Self::AddVoter { address, .. } | Self::AddLearner { address, .. } => address,
-            Self::Promote { .. } | Self::Remove { .. } | Self::TransferLeadership { .. } | Self::Activate { .. } => "",
+            Self::Promote { .. }
+            | Self::Remove { .. }
+            | Self::SetMembers(_)
+            | Self::TransferLeadership { .. }
+            | Self::Activate { .. } => "",
         }
     }
 }
@@ -168,6 +183,7 @@ impl fmt::Display for ClusterRequest {
             Self::AddLearner { id, .. } => write!(f, "add learner {id}"),
             Self::Promote { id } => write!(f, "promote {id}"),
             Self::Remove { id } => write!(f, "remove {id}"),
+            Self::SetMembers(change) => write!(f, "set the members to {}", change.configuration()),
             Self::TransferLeadership { target: Some(target) } => write!(f, "transfer leadership to {target}"),
             Self::TransferLeadership { target: None } => f.write_str("transfer leadership"),
             Self::Activate { version } => write!(f, "activate version {version}"),

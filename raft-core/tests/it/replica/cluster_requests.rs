@@ -2,11 +2,11 @@
 
 use raft_core::recovery::FormerMembership;
 use raft_core::{
-    Body, ClusterRequest, Config, HistoryId, Limits, MemberRole, Message, NodeId, Notice, Outcome, PeerFault, Refusal,
-    Replica, RoleName, StartError, Storage as _, Term,
+    Body, ClusterRequest, Config, HistoryId, Limits, MemberRole, MembershipChange, Message, NodeId, Notice, Outcome,
+    PeerFault, Refusal, Replica, RoleName, StartError, Storage as _, Term,
 };
 
-use crate::support::servers::{Servers, add, address, empty_storage};
+use crate::support::servers::{Servers, add, address, empty_storage, transfer};
 use crate::support::sum::Sum;
 
 fn add_learner(id: u32) -> ClusterRequest {
@@ -17,8 +17,10 @@ fn remove(id: u32) -> ClusterRequest {
     ClusterRequest::Remove { id: NodeId(id) }
 }
 
-fn transfer(target: Option<u32>) -> ClusterRequest {
-    ClusterRequest::TransferLeadership { target: target.map(NodeId) }
+fn set_voters(voters: &[u32]) -> ClusterRequest {
+    let addresses = voters.iter().map(|id| (NodeId(*id), address(*id))).collect();
+    let voters = voters.iter().copied().map(NodeId).collect();
+    ClusterRequest::SetMembers(MembershipChange { voters, learners: Vec::new(), catch_up: true, addresses })
 }
 
 #[test]
@@ -33,6 +35,7 @@ fn each_request_works_on_any_server_although_messages_are_lost_and_duplicated() 
             (ClusterRequest::Promote { id: NodeId(5) }, "1,2,3,4,5"),
             (add_learner(4), "1,2,3,5, learners 4"),
             (remove(4), "1,2,3,5"),
+            (set_voters(&[1, 2, 4, 5]), "1,2,4,5"),
         ] {
             assert_eq!(servers.call(origin, change), Outcome::Done);
             assert_eq!((servers.members(origin), servers[origin].status().is_changing), (members.into(), false));
@@ -50,6 +53,7 @@ fn an_impossible_request_is_refused_with_its_reason() {
     assert_eq!(servers.call(2, add(3)), Outcome::Done, "it records the address");
     for (change, reason) in [
         (add(3), Refusal::Unchanged),
+        (set_voters(&[]), Refusal::EmptyVoters),
         (remove(9), Refusal::NoMember { id: NodeId(9) }),
         (ClusterRequest::Promote { id: NodeId(9) }, Refusal::NoMember { id: NodeId(9) }),
         (ClusterRequest::AddVoter { id: NodeId(9), address: address(1) }, Refusal::AddressTaken { holder: NodeId(1) }),
@@ -57,7 +61,6 @@ fn an_impossible_request_is_refused_with_its_reason() {
     ] {
         assert_eq!(servers.call(2, change), Outcome::Refused(reason));
     }
-    assert_eq!(servers[2].start_change(&remove(3)), Err(Refusal::NotLeader { leader: Some(NodeId(1)) }));
 }
 
 #[test]
@@ -69,6 +72,16 @@ fn an_addition_continues_after_a_failover() {
     servers.stop(1);
     servers.join(4);
     assert_eq!((servers.outcome(request), servers.members(2)), (Outcome::Done, "1,2,3,4".into()));
+}
+
+#[test]
+fn a_list_of_members_is_not_set_again_after_a_failover() {
+    let mut servers = Servers::new();
+    let request = servers.request(2, set_voters(&[2, 3, 4]));
+    servers.run(10);
+    servers.stop(1);
+    servers.join(4);
+    assert_eq!((servers.outcome(request), servers.members(2)), (Outcome::Unknown, "1,2,3, learners 4".into()));
 }
 
 #[test]

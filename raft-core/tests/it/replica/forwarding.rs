@@ -6,7 +6,7 @@ use raft_core::{
 };
 
 use crate::support::cluster::storage;
-use crate::support::servers::Servers;
+use crate::support::servers::{Servers, transfer};
 use crate::support::sum::Sum;
 
 impl Servers {
@@ -177,7 +177,7 @@ fn s7_a_snapshot_that_covers_a_batch_loses_its_reply_and_skips_its_copies() {
     servers.restart(3);
     // The leader has no record of the batch in a new term. Server 3 has it only from its snapshot.
     for target in [2, 1] {
-        servers[3 - target].transfer_leadership(NodeId(target));
+        servers.request(3 - target, transfer(Some(target)));
         servers.run(6);
     }
     let status = servers[1].status();

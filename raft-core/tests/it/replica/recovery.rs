@@ -11,7 +11,7 @@ use raft_core::{
 };
 
 use crate::support::cluster::storage;
-use crate::support::servers::{Server, Servers, replica};
+use crate::support::servers::{Server, Servers, replica, transfer};
 use crate::support::sum::Sum;
 
 /// The election timeout, in ticks.
@@ -243,7 +243,7 @@ fn d8_the_time_of_a_leader_counts_from_its_last_election() {
     for turn in 0..10 {
         assert_eq!(servers.recover(&[1, 2], T), None);
         assert_eq!(servers[1 + turn % 2].status().role, RoleName::Leader);
-        servers[1 + turn % 2].transfer_leadership(NodeId(2 - turn % 2));
+        servers.request(1 + turn % 2, transfer(Some(2 - turn % 2)));
     }
 }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use raft_core::{
-    LogIndex, MembershipChange, NodeId, Notice, Outcome, ProgressState, ReadKind, Refusal, RequestId, RoleName,
-    StateMachine,
+    Body, ClusterRequest, LogIndex, MembershipChange, Message, NodeId, Notice, Outcome, ProgressState, ReadKind,
+    Refusal, RequestId, RoleName, StateMachine, Term,
 };
 
 use crate::support::fewer_cases;
-use crate::support::servers::{Servers, poll_and_run};
+use crate::support::servers::{Servers, poll_and_run, transfer};
 
 #[test]
 fn commands_that_arrive_together_share_an_entry() {
@@ -112,7 +112,7 @@ fn operator_requests_reach_the_node() {
     servers[1].unreachable(NodeId(2));
     assert_eq!(state(&servers, 2), Some(ProgressState::Probe));
     servers.settle();
-    servers[1].transfer_leadership(NodeId(2));
+    servers.request(1, transfer(Some(2)));
     servers.settle();
     let roles = |servers: &Servers| servers.running.values().map(|server| server.status().role).collect::<Vec<_>>();
     assert_eq!(roles(&servers), [RoleName::Follower, RoleName::Leader, RoleName::Follower]);
@@ -122,7 +122,7 @@ fn operator_requests_reach_the_node() {
     let leader = servers.leader();
     let voters = vec![NodeId(leader), NodeId(2)];
     let change = MembershipChange { voters, learners: vec![], catch_up: false, addresses: vec![] };
-    servers[leader].change_membership(change.clone());
+    servers.request(leader, ClusterRequest::SetMembers(change.clone()));
     servers.settle();
     assert_eq!(servers[leader].status().configuration.voters(), change.configuration().voters());
 }
@@ -146,12 +146,12 @@ fn a_replica_is_idle_when_all_writes_are_durable() {
 fn the_last_hundred_notices_are_kept() {
     let mut servers = Servers::plain(1);
     servers.take_notices(1);
-    for target in 2..200 {
-        servers[1].transfer_leadership(NodeId(target));
+    for from in 2..200 {
+        servers[1].receive(Message::new(NodeId(from), NodeId(1), Term(u64::MAX), Body::TimeoutNow));
     }
     let notices = servers.take_notices(1);
     assert_eq!(notices.len(), 100);
-    assert!(matches!(notices.first(), Some(Notice::TransferRefused { target: NodeId(100), .. })), "{notices:?}");
+    assert!(matches!(notices.first(), Some(Notice::MessageDropped { from: NodeId(100), .. })), "{notices:?}");
 }
 
 #[test]

@@ -468,7 +468,7 @@ fn s13_the_status_shows_the_progress_of_a_transfer_and_of_its_restore() {
 
 /// A leader drops the messages of servers that are not members (fault N6).
 fn add_server_2(server: &mut raft_core::Replica<impl Storage, Vec<raft_core::Message>, impl StateMachine>) {
-    let (voters, learners) = (vec![raft_core::NodeId(1)], vec![raft_core::NodeId(2)]);
-    server.change_membership(raft_core::MembershipChange { voters, learners, catch_up: false, addresses: Vec::new() });
+    let request = raft_core::RequestId(u64::MAX);
+    server.request(request, raft_core::ClusterRequest::AddLearner { id: raft_core::NodeId(2), address: String::new() });
     poll_and_run(server);
 }

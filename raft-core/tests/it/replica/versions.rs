@@ -1,9 +1,9 @@
 //! Rolling upgrades of a state machine (faults V1 to V3).
 
 use raft_core::{
-    Bytes, ClusterRequest, CommandNeeds, DecodeError, Digest, Fault, FrozenState, LogIndex, MemStorage, NodeId,
-    Outcome, PendingUpgrade, Position, Refusal, RestoreError, SnapshotReader, StartError, StateMachine,
-    UnsupportedVersion, Versions,
+    Bytes, ClusterRequest, CommandNeeds, DecodeError, Digest, Fault, FrozenState, LogIndex, MemStorage,
+    MembershipChange, NodeId, Outcome, PendingUpgrade, Position, Refusal, RestoreError, SnapshotReader, StartError,
+    StateMachine, UnsupportedVersion, Versions,
 };
 use raft_typed::{Application, Typed, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -169,6 +169,11 @@ fn v2_a_server_that_is_too_old_cannot_join() {
         let refusal = Refusal::UnsupportedVersion { id: NodeId(4), version: 2 };
         assert_eq!(servers.call(on, add(4)), Outcome::Refused(refusal), "asked on server {on}");
     }
+    let voters = [1, 2, 4].map(NodeId).into();
+    let change =
+        MembershipChange { voters, learners: vec![], catch_up: true, addresses: vec![(NodeId(4), address(4))] };
+    let refusal = Refusal::UnsupportedVersion { id: NodeId(4), version: 2 };
+    assert_eq!(servers.call(2, ClusterRequest::SetMembers(change)), Outcome::Refused(refusal));
     assert_eq!(servers.role(1, 4), None);
     servers.join(4);
     assert_eq!(servers.call(2, add(4)), Outcome::Done);

@@ -409,6 +409,10 @@ pub fn address(id: u32) -> String {
     format!("host{id}:1")
 }
 
+pub fn transfer(target: Option<u32>) -> ClusterRequest {
+    ClusterRequest::TransferLeadership { target: target.map(NodeId) }
+}
+
 pub fn add(id: u32) -> ClusterRequest {
     ClusterRequest::AddVoter { id: NodeId(id), address: address(id) }
 }

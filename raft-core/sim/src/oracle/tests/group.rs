@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_core::{
-    Config, Configuration, Digest, FrozenState, Incarnation, LogIndex, MembershipChange, Message, NodeId, Position,
-    Replica, RequestId, RestoreError, RoleName, SnapshotReader, StateMachine,
+    ClusterRequest, Config, Configuration, Digest, FrozenState, Incarnation, LogIndex, MembershipChange, Message,
+    NodeId, Position, Replica, RequestId, RestoreError, RoleName, SnapshotReader, StateMachine,
 };
 use rand::RngExt;
 
@@ -201,7 +201,11 @@ impl TestGroup {
 
     fn change(&mut self, change: MembershipChange) {
         if let Some(id) = self.leader() {
-            self.input(id, |server| server.change_membership(change));
+            self.input(id, |server| {
+                let request = RequestId(u64::MAX);
+                server.request(request, ClusterRequest::SetMembers(change));
+                server.cancel(|open| open == request);
+            });
         }
     }
 
