@@ -28,6 +28,7 @@
 //! | 21 | log time | An entry has the same time and version on all servers. Log time never goes back, and never advances faster than the fastest clock of a leader. When all faults have ended, timers fire. |
 //! | 22 | versions | A leader activates a version only if all members have run a release that supports it. Until then, no server stops because of its release. |
 //! | 23 | readiness | A ready server has applied everything that was committed before it started. When all faults have ended, all members become ready. |
+//! | 24 | transfers continue | While a follower accepts the chunks of a snapshot, its leader begins no other one, unless the operator requests it. |
 //!
 //! Three cases are not violations. A server whose disk was replaced ([`wiped`](Oracle::wiped)) may vote again and lacks
 //! its old entries; what the old disk acknowledged counts only for configurations that refer to that disk. The leader
@@ -45,6 +46,7 @@ mod tap;
 #[cfg(test)]
 mod tests;
 mod times;
+mod transfers;
 mod watched;
 
 use std::cell::RefCell;

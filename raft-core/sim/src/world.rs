@@ -292,6 +292,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         if let Some(process) = self.servers.process_mut(id)
             && process.snapshot_beyond.take_if(|beyond| process.replica.node().last_applied() > *beyond).is_some()
         {
+            self.oracle.snapshot_requested(id);
             process.replica.create_snapshot();
         }
         self.spend_command_time(id);

@@ -15,6 +15,7 @@ use raft_core::{
 
 use super::shadow::{EntryMark, ShadowState, ShadowWrite};
 use super::states::{MajorityState, OwnState};
+use super::transfers::Transfers;
 use super::{AppliedBatch, AppliedCommand, hash};
 use crate::report::Failure;
 
@@ -42,6 +43,7 @@ pub(super) struct Tap {
     /// The first violation. Checks inside calls of the storage or transport cannot return it, so the oracle collects it here.
     pub(super) failure: Option<Failure>,
     pub(super) state: OwnState,
+    pub(super) transfers: Transfers,
     /// Whether the disk was full at the end of the previous step.
     pub(super) was_full: bool,
 }
@@ -95,6 +97,7 @@ impl Tap {
             applying: None,
             failure: None,
             state: OwnState::default(),
+            transfers: Transfers::default(),
             was_full: false,
         }
     }
@@ -121,6 +124,7 @@ impl Tap {
         self.changes = StepChanges { any: true, appended: Some(self.live.log.base().next()), ..StepChanges::default() };
         self.changes.votes.extend(vote(&self.live.hard_state));
         (self.applying, self.failure, self.state) = (None, None, OwnState::default());
+        self.transfers = Transfers::default();
         self.applied.clear();
         self.batches.clear();
         Ok(())
@@ -288,6 +292,9 @@ impl Tap {
 impl Tap {
     pub(super) fn check_actions(&mut self, actions: &[Action]) {
         for action in actions {
+            if let Err(what) = self.transfers.check(action) {
+                self.fail("transfers continue", what);
+            }
             match action {
                 Action::Send(message) => self.check_message(message),
                 Action::Apply { last, .. } => {

@@ -88,6 +88,7 @@ impl<S: Storage> Storage for WatchedStorage<S> {
 
     fn step_begins(&mut self, event: &Event) {
         self.tap.borrow_mut().state.observe(event);
+        self.tap.borrow_mut().transfers.observe(event);
         self.inner.step_begins(event);
     }
 

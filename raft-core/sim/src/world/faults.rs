@@ -231,7 +231,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Ok(false);
         }
         match fault {
-            InjectedFault::Snapshot { .. } => process.replica.create_snapshot(),
+            InjectedFault::Snapshot { .. } => {
+                self.oracle.snapshot_requested(id);
+                process.replica.create_snapshot();
+            }
             InjectedFault::NextSnapshot { .. } => process.snapshot_beyond = Some(process.replica.node().last_applied()),
             InjectedFault::Transfer { to } => {
                 self.request_without_waiting(id, ClusterRequest::TransferLeadership { target: Some(NodeId(*to)) });

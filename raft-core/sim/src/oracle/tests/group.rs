@@ -237,7 +237,10 @@ impl TestGroup {
                 self.crash(id, unsynced);
             }
             975..990 => self.start_all(),
-            990..993 => self.input(id, TestReplica::create_snapshot),
+            990..993 => {
+                self.oracle.snapshot_requested(NodeId(id));
+                self.input(id, TestReplica::create_snapshot);
+            }
             993..995 => self.input(id, TestReplica::campaign),
             995..997 => self.input(id, TestReplica::resign_leadership),
             _ => self.change_at_random(),

@@ -1,0 +1,90 @@
+//! Invariant 24: log compaction does not restart the transfer of a snapshot that makes progress (fault S14).
+//!
+//! A check of the follower's progress would rarely notice this. The interval between snapshots grows with the state, so the second
+//! transfer usually ends in time.
+
+use std::collections::BTreeMap;
+
+use raft_core::{Action, Body, Event, LogIndex, NodeId, Notice, SnapshotChunk};
+
+use super::Oracle;
+
+/// The snapshots that one process is sending.
+#[derive(Debug, Default)]
+pub(super) struct Transfers {
+    /// The followers that have accepted a chunk, and have not been sent the last one.
+    open: BTreeMap<NodeId, Transfer>,
+    applied: LogIndex,
+    /// A snapshot that the operator has requested does not wait for transfers.
+    was_snapshot_requested: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Transfer {
+    snapshot: LogIndex,
+    offset: u64,
+    /// The leader's last applied entry at the first progress. A snapshot of a later entry has begun during the transfer.
+    applied_at_start: LogIndex,
+    /// Ticks since the offset has increased.
+    idle_ticks: u32,
+}
+
+impl Oracle {
+    /// Call this before [`Replica::create_snapshot`](raft_core::Replica::create_snapshot).
+    pub fn snapshot_requested(&mut self, id: NodeId) {
+        if let Some(server) = self.servers.get(&id) {
+            server.tap.borrow_mut().transfers.was_snapshot_requested = true;
+        }
+    }
+}
+
+impl Transfers {
+    pub(super) fn observe(&mut self, event: &Event) {
+        match event {
+            Event::Tick => self.open.values_mut().for_each(|open| open.idle_ticks = open.idle_ticks.saturating_add(1)),
+            Event::Applied(index) | Event::Restored(index) => self.applied = *index,
+            _ => {}
+        }
+    }
+
+    /// The error continues a sentence that begins with the server.
+    pub(super) fn check(&mut self, action: &Action) -> Result<(), String> {
+        match action {
+            Action::Send(message) => match &message.body {
+                Body::InstallSnapshot(chunk) => return self.check_chunk(message.to, chunk),
+                Body::AppendEntries(_) => {
+                    self.open.remove(&message.to);
+                }
+                _ => {}
+            },
+            Action::Notice(Notice::RoleChanged { .. }) => self.open.clear(),
+            Action::Notice(Notice::MembershipChanged(members)) => self.open.retain(|id, _| members.is_member(*id)),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn check_chunk(&mut self, to: NodeId, chunk: &SnapshotChunk) -> Result<(), String> {
+        let snapshot = chunk.meta.last_included_index;
+        let previous = self.open.remove(&to);
+        let active = previous.filter(|open| open.idle_ticks < IDLE_TICKS_MAX);
+        if let Some(open) = active
+            && snapshot > open.applied_at_start.max(open.snapshot)
+            && !self.was_snapshot_requested
+        {
+            let Transfer { snapshot: old, offset, .. } = open;
+            return Err(format!(
+                "sends snapshot {snapshot} to {to}, which has just received {offset} bytes of snapshot {old}"
+            ));
+        }
+        if chunk.offset > 0 && !chunk.done {
+            let applied_at_start = active.map_or(self.applied, |open| open.applied_at_start);
+            let advanced = Transfer { snapshot, offset: chunk.offset, applied_at_start, idle_ticks: 0 };
+            self.open.insert(to, previous.filter(|open| open.offset == chunk.offset).unwrap_or(advanced));
+        }
+        Ok(())
+    }
+}
+
+/// A leader waits for 16 election timeouts, each of at least two ticks.
+const IDLE_TICKS_MAX: u32 = 32;
