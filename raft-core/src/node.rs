@@ -8,6 +8,7 @@
 //! * `output.rs`: messages and writes. No message leaves before the writes that it depends on are durable.
 //! * `settle.rs`: follow-ups across sections, in a fixed order. For example, a commit releases reads that wait for it.
 //! * `status.rs`: conditions that several sections test, and the status for operators.
+//! * `view.rs`: read access for a `Replica`. The fields are private to this folder, so only a step changes them.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -48,72 +49,73 @@ mod roles;
 mod settle;
 pub(crate) mod state;
 pub(crate) mod status;
+mod view;
 
 /// The protocol state of one server. The documentation of the crate explains how to use it.
 #[derive(Clone, Debug)]
 pub struct Node<S> {
-    pub(crate) config: Config,
-    pub(crate) storage: S,
-    pub(crate) identity: DiskIdentity,
-    pub(crate) settings: OwnSettings,
-    pub(crate) peers: KnownPeers,
+    config: Config,
+    storage: S,
+    identity: DiskIdentity,
+    settings: OwnSettings,
+    peers: KnownPeers,
 
     // Persistent state (Figure 2).
-    pub(crate) current_term: Term,
-    pub(crate) voted_for: Option<NodeId>,
-    pub(crate) log: Log,
+    current_term: Term,
+    voted_for: Option<NodeId>,
+    log: Log,
     /// Also persistent (`history.rs`).
-    pub(crate) history: HistoryId,
+    history: HistoryId,
     /// Also persistent: see [`HardState::has_joined`].
-    pub(crate) has_joined: bool,
+    has_joined: bool,
     /// Whether `current_term` or `voted_for` has changed and is not written yet.
-    pub(crate) hard_state_changed: bool,
+    hard_state_changed: bool,
 
     /// Follower, candidate or leader, with the volatile state that belongs to the role.
-    pub(crate) role: Role,
-    pub(crate) configurations: Configurations,
+    role: Role,
+    configurations: Configurations,
     /// Messages that wait for writes.
-    pub(crate) gate: WriteGate,
+    gate: WriteGate,
     /// Latency of this server's disk, which the timeouts depend on.
-    pub(crate) disk: DiskLatency,
+    disk: DiskLatency,
     /// Actions of the current step.
-    pub(crate) actions: Vec<Action>,
+    actions: Vec<Action>,
 
     /// Number of ticks since this node was created.
-    pub(crate) now: u64,
+    now: u64,
     /// Ticks since this server last received a leader's message, granted a vote or started an election.
-    pub(crate) election_elapsed: u32,
-    pub(crate) randomized_election_timeout: u32,
+    election_elapsed: u32,
+    randomized_election_timeout: u32,
     rng: ChaCha8Rng,
     /// Tick before which this server does not vote, because a leader's lease may rely on it (`lease.rs`).
-    pub(crate) lease_promise_end: u64,
+    lease_promise_end: u64,
 
     /// The peers from which a part of a message has arrived since the last tick (`slow_link.rs`).
-    pub(crate) receiving_from: Vec<NodeId>,
+    receiving_from: Vec<NodeId>,
     /// See [`is_transferring`](Self::is_transferring).
-    pub(crate) transferring_until: u64,
-    pub(crate) slow_transfers: SlowTransfers,
+    transferring_until: u64,
+    slow_transfers: SlowTransfers,
 
     /// Reads that wait until their index is applied.
-    pub(crate) confirmed_reads: VecDeque<ConfirmedRead>,
+    confirmed_reads: VecDeque<ConfirmedRead>,
     /// Reads of a follower that wait for the leader.
-    pub(crate) forwarded_reads: ForwardedReads,
+    forwarded_reads: ForwardedReads,
 
     /// The write that installs the latest snapshot.
-    pub(crate) last_install: WriteId,
-    pub(crate) incoming_snapshot: Option<Box<IncomingSnapshot>>,
-    pub(crate) own_snapshot: Option<Box<OwnSnapshot>>,
+    last_install: WriteId,
+    incoming_snapshot: Option<Box<IncomingSnapshot>>,
+    own_snapshot: Option<Box<OwnSnapshot>>,
 
     // These conditions are reported only once.
     /// The leader whose log has the digests of another history.
-    pub(crate) diverged_leader: Option<NodeId>,
+    diverged_leader: Option<NodeId>,
     /// Whether the configuration has changed since this server last looked up whether a new disk has replaced its own.
-    pub(crate) must_check_replacement: bool,
-    pub(crate) replacement_reported: bool,
+    must_check_replacement: bool,
+    replacement_reported: bool,
     reported_role: (RoleName, Term, Option<NodeId>),
 
     /// Why this node has halted.
-    pub(crate) fault: Option<Fault>,
+    fault: Option<Fault>,
 }
 
 impl<S: Storage> Node<S> {

@@ -16,7 +16,7 @@ use crate::types::{Entries, Entry, LogIndex, NodeId, Payload};
 impl<S: Storage> Node<S> {
     /// Leaders 2 (Figure 2): append the entries to the local log, and send them to all followers at once. The leader
     /// counts itself only when the entries are durable (fault L13).
-    pub(crate) fn append_as_leader(&mut self, entries: Entries) -> Result<(), Fault> {
+    pub(super) fn append_as_leader(&mut self, entries: Entries) -> Result<(), Fault> {
         self.append_to_log(entries);
         let mut shared = None;
         for at in 0.. {
@@ -27,14 +27,14 @@ impl<S: Storage> Node<S> {
     }
 
     /// Appends a configuration entry, with the incarnations that this leader has seen (fault M10).
-    pub(crate) fn append_configuration(&mut self, configuration: Configuration) -> Result<(), Fault> {
+    pub(super) fn append_configuration(&mut self, configuration: Configuration) -> Result<(), Fault> {
         let index = self.log.last().index.next();
         let payload = Payload::Configuration(self.with_incarnations(configuration).to_bytes().into());
         self.append_as_leader([Entry { index, term: self.current_term, payload }].into())
     }
 
     /// Appends entries and starts to write them.
-    pub(crate) fn append_to_log(&mut self, entries: Entries) {
+    pub(super) fn append_to_log(&mut self, entries: Entries) {
         let Some(digests) = self.log.append(&self.storage, &entries) else { return };
         let changes_members = self.configurations.append(&entries);
         let id = self.start_write();
@@ -47,7 +47,7 @@ impl<S: Storage> Node<S> {
 
     /// Removes the entry at `first_removed` and all later ones. A configuration among them is no longer in effect
     /// (fault M2).
-    pub(crate) fn truncate_log(&mut self, first_removed: LogIndex) -> Result<(), StorageError> {
+    pub(super) fn truncate_log(&mut self, first_removed: LogIndex) -> Result<(), StorageError> {
         self.log.truncate(&self.storage, first_removed)?;
         self.persist(WriteOp::Truncate(first_removed));
         if self.configurations.truncate(first_removed) {
@@ -58,7 +58,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Installs a snapshot of an entry that the log has, and removes the entries before `first_kept`.
-    pub(crate) fn compact_log(&mut self, snapshot_index: LogIndex, first_kept: LogIndex) {
+    pub(super) fn compact_log(&mut self, snapshot_index: LogIndex, first_kept: LogIndex) {
         let op = WriteOp::InstallSnapshot { index: snapshot_index, keep_from: Some(first_kept) };
         self.last_install = self.persist(op);
         self.log.compact(snapshot_index, first_kept);
@@ -66,7 +66,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Brings everything that depends on the members in line with the current configuration.
-    pub(crate) fn on_configuration_changed(&mut self) {
+    pub(super) fn on_configuration_changed(&mut self) {
         let (index, now, id) = (self.configurations.index(), self.now, self.config.id);
         let configuration = self.configurations.current();
         if let Role::Leader(leader) = &mut self.role {
@@ -88,7 +88,7 @@ impl<S: Storage> Node<S> {
 
     /// Sends a follower the entries that it lacks, up to the limits for appends in flight, or the next snapshot chunk
     /// if the entries are compacted. An empty append is sent only if `allow_empty` is set.
-    pub(crate) fn replicate(
+    pub(super) fn replicate(
         &mut self,
         follower: NodeId,
         mut allow_empty: bool,

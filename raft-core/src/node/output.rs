@@ -14,12 +14,12 @@ use crate::types::{LogIndex, NodeId, WriteId};
 
 impl<S: Storage> Node<S> {
     /// Sends a message once the current term and vote are durable.
-    pub(crate) fn send(&mut self, to: NodeId, body: Body) {
+    pub(super) fn send(&mut self, to: NodeId, body: Body) {
         self.send_after(None, to, body);
     }
 
     /// Sends a message once this write, the current term and the vote are durable.
-    pub(crate) fn send_after(&mut self, write: Option<WriteId>, to: NodeId, body: Body) {
+    pub(super) fn send_after(&mut self, write: Option<WriteId>, to: NodeId, body: Body) {
         if self.hard_state_changed {
             self.persist_hard_state();
         }
@@ -29,7 +29,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Starts a write.
-    pub(crate) fn persist(&mut self, op: WriteOp) -> WriteId {
+    pub(super) fn persist(&mut self, op: WriteOp) -> WriteId {
         let id = self.start_write();
         self.actions.push(Action::Persist(Write { id, op }));
         id
@@ -45,12 +45,12 @@ impl<S: Storage> Node<S> {
     }
 
     /// Adds a frequent action. `Vec::push` would build it on the stack and copy it, which stalls the processor.
-    pub(crate) fn emit(&mut self, action: impl FnOnce() -> Action) {
+    pub(super) fn emit(&mut self, action: impl FnOnce() -> Action) {
         self.actions.extend(core::iter::once_with(action));
     }
 
     /// Reports an event that needs no action.
-    pub(crate) fn notify(&mut self, notice: Notice) {
+    pub(super) fn notify(&mut self, notice: Notice) {
         self.actions.push(Action::Notice(notice));
     }
 
@@ -68,7 +68,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Sends a heartbeat to all followers.
-    pub(crate) fn broadcast_heartbeat(&mut self) {
+    pub(super) fn broadcast_heartbeat(&mut self) {
         for at in 0.. {
             let Some(follower) = self.follower_at(at) else { break };
             self.send_heartbeat(follower);
@@ -77,7 +77,7 @@ impl<S: Storage> Node<S> {
 
     /// Sends a heartbeat. Its commit index is limited to the entries that the follower has acknowledged: later entries
     /// of its log may differ from the leader's (fault L3).
-    pub(crate) fn send_heartbeat(&mut self, to: NodeId) {
+    pub(super) fn send_heartbeat(&mut self, to: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.follower_mut(to) else { return };
         let leader_commit = self.log.commit_index().min(progress.match_index());
@@ -88,7 +88,7 @@ impl<S: Storage> Node<S> {
 
     /// Reports to the leader that its log differs from this one at an entry with the same index and term. One of the
     /// logs is damaged, so nothing is acknowledged.
-    pub(crate) fn report_divergence(&mut self, leader: NodeId, index: LogIndex) {
+    pub(super) fn report_divergence(&mut self, leader: NodeId, index: LogIndex) {
         if self.diverged_leader.replace(leader) != Some(leader) {
             self.notify(Notice::PeerDiverged { peer: leader, index });
         }
@@ -97,7 +97,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Reports a message that a correct peer does not send.
-    pub(crate) fn drop_message(&mut self, from: NodeId, reason: PeerFault) {
+    pub(super) fn drop_message(&mut self, from: NodeId, reason: PeerFault) {
         self.notify(Notice::MessageDropped { from, reason });
     }
 

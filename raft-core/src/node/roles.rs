@@ -15,7 +15,7 @@ use crate::types::{Entry, NodeId, Payload, Term};
 impl<S: Storage> Node<S> {
     /// Becomes a follower of `leader`, or of nobody yet. The vote is cleared only if the term increases. Otherwise a candidate
     /// that steps down within its term could vote in it a second time (fault E1).
-    pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
+    pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         if term > self.current_term {
             self.current_term = term;
             self.voted_for = None;
@@ -51,13 +51,13 @@ impl<S: Storage> Node<S> {
 
     /// Starts a pre-vote, in the same term. The server forgets its leader, which has probably failed: while it has one, it
     /// refuses pre-votes to others (fault E6).
-    pub(crate) fn become_pre_candidate(&mut self) {
+    pub(super) fn become_pre_candidate(&mut self) {
         self.reset_election_timer();
         self.role = Role::PreCandidate { votes: Votes::default() };
     }
 
     /// Candidates 1 (Figure 2): increment currentTerm, vote for self, reset election timer.
-    pub(crate) fn become_candidate(&mut self) {
+    pub(super) fn become_candidate(&mut self) {
         self.become_follower(self.current_term.next(), None);
         self.vote_for(self.config.id);
         // The own vote counts only when this write is durable.
@@ -66,7 +66,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Appends a no-op. Entries of earlier terms commit together with it (§5.4.2), and reads wait for it (§8).
-    pub(crate) fn become_leader(&mut self) -> Result<(), Fault> {
+    pub(super) fn become_leader(&mut self) -> Result<(), Fault> {
         let (id, last) = (self.config.id, self.log.last().index);
         let current = self.configurations.current();
         let others = current.members().into_iter().filter(|member| *member != id);
@@ -78,7 +78,7 @@ impl<S: Storage> Node<S> {
         self.append_as_leader(Arc::new([noop]))
     }
 
-    pub(crate) fn vote_for(&mut self, candidate: NodeId) {
+    pub(super) fn vote_for(&mut self, candidate: NodeId) {
         self.hard_state_changed |= self.voted_for != Some(candidate);
         self.voted_for = Some(candidate);
     }
@@ -86,7 +86,7 @@ impl<S: Storage> Node<S> {
     /// Restarts the election timer with a new random timeout, so that servers rarely campaign at the same time (§5.2). It is
     /// between 1 and 1.75 times the configured timeout. This must be much longer than a round trip with its disk write
     /// (§5.6), so it grows with the latency of the disk (fault E15).
-    pub(crate) fn reset_election_timer(&mut self) {
+    pub(super) fn reset_election_timer(&mut self) {
         let shortest = self.disk.timeout(self.config.election_timeout_ticks);
         let spread = (shortest.saturating_mul(3) / 4).saturating_sub(1);
         self.election_elapsed = 0;

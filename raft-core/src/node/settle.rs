@@ -36,7 +36,7 @@ impl<S: Storage> Node<S> {
 
     /// Runs what has become possible for a leader because a server has all entries up to `match_index`: this one, or a
     /// `follower`. Each step may enable the ones after it:
-    pub(crate) fn settle(&mut self, match_index: LogIndex, follower: Option<NodeId>) -> Result<(), Fault> {
+    pub(super) fn settle(&mut self, match_index: LogIndex, follower: Option<NodeId>) -> Result<(), Fault> {
         // 1. Entries commit once a quorum has them.
         if match_index > self.log.commit_index() {
             self.advance_commit_index();
@@ -56,7 +56,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Runs what waited for a response from a follower: it has answered the heartbeats of this round.
-    pub(crate) fn settle_heartbeat(&mut self, follower: NodeId, round: u64) -> Result<(), Fault> {
+    pub(super) fn settle_heartbeat(&mut self, follower: NodeId, round: u64) -> Result<(), Fault> {
         self.advance_transfer(follower);
         self.confirm_round(follower, round);
         self.advance_membership()
@@ -87,7 +87,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Serves the confirmed reads whose index is applied (fault R3).
-    pub(crate) fn release_reads(&mut self) {
+    pub(super) fn release_reads(&mut self) {
         let applied = self.log.last_applied();
         while let Some(confirmed) = self.confirmed_reads.pop_front_if(|confirmed| confirmed.index <= applied) {
             let ConfirmedRead { read, index, kind, .. } = confirmed;

@@ -158,10 +158,7 @@ impl<S: Storage> Node<S> {
     /// The status.
     #[must_use]
     pub fn status(&self) -> Status {
-        let leader = match &self.role {
-            Role::Leader(leader) => Some(leader),
-            _ => None,
-        };
+        let leader = self.as_leader();
         Status {
             id: self.config.id,
             incarnation: self.identity.incarnation,
@@ -222,6 +219,16 @@ impl<S: Storage> Node<S> {
             Role::Follower { leader } => *leader,
             Role::Leader(_) => Some(self.config.id),
             Role::PreCandidate { .. } | Role::Candidate { .. } => None,
+        }
+    }
+
+    /// The readiness without a measurement of the lag, which is never `Ready`.
+    pub(crate) fn unmeasured_readiness(&self) -> Readiness {
+        match () {
+            () if self.is_halted() => Readiness::Halted,
+            () if !self.has_active_leader() => Readiness::NoLeader,
+            () if !self.configuration().is_member(self.config.id) || self.is_replaced() => Readiness::NoMember,
+            () => Readiness::CatchingUp,
         }
     }
 

@@ -24,7 +24,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(crate) fn run(&mut self) {
         while let Some(event) = self.events.pop_front().or_else(|| self.take_marker()) {
             if let Event::Restored(_) = event
-                && let Some(snapshot) = &self.node.incoming_snapshot
+                && let Some(snapshot) = self.node.incoming_snapshot()
             {
                 self.apply_state.clone_from(&snapshot.meta.apply_state);
                 self.own_writes.restored(&self.apply_state.origins, &mut self.replies);
@@ -73,7 +73,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Action::ForwardConfirmed(response) => self.own_writes.confirm(&response),
             // `due_bytes` has checked that the node accepts the proposal.
             Action::ProposalAppended { .. } | Action::ProposalRefused(_) => {}
-            Action::Notice(Notice::DiskReplaced { id }) if id == self.node.config.id => self.on_own_disk_replaced(),
+            Action::Notice(Notice::DiskReplaced { id }) if id == self.node.id() => self.on_own_disk_replaced(),
             Action::Notice(notice) => {
                 match notice {
                     Notice::SnapshotInstalled { .. } => self.end_snapshot(false),

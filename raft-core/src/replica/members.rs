@@ -75,9 +75,9 @@ pub(super) struct Members {
 
 impl Members {
     pub(super) fn new<S: Storage>(node: &Node<S>) -> Self {
-        let Config { id, boot_id, election_timeout_ticks, rejoin, .. } = node.config;
+        let Config { id, boot_id, election_timeout_ticks, rejoin, .. } = *node.config();
         let recorded = node.configuration().incarnation(id);
-        let was_added_again = recorded.is_known() && recorded == node.identity.incarnation;
+        let was_added_again = recorded.is_known() && recorded == node.incarnation();
         Self {
             requests: Vec::new(),
             stop_checks: Vec::new(),
@@ -161,7 +161,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.on_cluster_message(message);
             return None;
         }
-        self.members.contacts.confirm(from, node.now);
+        self.members.contacts.confirm(from, node.now());
         // While there is a leader, a non-member can only get a greeting or data for a repair (fault N6). Without a leader,
         // this server's configuration may be outdated.
         let is_admitted = node.leader().is_none_or(|leader| leader == from)
@@ -174,7 +174,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn on_cluster_message(&mut self, message: Message) {
         let Body::Cluster(body) = &message.body else { return };
         let (from, node) = (message.from, &self.node);
-        if message.to != node.config.id || from == node.config.id {
+        if message.to != node.id() || from == node.id() {
             return self.handle(Event::Message(message)); // The node reports it.
         }
         // An empty server has no data to protect, and may ask to be added to any history.
@@ -183,7 +183,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let agrees = message.settings == node.settings_digest()
             && (has_same_history || (is_request && !message.history.is_known()));
         if let Some(contact) = &body.contact {
-            self.members.contacts.insert(contact, contact.id == from && has_same_history, node.now);
+            self.members.contacts.insert(contact, contact.id == from && has_same_history, node.now());
         }
         self.record_versions(from, body.versions);
         match &body.content {
@@ -202,7 +202,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn on_attempt(&mut self, from: NodeId, attempt: &Attempt) {
         match self.node.leader() {
-            Some(leader) if leader == self.node.config.id => {
+            Some(leader) if leader == self.node.id() => {
                 let response = self.respond(from, attempt);
                 self.send_cluster_message(from, self.contact(leader), Content::Response(response));
             }
@@ -218,7 +218,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn on_response(&mut self, from: NodeId, response: &Response) {
         self.on_removal_response(response);
-        let deadline = self.node.now.saturating_add(self.election_timeouts(OWN_STATUS_TIMEOUTS));
+        let deadline = self.node.now().saturating_add(self.election_timeouts(OWN_STATUS_TIMEOUTS));
         let token = self.members.next_token();
         let Some(open) = self.members.requests.iter_mut().find(|open| open.awaits(response)) else { return };
         match open.on_response(from, response, token, deadline) {
@@ -235,7 +235,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn end_confirmed_requests(&mut self) {
-        let (now, commit_index) = (self.node.now, self.node.commit_index());
+        let (now, commit_index) = (self.node.now(), self.node.commit_index());
         let led_term = self.node.leader().map(|_| self.node.current_term());
         let version = self.active_version();
         self.end_requests(|open| open.is_done(led_term, commit_index, version, now).then_some(Outcome::Done));
@@ -255,7 +255,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Sends an attempt to the leader. A server without one asks all peers.
     fn send_attempt(&mut self, attempt: Attempt) {
-        let id = self.node.config.id;
+        let id = self.node.id();
         let receivers = match self.node.leader() {
             Some(leader) if leader == id => {
                 let response = self.respond(id, &attempt);
@@ -272,24 +272,24 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Like a greeting, the message has no term and promises nothing, so it waits for no write.
     pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
         let history = if self.node.may_change_history() { HistoryId::UNKNOWN } else { self.node.history() };
-        let (from, settings) = (self.node.config.id, self.node.settings_digest());
+        let (from, settings) = (self.node.id(), self.node.settings_digest());
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
         self.transport.send(Message { from, to, term: Term(0), history, settings, body });
     }
 
     fn is_heartbeat_due(&self) -> bool {
-        self.node.now.is_multiple_of(self.node.config.heartbeat_ticks.into())
+        self.node.now().is_multiple_of(self.node.config().heartbeat_ticks.into())
     }
 
     /// This number of election timeouts, in ticks.
     pub(super) fn election_timeouts(&self, count: u64) -> u64 {
-        count.saturating_mul(self.node.config.election_timeout_ticks.into())
+        count.saturating_mul(self.node.config().election_timeout_ticks.into())
     }
 }
 
 /// An empty server that does not join a cluster must be one of the initial members.
 pub(super) fn check_initial_member<S: Storage>(node: &Node<S>) -> Result<(), StartError> {
-    let id = node.config.id;
+    let id = node.id();
     if node.is_empty() && !node.hard_state().has_joined && !node.configuration().is_member(id) {
         return Err(StartError::NoMember { id });
     }

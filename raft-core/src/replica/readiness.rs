@@ -10,7 +10,6 @@
 use core::time::Duration;
 
 use super::Replica;
-use crate::node::Node;
 use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
@@ -58,18 +57,6 @@ impl LagMonitor {
     }
 }
 
-impl<S: Storage> Node<S> {
-    /// The readiness without a measurement of the lag, which is never `Ready`.
-    pub(crate) fn unmeasured_readiness(&self) -> Readiness {
-        match () {
-            () if self.is_halted() => Readiness::Halted,
-            () if !self.has_active_leader() => Readiness::NoLeader,
-            () if !self.configuration().is_member(self.config.id) || self.is_replaced() => Readiness::NoMember,
-            () => Readiness::CatchingUp,
-        }
-    }
-}
-
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn readiness(&self) -> Readiness {
         if self.may_be_ready() && self.lag.current_at.is_some() {
@@ -106,18 +93,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// A server that has caught up begins one round per election timeout.
     fn begin_round(&self) -> Option<Round> {
-        let began = Moment { tick: self.node.now, time: self.lag.time };
+        let began = Moment { tick: self.node.now(), time: self.lag.time };
         if self.lag.current_at.is_some_and(|at| began.tick.saturating_sub(at.tick) < self.election_timeouts(1)) {
             return None;
         }
-        Some(Round { began, sequence: self.node.forwarded_reads.sequence(), target: None })
+        Some(Round { began, sequence: self.node.forwarded_reads().sequence(), target: None })
     }
 
     fn find_target(&mut self, sequence: u64) -> Option<LogIndex> {
         if self.node.role() == RoleName::Leader {
             return self.node.has_committed_in_term().then(|| self.node.commit_index());
         }
-        let index = self.node.forwarded_reads.index_after(sequence);
+        let index = self.node.forwarded_reads().index_after(sequence);
         if index.is_none() {
             self.handle(Event::RequestReadIndex);
         }
@@ -126,7 +113,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn has_passed(&self, span: Span, since: Moment) -> bool {
         self.lag.time.saturating_sub(since.time) > span.time
-            && self.node.now.saturating_sub(since.tick) > self.election_timeouts(span.election_timeouts)
+            && self.node.now().saturating_sub(since.tick) > self.election_timeouts(span.election_timeouts)
     }
 }
 

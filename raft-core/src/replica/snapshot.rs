@@ -74,7 +74,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         self.compaction.applied_bytes = 0;
         self.compaction.discards_tail = self.growth.begin_compaction(self.facts.size);
-        if self.node.last_applied() <= self.node.log.snapshot_index() {
+        if self.node.last_applied() <= self.node.log().snapshot_index() {
             return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));
         }
         // `snapshot_frozen` sets the digest.
@@ -120,7 +120,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if snapshot.unwritten.is_empty() {
             return snapshot.phase == Phase::Writing;
         }
-        snapshot.pace.is_due(self.node.log.last().index, self.is_snapshot_urgent())
+        snapshot.pace.is_due(self.node.log().last().index, self.is_snapshot_urgent())
     }
 
     pub(super) fn continue_snapshot(&mut self) {
@@ -128,7 +128,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let Some(snapshot) = &mut self.snapshot else { return };
         if !snapshot.unwritten.is_empty() {
             let unit = self.node.max_chunk_bytes().min(Pace::UNIT_BYTES_MAX);
-            let bytes = snapshot.pace.next_round(self.node.log.last().index, is_urgent).saturating_mul(unit);
+            let bytes = snapshot.pace.next_round(self.node.log().last().index, is_urgent).saturating_mul(unit);
             self.write_round(bytes);
         } else if snapshot.write.is_none() {
             // The storage has no snapshot before its first chunk.
@@ -174,7 +174,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return;
         }
         if has_failed {
-            self.compaction.retry_at = self.node.now.saturating_add(self.election_timeouts(RETRY_TIMEOUTS));
+            self.compaction.retry_at = self.node.now().saturating_add(self.election_timeouts(RETRY_TIMEOUTS));
         } else if self.facts.is_durable {
             // A marker may be due at once, but the transfer begins only with the follower's next response.
             self.pin_snapshot(1);

@@ -124,7 +124,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The size of the batches that [`send_batches`](Self::send_batches) would propose or forward now.
     pub(super) fn due_bytes(&self) -> usize {
         if self.node.role() != RoleName::Leader {
-            let may_forward = self.own_writes.may_forward(self.node.config.max_inflight_bytes);
+            let may_forward = self.own_writes.may_forward(self.node.config().max_inflight_bytes);
             let is_due = may_forward && self.catch_up == CatchUp::Done && self.node.leader().is_some();
             return if is_due { self.own_writes.due_sizes().sum() } else { 0 };
         }
@@ -173,7 +173,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn propose(&mut self, stamped: Vec<Bytes>) {
         self.handle(Event::Propose(stamped));
-        (self.clock.last_entry, self.clock.has_ticked) = (self.node.log.last().index, false);
+        (self.clock.last_entry, self.clock.has_ticked) = (self.node.log().last().index, false);
     }
 
     /// A follower with writes checks that it is not far behind.
@@ -186,7 +186,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_writes(&mut self) {
-        self.own_writes.window.tick(self.node.config.retry_ticks(self.own_writes.unconfirmed_bytes()));
+        self.own_writes.window.tick(self.node.config().retry_ticks(self.own_writes.unconfirmed_bytes()));
         if self.catch_up == CatchUp::Failed {
             self.catch_up = CatchUp::Unknown;
         }

@@ -16,7 +16,7 @@ use crate::types::message::{Body, ReadIndex, ReadIndexResponse};
 use crate::types::{NodeId, ReadId};
 
 impl<S: Storage> Node<S> {
-    pub(crate) fn read_as_follower(&mut self, read: ReadId) {
+    pub(in crate::node) fn read_as_follower(&mut self, read: ReadId) {
         if self.leader().is_none() || self.config.boot_id.is_none() {
             let reason = Refusal::NotLeader { leader: self.leader() };
             self.actions.push(Action::ReadFailed { read, reason });
@@ -34,7 +34,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Starts a request for all waiting reads, also if there are none. Only one request is in progress at a time.
-    pub(crate) fn request_read_index(&mut self) {
+    pub(in crate::node) fn request_read_index(&mut self) {
         if self.forwarded_reads.request().is_some() {
             return;
         }
@@ -43,7 +43,7 @@ impl<S: Storage> Node<S> {
         self.send(leader, Body::ReadIndex(ReadIndex { token }));
     }
 
-    pub(crate) fn on_read_index_response(&mut self, from: NodeId, response: ReadIndexResponse) {
+    pub(in crate::node) fn on_read_index_response(&mut self, from: NodeId, response: ReadIndexResponse) {
         let ReadIndexResponse { token, index, lease } = response;
         if let Some(index) = index.filter(|_| Some(token.boot_id) == self.config.boot_id) {
             self.forwarded_reads.record_response(token.sequence, index);
@@ -67,7 +67,7 @@ impl<S: Storage> Node<S> {
         self.forward_waiting_reads();
     }
 
-    pub(crate) fn tick_forwarded_reads(&mut self) {
+    pub(in crate::node) fn tick_forwarded_reads(&mut self) {
         let (now, timeout) = (self.now, u64::from(self.config.election_timeout_ticks));
         let reason = Refusal::ReadTimeout { leader: self.leader() };
         let (commit_index, is_transferring) = (self.log.commit_index(), self.is_transferring());
@@ -91,7 +91,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    pub(crate) fn fail_reads_of_former_leader(&mut self) {
+    pub(in crate::node) fn fail_reads_of_former_leader(&mut self) {
         if let Some(request) = self.forwarded_reads.request()
             && (request.term, Some(request.leader)) != (self.current_term, self.leader())
         {

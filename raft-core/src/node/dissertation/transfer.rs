@@ -16,7 +16,7 @@ use crate::types::message::Body;
 use crate::types::notice::Notice;
 
 impl<S: Storage> Node<S> {
-    pub(crate) fn on_transfer_leadership(&mut self, target: NodeId) {
+    pub(in crate::node) fn on_transfer_leadership(&mut self, target: NodeId) {
         match self.transfer_refusal(target) {
             Some(reason) => self.notify(Notice::TransferRefused { target, reason }),
             None => self.start_transfer(target),
@@ -35,7 +35,7 @@ impl<S: Storage> Node<S> {
         current.map(|target| Refusal::TransferInProgress { target })
     }
 
-    pub(crate) fn transfer_to_best_voter(&mut self) {
+    pub(in crate::node) fn transfer_to_best_voter(&mut self) {
         if let Some(target) = self.best_voter() {
             self.start_transfer(target);
         }
@@ -63,7 +63,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// `TimeoutNow` may be lost, so it is repeated after each response.
-    pub(crate) fn advance_transfer(&mut self, follower: NodeId) {
+    pub(in crate::node) fn advance_transfer(&mut self, follower: NodeId) {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
         let is_target = leader.transfer.is_some_and(|transfer| transfer.target == follower);
@@ -74,7 +74,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    pub(crate) fn tick_transfer(&mut self) {
+    pub(in crate::node) fn tick_transfer(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         transfer.elapsed = transfer.elapsed.saturating_add(1);
@@ -94,7 +94,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// A target that is no longer a voter cannot be elected, and a removed leader would wait for it (fault M7).
-    pub(crate) fn abort_transfer_to_non_voter(&mut self) {
+    pub(in crate::node) fn abort_transfer_to_non_voter(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let is_non_voter = |transfer: &mut Transfer| !self.configurations.current().is_voter(transfer.target);
         if let Some(Transfer { target, .. }) = leader.transfer.take_if(is_non_voter) {

@@ -23,20 +23,20 @@ use crate::types::action::Action;
 use crate::types::message::{Body, Forward, ForwardResponse};
 
 impl<S: Storage> Node<S> {
-    pub(crate) fn forward(&mut self, payload: Bytes) {
+    pub(in crate::node) fn forward(&mut self, payload: Bytes) {
         if let Role::Follower { leader: Some(leader) } = self.role {
             self.send(leader, Body::Forward(Box::new(Forward { payload })));
         }
     }
 
     /// A refusal needs no response: the follower sends the proposal again, perhaps to another leader.
-    pub(crate) fn on_forward(&mut self, from: NodeId, Forward { payload }: Forward) {
+    pub(in crate::node) fn on_forward(&mut self, from: NodeId, Forward { payload }: Forward) {
         if matches!(self.role, Role::Leader(_)) && self.configuration().is_member(from) {
             self.actions.push(Action::Forwarded { from, payload });
         }
     }
 
-    pub(crate) fn confirm_forward(&mut self, to: NodeId, response: ForwardResponse) {
+    pub(in crate::node) fn confirm_forward(&mut self, to: NodeId, response: ForwardResponse) {
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(progress) = leader.follower_mut(to) {
             progress.awaited_commit = self.log.last().index;
@@ -45,7 +45,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// A confirmation is valid only while its sender leads.
-    pub(crate) fn on_forward_response(&mut self, from: NodeId, response: ForwardResponse) {
+    pub(in crate::node) fn on_forward_response(&mut self, from: NodeId, response: ForwardResponse) {
         if self.leader() == Some(from) {
             self.actions.push(Action::ForwardConfirmed(response));
         }

@@ -22,7 +22,7 @@ use crate::types::{HistoryId, NodeId, Term};
 
 impl<S: Storage> Node<S> {
     /// Whether the protocol may handle this message.
-    pub(crate) fn admit(&mut self, message: &Message) -> bool {
+    pub(in crate::node) fn admit(&mut self, message: &Message) -> bool {
         if let Body::Greeting(greeting) = &message.body {
             self.answer_greeting(message);
             self.on_greeting(message.from, message.history, greeting);
@@ -38,18 +38,18 @@ impl<S: Storage> Node<S> {
     }
 
     /// A halted server does this too, because it may have the only copy of the data.
-    pub(crate) fn answer_greeting(&mut self, message: &Message) {
+    pub(in crate::node) fn answer_greeting(&mut self, message: &Message) {
         if matches!(&message.body, Body::Greeting(greeting) if !greeting.is_response) {
             self.greet(message.from, true);
         }
     }
 
-    pub(crate) fn prolong_discovery(&mut self) {
+    pub(in crate::node) fn prolong_discovery(&mut self) {
         self.peers.prolong_discovery(self.now, self.config.discovery_ticks);
     }
 
     /// A server with an empty log greets the initial members that have not responded yet.
-    pub(crate) fn tick_discovery(&mut self) {
+    pub(in crate::node) fn tick_discovery(&mut self) {
         let is_due = self.now.saturating_sub(1).is_multiple_of(u64::from(self.config.heartbeat_ticks));
         if is_due && self.is_empty() {
             for peer in self.peers.undiscovered().to_vec() {

@@ -35,7 +35,7 @@ use crate::types::quorum::Configuration;
 
 impl<S: Storage> Node<S> {
     /// A server that joins a cluster must not act as an initial member after a restart. The first step writes this to the storage.
-    pub(crate) fn record_join(&mut self) {
+    pub(in crate::node) fn record_join(&mut self) {
         if self.is_empty() && !self.identity.is_initial_member && !self.has_joined {
             self.has_joined = true;
             self.hard_state_changed = true;
@@ -43,7 +43,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Whether a vote comes from the recorded disk. Other messages are not checked here.
-    pub(crate) fn is_vote_recognized(&mut self, from: NodeId, body: &Body) -> bool {
+    pub(in crate::node) fn is_vote_recognized(&mut self, from: NodeId, body: &Body) -> bool {
         let (Body::PreVoteResponse(incarnation, _) | Body::RequestVoteResponse(incarnation, _)) = body else {
             return true;
         };
@@ -57,7 +57,7 @@ impl<S: Storage> Node<S> {
 
     /// Records which disk has responded to this leader. If it is not the recorded one, its acknowledgements are
     /// tracked, but do not count.
-    pub(crate) fn record_response(&mut self, from: NodeId, body: &Body) {
+    pub(in crate::node) fn record_response(&mut self, from: NodeId, body: &Body) {
         let Role::Leader(leader) = &mut self.role else { return };
         let (Body::AppendEntriesResponse(incarnation, _)
         | Body::HeartbeatResponse(incarnation, _)
@@ -78,7 +78,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Appends a configuration with new incarnations, as soon as no other membership change is in progress.
-    pub(crate) fn record_incarnations(&mut self) -> Result<(), Fault> {
+    pub(in crate::node) fn record_incarnations(&mut self) -> Result<(), Fault> {
         let Role::Leader(leader) = &self.role else { return Ok(()) };
         if !leader.has_unrecorded_incarnation || leader.transfer.is_some() {
             return Ok(());
@@ -93,7 +93,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Adds the incarnations that this leader has seen. Recorded ones are not replaced.
-    pub(crate) fn with_incarnations(&mut self, mut configuration: Configuration) -> Configuration {
+    pub(in crate::node) fn with_incarnations(&mut self, mut configuration: Configuration) -> Configuration {
         let Role::Leader(leader) = &mut self.role else { return configuration };
         leader.has_unrecorded_incarnation = false;
         let seen = leader.followers().iter().filter_map(|(id, progress)| Some((*id, progress.first_incarnation()?)));
@@ -106,7 +106,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Reports once that this server's own disk is not the recorded one.
-    pub(crate) fn report_replacement(&mut self) {
+    pub(in crate::node) fn report_replacement(&mut self) {
         if core::mem::take(&mut self.must_check_replacement) && self.is_replaced() && !self.replacement_reported {
             self.replacement_reported = true;
             self.notify(Notice::DiskReplaced { id: self.config.id });

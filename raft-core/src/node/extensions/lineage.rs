@@ -37,7 +37,7 @@ use crate::types::message::{Body, Message};
 
 impl<S: Storage> Node<S> {
     /// The leader of a new cluster fixes the id as soon as the provisional one is committed.
-    pub(crate) fn commit_history(&mut self) {
+    pub(in crate::node) fn commit_history(&mut self) {
         if self.awaits_history()
             && self.configurations.index() <= self.log.commit_index()
             && let Some(history) = self.configurations.current().history()
@@ -52,7 +52,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Takes over the id of the sender, unless this server could lose data that way.
-    pub(crate) fn adopt_history(&mut self, message: &Message) -> Result<(), StorageError> {
+    pub(in crate::node) fn adopt_history(&mut self, message: &Message) -> Result<(), StorageError> {
         if message.history == self.history || !message.history.is_known() {
             return Ok(());
         }

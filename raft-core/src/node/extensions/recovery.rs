@@ -12,7 +12,7 @@ use crate::types::{HistoryId, LogIndex, NodeId, Term};
 impl<S: Storage> Node<S> {
     /// Returns `false` for a message of another kind. A halted server answers too. The responses promise nothing, so
     /// they wait for no write.
-    pub(crate) fn answer_recovery(&mut self, message: &Message) -> bool {
+    pub(in crate::node) fn answer_recovery(&mut self, message: &Message) -> bool {
         let Body::Recovery(request) = &message.body else { return false };
         let response = match request.content {
             Content::Fetch { first, last } => {

@@ -65,7 +65,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// A part of a message from `peer` has arrived.
-    pub(crate) fn on_receiving(&mut self, peer: NodeId) {
+    pub(in crate::node) fn on_receiving(&mut self, peer: NodeId) {
         match &mut self.role {
             Role::Follower { leader } if *leader == Some(peer) => self.election_elapsed = 0,
             Role::Leader(leader) => match leader.follower_mut(peer) {
@@ -81,7 +81,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Reports the progress since the last tick to the senders.
-    pub(crate) fn tick_receiving(&mut self) {
+    pub(in crate::node) fn tick_receiving(&mut self) {
         if let Role::Leader(leader) = &self.role
             && self.is_transferring()
         {
@@ -99,7 +99,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// A part of a message from this server has reached `peer`.
-    pub(crate) fn on_peer_receiving(&mut self, peer: NodeId) {
+    pub(in crate::node) fn on_peer_receiving(&mut self, peer: NodeId) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(progress) = leader.follower_mut(peer)
         {

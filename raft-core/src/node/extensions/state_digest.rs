@@ -29,7 +29,7 @@ use crate::types::notice::Notice;
 use crate::types::{Digest, Entry, LogIndex, NodeId, Payload};
 
 impl<S: Storage> Node<S> {
-    pub(crate) fn on_own_state_report(&mut self, report: StateReport) -> Result<(), Fault> {
+    pub(in crate::node) fn on_own_state_report(&mut self, report: StateReport) -> Result<(), Fault> {
         let (id, StateDigest { index, state }) = (self.config.id, report.digest);
         match &mut self.role {
             Role::Leader(leader) => {
@@ -49,7 +49,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    pub(crate) fn on_state_report(&mut self, from: NodeId, report: &StateReport) -> Result<(), Fault> {
+    pub(in crate::node) fn on_state_report(&mut self, from: NodeId, report: &StateReport) -> Result<(), Fault> {
         let StateDigest { index, state } = report.digest;
         let (id, commit_index) = (self.config.id, self.log.commit_index());
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };

@@ -24,7 +24,7 @@ use crate::types::{Incarnation, LogIndex, NodeId, Term};
 
 impl<S: Storage> Node<S> {
     /// Followers 2 and Candidates 4 (Figure 2): start an election when the election timeout elapses.
-    pub(crate) fn tick_election(&mut self) -> Result<(), Fault> {
+    pub(in crate::node) fn tick_election(&mut self) -> Result<(), Fault> {
         if self.advance_election_timer() {
             self.start_pre_vote()?;
             self.forget_leader();
@@ -52,7 +52,7 @@ impl<S: Storage> Node<S> {
 
     /// Asks all voters for a pre-vote. Does nothing on a leader (fault E12), on a server that may not campaign, and
     /// while a leader's lease may rely on this server.
-    pub(crate) fn start_pre_vote(&mut self) -> Result<(), Fault> {
+    pub(in crate::node) fn start_pre_vote(&mut self) -> Result<(), Fault> {
         if !self.may_campaign() || self.has_lease_promise() {
             return Ok(());
         }
@@ -65,7 +65,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Responds whether this server would vote for the sender. A pre-vote changes no state, so it needs no disk write.
-    pub(crate) fn on_pre_vote(&mut self, from: NodeId, request: PreVote) {
+    pub(in crate::node) fn on_pre_vote(&mut self, from: NodeId, request: PreVote) {
         let vote_granted = request.next_term > self.current_term
             && !self.has_active_leader()
             && self.is_up_to_date(request.last_log_term, request.last_log_index)
@@ -81,7 +81,11 @@ impl<S: Storage> Node<S> {
 
     /// Counts a pre-vote. Responses to an earlier round are ignored: that round has been won, lost or restarted (fault
     /// E7).
-    pub(crate) fn on_pre_vote_response(&mut self, from: NodeId, response: PreVoteResponse) -> Result<(), Fault> {
+    pub(in crate::node) fn on_pre_vote_response(
+        &mut self,
+        from: NodeId,
+        response: PreVoteResponse,
+    ) -> Result<(), Fault> {
         let is_pre_candidate = matches!(self.role, Role::PreCandidate { .. });
         if is_pre_candidate && response.next_term == self.current_term.next() {
             self.record_vote(from, response.vote_granted)?;
@@ -93,7 +97,7 @@ impl<S: Storage> Node<S> {
 
     /// `RequestVote` receiver (Figure 2). Rule 1, "reply false if term < currentTerm", has already been applied
     /// (`term.rs`).
-    pub(crate) fn on_request_vote(&mut self, from: NodeId, request: RequestVote) {
+    pub(in crate::node) fn on_request_vote(&mut self, from: NodeId, request: RequestVote) {
         // RequestVote receiver 2: If votedFor is null or candidateId, and candidate's log is at least as up-to-date as
         // receiver's log, grant vote.
         let has_vote_left = self.voted_for.is_none_or(|candidate| candidate == from);
@@ -123,7 +127,7 @@ impl<S: Storage> Node<S> {
         self.is_discovering() || !self.identity.may_vote(recorded, self.configurations.current())
     }
 
-    pub(crate) fn on_request_vote_response(
+    pub(in crate::node) fn on_request_vote_response(
         &mut self,
         from: NodeId,
         response: RequestVoteResponse,
@@ -133,7 +137,7 @@ impl<S: Storage> Node<S> {
 
     /// `TimeoutNow`: the leader transfers its leadership to this server (dissertation §3.10). It starts an election at
     /// once, without pre-votes.
-    pub(crate) fn on_timeout_now(&mut self) -> Result<(), Fault> {
+    pub(in crate::node) fn on_timeout_now(&mut self) -> Result<(), Fault> {
         if !self.may_campaign() {
             return Ok(());
         }
@@ -142,7 +146,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Counts the candidate's vote for itself once it is durable (fault E2).
-    pub(crate) fn count_own_vote(&mut self) -> Result<(), Fault> {
+    pub(in crate::node) fn count_own_vote(&mut self) -> Result<(), Fault> {
         match &self.role {
             Role::Candidate { own_vote, .. } if self.gate.is_persisted(*own_vote) => {
                 if self.disk.is_slow(self.config.election_timeout_ticks) {

@@ -33,7 +33,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Leaders 1 (Figure 2): repeat heartbeats, so that no follower starts an election.
-    pub(crate) fn tick_heartbeat(&mut self) {
+    pub(in crate::node) fn tick_heartbeat(&mut self) {
         if self.advance_heartbeat_timer() {
             self.broadcast_heartbeat();
         }
@@ -59,7 +59,7 @@ impl<S: Storage> Node<S> {
 
     /// With an entry of the leader's own term at its end, this log is a prefix of the leader's (§5.3), so the leader's
     /// commit index applies to it. Without such an entry the log may differ from the leader's (fault L3).
-    pub(crate) fn on_heartbeat(&mut self, from: NodeId, request: Heartbeat) {
+    pub(in crate::node) fn on_heartbeat(&mut self, from: NodeId, request: Heartbeat) {
         if self.log.last().term == self.current_term {
             self.log.commit(request.leader_commit);
         }
@@ -80,7 +80,11 @@ impl<S: Storage> Node<S> {
 
     /// The follower is reachable: send what it lacks. An earlier append may have been lost, so one more is sent even if
     /// the follower's window is full.
-    pub(crate) fn on_heartbeat_response(&mut self, from: NodeId, response: HeartbeatResponse) -> Result<(), Fault> {
+    pub(in crate::node) fn on_heartbeat_response(
+        &mut self,
+        from: NodeId,
+        response: HeartbeatResponse,
+    ) -> Result<(), Fault> {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         let Some(progress) = leader.follower_mut(from) else { return Ok(()) };
@@ -94,7 +98,7 @@ impl<S: Storage> Node<S> {
     /// Sends a heartbeat to each follower that lacks the commit index and should not wait for the next regular message: its
     /// clients wait, or [`announce_commits`](crate::Config::announce_commits) is set. In the second case, the response to an append
     /// in flight comes first, because the next append often carries the index.
-    pub(crate) fn announce_commit_index(&mut self) {
+    pub(in crate::node) fn announce_commit_index(&mut self) {
         for at in 0.. {
             let Role::Leader(leader) = &self.role else { return };
             let Some((follower, progress)) = leader.followers().get(at) else { return };

@@ -32,7 +32,7 @@ use crate::types::{EntryMeta, LogIndex, NodeId, Term, WriteId};
 
 // On the leader.
 impl<S: Storage> Node<S> {
-    pub(crate) fn send_snapshot_chunk(&mut self, to: NodeId) -> Result<(), Fault> {
+    pub(in crate::node) fn send_snapshot_chunk(&mut self, to: NodeId) -> Result<(), Fault> {
         let (now, index) = (self.now, self.log.snapshot_index());
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         let Some(progress) = leader.follower_mut(to) else { return Ok(()) };
@@ -67,7 +67,7 @@ impl<S: Storage> Node<S> {
         Ok(())
     }
 
-    pub(crate) fn on_install_snapshot_response(
+    pub(in crate::node) fn on_install_snapshot_response(
         &mut self,
         from: NodeId,
         response: InstallSnapshotResponse,
@@ -98,7 +98,11 @@ impl<S: Storage> Node<S> {
 impl<S: Storage> Node<S> {
     /// `InstallSnapshot` receiver (Figure 13). Rule 1, "reply immediately if term < currentTerm", has already been
     /// applied (`term.rs`).
-    pub(crate) fn on_install_snapshot(&mut self, from: NodeId, chunk: Box<SnapshotChunk>) -> Result<(), Fault> {
+    pub(in crate::node) fn on_install_snapshot(
+        &mut self,
+        from: NodeId,
+        chunk: Box<SnapshotChunk>,
+    ) -> Result<(), Fault> {
         if !self.admit_chunk(from, &chunk)? {
             return Ok(());
         }
@@ -215,7 +219,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Receiver 8 (Figure 13): reset the state machine from the snapshot, once its last chunk is durable.
-    pub(crate) fn start_restore(&mut self) {
+    pub(in crate::node) fn start_restore(&mut self) {
         let commit_index = self.log.commit_index();
         let Some(incoming) = &mut self.incoming_snapshot else { return };
         if !matches!(incoming.phase, ReceivePhase::Writing(write) if self.gate.is_persisted(write)) {
@@ -235,7 +239,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Receiver 5 to 7 (Figure 13): the restored snapshot replaces the previous one and the entries that it covers.
-    pub(crate) fn on_restored(&mut self, index: LogIndex) -> Result<(), Fault> {
+    pub(in crate::node) fn on_restored(&mut self, index: LogIndex) -> Result<(), Fault> {
         let Some(incoming) = self.incoming_snapshot.take_if(|incoming| incoming.is_restoring(index)) else {
             return Ok(());
         };
@@ -277,7 +281,7 @@ impl<S: Storage> Node<S> {
         self.on_configuration_changed();
     }
 
-    pub(crate) fn on_restore_failed(&mut self, index: LogIndex) {
+    pub(in crate::node) fn on_restore_failed(&mut self, index: LogIndex) {
         let Some(incoming) = self.incoming_snapshot.take_if(|incoming| incoming.is_restoring(index)) else { return };
         self.drop_message(incoming.from, PeerFault::InvalidSnapshot);
         if incoming.term == self.current_term {

@@ -37,7 +37,7 @@ pub(crate) enum MembershipStep {
 }
 
 impl<S: Storage> Node<S> {
-    pub(crate) fn on_membership_change(&mut self, change: MembershipChange) -> Result<(), Fault> {
+    pub(in crate::node) fn on_membership_change(&mut self, change: MembershipChange) -> Result<(), Fault> {
         let (configuration, must_wait) = match self.plan_change(&change) {
             Ok(plan) => plan,
             Err(refusal) => {
@@ -125,7 +125,7 @@ impl<S: Storage> Node<S> {
             || leader.recognized(id).is_some_and(|progress| progress.has_responded_within(timeout, self.now))
     }
 
-    pub(crate) fn next_membership_step(&mut self) -> Option<MembershipStep> {
+    pub(in crate::node) fn next_membership_step(&mut self) -> Option<MembershipStep> {
         let commit_index = self.log.commit_index();
         let Role::Leader(leader) = &mut self.role else { return None };
         if self.configurations.index() > commit_index || commit_index < leader.first_index {

@@ -26,7 +26,7 @@ use crate::types::{LogIndex, NodeId, ReadId};
 
 impl<S: Storage> Node<S> {
     /// A lease confirms the leadership without a round.
-    pub(crate) fn read_as_leader(&mut self, read: ReadId, has_lease: bool) {
+    pub(in crate::node) fn read_as_leader(&mut self, read: ReadId, has_lease: bool) {
         let (index, since) = (self.log.commit_index(), self.now);
         let Role::Leader(leader) = &mut self.role else { return };
         if has_lease {
@@ -42,7 +42,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Only the latest request of each follower is kept.
-    pub(crate) fn on_read_index(&mut self, from: NodeId, request: ReadIndex, has_lease: bool) {
+    pub(in crate::node) fn on_read_index(&mut self, from: NodeId, request: ReadIndex, has_lease: bool) {
         let (commit_index, token) = (self.log.commit_index(), request.token);
         let Role::Leader(leader) = &mut self.role else {
             self.send(from, Body::ReadIndexResponse(request.refused()));
@@ -67,7 +67,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// Starts a heartbeat round for all waiting reads.
-    pub(crate) fn start_read_round(&mut self) {
+    pub(in crate::node) fn start_read_round(&mut self) {
         let (commit_index, now, lease_window) = (self.log.commit_index(), self.now, self.config.lease_window());
         let Role::Leader(leader) = &mut self.role else { return };
         let mut pending = leader.followers().iter().filter_map(|(_, progress)| progress.pending_read);
@@ -95,7 +95,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    pub(crate) fn confirm_round(&mut self, from: NodeId, round: u64) {
+    pub(in crate::node) fn confirm_round(&mut self, from: NodeId, round: u64) {
         let Role::Leader(leader) = &mut self.role else { return };
         // A faulty peer may send a round that does not exist yet.
         let round = round.min(leader.reads.round());
@@ -106,7 +106,7 @@ impl<S: Storage> Node<S> {
         self.confirm_reads();
     }
 
-    pub(crate) fn confirm_reads(&mut self) {
+    pub(in crate::node) fn confirm_reads(&mut self) {
         let (id, since, kind) = (self.config.id, self.now, ReadKind::Quorum);
         let configuration = self.configurations.current();
         let is_confirmed = |leader: &Leader, round: u64| {

@@ -68,7 +68,7 @@ enum InvalidAppend {
 // On the leader.
 impl<S: Storage> Node<S> {
     /// Leaders 2 (Figure 2): append a client's commands to the log. The caller responds once it has applied them.
-    pub(crate) fn on_propose(&mut self, payloads: Vec<Bytes>) -> Result<(), Fault> {
+    pub(in crate::node) fn on_propose(&mut self, payloads: Vec<Bytes>) -> Result<(), Fault> {
         let bytes = payloads.iter().map(|payload| Entry::cost_of(payload)).fold(0, usize::saturating_add);
         if let Some(refusal) = self.proposal_refusal(payloads.is_empty(), bytes) {
             self.actions.push(Action::ProposalRefused(refusal));
@@ -111,7 +111,7 @@ impl<S: Storage> Node<S> {
 
     /// Leaders 3 (Figure 2): send a follower the entries from its `next_index` on, if the flow control allows it. Appends are
     /// pipelined (dissertation §10.2.1).
-    pub(crate) fn send_append(
+    pub(in crate::node) fn send_append(
         &mut self,
         to: NodeId,
         allow_empty: bool,
@@ -133,7 +133,7 @@ impl<S: Storage> Node<S> {
         Ok(if has_more { AppendOutcome::MoreEntries } else { AppendOutcome::Done })
     }
 
-    pub(crate) fn on_append_entries_response(
+    pub(in crate::node) fn on_append_entries_response(
         &mut self,
         from: NodeId,
         response: AppendEntriesResponse,
@@ -205,7 +205,7 @@ impl<S: Storage> Node<S> {
 
     /// Leaders 4 (Figure 2): if there exists an N such that N > commitIndex, a majority of matchIndex[i] ≥ N, and
     /// log[N].term == currentTerm: set commitIndex = N. Returns whether the commit index has increased.
-    pub(crate) fn update_commit_index(&mut self) -> bool {
+    pub(in crate::node) fn update_commit_index(&mut self) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
         let (id, own_match_index) = (self.config.id, self.log.persisted_index());
         let index = self.configurations.current().quorum_value(self.log.commit_index(), |voter| {
@@ -224,7 +224,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// The transport has lost messages to this peer.
-    pub(crate) fn on_unreachable(&mut self, peer: NodeId) {
+    pub(in crate::node) fn on_unreachable(&mut self, peer: NodeId) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(progress) = leader.follower_mut(peer)
         {
@@ -237,7 +237,7 @@ impl<S: Storage> Node<S> {
 impl<S: Storage> Node<S> {
     /// `AppendEntries` receiver (Figure 2). Rule 1, "reply false if term < currentTerm", has already been applied
     /// (`term.rs`).
-    pub(crate) fn on_append_entries(&mut self, from: NodeId, request: AppendEntries) -> Result<(), Fault> {
+    pub(in crate::node) fn on_append_entries(&mut self, from: NodeId, request: AppendEntries) -> Result<(), Fault> {
         match self.compare(&request)? {
             // AppendEntries receiver 2: Reply false if log doesn't contain an entry at prevLogIndex whose term matches
             // prevLogTerm.

@@ -46,7 +46,7 @@ impl<S: Storage> Node<S> {
         self.config.max_chunk_bytes
     }
 
-    pub(crate) fn on_own_snapshot_chunk(
+    pub(in crate::node) fn on_own_snapshot_chunk(
         &mut self,
         chunk: Box<SnapshotChunk>,
         discards_tail: bool,
@@ -113,7 +113,7 @@ impl<S: Storage> Node<S> {
         Ok(has_configuration && entry == meta.last_entry())
     }
 
-    pub(crate) fn on_snapshot_unreadable(&mut self, reason: String) {
+    pub(in crate::node) fn on_snapshot_unreadable(&mut self, reason: String) {
         if self.own_snapshot.take().is_some() {
             self.persist(WriteOp::DiscardSnapshot);
         }
@@ -121,7 +121,7 @@ impl<S: Storage> Node<S> {
     }
 
     /// A complete snapshot needs no more space (fault D6).
-    pub(crate) fn on_snapshot_out_of_space(&mut self) {
+    pub(in crate::node) fn on_snapshot_out_of_space(&mut self) {
         let had_own = self.own_snapshot.take().is_some();
         let is_incomplete = |incoming: &mut Box<IncomingSnapshot>| incoming.phase == ReceivePhase::Receiving;
         let had_incoming = self.incoming_snapshot.take_if(is_incomplete).is_some();

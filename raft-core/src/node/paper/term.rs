@@ -15,7 +15,7 @@ use crate::types::{LogIndex, NodeId, Term};
 impl<S: Storage> Node<S> {
     /// All Servers 2 (Figure 2): "If RPC request or response contains term T > currentTerm: set currentTerm = T,
     /// convert to follower." Returns whether the message is to be handled.
-    pub(crate) fn adopt_term(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
+    pub(in crate::node) fn adopt_term(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
         match term.cmp(&self.current_term) {
             _ if is_exempt_from_terms(body) => true,
             Ordering::Equal => true,

@@ -44,7 +44,7 @@ pub(crate) struct StoredPosition {
 
 impl StoredPosition {
     fn new<S: Storage>(node: &Node<S>, index: LogIndex, term: Term, apply_state: &ApplyState) -> Self {
-        let (incarnation, history) = (node.identity.incarnation, node.history());
+        let (incarnation, history) = (node.incarnation(), node.history());
         Self { index, term, incarnation, history, applied_bytes: 0, apply_state: apply_state.clone() }
     }
 
@@ -54,9 +54,9 @@ impl StoredPosition {
 
     fn belongs_to<S: Storage>(&self, node: &Node<S>) -> bool {
         // A forced recovery keeps the log, but changes the history.
-        let is_in_log = node.storage().term(self.index) == Ok(self.term) || self.index < node.log.snapshot_index();
+        let is_in_log = node.storage().term(self.index) == Ok(self.term) || self.index < node.log().snapshot_index();
         let may_follow_log = self.history == node.history() && self.term <= node.current_term();
-        self.incarnation == node.identity.incarnation && (is_in_log || may_follow_log)
+        self.incarnation == node.incarnation() && (is_in_log || may_follow_log)
     }
 
     fn to_bytes(&self) -> Bytes {
@@ -121,7 +121,7 @@ fn open_database<S: Storage>(node: &Node<S>, machine: &mut impl StateMachine) ->
     let Some(bytes) = database.open()? else { return Ok(StoredPosition::default()) };
     match StoredPosition::from_bytes(&bytes) {
         Some(position) if position.belongs_to(node) => Ok(position),
-        Some(position) if node.config.rejoin.is_some() && position.incarnation != node.identity.incarnation => {
+        Some(position) if node.config().rejoin.is_some() && position.incarnation != node.incarnation() => {
             database.clear()?;
             // Once the server has rejoined, it would refuse the old content that a power failure brings back.
             database.flush()?;
@@ -160,7 +160,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Ok(Some(first));
         }
         mark!(DatabaseHasEntries);
-        if last >= index && self.node.log.term(self.node.storage(), index)? != term {
+        if last >= index && self.node.log().term(self.node.storage(), index)? != term {
             return Err(Fault::CommittedEntryLost { index });
         }
         Ok((last > index).then_some(index.next()))

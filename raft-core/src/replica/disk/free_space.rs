@@ -35,7 +35,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match &message.body {
             // After a response to its probe, the leader would send the dropped entries again and again.
             Body::AppendEntries(probe) if probe.entries.is_empty() => {
-                let is_at_end = probe.prev_log_index == self.node.log.last().index;
+                let is_at_end = probe.prev_log_index == self.node.log().last().index;
                 !(self.is_dropping_data && is_at_end) || (self.has_free_space() && !self.is_saving_space())
             }
             Body::AppendEntries(append) => {

@@ -106,13 +106,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(crate) fn on_growth_report(&mut self, from: NodeId, shortage: Option<Refusal>) {
-        let is_follower = self.as_leader().is_some() && self.node.configuration().is_member(from);
+        let is_follower = self.node.as_leader().is_some() && self.node.configuration().is_member(from);
         let is_leader = self.node.leader() == Some(from);
         if is_leader {
-            self.growth.leader_reported_at = Some(self.node.now);
+            self.growth.leader_reported_at = Some(self.node.now());
         }
         match shortage.filter(|_| is_follower || is_leader) {
-            Some(shortage) => self.growth.reports.insert(from, (shortage, self.node.now)),
+            Some(shortage) => self.growth.reports.insert(from, (shortage, self.node.now())),
             None => self.growth.reports.remove(&from),
         };
         if is_follower && shortage == Some(Refusal::DiskFull) {
@@ -128,7 +128,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             applier.machine.release_memory();
         }
         let Some(size) = self.facts.size else { return };
-        let (now, lifetime) = (self.node.now, self.election_timeouts(REPORT_TIMEOUTS));
+        let (now, lifetime) = (self.node.now(), self.election_timeouts(REPORT_TIMEOUTS));
         self.growth.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         self.growth.size_max = self.growth.size_max.max(size);
         self.check_disk();
@@ -144,7 +144,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn check_disk(&mut self) {
         self.growth.unchecked_bytes = 0;
         let Some(size) = self.facts.size else { return };
-        let now = self.node.now;
+        let now = self.node.now();
         if let Some(snapshot) = &self.snapshot {
             self.growth.extra_snapshot = (snapshot.written_bytes, now.saturating_add(self.election_timeouts(1)));
         }
@@ -159,7 +159,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn should_free_space(&self, size: u64) -> bool {
         let Some(interval) = self.limits.snapshot_every_bytes.map(length_of) else { return false };
-        let (now, storage) = (self.node.now, self.node.storage());
+        let (now, storage) = (self.node.now(), self.node.storage());
         // A low disk may stay low, however often it is compacted.
         let is_paused = now < self.compaction.retry_at
             || (self.growth.low_since.is_some() && !now.is_multiple_of(self.election_timeouts(1)));
@@ -176,16 +176,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn send_growth_report(&mut self, size: u64) {
-        let report = match self.as_leader() {
+        let report = match self.node.as_leader() {
             Some(_) => self.leader_report(),
             None if self.growth.low_since.is_some() => Some(Refusal::DiskFull),
             None => shortage(size, self.limits.max_state_bytes, false),
         };
-        let is_repeated = report.is_some() && self.node.now.is_multiple_of(self.election_timeouts(1));
+        let is_repeated = report.is_some() && self.node.now().is_multiple_of(self.election_timeouts(1));
         if core::mem::replace(&mut self.growth.reported, report) == report && !is_repeated {
             return;
         }
-        let receivers: Vec<NodeId> = match self.as_leader() {
+        let receivers: Vec<NodeId> = match self.node.as_leader() {
             Some(leader) => leader.followers().iter().map(|(id, _)| *id).collect(),
             None => self.node.leader().into_iter().collect(),
         };
@@ -204,11 +204,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Remote clients write through the leader. It waits first: compaction may help, or the other disks may become low too.
     fn transfer_if_low(&mut self) {
-        let low_ticks = self.growth.low_since.map_or(0, |since| self.node.now.saturating_sub(since));
+        let low_ticks = self.growth.low_since.map_or(0, |since| self.node.now().saturating_sub(since));
         if low_ticks == 0 || !low_ticks.is_multiple_of(self.election_timeouts(TRANSFER_TIMEOUTS)) {
             return;
         }
-        let Some(leader) = self.as_leader().filter(|_| !self.lacks_quorum_with_space()) else { return };
+        let Some(leader) = self.node.as_leader().filter(|_| !self.lacks_quorum_with_space()) else { return };
         let voters = self.node.configuration().voters();
         let candidates =
             leader.followers().iter().filter(|(id, _)| voters.contains(id) && self.responds_with_space(*id));
@@ -224,13 +224,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether this follower drops entries that may grow the state. That needs a recent report of the leader.
     pub(crate) fn is_saving_space(&self) -> bool {
-        let is_recent = |at| self.node.now.saturating_sub(at) < self.election_timeouts(REPORT_TIMEOUTS);
+        let is_recent = |at| self.node.now().saturating_sub(at) < self.election_timeouts(REPORT_TIMEOUTS);
         self.is_low_alone() && self.growth.leader_reported_at.is_some_and(is_recent)
     }
 
     /// Only the leader can tell. A follower has its report.
     fn lacks_quorum_with_space(&self) -> bool {
-        if self.as_leader().is_none() {
+        if self.node.as_leader().is_none() {
             return self.growth.has_low_peer();
         }
         (self.growth.low_since.is_some() || self.growth.has_low_peer())
@@ -238,11 +238,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn responds_with_space(&self, id: NodeId) -> bool {
-        if id == self.node.config.id {
+        if id == self.node.id() {
             return self.growth.low_since.is_none();
         }
-        let (timeout, now) = (self.node.config.election_timeout_ticks, self.node.now);
-        let progress = self.as_leader().and_then(|leader| leader.recognized(id));
+        let (timeout, now) = (self.node.config().election_timeout_ticks, self.node.now());
+        let progress = self.node.as_leader().and_then(|leader| leader.recognized(id));
         !self.growth.is_reported_low(id) && progress.is_some_and(|progress| progress.has_responded_within(timeout, now))
     }
 }

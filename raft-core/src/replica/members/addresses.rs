@@ -27,7 +27,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn peer_ids(&self) -> Vec<NodeId> {
-        let config = &self.node.config;
+        let config = self.node.config();
         let mut ids = self.node.configuration().members();
         ids.extend(self.node.leader());
         ids.extend(self.members.contacts.known.keys());
@@ -42,7 +42,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn address_of(&self, id: NodeId) -> Option<&str> {
-        let (config, contact) = (&self.node.config, self.members.contacts.known.get(&id).map(|(contact, _)| contact));
+        let (config, contact) = (self.node.config(), self.members.contacts.known.get(&id).map(|(contact, _)| contact));
         let newer = contact.filter(|contact| contact.recorded_at > self.node.configuration_index());
         let preferred = config.moved.get(&id).or(newer.map(|contact| &contact.address));
         let fallback = config.addresses.get(&id).or(contact.map(|contact| &contact.address));
@@ -58,18 +58,18 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_addresses(&mut self) {
-        let (id, now, timeout) = (self.node.config.id, self.node.now, self.node.config.election_timeout_ticks);
+        let (id, now, timeout) = (self.node.id(), self.node.now(), self.node.config().election_timeout_ticks);
         self.members.contacts.tick(self.node.leader(), now, self.election_timeouts(CONTACT_TIMEOUTS));
         if !self.is_heartbeat_due() || self.address_of(id).is_none() {
             return;
         }
-        let awaited: Vec<NodeId> = match self.as_leader() {
+        let awaited: Vec<NodeId> = match self.node.as_leader() {
             Some(leader) => {
                 let silent = leader.followers().iter().filter(|(_, its)| !its.has_responded_within(timeout, now));
                 silent.map(|(follower, _)| *follower).collect()
             }
             None if self.node.role() != RoleName::Follower => self.node.configuration().members(),
-            None if self.node.is_empty() => self.node.peers.undiscovered().to_vec(),
+            None if self.node.is_empty() => self.node.undiscovered_peers().to_vec(),
             None => return,
         };
         for to in awaited.into_iter().filter(|to| *to != id) {

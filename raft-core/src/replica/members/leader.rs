@@ -8,7 +8,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
-use crate::node::state::role::{Leader, Role};
 use crate::node::status::{MemberRole, MemberStatus};
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
@@ -84,7 +83,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.is_halted() {
             return Err(Refusal::Halted);
         }
-        let leader = self.as_leader().ok_or(Refusal::NotLeader { leader: self.node.leader() })?;
+        let leader = self.node.as_leader().ok_or(Refusal::NotLeader { leader: self.node.leader() })?;
         let plan = match *request {
             ClusterRequest::TransferLeadership { target } => {
                 let target = target.or(leader.transfer.map(|transfer| transfer.target));
@@ -163,7 +162,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let mut future_voters = deferred.iter().flat_map(|change| &change.voters).copied();
         match future_voters.find(|voter| !current.is_voter(*voter)) {
             // The next leader would not have the deferred change.
-            Some(voter) if id == self.node.config.id => Err(Refusal::PendingVoter { id: voter }),
+            Some(voter) if id == self.node.id() => Err(Refusal::PendingVoter { id: voter }),
             Some(_) => Ok(Plan::Change { change: change(current), deferred }),
             None => Ok(Plan::Change { change: change(current), deferred: None }),
         }
@@ -177,7 +176,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                     && is_at(self.node.configuration(), id, change.address())
             }
             ClusterRequest::SetMembers(ref change) => self.pending_change() == Some(change),
-            ClusterRequest::TransferLeadership { .. } => self.as_leader().is_some_and(|own| own.transfer.is_some()),
+            ClusterRequest::TransferLeadership { .. } => {
+                self.node.as_leader().is_some_and(|own| own.transfer.is_some())
+            }
             ClusterRequest::AddLearner { .. } | ClusterRequest::Remove { .. } | ClusterRequest::Activate { .. } => {
                 false
             }
@@ -201,7 +202,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         };
         // Compaction may have removed some of the configurations. A promotion that a failover has interrupted continues.
         let is_interrupted = progress(current) > 0 && version.term < self.node.current_term();
-        if self.node.log.snapshot_index() > since && !is_interrupted {
+        if self.node.log().snapshot_index() > since && !is_interrupted {
             return Ok(true);
         }
         let later = self.node.storage().configurations()?.into_iter().filter(|(index, _)| *index > since);
@@ -221,9 +222,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// `None` for a non-member.
     pub(super) fn member_role(&self, id: NodeId) -> Option<MemberRole> {
         let current = self.node.configuration();
-        let is_replaced = match id == self.node.config.id {
+        let is_replaced = match id == self.node.id() {
             true => self.node.is_replaced(),
-            false => self.as_leader().and_then(|leader| leader.follower(id)).is_some_and(|its| !its.is_recognized()),
+            false => {
+                self.node.as_leader().and_then(|leader| leader.follower(id)).is_some_and(|its| !its.is_recognized())
+            }
         };
         current.is_member(id).then(|| match () {
             () if is_replaced => MemberRole::Replaced,
@@ -241,16 +244,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// The change that waits for new voters to catch up.
     fn pending_change(&self) -> Option<&MembershipChange> {
-        self.as_leader()?.promotion.as_ref().map(|promotion| &promotion.change).or_else(|| self.deferred_change())
+        self.node.as_leader()?.promotion.as_ref().map(|promotion| &promotion.change).or_else(|| self.deferred_change())
     }
 
     fn deferred_change(&self) -> Option<&MembershipChange> {
         let (term, change) = self.members.deferred.as_ref()?;
         (*term == self.node.current_term() && self.node.role() == RoleName::Leader).then_some(change)
-    }
-
-    pub(in crate::replica) fn as_leader(&self) -> Option<&Leader> {
-        if let Role::Leader(leader) = &self.node.role { Some(leader) } else { None }
     }
 }
 

@@ -27,17 +27,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_removal(&mut self) {
-        if self.members.removal.tick(self.is_membership_in_doubt(), self.node.now) {
+        if self.members.removal.tick(self.is_membership_in_doubt(), self.node.now()) {
             let token = self.members.next_token();
             self.members.removal.begin_check(token);
             // Without a version this changes nothing. The refusal tells whether this server is a member with this disk.
-            let change = ClusterRequest::Promote { id: self.node.config.id };
+            let change = ClusterRequest::Promote { id: self.node.id() };
             self.send_attempt(Attempt { token, change, version: None });
         }
     }
 
     fn is_membership_in_doubt(&self) -> bool {
-        let role = self.member_role(self.node.config.id);
+        let role = self.member_role(self.node.id());
         let is_active = self.node.leader().is_some() && role.is_some_and(|role| role != MemberRole::Replaced);
         !is_active && !self.node.is_empty() && !self.is_rejoining()
     }
@@ -46,7 +46,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let node = &self.node;
         // A deposed leader may lack the entry that added this server.
         let is_current =
-            (response.version.term, response.commit_index) >= (node.log.last().term, node.configuration_index());
+            (response.version.term, response.commit_index) >= (node.log().last().term, node.configuration_index());
         if !self.members.removal.awaits(response.token) || !is_current || !self.is_membership_in_doubt() {
             return;
         }
@@ -54,7 +54,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.members.removal.on_member();
         }
         match response.verdict {
-            Verdict::Refused(Refusal::NoMember { .. }) if self.members.removal.on_removed(self.node.now) => {
+            Verdict::Refused(Refusal::NoMember { .. }) if self.members.removal.on_removed(self.node.now()) => {
                 self.notice(Notice::Removed);
             }
             Verdict::Refused(Refusal::DiskLost { .. }) if self.node.is_replaced() => self.report_lost_disk(),
@@ -73,13 +73,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn report_lost_disk(&mut self) {
         if !core::mem::replace(&mut self.members.has_reported_lost_disk, true) {
-            self.notice(Notice::DiskReplaced { id: self.node.config.id });
+            self.notice(Notice::DiskReplaced { id: self.node.id() });
         }
     }
 
     pub(super) fn tick_rejoin(&mut self) {
-        let (id, now) = (self.node.config.id, self.node.now);
-        let Some(former) = self.node.config.rejoin else { return };
+        let (id, now) = (self.node.id(), self.node.now());
+        let Some(former) = self.node.config().rejoin else { return };
         let role = if former.was_voter { MemberRole::Voter } else { MemberRole::Learner };
         let is_back = self.is_settled() && self.member_role(id) == Some(role);
         let Some(rejoin) = &mut self.members.rejoin else { return };
@@ -89,7 +89,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match step {
             RejoinStep::Remove => self.open_request(Owner::Rejoin, ClusterRequest::Remove { id }),
             RejoinStep::Add => {
-                let address = self.node.config.addresses.get(&id).cloned().unwrap_or_default();
+                let address = self.node.config().addresses.get(&id).cloned().unwrap_or_default();
                 let add = if former.was_voter {
                     ClusterRequest::AddVoter { id, address }
                 } else {
@@ -105,7 +105,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn on_rejoin_outcome(&mut self, outcome: &Outcome) {
-        let now = self.node.now;
+        let now = self.node.now();
         let obstacle = self.members.rejoin.as_mut().and_then(|rejoin| rejoin.on_outcome(outcome, now));
         if let Some(reason) = obstacle.filter(|_| !self.is_halted()) {
             self.notice(Notice::RejoinDelayed(reason));

@@ -44,14 +44,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.reply(request, Outcome::Refused(Refusal::Overloaded));
         } else {
             let (token, deadline) =
-                (self.members.next_token(), self.node.now.saturating_add(self.election_timeouts(2)));
+                (self.members.next_token(), self.node.now().saturating_add(self.election_timeouts(2)));
             let check = StopCheck { request, server, token, deadline, committed: None, applied: BTreeMap::new() };
             self.members.stop_checks.push(check);
         }
     }
 
     pub(super) fn tick_stop_checks(&mut self) {
-        let now = self.node.now;
+        let now = self.node.now();
         self.end_stop_checks(|check| (now >= check.deadline).then(|| check.result()));
         if self.members.stop_checks.is_empty() {
             return;
@@ -60,7 +60,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         for to in self.peer_ids() {
             self.send_cluster_message(to, None, Content::AskHealth(token));
         }
-        self.on_health(self.node.config.id, &self.health(token));
+        self.on_health(self.node.id(), &self.health(token));
     }
 
     pub(super) fn abort_stop_checks(&mut self) {

@@ -62,12 +62,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.members.versions.asked.remove(&from);
         let reports = &mut self.members.versions.reports;
         if reports.len() < REPORTS_MAX || self.node.configuration().is_member(from) {
-            reports.insert(from, (versions, self.node.now));
+            reports.insert(from, (versions, self.node.now()));
         }
     }
 
     pub(super) fn tick_versions(&mut self) {
-        let (id, now, lifetime) = (self.node.config.id, self.node.now, self.election_timeouts(REPORT_TIMEOUTS));
+        let (id, now, lifetime) = (self.node.id(), self.node.now(), self.election_timeouts(REPORT_TIMEOUTS));
         self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         self.members.versions.asked.retain(|_, asked| now.saturating_sub(*asked) < lifetime);
         if self.may_activate() && now.saturating_sub(1).is_multiple_of(self.election_timeouts(1)) {
@@ -88,7 +88,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return Err(Refusal::Unchanged);
         }
         self.check_no_activation()?;
-        self.check_support(self.node.config.id, version)?;
+        self.check_support(self.node.id(), version)?;
         self.node.configuration().members().into_iter().try_for_each(|id| self.check_support(id, version))?;
         if !self.has_free_space() {
             return Err(Refusal::DiskFull);
@@ -98,7 +98,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn activate(&mut self, version: u32) {
         let stamp = Stamp { version, activates: true, ..self.stamp() };
-        self.members.versions.activation = self.node.log.last().index.next();
+        self.members.versions.activation = self.node.log().last().index.next();
         self.notice(Notice::Activating { version });
         self.propose([stamp.put_on(Batch::default().into_payload())].into());
     }
@@ -107,7 +107,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// version 1, for which no release is too old, and otherwise after it has not responded for an election timeout.
     pub(super) fn check_new_member(&self, id: NodeId) -> Result<(), Refusal> {
         self.check_no_activation()?;
-        let is_overdue = |asked: &u64| self.node.now.saturating_sub(*asked) >= self.election_timeouts(1);
+        let is_overdue = |asked: &u64| self.node.now().saturating_sub(*asked) >= self.election_timeouts(1);
         let is_silent = self.members.versions.asked.get(&id).is_some_and(is_overdue);
         match self.check_support(id, self.active_version()) {
             Err(Refusal::UnknownVersions { .. }) if self.active_version() == 1 || is_silent => Ok(()),
@@ -125,12 +125,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Refusal::UnknownVersions { id } => {
                 if let Some(address) = request.address_of_added(id) {
                     let contact = Contact { id, address, recorded_at: LogIndex(0) };
-                    self.members.contacts.insert(&contact, false, self.node.now);
+                    self.members.contacts.insert(&contact, false, self.node.now());
                     if self.members.versions.asked.len() < REPORTS_MAX {
-                        self.members.versions.asked.entry(id).or_insert(self.node.now);
+                        self.members.versions.asked.entry(id).or_insert(self.node.now());
                     }
                 }
-                self.send_cluster_message(id, self.contact(self.node.config.id), Content::AskVersions);
+                self.send_cluster_message(id, self.contact(self.node.id()), Content::AskVersions);
             }
             _ => {}
         }
@@ -144,7 +144,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn check_support(&self, id: NodeId, version: u32) -> Result<(), Refusal> {
         let reported = || self.members.versions.reports.get(&id).map(|(versions, _)| *versions);
-        let versions = if id == self.node.config.id { Some(self.facts.versions) } else { reported() };
+        let versions = if id == self.node.id() { Some(self.facts.versions) } else { reported() };
         let versions = versions.ok_or(Refusal::UnknownVersions { id })?;
         if versions.contains(version) { Ok(()) } else { Err(Refusal::UnsupportedVersion { id, version }) }
     }

@@ -62,14 +62,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub fn snapshot_chunk(&mut self, offset: u64, max_bytes: usize) -> Result<Option<SnapshotChunk>, StorageError> {
         let meta = self.node.storage().snapshot_meta()?;
         let is_marker = meta.state.is_none() && meta.last_included_index > LogIndex(0);
-        if is_marker && (self.is_halted() || self.node.now < self.compaction.retry_at) {
+        if is_marker && (self.is_halted() || self.node.now() < self.compaction.retry_at) {
             return Err(StorageError::Io { what: "no snapshot of the database can be written".into() });
         }
         self.pin_snapshot(BACKUP_TIMEOUTS);
         if meta.last_included_index == LogIndex(0) {
             return Ok(None);
         }
-        if is_marker || self.node.last_install > self.durable {
+        if is_marker || self.node.last_install() > self.durable {
             self.run();
             return Ok(Some(SnapshotChunk { meta, offset, data: Bytes::new(), done: false }));
         }
@@ -79,7 +79,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Delays compaction by at least this number of election timeouts.
     pub(crate) fn pin_snapshot(&mut self, timeouts: u64) {
-        let until = self.node.now.saturating_add(self.election_timeouts(timeouts));
+        let until = self.node.now().saturating_add(self.election_timeouts(timeouts));
         self.compaction.pinned_until = self.compaction.pinned_until.max(until);
     }
 
@@ -87,7 +87,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(crate) fn is_snapshot_due(&self) -> bool {
         if self.facts.is_durable {
             return self.is_snapshot_awaited()
-                && self.node.now >= self.compaction.retry_at
+                && self.node.now() >= self.compaction.retry_at
                 && self.may_begin_snapshot();
         }
         self.needs_compaction() && self.may_compact() && self.may_begin_snapshot()
@@ -119,7 +119,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return None;
         }
         let meta =
-            *self.compaction.flushed.take().filter(|it| it.last_included_index > self.node.log.snapshot_index())?;
+            *self.compaction.flushed.take().filter(|it| it.last_included_index > self.node.log().snapshot_index())?;
         mark!(DatabaseCompacted);
         self.compaction.marker_index = meta.last_included_index;
         let chunk = SnapshotChunk { meta, offset: 0, data: Bytes::new(), done: true }.into();
@@ -134,7 +134,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// A new snapshot must not replace one that a follower or a backup is reading.
     fn may_compact(&self) -> bool {
         !self.node.must_delay_compaction(|id| self.growth.is_reported_low(id))
-            && self.node.now >= self.compaction.pinned_until
+            && self.node.now() >= self.compaction.pinned_until
     }
 
     fn may_begin_snapshot(&self) -> bool {
@@ -143,7 +143,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether the state is newer than the installed snapshot, and not ahead of the last applied entry.
     fn has_new_state(&self) -> bool {
-        self.node.last_applied() > self.node.log.snapshot_index() && self.node.last_applied() >= self.stored.0
+        self.node.last_applied() > self.node.log().snapshot_index() && self.node.last_applied() >= self.stored.0
     }
 
     /// The interval grows with the state. Otherwise a large state would be written again and again for a few commands. For a
@@ -156,7 +156,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.limits.snapshot_every_bytes.is_none_or(|every| applied_bytes < every.max(1)) {
             return false;
         }
-        let removed = self.node.log.last_removed(self.node.last_applied(), self.node.config.tail_entries);
+        let removed = self.node.log().last_removed(self.node.last_applied(), self.node.config().tail_entries);
         let is_cheap = self.facts.is_durable && !self.has_active_follower(|its| its.match_index() < removed);
         is_cheap || crate::replica::disk::free_space::length_of(applied_bytes) >= snapshot_bytes
     }
@@ -165,14 +165,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     fn is_snapshot_awaited(&self) -> bool {
         let index = self.compaction.marker_index;
         index > LogIndex(0)
-            && index == self.node.log.snapshot_index()
-            && (self.node.now < self.compaction.pinned_until
+            && index == self.node.log().snapshot_index()
+            && (self.node.now() < self.compaction.pinned_until
                 || self.has_active_follower(|its| its.state() == ProgressState::Snapshot { index }))
     }
 
     fn has_active_follower(&self, is_meant: impl Fn(&Progress) -> bool) -> bool {
-        let (timeout, now) = (self.node.config.election_timeout_ticks, self.node.now);
-        let followers = self.as_leader().map_or(&[][..], |leader| leader.followers());
+        let (timeout, now) = (self.node.config().election_timeout_ticks, self.node.now());
+        let followers = self.node.as_leader().map_or(&[][..], |leader| leader.followers());
         followers.iter().any(|(_, its)| is_meant(its) && its.has_responded_within(timeout, now))
     }
 }

@@ -128,7 +128,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let Some(snapshot) = self.snapshot.as_ref().filter(|own| own.id == request.snapshot) else { return true };
         match request.access {
             Access::Write(_) => snapshot.unwritten.len() < CHUNKS_AHEAD_MAX,
-            Access::Read { .. } => snapshot.pace.is_due(self.node.log.last().index, self.is_snapshot_urgent()),
+            Access::Read { .. } => snapshot.pace.is_due(self.node.log().last().index, self.is_snapshot_urgent()),
         }
     }
 
@@ -145,7 +145,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 Ok(Bytes::new())
             }
             (Access::Read { offset }, Some(snapshot)) => {
-                snapshot.pace.next_round(self.node.log.last().index, false);
+                snapshot.pace.next_round(self.node.log().last().index, false);
                 snapshot.verified_bytes = offset;
                 self.node.storage().snapshot_chunk(index, offset, CHUNK_BYTES)
             }

@@ -68,7 +68,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether this server leads, and has applied the entry at `index` and all entries of earlier terms.
     pub(crate) fn has_applied_as_leader(&self, index: LogIndex) -> bool {
-        self.as_leader().is_some_and(|leader| self.node.last_applied() >= index.max(leader.first_index))
+        self.node.as_leader().is_some_and(|leader| self.node.last_applied() >= index.max(leader.first_index))
     }
 }
 

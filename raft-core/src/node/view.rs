@@ -1,0 +1,55 @@
+//! The parts of a node that a [`Replica`](crate::Replica) reads, besides its status.
+
+use super::Node;
+use super::state::forwarded_reads::ForwardedReads;
+use super::state::log::Log;
+use super::state::role::{Leader, Role};
+use super::state::snapshot_transfer::IncomingSnapshot;
+use crate::types::config::Config;
+use crate::types::{Incarnation, NodeId, WriteId};
+
+impl<S> Node<S> {
+    pub(crate) const fn id(&self) -> NodeId {
+        self.config.id
+    }
+
+    pub(crate) const fn incarnation(&self) -> Incarnation {
+        self.identity.incarnation
+    }
+
+    pub(crate) const fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Number of ticks since this node was created.
+    pub(crate) const fn now(&self) -> u64 {
+        self.now
+    }
+
+    pub(crate) const fn log(&self) -> &Log {
+        &self.log
+    }
+
+    /// `None` unless this server leads.
+    pub(crate) fn as_leader(&self) -> Option<&Leader> {
+        if let Role::Leader(leader) = &self.role { Some(leader) } else { None }
+    }
+
+    pub(crate) const fn forwarded_reads(&self) -> &ForwardedReads {
+        &self.forwarded_reads
+    }
+
+    pub(crate) fn incoming_snapshot(&self) -> Option<&IncomingSnapshot> {
+        self.incoming_snapshot.as_deref()
+    }
+
+    /// The write that installs the latest snapshot.
+    pub(crate) const fn last_install(&self) -> WriteId {
+        self.last_install
+    }
+
+    /// The initial members that have not responded to a greeting.
+    pub(crate) fn undiscovered_peers(&self) -> &[NodeId] {
+        self.peers.undiscovered()
+    }
+}
