@@ -39,7 +39,7 @@ pub struct ClientArgs {
     /// transferred does not count
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
     timeout: Duration,
-    /// Detect a rewritten history: store the newest verified head of the block chain in FILE, and check with each
+    /// Detect a rewritten chain: store the newest verified head of the block chain in FILE, and check with each
     /// connection that the server's chain continues from there. The servers must still have every block
     #[arg(long, value_name = "FILE")]
     head: Option<PathBuf>,
@@ -82,7 +82,7 @@ pub fn main(args: &ClientArgs) -> ExitCode {
 fn run(args: &ClientArgs) -> Result<Exit, String> {
     let options = ClientOptions { deadline: args.timeout, tls: args.tls.load()?, ..ClientOptions::default() };
     let client = KvClient::new(args.shared.client(args.id, options)?);
-    let mut client = if args.head.is_some() { client.checking_history() } else { client };
+    let mut client = if args.head.is_some() { client.verifying_head() } else { client };
     if let Some(head) = args.head.as_deref().map(load_head).transpose()?.flatten() {
         client.trust_head(head);
     }

@@ -47,8 +47,8 @@ fn files(input: &[u8]) -> Files {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let history = log::valid();
-    let [first, .., before, whole] = &history[..] else { panic!("a longer history") };
+    let stages = log::valid();
+    let [first, .., before, whole] = &stages[..] else { panic!("more stages") };
     let seeds = [(0, whole), (1, whole), (1, before), (1, first)].map(|(correct, files)| encode(correct, files));
     // Correcting valid checksums changes nothing.
     let read =

@@ -72,13 +72,13 @@ fn append(entry: Entry) -> WriteOp {
 /// The files of a directory with all kinds of content, after each of its writes.
 pub fn valid() -> Vec<Files> {
     let mut log = open(Files::new()).expect("a new log");
-    let mut history = vec![log.disk().contents()];
+    let mut stages = vec![log.disk().contents()];
     let mut write = |log: &mut BlockLog<MemDisk>, op| {
-        log.write(Write { id: WriteId(history.len() as u64), op }).expect("a write");
+        log.write(Write { id: WriteId(stages.len() as u64), op }).expect("a write");
         log.disk_mut().sync();
         log.persisted().expect("a durable write");
         log.disk_mut().sync();
-        history.push(log.disk().contents());
+        stages.push(log.disk().contents());
     };
     let block = |index: u64, term: u64| {
         let payload = match index % 5 {
@@ -110,5 +110,5 @@ pub fn valid() -> Vec<Files> {
     }
     write(&mut log, WriteOp::InstallSnapshot { index: LogIndex(9), keep_from: Some(LogIndex(8)) });
     (12..=16).for_each(|index| write(&mut log, block(index, 2)));
-    history
+    stages
 }

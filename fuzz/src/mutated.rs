@@ -10,10 +10,10 @@ use crate::log::{self, Files, LogContents};
 
 /// The directory, and the contents of its log after each write.
 static VALID: LazyLock<(Files, Vec<LogContents>)> = LazyLock::new(|| {
-    let history = log::valid();
+    let stages = log::valid();
     let contents = |files: &Files| log::read(&log::open(files.clone()).expect("a valid log")).expect("a readable log");
-    let states = history.iter().map(contents).collect();
-    (history.last().expect("a history").clone(), states)
+    let states = stages.iter().map(contents).collect();
+    (stages.last().expect("a stage").clone(), states)
 });
 
 /// Input: for each change the file, the kind of change, the offset, and a byte.

@@ -13,7 +13,7 @@ use crate::log::{self, Files};
 
 const NAME: &str = "snapshot-0000000000000009";
 
-static VALID: LazyLock<Files> = LazyLock::new(|| log::valid().pop().expect("a history"));
+static VALID: LazyLock<Files> = LazyLock::new(|| log::valid().pop().expect("a stage"));
 
 /// Input: the kind of test, then the file or the state.
 pub fn run(input: &[u8]) {

@@ -189,4 +189,4 @@ pub use types::quorum::{Configuration, Member, VoteResult};
 pub use types::readiness::Readiness;
 pub use types::settings::SharedSettings;
 pub use types::version::{PendingUpgrade, Versions};
-pub use types::{Digest, Entries, Entry, HistoryId, Incarnation, LogIndex, NodeId, Payload, ReadId, Term, WriteId};
+pub use types::{Digest, Entries, Entry, Incarnation, LineageId, LogIndex, NodeId, Payload, ReadId, Term, WriteId};

@@ -126,8 +126,8 @@ marks! {
     DiskReplaced "A member responds with another incarnation than the recorded one, and its progress is reset (M10)."
     IncarnationsRecorded "A leader records the incarnations of members in the configuration (M10)."
 
-    HistoryAdopted "A server takes over the history of a peer, without having its first configuration (M12)."
-    OtherHistoryRefused "A server refuses a peer of another history (M13)."
+    LineageAdopted "A server takes over the lineage of a peer, without having its first configuration (M12)."
+    OtherLineageRefused "A server refuses a peer of another lineage (M13)."
 
     StateDecided "A majority has reported the same state digest, and the leader appends it to the log (I12)."
     BatchResent "An origin sends a batch again."

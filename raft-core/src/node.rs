@@ -27,7 +27,7 @@ use crate::types::error::{Fault, PeerFault, StartError, StorageError};
 use crate::types::event::Event;
 use crate::types::message::{Body, Message};
 use crate::types::settings::{OwnSettings, SharedSettings};
-use crate::types::{Digest, Entry, HistoryId, LogIndex, NodeId, Term, WriteId};
+use crate::types::{Digest, Entry, LineageId, LogIndex, NodeId, Term, WriteId};
 use extensions::slow_link::SlowTransfers;
 use state::configurations::Configurations;
 use state::disk_identity::DiskIdentity;
@@ -64,8 +64,8 @@ pub struct Node<S> {
     current_term: Term,
     voted_for: Option<NodeId>,
     log: Log,
-    /// Also persistent (`history.rs`).
-    history: HistoryId,
+    /// Also persistent (`lineage.rs`).
+    lineage: LineageId,
     /// Also persistent: see [`HardState::has_joined`].
     has_joined: bool,
     /// Whether `current_term` or `voted_for` has changed and is not written yet.
@@ -107,7 +107,7 @@ pub struct Node<S> {
     own_snapshot: Option<Box<OwnSnapshot>>,
 
     // These conditions are reported only once.
-    /// The leader whose log has the digests of another history.
+    /// The leader whose log has other digests than this one.
     diverged_leader: Option<NodeId>,
     /// Whether the configuration has changed since this server last looked up whether a new disk has replaced its own.
     must_check_replacement: bool,
@@ -125,8 +125,8 @@ impl<S: Storage> Node<S> {
     /// The configuration is invalid, or the storage cannot be read.
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
         config.validate()?;
-        let HardState { current_term, voted_for, history, has_joined } = storage.hard_state()?;
-        let history = config.rejoin.filter(|_| !history.is_known()).map_or(history, |former| former.history);
+        let HardState { current_term, voted_for, lineage, has_joined } = storage.hard_state()?;
+        let lineage = config.rejoin.filter(|_| !lineage.is_known()).map_or(lineage, |former| former.lineage);
         let configurations = Configurations::open(&storage)?;
         let log = Log::open(&storage, TailSizes::new(config.tail_bytes))?;
         check_log(&log, current_term)?;
@@ -145,7 +145,7 @@ impl<S: Storage> Node<S> {
             current_term,
             voted_for,
             log,
-            history,
+            lineage,
             has_joined,
             hard_state_changed: false,
             role: Role::Follower { leader: None },
@@ -311,8 +311,8 @@ impl<S: Storage> Node<S> {
         if self.answer_recovery(&message) {
             return Ok(());
         }
-        // Terms and logs can only be compared within one history.
-        self.adopt_history(&message)?;
+        // Terms and logs can only be compared within one lineage.
+        self.adopt_lineage(&message)?;
         if !self.admit(&message) {
             return Ok(());
         }

@@ -29,7 +29,7 @@ use core::time::Duration;
 use crate::types::config::Config;
 use crate::types::error::StorageError;
 use crate::types::message::{Body, Message};
-use crate::types::{HistoryId, NodeId, Term};
+use crate::types::{LineageId, NodeId, Term};
 
 mod fetch;
 pub(crate) mod new_cluster;
@@ -54,7 +54,7 @@ pub struct Recovery {
     config: Config,
     tick: Duration,
     storage: Box<dyn DamagedStorage>,
-    history: HistoryId,
+    lineage: LineageId,
     peers: BTreeMap<NodeId, String>,
     /// Set if the storage is reset even though it may be intact.
     reset_reason: Option<String>,
@@ -145,7 +145,7 @@ impl Recovery {
         Self {
             config,
             tick,
-            history: HistoryId::UNKNOWN,
+            lineage: LineageId::UNKNOWN,
             storage,
             peers,
             reset_reason: None,
@@ -157,11 +157,11 @@ impl Recovery {
         }
     }
 
-    /// The history that the server had in its last run, which the damaged storage may no longer show. Servers of other
-    /// histories are ignored (fault M13).
+    /// The lineage that the server had in its last run, which the damaged storage may no longer show. Servers of other
+    /// lineages are ignored (fault M13).
     #[must_use]
-    pub const fn with_history(mut self, history: HistoryId) -> Self {
-        self.history = history;
+    pub const fn with_lineage(mut self, lineage: LineageId) -> Self {
+        self.lineage = lineage;
         self
     }
 
@@ -190,7 +190,7 @@ impl Recovery {
 
     /// Handles a message from another server. The messages of the Raft protocol are dropped.
     pub fn receive(&mut self, message: Message) {
-        let Message { from, to, term, history, body, .. } = message;
+        let Message { from, to, term, lineage, body, .. } = message;
         if to != self.config.id || from == to || matches!(self.phase, Phase::Ended) {
             return;
         }
@@ -202,13 +202,13 @@ impl Recovery {
         };
         let result = match content {
             Content::Fetch { first, last } => {
-                let entries = self.intact_entries(history, first, last);
+                let entries = self.intact_entries(lineage, first, last);
                 return self.send(from, run, Content::Entries { first, entries });
             }
             _ if run != self.run() => return,
-            Content::Entries { first, entries } => self.on_entries(from, history, first, entries),
-            Content::Leading(leading) => self.on_leading(from, history, term, leading),
-            Content::Following { leader, address } => return self.on_following(history, leader, address),
+            Content::Entries { first, entries } => self.on_entries(from, lineage, first, entries),
+            Content::Leading(leading) => self.on_leading(from, lineage, term, leading),
+            Content::Following { leader, address } => return self.on_following(lineage, leader, address),
             Content::WhoLeads | Content::Closed => return,
         };
         self.check(result);
@@ -236,8 +236,8 @@ impl Recovery {
     }
 
     fn begin(&mut self) -> Result<(), RecoveryError> {
-        if !self.history.is_known() {
-            self.history = self.storage.history();
+        if !self.lineage.is_known() {
+            self.lineage = self.storage.lineage();
         }
         if let Some(reason) = self.reset_reason.clone() {
             return self.begin_reset(reason);
@@ -281,7 +281,7 @@ impl Recovery {
     /// The term and the settings of this server are unknown, and no receiver compares them.
     fn send(&mut self, to: NodeId, run: u64, content: Content) {
         let message = Message::new(self.config.id, to, Term(0), content.into_body(run));
-        self.messages.push_back(Message { history: self.history, ..message });
+        self.messages.push_back(Message { lineage: self.lineage, ..message });
     }
 
     fn run(&self) -> u64 {

@@ -35,11 +35,11 @@ pub struct NodeId(pub u32);
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
-/// Identifies the origin of a log. A new cluster, a forced recovery and a restore each begin a history with a random id
-/// (`history.rs`).
+/// Identifies the origin of a log. A new cluster, a forced recovery and a restore each begin a lineage with a random id
+/// (`lineage.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct HistoryId(pub u64);
+pub struct LineageId(pub u64);
 
 /// Raft's logical clock (§5.1). 0 is the time before the first election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -172,8 +172,8 @@ impl Incarnation {
     }
 }
 
-impl HistoryId {
-    /// No history yet.
+impl LineageId {
+    /// No lineage yet.
     pub const UNKNOWN: Self = Self(0);
 
     /// Whether this is not [`UNKNOWN`](Self::UNKNOWN).
@@ -182,7 +182,7 @@ impl HistoryId {
         self.0 != Self::UNKNOWN.0
     }
 
-    /// Whether both are known and differ. A server that has lost its id may belong to any history.
+    /// Whether both are known and differ. A server that has lost its id may belong to any lineage.
     pub(crate) fn is_foreign_to(self, other: Self) -> bool {
         self.is_known() && other.is_known() && self != other
     }
@@ -218,7 +218,7 @@ impl fmt::Display for Incarnation {
     }
 }
 
-impl fmt::Display for HistoryId {
+impl fmt::Display for LineageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_known() { write!(f, "{:016x}", self.0) } else { f.write_str("none") }
     }

@@ -6,7 +6,7 @@
 //!
 //! The proofs provide *tamper evidence*. A client stores the [`id`](ChainHead::id) of a head, and later checks that a
 //! newer chain extends it. They do **not** provide Byzantine fault tolerance: an attacker who controls a majority can
-//! write another history with valid proofs. Only a head that was stored elsewhere reveals this.
+//! write another chain with valid proofs. Only a head that was stored elsewhere reveals this.
 //!
 //! Store only heads of committed blocks, because other blocks may be replaced. A [`Prover`] creates no others.
 //!

@@ -48,7 +48,7 @@ impl BlockFiles {
 
     fn describe(&self, log: &BlockLog<FileDisk>, context: &StorageContext) {
         let (dir, last) = (self.dir.display(), log.last_index());
-        if last == LogIndex(0) && !context.join && log.hard_state().is_ok_and(|state| state.history.is_known()) {
+        if last == LogIndex(0) && !context.join && log.hard_state().is_ok_and(|state| state.lineage.is_known()) {
             info!(
                 "has reached a cluster with data before, and creates no other. If that cluster is gone for good, delete {dir}"
             );

@@ -174,7 +174,7 @@ lease renew|revoke|show <id>, lease list
 lock <name> -- <command>    wait for a lock, run a program, and release the lock. The program finds a fencing
                             token in $RAFT_LOCK_TOKEN, and is stopped before the lock can be lost
   --ttl <time>              before the --: the lock of a failed client is free after this time (default: 10s)
-verify                      check that the cluster still has the history that this client has seen
+verify                      check that the cluster still has the chain that this client has seen
 prove <key>                 print a proof of the block (log entry) that last wrote a key; `chain check` verifies it
 status                      show the role, term and log of each server
 members                     list the members of the cluster

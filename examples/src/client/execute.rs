@@ -11,11 +11,11 @@ use serde_json::{Value as Json, json};
 
 use crate::client::command::{ClientCommand, UsageError};
 
-mod history;
 mod keys;
 mod leases;
 mod lock;
 mod revisions;
+mod verified_head;
 
 /// Result of a command.
 #[derive(Clone, Debug, PartialEq)]
@@ -154,8 +154,8 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         ClientCommand::LimitHistory(bytes) => revisions::limit(client, *bytes).await?,
         ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
-        ClientCommand::Verify => history::verify(client).await?,
-        ClientCommand::Prove(key) => history::prove(client, key).await?,
+        ClientCommand::Verify => verified_head::verify(client).await?,
+        ClientCommand::Prove(key) => verified_head::prove(client, key).await?,
         ClientCommand::Status => status(client).await,
         ClientCommand::Members => members(client.cluster().members().await?),
         ClientCommand::Add(id, address) => {
@@ -242,10 +242,10 @@ async fn status(client: &mut KvClient) -> CommandOutput {
         };
     let (text, result): (Vec<String>, Vec<Json>) = servers.iter().map(describe).unzip();
     let has_leader = !members.is_empty();
-    // An empty server takes over another history without a loss.
+    // An empty server takes over another lineage without a loss.
     let with_data = servers.iter().flat_map(|(_, status)| status).filter(|status| status.last_index.0 > 0);
-    let histories: BTreeSet<_> = with_data.map(|status| status.history).filter(|history| history.is_known()).collect();
-    let is_split = histories.len() > 1;
+    let lineages: BTreeSet<_> = with_data.map(|status| status.lineage).filter(|lineage| lineage.is_known()).collect();
+    let is_split = lineages.len() > 1;
     let has_refusal = servers.iter().flat_map(|(_, status)| status).any(|status| !status.refused.is_empty());
     let fields = json!({"result": result, "ok": has_leader && !is_split && !has_refusal});
     let mut output = CommandOutput::ok("status", text.join("\n"), fields);
@@ -258,7 +258,7 @@ async fn status(client: &mut KvClient) -> CommandOutput {
         output.exit = Exit::Unreachable;
     } else if is_split {
         output.note = Some(
-            "status: the servers have different histories, so they form separate clusters: stop the servers of all \
+            "status: the servers have different lineages, so they form separate clusters: stop the servers of all \
              but one"
                 .into(),
         );
@@ -414,7 +414,7 @@ pub(crate) fn status_json(status: &ServerStatus) -> Json {
         "head": hash(status.head),
         "followers": status.followers.iter().map(follower).collect::<Vec<Json>>(),
         "remarks": remarks(status),
-        "history": status.history.is_known().then(|| status.history.to_string()),
+        "lineage": status.lineage.is_known().then(|| status.lineage.to_string()),
         "refused": status.refused.iter().map(refused).collect::<Vec<Json>>(),
         "snapshot_progress": status.snapshot_progress.map(|progress| progress.to_string()),
         "version": status.version,

@@ -22,7 +22,7 @@ fn segment(cluster: &Cluster, id: u16) -> PathBuf {
 
 /// Frames with commands are longer, and those with votes are shorter.
 const SHORT_FRAME: usize = 70;
-/// The length of a frame with a term, a vote and a history id.
+/// The length of a frame with a term, a vote and a lineage id.
 const HARD_STATE_FRAME: usize = 22;
 
 /// See docs/FORMAT.md.
@@ -297,6 +297,6 @@ fn m13_a_damaged_survivor_is_not_repaired_from_the_old_servers() {
     damage_block(&cluster, 1, 5);
     (2..=3).for_each(|id| cluster.start_server(id));
     cluster.start_damaged_server(1);
-    cluster.server(1).wait_for_log("belongs to another history");
+    cluster.server(1).wait_for_log("belongs to another lineage");
     assert!(!cluster.server_dir(1).join("aside-1").exists());
 }

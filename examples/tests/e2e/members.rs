@@ -366,7 +366,7 @@ fn status_fails_if_old_servers_return_after_a_forced_cluster() {
     cluster.client(1, &["put", "1", "3"]).ok();
     (1..=2).for_each(|id| cluster.start_server(id));
     let status = || cluster.client(1, &["-o", "repr", "status"]);
-    wait_for("two leaders", || Some(status()).filter(|status| status.stderr.contains("different histories"))).code(1);
+    wait_for("two leaders", || Some(status()).filter(|status| status.stderr.contains("different lineages"))).code(1);
 }
 
 #[test]

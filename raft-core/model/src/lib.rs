@@ -1,7 +1,7 @@
 //! Explores every possible behaviour of three servers within small bounds, with the model checker `stateright`. The
 //! checker runs the real [`Node`](raft_core::Node), not a model of the protocol.
 //!
-//! A state contains three nodes with their disks, the messages in transit, and the history that the properties need.
+//! A state contains three nodes with their disks, the messages in transit, and the past that the properties need.
 //! From each state the checker tries every possible [`ModelStep`]. Messages are reordered because any of them may
 //! arrive next, and lost because none has to.
 //!
@@ -134,7 +134,7 @@ impl Model for ClusterModel {
             let genesis = Configuration::new(self.initial_voters.iter().copied().map(NodeId));
             Arc::new(ModelServer::new(start(id, ModelDisk::new(MemStorage::new(genesis)))))
         });
-        vec![ClusterState { servers, network: Vec::new(), remaining: self.bounds, history: ClusterPast::default() }]
+        vec![ClusterState { servers, network: Vec::new(), remaining: self.bounds, past: ClusterPast::default() }]
     }
 
     fn actions(&self, state: &ClusterState, steps: &mut Vec<ModelStep>) {

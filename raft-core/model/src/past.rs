@@ -1,4 +1,4 @@
-//! The history of a run, with which later states must agree.
+//! The past of a run, with which later states must agree.
 
 use std::sync::Arc;
 
@@ -27,9 +27,9 @@ impl ClusterState {
         for server in &self.servers {
             let status = server.node.status();
             let led = (status.term, status.id);
-            if status.role == RoleName::Leader && !self.history.leaders.contains(&led) {
-                self.history.leaders.push(led);
-                self.history.leaders.sort_unstable();
+            if status.role == RoleName::Leader && !self.past.leaders.contains(&led) {
+                self.past.leaders.push(led);
+                self.past.leaders.sort_unstable();
             }
         }
     }
@@ -37,23 +37,23 @@ impl ClusterState {
     /// A quorum must have the entries on disk.
     pub(crate) fn record_commits(&mut self, initial_voters: &[u32], at: usize, node: &Node<ModelDisk>, last: LogIndex) {
         let commit = node.commit_index().0 as usize;
-        if commit <= self.history.committed.len() {
+        if commit <= self.past.committed.len() {
             return;
         }
         let log = node.storage().log();
         let mut configurations = configurations(initial_voters, &log);
         configurations.retain(|(index, _)| *index <= last.0);
         let (_, newest) = configurations.pop().unwrap();
-        for entry in &log[self.history.committed.len()..commit] {
+        for entry in &log[self.past.committed.len()..commit] {
             let holds = |id: NodeId| {
                 let place = id.0 as usize - 1;
                 let disk = if place == at { node.storage() } else { self.servers[place].node.storage() };
                 disk.durable_term(entry.index) == Some(entry.term)
             };
             if !is_quorum(&newest, holds) {
-                self.history.broken.get_or_insert(COMMIT_EVIDENCE);
+                self.past.broken.get_or_insert(COMMIT_EVIDENCE);
             }
-            self.history.committed.push(identity(entry));
+            self.past.committed.push(identity(entry));
         }
     }
 
@@ -79,7 +79,7 @@ impl ClusterState {
             !obsolete
         });
         if !have_no_effect {
-            self.history.broken.get_or_insert(PROMISES);
+            self.past.broken.get_or_insert(PROMISES);
         }
     }
 }

@@ -33,30 +33,30 @@ pub(crate) fn all(cluster: &ClusterModel) -> Vec<Property> {
         Property::always(LOG_MATCHING, |_, state| state.log_matching()),
         Property::always(LEADER_COMPLETENESS, |_, state| state.leader_completeness()),
         Property::always(STATE_MACHINE_SAFETY, |_, state| state.state_machine_safety()),
-        Property::always(COMMIT_EVIDENCE, |_, state| state.history.broken != Some(COMMIT_EVIDENCE)),
-        Property::always(PROMISES, |_, state| state.history.broken != Some(PROMISES)),
+        Property::always(COMMIT_EVIDENCE, |_, state| state.past.broken != Some(COMMIT_EVIDENCE)),
+        Property::always(PROMISES, |_, state| state.past.broken != Some(PROMISES)),
         Property::always(CONSECUTIVE_QUORUMS, |model, state| {
             state.configurations(model).all(|held| held.windows(2).all(|two| quorums_meet(&two[0].1, &two[1].1)))
         }),
         Property::always(ONE_CHANGE, |model, state| {
-            let committed = state.history.committed.len() as u64;
+            let committed = state.past.committed.len() as u64;
             state.configurations(model).all(|held| held.iter().filter(|(index, _)| *index > committed).count() <= 1)
         }),
-        Property::sometimes("a leader is elected", |_, state| !state.history.leaders.is_empty()),
+        Property::sometimes("a leader is elected", |_, state| !state.past.leaders.is_empty()),
         Property::sometimes("a follower learns of a commit", |_, state| {
             state.servers.iter().filter(|server| server.node.commit_index() > LogIndex(0)).count() > 1
         }),
     ];
     if bounds.max_term > 1 {
-        properties.push(Property::sometimes("two terms have leaders", |_, state| state.history.leaders.len() > 1));
+        properties.push(Property::sometimes("two terms have leaders", |_, state| state.past.leaders.len() > 1));
     }
     // With two voters, a leader needs both logs, so no entry is ever replaced.
     if bounds.max_term > 1 && initial_voters.len() > 2 {
-        properties.push(Property::sometimes("an entry is replaced", |_, state| state.history.entry_removed));
+        properties.push(Property::sometimes("an entry is replaced", |_, state| state.past.entry_removed));
     }
     if bounds.proposals > 0 {
         properties.push(Property::sometimes("all commands are committed", |model, state| {
-            let commands = state.history.committed.iter().filter(|(_, kind, _)| *kind == COMMAND);
+            let commands = state.past.committed.iter().filter(|(_, kind, _)| *kind == COMMAND);
             commands.count() == usize::from(model.bounds.proposals)
         }));
     }
@@ -70,7 +70,7 @@ fn of_a_change(cluster: &ClusterModel) -> Vec<Property> {
     let mut properties = vec![
         Property::sometimes("the change is committed", |model, state| {
             let target = Configuration::new(model.target_voters.iter().copied().map(NodeId)).to_bytes();
-            state.history.committed.iter().any(|(_, _, payload)| **payload == *target)
+            state.past.committed.iter().any(|(_, _, payload)| **payload == *target)
         }),
         Property::sometimes("a leader that the change removes stays leader until the end", |model, state| {
             state.servers.iter().zip(state.configurations(model)).any(|(server, held)| {
@@ -84,12 +84,12 @@ fn of_a_change(cluster: &ClusterModel) -> Vec<Property> {
     ];
     if cluster.bounds.max_term > 1 {
         properties.push(Property::sometimes("a later leader completes the change", |_, state| {
-            let mut terms = state.history.committed.iter().filter(|(_, kind, _)| *kind == CONFIGURATION);
+            let mut terms = state.past.committed.iter().filter(|(_, kind, _)| *kind == CONFIGURATION);
             terms.next().zip(terms.next()).is_some_and(|(joint, left)| joint.0 < left.0)
         }));
         if cluster.initial_voters.len() > 2 {
             properties
-                .push(Property::sometimes("a change is taken back", |_, state| state.history.configuration_reverted));
+                .push(Property::sometimes("a change is taken back", |_, state| state.past.configuration_reverted));
         }
     }
     properties
@@ -105,7 +105,7 @@ impl ClusterState {
     }
 
     fn election_safety(&self) -> bool {
-        let leaders = &self.history.leaders;
+        let leaders = &self.past.leaders;
         leaders.iter().all(|(term, id)| leaders.iter().all(|(other, other_id)| term != other || id == other_id))
     }
 
@@ -119,18 +119,18 @@ impl ClusterState {
     }
 
     fn leader_completeness(&self) -> bool {
-        let latest = self.history.leaders.iter().map(|(term, _)| *term).max().unwrap_or_default();
+        let latest = self.past.leaders.iter().map(|(term, _)| *term).max().unwrap_or_default();
         self.servers.iter().all(|server| {
             let status = server.node.status();
             let leads = status.role == RoleName::Leader && status.term == latest;
-            !leads || server.log().len() >= self.history.committed.len() && self.history.agrees(&server.log())
+            !leads || server.log().len() >= self.past.committed.len() && self.past.agrees(&server.log())
         })
     }
 
     fn state_machine_safety(&self) -> bool {
         self.servers.iter().all(|server| {
             let commit = server.node.commit_index().0 as usize;
-            self.history.agrees(&server.log()[..commit])
+            self.past.agrees(&server.log()[..commit])
         })
     }
 }

@@ -15,7 +15,7 @@ pub struct ClusterState {
     pub(crate) network: Vec<SentMessage>,
     /// The bounds without the steps that led to this state.
     pub(crate) remaining: Bounds,
-    pub(crate) history: ClusterPast,
+    pub(crate) past: ClusterPast,
 }
 
 #[derive(Clone)]
@@ -75,13 +75,13 @@ pub(crate) fn digest(of: &impl fmt::Debug) -> u64 {
 impl Hash for ClusterState {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.digests().for_each(|digest| digest.hash(hasher));
-        (self.remaining, &self.history).hash(hasher);
+        (self.remaining, &self.past).hash(hasher);
     }
 }
 
 impl PartialEq for ClusterState {
     fn eq(&self, other: &Self) -> bool {
-        self.digests().eq(other.digests()) && self.remaining == other.remaining && self.history == other.history
+        self.digests().eq(other.digests()) && self.remaining == other.remaining && self.past == other.past
     }
 }
 
@@ -97,6 +97,6 @@ impl fmt::Debug for ClusterState {
         for SentMessage { message, .. } in &self.network {
             writeln!(f, "   {} -> {} in term {}: {:?}", message.from, message.to, message.term, message.body)?;
         }
-        write!(f, "{:?}", self.history)
+        write!(f, "{:?}", self.past)
     }
 }

@@ -45,7 +45,7 @@ impl ClusterModel {
                         if let Body::RequestVote(request) = &mut message.body {
                             request.leadership_transfer |= !self.bounds.leader_stickiness;
                         }
-                        state.history.check_promise(&message, node.storage());
+                        state.past.check_promise(&message, node.storage());
                         sent.push(SentMessage::new(message));
                     }
                     Action::Persist(write) => node.storage_mut().write(write).unwrap(),
@@ -63,8 +63,8 @@ impl ClusterModel {
                 }
             }
         }
-        state.history.entry_removed |= node.storage().has_truncated();
-        state.history.configuration_reverted |= node.storage().has_reverted_configuration();
+        state.past.entry_removed |= node.storage().has_truncated();
+        state.past.configuration_reverted |= node.storage().has_reverted_configuration();
         state.servers[at] = Arc::new(ModelServer::new(node));
         state.network.extend(sent);
         state.drop_obsolete_responses(at);

@@ -22,7 +22,7 @@
 //! | 15 | budgets | Queues and uncommitted entries stay within their limits. A server without free space appends no commands. |
 //! | 16 | nothing is sent too early | Terms, votes, acknowledgements and responses leave a server only when they are durable. |
 //! | 17 | recovery | When all faults have ended, the servers become equal and idle ([`settled`](Oracle::settled)). |
-//! | 18 | one history | A message from another history changes no server with data. An empty server that has reached one with data creates no cluster. |
+//! | 18 | one lineage | A message from another lineage changes no server with data. An empty server that has reached one with data creates no cluster. |
 //! | 19 | acknowledged writes stay | An acknowledged write remains on every disk that had it, until the operator erases the disk. |
 //! | 20 | writes apply once and in order | A submitted command applies at most once: never if it was refused, and surely if it was acknowledged. The commands of one process apply in the order of the calls. A fenced command applies only in its term. |
 //! | 21 | log time | An entry has the same time and version on all servers. Log time never goes back, and never advances faster than the fastest clock of a leader. When all faults have ended, timers fire. |
@@ -36,7 +36,7 @@
 //! term.
 
 mod audit;
-mod history;
+mod past;
 mod recovery;
 mod shadow;
 mod states;
@@ -61,8 +61,8 @@ use raft_core::{
 
 use crate::plan::ServerLimits;
 use crate::report::Failure;
-use history::ClusterHistory;
-pub(crate) use history::check;
+use past::ClusterPast;
+pub(crate) use past::check;
 use recovery::DiskOrigin;
 use shadow::{EntryMark, ShadowLog};
 pub(crate) use submissions::{Submissions, split_tag};
@@ -76,10 +76,10 @@ pub struct Oracle {
     limits: ServerLimits,
     servers: BTreeMap<NodeId, ObservedServer>,
     lost_disks: Vec<LostDisk>,
-    history: ClusterHistory,
-    /// The entries with which the operator has begun new histories.
+    past: ClusterPast,
+    /// The entries with which the operator has begun new lineages.
     recoveries: Vec<LogIndex>,
-    /// The newest entry of the current history that was acknowledged to a client.
+    /// The newest entry of the current lineage that was acknowledged to a client.
     acknowledged: Option<(LogIndex, EntryMark)>,
     /// An empty value whose allocations are reused.
     changes: StepChanges,
@@ -153,7 +153,7 @@ impl Oracle {
             limits: limits.clone(),
             servers: BTreeMap::new(),
             lost_disks: Vec::new(),
-            history: ClusterHistory::default(),
+            past: ClusterPast::default(),
             recoveries: Vec::new(),
             acknowledged: None,
             changes: StepChanges::default(),
@@ -234,7 +234,7 @@ impl Oracle {
     /// Returns the highest committed index.
     #[must_use]
     pub const fn committed(&self) -> LogIndex {
-        self.history.last_committed()
+        self.past.last_committed()
     }
 }
 
@@ -270,7 +270,7 @@ impl Oracle {
         match body {
             _ if server.origin.is_outsider => Ok(()),
             Body::RequestVoteResponse(_, response) if response.vote_granted => {
-                self.history.record_vote(*from, disk, *term, *to)
+                self.past.record_vote(*from, disk, *term, *to)
             }
             Body::AppendEntries(request) => self.check_leader_message(*from, *term, request.leader_commit),
             Body::Heartbeat(request) => self.check_leader_message(*from, *term, request.leader_commit),
@@ -278,13 +278,13 @@ impl Oracle {
                 self.check_leader_message(*from, *term, chunk.meta.last_included_index)?;
                 self.check_committed(*from, chunk.meta.last_included_index, EntryMark::of(&chunk.meta))
             }
-            Body::TimeoutNow => self.history.record_leader(*from, *term),
+            Body::TimeoutNow => self.past.record_leader(*from, *term),
             _ => Ok(()),
         }
     }
 
     fn check_leader_message(&mut self, server: NodeId, term: Term, commit: LogIndex) -> Result<(), Failure> {
-        self.history.record_leader(server, term)?;
+        self.past.record_leader(server, term)?;
         let committed = self.committed();
         let what = || {
             format!("server {server} sends commit index {commit} in term {term}; the cluster has committed {committed}")
@@ -293,7 +293,7 @@ impl Oracle {
     }
 
     fn check_committed(&self, server: NodeId, index: LogIndex, mark: EntryMark) -> Result<(), Failure> {
-        let first = self.history.committed(index);
+        let first = self.past.committed(index);
         let is_so = index <= self.committed() && first.is_none_or(|first| first.agrees(mark));
         check(is_so, "state machine safety", || {
             let first = first.map_or_else(|| String::from("nothing"), |first| first.to_string());

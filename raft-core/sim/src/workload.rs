@@ -45,7 +45,7 @@ pub trait Workload {
         Ok(())
     }
 
-    /// The operator has begun a new history with this state, which may lack acknowledged writes. All calls and responses
+    /// The operator has begun a new lineage with this state, which may lack acknowledged writes. All calls and responses
     /// on the network are lost. The commands after entry `snapshot` will be reported as [`applied`](Self::applied) again, and so
     /// will their times. `state` has applied these commands, but without timers and migrations.
     fn recovered(&mut self, now: Time, snapshot: LogIndex, state: &impl StateMachine) {

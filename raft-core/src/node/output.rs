@@ -23,8 +23,8 @@ impl<S: Storage> Node<S> {
         if self.hard_state_changed {
             self.persist_hard_state();
         }
-        let (history, settings) = (self.history, self.settings.digest());
-        let message = Message { from: self.config.id, to, term: self.current_term, history, settings, body };
+        let (lineage, settings) = (self.lineage, self.settings.digest());
+        let message = Message { from: self.config.id, to, term: self.current_term, lineage, settings, body };
         self.gate.send(message, write, &mut self.actions);
     }
 
@@ -63,8 +63,8 @@ impl<S: Storage> Node<S> {
     }
 
     pub(crate) const fn hard_state(&self) -> HardState {
-        let Self { current_term, voted_for, history, has_joined, .. } = *self;
-        HardState { current_term, voted_for, history, has_joined }
+        let Self { current_term, voted_for, lineage, has_joined, .. } = *self;
+        HardState { current_term, voted_for, lineage, has_joined }
     }
 
     /// Sends a heartbeat to all followers.

@@ -67,7 +67,7 @@ impl<S: Storage> Node<S> {
         let is_first_of_term = !self.has_committed_in_term();
         let committed = self.update_commit_index();
         if committed {
-            self.commit_history();
+            self.commit_lineage();
         }
         if committed && is_first_of_term {
             self.start_read_round();

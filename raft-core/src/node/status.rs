@@ -16,7 +16,7 @@ use crate::types::event::MembershipChange;
 use crate::types::quorum::Configuration;
 use crate::types::readiness::Readiness;
 use crate::types::version::PendingUpgrade;
-use crate::types::{Digest, HistoryId, Incarnation, LogIndex, NodeId, Term};
+use crate::types::{Digest, Incarnation, LineageId, LogIndex, NodeId, Term};
 
 /// Status of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +27,8 @@ pub struct Status {
     pub incarnation: Incarnation,
     /// Whether the configuration records another disk for this server (fault M10). It then does not vote or lead.
     pub is_replaced: bool,
-    /// The history of its log.
-    pub history: HistoryId,
+    /// The lineage of its log.
+    pub lineage: LineageId,
     /// The peers whose messages it drops, with the reason.
     pub refused: Vec<(NodeId, Mismatch)>,
     /// Its role.
@@ -163,7 +163,7 @@ impl<S: Storage> Node<S> {
             id: self.config.id,
             incarnation: self.identity.incarnation,
             is_replaced: self.is_replaced(),
-            history: self.history,
+            lineage: self.lineage,
             refused: self.peers.refused(self.configurations.current()),
             role: self.role.name(),
             term: self.current_term,
@@ -244,9 +244,9 @@ impl<S: Storage> Node<S> {
         matches!(&self.role, Role::Leader(leader) if self.log.commit_index() >= leader.first_index)
     }
 
-    /// Whether this server needs a history before it appends commands (`history.rs`).
-    pub(crate) const fn awaits_history(&self) -> bool {
-        !self.history.is_known() && self.identity.incarnation.is_known()
+    /// Whether this server needs a lineage before it appends commands (`lineage.rs`).
+    pub(crate) const fn awaits_lineage(&self) -> bool {
+        !self.lineage.is_known() && self.identity.incarnation.is_known()
     }
 
     /// Whether this server has neither an entry nor a snapshot.
@@ -254,15 +254,15 @@ impl<S: Storage> Node<S> {
         self.log.last().index == LogIndex(0)
     }
 
-    /// Whether this server is empty, and still asks the other initial members for their histories (`greeting.rs`).
+    /// Whether this server is empty, and still asks the other initial members for their lineages (`greeting.rs`).
     pub(crate) fn is_discovering(&self) -> bool {
         self.is_empty() && self.peers.is_discovering(self.now)
     }
 
-    /// The history of the log.
+    /// The lineage of the log.
     #[must_use]
-    pub const fn history(&self) -> HistoryId {
-        self.history
+    pub const fn lineage(&self) -> LineageId {
+        self.lineage
     }
 
     /// The value of [`Message::settings`](crate::Message::settings) that this server sends and accepts.

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 
 use super::{GapState, Phase, Recovery, RecoveryError, RecoveryOutcome};
 use crate::types::message::recovery::{Content, Fetched};
-use crate::types::{Entry, HistoryId, LogIndex, NodeId};
+use crate::types::{Entry, LineageId, LogIndex, NodeId};
 
 /// All times are ticks of the recovery.
 pub(super) struct GapFetch {
@@ -137,7 +137,7 @@ impl Recovery {
     pub(super) fn on_entries(
         &mut self,
         peer: NodeId,
-        history: HistoryId,
+        lineage: LineageId,
         first: LogIndex,
         fetched: Fetched,
     ) -> Result<(), RecoveryError> {
@@ -150,8 +150,8 @@ impl Recovery {
         }
         candidate.silent_since = None;
         let obstacle = match fetched {
-            _ if history.is_foreign_to(self.history) => {
-                Obstacle::Unavailable("the server belongs to another history of this cluster: see its log")
+            _ if lineage.is_foreign_to(self.lineage) => {
+                Obstacle::Unavailable("the server belongs to another lineage of this cluster: see its log")
             }
             Fetched::Held { entries, commit_index } if entries.first().is_some_and(|entry| entry.index == first) => {
                 return self.add_entries(peer, &entries, commit_index);
@@ -222,8 +222,8 @@ impl Recovery {
     }
 
     /// The response to another damaged server (fault D14).
-    pub(super) fn intact_entries(&mut self, history: HistoryId, first: LogIndex, last: LogIndex) -> Fetched {
-        if history.is_foreign_to(self.history) {
+    pub(super) fn intact_entries(&mut self, lineage: LineageId, first: LogIndex, last: LogIndex) -> Fetched {
+        if lineage.is_foreign_to(self.lineage) {
             return Fetched::Unable;
         }
         let (mut entries, mut bytes) = (Vec::new(), 0_usize);

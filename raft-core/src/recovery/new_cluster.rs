@@ -5,7 +5,7 @@
 //! log of one survivor in which it is the only voter. At its next start it elects itself, and commits its whole log.
 //!
 //! This gives up a guarantee: committed entries that only the lost servers had are lost. The survivor therefore
-//! begins a new history (`history.rs`). If old servers return with their files, both sides refuse each other (fault M13).
+//! begins a new lineage (`lineage.rs`). If old servers return with their files, both sides refuse each other (fault M13).
 
 use alloc::vec::Vec;
 
@@ -13,11 +13,11 @@ use crate::traits::storage::Storage;
 use crate::types::action::{HardState, Write, WriteOp};
 use crate::types::error::StorageError;
 use crate::types::quorum::Configuration;
-use crate::types::{Entry, HistoryId, LogIndex, NodeId, Payload};
+use crate::types::{Entry, LineageId, LogIndex, NodeId, Payload};
 
 /// Makes `survivor`, whose log this is, the only member of its cluster. Returns the last entry of the old cluster, or `None`
 /// if the server, with this disk, is already the only member. `address` replaces its stored address, if there is one.
-/// `random` becomes the id of the new history, so draw a new number for each call.
+/// `random` becomes the id of the new lineage, so draw a new number for each call.
 ///
 /// The writes have begun when this function returns. Wait until all writes are durable ([`Storage::persisted`]), then start
 /// the server.
@@ -35,9 +35,9 @@ pub fn force_new_cluster(
     let last = storage.last_index();
     // Only a leader may append entries of its term, and another server may lead in the current one.
     let term = storage.hard_state()?.current_term.max(storage.term(last)?).next();
-    // The history changes first: after a crash, a server that has the new entry must not follow the old servers.
+    // The lineage changes first: after a crash, a server that has the new entry must not follow the old servers.
     let hard_state =
-        HardState { current_term: term, voted_for: None, history: HistoryId::from_random(random), has_joined: false };
+        HardState { current_term: term, voted_for: None, lineage: LineageId::from_random(random), has_joined: false };
     let id = storage.persisted()?.next();
     storage.write(Write { id, op: WriteOp::HardState(hard_state) })?;
     if current.members() == [survivor] && current.incarnation(survivor) == storage.incarnation() {

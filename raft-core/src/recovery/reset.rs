@@ -18,7 +18,7 @@ use core::time::Duration;
 
 use super::{FormerMembership, Phase, Recovery, RecoveryError, RecoveryOutcome};
 use crate::types::message::recovery::{Content, Leading};
-use crate::types::{HistoryId, NodeId, Term};
+use crate::types::{LineageId, NodeId, Term};
 
 pub(super) struct LeaderWatch {
     reason: String,
@@ -52,8 +52,8 @@ impl Recovery {
     }
 
     pub(super) fn await_leader(&mut self, reason: String) {
-        let history = if self.history.is_known() { format!(" in history {}", self.history) } else { String::new() };
-        let line = format!("the log must be reset ({reason}): waiting until the other servers have a leader{history}");
+        let lineage = if self.lineage.is_known() { format!(" in lineage {}", self.lineage) } else { String::new() };
+        let line = format!("the log must be reset ({reason}): waiting until the other servers have a leader{lineage}");
         self.notices.push_back(line);
         self.phase = Phase::AwaitLeader(LeaderWatch { reason, leaders: BTreeMap::new() });
     }
@@ -69,11 +69,11 @@ impl Recovery {
     pub(super) fn on_leading(
         &mut self,
         peer: NodeId,
-        history: HistoryId,
+        lineage: LineageId,
         term: Term,
         leading: Leading,
     ) -> Result<(), RecoveryError> {
-        let is_trusted = self.is_own_history(history) && self.peers.contains_key(&peer);
+        let is_trusted = self.is_own_lineage(lineage) && self.peers.contains_key(&peer);
         let (Phase::AwaitLeader(watch), true) = (&mut self.phase, is_trusted) else { return Ok(()) };
         let seen = watch.leaders.entry(peer).or_insert((term, leading.now));
         if seen.0 < term {
@@ -86,21 +86,21 @@ impl Recovery {
         let reason = core::mem::take(&mut watch.reason);
         // While a voter rejoins, the leader has it as a learner, or not at all.
         match self.storage.former_membership().map(|former| former.was_voter).or(leading.is_voter) {
-            Some(was_voter) => self.reset(reason, FormerMembership { history, was_voter }),
+            Some(was_voter) => self.reset(reason, FormerMembership { lineage, was_voter }),
             None => Err(RecoveryError::Removed { what: reason, place: self.storage.place() }),
         }
     }
 
     /// The members may have changed since this server last read its configuration.
-    pub(super) fn on_following(&mut self, history: HistoryId, leader: NodeId, address: String) {
-        if self.is_own_history(history) && leader != self.config.id && self.peers.len() < PEERS_MAX {
+    pub(super) fn on_following(&mut self, lineage: LineageId, leader: NodeId, address: String) {
+        if self.is_own_lineage(lineage) && leader != self.config.id && self.peers.len() < PEERS_MAX {
             self.peers.entry(leader).or_insert(address);
         }
     }
 
-    /// A reset must not lead this server into another history, or into a new cluster that has none yet (fault M13).
-    fn is_own_history(&self, history: HistoryId) -> bool {
-        !self.history.is_known() || history == self.history
+    /// A reset must not lead this server into another lineage, or into a new cluster that has none yet (fault M13).
+    fn is_own_lineage(&self, lineage: LineageId) -> bool {
+        !self.lineage.is_known() || lineage == self.lineage
     }
 
     pub(super) fn reset(&mut self, reason: String, former: FormerMembership) -> Result<(), RecoveryError> {

@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use crate::types::config::FormerMembership;
 use crate::types::error::StorageError;
-use crate::types::{Entry, HistoryId, LogIndex};
+use crate::types::{Entry, LineageId, LogIndex};
 
 /// A closed storage that may be damaged. No other process may open it while this value exists (fault D7).
 ///
@@ -33,9 +33,9 @@ pub trait DamagedStorage {
         Vec::new()
     }
 
-    /// The history of the log, as far as the storage still shows it. Default: unknown.
-    fn history(&self) -> HistoryId {
-        HistoryId::UNKNOWN
+    /// The lineage of the log, as far as the storage still shows it. Default: unknown.
+    fn lineage(&self) -> LineageId {
+        LineageId::UNKNOWN
     }
 
     /// Examines the storage, and begins a repair if one is possible. Abandons an earlier repair.

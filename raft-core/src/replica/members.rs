@@ -38,7 +38,7 @@ use crate::types::message::cluster_request::{
 };
 use crate::types::message::{Body, Message};
 use crate::types::notice::Notice;
-use crate::types::{HistoryId, NodeId, Term};
+use crate::types::{LineageId, NodeId, Term};
 
 mod addresses;
 mod leader;
@@ -167,7 +167,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let is_admitted = node.leader().is_none_or(|leader| leader == from)
             || node.configuration().is_member(from)
             || matches!(message.body, Body::Greeting(_) | Body::Recovery(_))
-            || (node.history().is_known() && message.history != node.history());
+            || (node.lineage().is_known() && message.lineage != node.lineage());
         is_admitted.then_some(message)
     }
 
@@ -177,13 +177,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if message.to != node.id() || from == node.id() {
             return self.handle(Event::Message(message)); // The node reports it.
         }
-        // An empty server has no data to protect, and may ask to be added to any history.
-        let has_same_history = message.history == node.history() || node.may_change_history();
+        // An empty server has no data to protect, and may ask to be added to any lineage.
+        let has_same_lineage = message.lineage == node.lineage() || node.may_change_lineage();
         let is_request = matches!(body.content, Content::Request(_));
         let agrees = message.settings == node.settings_digest()
-            && (has_same_history || (is_request && !message.history.is_known()));
+            && (has_same_lineage || (is_request && !message.lineage.is_known()));
         if let Some(contact) = &body.contact {
-            self.members.contacts.insert(contact, contact.id == from && has_same_history, node.now());
+            self.members.contacts.insert(contact, contact.id == from && has_same_lineage, node.now());
         }
         self.record_versions(from, body.versions);
         match &body.content {
@@ -271,10 +271,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Like a greeting, the message has no term and promises nothing, so it waits for no write.
     pub(super) fn send_cluster_message(&mut self, to: NodeId, contact: Option<Contact>, content: Content) {
-        let history = if self.node.may_change_history() { HistoryId::UNKNOWN } else { self.node.history() };
+        let lineage = if self.node.may_change_lineage() { LineageId::UNKNOWN } else { self.node.lineage() };
         let (from, settings) = (self.node.id(), self.node.settings_digest());
         let body = Body::Cluster(Box::new(ClusterMessage { contact, versions: self.facts.versions, content }));
-        self.transport.send(Message { from, to, term: Term(0), history, settings, body });
+        self.transport.send(Message { from, to, term: Term(0), lineage, settings, body });
     }
 
     fn is_heartbeat_due(&self) -> bool {

@@ -58,14 +58,14 @@ pub use mem::MemStorage;
 ///    * [`InstallSnapshot`](crate::WriteOp::InstallSnapshot) follows the last chunk. In one atomic write, it replaces
 ///      the installed snapshot and removes the entries before `keep_from`, or all entries.
 pub trait Storage {
-    /// Current term, vote and history. [`HardState::default`] in a new storage.
+    /// Current term, vote and lineage. [`HardState::default`] in a new storage.
     ///
     /// # Errors
     /// The storage cannot be read.
     fn hard_state(&self) -> Result<HardState, StorageError>;
 
     /// Random identifier of this disk, chosen when the storage is created. It reveals a server that has lost its disk
-    /// and forgotten its votes (fault M10). The id of a new cluster's history is derived from it (fault M12). Default:
+    /// and forgotten its votes (fault M10). The id of a new cluster's lineage is derived from it (fault M12). Default:
     /// unknown, which disables both checks.
     fn incarnation(&self) -> Incarnation {
         Incarnation::UNKNOWN

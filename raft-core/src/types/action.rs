@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::error::{Fault, Refusal};
 use crate::types::message::{ForwardResponse, Message, SnapshotChunk, SnapshotMeta};
 use crate::types::notice::Notice;
-use crate::types::{Digest, Entries, HistoryId, LogIndex, NodeId, ReadId, Term, WriteId};
+use crate::types::{Digest, Entries, LineageId, LogIndex, NodeId, ReadId, Term, WriteId};
 
 /// An output of a [`Node`](crate::Node): work for the caller, or the result of a proposal or a read, for which a client
 /// waits. Only a [`Notice`] may be ignored. Large fields are boxed to keep this type small.
@@ -116,15 +116,15 @@ pub enum WriteOp {
     DiscardSnapshot,
 }
 
-/// The persistent state of Figure 2 except the log, and the history to which it belongs.
+/// The persistent state of Figure 2 except the log, and the lineage to which it belongs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
     /// The current term.
     pub current_term: Term,
     /// The candidate that received the vote in that term.
     pub voted_for: Option<NodeId>,
-    /// The history of the log (faults M12, M13).
-    pub history: HistoryId,
+    /// The lineage of the log (faults M12, M13).
+    pub lineage: LineageId,
     /// Whether this storage was created to join a cluster: see [`Config::is_initial_member`](crate::Config::is_initial_member).
     pub has_joined: bool,
 }

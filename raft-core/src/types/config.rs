@@ -7,7 +7,7 @@ use alloc::string::String;
 
 use crate::types::error::ConfigError;
 use crate::types::settings::SharedSettings;
-use crate::types::{HistoryId, NodeId};
+use crate::types::{LineageId, NodeId};
 
 /// Configuration of one server. [`Config::new`] has defaults for a tick of 20 ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,11 +96,11 @@ pub struct Lease {
     pub drift_ticks: u32,
 }
 
-/// The membership of a server before its reset. It rejoins the same history in the same role.
+/// The membership of a server before its reset. It rejoins the same lineage in the same role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FormerMembership {
-    /// The history of its cluster (fault M13).
-    pub history: HistoryId,
+    /// The lineage of its cluster (fault M13).
+    pub lineage: LineageId,
     /// `false` for a learner.
     pub was_voter: bool,
 }

@@ -6,7 +6,7 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::types::version::Versions;
-use crate::types::{HistoryId, LogIndex, NodeId};
+use crate::types::{LineageId, LogIndex, NodeId};
 
 /// Why a request was refused. It had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -384,15 +384,15 @@ pub enum PeerFault {
 pub enum Mismatch {
     /// Their logs have different origins (faults M12, M13).
     #[error(
-        "it belongs to another history ({other}; this server: {own}), because the cluster was recovered, restored or \
-         created a second time. Both keep their files. Stop the servers of the history that you give up, and let them \
+        "it belongs to another lineage ({other}; this server: {own}), because the cluster was recovered, restored or \
+         created a second time. Both keep their files. Stop the servers of the lineage that you give up, and let them \
          join the other with empty directories"
     )]
-    History {
-        /// The history of this server.
-        own: HistoryId,
+    Lineage {
+        /// The lineage of this server.
+        own: LineageId,
         /// That of the peer.
-        other: HistoryId,
+        other: LineageId,
     },
     /// A setting differs that must be equal on all servers (fault N10).
     #[error("it differs in the setting \"{name}\" ({other}; this server: {own}). Use the same value on all servers")]

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Buf;
 
 use crate::types::quorum::{Configuration, Member};
-use crate::types::{HistoryId, Incarnation, NodeId, mix};
+use crate::types::{Incarnation, LineageId, NodeId, mix};
 
 impl Configuration {
     /// Details of this member, if there are any.
@@ -43,11 +43,11 @@ impl Configuration {
         self
     }
 
-    /// The id of a history that begins with this configuration; `None` if it records no disk (`history.rs`).
-    pub(crate) fn history(&self) -> Option<HistoryId> {
+    /// The id of a lineage that begins with this configuration; `None` if it records no disk (`lineage.rs`).
+    pub(crate) fn lineage(&self) -> Option<LineageId> {
         let mut disks = self.details.iter().map(|(_, member)| member.incarnation).filter(|disk| disk.is_known());
         let first = mix(0, disks.next()?.0);
-        Some(HistoryId::from_random(disks.fold(first, |hash, disk| mix(hash, disk.0))))
+        Some(LineageId::from_random(disks.fold(first, |hash, disk| mix(hash, disk.0))))
     }
 
     /// Adds the details that only `previous` has.

@@ -1,6 +1,6 @@
 //! Messages between servers: the remote procedure calls of Figure 2 and the dissertation, and their responses.
 //!
-//! Messages may be lost, repeated, delayed or reordered. Every receiver first compares histories and settings
+//! Messages may be lost, repeated, delayed or reordered. Every receiver first compares lineages and settings
 //! (`greeting.rs`), and applies the term rule of §5.1 (`term.rs`). A node releases a message only when everything that
 //! it promises is durable (`state/write_gate.rs`).
 
@@ -14,7 +14,7 @@ use crate::recovery::RecoveryMessage;
 use crate::types::entry::apply_state::ApplyState;
 use crate::types::quorum::Configuration;
 use crate::types::settings::SharedSettings;
-use crate::types::{Digest, Entries, EntryMeta, HistoryId, Incarnation, LogIndex, NodeId, Term};
+use crate::types::{Digest, Entries, EntryMeta, Incarnation, LineageId, LogIndex, NodeId, Term};
 use cluster_request::ClusterMessage;
 
 pub(crate) mod cluster_request;
@@ -30,8 +30,8 @@ pub struct Message {
     pub to: NodeId,
     /// The sender's `current_term`.
     pub term: Term,
-    /// The sender's history.
-    pub history: HistoryId,
+    /// The sender's lineage.
+    pub lineage: LineageId,
     /// Digest of the sender's [`SharedSettings`].
     pub settings: u64,
     /// The content.
@@ -39,10 +39,10 @@ pub struct Message {
 }
 
 impl Message {
-    /// A message from a server without a history and without shared settings.
+    /// A message from a server without a lineage and without shared settings.
     #[must_use]
     pub const fn new(from: NodeId, to: NodeId, term: Term, body: Body) -> Self {
-        Self { from, to, term, history: HistoryId::UNKNOWN, settings: 0, body }
+        Self { from, to, term, lineage: LineageId::UNKNOWN, settings: 0, body }
     }
 }
 
@@ -78,7 +78,7 @@ pub enum Body {
     ReadIndexResponse(ReadIndexResponse),
     /// A follower reports the digest of its state (`state_digest.rs`).
     StateDigest(Box<StateReport>),
-    /// Compares the histories and settings of two servers (`greeting.rs`).
+    /// Compares the lineages and settings of two servers (`greeting.rs`).
     Greeting(Box<Greeting>),
     /// From or to a server that repairs or resets its storage (`recovery.rs`).
     Recovery(Box<RecoveryMessage>),

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | initial members | two majorities could each create a cluster |
 //! | leases | a voter could elect another leader during a lease |
-//! | incarnations | a log could have commands before it has a history (`history.rs`) |
+//! | incarnations | a log could have commands before it has a lineage (`lineage.rs`) |
 //! | hash chain | a server would refuse the snapshots of the others |
 //! | state digest interval | the states would not be compared |
 //! | initial state | the same log would give different states |

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raft_core::{
-    Action, Config, Configuration, Digest, Entry, Event, HistoryId, Incarnation, LogIndex, MemStorage, Message, Node,
+    Action, Config, Configuration, Digest, Entry, Event, Incarnation, LineageId, LogIndex, MemStorage, Message, Node,
     NodeId, Payload, Refusal, RoleName, Snapshot, SnapshotChunk, SnapshotMeta, Status, Storage, StorageError, Term,
     WriteId,
 };
@@ -235,7 +235,7 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
     }
 
     /// Passes an event to a node, performs its actions, and returns them. A message from [`Message::new`] gets the
-    /// history and the settings of the node.
+    /// lineage and the settings of the node.
     pub fn step(&mut self, id: u32, event: impl Into<Event>) -> Vec<Action> {
         self.step_count = self.step_count.saturating_add(1);
         assert!(self.step_count <= self.steps_max, "the cluster does not become idle: {:?}", self.statuses());
@@ -244,9 +244,9 @@ impl<S: ClusterStorage, O: StepObserver<S>> Cluster<S, O> {
         }
         let mut event = event.into();
         if let Event::Message(message) = &mut event
-            && (message.history, message.settings) == (HistoryId::UNKNOWN, 0)
+            && (message.lineage, message.settings) == (LineageId::UNKNOWN, 0)
         {
-            (message.history, message.settings) = (self.node(id).history(), self.node(id).settings_digest());
+            (message.lineage, message.settings) = (self.node(id).lineage(), self.node(id).settings_digest());
         }
         let actions = self.observer.step(&mut self.nodes, position(id), event);
         if let Some(steps) = &mut self.steps {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_core::{
-    Configuration, Digest, Entry, HardState, HistoryId, LogIndex, NodeId, Payload, Snapshot, SnapshotChunk,
+    Configuration, Digest, Entry, HardState, LineageId, LogIndex, NodeId, Payload, Snapshot, SnapshotChunk,
     SnapshotMeta, Storage, Term, WriteOp,
 };
 use rand::RngExt;
@@ -231,9 +231,9 @@ pub(super) fn summary(entry: &Entry) -> String {
     format!("{}@{}:{}B:{}", entry.index, entry.term, bytes.len(), head.concat())
 }
 
-fn hard_state_summary(HardState { current_term, voted_for, history, has_joined }: HardState) -> String {
+fn hard_state_summary(HardState { current_term, voted_for, lineage, has_joined }: HardState) -> String {
     let vote = voted_for.map_or_else(|| String::from("no vote"), |id| format!("vote for {id}"));
-    format!("term {current_term}, {vote}, history {history}{}", if has_joined { ", has joined" } else { "" })
+    format!("term {current_term}, {vote}, lineage {lineage}{}", if has_joined { ", has joined" } else { "" })
 }
 
 pub(super) fn write_summary(write: &WriteOp) -> String {
@@ -272,7 +272,7 @@ impl WriteGenerator {
         WriteOp::HardState(HardState {
             current_term,
             voted_for,
-            history: HistoryId(!current_term.0),
+            lineage: LineageId(!current_term.0),
             has_joined: current_term.0 % 2 == 1,
         })
     }

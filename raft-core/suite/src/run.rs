@@ -22,7 +22,7 @@ pub(super) struct StorageRun<'a, H: StorageHarness> {
     /// The expected state after all writes.
     pub(super) now: ExpectedState,
     /// The state before each write, oldest first.
-    history: VecDeque<ExpectedState>,
+    past: VecDeque<ExpectedState>,
     reported: WriteId,
     steps: VecDeque<String>,
     /// Snapshots that were being received at the last crash. Their chunks may still exist.
@@ -31,12 +31,12 @@ pub(super) struct StorageRun<'a, H: StorageHarness> {
 
 impl<'a, H: StorageHarness> StorageRun<'a, H> {
     pub(super) fn new(harness: &'a mut H, storage: H::Storage, state: ExpectedState) -> Self {
-        let (history, steps, unfinished) = (VecDeque::new(), VecDeque::new(), Vec::new());
-        Self { harness, storage, now: state, history, reported: WriteId(0), steps, unfinished }
+        let (past, steps, unfinished) = (VecDeque::new(), VecDeque::new(), Vec::new());
+        Self { harness, storage, now: state, past, reported: WriteId(0), steps, unfinished }
     }
 
     pub(super) fn last_write(&self) -> WriteId {
-        WriteId(self.history.len() as u64)
+        WriteId(self.past.len() as u64)
     }
 
     pub(super) fn record(&mut self, step: String) {
@@ -58,7 +58,7 @@ impl<'a, H: StorageHarness> StorageRun<'a, H> {
     /// The states that a crash may leave now.
     pub(super) fn possible_states(&self) -> impl Iterator<Item = &ExpectedState> {
         let from = usize::try_from(self.reported.0).unwrap_or(usize::MAX);
-        self.history.iter().skip(from).chain([&self.now])
+        self.past.iter().skip(from).chain([&self.now])
     }
 
     pub(super) fn write(&mut self, write: &WriteOp) -> Result<(), Violation> {
@@ -74,7 +74,7 @@ impl<'a, H: StorageHarness> StorageRun<'a, H> {
     }
 
     pub(super) fn began(&mut self, next: ExpectedState) {
-        self.history.push_back(std::mem::replace(&mut self.now, next));
+        self.past.push_back(std::mem::replace(&mut self.now, next));
     }
 
     pub(super) fn refuse(&mut self, id: WriteId, write: &WriteOp, reason: &str) -> Result<(), Violation> {
@@ -143,8 +143,8 @@ impl<'a, H: StorageHarness> StorageRun<'a, H> {
 
     fn reopen(self, point: u64) -> Result<Self, Violation> {
         let possible: Vec<ExpectedState> = self.possible_states().map(ExpectedState::after_crash).collect();
-        let earlier = self.history.len().saturating_add(1).saturating_sub(possible.len());
-        let earlier: Vec<ExpectedState> = self.history.iter().take(earlier).map(ExpectedState::after_crash).collect();
+        let earlier = self.past.len().saturating_add(1).saturating_sub(possible.len());
+        let earlier: Vec<ExpectedState> = self.past.iter().take(earlier).map(ExpectedState::after_crash).collect();
         let receiving = self.possible_states().filter_map(|state| state.receiving.as_ref());
         let unfinished = receiving.map(|(snapshot, _)| snapshot.meta.last_included_index).collect();
         let Self { harness, storage, steps, .. } = self;
@@ -180,7 +180,7 @@ impl<H: StorageHarness> StorageRun<'_, H> {
         }
         let configurations = self.storage.configurations();
         // While writes are in progress, the storage may also mix the configurations of the possible states.
-        if self.history.is_empty() || self.reported == self.last_write() {
+        if self.past.is_empty() || self.reported == self.last_write() {
             let is_expected = |state: &ExpectedState| configurations == Ok(state.configurations());
             let expected = ExpectedState::configurations;
             self.check_any(Clause::Reads, "configurations()", &configurations, is_expected, expected)?;

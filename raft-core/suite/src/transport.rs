@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::{
-    AppendEntries, AppendEntriesResponse, Body, Entry, HeartbeatResponse, HistoryId, Incarnation, LogIndex, Message,
+    AppendEntries, AppendEntriesResponse, Body, Entry, HeartbeatResponse, Incarnation, LineageId, LogIndex, Message,
     NodeId, Payload, PreVoteResponse, Term,
 };
 
@@ -108,7 +108,7 @@ pub fn sample_message(from: NodeId, to: NodeId, number: u64) -> Message {
             })
         }
     };
-    Message { from, to, term, history: HistoryId(!number), settings: number, body }
+    Message { from, to, term, lineage: LineageId(!number), settings: number, body }
 }
 
 struct Traffic<H> {

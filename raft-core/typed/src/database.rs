@@ -14,7 +14,7 @@ use raft_core::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::history::CommandHistory;
+use super::command_digest::CommandDigest;
 use super::{NO_REPLY, Queries, strict};
 use crate::codec;
 use crate::session::{SessionLimits, SessionTable};
@@ -125,7 +125,7 @@ pub trait Database: Sized + Send + Sync + 'static {
 pub struct OnDisk<D> {
     open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>,
     connection: Connection<D>,
-    history: CommandHistory,
+    command_digest: CommandDigest,
     sessions: SessionTable,
     stored_sessions: SessionRecords,
     next_deadline: Option<Duration>,
@@ -160,9 +160,9 @@ impl<D: Database> OnDisk<D> {
     }
 
     fn closed(open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>) -> Self {
-        let (history, sessions) = (CommandHistory::new(), SessionTable::new(SessionLimits::default()));
+        let (command_digest, sessions) = (CommandDigest::new(), SessionTable::new(SessionLimits::default()));
         let stored_sessions = SessionRecords::default();
-        Self { open, connection: Connection::Closed, history, sessions, stored_sessions, next_deadline: None }
+        Self { open, connection: Connection::Closed, command_digest, sessions, stored_sessions, next_deadline: None }
     }
 
     /// Reads the records, and returns the position in them.
@@ -170,7 +170,7 @@ impl<D: Database> OnDisk<D> {
         let loaded = self.connection.call(|database| Ok(records::decode(database.records()?)?))?;
         let (head, sessions, stored_sessions) = loaded;
         (self.sessions, self.stored_sessions) = (sessions, stored_sessions);
-        self.history.hash = head.as_ref().map_or(0, |head| head.history);
+        self.command_digest.hash = head.as_ref().map_or(0, |head| head.command_digest);
         self.read_deadline()?;
         Ok(head.map(|head| head.position))
     }
@@ -183,7 +183,7 @@ impl<D: Database> OnDisk<D> {
     /// The records that have changed.
     fn changed_records(&mut self, position: &[u8]) -> impl Iterator<Item = Record> + use<D> {
         let mut changed = self.stored_sessions.changes(&self.sessions);
-        changed.push(Head::record(position, self.history.hash, &self.sessions, &self.stored_sessions));
+        changed.push(Head::record(position, self.command_digest.hash, &self.sessions, &self.stored_sessions));
         changed.into_iter()
     }
 }
@@ -224,7 +224,7 @@ impl<D: Database> Connection<D> {
 impl<D: Database> StateMachine for OnDisk<D> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
         self.sessions.apply(at, command, |operation| {
-            self.history.apply(operation, |command| self.connection.change(|it| it.apply(command)).ok())
+            self.command_digest.apply(operation, |command| self.connection.change(|it| it.apply(command)).ok())
         })
     }
 
@@ -237,12 +237,12 @@ impl<D: Database> StateMachine for OnDisk<D> {
         let frozen = FrozenState::stream(move |out| {
             write.and_then(|write| write(out)).map_err(|cause| SnapshotError::Failed { what: cause.to_string() })
         });
-        frozen.with_prefix(self.sessions.freeze().chain([codec::encode(&self.history.hash)]))
+        frozen.with_prefix(self.sessions.freeze().chain([codec::encode(&self.command_digest.hash)]))
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         let sessions = SessionTable::read(snapshot)?;
-        self.history.hash = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        self.command_digest.hash = snapshot.record(|bytes| codec::decode_next(bytes))?;
         (self.sessions, self.stored_sessions) = (sessions, SessionRecords::default());
         let records = self.changed_records(snapshot.position());
         let restored = self.connection.call(|database| database.restore(snapshot, records));
@@ -250,7 +250,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn digest(&self) -> Digest {
-        self.history.digest(self.sessions.opened())
+        self.command_digest.digest(self.sessions.opened())
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {

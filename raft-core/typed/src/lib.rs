@@ -73,8 +73,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub mod codec;
+mod command_digest;
 mod database;
-mod history;
 mod query;
 mod replicated;
 mod reply_hash;
@@ -82,8 +82,8 @@ pub mod session;
 mod state;
 mod strict;
 
+use command_digest::CommandDigest;
 pub use database::{Cause, Database, OnDisk, Record};
-use history::CommandHistory;
 pub use query::{Queries, Query};
 pub use replicated::{Raw, Replicated};
 pub use reply_hash::reply_hash;
@@ -170,7 +170,7 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
 #[derive(Clone, Debug)]
 pub struct Typed<A> {
     application: A,
-    history: CommandHistory,
+    command_digest: CommandDigest,
     /// Whether the first command must be an [initial state](encode_initial_state).
     needs_initial_state: bool,
     /// The active version.
@@ -250,7 +250,7 @@ impl<A: Application> Typed<A> {
     /// with an [initial state](encode_initial_state), that one replaces it.
     pub const fn new(application: A) -> Self {
         let time = LogTime { now: Duration::ZERO, unix: Duration::ZERO };
-        Self { application, history: CommandHistory::new(), needs_initial_state: false, version: 1, time }
+        Self { application, command_digest: CommandDigest::new(), needs_initial_state: false, version: 1, time }
     }
 
     /// Takes the [initial state](encode_initial_state) from the log, so that it is the same on every server and at every
@@ -269,18 +269,18 @@ impl<A: Application> Typed<A> {
     /// Whether the [initial state](Self::without_initial_state) is still missing. [`application`](Self::application)
     /// then returns the placeholder.
     pub fn lacks_initial_state(&self) -> bool {
-        self.needs_initial_state && self.history.hash == 0
+        self.needs_initial_state && self.command_digest.hash == 0
     }
 
     /// The initial state has missed the migrations and the time of this entry.
     fn apply_initial_state(&mut self, command: &[u8], mut state: &[u8]) {
-        if self.history.hash == 0
+        if self.command_digest.hash == 0
             && let Ok(application) = state::read(&mut state)
         {
             self.application = application;
             (2..=self.version).for_each(|version| self.application.migrate(version));
             self.application.advance(self.time);
-            self.history.record(command, &[]);
+            self.command_digest.record(command, &[]);
         }
     }
 
@@ -298,7 +298,7 @@ impl<A: Application> StateMachine for Typed<A> {
         if self.lacks_initial_state() {
             return Bytes::from_static(NO_INITIAL_STATE);
         }
-        self.history.apply(command, |command| self.application.apply(command))
+        self.command_digest.apply(command, |command| self.application.apply(command))
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
@@ -325,18 +325,18 @@ impl<A: Application> StateMachine for Typed<A> {
 
     fn snapshot(&self) -> FrozenState {
         let frozen = state::freeze(self.application.clone(), self.version, self.application.checksum(self.version));
-        frozen.with_prefix([codec::encode(&(self.history.hash, self.version))])
+        frozen.with_prefix([codec::encode(&(self.command_digest.hash, self.version))])
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
-        let (history, version) = snapshot.record(|bytes| codec::decode_next(bytes))?;
+        let (command_digest, version) = snapshot.record(|bytes| codec::decode_next(bytes))?;
         self.application = state::read(snapshot).map_err(|what| RestoreError { what })?;
-        (self.history.hash, self.version) = (history, version);
+        (self.command_digest.hash, self.version) = (command_digest, version);
         Ok(())
     }
 
     fn digest(&self) -> Digest {
-        self.history.digest(self.checksum())
+        self.command_digest.digest(self.checksum())
     }
 
     fn versions(&self) -> Versions {
@@ -533,7 +533,7 @@ mod tests {
             machine.digest()
         };
         assert_eq!(digest("mail"), digest("mail"));
-        assert_ne!(digest("mail"), digest(&"x".repeat(history::COPIED_BYTES_MAX)));
+        assert_ne!(digest("mail"), digest(&"x".repeat(command_digest::COPIED_BYTES_MAX)));
     }
 
     #[test]

@@ -28,7 +28,7 @@
 
 use bytes::Bytes;
 use raft_core::{
-    ApplyState, Configuration, Digest, Entry, HardState, HistoryId, Incarnation, LogIndex, NodeId, SnapshotMeta, Term,
+    ApplyState, Configuration, Digest, Entry, HardState, Incarnation, LineageId, LogIndex, NodeId, SnapshotMeta, Term,
 };
 
 use crate::block::{Genesis, payload};
@@ -220,7 +220,7 @@ pub(super) fn put_hard_state(hard_state: HardState, out: &mut Vec<u8>) {
     out.extend(hard_state.current_term.0.to_le_bytes());
     out.push(u8::from(hard_state.voted_for.is_some()) | (u8::from(hard_state.has_joined) << 1));
     out.extend(hard_state.voted_for.map_or(0, |id| id.0).to_le_bytes());
-    out.extend(hard_state.history.0.to_le_bytes());
+    out.extend(hard_state.lineage.0.to_le_bytes());
 }
 
 pub(super) fn put_block_ref(block: &BlockRef, out: &mut Vec<u8>) {
@@ -357,7 +357,7 @@ impl<'a> FieldReader<'a> {
     pub(super) fn hard_state(&mut self) -> Option<HardState> {
         let (current_term, flags, id) = (Term(self.u64()?), self.u8()?, NodeId(self.u32()?));
         let (voted_for, has_joined) = ((flags & 1 != 0).then_some(id), flags & 2 != 0);
-        Some(HardState { current_term, voted_for, history: HistoryId(self.u64()?), has_joined })
+        Some(HardState { current_term, voted_for, lineage: LineageId(self.u64()?), has_joined })
     }
 
     pub(super) fn block_ref(&mut self) -> Option<BlockRef> {
@@ -466,7 +466,7 @@ mod tests {
             let checkpoint = Checkpoint {
                 incarnation: Incarnation(height),
                 genesis: Genesis { cluster: crate::ClusterId([5; 16]), configuration },
-                hard_state: HardState { current_term: Term(height), voted_for: vote.map(NodeId), history: HistoryId(!height), has_joined: count == 1 },
+                hard_state: HardState { current_term: Term(height), voted_for: vote.map(NodeId), lineage: LineageId(!height), has_joined: count == 1 },
                 last: BlockRef { height: LogIndex(height), term: Term(8), hash: Digest([9; 32]) },
                 snapshot: (count > 0).then_some(meta),
                 configurations: vec![(LogIndex(height), Bytes::from_static(b"any")); count],

@@ -84,7 +84,7 @@ pub struct Finding {
 pub enum Severity {
     /// A normal result of a crash, which the next start cleans up.
     Harmless,
-    /// A part of the archived history is missing.
+    /// A part of the archived chain is missing.
     Incomplete,
     /// Durable bytes have changed or are missing.
     Damage,

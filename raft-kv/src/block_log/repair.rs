@@ -22,7 +22,7 @@
 
 use std::path::Path;
 
-use raft_core::{Entry, HistoryId, LogIndex, SnapshotMeta};
+use raft_core::{Entry, LineageId, LogIndex, SnapshotMeta};
 
 use super::OpenError;
 use super::contents::initial_checkpoint;
@@ -159,11 +159,11 @@ pub fn intact_blocks(dir: &Path) -> Result<Inspection, OpenError> {
     Inspection::locked(dir)
 }
 
-/// The history of a stopped server, as far as its files still show it (fault M13).
+/// The lineage of a stopped server, as far as its files still show it (fault M13).
 #[must_use]
-pub fn history(dir: &Path) -> HistoryId {
-    let Ok(Inspection { salvage, .. }) = Inspection::locked(dir) else { return HistoryId::UNKNOWN };
-    salvage.hard_state.or(salvage.seal.map(|seal| seal.end.hard_state)).unwrap_or_default().history
+pub fn lineage(dir: &Path) -> LineageId {
+    let Ok(Inspection { salvage, .. }) = Inspection::locked(dir) else { return LineageId::UNKNOWN };
+    salvage.hard_state.or(salvage.seal.map(|seal| seal.end.hard_state)).unwrap_or_default().lineage
 }
 
 impl Repair {

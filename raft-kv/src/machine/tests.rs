@@ -487,7 +487,7 @@ fn s6_the_error_for_another_snapshot_format_names_it() {
 }
 
 #[test]
-fn s6_equal_states_have_equal_digests_whatever_their_history() {
+fn s6_equal_states_have_equal_digests_whatever_their_past() {
     let (mut one, mut other) = (Run::new(4, 0), Run::new(4, 0));
     let session = (one.open(), other.open()).0;
     one.outcome(session, 1, put("1", "'x'"));

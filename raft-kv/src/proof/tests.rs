@@ -163,7 +163,7 @@ fn impossible_proofs_are_errors() {
 }
 
 #[test]
-fn a_forked_history_cannot_be_proved() {
+fn a_forked_chain_cannot_be_proved() {
     let (_, tree, heads) = chain(12);
     let (mut fork, mut forked) = (Tree::keeping_nodes(), Vec::new());
     for height in 0..12_u8 {
@@ -175,7 +175,7 @@ fn a_forked_history_cannot_be_proved() {
         let mut lie = PrefixProof { newer: forked[newer], ..honest };
         assert!(lie.verify_for(&heads[older].id()).is_err() || older == 3);
         lie.path = fork.prove_prefix(&forked[older], &forked[newer]).unwrap().path;
-        assert_eq!(lie.verify_for(&heads[older].id()).is_ok(), older == 3, "the histories differ from block 4 on");
+        assert_eq!(lie.verify_for(&heads[older].id()).is_ok(), older == 3, "the chains differ from block 4 on");
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raft_core::{
-    ApplyState, Configuration, Digest, Entry, HardState, HistoryId, Incarnation, LogIndex, NodeId, Payload,
+    ApplyState, Configuration, Digest, Entry, HardState, Incarnation, LineageId, LogIndex, NodeId, Payload,
     SnapshotChunk, SnapshotMeta, Storage, StorageError, Term, Write, WriteId, WriteOp,
 };
 use raft_kv::{BlockLog, ClusterId, FileDisk, LogOptions, OpenError};
@@ -35,7 +35,7 @@ fn write_golden(dir: &Path) {
         WriteOp::HardState(HardState {
             current_term: Term(term),
             voted_for: Some(NodeId(id)),
-            history: HistoryId(0x1d),
+            lineage: LineageId(0x1d),
             has_joined: false,
         })
     };
@@ -93,7 +93,7 @@ fn copy_of(version: &str) -> tempfile::TempDir {
 fn check(dir: &Path) {
     let log = open(dir).unwrap();
     let vote =
-        HardState { current_term: Term(3), voted_for: Some(NodeId(2)), history: HistoryId(0x1d), has_joined: false };
+        HardState { current_term: Term(3), voted_for: Some(NodeId(2)), lineage: LineageId(0x1d), has_joined: false };
     assert_eq!((log.hard_state(), log.incarnation()), (Ok(vote), Incarnation(0x60_1d)));
     assert_eq!((log.first_index(), log.last_index()), (LogIndex(5), LogIndex(12)));
     assert_eq!(log.commit_index(), LogIndex(11));

@@ -2,7 +2,7 @@
 //! so they also show how to add a client or a protocol to a server.
 //!
 //! * [`spawn`] starts a server with all of them.
-//! * [`KvClient`] reads, writes and [watches](Watch) keys, holds [locks](Lock), and verifies the history of the cluster.
+//! * [`KvClient`] reads, writes and [watches](Watch) keys, holds [locks](Lock), and verifies the chain of the cluster.
 //! * [`serve_watches_and_proofs`] lets a server answer these watches and verifications.
 //! * `serve_redis` (feature `redis`) opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
 //! * [`FrontEnds::etcd_port`] (feature `etcd`) is a port for etcd clients. Its gauge is `raft_network_etcd_connections`.
@@ -24,7 +24,7 @@ mod resp;
 mod server;
 
 pub use native::client::{KeptLease, KeyHistory, KvClient, Lock, TransactionOutcome, VerifiedHead, Watch};
-pub use native::error::{HistoryError, KvError, RewrittenHistory};
+pub use native::error::{KvError, RewrittenChain, VerifyError};
 pub use native::extension::serve_watches_and_proofs;
 #[cfg(feature = "redis")]
 pub use resp::serve_redis;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState};
-use raft_core::{Entry, HistoryId, Incarnation, LogIndex, StorageError};
+use raft_core::{Entry, Incarnation, LineageId, LogIndex, StorageError};
 use raft_kv::inspect::Inspection;
 use raft_kv::repair::{self, AddBlocksError, Diagnosis, Repair};
 use raft_kv::{FileDisk, Genesis, LogOptions, OpenError};
@@ -65,8 +65,8 @@ impl DamagedStorage for DamagedFiles {
         ages(SystemTime::now(), &repair::reset_times(&self.dir))
     }
 
-    fn history(&self) -> HistoryId {
-        repair::history(&self.dir)
+    fn lineage(&self) -> LineageId {
+        repair::lineage(&self.dir)
     }
 
     fn diagnose(&mut self) -> Result<Damage, StorageError> {

@@ -147,7 +147,7 @@ impl TcpState {
             growth_refusal: status.growth_refusal,
             readiness: status.readiness,
             remarks: inbox.remarks(),
-            history: status.history,
+            lineage: status.lineage,
             refused: status.refused,
             snapshot_progress: status.snapshot_progress,
             version: status.version,

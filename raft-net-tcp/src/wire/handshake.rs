@@ -7,7 +7,7 @@
 //!     |   checks it, and may send a refusal
 //! ```
 //!
-//! Each step has a deadline of its own (fault N13). Servers compare their histories and settings afterwards, with Raft messages.
+//! Each step has a deadline of its own (fault N13). Servers compare their lineages and settings afterwards, with Raft messages.
 
 use std::io;
 use std::time::{Duration, Instant};

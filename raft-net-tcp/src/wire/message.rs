@@ -12,7 +12,7 @@
 //! With serde, a single short write on three servers would need about 7 % more than the sum of its paths in `benches/instructions`.
 //!
 //! ```text
-//!   every message    from u32 | to u32 | term u64 | history u64 | settings u64 | type u32 | ...
+//!   every message    from u32 | to u32 | term u64 | lineage u64 | settings u64 | type u32 | ...
 //!   AppendEntries    prev_log_index u64 | prev_log_term u64 | 0 u8, or 1 u8 and prev_log_hash [32]
 //!                    | leader_commit u64 | count u64 | entries
 //!   an entry         index u64 | term u64 | kind u32 | unless it is a no-op: length u64 | bytes
@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use raft_core::{
-    AppendEntries, AppendEntriesResponse, Body, Digest, Entries, Entry, HistoryId, Incarnation, LogIndex, Message,
+    AppendEntries, AppendEntriesResponse, Body, Digest, Entries, Entry, Incarnation, LineageId, LogIndex, Message,
     NodeId, Payload, Term,
 };
 
@@ -57,7 +57,7 @@ pub(crate) fn write(message: &Message, buffer: &mut Vec<u8>) -> bool {
 pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
     let mut rest = frame.body;
     let (from, to) = (NodeId(rest.try_get_u32_le()?), NodeId(rest.try_get_u32_le()?));
-    let (term, history) = (Term(rest.try_get_u64_le()?), HistoryId(rest.try_get_u64_le()?));
+    let (term, lineage) = (Term(rest.try_get_u64_le()?), LineageId(rest.try_get_u64_le()?));
     let (settings, message_type) = (rest.try_get_u64_le()?, rest.try_get_u32_le()?);
     let body = match message_type {
         APPEND_ENTRIES => Body::AppendEntries(read_append(&mut rest, &mut frame.memory)?),
@@ -72,7 +72,7 @@ pub(crate) fn read(mut frame: WireFrame<'_>) -> Result<Message, CodecError> {
         _ => return codec::decode(frame.body),
     };
     match rest.len() {
-        0 => Ok(Message { from, to, term, history, settings, body }),
+        0 => Ok(Message { from, to, term, lineage, settings, body }),
         bytes => Err(CodecError::Trailing { bytes }),
     }
 }
@@ -81,7 +81,7 @@ fn write_head(message: &Message, message_type: u32, buffer: &mut Vec<u8>) {
     buffer.extend_from_slice(&message.from.0.to_le_bytes());
     buffer.extend_from_slice(&message.to.0.to_le_bytes());
     buffer.extend_from_slice(&message.term.0.to_le_bytes());
-    buffer.extend_from_slice(&message.history.0.to_le_bytes());
+    buffer.extend_from_slice(&message.lineage.0.to_le_bytes());
     buffer.extend_from_slice(&message.settings.to_le_bytes());
     buffer.extend_from_slice(&message_type.to_le_bytes());
 }
@@ -231,8 +231,8 @@ mod tests {
                 leader_commit: LogIndex(leader_commit),
                 entries: entries.into(),
             };
-            let (history, settings, body) = (HistoryId(!term), term / 3, Body::AppendEntries(request));
-            Message { from: NodeId(from), to: NodeId(to), term: Term(term), history, settings, body }
+            let (lineage, settings, body) = (LineageId(!term), term / 3, Body::AppendEntries(request));
+            Message { from: NodeId(from), to: NodeId(to), term: Term(term), lineage, settings, body }
         })
     }
 
@@ -245,7 +245,7 @@ mod tests {
                 _ => AppendEntriesResponse::Diverged { prev_log_index },
             };
             let body = Body::AppendEntriesResponse(Incarnation(own), response);
-            Message { from: NodeId(from), to: NodeId(to), term: Term(term), history: HistoryId(b), settings: c, body }
+            Message { from: NodeId(from), to: NodeId(to), term: Term(term), lineage: LineageId(b), settings: c, body }
         })
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::{
-    Body, Digest, Fault, HistoryId, LogIndex, MemberRole, MemberStatus, Mismatch, NodeId, PendingUpgrade, Readiness,
+    Body, Digest, Fault, LineageId, LogIndex, MemberRole, MemberStatus, Mismatch, NodeId, PendingUpgrade, Readiness,
     Refusal, RoleName, SnapshotProgress, Term,
 };
 use serde::{Deserialize, Serialize};
@@ -52,8 +52,8 @@ pub struct ServerStatus {
     pub readiness: Readiness,
     /// Lines for operators: the results of repairs and of the scrub.
     pub remarks: Vec<String>,
-    /// The history of its log.
-    pub history: HistoryId,
+    /// The lineage of its log.
+    pub lineage: LineageId,
     /// The servers whose messages it drops, with the reason.
     pub refused: Vec<(NodeId, Mismatch)>,
     /// The progress of a snapshot that the server writes, receives or restores.

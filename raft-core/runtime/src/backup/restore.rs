@@ -26,7 +26,7 @@ use crate::storage::{OpenStorage, StorageContext};
 
 impl<A: Replicated, S: OpenStorage, T> Builder<A, S, T> {
     /// Creates the storage of this server from a [backup](crate::Raft::backup), and returns the last entry of the backup.
-    /// At its next start, the server is the only member of a cluster with a new history. Add the others with empty storages.
+    /// At its next start, the server is the only member of a cluster with a new lineage. Add the others with empty storages.
     ///
     /// Stop all servers of the old cluster first (fault C7). The backup may come from another kind of storage. `initial` is
     /// needed for a trial restore of the snapshot.
@@ -74,7 +74,7 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
             if opened.last_index() == LogIndex(0) {
                 return Err(ServerError::NoData);
             }
-            let last = begin_history(&mut opened, &options).map_err(storage_error)?;
+            let last = begin_lineage(&mut opened, &options).map_err(storage_error)?;
             storage.close(&mut opened);
             Ok(last)
         })
@@ -198,7 +198,7 @@ fn write_entries(storage: &mut impl Storage, mut entries: Vec<Entry>, is_same_ch
     write(storage, WriteOp::Append { entries: entries.into(), digests })
 }
 
-/// Appends the new configuration first, so that the single write of the new history completes the restore.
+/// Appends the new configuration first, so that the single write of the new lineage completes the restore.
 fn finish(storage: &mut impl Storage, options: &RaftOptions) -> Result<(), StorageError> {
     let (id, last) = (options.id, storage.last_index());
     let mut alone = Configuration::new([id]).with_incarnation(id, storage.incarnation());
@@ -208,10 +208,10 @@ fn finish(storage: &mut impl Storage, options: &RaftOptions) -> Result<(), Stora
     let payload = Payload::Configuration(alone.to_bytes().into());
     let entry = Entry { index: last.next(), term: storage.term(last)?.next(), payload };
     write_entries(storage, vec![entry], false)?;
-    begin_history(storage, options).map(drop)
+    begin_lineage(storage, options).map(drop)
 }
 
-fn begin_history(storage: &mut impl Storage, options: &RaftOptions) -> Result<Option<LogIndex>, StorageError> {
+fn begin_lineage(storage: &mut impl Storage, options: &RaftOptions) -> Result<Option<LogIndex>, StorageError> {
     let first = storage.persisted()?.next();
     let last = force_new_cluster(storage, options.id, options.own_address().unwrap_or_default(), rand::random())?;
     // It writes the hard state, and an entry unless the server is already alone.

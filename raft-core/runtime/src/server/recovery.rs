@@ -120,9 +120,9 @@ impl RecoveryDriver {
                 },
             }
         };
-        let history = self.last_status.as_ref().map(|status| status.history).unwrap_or_default();
+        let lineage = self.last_status.as_ref().map(|status| status.lineage).unwrap_or_default();
         let (config, tick, peers) = (self.node_config(), self.shared.options.tick(), self.peers());
-        Ok(storage.map(|storage| Recovery::new(config, tick, peers, storage).with_history(history)))
+        Ok(storage.map(|storage| Recovery::new(config, tick, peers, storage).with_lineage(lineage)))
     }
 
     async fn drive(&mut self, mut recovery: Recovery) -> Result<RecoveryOutcome, ServerError> {

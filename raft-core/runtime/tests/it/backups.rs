@@ -167,7 +167,7 @@ async fn d16_a_failed_backup_leaves_no_file_and_keeps_the_old_one() {
 }
 
 #[tokio::test]
-async fn m13_a_forced_recovery_continues_alone_in_a_new_history() {
+async fn m13_a_forced_recovery_continues_alone_in_a_new_lineage() {
     let (dir, database) = (tempfile::tempdir().unwrap(), Database::default());
     assert!(matches!(builder(1, database.clone()).force_new_cluster().await, Err(ServerError::NoData)));
     builder(1, database.clone()).restore(back_up(dir.path(), false).await, Journal::default()).await.unwrap();
@@ -179,5 +179,5 @@ async fn m13_a_forced_recovery_continues_alone_in_a_new_history() {
     let raft = start(1, database).await.unwrap();
     assert_eq!(journal(&raft).await, [1, 2, 3]);
     assert_eq!(status(&raft).configuration.members(), [NodeId(1)]);
-    assert_ne!(status(&raft).history, old.history);
+    assert_ne!(status(&raft).lineage, old.lineage);
 }

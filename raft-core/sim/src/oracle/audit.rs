@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use raft_core::{Batch, Digest, Incarnation, NodeId, Replica, StateMachine, Status, Storage, Transport};
 
-use super::history::check;
+use super::past::check;
 use super::tap::Tap;
 use super::{Oracle, WatchedMachine, WatchedStorage};
 use crate::plan::ServerLimits;
@@ -132,7 +132,7 @@ impl Oracle {
         check(reached == (committed, committed, committed), "settled", || {
             format!("at the end server {id} has (commit, applied, last) {reached:?}; {committed} is committed")
         })?;
-        let is_equal = self.history.committed(committed).is_none_or(|mark| log.holds(committed, mark));
+        let is_equal = self.past.committed(committed).is_none_or(|mark| log.holds(committed, mark));
         check(is_equal, "equal logs", || {
             format!("server {id} has another entry at {committed} than the committed one")
         })?;

@@ -1,12 +1,12 @@
-//! Invariants 18 and 19, which also hold when the operator begins a new history (faults M12, M13).
+//! Invariants 18 and 19, which also hold when the operator begins a new lineage (faults M12, M13).
 //!
-//! The oracle numbers the histories itself, and does not rely on the ids that the servers send. It checks invariants 1
-//! to 17 for the current history. For the *outsiders*, which belong to an earlier history or were wiped, it makes only
+//! The oracle numbers the lineages itself, and does not rely on the ids that the servers send. It checks invariants 1
+//! to 17 for the current lineage. For the *outsiders*, which belong to an earlier lineage or were wiped, it makes only
 //! the checks that concern a single server.
 
 use raft_core::{LogIndex, NodeId, Storage, StorageError};
 
-use super::history::{ClusterHistory, check};
+use super::past::{ClusterPast, check};
 use super::shadow::{EntryMark, ShadowState};
 use super::{NodeView, ObservedServer, Oracle};
 use crate::report::Failure;
@@ -16,22 +16,22 @@ use crate::report::Failure;
 pub(super) struct DiskOrigin {
     pub(super) is_outsider: bool,
     /// `None` for an outsider that began with an empty disk, until it leads.
-    history: Option<u32>,
+    lineage: Option<u32>,
     /// The newest acknowledged write that this disk has had.
     acknowledged: Option<(LogIndex, EntryMark)>,
     /// Whether the process has received a message from a server with acknowledged writes.
     has_reached_data: bool,
-    /// The sender of the current input, if it belongs to another history, and the last entry before that input.
+    /// The sender of the current input, if it belongs to another lineage, and the last entry before that input.
     foreign_input: Option<(NodeId, LogIndex)>,
 }
 
 impl Oracle {
-    /// Call this when a server no longer belongs to the current history. It does again once it is
+    /// Call this when a server no longer belongs to the current lineage. It does again once it is
     /// [`wiped`](Self::wiped).
     pub fn excluded(&mut self, id: NodeId) {
         if let Some(server) = self.servers.get_mut(&id) {
             server.origin.is_outsider = true;
-            server.origin.history = server.is_known.then_some(self.recoveries.len() as u32);
+            server.origin.lineage = server.is_known.then_some(self.recoveries.len() as u32);
         }
     }
 
@@ -41,10 +41,10 @@ impl Oracle {
     /// The storage cannot be read.
     pub fn recovered(&mut self, id: NodeId, storage: &impl Storage) -> Result<(), StorageError> {
         let log = ShadowState::read(storage)?.log;
-        (self.history, self.acknowledged) = (ClusterHistory::default(), None);
+        (self.past, self.acknowledged) = (ClusterPast::default(), None);
         for index in (log.base().0..=log.last().0).map(LogIndex) {
-            // The history is empty, so nothing can contradict the entry.
-            let _ = log.get(index).map(|mark| self.history.record_commit(id, mark.term, index, mark));
+            // The past is empty, so nothing can contradict the entry.
+            let _ = log.get(index).map(|mark| self.past.record_commit(id, mark.term, index, mark));
         }
         self.lost_disks.clear();
         self.recoveries.push(log.last());
@@ -57,17 +57,17 @@ impl Oracle {
     /// Call this before a server handles a message.
     pub fn delivered(&mut self, from: NodeId, to: NodeId) {
         let Some(sender) = self.servers.get(&from) else { return };
-        let (has_data, history) = (sender.origin.acknowledged.is_some(), self.history_of(sender));
-        let own = self.servers.get(&to).and_then(|receiver| self.history_of(receiver));
+        let (has_data, lineage) = (sender.origin.acknowledged.is_some(), self.lineage_of(sender));
+        let own = self.servers.get(&to).and_then(|receiver| self.lineage_of(receiver));
         let Some(receiver) = self.servers.get_mut(&to) else { return };
         receiver.origin.has_reached_data |= has_data;
-        if receiver.origin.acknowledged.is_some() && history.zip(own).is_some_and(|(history, own)| history != own) {
+        if receiver.origin.acknowledged.is_some() && lineage.zip(own).is_some_and(|(lineage, own)| lineage != own) {
             receiver.origin.foreign_input = Some((from, receiver.tap.borrow().live.log.last()));
         }
     }
 
-    fn history_of(&self, server: &ObservedServer) -> Option<u32> {
-        if server.origin.is_outsider { server.origin.history } else { Some(self.recoveries.len() as u32) }
+    fn lineage_of(&self, server: &ObservedServer) -> Option<u32> {
+        if server.origin.is_outsider { server.origin.lineage } else { Some(self.recoveries.len() as u32) }
     }
 
     pub(super) fn record_acknowledged(&mut self, index: LogIndex, mark: EntryMark) {
@@ -97,15 +97,15 @@ impl ObservedServer {
         if let Some((from, last)) = origin.foreign_input.take() {
             // After any input, a server may apply entries that it already knew to be committed.
             let is_unchanged = NodeView { applied: now.applied, ..*before } == *now && log.last() == last;
-            check(is_unchanged, "histories are not mixed", || {
+            check(is_unchanged, "lineages are not mixed", || {
                 format!(
-                    "a message from server {from} of another history changes server {id} from {before:?} to {now:?}"
+                    "a message from server {from} of another lineage changes server {id} from {before:?} to {now:?}"
                 )
             })?;
         }
         if origin.is_outsider && now.leads() {
-            // Wiped servers can only elect a leader of a history of their own.
-            origin.history.get_or_insert(u32::MAX);
+            // Wiped servers can only elect a leader of a lineage of their own.
+            origin.lineage.get_or_insert(u32::MAX);
         }
         let creates_cluster = now.leads() && !before.leads() && log.last() == LogIndex(1);
         check(!(creates_cluster && origin.has_reached_data), "no second cluster", || {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use raft_core::{Digest, Entry, Event, LogIndex, Payload, StateDigest, Term};
 
-use super::history::check;
+use super::past::check;
 use super::tap::Tap;
 use super::{NodeView, Oracle};
 use crate::report::Failure;
@@ -54,7 +54,7 @@ impl OwnState {
 
 impl Oracle {
     pub(super) fn check_majority_states(&self, tap: &Tap, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
-        for MajorityState { index, state: decided, .. } in self.history.majority_states(before.applied, now.applied) {
+        for MajorityState { index, state: decided, .. } in self.past.majority_states(before.applied, now.applied) {
             let Some(mine) = tap.state.after(decided.index) else { continue };
             check(mine == decided.state, "servers with a different state stop", || {
                 let StateDigest { index: after, state } = decided;

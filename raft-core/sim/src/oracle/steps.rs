@@ -6,7 +6,7 @@ use raft_core::{
     Configuration, Incarnation, LogIndex, NodeId, Readiness, Replica, StateMachine, Storage, Term, Transport,
 };
 
-use super::history::check;
+use super::past::check;
 use super::shadow::{EntryMark, ShadowLog};
 use super::tap::{StepChanges, Tap};
 use super::{NodeView, Oracle, WatchedMachine, WatchedStorage, audit};
@@ -91,12 +91,12 @@ impl Oracle {
         let term_led = (before.leads() && now.leads() && before.term == now.term).then_some(now.term);
         self.check_appends(&tap.borrow(), changes, term_led)?;
         for (term, candidate) in &changes.votes {
-            self.history.record_vote(id, disk, *term, *candidate)?;
+            self.past.record_vote(id, disk, *term, *candidate)?;
         }
         if now.leads() && term_led.is_none() {
-            self.history.record_leader(id, now.term)?;
+            self.past.record_leader(id, now.term)?;
             self.check_election(&tap.borrow(), now.term)?;
-            self.check_leader_completeness(&tap.borrow(), now.term, self.history.last_committed_before(now.term))?;
+            self.check_leader_completeness(&tap.borrow(), now.term, self.past.last_committed_before(now.term))?;
         }
         self.check_commits(&tap.borrow(), before, now)?;
         self.check_applied(id, now, changes)?;
@@ -116,7 +116,7 @@ impl Oracle {
         let Some((_, configuration)) = tap.configurations.back() else { return Ok(()) };
         let has_voted = |voter: NodeId| {
             let disks = self.servers.get(&voter).map_or(0, |server| server.disk);
-            (0..=disks).any(|disk| self.history.recorded_vote(voter, disk, term) == Some(tap.server))
+            (0..=disks).any(|disk| self.past.recorded_vote(voter, disk, term) == Some(tap.server))
         };
         check(configuration.is_quorum(has_voted), "election evidence", || {
             let voters: Vec<String> =
@@ -157,13 +157,13 @@ impl Oracle {
             let what = format!("server {id} is leader in term {term} and removes entries from {from} on");
             return Err(Failure::new("leader append-only", what));
         }
-        changes.majority_states.iter().for_each(|decided| self.history.record_majority_state(*decided));
+        changes.majority_states.iter().for_each(|decided| self.past.record_majority_state(*decided));
         let Some(first) = changes.appended else { return Ok(()) };
         let log = &tap.live.log;
         for index in first.max(log.base().next()).0..=log.last().0 {
             let index = LogIndex(index);
             let Some(mark) = log.get(index) else { continue };
-            self.history.record_entry(id, index, mark)?;
+            self.past.record_entry(id, index, mark)?;
             let is_own = term_led.is_none_or(|term| term == mark.term);
             check(is_own, "leader append-only", || format!("server {id} is leader and appends {mark} at {index}"))?;
         }
@@ -172,7 +172,7 @@ impl Oracle {
 
     /// Invariant 7.
     fn check_leader_completeness(&self, tap: &Tap, term: Term, index: LogIndex) -> Result<(), Failure> {
-        let Some(mark) = self.history.committed(index) else { return Ok(()) };
+        let Some(mark) = self.past.committed(index) else { return Ok(()) };
         let log = &tap.live.log;
         check(log.holds(index, mark), "leader completeness", || {
             let held = log.get(index).map_or_else(|| format!("ends at {}", log.last()), |held| format!("has {held}"));
@@ -193,7 +193,7 @@ impl Oracle {
         for index in before.commit.next().max(log.base()).0..=now.commit.0 {
             let index = LogIndex(index);
             let Some(mark) = log.get(index).filter(|_| index.0 > 0) else { continue };
-            if self.history.record_commit(tap.server, now.term, index, mark)? && index > known {
+            if self.past.record_commit(tap.server, now.term, index, mark)? && index > known {
                 first_seen = Some((index, mark));
             }
         }
@@ -258,15 +258,15 @@ impl Oracle {
         for (index, sum) in &changes.executed {
             let what = || format!("server {id} has applied {index}, but committed only {}", now.commit);
             check(*index <= now.commit, "applied is committed", what)?;
-            self.history.record_execution(id, *index, *sum)?;
+            self.past.record_execution(id, *index, *sum)?;
         }
         for (group, state) in &changes.states {
-            self.history.record_state(id, *group, *state)?;
+            self.past.record_state(id, *group, *state)?;
         }
         for (index, mark, state) in &changes.snapshots {
             self.check_committed(id, *index, *mark)?;
             if let Some(state) = state {
-                self.history.record_snapshot(id, *index, *state)?;
+                self.past.record_snapshot(id, *index, *state)?;
             }
         }
         Ok(())

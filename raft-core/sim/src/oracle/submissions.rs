@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_core::{LogIndex, NodeId, Outcome, Position, Term};
 
-use super::history::check;
+use super::past::check;
 use crate::report::Failure;
 
 /// All submitted commands. The tag of a command is its position in `commands`.
@@ -82,7 +82,7 @@ impl Submissions {
         })
     }
 
-    /// A new history begins. Its entries after `snapshot` may differ from those that were applied.
+    /// A new lineage begins. Its entries after `snapshot` may differ from those that were applied.
     pub(crate) fn recovered(&mut self, snapshot: LogIndex) {
         self.last_applied.clear();
         for command in &mut self.commands {

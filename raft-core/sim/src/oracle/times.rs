@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_core::{LogIndex, LogTime, NodeId};
 
-use super::history::check;
+use super::past::check;
 use crate::report::Failure;
 
 /// The calls that precede the commands of an entry.

@@ -45,7 +45,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn replace_disk(&mut self, id: NodeId) {
         let former = self
             .leader_node()
-            .map(|node| FormerMembership { history: node.history(), was_voter: node.configuration().is_voter(id) });
+            .map(|node| FormerMembership { lineage: node.lineage(), was_voter: node.configuration().is_voter(id) });
         let Some(server) = self.servers.get_mut(id) else { return };
         let database = std::mem::take(&mut server.database);
         server.replace_disk();

@@ -152,7 +152,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             && self
                 .servers
                 .process_mut(message.from)
-                .is_some_and(|sender| sender.replica.node().history() == message.history)
+                .is_some_and(|sender| sender.replica.node().lineage() == message.lineage)
         {
             self.oracle.delivered(message.from, id);
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!   all but one restart with empty disks ──┐
 //!                                          v
-//!   all servers crash ──> the survivor is forced, or restored from a backup: a new history begins
+//!   all servers crash ──> the survivor is forced, or restored from a backup: a new lineage begins
 //!                    ──> the other servers return with their files ──> the operator erases them, and adds them again
 //! ```
 //!
@@ -83,7 +83,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         Ok(true)
     }
 
-    /// Begins a new history on the survivor. The outsiders return after `down`.
+    /// Begins a new lineage on the survivor. The outsiders return after `down`.
     pub(super) fn recover(&mut self, is_restore: bool, down: Time) -> Result<(), Failure> {
         let Some(disaster) = self.disaster.as_mut().filter(|disaster| !disaster.is_recovered) else { return Ok(()) };
         disaster.is_recovered = true;
@@ -93,15 +93,15 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             self.queue.push(self.now + down, WorldEvent::Start(id));
         }
         self.close_connections(|event| matches!(event, WorldEvent::Call(..) | WorldEvent::Reply(..)));
-        self.begin_history(survivor, is_restore)
+        self.begin_lineage(survivor, is_restore)
             .map_err(|error| Failure::new("recovery", format!("server {survivor} cannot be recovered: {error}")))?;
-        self.record(|| TraceEvent::Fault { words: format!("server {survivor} is the only member of a new history") });
+        self.record(|| TraceEvent::Fault { words: format!("server {survivor} is the only member of a new lineage") });
         let until_erased = down + between(&mut self.fault_rng, Time::millis(100), Time::secs(6));
         self.queue.push(self.now + until_erased, WorldEvent::EraseOutsiders);
         self.start(survivor)
     }
 
-    fn begin_history(&mut self, id: NodeId, is_restore: bool) -> Result<(), String> {
+    fn begin_lineage(&mut self, id: NodeId, is_restore: bool) -> Result<(), String> {
         self.change(id, |server| server.repair());
         let mut storage = self.open_storage(id)?;
         let mut backup = Backup::read(&storage).map_err(|error| error.to_string())?;
@@ -191,7 +191,7 @@ impl Backup {
             .chain((!self.entries.is_empty()).then_some(append))
     }
 
-    /// The state with which the new history begins.
+    /// The state with which the new lineage begins.
     fn replay<M: StateMachine>(&self, mut machine: M, storage: &impl Storage) -> Result<M, String> {
         if self.meta.last_included_index > LogIndex(0) {
             machine.restore(&mut self.state[..].into()).map_err(|error| error.to_string())?;

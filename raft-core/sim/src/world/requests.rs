@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::{
-    Body, ClusterRequest, Configuration, HistoryId, LogIndex, Message, NodeId, Outcome, RequestId, RoleName,
+    Body, ClusterRequest, Configuration, LineageId, LogIndex, Message, NodeId, Outcome, RequestId, RoleName,
     StateMachine, Storage,
 };
 
@@ -19,7 +19,7 @@ use crate::workload::Workload;
 #[derive(Debug, Default)]
 pub(super) struct MembershipRecord {
     /// Without joint configurations. A configuration is also recorded at the index of a snapshot that contains it.
-    configurations: BTreeMap<HistoryId, BTreeMap<LogIndex, Configuration>>,
+    configurations: BTreeMap<LineageId, BTreeMap<LogIndex, Configuration>>,
     /// The last time at which each server was a leader.
     led_at: BTreeMap<NodeId, Time>,
     has_requests: bool,
@@ -65,7 +65,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
     fn open_request(&mut self, id: NodeId, change: ClusterRequest, cancel_at: Time) -> Option<RequestId> {
         let process = self.servers.process_mut(id)?;
-        let recorded = self.membership.configurations.get(&process.replica.node().history());
+        let recorded = self.membership.configurations.get(&process.replica.node().lineage());
         let since = recorded.and_then(|recorded| recorded.keys().next_back().copied()).unwrap_or_default();
         let request = process.next_request();
         process.changes.insert(request, OpenChange { change: change.clone(), started: self.now, since, cancel_at });
@@ -93,7 +93,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             self.membership.led_at.insert(id, self.now);
         }
         if node.configuration_index() <= node.commit_index() && !node.configuration().is_joint() {
-            let recorded = self.membership.configurations.entry(node.history()).or_default();
+            let recorded = self.membership.configurations.entry(node.lineage()).or_default();
             recorded.entry(node.configuration_index()).or_insert_with(|| node.configuration().clone());
         }
     }
@@ -133,17 +133,17 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Ok(());
         };
         let since = Some(node.configuration_index()).filter(|index| *index <= node.commit_index()).unwrap_or_default();
-        // An outsider of a cluster that never had a history adopts the survivor's, in which it is no member.
+        // An outsider of a cluster that never had a lineage adopts the survivor's, in which it is no member.
         if self.is_outsider(id) || self.was_committed(since, |members| !members.is_member(id)) {
             return Ok(());
         }
         Err(Failure::new("members stay", format!("server {id} reports that it was removed, but it is a member")))
     }
 
-    /// Searches all histories, because an empty server has none yet.
+    /// Searches all lineages, because an empty server has none yet.
     fn was_committed(&self, since: LogIndex, is_meant: impl Fn(&Configuration) -> bool) -> bool {
-        let histories = self.membership.configurations.values();
-        histories.flat_map(|recorded| recorded.range(since..)).any(|(_, members)| is_meant(members))
+        let lineages = self.membership.configurations.values();
+        lineages.flat_map(|recorded| recorded.range(since..)).any(|(_, members)| is_meant(members))
     }
 
     /// A removed server stops. It is started again later, because the plan may add it again.

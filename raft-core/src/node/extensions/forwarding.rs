@@ -8,7 +8,7 @@
 //!   Action::Apply             <─────── the commit index, without waiting for the next heartbeat
 //! ```
 //!
-//! The node only carries these messages, and checks their history, settings and term. Its caller repeats lost proposals, and
+//! The node only carries these messages, and checks their lineage, settings and term. Its caller repeats lost proposals, and
 //! recognizes copies.
 
 use alloc::boxed::Box;

@@ -1,12 +1,12 @@
-//! Servers compare their histories and settings before they work together (faults M12, M13, N10).
+//! Servers compare their lineages and settings before they work together (faults M12, M13, N10).
 //!
-//! Every message carries the sender's history and a digest of its [settings](crate::Config::shared_settings). If one of
+//! Every message carries the sender's lineage and a digest of its [settings](crate::Config::shared_settings). If one of
 //! them differs, the receiver drops the message and sends a [`Greeting`] with the details. Both servers can then report
 //! the difference. This needs no connections, so it works with every transport and across restarts.
 //!
 //! A server with an empty log also greets the other initial members. It takes no part in elections until all have
 //! responded, or until [`discovery_ticks`](crate::Config::discovery_ticks) have passed. If one of them has data, the
-//! empty server adopts its history, and therefore never creates a second cluster (`history.rs`).
+//! empty server adopts its lineage, and therefore never creates a second cluster (`lineage.rs`).
 
 use alloc::boxed::Box;
 use alloc::string::ToString;
@@ -18,17 +18,17 @@ use crate::types::error::Mismatch;
 use crate::types::message::{Body, Greeting, Message};
 use crate::types::notice::Notice;
 use crate::types::settings::SharedSettings;
-use crate::types::{HistoryId, NodeId, Term};
+use crate::types::{LineageId, NodeId, Term};
 
 impl<S: Storage> Node<S> {
     /// Whether the protocol may handle this message.
     pub(in crate::node) fn admit(&mut self, message: &Message) -> bool {
         if let Body::Greeting(greeting) = &message.body {
             self.answer_greeting(message);
-            self.on_greeting(message.from, message.history, greeting);
+            self.on_greeting(message.from, message.lineage, greeting);
             return false;
         }
-        let agrees = message.history == self.history && message.settings == self.settings.digest();
+        let agrees = message.lineage == self.lineage && message.settings == self.settings.digest();
         if agrees {
             self.peers.accept(message.from);
         } else {
@@ -58,7 +58,7 @@ impl<S: Storage> Node<S> {
         }
     }
 
-    fn on_greeting(&mut self, from: NodeId, history: HistoryId, greeting: &Greeting) {
+    fn on_greeting(&mut self, from: NodeId, lineage: LineageId, greeting: &Greeting) {
         let own = self.configurations.current();
         if let Some(other) = greeting.initial.as_ref().filter(|other| self.is_empty() && other.voters() != own.voters())
         {
@@ -71,11 +71,11 @@ impl<S: Storage> Node<S> {
             return self.refuse(from, mismatch);
         }
         self.peers.discovered(from);
-        // A sender without data adopts this server's history when it is added.
-        let has_data = history.is_known() && greeting.initial.is_none();
-        if has_data && history != self.history && !self.may_change_history() {
-            mark!(OtherHistoryRefused);
-            return self.refuse(from, Mismatch::History { own: self.history, other: history });
+        // A sender without data adopts this server's lineage when it is added.
+        let has_data = lineage.is_known() && greeting.initial.is_none();
+        if has_data && lineage != self.lineage && !self.may_change_lineage() {
+            mark!(OtherLineageRefused);
+            return self.refuse(from, Mismatch::Lineage { own: self.lineage, other: lineage });
         }
         self.peers.accept(from);
         if has_data && self.is_empty() {
@@ -110,7 +110,7 @@ impl<S: Storage> Node<S> {
             receiver: configuration.is_member(to).then(|| configuration.incarnation(to)),
             settings: self.settings.values().clone(),
         };
-        let (history, settings, body) = (self.history, self.settings.digest(), Body::Greeting(Box::new(greeting)));
-        self.actions.push(Action::Send(Message { from: self.config.id, to, term: Term(0), history, settings, body }));
+        let (lineage, settings, body) = (self.lineage, self.settings.digest(), Body::Greeting(Box::new(greeting)));
+        self.actions.push(Action::Send(Message { from: self.config.id, to, term: Term(0), lineage, settings, body }));
     }
 }

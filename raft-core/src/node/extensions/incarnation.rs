@@ -19,7 +19,7 @@
 //! * An initial member that loses its disk and restarts without
 //!   [`is_initial_member`](crate::Config::is_initial_member)` = false` looks like one that starts for the first time,
 //!   unless it reaches a server that has recorded its old disk. It may then vote for a candidate that has not. A
-//!   majority of such servers creates a second cluster, with another history (`history.rs`).
+//!   majority of such servers creates a second cluster, with another lineage (`lineage.rs`).
 //! * An old copy of a disk has the same incarnation, so it is not detected here.
 //! * If a majority of the voters lose their disks, no quorum is left.
 

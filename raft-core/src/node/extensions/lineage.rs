@@ -1,10 +1,10 @@
-//! Histories (faults M12, M13): servers whose logs have different origins never work together.
+//! Lineages (faults M12, M13): servers whose logs have different origins never work together.
 //!
 //! Raft compares logs by index and term. That is only valid for logs that grew from the same votes. A majority that
-//! restarts with empty disks, a forced recovery and a restore each begin another *history*, in which the same indexes
-//! and terms name other entries. A server that followed a leader of another history would discard acknowledged writes.
+//! restarts with empty disks, a forced recovery and a restore each begin another *lineage*, in which the same indexes
+//! and terms name other entries. A server that followed a leader of another lineage would discard acknowledged writes.
 //!
-//! So each history has a random [id](crate::HistoryId). A server stores it with its term and vote, and sends it in every
+//! So each lineage has a random [id](crate::LineageId). A server stores it with its term and vote, and sends it in every
 //! message. It drops messages with another id (`greeting.rs`).
 //!
 //! # How a server gets its id
@@ -30,44 +30,44 @@
 
 use crate::node::Node;
 use crate::traits::storage::Storage;
-use crate::types::HistoryId;
+use crate::types::LineageId;
 use crate::types::action::WriteOp;
 use crate::types::error::StorageError;
 use crate::types::message::{Body, Message};
 
 impl<S: Storage> Node<S> {
     /// The leader of a new cluster fixes the id as soon as the provisional one is committed.
-    pub(in crate::node) fn commit_history(&mut self) {
-        if self.awaits_history()
+    pub(in crate::node) fn commit_lineage(&mut self) {
+        if self.awaits_lineage()
             && self.configurations.index() <= self.log.commit_index()
-            && let Some(history) = self.configurations.current().history()
+            && let Some(lineage) = self.configurations.current().lineage()
         {
-            self.persist_history(history);
+            self.persist_lineage(lineage);
         }
     }
 
-    /// A server that was reset is empty too, but has acknowledged writes in its history.
-    pub(crate) fn may_change_history(&self) -> bool {
-        self.is_empty() && self.config.rejoin.is_none_or(|former| !former.history.is_known())
+    /// A server that was reset is empty too, but has acknowledged writes in its lineage.
+    pub(crate) fn may_change_lineage(&self) -> bool {
+        self.is_empty() && self.config.rejoin.is_none_or(|former| !former.lineage.is_known())
     }
 
     /// Takes over the id of the sender, unless this server could lose data that way.
-    pub(in crate::node) fn adopt_history(&mut self, message: &Message) -> Result<(), StorageError> {
-        if message.history == self.history || !message.history.is_known() {
+    pub(in crate::node) fn adopt_lineage(&mut self, message: &Message) -> Result<(), StorageError> {
+        if message.lineage == self.lineage || !message.lineage.is_known() {
             return Ok(());
         }
         // The data may be gone by now. Empty servers that passed the id on would never create a cluster.
         if matches!(&message.body, Body::Greeting(greeting) if greeting.initial.is_some()) {
             return Ok(());
         }
-        let provisional = self.configurations.current().history();
-        if !self.awaits_history() {
+        let provisional = self.configurations.current().lineage();
+        if !self.awaits_lineage() {
             // An empty server may be added to another cluster, for example after a forced recovery.
-            let may_change = self.may_change_history() && self.incoming_snapshot.is_none();
-            if !may_change || (self.history.is_known() && !message.body.is_from_leader()) {
+            let may_change = self.may_change_lineage() && self.incoming_snapshot.is_none();
+            if !may_change || (self.lineage.is_known() && !message.body.is_from_leader()) {
                 return Ok(());
             }
-        } else if provisional.is_some_and(|provisional| provisional != message.history) {
+        } else if provisional.is_some_and(|provisional| provisional != message.lineage) {
             if self.configurations.index() <= self.log.commit_index() {
                 return Ok(());
             }
@@ -76,17 +76,17 @@ impl<S: Storage> Node<S> {
             self.gate.discard_messages();
             self.truncate_log(self.configurations.index())?;
         }
-        if provisional != Some(message.history) {
-            mark!(HistoryAdopted);
+        if provisional != Some(message.lineage) {
+            mark!(LineageAdopted);
             self.become_follower(self.current_term, None);
         }
-        self.persist_history(message.history);
+        self.persist_lineage(message.lineage);
         Ok(())
     }
 
     /// Messages need not wait for this write: it precedes all later entries, and a crash only repeats the adoption.
-    fn persist_history(&mut self, history: HistoryId) {
-        self.history = history;
+    fn persist_lineage(&mut self, lineage: LineageId) {
+        self.lineage = lineage;
         if !self.hard_state_changed {
             self.persist(WriteOp::HardState(self.hard_state()));
         }

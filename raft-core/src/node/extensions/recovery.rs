@@ -7,7 +7,7 @@ use crate::types::error::StorageError;
 use crate::types::message::recovery::{Content, Fetched, Leading};
 use crate::types::message::{Body, Message};
 use crate::types::notice::Notice;
-use crate::types::{HistoryId, LogIndex, NodeId, Term};
+use crate::types::{LineageId, LogIndex, NodeId, Term};
 
 impl<S: Storage> Node<S> {
     /// Returns `false` for a message of another kind. A halted server answers too. The responses promise nothing, so
@@ -16,7 +16,7 @@ impl<S: Storage> Node<S> {
         let Body::Recovery(request) = &message.body else { return false };
         let response = match request.content {
             Content::Fetch { first, last } => {
-                Some(Content::Entries { first, entries: self.fetched(message.history, first, last) })
+                Some(Content::Entries { first, entries: self.fetched(message.lineage, first, last) })
             }
             Content::WhoLeads => self.leader().map(|leader| self.describe_leader(leader, message.from)),
             Content::Closed => {
@@ -28,22 +28,22 @@ impl<S: Storage> Node<S> {
         if let Some(response) = response {
             // Only the term of a leader is sure to be durable.
             let term = if matches!(response, Content::Leading(_)) { self.current_term } else { Term(0) };
-            // The history of an empty server may still change.
-            let history = if self.is_empty() { HistoryId::UNKNOWN } else { self.history };
+            // The lineage of an empty server may still change.
+            let lineage = if self.is_empty() { LineageId::UNKNOWN } else { self.lineage };
             let response = Message::new(self.config.id, message.from, term, response.into_body(request.run));
-            self.actions.push(Action::Send(Message { history, ..response }));
+            self.actions.push(Action::Send(Message { lineage, ..response }));
         }
         true
     }
 
-    fn fetched(&self, history: HistoryId, first: LogIndex, last: LogIndex) -> Fetched {
+    fn fetched(&self, lineage: LineageId, first: LogIndex, last: LogIndex) -> Fetched {
         if self.is_halted() {
             return Fetched::Unable;
         }
         if self.is_empty() || first > self.log.last().index {
             return Fetched::Behind;
         }
-        if history.is_foreign_to(self.history) {
+        if lineage.is_foreign_to(self.lineage) {
             return Fetched::Unable;
         }
         if first <= self.log.compacted_index() {

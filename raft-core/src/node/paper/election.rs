@@ -207,9 +207,9 @@ impl<S: Storage> Node<S> {
         let (id, identity) = (self.config.id, self.identity);
         let is_voter = |held: &Configuration| held.is_voter(id) && identity.is_recorded_in(held);
         // The cluster exists, but this log does not record its disks yet (fault M12).
-        let lacks_beginning = self.history.is_known()
+        let lacks_beginning = self.lineage.is_known()
             && identity.incarnation.is_known()
-            && self.configurations.current().history().is_none();
+            && self.configurations.current().lineage().is_none();
         !matches!(self.role, Role::Leader(_))
             && !self.is_discovering()
             && !lacks_beginning

@@ -96,7 +96,7 @@ impl<S: Storage> Node<S> {
             mark!(ProposalDuringTransfer);
             return Some(Refusal::TransferInProgress { target: transfer.target });
         }
-        if self.awaits_history() {
+        if self.awaits_lineage() {
             return Some(Refusal::NoCommitInTerm);
         }
         if is_empty {

@@ -34,7 +34,7 @@ impl DiskIdentity {
         is_expected && !self.is_recorded_in(configuration)
     }
 
-    /// The servers with which this one could create a cluster. Empty if it joins one, or if it has no histories.
+    /// The servers with which this one could create a cluster. Empty if it joins one, or if it has no lineages.
     pub(crate) fn other_initial_members(&self, configuration: &Configuration) -> Vec<NodeId> {
         let may_create = self.is_initial_member && self.incarnation.is_known() && configuration.is_voter(self.id);
         configuration.members().into_iter().filter(|member| may_create && *member != self.id).collect()

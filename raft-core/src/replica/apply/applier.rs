@@ -6,7 +6,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::decoding::{check_version, needs_of_entry};
-use super::digests::DigestHistory;
+use super::digests::RecentDigests;
 use crate::replica::request::{Outcome, Reply};
 use crate::replica::writes::own::Requests;
 use crate::traits::snapshot_stream::SnapshotReader;
@@ -22,7 +22,7 @@ use crate::types::{Digest, Entry, LogIndex, Payload};
 #[derive(Debug)]
 pub(crate) struct Applier<M> {
     pub(crate) machine: M,
-    digests: DigestHistory,
+    digests: RecentDigests,
     pub(crate) facts: MachineFacts,
     /// The work of the entries that the interval between snapshots does not include yet.
     pub(crate) work: usize,
@@ -72,7 +72,7 @@ impl<M: StateMachine> Applier<M> {
     pub(crate) fn new(mut machine: M, digest_every: Option<u64>) -> Self {
         let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
         let facts = MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0 };
-        Self { machine, digests: DigestHistory::new(digest_every), facts, work: 0 }
+        Self { machine, digests: RecentDigests::new(digest_every), facts, work: 0 }
     }
 
     /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.

@@ -28,7 +28,7 @@ use crate::types::entry::apply_state::ApplyState;
 use crate::types::error::{Fault, RestoreError, StartError};
 use crate::types::event::Event;
 use crate::types::message::SnapshotMeta;
-use crate::types::{HistoryId, Incarnation, LogIndex, Term};
+use crate::types::{Incarnation, LineageId, LogIndex, Term};
 
 /// The last entry that a state includes, and the log that it came from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) struct StoredPosition {
     pub(crate) index: LogIndex,
     pub(crate) term: Term,
     incarnation: Incarnation,
-    history: HistoryId,
+    lineage: LineageId,
     /// The size of the entries since the last compaction. Otherwise a server that restarts often would never compact its log.
     pub(crate) applied_bytes: usize,
     pub(crate) apply_state: ApplyState,
@@ -44,8 +44,8 @@ pub(crate) struct StoredPosition {
 
 impl StoredPosition {
     fn new<S: Storage>(node: &Node<S>, index: LogIndex, term: Term, apply_state: &ApplyState) -> Self {
-        let (incarnation, history) = (node.incarnation(), node.history());
-        Self { index, term, incarnation, history, applied_bytes: 0, apply_state: apply_state.clone() }
+        let (incarnation, lineage) = (node.incarnation(), node.lineage());
+        Self { index, term, incarnation, lineage, applied_bytes: 0, apply_state: apply_state.clone() }
     }
 
     fn of_snapshot<S: Storage>(node: &Node<S>, meta: &SnapshotMeta) -> Self {
@@ -53,15 +53,15 @@ impl StoredPosition {
     }
 
     fn belongs_to<S: Storage>(&self, node: &Node<S>) -> bool {
-        // A forced recovery keeps the log, but changes the history.
+        // A forced recovery keeps the log, but changes the lineage.
         let is_in_log = node.storage().term(self.index) == Ok(self.term) || self.index < node.log().snapshot_index();
-        let may_follow_log = self.history == node.history() && self.term <= node.current_term();
+        let may_follow_log = self.lineage == node.lineage() && self.term <= node.current_term();
         self.incarnation == node.incarnation() && (is_in_log || may_follow_log)
     }
 
     fn to_bytes(&self) -> Bytes {
         let mut bytes = Vec::from([FORMAT]);
-        [self.index.0, self.term.0, self.incarnation.0, self.history.0].into_iter().for_each(|it| bytes.put_u64_le(it));
+        [self.index.0, self.term.0, self.incarnation.0, self.lineage.0].into_iter().for_each(|it| bytes.put_u64_le(it));
         bytes.put_u64_le(length_of(self.applied_bytes));
         bytes.extend(self.apply_state.to_bytes());
         bytes.into()
@@ -71,9 +71,9 @@ impl StoredPosition {
         let mut bytes = bytes.strip_prefix(&[FORMAT])?;
         let mut field = || bytes.try_get_u64_le().ok();
         let (index, term) = (LogIndex(field()?), Term(field()?));
-        let (incarnation, history) = (Incarnation(field()?), HistoryId(field()?));
+        let (incarnation, lineage) = (Incarnation(field()?), LineageId(field()?));
         let applied_bytes = usize::try_from(field()?).unwrap_or(usize::MAX);
-        Some(Self { index, term, incarnation, history, applied_bytes, apply_state: ApplyState::from_bytes(bytes)? })
+        Some(Self { index, term, incarnation, lineage, applied_bytes, apply_state: ApplyState::from_bytes(bytes)? })
     }
 }
 

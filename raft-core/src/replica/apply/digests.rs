@@ -7,7 +7,7 @@ use crate::types::{Digest, Entry, LogIndex, Payload};
 
 /// Oldest first. Empty after a restart and after a restored snapshot.
 #[derive(Debug)]
-pub(crate) struct DigestHistory {
+pub(crate) struct RecentDigests {
     /// Interval in entries.
     every: Option<u64>,
     recent: VecDeque<StateDigest>,
@@ -17,7 +17,7 @@ pub(crate) struct DigestHistory {
     is_independent: bool,
 }
 
-impl DigestHistory {
+impl RecentDigests {
     /// The leader decides about a digest well before this server has computed 16 more.
     const RECENT_MAX: usize = 16;
 
@@ -76,8 +76,8 @@ mod tests {
 
     #[test]
     fn i12_a_digest_is_computed_every_n_entries_if_commands_were_applied() {
-        let mut digests = DigestHistory::new(Some(4));
-        let reported = |digests: &mut DigestHistory, entry: Entry| {
+        let mut digests = RecentDigests::new(Some(4));
+        let reported = |digests: &mut RecentDigests, entry: Entry| {
             digests.applied(&entry, || STATE).map(|report| report.digest.index.0)
         };
         assert_eq!([3, 4, 5].map(|index| reported(&mut digests, command(index))), [None, Some(4), None]);
@@ -86,13 +86,13 @@ mod tests {
         let agreed =
             |index| entry(index, Payload::StateDigest(StateDigest { index: LogIndex(8), state: STATE }.to_bytes()));
         assert!((9..=40).all(|index| reported(&mut digests, agreed(index)).is_none()));
-        let mut off = DigestHistory::new(None);
+        let mut off = RecentDigests::new(None);
         assert!((1..=40).all(|index| reported(&mut off, command(index)).is_none()));
     }
 
     #[test]
     fn i12_only_recent_digests_are_compared() {
-        let mut digests = DigestHistory::new(Some(1));
+        let mut digests = RecentDigests::new(Some(1));
         let agreed =
             |index, state| entry(99, Payload::StateDigest(StateDigest { index: LogIndex(index), state }.to_bytes()));
         for index in 1..=20 {
@@ -108,11 +108,11 @@ mod tests {
 
     #[test]
     fn i12_a_restored_state_is_not_independent_until_a_majority_confirms_it() {
-        let mut digests = DigestHistory::new(Some(4));
+        let mut digests = RecentDigests::new(Some(4));
         let agreed =
             |index| entry(99, Payload::StateDigest(StateDigest { index: LogIndex(index), state: STATE }.to_bytes()));
         let is_independent =
-            |digests: &mut DigestHistory, entry: Entry| digests.applied(&entry, || STATE).unwrap().is_independent;
+            |digests: &mut RecentDigests, entry: Entry| digests.applied(&entry, || STATE).unwrap().is_independent;
         digests.applied(&command(4), || Digest([8; 32]));
         digests.restored();
         assert_eq!(digests.contradicted_by(&agreed(4)), None, "the digest at entry 4 was of the replaced state");

@@ -87,7 +87,7 @@ pub(super) struct Contacts {
 }
 
 impl Contacts {
-    /// Only a server of this history can override its own recorded address: then the contact `is_firsthand`.
+    /// Only a server of this lineage can override its own recorded address: then the contact `is_firsthand`.
     pub(super) fn insert(&mut self, contact: &Contact, is_firsthand: bool, now: u64) {
         let recorded_at = if is_firsthand { contact.recorded_at } else { LogIndex(0) };
         let is_outdated = self.known.get(&contact.id).is_some_and(|(known, _)| match is_firsthand {

@@ -13,7 +13,7 @@ use crate::types::action::{HardState, Write, WriteOp};
 use crate::types::error::StorageError;
 use crate::types::message::{SnapshotChunk, SnapshotMeta};
 use crate::types::quorum::Configuration;
-use crate::types::{Digest, Entries, Entry, EntryMeta, HistoryId, Incarnation, LogIndex, Term, WriteId};
+use crate::types::{Digest, Entries, Entry, EntryMeta, Incarnation, LineageId, LogIndex, Term, WriteId};
 
 /// A storage in memory. Writes are durable immediately: [`reopen`](Self::reopen) keeps them.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ impl MemStorage {
             hard_state: HardState {
                 current_term: Term(0),
                 voted_for: None,
-                history: HistoryId::UNKNOWN,
+                lineage: LineageId::UNKNOWN,
                 has_joined: false,
             },
             snapshot,

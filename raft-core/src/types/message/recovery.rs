@@ -43,7 +43,7 @@ pub(crate) enum Fetched {
     Compacted { first: LogIndex },
     /// The log does not have the first entry, but may receive it later.
     Behind,
-    /// The sender cannot read its log, has halted, or belongs to another history.
+    /// The sender cannot read its log, has halted, or belongs to another lineage.
     Unable,
 }
 

@@ -2,9 +2,9 @@
 
 mod addresses;
 mod determinism;
-mod histories;
 mod hostile;
 mod limits;
+mod lineages;
 mod lost_disks;
 mod lost_entries;
 mod new_voters;

@@ -2,7 +2,7 @@
 
 use raft_core::recovery::FormerMembership;
 use raft_core::{
-    Body, ClusterRequest, Config, HistoryId, Limits, MemberRole, MembershipChange, Message, NodeId, Notice, Outcome,
+    Body, ClusterRequest, Config, Limits, LineageId, MemberRole, MembershipChange, Message, NodeId, Notice, Outcome,
     PeerFault, Refusal, Replica, RoleName, StartError, Storage as _, Term,
 };
 
@@ -201,13 +201,13 @@ fn m10_a_learner_rejoins_as_a_learner() {
 }
 
 #[test]
-fn m13_a_server_does_not_rejoin_another_history() {
+fn m13_a_server_does_not_rejoin_another_lineage() {
     let mut servers = Servers::new();
-    let (members, former) = (servers.members(1), FormerMembership { history: HistoryId(7), was_voter: true });
+    let (members, former) = (servers.members(1), FormerMembership { lineage: LineageId(7), was_voter: true });
     servers.start(3, None, |config| config.rejoin = Some(former));
     servers.run(300);
     let status = servers[3].status();
-    assert_eq!((status.history, status.last_index.0, status.refused.len()), (former.history, 0, 2));
+    assert_eq!((status.lineage, status.last_index.0, status.refused.len()), (former.lineage, 0, 2));
     assert_eq!((servers.members(1), servers[3].is_rejoining()), (members, true));
 }
 
@@ -267,10 +267,10 @@ fn a_server_remembers_that_it_has_joined() {
 fn n6_a_non_member_and_an_impossible_term_do_not_depose_the_leader() {
     let mut servers = Servers::new();
     let leader = &mut servers[1];
-    let (history, settings) = (leader.node().history(), leader.node().settings_digest());
+    let (lineage, settings) = (leader.node().lineage(), leader.node().settings_digest());
     for (from, term) in [(9, 100), (2, 1 << 40)] {
         leader.receive(Message {
-            history,
+            lineage,
             settings,
             ..Message::new(NodeId(from), NodeId(1), Term(term), Body::TimeoutNow)
         });

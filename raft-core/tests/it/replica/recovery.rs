@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState, Recovery, RecoveryOutcome};
 use raft_core::{
-    Body, ClusterRequest, Config, Configuration, Entry, HardState, HistoryId, Incarnation, Limits, LogIndex,
+    Body, ClusterRequest, Config, Configuration, Entry, HardState, Incarnation, Limits, LineageId, LogIndex,
     MemStorage, NodeId, Notice, Payload, Replica, RequestId, RoleName, StorageError, Term,
 };
 
@@ -53,7 +53,7 @@ impl DamagedStorage for Damaged {
             return Err(StorageError::Exhausted { what: "too many open files".into() });
         }
         let repairable = Damage::Repairable { findings: vec!["damage: a sector".into()] };
-        let former = FormerMembership { history: HistoryId(7), was_voter: true };
+        let former = FormerMembership { lineage: LineageId(7), was_voter: true };
         Ok(if files.is_reset_interrupted { Damage::ResetInterrupted(former) } else { repairable })
     }
     fn missing(&self) -> Option<(LogIndex, LogIndex)> {
@@ -281,7 +281,7 @@ fn d8_a_reset_keeps_the_role_and_does_not_undo_a_removal() {
 
 #[test]
 fn d8_a_voter_that_is_reset_again_while_it_rejoins_stays_a_voter() {
-    let former = Some(FormerMembership { history: HistoryId::UNKNOWN, was_voter: true });
+    let former = Some(FormerMembership { lineage: LineageId::UNKNOWN, was_voter: true });
     let mut servers =
         Servers::with_leader(recovery(3, 3, Files { former, ..Files::default() }).with_reset("damage".into()));
     servers[1].request(RequestId(1), ClusterRequest::Remove { id: NodeId(3) });
@@ -311,16 +311,16 @@ fn d2_the_only_server_of_a_cluster_needs_its_backup() {
 }
 
 #[test]
-fn m13_a_server_of_another_history_provides_no_entries() {
-    let mut servers = Servers::with_damaged([], recovery(3, 3, files((4, 6))).with_history(HistoryId(7)));
-    servers.damaged.insert(2, recovery(2, 3, files((9, 9))).with_history(HistoryId(8)));
+fn m13_a_server_of_another_lineage_provides_no_entries() {
+    let mut servers = Servers::with_damaged([], recovery(3, 3, files((4, 6))).with_lineage(LineageId(7)));
+    servers.damaged.insert(2, recovery(2, 3, files((9, 9))).with_lineage(LineageId(8)));
     assert_eq!(servers.recover(&[], 200 * T), None);
-    assert_eq!((servers.logged("belongs to another history"), servers.logged("must be reset")), (2, 0));
+    assert_eq!((servers.logged("belongs to another lineage"), servers.logged("must be reset")), (2, 0));
 }
 
 #[test]
-fn m13_a_leader_of_another_history_permits_no_reset() {
-    let recovery = recovery(3, 3, files((4, 6))).with_history(HistoryId(7)).with_reset("a test".into());
+fn m13_a_leader_of_another_lineage_permits_no_reset() {
+    let recovery = recovery(3, 3, files((4, 6))).with_lineage(LineageId(7)).with_reset("a test".into());
     assert_eq!(Servers::with_leader(recovery).recover(&[1, 2], 20 * T), None);
 }
 

@@ -50,8 +50,8 @@ fn action_line(id: u32, action: &Action, detail: Detail) -> Option<String> {
 
 fn write(write: &Write) -> String {
     let what = match &write.op {
-        WriteOp::HardState(HardState { current_term, voted_for, history, .. }) => {
-            format!("t{current_term} vote {}{}", or_none(*voted_for), if history.is_known() { " history" } else { "" })
+        WriteOp::HardState(HardState { current_term, voted_for, lineage, .. }) => {
+            format!("t{current_term} vote {}{}", or_none(*voted_for), if lineage.is_known() { " lineage" } else { "" })
         }
         WriteOp::SnapshotChunk(chunk) => format!("chunk {}", notation::chunk(chunk)),
         WriteOp::DiscardSnapshot => "discard the snapshot".into(),

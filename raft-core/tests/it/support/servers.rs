@@ -217,8 +217,8 @@ impl<M: StateMachine> Servers<M> {
     }
 
     pub fn reset(&mut self, id: u32, was_voter: bool) {
-        let history = self[id].status().history;
-        self.start(id, None, |config| config.rejoin = Some(FormerMembership { history, was_voter }));
+        let lineage = self[id].status().lineage;
+        self.start(id, None, |config| config.rejoin = Some(FormerMembership { lineage, was_voter }));
     }
 
     pub fn stop(&mut self, id: u32) -> MemStorage {

@@ -18,7 +18,7 @@ use crate::session::{SessionChange, SessionLimits, SessionTable};
 pub(super) struct Head {
     format: u32,
     pub(super) position: Bytes,
-    pub(super) history: u128,
+    pub(super) command_digest: u128,
     limits: SessionLimits,
     opened: u64,
     slots: u32,
@@ -34,9 +34,14 @@ pub(super) struct SessionRecords {
 }
 
 impl Head {
-    pub(super) fn record(position: &[u8], history: u128, sessions: &SessionTable, stored: &SessionRecords) -> Record {
+    pub(super) fn record(
+        position: &[u8],
+        command_digest: u128,
+        sessions: &SessionTable,
+        stored: &SessionRecords,
+    ) -> Record {
         let (position, limits, opened) = (Bytes::copy_from_slice(position), sessions.limits(), sessions.opened());
-        (0, codec::encode(&Self { format: FORMAT, position, history, limits, opened, slots: stored.slots }))
+        (0, codec::encode(&Self { format: FORMAT, position, command_digest, limits, opened, slots: stored.slots }))
     }
 }
 

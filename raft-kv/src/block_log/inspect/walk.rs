@@ -135,7 +135,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             last if last == expected => format!("{} is missing", segment_name(expected)),
             last => format!("{} to {} are missing", segment_name(expected), segment_name(last)),
         };
-        // Gaps in the archive are only incomplete history.
+        // Gaps in the archive only make the chain incomplete.
         let is_needed = !self.disk.is_below(&segment_name(before));
         let severity = if is_needed { Severity::Damage } else { Severity::Incomplete };
         self.report(severity, &segment_name(number), None, format!("{missing}, but this segment exists"));
@@ -360,7 +360,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
 
     fn install(&mut self, meta: SnapshotMeta, keep_from: Option<LogIndex>) {
         if keep_from.is_none() {
-            // The log discarded all blocks. Up to the snapshot, they may have been another history.
+            // The log discarded all blocks. Up to the snapshot, they may have been another chain.
             self.map.truncate(meta.last_included_index.next());
             self.last = Some(BlockRef::last_in(&meta));
         }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use raft_core::recovery::FormerMembership;
-use raft_core::{HistoryId, Incarnation};
+use raft_core::{Incarnation, LineageId};
 
 use super::super::segments::ARCHIVE;
 use super::super::{BlockLog, LogOptions, OpenError};
@@ -16,7 +16,7 @@ use crate::disk::{Disk as _, DiskError, FileDisk, FileOperation, create_dir};
 const RESET_PENDING: &str = "starting-over";
 
 /// Marker file: the server has not been added to the cluster again after a reset. The name continues with its
-/// former role and history, as in `rejoining-voter-3fa9c2d1e0b47765`.
+/// former role and lineage, as in `rejoining-voter-3fa9c2d1e0b47765`.
 const REJOINING: &str = "rejoining-";
 
 const ASIDE_PREFIX: &str = "aside-";
@@ -31,9 +31,9 @@ pub fn is_reset_pending(disk: &FileDisk) -> bool {
 #[must_use]
 pub fn former_membership(disk: &FileDisk) -> Option<FormerMembership> {
     disk.files().iter().find_map(|name| {
-        let (role, history) = name.strip_prefix(REJOINING)?.split_once('-')?;
+        let (role, lineage) = name.strip_prefix(REJOINING)?.split_once('-')?;
         Some(FormerMembership {
-            history: HistoryId(u64::from_str_radix(history, 16).ok()?),
+            lineage: LineageId(u64::from_str_radix(lineage, 16).ok()?),
             was_voter: role == "voter",
         })
     })
@@ -51,8 +51,8 @@ pub fn rejoined(dir: &Path, former: FormerMembership) -> Result<(), DiskError> {
     }
 }
 
-fn marker(FormerMembership { history, was_voter }: FormerMembership) -> String {
-    format!("{REJOINING}{}-{:016x}", if was_voter { "voter" } else { "learner" }, history.0)
+fn marker(FormerMembership { lineage, was_voter }: FormerMembership) -> String {
+    format!("{REJOINING}{}-{:016x}", if was_voter { "voter" } else { "learner" }, lineage.0)
 }
 
 /// When this directory was reset, according to the modification times of the old files' directories.

@@ -12,7 +12,7 @@ mod sectors;
 const OPTIONS: LogOptions = segments_of(900);
 
 const FORMER: raft_core::recovery::FormerMembership =
-    raft_core::recovery::FormerMembership { history: raft_core::HistoryId(0xfe), was_voter: false };
+    raft_core::recovery::FormerMembership { lineage: raft_core::LineageId(0xfe), was_voter: false };
 
 /// Writes blocks 1 to 24 in three terms and a snapshot of block 9. Also returns all blocks, as another server has them.
 fn written() -> (TestDir, LogModel, Vec<Entry>) {
@@ -119,13 +119,13 @@ fn d2_a_damaged_log_is_repaired_from_peers_or_reset() {
 }
 
 #[test]
-fn d2_blocks_of_another_history_are_refused() {
+fn d2_blocks_of_another_chain_are_refused() {
     let (dir, held, entries) = written();
     let file = damage_block(&dir, 20);
     let mut repair = begin_repair(&dir);
     assert_eq!(repair.missing(), Some((LogIndex(20), LogIndex(20))));
     assert!(repair.finish().is_err(), "a block is missing");
-    let other = command(20, entries[19].term.0, "another history");
+    let other = command(20, entries[19].term.0, "another chain");
     let misfit = |first, last| Err(ChainMismatch { first: LogIndex(first), last: LogIndex(last) }.into());
     assert_eq!(repair.add_blocks(&[other]), misfit(20, 21));
     assert_eq!(repair.add_blocks(&entries[20..21]), misfit(20, 20));

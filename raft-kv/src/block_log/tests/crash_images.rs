@@ -17,7 +17,7 @@ use super::*;
 
 mod image;
 
-use image::{Effort, Images, TestRng, WriteHistory};
+use image::{Effort, Images, PastWrites, TestRng};
 
 struct Workload {
     name: &'static str,
@@ -82,23 +82,23 @@ fn random(rng: &mut TestRng) -> Workload {
 struct TestLog {
     log: BlockLog<TracedDisk>,
     writer: WriterModel,
-    history: WriteHistory,
+    past: PastWrites,
 }
 
 impl TestLog {
     fn create(options: LogOptions, spares: Spares, images: &mut Images) -> Self {
         let mut log = create_on(TracedDisk::new(MemDisk::new().reserving(), spares), options);
-        let history = WriteHistory { options, states: vec![(LogModel::new(), 0)], reported: 0 };
+        let past = PastWrites { options, states: vec![(LogModel::new(), 0)], reported: 0 };
         let mut creation = log.disk_mut().recovering_disk.take().unwrap();
-        images.take_all(&mut creation, &history);
-        Self { log, writer: WriterModel::of(LogModel::new()), history }
+        images.take_all(&mut creation, &past);
+        Self { log, writer: WriterModel::of(LogModel::new()), past }
     }
 
     fn apply(&mut self, step: &LogOperation, images: &mut Images) {
         for op in writes(&self.log, step) {
             let expected = self.writer.write(&mut self.log, op).clone();
-            self.history.states.push((expected, self.log.disk().submitted));
-            images.take_all(&mut self.log.disk_mut().mem, &self.history);
+            self.past.states.push((expected, self.log.disk().submitted));
+            images.take_all(&mut self.log.disk_mut().mem, &self.past);
         }
     }
 
@@ -109,9 +109,9 @@ impl TestLog {
         let durable = disk.durable().unwrap();
         disk.mem.sync_to(durable + (disk.mem.submitted() - durable) * quarters / 4);
         if asks {
-            self.history.reported = self.log.persisted().unwrap().0 as usize;
+            self.past.reported = self.log.persisted().unwrap().0 as usize;
         }
-        images.take_all(&mut self.log.disk_mut().mem, &self.history);
+        images.take_all(&mut self.log.disk_mut().mem, &self.past);
     }
 }
 
@@ -128,9 +128,9 @@ fn run_workload(workload: &Workload, seed: u64, images: &mut Images) {
         }
     }
     log_run.sync(4, true, images);
-    let (last, _) = log_run.history.states.last().unwrap();
+    let (last, _) = log_run.past.states.last().unwrap();
     assert_eq!(LogModel::read(&log_run.log).as_ref(), Ok(last));
-    assert_eq!(log_run.history.reported, log_run.history.states.len() - 1, "everything is reported in the end");
+    assert_eq!(log_run.past.reported, log_run.past.states.len() - 1, "everything is reported in the end");
 }
 
 fn run(effort: Effort, seeds: u64, random_runs: u64) -> Images {
@@ -167,7 +167,7 @@ fn d3_a_snapshot_is_deleted_only_when_the_next_install_frame_is_durable() {
     disk.sync_to(disk.submitted() - 1);
     let doubtful = disk.crash_in_doubt(0, |_, _| false);
     let mut recovered = open(TracedDisk::new(doubtful, Spares::Never), options).unwrap();
-    let [.., (before, _), (after, _)] = &log_run.history.states[..] else { panic!("there are more writes") };
+    let [.., (before, _), (after, _)] = &log_run.past.states[..] else { panic!("there are more writes") };
     assert_eq!(LogModel::read(&recovered).as_ref(), Ok(after), "the frame is shown");
     let recovering_disk = recovered.disk_mut().recovering_disk.take().unwrap();
     for units in 0..=recovering_disk.unsynced() {

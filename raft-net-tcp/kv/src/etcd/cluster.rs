@@ -112,7 +112,7 @@ impl ClusterView {
     }
 
     pub(super) fn header(&self, revision: u64) -> ResponseHeader {
-        let (cluster_id, raft_term) = self.status.borrow().as_ref().map_or((0, 0), |it| (it.history.0, it.term.0));
+        let (cluster_id, raft_term) = self.status.borrow().as_ref().map_or((0, 0), |it| (it.lineage.0, it.term.0));
         ResponseHeader { cluster_id, member_id: self.id.0.into(), revision: signed(revision), raft_term }
     }
 

@@ -10,9 +10,9 @@ use raft_kv::{
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
 
-use crate::native::error::{HistoryError, KvError};
-use crate::native::history::{History, missing_proof};
+use crate::native::error::{KvError, VerifyError};
 use crate::native::proofs::{ProofRequest, ProofResponse};
+use crate::native::verified_head::{HeadVerifier, missing_proof};
 
 mod conditional;
 mod lease;
@@ -48,7 +48,7 @@ pub use watch::{KeyHistory, Watch};
 #[derive(Clone, Debug)]
 pub struct KvClient {
     client: Client,
-    history: History,
+    verifier: HeadVerifier,
 }
 
 /// A head that continues the trusted one.
@@ -66,14 +66,14 @@ impl KvClient {
     /// Sends its requests through `client`.
     #[must_use]
     pub fn new(client: Client) -> Self {
-        Self { client, history: History::default() }
+        Self { client, verifier: HeadVerifier::default() }
     }
 
-    /// Uses only servers which prove on each new connection that their history continues the
+    /// Uses only servers which prove on each new connection that their chain continues the
     /// [trusted head](Self::trusted_head). They must keep every block.
     #[must_use]
-    pub fn checking_history(self) -> Self {
-        Self { client: self.client.with_check(self.history.check(self.client.servers(), None)), ..self }
+    pub fn verifying_head(self) -> Self {
+        Self { client: self.client.with_check(self.verifier.check(self.client.servers(), None)), ..self }
     }
 
     /// The underlying client, for the status and the members.
@@ -138,7 +138,7 @@ impl KvClient {
     /// As for [`write`](Self::write).
     pub async fn write_all(&mut self, operations: Operations) -> Result<ClientResponse<Outcomes>, KvError> {
         let response = self.client.write(&codec::encode(&operations)).await;
-        let ClientResponse { server, index, hash, value } = response.map_err(|error| self.history.explain(error))?;
+        let ClientResponse { server, index, hash, value } = response.map_err(|error| self.verifier.explain(error))?;
         let value: Outcomes = codec::decode(&value).map_err(|_| ClientError::UnexpectedReply)?;
         match value.last() {
             Some(OperationOutcome::Malformed { what }) => Err(ClientError::Malformed { what: what.to_string() }.into()),
@@ -186,29 +186,30 @@ impl KvClient {
     /// The newest verified head of the chain. Store it apart from the servers, and pass it to the next client.
     #[must_use]
     pub fn trusted_head(&self) -> Option<ChainHead> {
-        self.history.lock().trusted_head
+        self.verifier.lock().trusted_head
     }
 
     /// Sets the trusted head.
     pub fn trust_head(&mut self, head: ChainHead) {
-        self.history.lock().trusted_head = Some(head);
+        self.verifier.lock().trusted_head = Some(head);
     }
 
-    /// Verifies the cluster's history, and updates the trusted head.
+    /// Verifies the cluster's chain, and updates the trusted head.
     pub async fn verify(&mut self) -> Result<VerifiedHead, KvError> {
         let since = self.trusted_head();
         let floor = self.query(&Query::Status, Some).await?.index;
         // A new client responds only after a server has passed the check.
-        let mut checking = self.client.with_check(self.history.check(self.client.servers(), Some(floor)));
-        let server = checking.query(&Query::Status.encode()).await.map_err(|error| self.history.explain(error))?.server;
+        let mut checking = self.client.with_check(self.verifier.check(self.client.servers(), Some(floor)));
+        let server =
+            checking.query(&Query::Status.encode()).await.map_err(|error| self.verifier.explain(error))?.server;
         Ok(VerifiedHead { server, head: self.trusted_head().ok_or(ClientError::UnexpectedReply)?, since })
     }
 
-    /// Returns a verified proof that the history contains the block at this height.
+    /// Returns a verified proof that the chain contains the block at this height.
     pub async fn prove_block(&mut self, height: LogIndex) -> Result<BlockProof, KvError> {
         let VerifiedHead { server, head, .. } = self.verify().await?;
         let request = codec::encode(&ProofRequest::Block { height, head: head.height });
-        let response = self.client.ask(server, &request).await.map_err(|error| self.history.explain(error))?;
+        let response = self.client.ask(server, &request).await.map_err(|error| self.verifier.explain(error))?;
         let proof = match ProofResponse::decode(&response) {
             ProofResponse::Block(proof) => *proof,
             other => return Err(missing_proof(server, other).into()),
@@ -218,7 +219,7 @@ impl KvClient {
             Ok(()) => ProofError::NotInChain { height, head: head.height },
             Err(error) => error,
         };
-        Err(HistoryError::InvalidProof { server, error }.into())
+        Err(VerifyError::InvalidProof { server, error }.into())
     }
 
     /// Writes an operation whose outcome is a revision.
@@ -233,7 +234,7 @@ impl KvClient {
         query: &Query,
         found: impl FnOnce(QueryReply) -> Option<T>,
     ) -> Result<ClientResponse<T>, KvError> {
-        let response = self.client.query(&query.encode()).await.map_err(|error| self.history.explain(error))?;
+        let response = self.client.query(&query.encode()).await.map_err(|error| self.verifier.explain(error))?;
         match QueryReply::decode(&response.value) {
             Ok(QueryReply::Malformed { what }) => Err(ClientError::Malformed { what: what.into_owned() }.into()),
             Ok(QueryReply::Failed(error)) => Err(error.into()),

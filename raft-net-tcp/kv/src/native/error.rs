@@ -11,9 +11,9 @@ pub enum KvError {
     /// The cluster did not execute the request.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The history of a server could not be verified.
+    /// The chain of a server could not be verified.
     #[error(transparent)]
-    History(#[from] HistoryError),
+    Verify(#[from] VerifyError),
     /// The store cannot apply the operation, or cannot answer the query.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -50,13 +50,13 @@ impl KvError {
     }
 }
 
-/// Why a server's history could not be verified.
+/// Why a server's chain could not be verified.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum HistoryError {
-    /// The history was rewritten.
+pub enum VerifyError {
+    /// The chain was rewritten.
     #[error("{0}")]
-    Rewritten(Box<RewrittenHistory>),
+    Rewritten(Box<RewrittenChain>),
     /// The server's chain is too short to tell.
     #[error(
         "server {server} has the chain up to block {found}, and block {needed} was seen already: try again, or another \
@@ -88,15 +88,15 @@ pub enum HistoryError {
     },
 }
 
-/// A history that contradicts the trusted head.
+/// A chain that contradicts the trusted head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the history was rewritten: at block {} the head was {}, and server {server} has {} at block {}. Do not trust this \
+    "the chain was rewritten: at block {} the head was {}, and server {server} has {} at block {}. Do not trust this \
      cluster; keep your head and the servers' directories, and check each directory with chain verify",
     .trusted.height, .trusted.id(), .found.id(), .found.height
 )]
-pub struct RewrittenHistory {
-    /// The server with that history.
+pub struct RewrittenChain {
+    /// The server with that chain.
     pub server: NodeId,
     /// The trusted head.
     pub trusted: ChainHead,

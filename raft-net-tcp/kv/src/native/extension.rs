@@ -7,7 +7,7 @@ use crate::local::LocalStore;
 use crate::native::long_poll::LongPolls;
 use crate::native::proofs::Proofs;
 
-/// Lets the server with this inbox serve the watches of a [`KvClient`](crate::KvClient), and prove its history.
+/// Lets the server with this inbox serve the watches of a [`KvClient`](crate::KvClient), and prove its chain.
 ///
 /// For proofs, its storage must be [`BlockFiles`](raft_net_tcp::BlockFiles), and must have every block since the first: log compaction
 /// must keep them in the archive.

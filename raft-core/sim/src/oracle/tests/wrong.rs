@@ -10,7 +10,7 @@ use raft_core::{
 };
 
 use super::group::{TestGroup, TestReplica};
-use crate::oracle::history::ClusterHistory;
+use crate::oracle::past::ClusterPast;
 use crate::oracle::shadow::EntryMark;
 
 fn settled() -> (TestGroup, u32, u32) {
@@ -65,10 +65,10 @@ fn i2_a_second_vote_and_a_vote_that_is_not_durable() {
     let other = 6 - leader - follower;
     assert_eq!(rule_broken_by(&mut group, follower, other, now, grant()), "a vote is durable");
     assert_eq!(rule_broken_by(&mut group, follower, other, now.next(), grant()), "nothing is sent too early");
-    let mut history = ClusterHistory::default();
-    history.record_vote(NodeId(1), 0, Term(3), NodeId(2)).unwrap();
-    history.record_vote(NodeId(1), 1, Term(3), NodeId(3)).unwrap();
-    assert_eq!(history.record_vote(NodeId(1), 0, Term(3), NodeId(3)).unwrap_err().rule, "one vote per term");
+    let mut past = ClusterPast::default();
+    past.record_vote(NodeId(1), 0, Term(3), NodeId(2)).unwrap();
+    past.record_vote(NodeId(1), 1, Term(3), NodeId(3)).unwrap();
+    assert_eq!(past.record_vote(NodeId(1), 0, Term(3), NodeId(3)).unwrap_err().rule, "one vote per term");
 }
 
 #[test]
@@ -120,11 +120,11 @@ fn i6_another_entry_is_committed() {
     let position = Position { index: LogIndex(2), term: Term(1), number: 0, digest: Some(Digest([9; 32])) };
     let outcome = Outcome::Applied { position, reply: Bytes::new() };
     assert_eq!(group.oracle.replied(NodeId(leader), &outcome).unwrap_err().rule, "state machine safety");
-    let mut history = ClusterHistory::default();
+    let mut past = ClusterPast::default();
     let [one, other] = [1, 2].map(|byte| EntryMark { term: Term(1), digest: Some(Digest([byte; 32])) });
-    assert!(history.record_commit(NodeId(1), Term(1), LogIndex(1), one).unwrap());
-    assert!(!history.record_commit(NodeId(2), Term(1), LogIndex(1), one).unwrap());
-    assert_eq!(history.record_commit(NodeId(2), Term(2), LogIndex(1), other).unwrap_err().rule, "state machine safety");
+    assert!(past.record_commit(NodeId(1), Term(1), LogIndex(1), one).unwrap());
+    assert!(!past.record_commit(NodeId(2), Term(1), LogIndex(1), one).unwrap());
+    assert_eq!(past.record_commit(NodeId(2), Term(2), LogIndex(1), other).unwrap_err().rule, "state machine safety");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn i7_a_leader_lacks_a_committed_entry() {
     let (mut group, leader, follower) = settled();
     let beyond = LogIndex(group.oracle.committed().0 + 5);
     let mark = EntryMark { term: term(&group, leader), digest: Some(Digest([9; 32])) };
-    group.oracle.history.record_commit(NodeId(leader), mark.term, beyond, mark).unwrap();
+    group.oracle.past.record_commit(NodeId(leader), mark.term, beyond, mark).unwrap();
     group.crash(leader, 0);
     let rule = broken_rule(|| {
         (0..20).for_each(|_| group.input(follower, TestReplica::tick));
@@ -167,8 +167,8 @@ fn i8_a_commit_without_a_quorum() {
     let body =
         Body::AppendEntriesResponse(group.incarnations[&follower], AppendEntriesResponse::Accepted { match_index });
     let node = group.servers[&leader].node();
-    let (history, settings) = (node.history(), node.settings_digest());
-    let forged = Message { history, settings, ..Message::new(NodeId(follower), NodeId(leader), term, body) };
+    let (lineage, settings) = (node.lineage(), node.settings_digest());
+    let forged = Message { lineage, settings, ..Message::new(NodeId(follower), NodeId(leader), term, body) };
     group.sync(leader);
     let rule = broken_rule(|| group.input(leader, |server| server.receive(forged)));
     assert_eq!(rule, "commit evidence");
@@ -236,9 +236,9 @@ fn i12_a_state_machine_makes_a_mistake() {
         group.start(3);
         assert_eq!(broken_rule(|| (0..12).for_each(|_| group.settle())), rule);
     }
-    let mut history = ClusterHistory::default();
-    history.record_snapshot(NodeId(1), LogIndex(4), Digest([1; 32])).unwrap();
-    assert_eq!(history.record_snapshot(NodeId(2), LogIndex(4), Digest([2; 32])).unwrap_err().rule, "equal states");
+    let mut past = ClusterPast::default();
+    past.record_snapshot(NodeId(1), LogIndex(4), Digest([1; 32])).unwrap();
+    assert_eq!(past.record_snapshot(NodeId(2), LogIndex(4), Digest([2; 32])).unwrap_err().rule, "equal states");
 }
 
 #[test]
@@ -304,7 +304,7 @@ fn i17_a_server_is_not_idle_at_the_end() {
 }
 
 #[test]
-fn a_snapshot_of_another_history_is_sent() {
+fn a_snapshot_of_another_lineage_is_sent() {
     let (mut group, leader, follower) = settled();
     let term = term(&group, leader);
     let mut meta = SnapshotMeta::genesis(Configuration::new([NodeId(1)]));
@@ -318,7 +318,7 @@ fn a_snapshot_of_another_history_is_sent() {
 }
 
 #[test]
-fn i19_an_acknowledged_write_is_removed_after_its_history_has_ended() {
+fn i19_an_acknowledged_write_is_removed_after_its_lineage_has_ended() {
     let (mut group, _, follower) = settled();
     // After a restart, the server does not know that the write is committed.
     group.crash(follower, 0);
@@ -329,10 +329,10 @@ fn i19_an_acknowledged_write_is_removed_after_its_history_has_ended() {
 }
 
 #[test]
-fn i18_a_message_of_another_history_changes_a_server() {
+fn i18_a_message_of_another_lineage_changes_a_server() {
     let (mut group, leader, follower) = settled();
     group.oracle.excluded(NodeId(follower));
     group.oracle.recovered(NodeId(leader), group.servers[&leader].node().storage()).unwrap();
     group.oracle.delivered(NodeId(leader), NodeId(follower));
-    assert_eq!(broken_rule(|| group.input(follower, TestReplica::campaign)), "histories are not mixed");
+    assert_eq!(broken_rule(|| group.input(follower, TestReplica::campaign)), "lineages are not mixed");
 }

@@ -222,7 +222,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "let value = value(*id);\n            if value <= reached && voters.first() == Some(id) {\n                count += 1;\n            }",
             ),
         SeededBug::new("HalfIsQuorum", "L9")
-            .effect("Half of an even number of voters is a quorum: two leaders in a term, or two histories.")
+            .effect("Half of an even number of voters is a quorum: two leaders in a term, or two different logs.")
             .in_file("raft-core/src/types/quorum.rs")
             .replace("voters.len() / 2 + 1", "voters.len().div_ceil(2)"),
         SeededBug::new("CumulativeReportLost", "L10")
@@ -333,17 +333,17 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("WipedMajorityCampaigns", "M12")
             .effect("An empty server campaigns although it has reached a server with data: a second, empty cluster.")
             .in_file("raft-core/src/node/paper/election.rs")
-            .replace("&& !lacks_beginning", "&& (!lacks_beginning || self.history.is_known())")
+            .replace("&& !lacks_beginning", "&& (!lacks_beginning || self.lineage.is_known())")
             .in_file("raft-core/src/node/extensions/greeting.rs")
             .replace("self.identity.is_initial_member = false;", ""),
-        SeededBug::new("ForcedHistoryKept", "M13")
-            .effect("A forced recovery keeps the id of the history: the survivor follows the old servers.")
+        SeededBug::new("ForcedLineageKept", "M13")
+            .effect("A forced recovery keeps the id of the lineage: the survivor follows the old servers.")
             .in_file("raft-core/src/recovery/new_cluster.rs")
-            .replace("HistoryId::from_random(random)", "HistoryId::from_random(storage.hard_state()?.history.0 | (random & 0))"),
-        SeededBug::new("HistoryWithDataAdopted", "M13")
-            .effect("A server with data adopts the history of a leader, and discards acknowledged writes.")
+            .replace("LineageId::from_random(random)", "LineageId::from_random(storage.hard_state()?.lineage.0 | (random & 0))"),
+        SeededBug::new("LineageWithDataAdopted", "M13")
+            .effect("A server with data adopts the lineage of a leader, and discards acknowledged writes.")
             .in_file("raft-core/src/node/extensions/lineage.rs")
-            .replace("if !may_change || (", "if (!may_change && !self.history.is_known()) || ("),
+            .replace("if !may_change || (", "if (!may_change && !self.lineage.is_known()) || ("),
         SeededBug::new("OlderSnapshotInstalled", "S1")
             .effect("A snapshot is installed even if the log is ahead of it: the state goes back, or the server halts.")
             .in_file("raft-core/src/node/paper/install_snapshot.rs")
@@ -561,7 +561,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("ResetWithoutLeader", "D8")
             .effect("A damaged server discards its log at once, although it may have the only copy of an entry.")
             .in_file("raft-core/src/recovery/reset.rs")
-            .replace("self.await_leader(reason);", "self.reset(reason, FormerMembership { history: self.history, was_voter: true })?;"),
+            .replace("self.await_leader(reason);", "self.reset(reason, FormerMembership { lineage: self.lineage, was_voter: true })?;"),
         SeededBug::new("ReadErrorEndsLog", "D9")
             .effect("Recovery takes a read error for the end of the log: durable entries are removed, or the log does not open.")
             .in_file("raft-kv/src/block_log/segments/reader.rs")

@@ -30,7 +30,7 @@ pub(super) struct Effort {
 }
 
 #[derive(Debug)]
-pub(super) struct WriteHistory {
+pub(super) struct PastWrites {
     pub(super) options: LogOptions,
     /// The contents after each write, and the operation that completes it. The first item is for the contents before
     /// all writes.
@@ -62,71 +62,66 @@ impl Images {
     }
 
     /// Crashes after each prefix of the operations that are not durable, with complete and with torn writes.
-    pub(super) fn take_all(&mut self, disk: &mut MemDisk, history: &WriteHistory) {
+    pub(super) fn take_all(&mut self, disk: &mut MemDisk, past: &PastWrites) {
         let durable = disk.durable().unwrap();
         let each: Vec<u64> = disk.unsynced_each().collect();
         let mut units = 0;
         for (done, last) in (0..=each.len() as u64).zip([0].into_iter().chain(each)) {
             units += last;
             // Writes that reached the device completely are recovered, reported or not.
-            let complete = history.states.iter().rposition(|(_, ticket)| *ticket <= durable + done).unwrap();
-            if self.is_new(&disk.crash(units, |_, _| true), history) {
+            let complete = past.states.iter().rposition(|(_, ticket)| *ticket <= durable + done).unwrap();
+            if self.is_new(&disk.crash(units, |_, _| true), past) {
                 self.whole += 1;
-                self.check(disk.crash(units, |_, _| true), history, complete..=complete);
+                self.check(disk.crash(units, |_, _| true), past, complete..=complete);
             }
             for (cut, mut reached) in ways(self.effort, self.rng.clone(), last) {
-                self.take_torn(disk, history, units - cut, &mut *reached);
+                self.take_torn(disk, past, units - cut, &mut *reached);
             }
             self.rng.below(2);
         }
     }
 
-    fn take_torn(&mut self, disk: &MemDisk, history: &WriteHistory, units: u64, reached: &mut Reached) {
-        let all = history.reported..=history.states.len() - 1;
+    fn take_torn(&mut self, disk: &MemDisk, past: &PastWrites, units: u64, reached: &mut Reached) {
+        let all = past.reported..=past.states.len() - 1;
         let crashed = disk.crash(units, |_, _| reached());
-        if self.is_new(&crashed, history) {
+        if self.is_new(&crashed, past) {
             self.torn += 1;
-            self.check(crashed, history, all.clone());
+            self.check(crashed, past, all.clone());
         }
         let doubtful = disk.crash_in_doubt(units, |_, _| reached());
-        if self.is_new(&doubtful, history) {
+        if self.is_new(&doubtful, past) {
             self.in_doubt += 1;
-            self.check(doubtful, history, all);
+            self.check(doubtful, past, all);
         }
     }
 
-    fn is_new(&mut self, disk: &MemDisk, history: &WriteHistory) -> bool {
+    fn is_new(&mut self, disk: &MemDisk, past: &PastWrites) -> bool {
         let mut hasher = DefaultHasher::new();
-        (disk.contents(), disk.crash(0, |_, _| true).contents(), history.reported).hash(&mut hasher);
+        (disk.contents(), disk.crash(0, |_, _| true).contents(), past.reported).hash(&mut hasher);
         self.seen.insert(hasher.finish())
     }
 
     /// The log must have one of these states, and then accept writes.
-    fn check(&mut self, image: MemDisk, history: &WriteHistory, states: std::ops::RangeInclusive<usize>) {
-        let mut log = recover(image, history);
+    fn check(&mut self, image: MemDisk, past: &PastWrites, states: std::ops::RangeInclusive<usize>) {
+        let mut log = recover(image, past);
         let found = LogModel::read(&log).unwrap();
-        let is_allowed = |found: &LogModel| history.states[states.clone()].iter().any(|(state, _)| state == found);
-        assert!(is_allowed(&found), "{found:?} is none of {:?}", &history.states[states.clone()]);
+        let is_allowed = |found: &LogModel| past.states[states.clone()].iter().any(|(state, _)| state == found);
+        assert!(is_allowed(&found), "{found:?} is none of {:?}", &past.states[states.clone()]);
         // A crash may undo any part of the deletion of unneeded files.
         let deleted = self.rng.below(1 + log.disk().mem.unsynced());
         for unsynced in [0, deleted] {
             let again = log.disk().mem.crash(unsynced, |_, _| true);
-            assert_eq!(LogModel::read(&recover(again, history)).unwrap(), found, "opened twice");
+            assert_eq!(LogModel::read(&recover(again, past)).unwrap(), found, "opened twice");
         }
         if self.rng.below(self.effort.every) == 0
             && let Some(recovering_disk) = log.disk_mut().recovering_disk.take()
         {
-            self.crash_again(&recovering_disk, history, &is_allowed);
+            self.crash_again(&recovering_disk, past, &is_allowed);
         }
-        self.check_writes(log, found, history);
+        self.check_writes(log, found, past);
     }
 
-    fn crash_again(
-        &mut self,
-        recovering_disk: &MemDisk,
-        history: &WriteHistory,
-        is_allowed: &dyn Fn(&LogModel) -> bool,
-    ) {
+    fn crash_again(&mut self, recovering_disk: &MemDisk, past: &PastWrites, is_allowed: &dyn Fn(&LogModel) -> bool) {
         let mut units = 0;
         for each in [0].into_iter().chain(recovering_disk.unsynced_each()) {
             units += each;
@@ -135,16 +130,16 @@ impl Images {
             let all: (u64, Box<Reached>) = (0, Box::new(|| true));
             for (cut, mut reached) in ways(fewer, rng, each).into_iter().chain([all]) {
                 let crashed = recovering_disk.crash(units - cut, |_, _| reached());
-                if self.is_new(&crashed, history) {
+                if self.is_new(&crashed, past) {
                     self.recovering += 1;
-                    let found = LogModel::read(&recover(crashed, history)).unwrap();
+                    let found = LogModel::read(&recover(crashed, past)).unwrap();
                     assert!(is_allowed(&found), "{found:?} after a crash of recovery");
                 }
             }
         }
     }
 
-    fn check_writes(&mut self, mut log: BlockLog<TracedDisk>, found: LogModel, history: &WriteHistory) {
+    fn check_writes(&mut self, mut log: BlockLog<TracedDisk>, found: LogModel, past: &PastWrites) {
         let mut steps = vec![LogOperation::Append(vec![(1, 20), (0, 700)]), LogOperation::HardState(99, 3)];
         if self.rng.below(self.effort.every) == 0 {
             let snapshot = LogOperation::Snapshot { back: 1, len: 500, chunks: 2, tail: 1 };
@@ -160,17 +155,17 @@ impl Images {
         let mem = &log.disk().mem;
         let mut rng = self.rng.clone();
         let torn = mem.crash(self.rng.below(mem.unsynced()), |_, _| rng.below(2) == 0);
-        let found = LogModel::read(&recover(torn, history)).unwrap();
+        let found = LogModel::read(&recover(torn, past)).unwrap();
         assert!(states.contains(&found), "{found:?} is none of {states:?}");
         log.disk_mut().mem.sync();
         assert_eq!(log.persisted().unwrap(), WriteId(states.len() as u64 - 1));
         let after = log.disk().mem.crash(0, |_, _| true);
-        assert_eq!(LogModel::read(&recover(after, history)).unwrap(), writer.model);
+        assert_eq!(LogModel::read(&recover(after, past)).unwrap(), writer.model);
     }
 }
 
-fn recover(image: MemDisk, history: &WriteHistory) -> BlockLog<TracedDisk> {
-    open_or_create(TracedDisk::new(image, Spares::AtOnce), DISK, history.options).unwrap()
+fn recover(image: MemDisk, past: &PastWrites) -> BlockLog<TracedDisk> {
+    open_or_create(TracedDisk::new(image, Spares::AtOnce), DISK, past.options).unwrap()
 }
 
 /// Returns the length of the missing end, and the lost sectors since the last barrier.

@@ -137,7 +137,7 @@ impl Watch {
             };
             let error = match client.client.ask(*server, &request).await {
                 Ok(response) => return Ok(decode(&response).ok_or(ClientError::UnexpectedReply)?),
-                Err(error) => client.history.explain(error),
+                Err(error) => client.verifier.explain(error),
             };
             (self.source, failures) = (None, failures + 1);
             if failures == FAILURES_MAX {

@@ -1,4 +1,4 @@
-//! Servers of different histories (faults M12, M13), and with different settings (fault N10).
+//! Servers of different lineages (faults M12, M13), and with different settings (fault N10).
 
 use crate::support::{Cluster, run_program, wait_for};
 
@@ -43,11 +43,11 @@ fn m13_a_survivor_and_the_old_servers_refuse_each_other_and_keep_their_writes() 
     (2..=3).for_each(|id| cluster.start_server(id));
     assert_eq!(cluster.client(1, &["--timeout=30s", "get", "'old'"]).ok()["result"], "2");
     cluster.start_server(1);
-    cluster.server(1).wait_for_log("is refused: it belongs to another history");
+    cluster.server(1).wait_for_log("is refused: it belongs to another lineage");
     let status = || cluster.client(1, &["-o", "repr", "status"]);
     let status =
         wait_for("a refusal", || Some(status()).filter(|status| status.stdout.contains("server 1 is refused")));
-    status.code(1).logs("different histories");
+    status.code(1).logs("different lineages");
     (2..=3).for_each(|id| cluster.kill(id));
     assert_eq!(cluster.client(1, &["get", "'precious'"]).ok()["result"], "100");
 }

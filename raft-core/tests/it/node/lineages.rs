@@ -1,7 +1,7 @@
-//! Histories (faults M12, M13), and settings that must be equal (fault N10).
+//! Lineages (faults M12, M13), and settings that must be equal (fault N10).
 
 use raft_core::{
-    Action, Config, Configuration, Event, HistoryId, Incarnation, Lease, LogIndex, MemStorage, MembershipChange,
+    Action, Config, Configuration, Event, Incarnation, Lease, LineageId, LogIndex, MemStorage, MembershipChange,
     Mismatch, Node, NodeId, Notice, Refusal, Storage, StorageError, force_new_cluster,
 };
 use raft_suite::Cluster;
@@ -53,7 +53,7 @@ fn refused(cluster: &Cluster, id: u32) -> Vec<u32> {
 }
 
 #[test]
-fn m12_the_history_is_durable_before_the_first_command() {
+fn m12_the_lineage_is_durable_before_the_first_command() {
     let mut cluster = new_cluster(|_| ());
     cluster.run(1);
     cluster.step(1, Event::Campaign);
@@ -65,11 +65,11 @@ fn m12_the_history_is_durable_before_the_first_command() {
     cluster.settle();
     cluster.propose(1, "x");
     cluster.settle();
-    let history = cluster.node(1).history();
-    assert!(history.is_known());
+    let lineage = cluster.node(1).lineage();
+    assert!(lineage.is_known());
     for id in 1..=3 {
         cluster.crash(id, 0);
-        assert_eq!(cluster.node(id).history(), history);
+        assert_eq!(cluster.node(id).lineage(), lineage);
     }
 }
 
@@ -118,13 +118,13 @@ fn m12_a_halted_server_still_shows_that_it_has_data() {
 }
 
 #[test]
-fn m12_empty_servers_do_not_pass_on_a_history_whose_data_is_gone() {
+fn m12_empty_servers_do_not_pass_on_a_lineage_whose_data_is_gone() {
     let mut cluster = with_data();
     cluster.crash(1, 0);
     cluster.isolate(2);
     wipe(&mut cluster, 3, 30);
     cluster.run(5);
-    assert!(cluster.node(3).history().is_known());
+    assert!(cluster.node(3).lineage().is_known());
     cluster.reconnect();
     wipe(&mut cluster, 1, 10);
     wipe(&mut cluster, 2, 20);
@@ -166,7 +166,7 @@ fn m12_a_server_with_data_does_not_follow_a_cluster_that_was_created_without_it(
 }
 
 #[test]
-fn m12_a_provisional_history_is_replaced_by_the_committed_one() {
+fn m12_a_provisional_lineage_is_replaced_by_the_committed_one() {
     let mut cluster = new_cluster(|_| ());
     cluster.run(1);
     cluster.step(1, Event::Campaign);
@@ -208,14 +208,14 @@ fn m13_a_survivor_refuses_the_old_servers_and_all_keep_their_writes() {
     cluster.crash(1, 0);
     cluster.run(DISCOVERY_TICKS);
     assert_eq!(cluster.applied, [["x", "precious"], ["x", "old"], ["x", "old"]]);
-    let mismatch = Mismatch::History { own: HistoryId(77), other: cluster.node(2).history() };
+    let mismatch = Mismatch::Lineage { own: LineageId(77), other: cluster.node(2).lineage() };
     let notice = (1, Action::Notice(Notice::PeerRefused { peer: NodeId(2), mismatch: mismatch.into() }));
     assert_eq!(cluster.notices.iter().filter(|other| **other == notice).count(), 1);
     assert_eq!(refused(&cluster, 2), [1]);
 }
 
 #[test]
-fn m13_an_empty_server_joins_the_new_history_although_it_has_met_the_old_one() {
+fn m13_an_empty_server_joins_the_new_lineage_although_it_has_met_the_old_one() {
     let mut cluster = with_data();
     cluster.crash(1, 0);
     wipe(&mut cluster, 2, 20);
@@ -229,7 +229,7 @@ fn m13_an_empty_server_joins_the_new_history_although_it_has_met_the_old_one() {
     cluster.run(20);
     assert_eq!(cluster.applied, [["x"]; 3]);
     assert_eq!(cluster.node(2).configuration().voters().len(), 3);
-    assert_eq!(cluster.node(2).history(), HistoryId(77));
+    assert_eq!(cluster.node(2).lineage(), LineageId(77));
 }
 
 #[test]

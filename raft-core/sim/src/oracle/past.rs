@@ -10,7 +10,7 @@ use super::states::MajorityState;
 use crate::report::Failure;
 
 #[derive(Debug, Default)]
-pub(super) struct ClusterHistory {
+pub(super) struct ClusterPast {
     /// By index, from 1. An entry is missing until a server reports it.
     committed: Vec<Option<EntryMark>>,
     /// For each term, the highest index that a server in this term was the first to commit.
@@ -35,7 +35,7 @@ struct TermEntries {
     digests: VecDeque<Option<Digest>>,
 }
 
-impl ClusterHistory {
+impl ClusterPast {
     pub(super) const fn last_committed(&self) -> LogIndex {
         LogIndex(self.committed.len() as u64)
     }

@@ -9,14 +9,14 @@ use twox_hash::XxHash3_128;
 use super::{NO_REPLY, UNKNOWN, encode_into, reply_hash, strict};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct CommandHistory {
+pub(super) struct CommandDigest {
     /// A hash chain over all commands and their replies; 0 before the first. It detects accidents, but not attackers.
     pub(super) hash: u128,
     /// Reused to encode replies.
     buffer: Vec<u8>,
 }
 
-impl CommandHistory {
+impl CommandDigest {
     pub(super) const fn new() -> Self {
         Self { hash: 0, buffer: Vec::new() }
     }

@@ -1,10 +1,10 @@
-//! Checks that the cluster's history continues the history that this client has seen.
+//! Checks that the cluster's chain continues the chain that this client has seen.
 //!
 //! The client keeps the newest verified head of the chain, its *trusted head*. Each later one must come with a proof
 //! that its chain contains the trusted head.
 //!
 //! Servers only report heads of committed blocks, which never change. If a server has another head at the trusted
-//! height, or a shorter chain that nevertheless contains everything that a linearizable read has returned, its history
+//! height, or a shorter chain that nevertheless contains everything that a linearizable read has returned, its chain
 //! was rewritten.
 
 use std::collections::BTreeSet;
@@ -15,36 +15,36 @@ use raft_kv::proof::{ChainHead, NoProof, ProofError};
 use raft_net_tcp::{ClientError, ServerCheck};
 use raft_typed::codec;
 
-use crate::native::error::{HistoryError, KvError, RewrittenHistory};
+use crate::native::error::{KvError, RewrittenChain, VerifyError};
 use crate::native::proofs::{ProofRequest, ProofResponse};
 
 /// The state of a client's checks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct History(Arc<Mutex<Findings>>);
+pub(crate) struct HeadVerifier(Arc<Mutex<Findings>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) trusted_head: Option<ChainHead>,
-    /// A rewritten history stays here, and fails all checks, until it is reported.
-    last_error: Option<HistoryError>,
+    /// A rewritten chain stays here, and fails all checks, until it is reported.
+    last_error: Option<VerifyError>,
 }
 
 #[derive(Debug)]
-pub(crate) struct HistoryCheck {
-    history: History,
-    /// An index that a linearizable read has returned: every complete history reaches it.
+pub(crate) struct HeadCheck {
+    verifier: HeadVerifier,
+    /// An index that a linearizable read has returned: every complete chain reaches it.
     floor: Option<LogIndex>,
     /// The servers that may have a proof. With a `floor`, the search ends when none is left.
     candidates: Mutex<BTreeSet<NodeId>>,
 }
 
-impl History {
+impl HeadVerifier {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Findings> {
         lock(&self.0)
     }
 
-    pub(crate) fn check(&self, servers: impl Iterator<Item = NodeId>, floor: Option<LogIndex>) -> Arc<HistoryCheck> {
-        Arc::new(HistoryCheck { history: self.clone(), floor, candidates: Mutex::new(servers.collect()) })
+    pub(crate) fn check(&self, servers: impl Iterator<Item = NodeId>, floor: Option<LogIndex>) -> Arc<HeadCheck> {
+        Arc::new(HeadCheck { verifier: self.clone(), floor, candidates: Mutex::new(servers.collect()) })
     }
 
     /// Replaces the text of a failed check by its error.
@@ -54,21 +54,20 @@ impl History {
     }
 }
 
-impl ServerCheck for HistoryCheck {
+impl ServerCheck for HeadCheck {
     fn request(&self) -> Vec<u8> {
-        codec::encode(&ProofRequest::Head { since: self.history.lock().trusted_head.map(|head| head.height) })
+        codec::encode(&ProofRequest::Head { since: self.verifier.lock().trusted_head.map(|head| head.height) })
     }
 
     fn check(&self, server: NodeId, response: &[u8]) -> Result<(), String> {
-        let mut findings = self.history.lock();
-        if let Some(error @ HistoryError::Rewritten(_)) = &findings.last_error {
+        let mut findings = self.verifier.lock();
+        if let Some(error @ VerifyError::Rewritten(_)) = &findings.last_error {
             return Err(error.to_string());
         }
         match verify(server, ProofResponse::decode(response), findings.trusted_head, self.floor) {
             Ok(head) => findings.trusted_head = Some(head),
             Err(error) => {
-                if let HistoryError::ProofUnavailable { reason: NoProof::Gone { .. } | NoProof::NotServed, .. } = error
-                {
+                if let VerifyError::ProofUnavailable { reason: NoProof::Gone { .. } | NoProof::NotServed, .. } = error {
                     lock(&self.candidates).remove(&server);
                 }
                 return Err(findings.last_error.insert(error).to_string());
@@ -78,7 +77,7 @@ impl ServerCheck for HistoryCheck {
     }
 
     fn is_final(&self) -> bool {
-        matches!(self.history.lock().last_error, Some(HistoryError::Rewritten(_)))
+        matches!(self.verifier.lock().last_error, Some(VerifyError::Rewritten(_)))
             || (self.floor.is_some() && lock(&self.candidates).is_empty())
     }
 }
@@ -89,29 +88,29 @@ fn verify(
     response: ProofResponse,
     trusted: Option<ChainHead>,
     floor: Option<LogIndex>,
-) -> Result<ChainHead, HistoryError> {
+) -> Result<ChainHead, VerifyError> {
     let ProofResponse::Head(head, proof) = response else { return Err(missing_proof(server, response)) };
     let needed = floor.or(trusted.map(|head| head.height)).unwrap_or_default();
     if head.height < needed {
-        return Err(HistoryError::Behind { server, found: head.height, needed });
+        return Err(VerifyError::Behind { server, found: head.height, needed });
     }
     let Some(older) = trusted else { return Ok(head) };
-    let rewritten = |found| HistoryError::Rewritten(RewrittenHistory { server, trusted: older, found }.into());
+    let rewritten = |found| VerifyError::Rewritten(RewrittenChain { server, trusted: older, found }.into());
     if head.height < older.height {
         return Err(rewritten(head));
     }
-    let proof = proof.ok_or(HistoryError::ProofUnavailable { server, reason: NoProof::NotServed })?;
-    proof.verify().map_err(|error| HistoryError::InvalidProof { server, error })?;
+    let proof = proof.ok_or(VerifyError::ProofUnavailable { server, reason: NoProof::NotServed })?;
+    proof.verify().map_err(|error| VerifyError::InvalidProof { server, error })?;
     if proof.newer != head || proof.older.height != older.height {
         let error = ProofError::OtherHead { trusted: head.id(), found: proof.newer.id(), height: proof.newer.height };
-        return Err(HistoryError::InvalidProof { server, error });
+        return Err(VerifyError::InvalidProof { server, error });
     }
     if proof.older == older { Ok(head) } else { Err(rewritten(proof.older)) }
 }
 
-pub(crate) fn missing_proof(server: NodeId, response: ProofResponse) -> HistoryError {
+pub(crate) fn missing_proof(server: NodeId, response: ProofResponse) -> VerifyError {
     let reason = if let ProofResponse::NoProof(reason) = response { reason } else { NoProof::NotServed };
-    HistoryError::ProofUnavailable { server, reason }
+    VerifyError::ProofUnavailable { server, reason }
 }
 
 /// No code panics while it holds one of these locks.

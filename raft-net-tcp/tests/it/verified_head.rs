@@ -7,7 +7,7 @@ use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::NoProof;
 use raft_kv::{KvCommand, LogOptions};
 use raft_net_kv::internals::{ProofRequest, ProofResponse};
-use raft_net_kv::{HistoryError, KvClient, KvError, RewrittenHistory, VerifiedHead};
+use raft_net_kv::{KvClient, KvError, RewrittenChain, VerifiedHead, VerifyError};
 use raft_net_tcp::Link;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_typed::codec;
@@ -28,9 +28,9 @@ async fn put(client: &mut KvClient, count: u32) -> u64 {
     last
 }
 
-fn history_error<T: std::fmt::Debug>(result: Result<T, KvError>) -> HistoryError {
+fn verify_error<T: std::fmt::Debug>(result: Result<T, KvError>) -> VerifyError {
     match result {
-        Err(KvError::History(error)) => error,
+        Err(KvError::Verify(error)) => error,
         other => panic!("{other:?}"),
     }
 }
@@ -65,7 +65,7 @@ async fn a_trusted_head_can_be_passed_to_another_client() {
     assert!(old.height >= LogIndex(300), "the head covers everything that a read returns: {}", old.height);
 
     cluster.restart_all(|| {});
-    let mut second = cluster.client_with(7001, within(PATIENCE)).checking_history();
+    let mut second = cluster.client_with(7001, within(PATIENCE)).verifying_head();
     second.trust_head(old);
     put(&mut second, 20).await;
     let VerifiedHead { head, since, .. } = second.verify().await.unwrap();
@@ -75,13 +75,13 @@ async fn a_trusted_head_can_be_passed_to_another_client() {
     let proof = second.prove_block(LogIndex(early.index.0)).await.unwrap();
     assert_eq!(Some(proof.block.hash), early.hash, "the block that the write returned");
     assert_eq!(proof.verify_for(&second.trusted_head().unwrap().id()), Ok(()));
-    let beyond = history_error(second.prove_block(LogIndex(1 << 40)).await);
-    assert!(matches!(beyond, HistoryError::ProofUnavailable { .. }), "{beyond}");
+    let beyond = verify_error(second.prove_block(LogIndex(1 << 40)).await);
+    assert!(matches!(beyond, VerifyError::ProofUnavailable { .. }), "{beyond}");
     assert_eq!(second.last_write(Bytes::from("none")).await.unwrap().value, None);
 }
 
 #[tokio::test]
-async fn a_rewritten_or_shortened_history_is_reported_with_both_heads() {
+async fn a_rewritten_or_shortened_chain_is_reported_with_both_heads() {
     let (dir, mut cluster) = start();
     let mut first = cluster.client(7001);
     put(&mut first, 12).await;
@@ -89,29 +89,29 @@ async fn a_rewritten_or_shortened_history_is_reported_with_both_heads() {
 
     // A new cluster with the same id and addresses.
     cluster.restart_all(|| std::fs::remove_dir_all(&dir).unwrap());
-    let mut checking = cluster.client_with(7001, within(PATIENCE)).checking_history();
+    let mut checking = cluster.client_with(7001, within(PATIENCE)).verifying_head();
     checking.trust_head(trusted);
-    let mut hasty = cluster.client_with(7002, within(Duration::from_millis(500))).checking_history();
+    let mut hasty = cluster.client_with(7002, within(Duration::from_millis(500))).verifying_head();
     hasty.trust_head(trusted);
     let mut writer = cluster.client(7001);
     put(&mut writer, 1).await;
-    let HistoryError::Rewritten(shorter) = history_error(first.verify().await) else { panic!() };
+    let VerifyError::Rewritten(shorter) = verify_error(first.verify().await) else { panic!() };
     assert!(shorter.found.height < trusted.height && shorter.trusted == trusted, "{shorter}");
     // Without a read, the client cannot tell whether the server is only behind.
-    let behind = history_error(hasty.get(Bytes::from("k")).await);
-    assert!(matches!(behind, HistoryError::Behind { needed, .. } if needed == trusted.height), "{behind}");
+    let behind = verify_error(hasty.get(Bytes::from("k")).await);
+    assert!(matches!(behind, VerifyError::Behind { needed, .. } if needed == trusted.height), "{behind}");
 
     put(&mut writer, 30).await;
-    let HistoryError::Rewritten(found) = history_error(checking.put(key("k"), value("v")).await) else { panic!() };
-    let RewrittenHistory { trusted: expected, found, server } = *found;
+    let VerifyError::Rewritten(found) = verify_error(checking.put(key("k"), value("v")).await) else { panic!() };
+    let RewrittenChain { trusted: expected, found, server } = *found;
     assert!(expected == trusted && found.height == trusted.height && found != trusted);
     assert!(cluster.addresses.contains_key(&server));
     assert_eq!(checking.trusted_head(), Some(trusted), "the trusted head is unchanged");
-    let HistoryError::Rewritten(found) = history_error(first.verify().await) else { panic!() };
+    let VerifyError::Rewritten(found) = verify_error(first.verify().await) else { panic!() };
     let text = found.to_string();
     assert!(text.contains(&trusted.id().to_string()) && text.contains(&found.found.id().to_string()), "{text}");
     let height = writer.put(key("k"), value("w")).await.unwrap().index.0;
-    assert!(matches!(history_error(first.prove_block(LogIndex(height)).await), HistoryError::Rewritten(_)));
+    assert!(matches!(verify_error(first.prove_block(LogIndex(height)).await), VerifyError::Rewritten(_)));
 }
 
 #[tokio::test]
@@ -131,11 +131,8 @@ async fn archived_blocks_can_be_proved_and_deleted_blocks_cannot() {
                 let proof = client.prove_block(LogIndex(early.index.0)).await.unwrap();
                 assert_eq!((Some(proof.block.hash), proof.verify()), (early.hash, Ok(())));
             } else {
-                let error = history_error(verified);
-                assert!(
-                    matches!(error, HistoryError::ProofUnavailable { reason: NoProof::Gone { .. }, .. }),
-                    "{error}"
-                );
+                let error = verify_error(verified);
+                assert!(matches!(error, VerifyError::ProofUnavailable { reason: NoProof::Gone { .. }, .. }), "{error}");
             }
         }
         let first = cluster.with(NodeId(1), |server| server.storage().first_index()).await;
@@ -148,8 +145,8 @@ async fn archived_blocks_can_be_proved_and_deleted_blocks_cannot() {
 async fn servers_without_proofs_refuse_immediately() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(7001);
-    let error = history_error(client.verify().await);
-    assert!(matches!(error, HistoryError::ProofUnavailable { reason: NoProof::NotServed, .. }), "{error}");
+    let error = verify_error(client.verify().await);
+    assert!(matches!(error, VerifyError::ProofUnavailable { reason: NoProof::NotServed, .. }), "{error}");
     assert_eq!(client.trusted_head(), None);
 }
 

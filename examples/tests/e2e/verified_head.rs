@@ -1,4 +1,4 @@
-//! Clients that detect a rewritten history, and prove the content of a block.
+//! Clients that detect a rewritten chain, and prove the content of a block.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ fn stored_head(head: &Path) -> Value {
 }
 
 #[test]
-fn a_client_verifies_the_history_and_proves_which_block_wrote_a_key() {
+fn a_client_verifies_the_chain_and_proves_which_block_wrote_a_key() {
     let cluster = Cluster::start(3);
     let head = cluster.dir.path().join("head.json");
     let put = client_with_head(&cluster, &head, &["put", "'a'", "[1]"]).ok();
