@@ -1,54 +1,73 @@
 //! The list of operations in a command, of reads in a query, and of their results.
 
-use std::fmt;
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
+use std::{fmt, mem, slice};
 
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::ser::SerializeTuple as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use smallvec::SmallVec;
 
 /// A list that usually has one item, and then needs no allocation. Create it from an item, a `Vec` or an iterator.
 ///
 /// Its encoding has a length of two bytes. It ends after 65,535 items, which is far more than the store accepts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InlineList<T>(pub(crate) SmallVec<[T; 1]>);
+#[derive(Clone, Debug)]
+pub struct InlineList<T>(Items<T>);
+
+/// A `SmallVec` needs more instructions per put, because it moves the item more often.
+#[derive(Clone, Debug)]
+enum Items<T> {
+    One(T),
+    Any(Vec<T>),
+}
 
 impl<T> InlineList<T> {
     /// Removes the last item.
     pub fn pop(&mut self) -> Option<T> {
-        self.0.pop()
+        match mem::take(self).0 {
+            Items::One(item) => Some(item),
+            Items::Any(mut items) => {
+                let last = items.pop();
+                *self = items.into();
+                last
+            }
+        }
     }
 }
 
 impl<T> Default for InlineList<T> {
     fn default() -> Self {
-        Self(SmallVec::new())
+        Vec::new().into()
     }
 }
 
 impl<T> From<T> for InlineList<T> {
     fn from(item: T) -> Self {
-        Self([item].into())
+        Self(Items::One(item))
     }
 }
 
 impl<T> From<Vec<T>> for InlineList<T> {
     fn from(items: Vec<T>) -> Self {
-        Self(items.into())
+        Self(Items::Any(items))
     }
 }
 
 impl<T> FromIterator<T> for InlineList<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
-        Self(items.into_iter().collect())
+        let mut items = items.into_iter();
+        let Some(first) = items.next() else { return Self::default() };
+        let Some(second) = items.next() else { return first.into() };
+        Self(Items::Any([first, second].into_iter().chain(items).collect()))
     }
 }
 
 impl<T> From<InlineList<T>> for Vec<T> {
     fn from(list: InlineList<T>) -> Self {
-        list.0.into_vec()
+        match list.0 {
+            Items::One(item) => vec![item],
+            Items::Any(items) => items,
+        }
     }
 }
 
@@ -56,18 +75,35 @@ impl<T> Deref for InlineList<T> {
     type Target = [T];
 
     fn deref(&self) -> &[T] {
-        &self.0
+        match &self.0 {
+            Items::One(item) => slice::from_ref(item),
+            Items::Any(items) => items,
+        }
     }
 }
 
 impl<T> DerefMut for InlineList<T> {
     fn deref_mut(&mut self) -> &mut [T] {
-        &mut self.0
+        match &mut self.0 {
+            Items::One(item) => slice::from_mut(item),
+            Items::Any(items) => items,
+        }
     }
 }
 
+impl<T: PartialEq> PartialEq for InlineList<T> {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl<T: Eq> Eq for InlineList<T> {}
+
 impl<T: Serialize> Serialize for InlineList<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if let Items::One(item) = &self.0 {
+            return (1_u16, item).serialize(serializer);
+        }
         let len = u16::try_from(self.len()).unwrap_or(u16::MAX);
         let mut tuple = serializer.serialize_tuple(usize::from(len) + 1)?;
         tuple.serialize_element(&len)?;
@@ -94,11 +130,14 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut tuple: A) -> Result<Self::Value, A::Error> {
         let incomplete = || A::Error::custom("the list ends early");
         let len: u16 = tuple.next_element()?.ok_or_else(incomplete)?;
-        let mut items = SmallVec::with_capacity(len.min(RESERVED_MAX).into());
+        if len == 1 {
+            return tuple.next_element::<T>()?.map(InlineList::from).ok_or_else(incomplete);
+        }
+        let mut items = Vec::with_capacity(len.min(RESERVED_MAX).into());
         for _ in 0..len {
             items.push(tuple.next_element()?.ok_or_else(incomplete)?);
         }
-        Ok(InlineList(items))
+        Ok(items.into())
     }
 }
 
@@ -114,7 +153,7 @@ mod tests {
     fn n1_a_list_must_have_as_many_items_as_it_claims() {
         let decode = codec::decode::<InlineList<u8>>;
         assert_eq!(codec::encode(&InlineList::from(7_u8)), [1, 0, 7]);
-        assert!(!decode(&[1, 0, 7]).unwrap().0.spilled());
+        assert!(matches!(decode(&[1, 0, 7]), Ok(InlineList(Items::One(7)))));
         assert_eq!(decode(&[2, 0, 7, 8]), Ok(vec![7, 8].into()));
         assert!(decode(&[255, 255, 7]).is_err() && decode(&[1, 0, 7, 8]).is_err());
     }

@@ -53,8 +53,10 @@ impl Execution<'_> {
     }
 
     fn apply_all(&mut self, operations: &[Operation<&[u8]>]) -> Outcomes {
-        let mut outcomes = Outcomes::default();
-        outcomes.0.reserve(operations.len());
+        if let [single] = operations {
+            return self.apply(single).unwrap_or_else(OperationOutcome::Failed).into();
+        }
+        let mut outcomes = Vec::with_capacity(operations.len());
         // The branches that were not selected, and have not ended yet.
         let mut skipped: Vec<Range<u64>> = Vec::new();
         for (index, operation) in (0_u64..).zip(operations) {
@@ -69,12 +71,13 @@ impl Execution<'_> {
                 let middle = index + 1 + u64::from(*then);
                 skipped.push(if *holds { middle..middle + u64::from(*otherwise) } else { index + 1..middle });
             }
-            outcomes.0.push(outcome);
-            if !outcomes.is_committed() {
+            let aborts = outcome.aborts();
+            outcomes.push(outcome);
+            if aborts {
                 break;
             }
         }
-        outcomes
+        outcomes.into()
     }
 
     fn apply(&mut self, operation: &Operation<&[u8]>) -> Result<OperationOutcome, StoreError> {

@@ -46,12 +46,16 @@ impl Store {
         if queries.len() > QUERIES_MAX {
             return malformed("too many queries: the limit is 1024");
         }
-        let mut replies = InlineList::default();
-        replies.0.reserve(queries.len());
+        if let [single] = queries
+            && let Query::Get { key } = single.borrow()
+        {
+            return found(self.get(key).map(StoredValue::value)).into();
+        }
+        let mut replies = Vec::with_capacity(queries.len());
         let mut budget = Budget::of_query();
         let mut value_bytes = 0_usize;
         for query in queries {
-            replies.0.push(match query.borrow() {
+            replies.push(match query.borrow() {
                 Query::Get { key } => {
                     let value = self.get(key).map(StoredValue::value);
                     let bytes = value.map_or(0, <[u8]>::len);
@@ -69,7 +73,7 @@ impl Store {
                 query => self.answer(query, &mut budget).into(),
             });
         }
-        replies
+        replies.into()
     }
 
     pub(super) fn answer(&self, query: &Query, budget: &mut Budget) -> QueryReply {
