@@ -81,7 +81,7 @@ impl StorageHarness for Harness {
     }
 
     fn seeds(&self) -> u64 {
-        8
+        8_u64.div_ceil(raft_suite::stride() as u64)
     }
 }
 

@@ -57,6 +57,14 @@ pub fn database(harness: impl DatabaseHarness) {
     assert_conforms(check_database(harness));
 }
 
+/// A test with many seeds or inputs can take every n-th one, and this is n. It is 1, unless the environment variable
+/// `PROPTEST_CASES` asks for fewer cases than the 256 of `proptest`. It is odd, so that a sample has all alignments.
+#[must_use]
+pub fn stride() -> usize {
+    let cases = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
+    cases.and_then(|cases| 256_usize.checked_div(cases)).unwrap_or(1) | 1
+}
+
 #[allow(clippy::panic, reason = "tests fail by panicking, and only tests call this")]
 fn assert_conforms(result: Result<(), Violation>) {
     if let Err(violation) = result {

@@ -346,7 +346,7 @@ fn d9_bytes_that_change_while_the_server_runs_are_damage() {
 fn d1_a_truncated_file_opens_with_all_complete_writes() {
     for synced in [true, false] {
         let recorded = record(synced);
-        for len in recorded.founding_len()..=recorded.bytes.len() {
+        for len in (recorded.founding_len()..=recorded.bytes.len()).step_by(raft_suite::stride()) {
             let mut log = open(disk_with(&recorded.bytes[..len]), LONG).unwrap();
             assert_eq!(read(&log), *recorded.at(len), "cut at {len}");
             append_blocks(&mut log, &[(7, 3)]);
@@ -362,7 +362,7 @@ fn d1_a_truncated_file_opens_with_all_complete_writes() {
 fn d1_an_interrupted_creation_is_repeated() {
     let first_segment = first(&create(LONG));
     for len in 0..=first_segment.len() {
-        for zeros_from in 0..=len {
+        for zeros_from in (0..=len).rev().step_by(raft_suite::stride()) {
             let mut bytes = first_segment[..len].to_vec();
             bytes[zeros_from..].fill(0);
             let is_whole = bytes == first_segment;

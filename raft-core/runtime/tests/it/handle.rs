@@ -33,7 +33,9 @@ async fn p7_a_follower_reports_whether_it_is_ready_and_may_be_stopped() {
 
 #[tokio::test]
 async fn a_follower_adds_promotes_and_removes_members() {
-    let (mut cluster, _, follower) = three().await;
+    // A removed server stops only after many election timeouts, so these are shorter than those of `three`.
+    let mut cluster = TestCluster::start(3, Journal::default).await;
+    let follower = cluster.server(next(cluster.leader().await.id())).with_timeout(PATIENCE);
     follower.write(Command::Push(1)).await.unwrap();
     let (fourth, fifth) = (cluster.start_joining().await, cluster.start_joining().await);
     let ids = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();

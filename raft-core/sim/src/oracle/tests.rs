@@ -10,7 +10,7 @@ use group::TestGroup;
 
 #[test]
 fn correct_servers_are_accepted() {
-    for seed in 0..12 {
+    for seed in (0..12).step_by(raft_suite::stride()) {
         let mut group = TestGroup::new(seed, 3 + u32::try_from(seed % 3).unwrap(), 1);
         for _ in 0..6_000 {
             group.random_step();
@@ -22,7 +22,7 @@ fn correct_servers_are_accepted() {
 
 #[test]
 fn a_server_that_lost_its_disk_is_accepted() {
-    for seed in 100..106 {
+    for seed in (100..106).step_by(raft_suite::stride()) {
         let mut group = TestGroup::new(seed, 5, 0);
         group.settle();
         for round in 0..3_u32 {

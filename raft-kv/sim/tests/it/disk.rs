@@ -98,7 +98,7 @@ impl StorageHarness for Suite {
     }
 
     fn seeds(&self) -> u64 {
-        16
+        16_u64.div_ceil(raft_suite::stride() as u64)
     }
 }
 
@@ -272,7 +272,8 @@ const FIRST: &str = "segment-0000000000000001";
 #[test]
 fn d2_random_damage_is_always_found() {
     let (mut rotten, mut crashed_first, mut of_snapshots) = (0, 0, 0);
-    for seed in 0..3_000 {
+    let seeds = 3_000 / raft_suite::stride() as u64;
+    for seed in 0..seeds {
         let (mut rng, run) = (rng(seed, "rot"), LogRun::new(if seed % 2 == 0 { SHORT } else { LONG }));
         let (disk, ..) = run.random_steps(rng.random_range(5..60), 30, &mut rng).end();
         let crashes_first = chance(&mut rng, 500);
@@ -284,7 +285,7 @@ fn d2_random_damage_is_always_found() {
             disk.crash(&mut rng);
         }
         rotten += 1;
-        crashed_first += u32::from(crashes_first);
+        crashed_first += u64::from(crashes_first);
         let found = disk.contents();
         if file.starts_with("snapshot-") {
             of_snapshots += 1;
@@ -296,14 +297,17 @@ fn d2_random_damage_is_always_found() {
         let reopened = BlockLog::open_or_create(disk, cluster(), members(), Incarnation(8), SHORT);
         assert!(damaged(reopened), "seed {seed}: a new log replaces the damaged one, rot at byte {at} of {file}");
     }
-    assert!(rotten > 2_000 && of_snapshots > 100, "{rotten} damaged disks, {of_snapshots} with a damaged snapshot");
-    assert!((700..rotten - 700).contains(&crashed_first), "{crashed_first} of {rotten}");
+    assert!(
+        rotten > seeds * 2 / 3 && of_snapshots > seeds / 30,
+        "{rotten} damaged disks, {of_snapshots} with a damaged snapshot"
+    );
+    assert!(crashed_first.min(rotten - crashed_first) >= seeds * 7 / 30, "{crashed_first} of {rotten}");
 }
 
 #[test]
 fn d15_a_bad_sector_in_a_sealed_log_is_always_found() {
     let mut found = BTreeSet::new();
-    for seed in 0..1_000 {
+    for seed in (0..1_000).step_by(raft_suite::stride()) {
         let (mut rng, run) = (rng(seed, "sector"), LogRun::new(if seed % 2 == 0 { SHORT } else { LONG }));
         let (disk, held, reported) = run.random_steps(rng.random_range(5..60), 30, &mut rng).end();
         let Some(file) = disk.damage_sector(&mut rng) else { continue };
@@ -346,7 +350,9 @@ fn d1_a_torn_tail_is_cut_and_nothing_acknowledged_is_lost() {
         run.vote(1).unwrap();
         run
     };
-    for (kept, pattern) in itertools::iproduct!(0..=interrupted().disk.unsynced(), 0..4) {
+    for (kept, pattern) in
+        itertools::iproduct!((0..=interrupted().disk.unsynced()).rev().step_by(raft_suite::stride()), 0..4)
+    {
         let (disk, held, reported) = interrupted().end();
         assert_eq!(reported, 3);
         disk.crash_with(kept, |_, sector| pattern & (1 << (sector % 2)) != 0);
@@ -386,7 +392,7 @@ fn d2_damage_in_the_middle_is_not_mistaken_for_the_end_of_the_log() {
 /// After a restart, the log has everything that was reported, and everything that it then has is durable.
 #[test]
 fn d3_a_failed_sync_is_final_until_the_log_is_opened_again() {
-    for seed in 0..300 {
+    for seed in (0..300).step_by(raft_suite::stride()) {
         let (mut rng, mut run) = (rng(seed, "d3"), LogRun::with(&[10, 20]));
         let failed = run.append(&[900, 900]).unwrap();
         run.disk.fail(io());

@@ -140,9 +140,11 @@ impl TestDirectory {
 fn d2_a_flipped_bit_is_detected_or_harmless() {
     let directory = TestDirectory::after(files::small(), &appends(&[1]));
     assert!(directory.bytes() < 12_500 && directory.segments() > 2);
-    let counts = directory.flip(0, 7);
+    let stride = raft_suite::stride();
+    let counts = directory.flip(0, 7 * stride);
     let FlipCounts { refused, found_by_reading, no_difference, last_write_lost, .. } = counts;
-    assert!(refused + found_by_reading > 1_400 && no_difference > 15 && last_write_lost > 15, "{counts:?}");
+    assert!(refused + found_by_reading > 1_400 / stride as u64, "{counts:?}");
+    assert!(no_difference.min(last_write_lost) > 15 / stride as u64, "{counts:?}");
 }
 
 #[test]
@@ -157,7 +159,9 @@ fn a_flipped_bit_never_gives_a_wrong_result() {
     assert!(flipped > 800 && refused > 300 && found_by_reading > 130 && no_difference > 30, "{counts:?}");
     let (name, range) = &directory.last;
     let mut last = FlipCounts::default();
-    (range.start * 8..range.end * 8).step_by(7).for_each(|bit| directory.flip_one(name, bit, &mut last));
+    (range.start * 8..range.end * 8)
+        .step_by(7 * raft_suite::stride())
+        .for_each(|bit| directory.flip_one(name, bit, &mut last));
     assert_eq!((last.last_write_lost, last.refused), (last.flipped, 0));
 }
 

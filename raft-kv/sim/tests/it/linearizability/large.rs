@@ -11,6 +11,10 @@ use super::{bytes, did, is_linearizable, pending, verdict};
 const SHAPE: Shape =
     Shape { operations: 4_000, clients: 5, values: None, pending: 10, mix: [300, 50, 150], apart: false };
 
+fn repetitions() -> u64 {
+    8_u64.div_ceil(raft_suite::stride() as u64)
+}
+
 fn assert_easy(history: &[KvOperation]) {
     let limit = 100 * history.len() as u64;
     assert_eq!(check_within(&KvModel, history, limit), Ok(()));
@@ -31,7 +35,7 @@ fn falsify(history: &mut [KvOperation], read: usize, value: bytes::Bytes) -> Box
 
 #[test]
 fn correct_histories_are_accepted() {
-    for seed in 0..8 {
+    for seed in 0..repetitions() {
         assert_easy(&truth(&mut rng(seed, "large"), SHAPE));
         assert_easy(&truth(&mut rng(seed, "few values"), Shape { values: Some(3), ..SHAPE }));
         assert_easy(&truth(&mut rng(seed, "few clients"), Shape { clients: 3, pending: 100, ..SHAPE }));
@@ -42,7 +46,7 @@ fn correct_histories_are_accepted() {
 #[test]
 fn a_read_of_a_value_that_was_never_written_is_found() {
     let mut rng = rng(1, "what nobody wrote");
-    for _ in 0..8 {
+    for _ in 0..repetitions() {
         let mut history = truth(&mut rng, SHAPE);
         let reads = reads(&history);
         let (read, _) = reads[rng.random_range(0..reads.len())];
@@ -59,7 +63,7 @@ fn a_read_of_a_value_that_was_never_written_is_found() {
 fn a_read_of_a_value_that_was_overwritten_long_ago_is_found() {
     let mut rng = rng(2, "overwritten");
     let mut changed = 0;
-    for _ in 0..8 {
+    for _ in 0..repetitions() {
         let mut history = truth(&mut rng, SHAPE);
         let reads = reads(&history);
         let (read, began) = reads[rng.random_range(reads.len() / 2..reads.len())];
@@ -71,14 +75,14 @@ fn a_read_of_a_value_that_was_overwritten_long_ago_is_found() {
         falsify(&mut history, read, value);
         changed += 1;
     }
-    assert!(changed > 4, "{changed}");
+    assert!(changed > repetitions() / 2, "{changed}");
 }
 
 #[test]
 fn a_false_success_of_a_swap_is_found() {
     let mut rng = rng(3, "swaps");
     let mut changed = 0;
-    for _ in 0..8 {
+    for _ in 0..repetitions() {
         let mut history = truth(&mut rng, SHAPE);
         let failed = |one: &KvOperation| matches!(one.returned, Some((_, KvOutput::NotSwapped { .. })));
         let Some(at) = history.iter().rposition(failed) else { continue };
@@ -88,7 +92,7 @@ fn a_false_success_of_a_swap_is_found() {
         assert!(!is_linearizable(&history));
         changed += 1;
     }
-    assert!(changed > 4, "{changed}");
+    assert!(changed > repetitions() / 2, "{changed}");
 }
 
 #[test]
