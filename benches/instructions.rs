@@ -13,11 +13,12 @@ use clap::Parser;
 use raft_benches::figures::end;
 use raft_benches::group::NodeGroup;
 use raft_benches::material::{BenchMachine, PseudoRandom, block, get, key};
+use raft_core::storage::{Incarnation, Write, WriteId, WriteOp};
 use raft_core::{
-    Bytes, Configuration, Digest, Entry, Incarnation, LogIndex, NodeId, Payload, StateMachine as _, Storage as _, Term,
-    Write, WriteId, WriteOp,
+    Bytes, Configuration, Digest, Entry, LogIndex, NodeId, Payload, StateMachine as _, Storage as _, Term,
 };
-use raft_kv::{BlockLog, ClusterId, LogOptions, MemDisk, link};
+use raft_kv::BlockLog;
+use raft_kv::log::{ClusterId, LogOptions, MemDisk, link};
 
 mod wire;
 

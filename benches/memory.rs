@@ -16,7 +16,7 @@ use indicatif::ProgressBar;
 use raft_benches::figures::{bar, end, temporary_dir, write};
 use raft_benches::processes::{self, Processes};
 use raft_kv::literal::Literal;
-use raft_kv::{Key, Operation, Value};
+use raft_kv::store::{Key, Operation, Value};
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 use serde_json::json;

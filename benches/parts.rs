@@ -60,7 +60,7 @@ fn link(criterion: &mut Criterion) {
         let entry = Entry { index: LogIndex(1), term: Term(1), payload };
         group.throughput(Throughput::Bytes(bytes as u64));
         group.bench_function(BenchmarkId::from_parameter(format!("{bytes} B")), |bencher| {
-            bencher.iter(|| raft_kv::link(black_box(&Digest([1; 32])), black_box(&entry)));
+            bencher.iter(|| raft_kv::log::link(black_box(&Digest([1; 32])), black_box(&entry)));
         });
     }
 }

@@ -4,9 +4,12 @@
 
 use std::hint::black_box;
 
+use raft_core::error::StorageError;
+use raft_core::message::Body;
+use raft_core::status::RoleName;
+use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId};
 use raft_core::{
-    Action, Body, Bytes, Config, Configuration, Digest, Entry, Event, HardState, LogIndex, Message, Node, NodeId,
-    RoleName, SnapshotMeta, Storage, StorageError, Term, Write, WriteId,
+    Action, Bytes, Config, Configuration, Digest, Entry, Event, LogIndex, Message, Node, NodeId, Storage, Term,
 };
 
 #[derive(Debug)]

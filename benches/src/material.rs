@@ -1,7 +1,10 @@
 //! Keys, values and commands for the benchmarks.
 
-use raft_core::{Batch, Bytes, LogIndex, Position, StateMachine, Term};
-use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, Query, Value};
+use raft_core::machine::Position;
+use raft_core::replica::Batch;
+use raft_core::{Bytes, LogIndex, StateMachine, Term};
+use raft_kv::KvMachine;
+use raft_kv::store::{Key, KvCommand, KvQuery, KvReply, Operation, Value};
 use raft_typed::session::{OperationId, Sessions};
 
 /// The client of all writes.
@@ -24,7 +27,7 @@ pub fn put(session: u64, number: u64, key: Key, bytes: usize) -> Vec<u8> {
 /// Encodes a query for a value.
 #[must_use]
 pub fn get(key: &Key) -> Vec<u8> {
-    Query::Get { key: key.canonical.clone() }.encode()
+    KvQuery::Get { key: key.canonical.clone() }.encode()
 }
 
 /// The position of the first command of a block.

@@ -5,9 +5,11 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use raft_core::{ApplyState, Entry, LogIndex, Payload, SnapshotMeta, StateMachine as _};
+use raft_core::replica::ApplyState;
+use raft_core::storage::SnapshotMeta;
+use raft_core::{Entry, LogIndex, Payload, StateMachine as _};
 use raft_kv::KvMachine;
-use raft_kv::inspect::{FoundBlock, Inspection};
+use raft_kv::log::inspect::{FoundBlock, Inspection};
 use raft_typed::session::Sessions;
 use serde_json::json;
 

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use raft_core::{NodeId, RoleName};
+use raft_core::NodeId;
+use raft_core::status::RoleName;
 use raft_net_kv::KvClient;
 use raft_net_tcp::ClientOptions;
 

@@ -7,8 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use raft_core::{Mismatch, NodeId, SharedSettings, StartError};
-use raft_kv::{KvMachine, OpenError};
+use raft_core::NodeId;
+use raft_core::config::SharedSettings;
+use raft_core::error::{Mismatch, StartError};
+use raft_kv::KvMachine;
+use raft_kv::log::OpenError;
 use raft_net_kv::FrontEnds;
 use raft_net_tcp::{
     BackupError, ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, Tls, port_of,

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_core::{
-    Configuration, Digest, Entry, HardState, Incarnation, LogIndex, NodeId, Payload, SnapshotChunk, SnapshotMeta,
-    Storage, StorageError, Term, Write, WriteId, WriteOp,
-};
-use raft_kv::{BlockLog, ClusterId, LogOptions, MemDisk, OpenError};
+use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
+use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::error::StorageError;
+use raft_kv::BlockLog;
+use raft_kv::log::{ClusterId, LogOptions, MemDisk, OpenError};
 
 pub type Files = BTreeMap<String, Vec<u8>>;
 
@@ -102,7 +102,7 @@ pub fn valid() -> Vec<Files> {
         digest: log.digest(LogIndex(9)).expect("a block"),
         configuration: members(),
         state: Some(Digest([5; 32])),
-        apply_state: raft_core::ApplyState::new(),
+        apply_state: raft_core::replica::ApplyState::new(),
     };
     for (offset, data, done) in [(0, &b"the state, "[..], false), (11, b"in two chunks", true)] {
         let chunk = SnapshotChunk { meta: meta.clone(), offset, data: Bytes::from_static(data), done };

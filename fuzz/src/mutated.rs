@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use raft_kv::OpenError;
+use raft_kv::log::OpenError;
 
 use crate::input::FuzzInput;
 use crate::log::{self, Files, LogContents};

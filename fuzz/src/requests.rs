@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use raft_typed::session::{DIRECT_PREFIX, Sessions, OperationId, SessionLimits};
-use raft_core::{Bytes, Digest, LogIndex, LogTime, Position, StateMachine as _, Term};
+use raft_core::{Bytes, Digest, LogIndex, StateMachine as _, Term};
+use raft_core::machine::{LogTime, Position};
 use raft_kv::literal::Literal;
-use raft_kv::{
-    Comparison, Condition, Edit, EventDetail, Expiry, Field, InlineList, Key, KeyRange, KvCommand, KvMachine, KvReply,
-    LeaseId, Operation, Operations, Query, QueryReply, RangeQuery, SortBy, Value, codec,
-};
+use raft_kv::store::{Comparison, Condition, Edit, EventDetail, Expiry, Field, InlineList, Key, KeyRange, KvCommand, KvReply, LeaseId, Operation, Operations, KvQuery, QueryReply, RangeQuery, SortBy, Value};
+use raft_kv::KvMachine;
+use raft_typed::codec;
 
 use crate::input::{FuzzInput, sized};
 use crate::snapshot::encode;
@@ -67,7 +67,7 @@ fn apply(machine: &mut Sessions<KvMachine>, index: u64, bytes: &[u8]) -> Bytes {
     let before = machine.machine().status().revision;
     let reply = machine.apply(&at, bytes);
     let may_change = if bytes.starts_with(DIRECT_PREFIX) {
-        codec::decode::<raft_kv::Outcomes>(&reply).expect("a valid reply").is_committed()
+        codec::decode::<raft_kv::store::Outcomes>(&reply).expect("a valid reply").is_committed()
     } else {
         let reply = KvReply::decode(&reply).expect("a valid reply");
         matches!(reply, KvReply::Done { outcome, .. } if outcome.is_committed())
@@ -78,7 +78,7 @@ fn apply(machine: &mut Sessions<KvMachine>, index: u64, bytes: &[u8]) -> Bytes {
 
 fn query(machine: &Sessions<KvMachine>, bytes: &[u8]) -> InlineList<QueryReply> {
     let replies = codec::decode(&machine.query(bytes)).expect("valid replies");
-    if let Ok(queries) = codec::decode::<InlineList<Query>>(bytes) {
+    if let Ok(queries) = codec::decode::<InlineList<KvQuery>>(bytes) {
         assert_eq!(machine.machine().read(&queries), replies);
         assert_eq!(codec::decode(&codec::encode(&queries)), Ok(queries));
     }
@@ -115,7 +115,7 @@ fn seed_with_session() -> Vec<u8> {
         write(3, Operation::Delete { key: key.clone() }),
     ];
     let queries =
-        [Query::Get { key: key.canonical.clone() }, Query::Status, Query::Written { key: key.canonical.clone() }];
+        [KvQuery::Get { key: key.canonical.clone() }, KvQuery::Status, KvQuery::Written { key: key.canonical.clone() }];
     steps(commands.map(|bytes| (COMMAND, bytes)).into_iter().chain(queries.map(|query| (QUERY, query.encode()))))
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn seed_with_history() -> Vec<u8> {
     let write = |name, expiry| Operation::Write { key: key(name), value: Some(Value::of_bytes(b"1")), expiry };
     let conditions = [Field::ModRevision(9), Field::LastChange(9), Field::Text("2".into())]
         .map(|field| Condition::new(&key(1).canonical, Comparison::Less, field));
-    let read = Operation::read(Query::Range(RangeQuery::new(KeyRange::ALL).into()));
+    let read = Operation::read(KvQuery::Range(RangeQuery::new(KeyRange::ALL).into()));
     let delete = Operation::DeleteRange { keys: KeyRange::key(&key(1).canonical), may_be_partial: false };
     let operations: [Operations; _] = [
         Operation::GrantLease { id: Some(id), ttl }.into(),
@@ -144,10 +144,10 @@ pub(crate) fn seed_with_history() -> Vec<u8> {
     ];
     let earlier = RangeQuery { revision: Some(4), sort_by: SortBy::Value, limit: 2, ..RangeQuery::new(KeyRange::ALL) };
     let queries = [
-        Query::Range(earlier.into()),
-        Query::Events { keys: KeyRange::ALL, from: 3, skip: 1, detail: EventDetail::PreviousValues },
-        Query::Lease { id, keys_from: Some(Bytes::new()) },
-        Query::Leases { after: LeaseId(0) },
+        KvQuery::Range(earlier.into()),
+        KvQuery::Events { keys: KeyRange::ALL, from: 3, skip: 1, detail: EventDetail::PreviousValues },
+        KvQuery::Lease { id, keys_from: Some(Bytes::new()) },
+        KvQuery::Leases { after: LeaseId(0) },
     ];
     let command = |operation| (COMMAND, KvCommand::Direct { operation }.encode());
     let first = [command(Operation::put(key(0), Value::of_bytes(b"old")).into()), (WAIT, vec![1])];

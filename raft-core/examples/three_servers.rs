@@ -6,10 +6,11 @@
 
 #![allow(clippy::indexing_slicing, reason = "every index is that of a server")]
 
-use raft_core::{
-    Bytes, Config, Configuration, Digest, FrozenState, Limits, MemStorage, Message, NodeId, Outcome, Position, Replica,
-    RequestId, RestoreError, RoleName, SnapshotReader, StateMachine,
-};
+use raft_core::error::RestoreError;
+use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::replica::{Limits, Outcome, RequestId};
+use raft_core::status::RoleName;
+use raft_core::{Bytes, Config, Configuration, Digest, MemStorage, Message, NodeId, Replica, StateMachine};
 
 #[derive(Default)]
 struct Counter(u64);

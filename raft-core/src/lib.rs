@@ -15,7 +15,7 @@
 //! and a [`StateMachine`].
 //!
 //! [`Node`] is the protocol alone: [`Node::step`] takes an [`Event`] and returns [`Action`]s. The contract is one
-//! sentence: **perform each action as soon as you like, in the order given, and report each [`Write`] once it is
+//! sentence: **perform each action as soon as you like, in the order given, and report each [`Write`](storage::Write) once it is
 //! durable.**
 //!
 //! ```
@@ -153,40 +153,73 @@ mod mark;
 pub mod marks;
 mod node;
 pub mod recovery;
-mod replica;
+pub mod replica;
 mod traits;
 mod types;
 
 pub use bytes::Bytes;
-pub use node::state::progress::{Progress, ProgressState};
-pub use node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
 pub use node::{Node, paper};
-pub use recovery::new_cluster::force_new_cluster;
-pub use replica::request::{Limits, Outcome, Reply, RequestId};
-pub use replica::{MachineTask, Replica, SnapshotRequest, SnapshotTask, check_entry};
-pub use traits::snapshot_stream::{FrozenState, SnapshotError, SnapshotReader, SnapshotWriter};
-pub use traits::state_machine::{CommandNeeds, DurableState, Position, StateMachine};
-pub use traits::storage::{MemStorage, Snapshot, Storage};
+pub use replica::Replica;
+pub use traits::state_machine::StateMachine;
+pub use traits::storage::{MemStorage, Storage};
 pub use traits::transport::Transport;
-pub use types::action::{Action, HardState, ReadKind, RoleName, Write, WriteOp};
-pub use types::config::{Config, Lease};
-pub use types::entry::apply_state::ApplyState;
-pub use types::entry::batch::{Batch, Commands};
-pub use types::error::{
-    ConfigError, DatabaseError, DecodeError, Fault, Mismatch, PeerFault, Refusal, RestoreError, StartError,
-    StorageError, UnreadableEntry, UnsupportedVersion,
-};
-pub use types::event::{Event, MembershipChange};
-pub use types::log_time::LogTime;
-pub use types::message::cluster_request::{ClusterMessage, ClusterRequest};
-pub use types::message::{
-    AppendEntries, AppendEntriesResponse, Body, Forward, ForwardResponse, Greeting, Heartbeat, HeartbeatResponse,
-    InstallSnapshotResponse, Message, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote,
-    RequestVoteResponse, SnapshotChunk, SnapshotMeta, StateDigest, StateReport,
-};
-pub use types::notice::{Notice, Severity};
-pub use types::quorum::{Configuration, Member, VoteResult};
-pub use types::readiness::Readiness;
-pub use types::settings::SharedSettings;
-pub use types::version::{PendingUpgrade, Versions};
-pub use types::{Digest, Entries, Entry, Incarnation, LineageId, LogIndex, NodeId, Payload, ReadId, Term, WriteId};
+pub use types::action::Action;
+pub use types::config::Config;
+pub use types::event::Event;
+pub use types::message::Message;
+pub use types::quorum::Configuration;
+pub use types::{Digest, Entry, LogIndex, NodeId, Payload, Term};
+
+/// The parts of a [`Config`] and of a [`Configuration`], and changes of the members.
+pub mod config {
+    pub use crate::types::config::LeaderLease;
+    pub use crate::types::event::MembershipChange;
+    pub use crate::types::quorum::{Member, VoteResult};
+    pub use crate::types::settings::SharedSettings;
+}
+
+/// Refusals of requests, and faults that stop a server.
+pub mod error {
+    pub use crate::traits::snapshot_stream::SnapshotError;
+    pub use crate::types::error::{
+        ConfigError, DatabaseError, DecodeError, Fault, Mismatch, PeerFault, Refusal, RestoreError, StartError,
+        StorageError, UnreadableEntry, UnsupportedVersion,
+    };
+}
+
+/// The types that an implementation of [`StateMachine`] uses.
+pub mod machine {
+    pub use crate::traits::snapshot_stream::{FrozenState, SnapshotReader, SnapshotWriter};
+    pub use crate::traits::state_machine::{CommandNeeds, DurableState, Position};
+    pub use crate::types::log_time::LogTime;
+    pub use crate::types::version::Versions;
+}
+
+/// The contents of a [`Message`], and the id of a read.
+pub mod message {
+    pub use crate::types::message::cluster_request::ClusterMessage;
+    pub use crate::types::message::{
+        AppendEntries, AppendEntriesResponse, Body, Forward, ForwardResponse, Greeting, Heartbeat, HeartbeatResponse,
+        InstallSnapshotResponse, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote,
+        RequestVoteResponse, StateDigest, StateReport,
+    };
+    pub use crate::types::{Entries, ReadId};
+}
+
+/// The state of a server and its notices, for operators.
+pub mod status {
+    pub use crate::node::state::progress::{Progress, ProgressState};
+    pub use crate::node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
+    pub use crate::types::action::{ReadKind, RoleName};
+    pub use crate::types::notice::{Notice, Severity};
+    pub use crate::types::readiness::Readiness;
+    pub use crate::types::version::PendingUpgrade;
+}
+
+/// The types that an implementation of [`Storage`] uses.
+pub mod storage {
+    pub use crate::traits::storage::Snapshot;
+    pub use crate::types::action::{HardState, Write, WriteOp};
+    pub use crate::types::message::{SnapshotChunk, SnapshotMeta};
+    pub use crate::types::{Incarnation, LineageId, WriteId};
+}

@@ -22,7 +22,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::traits::storage::Storage;
 use crate::types::action::{Action, HardState, RoleName};
-use crate::types::config::{Config, Lease};
+use crate::types::config::{Config, LeaderLease};
 use crate::types::error::{Fault, PeerFault, StartError, StorageError};
 use crate::types::event::Event;
 use crate::types::message::{Body, Message};
@@ -383,7 +383,7 @@ fn check_log(log: &Log, current_term: Term) -> Result<(), StorageError> {
 /// The settings that a node with this storage compares with its peers.
 fn shared_settings(config: &Config, storage: &impl Storage) -> SharedSettings {
     let mut settings = config.shared_settings.clone();
-    if let Some(Lease { drift_ticks }) = config.lease {
+    if let Some(LeaderLease { drift_ticks }) = config.lease {
         let timeout = config.election_timeout_ticks;
         let lease = format_args!("a drift of {drift_ticks} in an election timeout of {timeout} ticks");
         settings.set(SharedSettings::LEASES, lease);

@@ -40,6 +40,7 @@ mod storage;
 use crate::types::message::recovery::Content;
 pub use crate::types::message::recovery::RecoveryMessage;
 use fetch::GapFetch;
+pub use new_cluster::force_new_cluster;
 pub use policy::{RecoveryPolicy, RecoveryStep};
 use reset::LeaderWatch;
 pub use storage::{Damage, DamagedStorage, GapState};

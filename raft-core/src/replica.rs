@@ -10,13 +10,11 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::action::Action;
 use crate::types::config::Config;
-use crate::types::entry::apply_state::ApplyState;
 use crate::types::error::{ConfigError, Refusal, StartError};
 use crate::types::event::Event;
 use crate::types::message::{Body, Message};
 use crate::types::notice::Notice;
 use crate::types::{Digest, Entry, LogIndex, NodeId, Payload, Term, WriteId};
-use request::{Limits, Reply};
 
 pub(crate) mod actions;
 pub(crate) mod apply;
@@ -28,6 +26,9 @@ pub(crate) mod request;
 mod snapshot;
 mod writes;
 
+pub use crate::types::entry::apply_state::ApplyState;
+pub use crate::types::entry::batch::{Batch, Commands};
+pub use crate::types::message::cluster_request::ClusterRequest;
 use apply::applier::{Applier, MachineFacts};
 pub use apply::decoding::check_entry;
 pub use apply::machine_task::MachineTask;
@@ -38,6 +39,7 @@ use disk::seal_timer::SealTimer;
 use members::Members;
 use readiness::LagMonitor;
 use reads::WaitingReads;
+pub use request::{Limits, Outcome, Reply, RequestId};
 use snapshot::NewSnapshot;
 use snapshot::compaction::Compaction;
 pub use snapshot::task::{SnapshotRequest, SnapshotTask};
@@ -64,8 +66,11 @@ use writes::timers::LeaderClock;
 /// A cluster with one server and the `Counter` from the documentation of [`StateMachine`]:
 ///
 /// ```
-/// use raft_core::{Config, Configuration, Limits, MemStorage, NodeId, Outcome, Replica, RequestId};
-/// # use raft_core::{Bytes, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine};
+/// use raft_core::{Config, Configuration, MemStorage, NodeId, Replica};
+/// use raft_core::replica::{Limits, Outcome, RequestId};
+/// # use raft_core::{Bytes, Digest, StateMachine};
+/// # use raft_core::machine::{FrozenState, Position, SnapshotReader};
+/// # use raft_core::error::RestoreError;
 /// # #[derive(Default)]
 /// # struct Counter(u64);
 /// # impl StateMachine for Counter {
@@ -90,7 +95,7 @@ use writes::timers::LeaderClock;
 /// let reply = replica.next_reply().expect("one server commits alone");
 /// assert_eq!(reply.request, RequestId(7));
 /// assert!(matches!(reply.outcome, Outcome::Applied { reply, .. } if reply == "1"));
-/// # Ok::<(), raft_core::StartError>(())
+/// # Ok::<(), raft_core::error::StartError>(())
 /// ```
 ///
 /// # Guarantees
@@ -152,7 +157,7 @@ pub struct Replica<S, T, M> {
 // Inputs.
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Starts a server from the content of its storage. `machine` must be empty: the server restores its snapshot into
-    /// it, or opens its [database](crate::DurableState), and applies the later log entries again.
+    /// it, or opens its [database](crate::machine::DurableState), and applies the later log entries again.
     ///
     /// # Errors
     /// The configuration is invalid or has no [`boot_id`](Config::boot_id), the storage cannot be read, the database does not

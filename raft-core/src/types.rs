@@ -51,7 +51,7 @@ pub struct Term(pub u64);
 #[serde(transparent)]
 pub struct LogIndex(pub u64);
 
-/// Identifies a [`Write`](crate::Write). Ids are assigned in order from 1.
+/// Identifies a [`Write`](crate::storage::Write). Ids are assigned in order from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
 
@@ -84,7 +84,7 @@ pub enum Payload {
     Command(Bytes),
     /// The members of the cluster from this entry on (§6), [encoded](crate::Configuration::to_bytes).
     Configuration(Bytes),
-    /// The state that a majority had after an earlier entry, [encoded](crate::StateDigest::to_bytes).
+    /// The state that a majority had after an earlier entry, [encoded](crate::message::StateDigest::to_bytes).
     StateDigest(Bytes),
 }
 

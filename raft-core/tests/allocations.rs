@@ -7,7 +7,8 @@ use std::alloc::System;
 use std::collections::BTreeMap;
 
 use alloc_tracker::{Allocator, Session};
-use raft_core::{Action, Bytes, Config, Event, MemStorage, Node, NodeId, ReadId, Storage};
+use raft_core::message::ReadId;
+use raft_core::{Action, Bytes, Config, Event, MemStorage, Node, NodeId, Storage};
 use raft_suite::{BufferedStorage, Cluster, ClusterStorage, StepObserver};
 
 #[global_allocator]

@@ -52,10 +52,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_core::{
-    Configuration, Digest, Entry, HardState, Incarnation, LogIndex, SnapshotMeta, Storage, StorageError, Term, Write,
-    WriteId,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
+use raft_core::{Configuration, Digest, Entry, LogIndex, Storage, Term};
 
 use crate::block::{Block, ClusterId, Genesis, link};
 use crate::disk::{Disk, DiskError, FileDisk, FileOperation};

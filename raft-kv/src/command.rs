@@ -23,7 +23,6 @@ use bytes::Bytes;
 use raft_typed::session::{SessionCommand, SessionReply};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::ByteField;
 use crate::literal::Literal;
 pub use condition::{Comparison, Condition, Field};
 pub use edit::{Edit, EditError};
@@ -34,10 +33,11 @@ pub use limits::{
 };
 pub use list::InlineList;
 pub use operation::{Operation, OperationOutcome, Operations, Outcomes};
-pub use query::{Query, QueryReply};
+pub use query::{KvQuery, QueryReply};
+use raft_typed::codec::ByteField;
 pub use range::{KeyRange, RangePage, RangeQuery, SortBy};
 pub use record::{
-    EventDetail, EventPage, Expiry, KeyEvent, Lease, LeaseId, LeasePage, Lifetime, Record, RecordMeta, StoreStatus,
+    EventDetail, EventPage, Expiry, KeyEvent, KeyRecord, Lease, LeaseId, LeasePage, Lifetime, RecordMeta, StoreStatus,
 };
 pub(crate) use work::ITEM_WORK;
 

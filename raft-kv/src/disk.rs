@@ -23,7 +23,7 @@
 use std::io;
 use std::path::Path;
 
-use raft_core::StorageError;
+use raft_core::error::StorageError;
 use rustix::io::Errno;
 
 mod file;

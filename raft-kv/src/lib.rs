@@ -2,8 +2,8 @@
 //! each client's write exactly once.
 //!
 //! * [`BlockLog`] is the log on disk, a [`Storage`](raft_core::Storage).
-//! * [`KvMachine`] is the key-value store, a [`StateMachine`](raft_core::StateMachine). It applies [`KvCommand`]s and
-//!   answers [`Query`]s.
+//! * [`KvMachine`] is the key-value store, a [`StateMachine`](raft_core::StateMachine). It applies [`KvCommand`](store::KvCommand)s and
+//!   answers [`KvQuery`](store::KvQuery)s.
 //! * [`literal`] implements Python literals, the usual form of keys and values.
 //! * [`proof`] shows that a block is in the chain, and that a chain extends an older one.
 //!
@@ -27,18 +27,26 @@ pub mod literal;
 mod machine;
 pub mod proof;
 
-pub use block::{Block, ClusterId, GENESIS_KIND, Genesis, link};
-pub use block_log::{BlockLog, LogOptions, OpenError, ScrubOutcome, inspect, repair, scrub};
-pub use codec::CodecError;
-#[cfg(feature = "kv")]
-pub use command::{
-    Comparison, Condition, Edit, EditError, EventDetail, EventPage, Expiry, Field, HISTORY_BYTES_DEFAULT,
-    HISTORY_BYTES_MAX, InlineList, KEY_BYTES_MAX, Key, KeyEvent, KeyRange, KvCommand, KvReply, LEASE_KEYS_MAX, Lease,
-    LeaseId, LeasePage, Lifetime, Operation, OperationOutcome, Operations, Outcomes, PAGE_ITEMS_MAX, Pair, QUERIES_MAX,
-    Query, QueryReply, READ_BYTES_MAX, RangePage, RangeQuery, Record, RecordMeta, SortBy, StoreError, StoreStatus,
-    TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, Value,
-};
-pub use disk::{Disk, DiskError, FileDisk, FileOperation, MemDisk};
+pub use block_log::BlockLog;
 #[cfg(feature = "kv")]
 pub use machine::KvMachine;
-pub use raft_typed::codec;
+
+/// The blocks and disks of a [`BlockLog`], and its inspection and repair.
+pub mod log {
+    pub use crate::block::{Block, ClusterId, GENESIS_KIND, Genesis, link};
+    pub use crate::block_log::{LogOptions, OpenError, ScrubOutcome, inspect, repair, scrub};
+    pub use crate::disk::{Disk, DiskError, FileDisk, FileOperation, MemDisk};
+}
+
+/// The commands, queries and replies of a [`KvMachine`], and their limits.
+#[cfg(feature = "kv")]
+pub mod store {
+    pub use crate::command::{
+        Comparison, Condition, Edit, EditError, EventDetail, EventPage, Expiry, Field, HISTORY_BYTES_DEFAULT,
+        HISTORY_BYTES_MAX, InlineList, KEY_BYTES_MAX, Key, KeyEvent, KeyRange, KeyRecord, KvCommand, KvQuery, KvReply,
+        LEASE_KEYS_MAX, Lease, LeaseId, LeasePage, Lifetime, Operation, OperationOutcome, Operations, Outcomes,
+        PAGE_ITEMS_MAX, Pair, QUERIES_MAX, QueryReply, READ_BYTES_MAX, RangePage, RangeQuery, RecordMeta, SortBy,
+        StoreError, StoreStatus, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+        Value,
+    };
+}

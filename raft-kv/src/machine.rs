@@ -14,13 +14,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{
-    CommandNeeds, DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader,
-    StateMachine, Versions,
-};
+use raft_core::error::{DecodeError, RestoreError};
+use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::{Digest, LogIndex, StateMachine};
 
-use crate::codec;
 use crate::command::{OperationOutcome, Operations, Outcomes, Pair, StoreStatus};
+use raft_typed::codec;
 
 mod budget;
 mod canonical_key;
@@ -50,8 +49,10 @@ use stored::StoredValue;
 /// ```
 /// use bytes::Bytes;
 /// use raft_typed::session::{OperationId, Sessions};
-/// use raft_core::{LogIndex, Position, StateMachine, Term};
-/// use raft_kv::{Key, KvCommand, KvMachine, KvReply, Operation, OperationOutcome, Query, QueryReply, Value};
+/// use raft_core::{LogIndex, StateMachine, Term};
+/// use raft_core::machine::Position;
+/// use raft_kv::store::{Key, KvCommand, KvReply, Operation, OperationOutcome, KvQuery, QueryReply, Value};
+/// use raft_kv::KvMachine;
 ///
 /// let mut machine = Sessions::<KvMachine>::default();
 /// let at = |index| Position { index: LogIndex(index), term: Term(1), number: 0, digest: None };
@@ -73,9 +74,9 @@ use stored::StoredValue;
 /// assert_eq!(KvReply::decode(&first)?, KvReply::Done { outcome, height: 2, hash: None });
 /// assert_eq!(first, retried);
 ///
-/// let reply = machine.query(&Query::Get { key: Bytes::from("k") }.encode());
+/// let reply = machine.query(&KvQuery::Get { key: Bytes::from("k") }.encode());
 /// assert_eq!(QueryReply::decode(&reply)?, QueryReply::Value { value: Some(value) });
-/// # Ok::<(), raft_kv::CodecError>(())
+/// # Ok::<(), raft_typed::codec::CodecError>(())
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct KvMachine {

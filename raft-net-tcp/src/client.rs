@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{Digest, Entry, LogIndex, NodeId};
-use raft_kv::ClusterId;
+use raft_kv::log::ClusterId;
 use raft_typed::session::{AppliedWrite, SessionWriter};
 
 use crate::tls::{CertificateOwner, Tls};

@@ -4,9 +4,11 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use raft_core::error::StorageError;
 use raft_core::recovery::{DamagedStorage, FormerMembership};
-use raft_core::{LogIndex, Storage as _, StorageError};
-use raft_kv::{BlockLog, ClusterId, DiskError, FileDisk, Genesis, LogOptions, OpenError, repair};
+use raft_core::{LogIndex, Storage as _};
+use raft_kv::BlockLog;
+use raft_kv::log::{ClusterId, DiskError, FileDisk, Genesis, LogOptions, OpenError, repair};
 use raft_runtime::{Cause, OpenStorage, StorageContext};
 use tracing::{info, warn};
 
@@ -74,7 +76,7 @@ impl OpenStorage for BlockFiles {
     fn open(&mut self, context: &StorageContext) -> Result<Self::Storage, Cause> {
         if !context.join && !context.configuration.is_member(context.id) && !self.dir.exists() {
             // The replica would refuse too, but only after the files are created.
-            return Err(raft_core::StartError::NoMember { id: context.id }.into());
+            return Err(raft_core::error::StartError::NoMember { id: context.id }.into());
         }
         self.scrubber = None;
         let log = self.open_log(context).map_err(cause)?;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{Configuration, LogIndex, NodeId, Storage as _};
-use raft_kv::{BlockLog, ClusterId, FileDisk, OpenError};
+use raft_kv::BlockLog;
+use raft_kv::log::{ClusterId, FileDisk, OpenError};
 use raft_runtime::{BackupError, Raft, RaftOptions, Replicated, ServerError, configuration_in_backup};
 use tokio::net::lookup_host;
 use tokio::time::timeout;

@@ -20,8 +20,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use raft_core::{Message, NodeId, Status, Transport};
-use raft_kv::ClusterId;
+use raft_core::status::Status;
+use raft_core::{Message, NodeId, Transport};
+use raft_kv::log::ClusterId;
 use raft_runtime::{Cause, Error, Inbox};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};

@@ -1,7 +1,7 @@
 //! The codec for libraries whose messages support serde: bincode, with the same configuration as ours.
 
 use bincode::config::{Configuration, Fixint, LittleEndian};
-use raft_kv::codec::encode_into;
+use raft_typed::codec::encode_into;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

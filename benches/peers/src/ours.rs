@@ -2,10 +2,10 @@
 //! servers.
 
 use bytes::Bytes;
-use raft_core::{
-    Action, Batch, Commands, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Notice,
-    Payload, RoleName, SnapshotChunk, Storage, WriteId,
-};
+use raft_core::{Action, Config, Configuration, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage};
+use raft_core::replica::{Batch, Commands};
+use raft_core::status::{Notice, RoleName};
+use raft_core::storage::{SnapshotChunk, WriteId};
 use raft_net_tcp::internals::frame::{self, FrameReader};
 use raft_net_tcp::internals::{WireBody, read_body};
 
@@ -26,7 +26,7 @@ pub(crate) fn cluster(cell: Cell, chained: bool) -> RoundCluster<RaftCoreReplica
     let tail_entries = if chained { KEPT / cell.batch as u64 } else { KEPT };
     let replica = |id| {
         let memory = MemStorage::new(Configuration::new(ids()));
-        let memory = if chained { memory.with_hash_chain(raft_kv::link) } else { memory };
+        let memory = if chained { memory.with_hash_chain(raft_kv::log::link) } else { memory };
         // Send each batch in one message, as raft-rs does.
         let config = Config { tail_entries, max_append_bytes: usize::MAX, ..Config::new(id) };
         let node = Node::new(config, memory).unwrap();

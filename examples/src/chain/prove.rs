@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use raft_core::{Digest, LogIndex};
-use raft_kv::inspect::{FoundBlock, Inspection};
+use raft_kv::log::inspect::{FoundBlock, Inspection};
 use raft_kv::proof::{BlockProof, ChainHead, PrefixProof, Proof, ProofError, Tree};
 
 use super::{ChainError, inspect, last_block, missing_blocks, print_note, text};

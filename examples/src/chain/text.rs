@@ -1,8 +1,11 @@
 //! Blocks as text and as JSON.
 
-use raft_core::{Commands, Configuration, LogIndex, StateDigest};
-use raft_kv::inspect::FoundBlock;
-use raft_kv::{Expiry, GENESIS_KIND, Genesis, KvCommand, Operation, Pair};
+use raft_core::message::StateDigest;
+use raft_core::replica::Commands;
+use raft_core::{Configuration, LogIndex};
+use raft_kv::log::inspect::FoundBlock;
+use raft_kv::log::{GENESIS_KIND, Genesis};
+use raft_kv::store::{Expiry, KvCommand, Operation, Pair};
 use serde_json::{Value as Json, json};
 
 use crate::client::execute::merged;
@@ -117,7 +120,7 @@ fn operation_json(operation: &Operation) -> Json {
 mod tests {
     use raft_core::{Bytes, Digest, Term};
     use raft_kv::literal::Literal;
-    use raft_kv::{Key, Value};
+    use raft_kv::store::{Key, Value};
     use raft_typed::session::OperationId;
 
     use super::*;
@@ -133,7 +136,7 @@ mod tests {
         let put = |key: &str| Operation::put(Key::from(&literal(key)), Value::from(&literal("[1]")));
         let request = OperationId { client: 7, session: 1, number: 2 };
         let operation = vec![put("'a'"), Operation::Delete { key: Key::from(&literal("1")) }].into();
-        let mut batch = raft_core::Batch::default();
+        let mut batch = raft_core::replica::Batch::default();
         batch.push(&KvCommand::OpenSession { client: 7, nonce: 0 }.encode());
         batch.push(&KvCommand::Write { request, acknowledged: 1, operation }.encode());
         let payload = batch.into_payload().to_vec();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use raft_core::LogIndex;
-use raft_kv::inspect::{Counts, Finding, Inspection, Severity};
+use raft_kv::log::inspect::{Counts, Finding, FindingSeverity, Inspection};
 use serde_json::json;
 
 use super::{ChainError, ChainOutputFormat, inspect};
@@ -21,7 +21,7 @@ pub(super) fn run(dir: &Path, output: ChainOutputFormat) -> Result<(), ChainErro
     if inspection.is_intact() {
         return Ok(());
     }
-    let count = inspection.findings().iter().filter(|finding| finding.severity == Severity::Damage).count();
+    let count = inspection.findings().iter().filter(|finding| finding.severity == FindingSeverity::Damage).count();
     Err(ChainError::Invalid(format!("{} is damaged in {count} place{}", dir.display(), plural(count as u64))))
 }
 

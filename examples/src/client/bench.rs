@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use raft_kv::literal::Literal;
-use raft_kv::{Key, Value};
+use raft_kv::store::{Key, Value};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::ClientOptions;
 

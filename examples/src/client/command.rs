@@ -3,7 +3,7 @@
 
 use raft_core::NodeId;
 use raft_kv::literal::Literal;
-use raft_kv::{Condition, Expiry, KeyRange, Operation, RangeQuery};
+use raft_kv::store::{Condition, Expiry, KeyRange, Operation, RangeQuery};
 
 mod arguments;
 mod keys;

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
 
-use raft_core::{Digest, LogIndex, MemberRole, MemberStatus, NodeId, PendingUpgrade, Readiness, Refusal, RoleName};
+use raft_core::error::Refusal;
+use raft_core::status::{MemberRole, MemberStatus, PendingUpgrade, Readiness, RoleName};
+use raft_core::{Digest, LogIndex, NodeId};
 use raft_net_kv::{KvClient, KvError};
 use raft_net_tcp::{BackupError, ClientError, ClientResponse, HandshakeRefusal, ServerStatus};
 use serde_json::{Value as Json, json};
@@ -400,7 +402,7 @@ pub(crate) fn lost_disks(status: &ServerStatus) -> impl Iterator<Item = NodeId> 
 pub(crate) fn status_json(status: &ServerStatus) -> Json {
     let follower = |(id, match_index): &(NodeId, Option<LogIndex>)| json!({"server": id.0, "responded": match_index.is_some(), "match": match_index.map(|index| index.0)});
     let refused =
-        |(id, mismatch): &(NodeId, raft_core::Mismatch)| json!({"server": id.0, "reason": mismatch.to_string()});
+        |(id, mismatch): &(NodeId, raft_core::error::Mismatch)| json!({"server": id.0, "reason": mismatch.to_string()});
     let upgrade = |PendingUpgrade { version, blocked_by }: &PendingUpgrade| json!({"version": version, "blocked_by": blocked_by.iter().map(|id| id.0).collect::<Vec<u32>>()});
     json!({
         "server": status.id.0,

@@ -1,8 +1,11 @@
 //! The text form of blocks, requests and keys.
 
-use raft_core::{Commands, Configuration, Digest, Entry, LogIndex, StateDigest};
+use raft_core::message::StateDigest;
+use raft_core::replica::Commands;
+use raft_core::{Configuration, Digest, Entry, LogIndex};
 use raft_kv::literal::Literal;
-use raft_kv::{GENESIS_KIND, Genesis, Key, KvCommand, Pair};
+use raft_kv::log::{GENESIS_KIND, Genesis};
+use raft_kv::store::{Key, KvCommand, Pair};
 
 mod operations;
 
@@ -66,8 +69,9 @@ pub fn literal(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Batch, Payload, Term};
-    use raft_kv::{Operation, Value};
+    use raft_core::replica::Batch;
+    use raft_core::{Payload, Term};
+    use raft_kv::store::{Operation, Value};
     use raft_typed::session::OperationId;
 
     use super::*;

@@ -3,8 +3,10 @@
 use std::error::Error;
 use std::io::{BufRead as _, IsTerminal as _};
 
-use raft_core::{Entry, LogIndex, MemberStatus, NodeId, Payload};
-use raft_kv::{BlockLog, FileDisk};
+use raft_core::status::MemberStatus;
+use raft_core::{Entry, LogIndex, NodeId, Payload};
+use raft_kv::BlockLog;
+use raft_kv::log::FileDisk;
 use raft_net_tcp::{Link, ServerView, port_of};
 use rustix::process::{Signal, getpid, kill_process};
 
@@ -175,7 +177,7 @@ fn request_queue(server: &dyn ServerView) -> String {
     while let Ok(entries) = server.entries(next, status.last_index) {
         let Some(last) = entries.last() else { break };
         for entry in entries.iter().filter(|entry| matches!(entry.payload, Payload::Command(_))) {
-            let commands = raft_core::Commands::of(entry.payload.bytes());
+            let commands = raft_core::replica::Commands::of(entry.payload.bytes());
             lines.extend(commands.map(|command| format!("{} (block {})", request(command), entry.index)));
         }
         next = last.index.next();

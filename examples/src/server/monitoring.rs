@@ -17,8 +17,9 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use raft_core::{NodeId, Readiness, RoleName, Status};
-use raft_kv::StoreStatus;
+use raft_core::NodeId;
+use raft_core::status::{Readiness, RoleName, Status};
+use raft_kv::store::StoreStatus;
 use raft_net_tcp::{ClientOptions, Rejection, ServerStatus};
 use tokio::time::sleep;
 

@@ -6,7 +6,7 @@ use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use axum::extract::{Path, State};
-use raft_core::Refusal;
+use raft_core::error::Refusal;
 use raft_net_tcp::{Application, Error, LogTime, Raft, Rejection, TestCluster};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};

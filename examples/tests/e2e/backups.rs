@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use raft_core::{
-    Bytes, CommandNeeds, DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine,
-};
+use raft_core::error::{DecodeError, RestoreError};
+use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader};
+use raft_core::{Bytes, Digest, StateMachine};
 use raft_net_tcp::{BackupError, Options, Raw};
 
 use crate::support::{Cluster, ProgramOutput, run_program, wait_until};

@@ -2,11 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_core::{
-    Configuration, Digest, Entry, Incarnation, LogIndex, NodeId, Payload, SnapshotChunk, SnapshotMeta, Storage as _,
-    Term, Write, WriteId, WriteOp,
-};
-use raft_kv::{BlockLog, ClusterId, FileDisk, LogOptions};
+use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage as _, Term};
+use raft_kv::BlockLog;
+use raft_kv::log::{ClusterId, FileDisk, LogOptions};
 use serde_json::Value;
 
 use crate::support::{Cluster, ProgramOutput, program, run_program, wait_until};

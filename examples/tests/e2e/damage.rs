@@ -3,11 +3,13 @@
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-use raft_core::{
-    Commands, Configuration, LogIndex, NodeId, Position, SnapshotChunk, SnapshotMeta, StateMachine as _, Storage as _,
-    Write, WriteId, WriteOp,
-};
-use raft_kv::{BlockLog, ClusterId, FileDisk, KvCommand, KvMachine, LogOptions};
+use raft_core::machine::Position;
+use raft_core::replica::Commands;
+use raft_core::storage::{SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Configuration, LogIndex, NodeId, StateMachine as _, Storage as _};
+use raft_kv::log::{ClusterId, FileDisk, LogOptions};
+use raft_kv::store::KvCommand;
+use raft_kv::{BlockLog, KvMachine};
 use raft_typed::session::Sessions;
 use serde_json::Value;
 
@@ -242,7 +244,7 @@ fn alter_state(cluster: &Cluster, id: u16) {
         digest: Some(last.hash),
         configuration: log.snapshot_meta().unwrap().configuration,
         state: Some(machine.digest()),
-        apply_state: raft_core::ApplyState::new(),
+        apply_state: raft_core::replica::ApplyState::new(),
     };
     let chunk = SnapshotChunk { meta, offset: 0, data: machine.snapshot().into_bytes().unwrap(), done: true };
     let install = WriteOp::InstallSnapshot { index: last.height, keep_from: Some(last.height.next()) };

@@ -1,6 +1,8 @@
 //! Membership: servers that are added and removed, and servers that have lost their disks.
 
-use raft_core::{MemberRole, NodeId, Notice, PeerFault, Refusal};
+use raft_core::NodeId;
+use raft_core::error::{PeerFault, Refusal};
+use raft_core::status::{MemberRole, Notice};
 use serde_json::Value;
 
 use crate::support::{Cluster, ProgramOutput, run_program, wait_for, wait_until};

@@ -4,7 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use raft_core::{LogIndex, NodeId};
-use raft_kv::{ClusterId, Key, KvCommand, Operation};
+use raft_kv::log::ClusterId;
+use raft_kv::store::{Key, KvCommand, Operation};
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::{ClientConnection, Identity};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Tls};

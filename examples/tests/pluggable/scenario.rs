@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::RoleName;
+use raft_core::status::RoleName;
 use raft_runtime::{Raft, RaftOptions, ServerError};
 
 use crate::Counter;

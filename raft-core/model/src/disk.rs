@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use raft_core::{
-    Bytes, Configuration, Digest, Entry, HardState, LogIndex, MemStorage, Payload, SnapshotMeta, Storage, StorageError,
-    Term, Write, WriteId, WriteOp,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Bytes, Configuration, Digest, Entry, LogIndex, MemStorage, Payload, Storage, Term};
 use raft_suite::{BufferedStorage, ClusterStorage};
 
 use crate::Defect;

@@ -32,7 +32,10 @@ mod steps;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{Body, Configuration, Event, MemStorage, MembershipChange, Message, NodeId, RoleName};
+use raft_core::config::MembershipChange;
+use raft_core::message::Body;
+use raft_core::status::RoleName;
+use raft_core::{Configuration, Event, MemStorage, Message, NodeId};
 use stateright::{Model, Property};
 
 use crate::disk::ModelDisk;

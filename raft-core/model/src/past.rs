@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{AppendEntriesResponse, Body, Entry, LogIndex, Message, Node, NodeId, RoleName, Storage, Term};
+use raft_core::message::{AppendEntriesResponse, Body};
+use raft_core::status::RoleName;
+use raft_core::{Entry, LogIndex, Message, Node, NodeId, Storage, Term};
 
 use crate::disk::ModelDisk;
 use crate::membership::{configurations, is_quorum};

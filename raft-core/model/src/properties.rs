@@ -1,6 +1,8 @@
 //! Properties that hold in every state, and situations that must occur in some state.
 
-use raft_core::{Body, Configuration, Entry, LogIndex, NodeId, RoleName};
+use raft_core::message::Body;
+use raft_core::status::RoleName;
+use raft_core::{Configuration, Entry, LogIndex, NodeId};
 
 use crate::ClusterModel;
 use crate::membership::{configurations, quorums_meet};

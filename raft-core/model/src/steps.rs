@@ -1,9 +1,8 @@
 use std::sync::Arc;
 
-use raft_core::{
-    Action, AppendEntriesResponse, Body, Configuration, Entry, Event, Incarnation, Message, Payload, PreVoteResponse,
-    Storage,
-};
+use raft_core::message::{AppendEntriesResponse, Body, PreVoteResponse};
+use raft_core::storage::Incarnation;
+use raft_core::{Action, Configuration, Entry, Event, Message, Payload, Storage};
 
 use crate::state::{ClusterState, ModelServer, SentMessage};
 use crate::{ClusterModel, Defect};

@@ -9,7 +9,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_core::{Digest, Entry, LogIndex, NodeId, RestoreError, SnapshotChunk, SnapshotMeta, UnreadableEntry};
+use raft_core::error::{RestoreError, UnreadableEntry};
+use raft_core::storage::{SnapshotChunk, SnapshotMeta};
+use raft_core::{Digest, Entry, LogIndex, NodeId};
 use tokio::sync::oneshot;
 
 use crate::error::{Cause, ServerError};

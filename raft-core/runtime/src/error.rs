@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use raft_core::{Fault, NodeId, Refusal, StartError};
+use raft_core::NodeId;
+use raft_core::error::{Fault, Refusal, StartError};
 pub(crate) use raft_typed::Cause;
 
 /// Why a request has failed.

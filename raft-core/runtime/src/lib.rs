@@ -67,7 +67,7 @@ pub use handle::leadership::Leadership;
 pub use handle::raft::Raft;
 pub use handle::watch::Watch;
 pub use options::RaftOptions;
-pub use raft_core::LogTime;
+pub use raft_core::machine::LogTime;
 pub use raft_typed::{Application, Cause, Database, OnDisk, Queries, Query, Raw, Record, Replicated};
 pub use server::inbox::Inbox;
 pub use server::server_view::ServerView;

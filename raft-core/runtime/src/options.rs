@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft_core::{Config, Configuration, Lease, Limits, NodeId, SharedSettings};
+use raft_core::config::{LeaderLease, SharedSettings};
+use raft_core::replica::Limits;
+use raft_core::{Config, Configuration, NodeId};
 
 use crate::error::ServerError;
 
@@ -31,7 +33,7 @@ pub struct RaftOptions {
     /// A follower starts an election if the leader has sent nothing for this time. Default: 300 ms.
     pub election_timeout: Duration,
     /// Lets the leader answer reads without a round of messages. The clocks of two servers must not drift apart by more
-    /// than this time within an election timeout ([`Lease`]). Default: `None`.
+    /// than this time within an election timeout ([`LeaderLease`]). Default: `None`.
     pub lease_drift: Option<Duration>,
     /// Sizes of commands and queues, and the intervals of snapshots and of comparisons of the states.
     pub limits: Limits,
@@ -90,7 +92,7 @@ impl RaftOptions {
     /// The configuration for one run. `address` is that of this server.
     pub(crate) fn node_config(&self, address: Option<&str>) -> Config {
         // One more, because the ticks of two servers do not begin at the same time.
-        let lease = |drift| Lease { drift_ticks: self.ticks(drift).saturating_add(1).min(ELECTION_TICKS) };
+        let lease = |drift| LeaderLease { drift_ticks: self.ticks(drift).saturating_add(1).min(ELECTION_TICKS) };
         let own = address.map(|address| (self.id, address.to_owned()));
         let mut config = Config {
             election_timeout_ticks: ELECTION_TICKS,

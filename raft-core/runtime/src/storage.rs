@@ -3,8 +3,10 @@
 use std::num::NonZeroU64;
 use std::task::Waker;
 
+use raft_core::error::StorageError;
 use raft_core::recovery::{DamagedStorage, FormerMembership};
-use raft_core::{Configuration, Incarnation, NodeId, Storage, StorageError};
+use raft_core::storage::Incarnation;
+use raft_core::{Configuration, NodeId, Storage};
 
 use crate::error::Cause;
 use crate::options::RaftOptions;

@@ -6,7 +6,8 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use raft_core::{Bytes, Message, NodeId, RoleName, Transport};
+use raft_core::status::RoleName;
+use raft_core::{Bytes, Message, NodeId, Transport};
 
 use crate::Replicated;
 use crate::handle::raft::Raft;

@@ -13,7 +13,7 @@
 //!
 //! [`Simulation::typed`] takes an [`Application`](raft_typed::Application) as it is, and a function that draws its
 //! commands. [`Simulation::database`] does the same for a state on disk, and [`Simulation::old_release`] adds a rolling upgrade.
-//! For any other state machine, implement its clients as a [`Workload`]. This is `examples/simulated_counter.rs`:
+//! For any other state machine, implement its clients as a [`Workload`](workload::Workload). This is `examples/simulated_counter.rs`:
 //!
 //! ```
 #![doc = include_str!("../examples/simulated_counter.rs")]
@@ -47,13 +47,13 @@
 //!
 //! # Checks
 //!
-//! The [`Oracle`] checks the invariants after every input of every server. While a leader has a lease, no other server
+//! The [`oracle`] checks the invariants after every input of every server. While a leader has a lease, no other server
 //! may lead or be electable. The replies to clients must be [linearizable](linearizability).
 //!
 //! # Storages
 //!
 //! The default storage is a [`SimStorage`] in memory. [`Simulation::storage`] replaces it by one that writes to a
-//! [`SimulatedDisk`]. For a storage that writes to a `raft_kv::Disk`, use `raft_sim::SimDisk`.
+//! [`SimulatedDisk`]. For a storage that writes to a `raft_kv::log::Disk`, use `raft_sim::SimDisk`.
 //!
 //! # When a run fails
 //!
@@ -73,8 +73,8 @@
 
 pub mod linearizability;
 mod minimize;
-mod network;
-mod oracle;
+pub mod network;
+pub mod oracle;
 pub mod plan;
 mod report;
 mod simulation;
@@ -85,11 +85,7 @@ pub mod workload;
 mod world;
 
 pub use minimize::{MinimizeProgress, minimize};
-pub use network::{Arrivals, FaultId, Network, Outbox, wire_bytes};
-pub use oracle::{AppliedCommand, Oracle, WatchedMachine, WatchedStorage};
 pub use report::{Failure, Report};
 pub use simulation::{Simulation, StorageConfig};
 pub use storage::{SimStorage, SimulatedDisk};
 pub use time::{Rng, Time, between, chance, exponential, rng};
-pub use trace::{TraceEntry, TraceEvent};
-pub use workload::{Call, CallOutcome, ClientContext, TypedWorkload, Workload};

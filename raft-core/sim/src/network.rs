@@ -12,7 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{Body, Message, NodeId, Transport};
+use raft_core::message::Body;
+use raft_core::{Message, NodeId, Transport};
 use smallvec::SmallVec;
 
 use crate::plan;

@@ -54,10 +54,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use raft_core::{
-    Body, Incarnation, LogIndex, Message, Node, NodeId, Outcome, Position, Replica, RoleName, StateMachine, Storage,
-    Term, Transport,
-};
+use raft_core::machine::Position;
+use raft_core::message::Body;
+use raft_core::replica::Outcome;
+use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
+use raft_core::{LogIndex, Message, Node, NodeId, Replica, StateMachine, Storage, Term, Transport};
 
 use crate::plan::ServerLimits;
 use crate::report::Failure;

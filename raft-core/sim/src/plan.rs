@@ -3,7 +3,8 @@
 //! A plan is drawn from a seed ([`RunPlan::draw`]), written by hand ([`RunPlan::calm`]), or read from a JSON file.
 //! Equal plans give equal runs.
 
-use raft_core::{ClusterRequest, NodeId};
+use raft_core::NodeId;
+use raft_core::replica::ClusterRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
@@ -59,10 +60,10 @@ pub struct ClusterShape {
     pub network: NetworkProfile,
     /// All disks.
     pub disk: DiskProfile,
-    /// How long a task of the state machine takes ([`raft_core::MachineTask`]).
+    /// How long a task of the state machine takes ([`raft_core::replica::MachineTask`]).
     #[serde(default)]
     pub machine_task: Time,
-    /// How long it takes to write or verify a snapshot ([`raft_core::SnapshotTask`]).
+    /// How long it takes to write or verify a snapshot ([`raft_core::replica::SnapshotTask`]).
     #[serde(default)]
     pub snapshot_task: Time,
     /// The configuration of the servers.
@@ -117,7 +118,7 @@ pub struct NetworkProfile {
     /// [parts of a message arrive](raft_core::Event::Receiving).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stream: bool,
-    /// Whether small messages overtake those that [carry data](raft_core::Body::carries_data).
+    /// Whether small messages overtake those that [carry data](raft_core::message::Body::carries_data).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_control_lane: bool,
 }
@@ -149,11 +150,11 @@ pub struct ServerLimits {
     pub max_chunk_bytes: usize,
     /// [`raft_core::Config::tail_entries`].
     pub tail_entries: u64,
-    /// [`raft_core::Limits::max_batch_bytes`].
+    /// [`raft_core::replica::Limits::max_batch_bytes`].
     pub max_batch_bytes: usize,
-    /// [`raft_core::Limits::snapshot_every_bytes`].
+    /// [`raft_core::replica::Limits::snapshot_every_bytes`].
     pub snapshot_every_bytes: Option<usize>,
-    /// [`raft_core::Limits::state_digest_every`].
+    /// [`raft_core::replica::Limits::state_digest_every`].
     #[serde(default)]
     pub state_digest_every: Option<u64>,
     /// If set, leader leases are used, with this bound on clock drift in ticks. Plans with leases must not contain

@@ -4,7 +4,8 @@ use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use raft_core::{Configuration, Incarnation, NodeId, StateMachine, Storage};
+use raft_core::storage::Incarnation;
+use raft_core::{Configuration, NodeId, StateMachine, Storage};
 use raft_typed::session::{SessionLimits, Sessions};
 use raft_typed::{Application, Cause, Database, OnDisk, Typed};
 use serde::Serialize;
@@ -83,7 +84,7 @@ impl<D: Database<Command: Debug, Reply: Debug>> Simulation<OnDisk<D>, SimStorage
 
 impl<M: StateMachine + 'static, W: Workload> Simulation<M, SimStorage, W> {
     /// Creates a simulation in which `machine` creates the state machines and `workload` the clients. A state machine with a
-    /// [database](raft_core::DurableState) must be empty, and must read its position again if it is opened twice.
+    /// [database](raft_core::machine::DurableState) must be empty, and must read its position again if it is opened twice.
     #[must_use]
     pub fn new(
         machine: impl Fn() -> M + Send + Sync + 'static,

@@ -4,10 +4,9 @@ use std::cell::{Ref, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use raft_core::{
-    Configuration, Digest, Entry, HardState, Incarnation, LogIndex, MemStorage, SnapshotMeta, Storage, StorageError,
-    Term, Write, WriteId,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
+use raft_core::{Configuration, Digest, Entry, LogIndex, MemStorage, Storage, Term};
 use raft_suite::{BufferedStorage, ClusterStorage};
 use rand::RngExt;
 

@@ -2,7 +2,8 @@
 //!
 //! [`timeline()`] prints a trace as text, and [`html()`] draws it.
 
-use raft_core::{NodeId, RoleName, Term};
+use raft_core::status::RoleName;
+use raft_core::{NodeId, Term};
 
 use crate::time::Time;
 
@@ -42,7 +43,7 @@ pub enum TraceEvent {
     Resumed { server: NodeId },
     /// The role or term of a server changes to these values.
     Role { server: NodeId, role: RoleName, term: Term },
-    /// A server sends a message in its current term. The description is the text of its [`Body`](raft_core::Body).
+    /// A server sends a message in its current term. The description is the text of its [`Body`](raft_core::message::Body).
     Sent { message: u64, from: NodeId, to: NodeId, term: Term, words: String },
     /// A copy of a message arrives.
     Delivered { message: u64 },

@@ -3,7 +3,9 @@
 mod typed;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, LogTime, NodeId, Position, Refusal, StateMachine};
+use raft_core::error::Refusal;
+use raft_core::machine::{LogTime, Position};
+use raft_core::{LogIndex, NodeId, StateMachine};
 
 use crate::time::{Rng, Time};
 pub use typed::TypedWorkload;

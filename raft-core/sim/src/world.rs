@@ -16,7 +16,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{Fault as NodeFault, Message, Node, NodeId, Notice, RoleName, StateMachine, Storage};
+use raft_core::error::Fault as NodeFault;
+use raft_core::status::{Notice, RoleName};
+use raft_core::{Message, Node, NodeId, StateMachine, Storage};
 
 use crate::network::{Network, wire_bytes};
 use crate::oracle::{AppliedBatch, LogTimes, Oracle, Submissions, WatchedStorage};

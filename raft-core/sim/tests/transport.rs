@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use raft_core::{Message, NodeId, Transport};
-use raft_core_sim::{Network, Outbox, Time, plan, rng, wire_bytes};
+use raft_core_sim::network::{Network, Outbox, wire_bytes};
+use raft_core_sim::{Time, plan, rng};
 use raft_suite::{TransportHarness, check_transport};
 
 const SERVERS: u32 = 3;

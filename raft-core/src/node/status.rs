@@ -74,7 +74,7 @@ pub struct Status {
     pub uncommitted_bytes: usize,
     /// Leader only: target of the leadership transfer.
     pub transfer: Option<NodeId>,
-    /// Leader only: remaining ticks of its [lease](crate::Lease).
+    /// Leader only: remaining ticks of its [lease](crate::config::LeaderLease).
     pub lease: Option<u64>,
     /// Leader only: the change that waits for its new voters.
     pub promotion: Option<MembershipChange>,
@@ -275,7 +275,7 @@ impl<S: Storage> Node<S> {
         self.identity.is_replaced_in(self.configurations.current())
     }
 
-    /// Whether this server must not vote, because of a leader's [lease](crate::Lease).
+    /// Whether this server must not vote, because of a leader's [lease](crate::config::LeaderLease).
     #[must_use]
     pub const fn has_lease_promise(&self) -> bool {
         self.now < self.lease_promise_end

@@ -123,7 +123,8 @@ mod tests {
     use alloc::collections::BTreeMap;
 
     use super::*;
-    use crate::{Config, Configuration, MemStorage, Node, NodeId, PendingUpgrade};
+    use crate::status::PendingUpgrade;
+    use crate::{Config, Configuration, MemStorage, Node, NodeId};
 
     fn damaged(place: &str) -> StorageError {
         StorageError::Damaged { place: place.into(), what: "wrong checksum".into() }

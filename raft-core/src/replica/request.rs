@@ -65,7 +65,7 @@ pub enum Outcome {
     Unknown,
     /// The command was applied, but its reply is lost: this server received a snapshot in place of the entry.
     ReplyLost,
-    /// The [`ClusterRequest`](crate::ClusterRequest) has taken effect.
+    /// The [`ClusterRequest`](crate::replica::ClusterRequest) has taken effect.
     Done,
 }
 

@@ -98,7 +98,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
     }
 
-    /// Whether a command of this size fits into [`Limits::max_queued_bytes`](crate::Limits::max_queued_bytes). Otherwise
+    /// Whether a command of this size fits into [`Limits::max_queued_bytes`](crate::replica::Limits::max_queued_bytes). Otherwise
     /// [`submit`](Self::submit) refuses it as [`Overloaded`](Refusal::Overloaded). Always `true` if no command waits. Near the quota,
     /// the work of the waiting commands is limited too.
     #[must_use]

@@ -168,7 +168,7 @@ impl<'a> SnapshotReader<'a> {
         Self { position, ..self }
     }
 
-    /// The record that a [`DurableState`](crate::DurableState) stores together with the restored data. Empty while a
+    /// The record that a [`DurableState`](crate::machine::DurableState) stores together with the restored data. Empty while a
     /// snapshot is verified.
     #[must_use]
     pub const fn position(&self) -> &'a [u8] {

@@ -16,7 +16,9 @@ use crate::types::{Digest, LogIndex, Term};
 /// This one counts its commands:
 ///
 /// ```
-/// use raft_core::{Bytes, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine};
+/// use raft_core::{Bytes, Digest, StateMachine};
+/// use raft_core::machine::{FrozenState, Position, SnapshotReader};
+/// use raft_core::error::RestoreError;
 ///
 /// #[derive(Default)]
 /// struct Counter(u64);
@@ -85,7 +87,7 @@ pub trait StateMachine {
     /// Digest of the state, which must cover everything that affects replies. Servers compare it to detect replicas
     /// that have diverged.
     ///
-    /// It is called for every snapshot and every [`state_digest_every`](crate::Limits::state_digest_every) entries.
+    /// It is called for every snapshot and every [`state_digest_every`](crate::replica::Limits::state_digest_every) entries.
     /// Maintain it incrementally if the state is large.
     fn digest(&self) -> Digest;
 
@@ -107,7 +109,7 @@ pub trait StateMachine {
     /// it incrementally.
     ///
     /// With it, a server refuses the commands that [may grow](CommandNeeds::may_grow) the state while deletes and a snapshot still
-    /// fit on its disk, and at its [quota](crate::Limits::max_state_bytes) (fault D17). Default: unknown, so all commands are
+    /// fit on its disk, and at its [quota](crate::replica::Limits::max_state_bytes) (fault D17). Default: unknown, so all commands are
     /// accepted until the disk is full.
     fn size(&self) -> Option<u64> {
         None
@@ -118,7 +120,7 @@ pub trait StateMachine {
     fn release_memory(&mut self) {}
 
     /// The versions that this program supports. A new cluster begins with the newest one. Later, the active version changes
-    /// only on [request](crate::ClusterRequest::Activate). Default: only version 1.
+    /// only on [request](crate::replica::ClusterRequest::Activate). Default: only version 1.
     fn versions(&self) -> Versions {
         Versions::FIRST
     }

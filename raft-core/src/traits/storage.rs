@@ -54,8 +54,8 @@ pub use mem::MemStorage;
 ///    * A chunk either continues the previous one, or begins a snapshot at offset 0 and replaces an unfinished one. The
 ///      new snapshot covers more entries than the installed one.
 ///    * Chunks do not change the log. They may be lost in a crash (fault S3), and
-///      [`DiscardSnapshot`](crate::WriteOp::DiscardSnapshot) removes them.
-///    * [`InstallSnapshot`](crate::WriteOp::InstallSnapshot) follows the last chunk. In one atomic write, it replaces
+///      [`DiscardSnapshot`](crate::storage::WriteOp::DiscardSnapshot) removes them.
+///    * [`InstallSnapshot`](crate::storage::WriteOp::InstallSnapshot) follows the last chunk. In one atomic write, it replaces
 ///      the installed snapshot and removes the entries before `keep_from`, or all entries.
 pub trait Storage {
     /// Current term, vote and lineage. [`HardState::default`] in a new storage.

@@ -22,7 +22,7 @@ use crate::types::message::Message;
 ///
 /// If a message may need longer than an election timeout, report its parts with
 /// [`Replica::receiving`](crate::Replica::receiving). Also let other messages overtake those that
-/// [carry data](crate::Body::carries_data), so that reads and elections do not wait for them (fault N12).
+/// [carry data](crate::message::Body::carries_data), so that reads and elections do not wait for them (fault N12).
 pub trait Transport {
     /// Sends `message` to the server `message.to`, or drops it.
     fn send(&mut self, message: Message);
@@ -30,7 +30,7 @@ pub trait Transport {
     /// No more messages follow for now. A transport that collects messages sends them here. Default: does nothing.
     fn flush(&mut self) {}
 
-    /// This server no longer leads, so its queued [data](crate::Body::carries_data) is useless. A transport with long queues
+    /// This server no longer leads, so its queued [data](crate::message::Body::carries_data) is useless. A transport with long queues
     /// drops it: while it arrives, the followers elect no new leader (fault N12). Default: does nothing.
     fn discard_data(&mut self) {}
 

@@ -134,7 +134,7 @@ pub struct HardState {
 pub enum ReadKind {
     /// By a quorum of heartbeat responses (dissertation §6.4).
     Quorum,
-    /// By the leader's [lease](crate::Lease).
+    /// By the leader's [lease](crate::config::LeaderLease).
     Lease,
     /// On a follower, by a quorum.
     ForwardedQuorum,

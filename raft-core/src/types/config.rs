@@ -29,7 +29,7 @@ pub struct Config {
     /// Unacknowledged bytes per follower at which the leader stops sending.
     pub max_inflight_bytes: usize,
     /// Maximum size of the leader's uncommitted entries, in bytes. Further proposals are refused as
-    /// [`Overloaded`](crate::Refusal::Overloaded). A single larger proposal is still accepted.
+    /// [`Overloaded`](crate::error::Refusal::Overloaded). A single larger proposal is still accepted.
     pub max_uncommitted_bytes: usize,
     /// Maximum size of one [`Apply`](crate::Action::Apply) action, in bytes. A single larger entry is still applied.
     pub max_apply_bytes: usize,
@@ -77,7 +77,7 @@ pub struct Config {
     /// Settings of the application that must be equal on all servers. The library adds its own (fault N10).
     pub shared_settings: SharedSettings,
     /// Leases, with which a leader serves reads without contacting the other servers. Off by default.
-    pub lease: Option<Lease>,
+    pub lease: Option<LeaderLease>,
 }
 
 /// Configuration of lease reads. Their safety depends on clocks: see [`drift_ticks`](Self::drift_ticks).
@@ -85,7 +85,7 @@ pub struct Config {
 /// All servers need the same lease and the same election timeout, because another voter could elect a leader too early.
 /// Servers that differ in one of them refuse each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lease {
+pub struct LeaderLease {
     /// Bound on the clock drift between two servers within an election timeout T. **The assumption: while one server
     /// counts T ticks, every other server counts at least `T - drift_ticks`.** 1 is enough for clocks of the same rate.
     /// Ticks must come from a monotonic clock that also runs while the process or the machine is suspended. After a
@@ -147,7 +147,7 @@ impl Config {
                 election: self.election_timeout_ticks,
             });
         }
-        if let Some(Lease { drift_ticks: drift }) = self.lease
+        if let Some(LeaderLease { drift_ticks: drift }) = self.lease
             && !(1..=self.election_timeout_ticks).contains(&drift)
         {
             return Err(ConfigError::Drift { drift, election: self.election_timeout_ticks });
@@ -189,7 +189,8 @@ mod tests {
 
     #[test]
     fn the_drift_bound_is_between_one_tick_and_the_election_timeout() {
-        let with = |drift_ticks| Config { lease: Some(Lease { drift_ticks }), ..Config::new(NodeId(1)) }.validate();
+        let with =
+            |drift_ticks| Config { lease: Some(LeaderLease { drift_ticks }), ..Config::new(NodeId(1)) }.validate();
         assert_eq!([1, 15].map(with), [Ok(()), Ok(())]);
         assert_eq!(with(0), Err(ConfigError::Drift { drift: 0, election: 15 }));
         assert_eq!(with(16), Err(ConfigError::Drift { drift: 16, election: 15 }));

@@ -150,10 +150,10 @@ pub enum Refusal {
     /// No leader has reported the state of the cluster, so it is unknown whether a server may be stopped.
     #[error("no leader has confirmed the members: check that a majority of the servers is running, with this release")]
     HealthUnknown,
-    /// The command could cause more [work](crate::CommandNeeds::work) than the limit allows (fault P6).
+    /// The command could cause more [work](crate::machine::CommandNeeds::work) than the limit allows (fault P6).
     #[error("the command would keep the servers busy for too long: scan or compare less data in one command")]
     TooMuchWork,
-    /// The state has reached the [quota](crate::Limits::max_state_bytes) of a member (fault D17). Reads and deletes still work.
+    /// The state has reached the [quota](crate::replica::Limits::max_state_bytes) of a member (fault D17). Reads and deletes still work.
     #[error("the data have reached their quota of {limit} bytes: delete data, or raise the quota on all servers")]
     QuotaExceeded {
         /// The quota in bytes.
@@ -397,7 +397,7 @@ pub enum Mismatch {
     /// A setting differs that must be equal on all servers (fault N10).
     #[error("it differs in the setting \"{name}\" ({other}; this server: {own}). Use the same value on all servers")]
     Setting {
-        /// The name in [`SharedSettings`](crate::SharedSettings).
+        /// The name in [`SharedSettings`](crate::config::SharedSettings).
         name: String,
         /// The value of this server.
         own: String,
@@ -489,7 +489,7 @@ pub struct RestoreError {
     pub what: String,
 }
 
-/// The database of a [`DurableState`](crate::DurableState) has failed, for example because its disk is full.
+/// The database of a [`DurableState`](crate::machine::DurableState) has failed, for example because its disk is full.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
 #[error("the database has failed: {what}")]
 pub struct DatabaseError {

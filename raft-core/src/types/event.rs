@@ -30,11 +30,11 @@ pub enum Event {
     Read(ReadId),
     /// Start an election now. A leader ignores it (fault E12).
     Campaign,
-    /// Change the members. The same step returns [`MembershipAppended`](crate::Notice::MembershipAppended) or
-    /// [`MembershipRefused`](crate::Notice::MembershipRefused).
+    /// Change the members. The same step returns [`MembershipAppended`](crate::status::Notice::MembershipAppended) or
+    /// [`MembershipRefused`](crate::status::Notice::MembershipRefused).
     ChangeMembership(MembershipChange),
-    /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::Notice::TransferRefused) at
-    /// once, or [`TransferAborted`](crate::Notice::TransferAborted) after an election timeout.
+    /// Transfer leadership to this voter. A failure returns [`TransferRefused`](crate::status::Notice::TransferRefused) at
+    /// once, or [`TransferAborted`](crate::status::Notice::TransferAborted) after an election timeout.
     TransferLeadership(NodeId),
     /// Transfer leadership to the most up-to-date voter.
     ResignLeadership,
@@ -48,7 +48,7 @@ pub enum Event {
     /// at most [`max_chunk_bytes`](crate::Config::max_chunk_bytes), and the previous chunk must be durable.
     ///
     /// A chunk at offset 0 replaces an unfinished snapshot. The last one compacts the log and returns
-    /// [`SnapshotInstalled`](crate::Notice::SnapshotInstalled). [`SnapshotRefused`](crate::Notice::SnapshotRefused), in
+    /// [`SnapshotInstalled`](crate::status::Notice::SnapshotInstalled). [`SnapshotRefused`](crate::status::Notice::SnapshotRefused), in
     /// this step or later, ends the snapshot.
     SnapshotChunk {
         /// The chunk.
@@ -68,10 +68,10 @@ pub enum Event {
     /// The state machine cannot continue, for example because a majority had another state. The node halts.
     MachineFailed(Box<Fault>),
     /// The disk has no space for the unfinished snapshot (fault D6). The same step returns
-    /// [`SnapshotRefused`](crate::Notice::SnapshotRefused).
+    /// [`SnapshotRefused`](crate::status::Notice::SnapshotRefused).
     SnapshotOutOfSpace,
     /// This server's unfinished snapshot cannot be read back or restored, for this reason (fault S11). The same step
-    /// returns [`SnapshotDiscarded`](crate::Notice::SnapshotDiscarded).
+    /// returns [`SnapshotDiscarded`](crate::status::Notice::SnapshotDiscarded).
     SnapshotUnreadable(String),
     /// The transport has reached a member that may have data but cannot respond, for example because of its version.
     /// An empty server waits for another [`discovery_ticks`](crate::Config::discovery_ticks) (fault M12).

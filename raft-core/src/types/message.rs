@@ -318,7 +318,7 @@ pub struct SnapshotMeta {
     pub configuration: Configuration,
     /// [`StateMachine::digest`](crate::StateMachine::digest) of the state, checked after the state is restored (fault
     /// S5). `None` if the snapshot has no bytes: for the initial state, and for a state that is in a
-    /// [database](crate::DurableState).
+    /// [database](crate::machine::DurableState).
     pub state: Option<Digest>,
     /// The library's part of the state at that entry.
     pub apply_state: ApplyState,

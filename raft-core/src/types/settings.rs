@@ -19,7 +19,7 @@ use crate::types::error::Mismatch;
 use crate::types::mix;
 
 /// Names and values of the settings that must be equal on all servers. Servers that differ in one of them refuse each
-/// other ([`Notice::PeerRefused`](crate::Notice::PeerRefused)).
+/// other ([`Notice::PeerRefused`](crate::status::Notice::PeerRefused)).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SharedSettings(BTreeMap<String, String>);

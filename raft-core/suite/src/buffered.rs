@@ -10,10 +10,9 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use bytes::Bytes;
-use raft_core::{
-    Digest, Entry, HardState, Incarnation, LogIndex, MemStorage, SnapshotMeta, Storage, StorageError, Term, Write,
-    WriteId, WriteOp,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Digest, Entry, LogIndex, MemStorage, Storage, Term};
 
 use super::cluster::ClusterStorage;
 

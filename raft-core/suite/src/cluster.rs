@@ -10,10 +10,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use raft_core::error::{Refusal, StorageError};
+use raft_core::status::{RoleName, Status};
+use raft_core::storage::{Incarnation, LineageId, Snapshot, SnapshotChunk, SnapshotMeta, WriteId};
 use raft_core::{
-    Action, Config, Configuration, Digest, Entry, Event, Incarnation, LineageId, LogIndex, MemStorage, Message, Node,
-    NodeId, Payload, Refusal, RoleName, Snapshot, SnapshotChunk, SnapshotMeta, Status, Storage, StorageError, Term,
-    WriteId,
+    Action, Config, Configuration, Digest, Entry, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage,
+    Term,
 };
 
 use super::buffered::{BufferedStorage, short_hash};

@@ -1,6 +1,7 @@
 //! Crash tests: at every point of two scripts, and at random points of random runs.
 
-use raft_core::{LogIndex, Term, WriteOp};
+use raft_core::storage::WriteOp;
+use raft_core::{LogIndex, Term};
 use rand::RngExt;
 
 use super::model::{ExpectedState, WriteGenerator};

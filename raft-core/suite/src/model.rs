@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{
-    Configuration, Digest, Entry, HardState, LineageId, LogIndex, NodeId, Payload, Snapshot, SnapshotChunk,
-    SnapshotMeta, Storage, Term, WriteOp,
-};
+use raft_core::storage::{HardState, LineageId, Snapshot, SnapshotChunk, SnapshotMeta, WriteOp};
+use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 

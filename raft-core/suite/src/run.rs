@@ -6,7 +6,9 @@
 use std::collections::VecDeque;
 use std::fmt::Debug;
 
-use raft_core::{Entry, LogIndex, Storage, StorageError, Write, WriteId, WriteOp};
+use raft_core::error::StorageError;
+use raft_core::storage::{Write, WriteId, WriteOp};
+use raft_core::{Entry, LogIndex, Storage};
 
 use super::model::{ExpectedRead, ExpectedState, write_summary};
 use super::{Clause, NEXT_STEP, StorageHarness, Violation, ensure};

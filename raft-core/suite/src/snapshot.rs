@@ -1,7 +1,9 @@
 //! Tests of snapshots: receiving, refusing, installing and reading them.
 
 use bytes::Bytes;
-use raft_core::{Digest, LogIndex, Snapshot, SnapshotChunk, SnapshotMeta, Storage, StorageError, Term, WriteOp};
+use raft_core::error::StorageError;
+use raft_core::storage::{Snapshot, SnapshotChunk, SnapshotMeta, WriteOp};
+use raft_core::{Digest, LogIndex, Storage, Term};
 use rand::RngExt;
 
 use super::model::{ExpectedState, WriteGenerator};
@@ -212,7 +214,7 @@ impl WriteGenerator {
         let foreign = (state.hard_state.current_term, has_chain.then(|| self.digest()));
         let (last_included_term, digest) = in_log.unwrap_or(foreign);
         let (configuration, state) = (self.configuration(), Some(self.digest()));
-        let apply_state = raft_core::ApplyState::from_bytes(&[7; 56]).unwrap_or_default();
+        let apply_state = raft_core::replica::ApplyState::from_bytes(&[7; 56]).unwrap_or_default();
         SnapshotMeta { last_included_index: index, last_included_term, digest, configuration, state, apply_state }
     }
 

@@ -1,9 +1,8 @@
 //! The suite for storages, except the crash tests.
 
-use raft_core::{
-    Configuration, Digest, Entry, LogIndex, NodeId, Payload, SnapshotMeta, Storage, StorageError, Term, Write, WriteId,
-    WriteOp,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use raft_core::{
-    AppendEntries, AppendEntriesResponse, Body, Entry, HeartbeatResponse, Incarnation, LineageId, LogIndex, Message,
-    NodeId, Payload, PreVoteResponse, Term,
-};
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, HeartbeatResponse, PreVoteResponse};
+use raft_core::storage::{Incarnation, LineageId};
+use raft_core::{Entry, LogIndex, Message, NodeId, Payload, Term};
 
 use super::{Clause, Violation, ensure};
 

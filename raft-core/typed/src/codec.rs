@@ -154,7 +154,7 @@ pub enum CodecError {
     },
 }
 
-impl From<CodecError> for raft_core::DecodeError {
+impl From<CodecError> for raft_core::error::DecodeError {
     #[cold]
     fn from(error: CodecError) -> Self {
         Self { what: error.to_string() }

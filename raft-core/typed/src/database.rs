@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{
-    CommandNeeds, DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position,
-    RestoreError, SnapshotError, SnapshotReader, StateMachine, Versions,
-};
+use raft_core::error::{DatabaseError, DecodeError, RestoreError, SnapshotError};
+use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::{Digest, LogIndex, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

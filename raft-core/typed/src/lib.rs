@@ -1,7 +1,8 @@
 //! Replicates a Rust type. Its commands and replies are Rust types too.
 //!
 //! ```
-//! use raft_core::{LogIndex, Position, StateMachine, Term};
+//! use raft_core::{LogIndex, StateMachine, Term};
+//! use raft_core::machine::Position;
 //! use raft_typed::{Application, Typed, decode, encode};
 //! use serde::{Deserialize, Serialize};
 //!
@@ -64,10 +65,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{
-    CommandNeeds, DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader,
-    StateMachine, Versions,
-};
+use raft_core::error::{DecodeError, RestoreError};
+use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::{Digest, LogIndex, StateMachine};
 use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -141,7 +141,7 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
     }
 
     /// An upper estimate of the state's size in bytes, which must be fast to compute. With it, the cluster refuses the commands that
-    /// [may grow](Self::may_grow) the state before the disks are full, and at its [quota](raft_core::Limits::max_state_bytes). Default:
+    /// [may grow](Self::may_grow) the state before the disks are full, and at its [quota](raft_core::replica::Limits::max_state_bytes). Default:
     /// unknown, so all commands are accepted until the disks are full.
     fn size(&self) -> Option<u64> {
         None
@@ -399,7 +399,8 @@ mod tests {
 
     use std::collections::{BTreeMap, HashMap};
 
-    use raft_core::{SnapshotError, Term};
+    use raft_core::Term;
+    use raft_core::error::SnapshotError;
     use serde::Deserialize;
 
     use super::*;

@@ -56,7 +56,9 @@ use record::SessionRecord;
 use stored_reply::StoredReply;
 pub use writer::{AppliedWrite, SessionError, SessionWriter};
 
-use raft_core::{CommandNeeds, Position, RestoreError, SnapshotReader, mark};
+use raft_core::error::RestoreError;
+use raft_core::machine::{CommandNeeds, Position, SnapshotReader};
+use raft_core::mark;
 
 /// Limits on the memory of sessions. They are part of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

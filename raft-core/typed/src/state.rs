@@ -5,7 +5,8 @@
 
 use std::io::{self, Read, Write};
 
-use raft_core::{FrozenState, RestoreError, SnapshotError};
+use raft_core::error::{RestoreError, SnapshotError};
+use raft_core::machine::FrozenState;
 use rmp_serde::config::BytesMode;
 use serde::Serialize;
 

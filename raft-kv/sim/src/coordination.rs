@@ -19,9 +19,11 @@ mod reference;
 mod replies;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, LogTime, NodeId, Position, StateMachine};
+use raft_core::machine::{LogTime, Position};
+use raft_core::{LogIndex, NodeId, StateMachine};
 use raft_core_sim::plan::RunPlan;
-use raft_core_sim::{CallOutcome, ClientContext, Time, Workload, rng};
+use raft_core_sim::workload::{CallOutcome, ClientContext, Workload};
+use raft_core_sim::{Time, rng};
 
 use client::{Coordinator, CoordinatorStep};
 use mix::TaskMix;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use raft_core_sim::{Rng, SimulatedDisk, chance};
-use raft_kv::{Disk, DiskError, FileOperation, MemDisk};
+use raft_kv::log::{Disk, DiskError, FileOperation, MemDisk};
 use rand::RngExt;
 
 mod coverage;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};
 use std::time::Duration;
 
-use raft_core::LogTime;
-use raft_core_sim::{Rng, SimStorage, Simulation, TypedWorkload};
+use raft_core::machine::LogTime;
+use raft_core_sim::workload::TypedWorkload;
+use raft_core_sim::{Rng, SimStorage, Simulation};
 use raft_typed::session::{SessionLimits, Sessions};
 use raft_typed::{Application, Cause, Database, OnDisk, Record, Typed, decode, encode};
 use rand::RngExt;

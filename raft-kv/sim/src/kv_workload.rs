@@ -21,9 +21,11 @@ mod words;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, Position, StateMachine};
+use raft_core::machine::Position;
+use raft_core::{LogIndex, NodeId, StateMachine};
 
-use raft_core_sim::{CallOutcome, ClientContext, Rng, Time, Workload, chance, rng};
+use raft_core_sim::workload::{CallOutcome, ClientContext, Workload};
+use raft_core_sim::{Rng, Time, chance, rng};
 
 use crate::model::{KvOperation, check_keys};
 use applications::AppliedWrites;

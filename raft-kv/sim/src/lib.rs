@@ -11,7 +11,7 @@
 //!
 //! This package adds three parts to `raft-core-sim`, whose items it also exports:
 //!
-//! * [`SimDisk`], a [`Disk`](raft_kv::Disk) in memory with every fault of a real one.
+//! * [`SimDisk`], a [`Disk`](raft_kv::log::Disk) in memory with every fault of a real one.
 //! * [`KvWorkload`], the clients of the key-value machine, with a [`model`] to check their histories.
 //! * The command `raft-sim`, which runs many seeds or replays one. [Some seeds](draw_plan) have clients with watches,
 //!   leases and locks, and some run a job queue instead.
@@ -19,7 +19,8 @@
 //! To test a change of the configuration, replace a part of the simulation:
 //!
 //! ```
-//! use raft_kv::{BlockLog, ClusterId, LogOptions};
+//! use raft_kv::BlockLog;
+//! use raft_kv::log::{ClusterId, LogOptions};
 //! use raft_sim::{SimDisk, StorageConfig, kv_simulation};
 //!
 //! fn open_with_archive(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<SimDisk>, String> {

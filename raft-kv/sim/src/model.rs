@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use raft_kv::{OperationOutcome, Value};
+use raft_kv::store::{OperationOutcome, Value};
 
 use raft_core_sim::linearizability::{
     CONFIGURATIONS_MAX, ClientOperation, KeyError, SequentialModel, check_simplified,

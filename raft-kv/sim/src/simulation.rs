@@ -1,7 +1,10 @@
-use raft_core::{LogIndex, Position, StateMachine as _, Term};
+use raft_core::machine::Position;
+use raft_core::{LogIndex, StateMachine as _, Term};
 use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, StorageConfig};
-use raft_kv::{BlockLog, ClusterId, KvCommand, KvMachine, LogOptions, Operation};
+use raft_kv::log::{ClusterId, LogOptions};
+use raft_kv::store::{KvCommand, Operation};
+use raft_kv::{BlockLog, KvMachine};
 use raft_typed::session::{SessionLimits, Sessions};
 
 use crate::coordination::CoordinationWorkload;

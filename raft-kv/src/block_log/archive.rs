@@ -3,7 +3,8 @@
 //! Archived segments also contain blocks that were truncated later. The index is therefore valid only when it reaches
 //! the first block of the log.
 
-use raft_core::{Digest, LogIndex, Storage as _, StorageError};
+use raft_core::error::StorageError;
+use raft_core::{Digest, LogIndex, Storage as _};
 
 use super::block_reader::BlockReader;
 use super::frame::{FRAME_HEADER_LEN, FrameBody, SegmentHeader};

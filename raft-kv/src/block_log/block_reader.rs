@@ -1,6 +1,7 @@
 //! Reads one block whose position is known.
 
-use raft_core::{Entry, LogIndex, StorageError};
+use raft_core::error::StorageError;
+use raft_core::{Entry, LogIndex};
 
 use super::frame::{BLOCK_HEADER_LEN, BlockHeader};
 use super::segments::Segment;

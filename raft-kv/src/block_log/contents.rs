@@ -1,9 +1,9 @@
 //! The contents of a log in memory, as its frames describe them.
 
 use bytes::Bytes;
-use raft_core::{
-    Configuration, Digest, Entry, HardState, Incarnation, LogIndex, Payload, SnapshotMeta, StorageError, Term,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta};
+use raft_core::{Configuration, Digest, Entry, LogIndex, Payload, Term};
 
 use super::frame::{BlockRef, Checkpoint};
 use super::index::BlockIndex;

@@ -1,6 +1,6 @@
 //! Errors of opening a log.
 
-use raft_core::StorageError;
+use raft_core::error::StorageError;
 
 use crate::block::Genesis;
 use crate::disk::DiskError;

@@ -27,9 +27,9 @@
 //! A block does not store its `prev_hash`: that is the hash of the block before it.
 
 use bytes::Bytes;
-use raft_core::{
-    ApplyState, Configuration, Digest, Entry, HardState, Incarnation, LineageId, LogIndex, NodeId, SnapshotMeta, Term,
-};
+use raft_core::replica::ApplyState;
+use raft_core::storage::{HardState, Incarnation, LineageId, SnapshotMeta};
+use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Term};
 
 use crate::block::{Genesis, payload};
 use crate::crc::{crc32c, crc32c_of_both};
@@ -465,7 +465,7 @@ mod tests {
             };
             let checkpoint = Checkpoint {
                 incarnation: Incarnation(height),
-                genesis: Genesis { cluster: crate::ClusterId([5; 16]), configuration },
+                genesis: Genesis { cluster: crate::log::ClusterId([5; 16]), configuration },
                 hard_state: HardState { current_term: Term(height), voted_for: vote.map(NodeId), lineage: LineageId(!height), has_joined: count == 1 },
                 last: BlockRef { height: LogIndex(height), term: Term(8), hash: Digest([9; 32]) },
                 snapshot: (count > 0).then_some(meta),

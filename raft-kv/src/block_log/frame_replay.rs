@@ -1,6 +1,8 @@
 //! Rebuilds the contents of a log from its frames, and checks each frame against the ones before it.
 
-use raft_core::{Digest, Entry, LogIndex, SnapshotMeta, StorageError};
+use raft_core::error::StorageError;
+use raft_core::storage::SnapshotMeta;
+use raft_core::{Digest, Entry, LogIndex};
 
 use super::block_reader::BlockReader;
 use super::contents::Contents;

@@ -18,7 +18,7 @@
 //!
 //! The log retries the allocation. Only a write that finds no space at all fails, and then the log is poisoned.
 
-use raft_core::StorageError;
+use raft_core::error::StorageError;
 
 use super::segments::{SPARE, Segment};
 use super::{BlockLog, LogOptions};

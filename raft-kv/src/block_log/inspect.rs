@@ -6,7 +6,9 @@ use std::fmt;
 use std::path::Path;
 
 use bytes::Bytes;
-use raft_core::{Digest, Entry, HardState, Incarnation, LogIndex, SnapshotMeta, StorageError, Term};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta};
+use raft_core::{Digest, Entry, LogIndex, Term};
 
 use super::OpenError;
 use super::block_reader::BlockReader;
@@ -68,7 +70,7 @@ pub struct Counts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// How serious it is.
-    pub severity: Severity,
+    pub severity: FindingSeverity,
     /// Path.
     pub file: String,
     /// Offset in the file.
@@ -81,7 +83,7 @@ pub struct Finding {
 
 /// How serious a [`Finding`] is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
+pub enum FindingSeverity {
     /// A normal result of a crash, which the next start cleans up.
     Harmless,
     /// A part of the archived chain is missing.
@@ -143,7 +145,7 @@ impl Inspection {
     /// Whether there is no damage.
     #[must_use]
     pub fn is_intact(&self) -> bool {
-        self.findings.iter().all(|finding| finding.severity < Severity::Damage)
+        self.findings.iter().all(|finding| finding.severity < FindingSeverity::Damage)
     }
 
     /// The content of block 0, unless it was lost.
@@ -240,8 +242,10 @@ impl Finding {
     #[must_use]
     pub const fn advice(&self) -> Option<&'static str> {
         match (self.severity, self.is_archived) {
-            (Severity::Damage, true) => Some("restore this file from a backup; the server runs without the archive"),
-            (Severity::Damage, false) => Some(
+            (FindingSeverity::Damage, true) => {
+                Some("restore this file from a backup; the server runs without the archive")
+            }
+            (FindingSeverity::Damage, false) => Some(
                 "restore an up-to-date copy of this directory, or remove this server from the cluster and add it \
                  again with an empty directory",
             ),
@@ -259,7 +263,7 @@ impl fmt::Display for Finding {
     }
 }
 
-impl fmt::Display for Severity {
+impl fmt::Display for FindingSeverity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Harmless => "harmless",

@@ -1,7 +1,7 @@
 //! Log compaction on disk: deletes the previous snapshot and the segments before the first remaining block, once the
 //! installation of a new snapshot is durable.
 
-use raft_core::StorageError;
+use raft_core::error::StorageError;
 
 use super::BlockLog;
 use super::segments::archived_name;

@@ -6,7 +6,8 @@
 //! Recovery verifies the checksum of every frame, but the hash chain only in the [newest segments](HASHED_BYTES_MIN). Hashing
 //! all of a large log would take half of the time of a restart (fault S13). [`scrub`](super::scrub) hashes the rest.
 
-use raft_core::{Incarnation, StorageError};
+use raft_core::error::StorageError;
+use raft_core::storage::Incarnation;
 
 use super::contents::{Contents, initial_checkpoint};
 use super::error::OpenError;

@@ -22,12 +22,13 @@
 
 use std::path::Path;
 
-use raft_core::{Entry, LineageId, LogIndex, SnapshotMeta};
+use raft_core::storage::{LineageId, SnapshotMeta};
+use raft_core::{Entry, LogIndex};
 
 use super::OpenError;
 use super::contents::initial_checkpoint;
 use super::frame::{BlockRef, Checkpoint};
-use super::inspect::{Finding, Inspection, Severity, snapshots};
+use super::inspect::{Finding, FindingSeverity, Inspection, snapshots};
 use super::recovery::{RecoveredLog, recover_from};
 use super::segments::{is_snapshot, segment_name, segment_number, segment_numbers};
 use crate::block::Genesis;
@@ -115,7 +116,7 @@ impl Diagnosis {
         if let Some(error @ DiskError::Exhausted { .. }) = found.disk.refused() {
             return Err(OpenError::Disk(error));
         }
-        let is_damage = |finding: &&Finding| finding.severity == Severity::Damage;
+        let is_damage = |finding: &&Finding| finding.severity == FindingSeverity::Damage;
         let damage = found.findings().iter().filter(is_damage).cloned().collect();
         let has_snapshot = |recovered: &RecoveredLog| {
             let file = recovered.contents.snapshots.file();

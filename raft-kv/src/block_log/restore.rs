@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use raft_core::Incarnation;
+use raft_core::storage::Incarnation;
 
 use super::seal::SEAL;
 use super::segments::{RECEIVING, SPARE, is_snapshot, segment_number};
@@ -82,8 +82,8 @@ mod tests {
     use raft_core::{Configuration, NodeId, Storage as _};
 
     use super::*;
-    use crate::ClusterId;
-    use crate::inspect::Inspection;
+    use crate::log::ClusterId;
+    use crate::log::inspect::Inspection;
 
     const OPTIONS: LogOptions = LogOptions { segment_bytes: 1 << 16, archive: false };
 

@@ -5,7 +5,8 @@
 
 use std::path::Path;
 
-use raft_core::{Digest, StorageError};
+use raft_core::Digest;
+use raft_core::error::StorageError;
 
 use super::frame::{FRAME_HEADER_LEN, FrameBody, SegmentHeader};
 use super::inspect::snapshots;

@@ -20,7 +20,9 @@
 
 use std::time::Duration;
 
-use raft_core::{Digest, HardState, Incarnation, LogIndex, Storage as _, StorageError};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation};
+use raft_core::{Digest, LogIndex, Storage as _};
 
 use super::BlockLog;
 use super::contents::Contents;

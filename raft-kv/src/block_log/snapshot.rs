@@ -1,7 +1,9 @@
 //! The snapshot files of a log: the installed snapshot, and one that is being received.
 
 use bytes::Bytes;
-use raft_core::{LogIndex, SnapshotChunk, SnapshotMeta, StorageError};
+use raft_core::LogIndex;
+use raft_core::error::StorageError;
+use raft_core::storage::{SnapshotChunk, SnapshotMeta};
 
 use super::segments::snapshot_name;
 use crate::crc::crc32c;

@@ -2,7 +2,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use raft_core::{Entries, NodeId, Payload, SnapshotChunk, WriteOp};
+use raft_core::message::Entries;
+use raft_core::storage::{SnapshotChunk, WriteOp};
+use raft_core::{NodeId, Payload};
 
 use super::frame::{BLOCK_HEADER_LEN, BlockRef, FRAME_HEADER_LEN, INCARNATION_AT};
 use super::*;
@@ -271,7 +273,8 @@ fn d2_after_a_clean_shutdown_damage_is_never_taken_for_a_torn_write() {
 /// what was committed.
 #[test]
 fn d10_an_idle_server_marks_the_end_of_its_log() {
-    use raft_core::{Config, Limits, Message, Replica, RequestId};
+    use raft_core::replica::{Limits, RequestId};
+    use raft_core::{Config, Message, Replica};
     let disk = MemDisk::new();
     let members = Configuration::new([NodeId(1)]);
     let log = Log::create(disk, genesis().cluster, members.clone(), DISK, LONG).unwrap();
@@ -291,7 +294,7 @@ fn d10_an_idle_server_marks_the_end_of_its_log() {
         server.storage_mut().disk().crash(0, |_, _| true)
     };
     let open = |disk| Log::open(disk, genesis().cluster, members.clone(), LONG);
-    let command = crate::KvCommand::OpenSession { client: 999, nonce: 0x1122_3344 }.encode();
+    let command = crate::store::KvCommand::OpenSession { client: 999, nonce: 0x1122_3344 }.encode();
     let damage_last_block = |mut disk: MemDisk| {
         let position = disk.bytes(FIRST).windows(command.len()).rposition(|bytes| bytes == command).unwrap();
         disk.corrupt(FIRST, |bytes| bytes[position] ^= 1);

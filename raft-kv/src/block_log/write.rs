@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use raft_core::{Digest, Entry, LogIndex, SnapshotChunk, Storage, StorageError, Write, WriteId, WriteOp};
+use raft_core::error::StorageError;
+use raft_core::storage::{SnapshotChunk, Write, WriteId, WriteOp};
+use raft_core::{Digest, Entry, LogIndex, Storage};
 
 use super::frame::{self, BLOCK_HEADER_LEN, BlockRef, FRAME_HEADER_LEN, encode_frame};
 use super::recovery::begin_segment;

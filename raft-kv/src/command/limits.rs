@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Condition, Key, Operation, Operations, Query, QueryReply};
+use super::{Condition, Key, KvQuery, Operation, Operations, QueryReply};
 
 /// The maximum length of a key's canonical bytes, and of its literal: 64 KiB each.
 pub const KEY_BYTES_MAX: usize = 64 << 10;
@@ -128,7 +128,7 @@ fn literal_len<B: AsRef<[u8]>>(key: &Key<B>) -> usize {
     key.literal.as_ref().map_or(0, |literal| literal.as_ref().len())
 }
 
-impl Query {
+impl KvQuery {
     fn bytes(&self) -> usize {
         match self {
             Self::Get { key } | Self::Written { key } => key.len(),

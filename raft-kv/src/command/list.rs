@@ -147,7 +147,7 @@ const RESERVED_MAX: u16 = 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec;
+    use raft_typed::codec;
 
     #[test]
     fn n1_a_list_must_have_as_many_items_as_it_claims() {

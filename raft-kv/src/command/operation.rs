@@ -7,9 +7,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Condition, Edit, EditError, Expiry, InlineList, Key, KeyRange, Lease, LeaseId, Query, QueryReply, StoreError, Value,
+    Condition, Edit, EditError, Expiry, InlineList, Key, KeyRange, KvQuery, Lease, LeaseId, QueryReply, StoreError,
+    Value,
 };
-use crate::codec::ByteField;
+use raft_typed::codec::ByteField;
 
 /// The operations of one command. They are a transaction: all their changes have one revision, and if one of them
 /// [aborts](OperationOutcome::aborts), none is applied.
@@ -61,7 +62,7 @@ pub enum Operation<B = Bytes> {
     /// Answers a query: [`OperationOutcome::Read`].
     Read {
         /// The query.
-        query: Box<Query>,
+        query: Box<KvQuery>,
         /// A transaction is undone if it receives another reply.
         expected: Option<Box<QueryReply>>,
     },
@@ -207,7 +208,7 @@ impl Operation {
 
     /// Answers a query, and accepts any reply.
     #[must_use]
-    pub fn read(query: Query) -> Self {
+    pub fn read(query: KvQuery) -> Self {
         Self::Read { query: query.into(), expected: None }
     }
 }

@@ -9,11 +9,11 @@ use super::{
     EventDetail, EventPage, InlineList, KeyRange, Lease, LeaseId, LeasePage, RangePage, RangeQuery, StoreError,
     StoreStatus, Value,
 };
-use crate::codec::{self, ByteField, CodecError};
+use raft_typed::codec::{self, ByteField, CodecError};
 
 /// A read of the store. A request is an [`InlineList`] of them, see [`KvMachine::read`](crate::KvMachine::read).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Query {
+pub enum KvQuery {
     /// Returns the value of a key.
     Get {
         /// The canonical key.
@@ -55,15 +55,15 @@ pub enum Query {
     Status,
 }
 
-/// The reply to a [`Query`].
+/// The reply to a [`KvQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueryReply {
-    /// The reply to [`Query::Get`].
+    /// The reply to [`KvQuery::Get`].
     Value {
         /// `None` if the key does not exist.
         value: Option<Value>,
     },
-    /// The reply to [`Query::Written`].
+    /// The reply to [`KvQuery::Written`].
     Written {
         /// `None` if the key does not exist.
         height: Option<u64>,
@@ -76,21 +76,21 @@ pub enum QueryReply {
         /// The reason.
         what: Cow<'static, str>,
     },
-    /// The reply to [`Query::Range`].
+    /// The reply to [`KvQuery::Range`].
     Range(Box<RangePage>),
-    /// The reply to [`Query::Events`].
+    /// The reply to [`KvQuery::Events`].
     Events(Box<EventPage>),
-    /// The reply to [`Query::Lease`].
+    /// The reply to [`KvQuery::Lease`].
     Lease(Box<LeasePage>),
-    /// The reply to [`Query::Leases`].
+    /// The reply to [`KvQuery::Leases`].
     Leases(Vec<Lease>),
-    /// The reply to [`Query::Status`].
+    /// The reply to [`KvQuery::Status`].
     Status(Box<StoreStatus>),
     /// The query cannot be answered.
     Failed(StoreError),
 }
 
-impl Query {
+impl KvQuery {
     /// Encodes a request that has only this query.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -99,7 +99,7 @@ impl Query {
 }
 
 impl QueryReply {
-    /// Decodes the last reply of a response, which answers a request from [`Query::encode`].
+    /// Decodes the last reply of a response, which answers a request from [`KvQuery::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         codec::decode::<InlineList<Self>>(bytes)?
             .pop()

@@ -3,10 +3,11 @@
 //! One query does about a millisecond of work (fault P6). A larger range is read in *slices*, all from the same revision:
 //!
 //! ```
-//! # use raft_kv::{KeyRange, KvMachine, Query, QueryReply, RangePage, RangeQuery};
+//! # use raft_kv::store::{KeyRange, KvQuery, QueryReply, RangePage, RangeQuery};
+//! # use raft_kv::KvMachine;
 //! # let machine = KvMachine::default();
 //! let (mut query, mut all) = (RangeQuery::new(KeyRange::prefix(b"jobs/")), RangePage::default());
-//! while let Some(QueryReply::Range(slice)) = machine.read(&[Query::Range(query.clone().into())]).pop() {
+//! while let Some(QueryReply::Range(slice)) = machine.read(&[KvQuery::Range(query.clone().into())]).pop() {
 //!     if query.add_slice(*slice, &mut all) {
 //!         break;
 //!     }
@@ -20,7 +21,7 @@ use std::ops::{Bound, RangeInclusive};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Record, RecordMeta, Value};
+use super::{KeyRecord, RecordMeta, Value};
 
 /// The canonical keys from `start` up to, but without, `end`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -73,7 +74,7 @@ pub enum SortBy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangePage {
     /// The selected records.
-    pub records: Vec<Record>,
+    pub records: Vec<KeyRecord>,
     /// The number of visited keys, before the filters and the limit.
     pub count: u64,
     /// Whether the limit has excluded records.
@@ -221,7 +222,7 @@ mod tests {
     #[test]
     fn values_are_sorted_by_their_text() {
         const META: RecordMeta =
-            RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: crate::Lifetime::Permanent };
+            RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: crate::store::Lifetime::Permanent };
         let value = |text| crate::literal::Literal::parse(text).unwrap().encode();
         let mut records = vec![("a", value("10")), ("b", value("None")), ("d", value("'9'")), ("c", value("b'9'"))];
         let query =

@@ -6,14 +6,14 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::LogTime;
+use raft_core::machine::LogTime;
 use serde::{Deserialize, Serialize};
 
 use super::{Key, Value};
 
 /// A key with its value, at one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct KeyRecord {
     /// The key.
     pub key: Key,
     /// The value. It has no bytes if only [keys](super::RangeQuery::keys_only) were requested.
@@ -22,7 +22,7 @@ pub struct Record {
     pub meta: RecordMeta,
 }
 
-/// The part of a [`Record`] that the store maintains.
+/// The part of a [`KeyRecord`] that the store maintains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordMeta {
     /// The revision that created the key. It is a fencing token for a lock on this key.
@@ -89,9 +89,9 @@ pub struct KeyEvent {
     /// The key.
     pub key: Key,
     /// `None` if the key was deleted.
-    pub new: Option<Record>,
+    pub new: Option<KeyRecord>,
     /// `None` if the key was created, or if [previous records](EventDetail::PreviousValues) were not requested.
-    pub previous: Option<Record>,
+    pub previous: Option<KeyRecord>,
 }
 
 /// The records that a [`KeyEvent`] contains.
@@ -105,7 +105,7 @@ pub enum EventDetail {
     PreviousValues,
 }
 
-/// The reply to [`Query::Events`](super::Query::Events).
+/// The reply to [`KvQuery::Events`](super::KvQuery::Events).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventPage {
     /// In the order of the changes.
@@ -119,7 +119,7 @@ pub struct EventPage {
     pub revision: u64,
 }
 
-/// The reply to [`Query::Lease`](super::Query::Lease).
+/// The reply to [`KvQuery::Lease`](super::KvQuery::Lease).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasePage {
     /// `None` if the lease does not exist.
@@ -130,7 +130,7 @@ pub struct LeasePage {
     pub more: bool,
 }
 
-/// The reply to [`Query::Status`](super::Query::Status).
+/// The reply to [`KvQuery::Status`](super::KvQuery::Status).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreStatus {
     /// The revision of the last change. In a transaction, this includes its earlier operations.

@@ -9,10 +9,10 @@
 //! The worst case of most operations is far above their usual work. So the store counts their work while it applies them
 //! (`machine/budget.rs`), and undoes a command that exceeds the limit.
 
-use raft_core::CommandNeeds;
+use raft_core::machine::CommandNeeds;
 
 use super::{
-    Condition, Key, Operation, Operations, Query, READ_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+    Condition, Key, KvQuery, Operation, Operations, READ_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
 };
 
 #[derive(Default)]
@@ -66,7 +66,7 @@ impl Estimate {
                 (0, 0)
             }
             Op::Read { query, .. } => {
-                self.returns_values |= matches!(**query, Query::Get { .. });
+                self.returns_values |= matches!(**query, KvQuery::Get { .. });
                 (requested_items(query).saturating_mul(ITEM_WORK), counted_work_of(query))
             }
             Op::If { conditions, .. } => (0, conditions.iter().map(condition_work).fold(0, usize::saturating_add)),
@@ -83,24 +83,22 @@ impl Estimate {
 }
 
 /// A page of a scan counts in full, so that a command with too many pages does not enter the log.
-fn requested_items(query: &Query) -> usize {
+fn requested_items(query: &KvQuery) -> usize {
     match query {
-        Query::Range(range) if !range.counts_all && range.limit <= crate::PAGE_ITEMS_MAX.into() => range.records_max(),
+        KvQuery::Range(range) if !range.counts_all && range.limit <= crate::store::PAGE_ITEMS_MAX.into() => {
+            range.records_max()
+        }
         _ => 1,
     }
 }
 
-fn counted_work_of(query: &Query) -> usize {
+fn counted_work_of(query: &KvQuery) -> usize {
     match query {
-        Query::Get { .. } | Query::Status | Query::Written { .. } | Query::Lease { keys_from: None, .. } => 0,
-        Query::Range(range) if range.keys.single().is_some() && range.revision.is_none() => {
-            if range.returns_values() {
-                VALUE_BYTES_MAX
-            } else {
-                0
-            }
+        KvQuery::Get { .. } | KvQuery::Status | KvQuery::Written { .. } | KvQuery::Lease { keys_from: None, .. } => 0,
+        KvQuery::Range(range) if range.keys.single().is_some() && range.revision.is_none() => {
+            if range.returns_values() { VALUE_BYTES_MAX } else { 0 }
         }
-        Query::Range(_) | Query::Events { .. } | Query::Lease { .. } | Query::Leases { .. } => usize::MAX,
+        KvQuery::Range(_) | KvQuery::Events { .. } | KvQuery::Lease { .. } | KvQuery::Leases { .. } => usize::MAX,
     }
 }
 
@@ -130,8 +128,9 @@ mod tests {
     use raft_core::StateMachine as _;
 
     use super::*;
+    use crate::KvMachine;
     use crate::literal::Literal;
-    use crate::{KvCommand, KvMachine, Value};
+    use crate::store::{KvCommand, Value};
 
     fn needs(operations: Vec<Operation>) -> CommandNeeds {
         let command = KvCommand::Direct { operation: operations.into() };
@@ -149,14 +148,14 @@ mod tests {
     #[test]
     fn p6_a_page_counts_by_its_limit_and_a_whole_range_needs_an_entry_of_its_own() {
         let page = |limit| {
-            Operation::read(Query::Range(
-                crate::RangeQuery { limit, ..crate::RangeQuery::new(crate::KeyRange::ALL) }.into(),
+            Operation::read(KvQuery::Range(
+                crate::store::RangeQuery { limit, ..crate::store::RangeQuery::new(crate::store::KeyRange::ALL) }.into(),
             ))
         };
         assert!(is_accepted(vec![page(4096); 6]) && is_accepted(vec![page(10); 1024]));
         assert!(!is_accepted(vec![page(4096); 9]) && !is_accepted(vec![page(100); 1024]));
         assert_eq!([1, 1024].map(|count| needs(vec![page(u64::MAX); count]).work), [CommandNeeds::WORK_MAX; 2]);
-        assert!(is_accepted(vec![Operation::read(Query::Get { key: Bytes::new() }); 1024]));
+        assert!(is_accepted(vec![Operation::read(KvQuery::Get { key: Bytes::new() }); 1024]));
     }
 
     #[test]
@@ -177,7 +176,7 @@ mod tests {
     fn d17_only_deletes_and_reads_cannot_grow_the_store() {
         let (delete, add) =
             (Operation::Delete { key: Key::of_bytes(b"k") }, Operation::Add { key: Key::of_bytes(b"k"), amount: 1 });
-        assert!(!needs(vec![Operation::read(Query::Status), delete.clone()]).may_grow);
+        assert!(!needs(vec![Operation::read(KvQuery::Status), delete.clone()]).may_grow);
         assert!(needs(vec![add, delete]).may_grow && needs(vec![swap(&Literal::None)]).may_grow);
         assert!(
             !Sessions::<KvMachine>::check_command(&KvCommand::OpenSession { client: 1, nonce: 1 }.encode())

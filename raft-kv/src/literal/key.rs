@@ -364,7 +364,7 @@ mod tests {
 
         #[test]
         fn a_key_of_the_store_has_a_literal_only_if_it_cannot_be_derived(literal in literals()) {
-            let key = crate::Key::from(&literal);
+            let key = crate::store::Key::from(&literal);
             prop_assert_eq!(key.literal.is_none(), Literal::from_text_key(&key.canonical).is_some());
             prop_assert_eq!(key.to_literal().unwrap().encode(), literal.encode());
         }

@@ -2,7 +2,7 @@
 //!
 //! The count depends only on the replicated state, so every server stops a command at the same point.
 
-use raft_core::CommandNeeds;
+use raft_core::machine::CommandNeeds;
 
 use crate::command::{ITEM_WORK, StoreError};
 

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::time::Duration;
 
-use raft_core::Position;
+use raft_core::machine::Position;
 
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
@@ -13,8 +13,8 @@ use super::count;
 use super::store::{Store, TRIMMED_PER_ENTRY};
 use super::stored::{StoredRef, StoredValue};
 use crate::command::{
-    Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, LeaseId, Lifetime, Operation,
-    OperationOutcome, Operations, Outcomes, Query, QueryReply, StoreError, Value,
+    Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, KvQuery, LeaseId, Lifetime, Operation,
+    OperationOutcome, Operations, Outcomes, QueryReply, StoreError, Value,
 };
 
 /// One command while it is applied.
@@ -219,7 +219,7 @@ impl Execution<'_> {
         { candidates }.find(|id| id.0 != 0 && self.store.timers.lease(*id).is_none()).unwrap_or(LeaseId(1))
     }
 
-    fn read(&mut self, query: &Query, expected: Option<&QueryReply>) -> Result<OperationOutcome, StoreError> {
+    fn read(&mut self, query: &KvQuery, expected: Option<&QueryReply>) -> Result<OperationOutcome, StoreError> {
         let reply = self.store.answer(query, &mut self.budget);
         // All replies together must fit into a frame.
         if reply.bytes() > 0 {

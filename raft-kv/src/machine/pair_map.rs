@@ -201,8 +201,8 @@ mod tests {
     use raft_core::LogIndex;
 
     use super::*;
-    use crate::RecordMeta;
     use crate::machine::stored::StoredValue;
+    use crate::store::RecordMeta;
 
     /// Short and long keys.
     fn key(number: u8) -> CanonicalKey {
@@ -215,7 +215,12 @@ mod tests {
                 None,
                 b"",
                 LogIndex(0),
-                RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: crate::Lifetime::Permanent },
+                RecordMeta {
+                    create_revision: 2,
+                    mod_revision: 2,
+                    version: 1,
+                    lifetime: crate::store::Lifetime::Permanent,
+                },
             )
             .into(),
             last_change,

@@ -42,7 +42,7 @@ fn write_pair(canonical: &[u8], stored: &StoredValue<impl AsRef<[u8]>>, out: &mu
     let RecordMeta { create_revision, mod_revision, version, lifetime } = stored.meta;
     out.extend_from_slice([create_revision, mod_revision, version].map(u64::to_le_bytes).as_flattened());
     if lifetime != Lifetime::Permanent {
-        crate::codec::encode_into(&lifetime, out);
+        raft_typed::codec::encode_into(&lifetime, out);
     }
 }
 
@@ -104,7 +104,7 @@ mod tests {
             changed(|it| it.meta.create_revision = 2),
             changed(|it| it.meta.mod_revision = 2),
             changed(|it| it.meta.version = 2),
-            changed(|it| it.meta.lifetime = Lifetime::Lease(crate::LeaseId(1))),
+            changed(|it| it.meta.lifetime = Lifetime::Lease(crate::store::LeaseId(1))),
         ];
         for (at, one) in sums.iter().enumerate() {
             assert!(sums.iter().skip(at + 1).all(|other| one != other), "{at}");

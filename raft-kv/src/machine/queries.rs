@@ -10,10 +10,11 @@ use super::budget::Budget;
 use super::store::Store;
 use super::stored::StoredValue;
 use super::{KvMachine, count};
-use crate::codec;
 use crate::command::{
-    InlineList, LeaseId, LeasePage, PAGE_ITEMS_MAX, QUERIES_MAX, Query, QueryReply, READ_BYTES_MAX, StoreStatus, Value,
+    InlineList, KvQuery, LeaseId, LeasePage, PAGE_ITEMS_MAX, QUERIES_MAX, QueryReply, READ_BYTES_MAX, StoreStatus,
+    Value,
 };
+use raft_typed::codec;
 
 impl KvMachine {
     /// Answers queries from one state without encoding them, for the closure of `Raft::read` or `Raft::watch`.
@@ -21,7 +22,7 @@ impl KvMachine {
     /// Returns the first replies, and at least one: up to [`READ_BYTES_MAX`] of values, and about a millisecond of other work (fault P6). More
     /// than [`QUERIES_MAX`] queries get one [`QueryReply::Malformed`].
     #[must_use]
-    pub fn read(&self, queries: &[impl Borrow<Query>]) -> InlineList<QueryReply> {
+    pub fn read(&self, queries: &[impl Borrow<KvQuery>]) -> InlineList<QueryReply> {
         self.store.answer_all(queries, |value| QueryReply::Value {
             value: value.map(|value| Value(Bytes::copy_from_slice(value))),
         })
@@ -29,7 +30,7 @@ impl KvMachine {
 
     /// Like [`read`](Self::read), but with encoded lists. It copies each value only into the response.
     pub(super) fn answer_encoded(&self, request: &[u8]) -> Vec<u8> {
-        let Ok(queries) = &codec::decode::<InlineList<Query>>(request) else {
+        let Ok(queries) = &codec::decode::<InlineList<KvQuery>>(request) else {
             return codec::encode(&malformed::<QueryReply>("not a query"));
         };
         codec::encode(&self.store.answer_all(queries, |value| BorrowedReply::Value { value: value.map(Into::into) }))
@@ -37,17 +38,17 @@ impl KvMachine {
 }
 
 impl Store {
-    /// `found` creates the reply to a [`Query::Get`].
+    /// `found` creates the reply to a [`KvQuery::Get`].
     fn answer_all<'a, R: From<QueryReply>>(
         &'a self,
-        queries: &[impl Borrow<Query>],
+        queries: &[impl Borrow<KvQuery>],
         found: impl Fn(Option<&'a [u8]>) -> R,
     ) -> InlineList<R> {
         if queries.len() > QUERIES_MAX {
             return malformed("too many queries: the limit is 1024");
         }
         if let [single] = queries
-            && let Query::Get { key } = single.borrow()
+            && let KvQuery::Get { key } = single.borrow()
         {
             return found(self.get(key).map(StoredValue::value)).into();
         }
@@ -56,7 +57,7 @@ impl Store {
         let mut value_bytes = 0_usize;
         for query in queries {
             replies.push(match query.borrow() {
-                Query::Get { key } => {
+                KvQuery::Get { key } => {
                     let value = self.get(key).map(StoredValue::value);
                     let bytes = value.map_or(0, <[u8]>::len);
                     if value_bytes > 0 && bytes > READ_BYTES_MAX.saturating_sub(value_bytes) {
@@ -65,7 +66,7 @@ impl Store {
                     value_bytes = value_bytes.saturating_add(bytes);
                     found(value)
                 }
-                Query::Range(_) | Query::Events { .. } | Query::Lease { .. } | Query::Leases { .. }
+                KvQuery::Range(_) | KvQuery::Events { .. } | KvQuery::Lease { .. } | KvQuery::Leases { .. }
                     if budget.is_exceeded() =>
                 {
                     break;
@@ -76,29 +77,29 @@ impl Store {
         replies.into()
     }
 
-    pub(super) fn answer(&self, query: &Query, budget: &mut Budget) -> QueryReply {
+    pub(super) fn answer(&self, query: &KvQuery, budget: &mut Budget) -> QueryReply {
         match query {
-            Query::Get { key } => QueryReply::Value { value: self.get(key).map(StoredValue::owned_value) },
-            Query::Written { key } => {
+            KvQuery::Get { key } => QueryReply::Value { value: self.get(key).map(StoredValue::owned_value) },
+            KvQuery::Written { key } => {
                 let stored = self.get(key);
                 let checksum = stored.map_or(0, StoredValue::checksum);
                 QueryReply::Written { height: stored.map(|stored| stored.written.0), checksum }
             }
-            Query::Range(range) => {
+            KvQuery::Range(range) => {
                 self.range(range, budget).map_or_else(QueryReply::Failed, |page| QueryReply::Range(page.into()))
             }
-            Query::Events { keys, from, skip, detail } => {
+            KvQuery::Events { keys, from, skip, detail } => {
                 let page = self.events(keys, (*from, *skip), *detail, budget);
                 page.map_or_else(QueryReply::Failed, |page| QueryReply::Events(page.into()))
             }
-            Query::Lease { id, keys_from } => {
+            KvQuery::Lease { id, keys_from } => {
                 QueryReply::Lease(self.lease_page(*id, keys_from.as_deref(), budget).into())
             }
-            Query::Leases { after } => {
+            KvQuery::Leases { after } => {
                 let leases = self.timers.leases_after(Bound::Excluded(*after)).zip(0..PAGE_ITEMS_MAX);
                 QueryReply::Leases(leases.map(|(lease, _)| lease).inspect(|_| budget.reply_with(0)).collect())
             }
-            Query::Status => QueryReply::Status(self.status().into()),
+            KvQuery::Status => QueryReply::Status(self.status().into()),
         }
     }
 

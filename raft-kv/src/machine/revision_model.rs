@@ -10,15 +10,15 @@ use super::pair_sum::PairSum;
 use super::tests::SnapshotBytes as _;
 use super::*;
 use crate::command::{
-    Comparison, Condition, Edit, EditError, Expiry, Field, Key, KeyEvent, KeyRange, LEASE_KEYS_MAX, Lease, LeaseId,
-    Lifetime, Operation, OperationOutcome, Outcomes, Query, QueryReply, RangePage, RangeQuery, Record, RecordMeta,
+    Comparison, Condition, Edit, EditError, Expiry, Field, Key, KeyEvent, KeyRange, KeyRecord, KvQuery, LEASE_KEYS_MAX,
+    Lease, LeaseId, Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, RangePage, RangeQuery, RecordMeta,
     SortBy, StoreError, TEXT_BYTES_MAX, Value,
 };
 use crate::literal::Literal;
 
 mod sessions;
 
-type Records = BTreeMap<Bytes, Record>;
+type Records = BTreeMap<Bytes, KeyRecord>;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -80,7 +80,7 @@ impl Run {
     fn range(&mut self, mut query: RangeQuery, mut between: impl FnMut(&mut Self)) -> Result<RangePage, StoreError> {
         let mut all = RangePage::default();
         loop {
-            match self.machine.read(&[Query::Range(query.clone().into())]).pop().unwrap() {
+            match self.machine.read(&[KvQuery::Range(query.clone().into())]).pop().unwrap() {
                 QueryReply::Range(slice) => {
                     if query.add_slice(*slice, &mut all) {
                         return Ok(all);
@@ -94,14 +94,14 @@ impl Run {
     }
 
     fn events(&self, keys: &KeyRange, mut from: u64) -> Result<Vec<KeyEvent>, StoreError> {
-        let (mut events, mut skip, detail) = (Vec::new(), 0, crate::EventDetail::PreviousValues);
+        let (mut events, mut skip, detail) = (Vec::new(), 0, crate::store::EventDetail::PreviousValues);
         while from <= self.machine.status().revision {
-            match self.machine.read(&[Query::Events { keys: keys.clone(), from, skip, detail }]).pop().unwrap() {
+            match self.machine.read(&[KvQuery::Events { keys: keys.clone(), from, skip, detail }]).pop().unwrap() {
                 QueryReply::Events(page) => {
                     let revisions = if page.skip > 0 || skip > 0 { from..from + 1 } else { from..page.next };
                     assert!(page.events.iter().all(|event| revisions.contains(&event.revision)));
                     assert!((page.next, page.skip) > (from, skip));
-                    assert!(page.events.len() == 1 || crate::codec::encode(&page).len() < 1 << 20);
+                    assert!(page.events.len() == 1 || raft_typed::codec::encode(&page).len() < 1 << 20);
                     (from, skip) = (page.next, page.skip);
                     events.extend(page.events);
                 }
@@ -140,14 +140,14 @@ impl Model {
         let (create_revision, version) =
             previous.as_ref().map_or((revision, 1), |it| (it.meta.create_revision, it.meta.version + 1));
         let meta = |lifetime| RecordMeta { create_revision, mod_revision: revision, version, lifetime };
-        let new = new.map(|(value, lifetime)| Record { key: key.clone(), value, meta: meta(lifetime) });
+        let new = new.map(|(value, lifetime)| KeyRecord { key: key.clone(), value, meta: meta(lifetime) });
         self.current.extend(new.clone().map(|record| (key.canonical.clone(), record)));
         if new.is_some() || previous.is_some() {
             self.events.push(KeyEvent { revision, key, new, previous });
         }
     }
 
-    fn remove_all(&mut self, is_meant: impl Fn(&Record) -> bool) -> u64 {
+    fn remove_all(&mut self, is_meant: impl Fn(&KeyRecord) -> bool) -> u64 {
         let keys: Vec<Key> = self.current.values().filter(|it| is_meant(it)).map(|it| it.key.clone()).collect();
         keys.iter().for_each(|key| self.set(key, None));
         count(keys.len())
@@ -164,7 +164,7 @@ impl Model {
         while let Some(lease) = self.leases.values().filter(|it| it.deadline <= time.now).min_by_key(|it| it.deadline) {
             self.apply(&[Operation::RevokeLease { id: lease.id }]);
         }
-        let deadline = |it: &Record| {
+        let deadline = |it: &KeyRecord| {
             if let Lifetime::Until { deadline, .. } = it.meta.lifetime { deadline } else { Duration::MAX }
         };
         while let Some(due) = self.current.values().filter(|it| deadline(it) <= time.now).min_by_key(|it| deadline(it))
@@ -262,8 +262,8 @@ impl Model {
             Operation::Add { key, amount } => return Ok(self.add(key, *amount, lifetime)),
             Operation::Read { query, expected } => {
                 let reply = match &**query {
-                    Query::Get { key } => QueryReply::Value { value: self.value(key) },
-                    Query::Written { key } => self.written(key),
+                    KvQuery::Get { key } => QueryReply::Value { value: self.value(key) },
+                    KvQuery::Written { key } => self.written(key),
                     other => panic!("{other:?}"),
                 };
                 return Ok(OperationOutcome::Read {
@@ -320,7 +320,7 @@ impl Model {
     }
 
     fn written(&self, canonical: &[u8]) -> QueryReply {
-        let Some(Record { key, value, meta }) = self.current.get(canonical) else {
+        let Some(KeyRecord { key, value, meta }) = self.current.get(canonical) else {
             return QueryReply::Written { height: None, checksum: 0 };
         };
         let height = self.heights[canonical];
@@ -406,8 +406,8 @@ fn single() -> impl Strategy<Value = Operation> {
         1 => (key(), value(), value()).prop_map(|(key, expected, new)| Operation::CompareAndSwap { key, expected, new }),
         2 => (key(), prop_oneof![-9..9_i64, any::<i64>()]).prop_map(|(key, amount)| Operation::Add { key, amount }),
         1 => (key(), prop::option::weighted(0.2, expected))
-            .prop_map(|(key, expected)| Operation::Read { query: Query::Written { key: key.canonical }.into(), expected }),
-        1 => key().prop_map(|key| Operation::read(Query::Get { key: key.canonical })),
+            .prop_map(|(key, expected)| Operation::Read { query: KvQuery::Written { key: key.canonical }.into(), expected }),
+        1 => key().prop_map(|key| Operation::read(KvQuery::Get { key: key.canonical })),
         1 => key().prop_map(|key| Operation::Delete { key }),
         2 => keys().prop_map(|keys| Operation::DeleteRange { keys, may_be_partial: false }),
     ].boxed()
@@ -580,7 +580,7 @@ fn p6_a_command_that_touches_too_much_is_undone() {
     let mut run = Run::new();
     run.fill(0..40_000, Expiry::Never);
     let digest = run.machine.digest();
-    let read = Operation::read(Query::Range(RangeQuery::new(KeyRange::ALL).into()));
+    let read = Operation::read(KvQuery::Range(RangeQuery::new(KeyRange::ALL).into()));
     let delete = |may_be_partial| Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial };
     let large = write(b"large", &[7; TEXT_BYTES_MAX], Expiry::Never);
     let touch = Operation::Write { key: Key::of_bytes(b"large"), value: None, expiry: Expiry::Keep };
@@ -718,11 +718,11 @@ fn n5_the_replies_of_a_transaction_fit_into_a_frame() {
     let mut run = Run::new();
     [b"a", b"b", b"c"].into_iter().for_each(|key| _ = run.apply(write(key, &vec![7; 1_300_000], Expiry::Never)));
     let (key, others) = (Key::of_bytes(b"a").canonical, KeyRange { start: Key::of_bytes(b"b").canonical, end: None });
-    let reads = [Query::Get { key }, Query::Range(RangeQuery::new(others).into())];
+    let reads = [KvQuery::Get { key }, KvQuery::Range(RangeQuery::new(others).into())];
     let operations: Vec<_> = reads.map(|query| Operation::read(query)).into();
     assert_eq!(run.apply(operations).error(), Some(StoreError::TooMuchWork));
     let take = |key: Key| {
-        let query = Query::Get { key: key.canonical.clone() }.into();
+        let query = KvQuery::Get { key: key.canonical.clone() }.into();
         [Operation::Read { query, expected: None }, Operation::Delete { key }]
     };
     let operations: Vec<_> = [b"a", b"b", b"c"].into_iter().flat_map(|key| take(Key::of_bytes(key))).collect();

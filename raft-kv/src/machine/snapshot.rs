@@ -14,9 +14,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{
-    Digest, FrozenState, LogIndex, LogTime, RestoreError, SnapshotError, SnapshotReader, StateMachine as _,
-};
+use raft_core::error::{RestoreError, SnapshotError};
+use raft_core::machine::{FrozenState, LogTime, SnapshotReader};
+use raft_core::{Digest, LogIndex, StateMachine as _};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -30,8 +30,8 @@ use super::store::{Revisions, Store};
 use super::stored::{Slot, StoredValue};
 use super::timers::hash_lease;
 use super::{KvMachine, count};
-use crate::codec::{self, CodecError};
 use crate::command::{Lease, RecordMeta};
+use raft_typed::codec::{self, CodecError};
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct StateHeader {

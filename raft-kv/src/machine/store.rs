@@ -10,7 +10,8 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{LogIndex, LogTime, mark};
+use raft_core::machine::LogTime;
+use raft_core::{LogIndex, mark};
 use serde::{Deserialize, Serialize};
 
 use super::canonical_key::CanonicalKey;

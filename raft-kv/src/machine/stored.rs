@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_core::LogIndex;
 
-use crate::command::{Key, Pair, Record, RecordMeta, Value};
+use crate::command::{Key, KeyRecord, Pair, RecordMeta, Value};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StoredValue<B = Box<[u8]>> {
@@ -85,9 +85,9 @@ impl<B: AsRef<[u8]>> StoredValue<B> {
         Pair { key: self.owned_key(canonical), value: self.owned_value() }
     }
 
-    pub(super) fn record(&self, canonical: &[u8], with_value: bool) -> Record {
+    pub(super) fn record(&self, canonical: &[u8], with_value: bool) -> KeyRecord {
         let value = if with_value { self.owned_value() } else { Value(Bytes::new()) };
-        Record { key: self.owned_key(canonical), value, meta: self.meta }
+        KeyRecord { key: self.owned_key(canonical), value, meta: self.meta }
     }
 
     /// The length of the canonical key, the literal and the value.

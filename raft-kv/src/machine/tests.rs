@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
-use raft_core::{LogIndex, SnapshotError, Term};
+use raft_core::error::SnapshotError;
+use raft_core::{LogIndex, Term};
 use raft_typed::session::{OUTSTANDING_MAX, OperationId, SessionLimits, Sessions, session_id};
 use sha2::{Digest as _, Sha256};
 
@@ -9,8 +10,8 @@ use super::stored::Slot;
 use super::*;
 use crate::command::OperationOutcome::{Added, Applied, Deleted, NotAdded, NotSwapped, Swapped};
 use crate::command::{
-    InlineList, KEY_BYTES_MAX, Key, KeyRange, KvCommand, KvReply, Lifetime, Operation, OperationOutcome, Outcomes,
-    QUERIES_MAX, Query, QueryReply, READ_BYTES_MAX, RangeQuery, RecordMeta, VALUE_BYTES_MAX, Value,
+    InlineList, KEY_BYTES_MAX, Key, KeyRange, KvCommand, KvQuery, KvReply, Lifetime, Operation, OperationOutcome,
+    Outcomes, QUERIES_MAX, QueryReply, READ_BYTES_MAX, RangeQuery, RecordMeta, VALUE_BYTES_MAX, Value,
 };
 use crate::literal::Literal;
 
@@ -85,7 +86,7 @@ impl Run {
     }
 
     fn get(&self, key: &str) -> Option<Value> {
-        let reply = self.query(&Query::Get { key: key_of(key).canonical });
+        let reply = self.query(&KvQuery::Get { key: key_of(key).canonical });
         let QueryReply::Value { value } = reply else { panic!("{reply:?}") };
         value
     }
@@ -95,19 +96,19 @@ impl Run {
             .map(str::as_bytes)
             .into_iter()
             .fold(KeyRange::prefix(prefix.unwrap_or_default().as_bytes()), KeyRange::after);
-        let reply = self.query(&Query::Range(RangeQuery { limit, ..RangeQuery::new(keys) }.into()));
+        let reply = self.query(&KvQuery::Range(RangeQuery { limit, ..RangeQuery::new(keys) }.into()));
         let QueryReply::Range(page) = reply else { panic!("{reply:?}") };
         let keys = page.records.iter().map(|record| String::from_utf8(record.key.canonical.to_vec()).unwrap());
         (keys.collect(), page.more || page.next_slice.is_some())
     }
 
-    fn several(&self, queries: Vec<Query>) -> Vec<QueryReply> {
+    fn several(&self, queries: Vec<KvQuery>) -> Vec<QueryReply> {
         let replies = self.machine.machine().read(&queries);
-        assert_eq!(self.machine.query(&codec::encode(&InlineList::<Query>::from(queries))), codec::encode(&replies));
+        assert_eq!(self.machine.query(&codec::encode(&InlineList::<KvQuery>::from(queries))), codec::encode(&replies));
         replies.into()
     }
 
-    fn query(&self, query: &Query) -> QueryReply {
+    fn query(&self, query: &KvQuery) -> QueryReply {
         QueryReply::decode(&self.machine.query(&query.encode())).unwrap()
     }
 }
@@ -329,7 +330,7 @@ fn c6_a_condition_on_a_lost_write_fails_although_another_write_has_its_height() 
     let ((mut lost, session), (mut recovered, _)) = (Run::with_session(), Run::with_session());
     lost.outcome(session, 1, put("'k'", "1"));
     recovered.outcome(session, 1, put("'k'", "2"));
-    let read = |expected| Operation::Read { query: Query::Written { key: key_of("'k'").canonical }.into(), expected };
+    let read = |expected| Operation::Read { query: KvQuery::Written { key: key_of("'k'").canonical }.into(), expected };
     let OperationOutcome::Read { reply, .. } = lost.outcome(session, 2, read(None)) else { panic!() };
     let watched = transaction([read(Some(reply.into())), put("'k'", "3")]);
     assert!(lost.outcomes(session, 3, watched.clone()).is_committed());
@@ -427,7 +428,7 @@ fn c3_a_snapshot_contains_the_sessions_with_their_replies() {
     assert_eq!(restored.bytes(&command), reply);
     assert_eq!(restored.apply(&write(session, 1, 0, put("'k'", "9"))), KvReply::Stale);
     assert_eq!(restored.get("'k'"), Some(value_of("2")));
-    let written = restored.query(&Query::Written { key: key_of("'k'").canonical });
+    let written = restored.query(&KvQuery::Written { key: key_of("'k'").canonical });
     assert!(matches!(written, QueryReply::Written { height: Some(4), .. }), "the height of the swap, not of its copy");
     // The snapshot also contains the limits and the number of opened sessions.
     assert_eq!(restored.open(), session_id(3, 0));
@@ -654,7 +655,7 @@ fn a_scan_returns_the_keys_in_order_page_by_page() {
     assert_eq!(run.scan(Some("a"), Some("b"), 9), (keys(&[]), false));
     assert_eq!(run.scan(Some("a3"), None, 9), (keys(&[]), false));
     assert_eq!(run.scan(None, Some("c"), 9), (keys(&[]), false));
-    assert!(matches!(run.query(&Query::Status), QueryReply::Status(status) if status.keys == 6));
+    assert!(matches!(run.query(&KvQuery::Status), QueryReply::Status(status) if status.keys == 6));
 }
 
 #[test]
@@ -775,7 +776,7 @@ fn p6_an_undo_copies_no_large_value_even_during_a_snapshot() {
 fn p6_several_scans_end_after_a_page_of_pairs() {
     let (mut run, session) = Run::with_session();
     run.outcomes(session, 1, transaction((0..1024).map(|key| put(&key.to_string(), "1")).collect::<Vec<_>>()));
-    let queries = vec![Query::Range(RangeQuery::new(KeyRange::ALL).into()); QUERIES_MAX];
+    let queries = vec![KvQuery::Range(RangeQuery::new(KeyRange::ALL).into()); QUERIES_MAX];
     assert_eq!(run.several(queries).len(), 3);
 }
 
@@ -825,16 +826,16 @@ fn several_queries_get_as_many_replies_as_the_limit_allows() {
     let (mut run, session) = Run::with_session();
     let value = raw_value(vec![7; READ_BYTES_MAX / 2]);
     run.outcome(session, 1, Operation::put(key_of("'k'"), value.clone()));
-    let get = || Query::Get { key: key_of("'k'").canonical };
+    let get = || KvQuery::Get { key: key_of("'k'").canonical };
     let several = |queries| run.several(queries);
     let found: QueryReply = QueryReply::Value { value: Some(value) };
     assert_eq!(several(vec![]), []);
     assert_eq!(
-        several(vec![get(), Query::Status]),
+        several(vec![get(), KvQuery::Status]),
         [found.clone(), QueryReply::Status(run.machine.machine().status().into())]
     );
-    assert_eq!(several(vec![get(), get(), get(), Query::Status]), [found.clone(), found]);
-    assert!(matches!(several(vec![Query::Status; QUERIES_MAX + 1])[..], [QueryReply::Malformed { .. }]));
+    assert_eq!(several(vec![get(), get(), get(), KvQuery::Status]), [found.clone(), found]);
+    assert!(matches!(several(vec![KvQuery::Status; QUERIES_MAX + 1])[..], [QueryReply::Malformed { .. }]));
 }
 
 /// Each client sends a small command, but its reply contains a large value.

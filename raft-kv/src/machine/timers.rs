@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::canonical_key::CanonicalKey;
 use super::hash_sum::HashSum;
-use crate::codec;
 use crate::command::{ITEM_WORK, LEASE_KEYS_MAX, Lease, LeaseId, Lifetime};
+use raft_typed::codec;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {

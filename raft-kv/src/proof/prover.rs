@@ -1,6 +1,7 @@
 //! Creates proofs on a running server.
 
-use raft_core::{Digest, LogIndex, StorageError};
+use raft_core::error::StorageError;
+use raft_core::{Digest, LogIndex};
 use serde::{Deserialize, Serialize};
 
 use super::tree::BlockHashes;

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use raft_core::Term;
 
 use super::*;
-use crate::codec;
+use raft_typed::codec;
 
 fn sha(parts: &[&[u8]]) -> Digest {
     Digest(Sha256::digest(parts.concat()).into())

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use raft_core::{
-    ApplyState, Configuration, Digest, Entry, HardState, Incarnation, LineageId, LogIndex, NodeId, Payload,
-    SnapshotChunk, SnapshotMeta, Storage, StorageError, Term, Write, WriteId, WriteOp,
-};
-use raft_kv::{BlockLog, ClusterId, FileDisk, LogOptions, OpenError};
+use raft_core::error::StorageError;
+use raft_core::replica::ApplyState;
+use raft_core::storage::{HardState, Incarnation, LineageId, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
+use raft_kv::BlockLog;
+use raft_kv::log::{ClusterId, FileDisk, LogOptions, OpenError};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
@@ -101,7 +102,7 @@ fn check(dir: &Path) {
     assert_eq!(hash(4), HASHES[0]);
     assert_eq!(hash(12), HASHES[1]);
     let blocks: Vec<_> = log.blocks(LogIndex(5)).map(Result::unwrap).collect();
-    assert!(blocks.iter().all(raft_kv::Block::is_intact) && blocks.len() == 8);
+    assert!(blocks.iter().all(raft_kv::log::Block::is_intact) && blocks.len() == 8);
     let terms: Vec<u64> = blocks.iter().map(|block| block.term.0).collect();
     assert_eq!(terms, [1, 1, 1, 3, 3, 3, 3, 3]);
     assert_eq!(log.configurations().unwrap(), [(LogIndex(8), Configuration::new([1, 2, 3, 4].map(NodeId)))]);

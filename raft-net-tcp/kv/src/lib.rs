@@ -2,7 +2,7 @@
 //! so they also show how to add a client or a protocol to a server.
 //!
 //! * [`spawn`] starts a server with all of them.
-//! * [`KvClient`] reads, writes and [watches](Watch) keys, holds [locks](Lock), and verifies the chain of the cluster.
+//! * [`KvClient`] reads, writes and [watches](KeyWatch) keys, holds [locks](Lock), and verifies the chain of the cluster.
 //! * [`serve_watches_and_proofs`] lets a server answer these watches and verifications.
 //! * `serve_redis` (feature `redis`) opens a port for Redis clients. It records the gauge `raft_network_redis_connections` with `metrics`.
 //! * [`FrontEnds::etcd_port`] (feature `etcd`) is a port for etcd clients. Its gauge is `raft_network_etcd_connections`.
@@ -23,7 +23,7 @@ mod native;
 mod resp;
 mod server;
 
-pub use native::client::{KeptLease, KeyHistory, KvClient, Lock, TransactionOutcome, VerifiedHead, Watch};
+pub use native::client::{KeptLease, KeyHistory, KeyWatch, KvClient, Lock, TransactionOutcome, VerifiedHead};
 pub use native::error::{KvError, RewrittenChain, VerifyError};
 pub use native::extension::serve_watches_and_proofs;
 #[cfg(feature = "redis")]

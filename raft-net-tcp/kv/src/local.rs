@@ -2,9 +2,8 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
-use raft_kv::{
-    InlineList, KvMachine, Operation, OperationOutcome, Outcomes, Query, QueryReply, StoreError, StoreStatus,
-};
+use raft_kv::KvMachine;
+use raft_kv::store::{InlineList, KvQuery, Operation, OperationOutcome, Outcomes, QueryReply, StoreError, StoreStatus};
 use raft_net_tcp::{Error, Inbox, Rejection};
 use raft_typed::codec;
 use raft_typed::session::{DIRECT_PREFIX, Sessions};
@@ -60,7 +59,7 @@ impl LocalStore {
         }
     }
 
-    pub(crate) async fn query(&self, query: &Query, consistency: Consistency) -> Result<QueryReply, LocalError> {
+    pub(crate) async fn query(&self, query: &KvQuery, consistency: Consistency) -> Result<QueryReply, LocalError> {
         match self.read(consistency, |store| store.read(&[query]).pop()).await? {
             Some(QueryReply::Failed(error)) => Err(error.into()),
             Some(QueryReply::Malformed { what }) => Err(invalid(&what)),
@@ -70,7 +69,7 @@ impl LocalStore {
 
     /// Answers the first queries from one state, and at least one of them. Also returns the status of that state. The read is linearizable.
     #[cfg(feature = "redis")]
-    pub(crate) async fn several(&self, queries: &[&Query]) -> Result<(Vec<QueryReply>, StoreStatus), LocalError> {
+    pub(crate) async fn several(&self, queries: &[&KvQuery]) -> Result<(Vec<QueryReply>, StoreStatus), LocalError> {
         let (replies, status) =
             self.read(Consistency::Linearizable, |store| (store.read(queries), store.status())).await?;
         match &replies[..] {

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use raft_core::{Digest, Entry, LogIndex, NodeId, SnapshotChunk};
+use raft_core::storage::SnapshotChunk;
+use raft_core::{Digest, Entry, LogIndex, NodeId};
 use raft_runtime::{BackupError, BackupSource};
 
 use super::{Client, ClientError, ClientResponse};

@@ -1,6 +1,7 @@
 //! Errors of a client.
 
-use raft_core::{LogIndex, NodeId, Refusal};
+use raft_core::error::Refusal;
+use raft_core::{LogIndex, NodeId};
 use raft_typed::session::SessionError;
 
 use super::Client;

@@ -7,7 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use raft_core::{NodeId, Refusal};
+use raft_core::NodeId;
+use raft_core::error::Refusal;
 use tokio::time::sleep;
 use tracing::info;
 

@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use raft_core::{ClusterRequest, MemberRole, MemberStatus, NodeId, Refusal, RoleName};
+use raft_core::NodeId;
+use raft_core::error::Refusal;
+use raft_core::replica::ClusterRequest;
+use raft_core::status::{MemberRole, MemberStatus, RoleName};
 
 use super::leader_search::LeaderSearch;
 use super::{Client, ClientError, Delivery, deadline_after};

@@ -1,13 +1,15 @@
-//! Connects [`raft_kv::repair`] to a [`Recovery`](raft_core::recovery::Recovery).
+//! Connects [`raft_kv::log::repair`] to a [`Recovery`](raft_core::recovery::Recovery).
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use raft_core::error::StorageError;
 use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState};
-use raft_core::{Entry, Incarnation, LineageId, LogIndex, StorageError};
-use raft_kv::inspect::Inspection;
-use raft_kv::repair::{self, AddBlocksError, Diagnosis, Repair};
-use raft_kv::{FileDisk, Genesis, LogOptions, OpenError};
+use raft_core::storage::{Incarnation, LineageId};
+use raft_core::{Entry, LogIndex};
+use raft_kv::log::inspect::Inspection;
+use raft_kv::log::repair::{self, AddBlocksError, Diagnosis, Repair};
+use raft_kv::log::{FileDisk, Genesis, LogOptions, OpenError};
 
 /// Either `disk` or `repair` holds the lock of the directory (fault D7). After an error, it is locked again.
 pub(super) struct DamagedFiles {

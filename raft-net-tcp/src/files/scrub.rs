@@ -5,8 +5,9 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime};
 
-use raft_core::StorageError;
-use raft_kv::{BlockLog, DiskError, FileDisk, ScrubOutcome, scrub};
+use raft_core::error::StorageError;
+use raft_kv::BlockLog;
+use raft_kv::log::{DiskError, FileDisk, ScrubOutcome, scrub};
 use tracing::{error, warn};
 
 #[derive(Debug)]

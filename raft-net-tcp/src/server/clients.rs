@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use metrics::gauge;
-use raft_core::Refusal;
+use raft_core::error::Refusal;
 use tokio::io::{AsyncReadExt as _, ReadHalf, split};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep};

@@ -6,7 +6,8 @@
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use raft_core::{Body, NodeId};
+use raft_core::NodeId;
+use raft_core::message::Body;
 use tokio::io::{AsyncReadExt, ReadHalf, split};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;

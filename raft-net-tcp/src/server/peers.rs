@@ -277,7 +277,8 @@ mod tests {
     use std::future::poll_fn;
     use std::task::Poll;
 
-    use raft_core::{Body, Entry, LogIndex, Payload, Term};
+    use raft_core::message::Body;
+    use raft_core::{Entry, LogIndex, Payload, Term};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
@@ -292,8 +293,13 @@ mod tests {
         let payload = Payload::Command(vec![7; bytes].into());
         let entries = [Entry { index: LogIndex(1), term: Term(1), payload }].into();
         let (prev_log_index, prev_log_term, leader_commit) = (LogIndex(0), Term(0), LogIndex(0));
-        let append =
-            raft_core::AppendEntries { prev_log_index, prev_log_term, prev_log_hash: None, leader_commit, entries };
+        let append = raft_core::message::AppendEntries {
+            prev_log_index,
+            prev_log_term,
+            prev_log_hash: None,
+            leader_commit,
+            entries,
+        };
         Message::new(NodeId(1), PEER, Term(1), Body::AppendEntries(append))
     }
 

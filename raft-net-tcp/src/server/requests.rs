@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use raft_core::{ClusterRequest, LogIndex, NodeId, Refusal, StorageError};
+use raft_core::error::{Refusal, StorageError};
+use raft_core::replica::ClusterRequest;
+use raft_core::{LogIndex, NodeId};
 use raft_runtime::{Error, Inbox, Rejection, ServerView};
 
 use super::{Endpoint, TcpState, lock};
@@ -134,7 +136,6 @@ impl TcpState {
             leader: status.leader,
             members: status.members,
             is_changing: status.is_changing,
-            configuration_index: status.configuration_index,
             last_index: status.last_index,
             persisted_index: status.persisted_index,
             commit_index: status.commit_index,

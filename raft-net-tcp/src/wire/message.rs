@@ -28,10 +28,9 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use raft_core::{
-    AppendEntries, AppendEntriesResponse, Body, Digest, Entries, Entry, Incarnation, LineageId, LogIndex, Message,
-    NodeId, Payload, Term,
-};
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, Entries};
+use raft_core::storage::{Incarnation, LineageId};
+use raft_core::{Digest, Entry, LogIndex, Message, NodeId, Payload, Term};
 
 use crate::codec::{self, CodecError};
 use crate::wire::frame::{BufferUse, WireFrame};

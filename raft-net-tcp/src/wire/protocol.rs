@@ -6,7 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{ClusterRequest, Digest, Entry, LogIndex, MemberStatus, NodeId, Refusal, SnapshotChunk, Term};
+use raft_core::error::Refusal;
+use raft_core::replica::ClusterRequest;
+use raft_core::status::MemberStatus;
+use raft_core::storage::SnapshotChunk;
+use raft_core::{Digest, Entry, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
 use super::status::ServerStatus;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use raft_core::{
-    Body, Digest, Fault, LineageId, LogIndex, MemberRole, MemberStatus, Mismatch, NodeId, PendingUpgrade, Readiness,
-    Refusal, RoleName, SnapshotProgress, Term,
-};
+use raft_core::error::{Fault, Mismatch, Refusal};
+use raft_core::message::Body;
+use raft_core::status::{MemberRole, MemberStatus, PendingUpgrade, Readiness, RoleName, SnapshotProgress};
+use raft_core::storage::LineageId;
+use raft_core::{Digest, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::server::Link;
@@ -26,8 +27,6 @@ pub struct ServerStatus {
     /// Whether a membership change is in progress. Only the leader knows whether it still waits for new voters to catch
     /// up.
     pub is_changing: bool,
-    /// The entry that contains the current configuration.
-    pub configuration_index: LogIndex,
     /// The last entry in the log, durable or not.
     pub last_index: LogIndex,
     /// The last durable entry.

@@ -9,8 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{NodeId, RoleName};
-use raft_kv::{ClusterId, Key, KvMachine, LogOptions, Value};
+use raft_core::NodeId;
+use raft_core::status::RoleName;
+use raft_kv::KvMachine;
+use raft_kv::log::{ClusterId, LogOptions};
+use raft_kv::store::{Key, Value};
 use raft_net_kv::{KvClient, serve_watches_and_proofs};
 use raft_net_tcp::internals::handshake::{HandshakeError, Role};
 use raft_net_tcp::internals::protocol::RequestBody;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{LogIndex, Term};
-use raft_kv::OperationOutcome;
+use raft_kv::store::OperationOutcome;
 use raft_net_kv::KvClient;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions};
@@ -35,7 +35,7 @@ async fn clients<const N: usize>(options: [ClientOptions; N]) -> (TcpListener, [
 }
 
 fn encoded(query: &[u8]) -> Bytes {
-    raft_kv::codec::encode(&RequestBody::Query(query)).into()
+    raft_typed::codec::encode(&RequestBody::Query(query)).into()
 }
 
 #[tokio::test]

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use raft_kv::literal::Literal;
-use raft_kv::{
-    Comparison, Condition, EventDetail, Field, Key, KeyRange, LogOptions, Operation, OperationOutcome, Value,
-};
+use raft_kv::log::LogOptions;
+use raft_kv::store::{Comparison, Condition, EventDetail, Field, Key, KeyRange, Operation, OperationOutcome, Value};
 use raft_net_kv::KvError;
 use raft_net_tcp::Link;
 use tempfile::TempDir;

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use raft_core::{
-    Bytes, Digest, Entry, HardState, LogIndex, MemStorage, SnapshotMeta, Storage, StorageError, Term, Write, WriteId,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId};
+use raft_core::{Bytes, Digest, Entry, LogIndex, MemStorage, Storage, Term};
 use raft_net_tcp::{Cause, OpenStorage, StorageContext};
 
 #[derive(Clone, Default)]

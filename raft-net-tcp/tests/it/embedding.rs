@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft_core::{RoleName, Status};
+use raft_core::status::{RoleName, Status};
 use raft_net_tcp::{Application, ClientError, Error, Options, Queries, Query, Raft, RaftClient, ServerError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_kv::{KeyRange, KvCommand, KvReply, Operation, OperationOutcome, RangeQuery};
+use raft_kv::store::{KeyRange, KvCommand, KvReply, Operation, OperationOutcome, RangeQuery};
 use raft_net_kv::KvError;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Link};
@@ -170,7 +170,7 @@ async fn a_follower_forwards_a_command_only_on_request() {
     let mut connection = cluster.connect(cluster.others(leader)[0], 7001).await;
     let open = KvCommand::OpenSession { client: 7001, nonce: 0 }.encode();
     send(&mut connection, &[RequestBody::Submit(&open)]).await;
-    let redirection = ResponseBody::Refused(raft_core::Refusal::NotLeader { leader: Some(leader) });
+    let redirection = ResponseBody::Refused(raft_core::error::Refusal::NotLeader { leader: Some(leader) });
     assert_eq!(connection.receive().await.unwrap().body, redirection);
     send(&mut connection, &[RequestBody::Forward(&open)]).await;
     assert!(matches!(connection.receive().await.unwrap().body, ResponseBody::Applied { .. }));

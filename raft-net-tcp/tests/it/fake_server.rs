@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use raft_kv::codec;
 use raft_net_tcp::internals::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use raft_net_tcp::internals::handshake::{Hello, PROTOCOL_VERSION, Role};
 use raft_net_tcp::internals::protocol::{RequestBody, Response, ResponseBody};
+use raft_typed::codec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use raft_core::{MemStorage, Message, NodeId, StorageError, Transport};
-use raft_kv::{DiskError, FileDisk};
+use raft_core::error::StorageError;
+use raft_core::{MemStorage, Message, NodeId, Transport};
+use raft_kv::log::{DiskError, FileDisk};
 use raft_net_tcp::BlockFiles;
 use raft_runtime::{Application, Cause, Inbox, OpenStorage, Raft, RaftOptions, ServerError, StorageContext};
 use tempfile::TempDir;

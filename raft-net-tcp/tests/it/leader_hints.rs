@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, Refusal, Term};
+use raft_core::error::Refusal;
+use raft_core::{LogIndex, NodeId, Term};
 use raft_net_tcp::Client;
 use raft_net_tcp::internals::protocol::{RequestBody, ResponseBody};
 use raft_typed::session::SessionReply;

@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::{ClusterRequest, LogIndex, MemberRole, NodeId, Refusal};
+use raft_core::error::Refusal;
+use raft_core::replica::ClusterRequest;
+use raft_core::status::MemberRole;
+use raft_core::{LogIndex, NodeId};
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::protocol::{CloseReason, RequestBody, ResponseBody};
 use raft_net_tcp::internals::{ConnectionError, Identity};

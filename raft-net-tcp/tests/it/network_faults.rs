@@ -3,8 +3,10 @@
 use std::net::TcpListener as StdListener;
 use std::time::{Duration, Instant};
 
-use raft_core::{Body, Heartbeat, LogIndex, Message, NodeId, Term};
-use raft_kv::{KvMachine, Query};
+use raft_core::message::{Body, Heartbeat};
+use raft_core::{LogIndex, Message, NodeId, Term};
+use raft_kv::KvMachine;
+use raft_kv::store::KvQuery;
 use raft_net_kv::KvError;
 use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
 use raft_net_tcp::internals::handshake::{HandshakeError, HandshakeRefusal, Role};
@@ -110,7 +112,7 @@ async fn n5_a_client_that_does_not_read_uses_its_budget_and_is_disconnected() {
     });
     cluster.client(7001).put(key("k"), value(&"v".repeat(1 << 19))).await.unwrap();
     let mut connection = cluster.connect(NodeId(1), 7002).await;
-    let get = Query::Get { key: key("k").canonical }.encode();
+    let get = KvQuery::Get { key: key("k").canonical }.encode();
     send(&mut connection, &vec![RequestBody::Query(&get); 100]).await;
     cluster.log.wait_for("client 7002: messages were not read fast enough").await;
     let error = loop {
@@ -138,7 +140,7 @@ async fn n5_incomplete_requests_and_unread_responses_share_a_budget() {
     cluster.log.wait_for("client 7002: connection closed: the server has no memory").await;
 
     let mut connection = cluster.connect(NodeId(1), 7003).await;
-    let get = Query::Get { key: key("k").canonical }.encode();
+    let get = KvQuery::Get { key: key("k").canonical }.encode();
     send(&mut connection, &vec![RequestBody::Query(&get); 100]).await;
     cluster.log.wait_for("client 7003: messages were not read fast enough").await;
     cluster.client(7001).put(key("k"), value("v")).await.unwrap();
@@ -151,7 +153,7 @@ async fn n5_requests_beyond_the_limit_of_a_connection_are_refused() {
     let mut connection = cluster.connect(NodeId(1), 7001).await;
     send(&mut connection, &[RequestBody::Query(b"")]).await;
     let response = connection.receive().await.unwrap();
-    assert_eq!(response.body, ResponseBody::Refused(raft_core::Refusal::Overloaded));
+    assert_eq!(response.body, ResponseBody::Refused(raft_core::error::Refusal::Overloaded));
 }
 
 #[tokio::test]

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use raft_core::{Bytes, Digest, FrozenState, NodeId, Position, RestoreError, SnapshotReader, StateMachine};
+use raft_core::error::RestoreError;
+use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::{Bytes, Digest, NodeId, StateMachine};
 use raft_net_tcp::{Client, ClientError, Raft, RaftOptions, Raw, ServerError, Tcp, TcpOptions};
 use rustix::time::{ClockId, clock_gettime};
 

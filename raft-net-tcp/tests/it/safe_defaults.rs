@@ -4,7 +4,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use raft_kv::KvCommand;
+use raft_kv::store::KvCommand;
 use raft_net_kv::serve_redis;
 use raft_net_tcp::{Application, Options, Raft, ServerError, Tcp, TcpError, TcpOptions, start};
 use serde::{Deserialize, Serialize};

@@ -11,10 +11,9 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use raft_core::{
-    AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse, Incarnation, LogIndex, Message,
-    NodeId, Term,
-};
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, Entries, Heartbeat, HeartbeatResponse};
+use raft_core::storage::Incarnation;
+use raft_core::{LogIndex, Message, NodeId, Term};
 use raft_net_tcp::Options;
 use raft_net_tcp::internals::frame::{self, FrameKind, FrameReader};
 use raft_net_tcp::internals::handshake::Role;
@@ -90,7 +89,7 @@ impl FakePeer {
         let mut messages = Vec::new();
         while let Some(frame) = self.frames.next_frame().unwrap() {
             if frame.kind == FrameKind::Message {
-                messages.push(raft_kv::codec::decode(frame.body).unwrap());
+                messages.push(raft_typed::codec::decode(frame.body).unwrap());
             }
         }
         messages

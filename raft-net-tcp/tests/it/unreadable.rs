@@ -6,7 +6,8 @@ use std::marker::PhantomData;
 use std::net::IpAddr;
 use std::path::Path;
 
-use raft_core::{Fault, LogIndex, Refusal};
+use raft_core::LogIndex;
+use raft_core::error::{Fault, Refusal};
 use raft_net_tcp::{Application, Error, Options, Raft, Rejection, ServerError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

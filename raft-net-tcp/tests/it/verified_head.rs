@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
+use raft_kv::log::LogOptions;
 use raft_kv::proof::NoProof;
-use raft_kv::{KvCommand, LogOptions};
+use raft_kv::store::KvCommand;
 use raft_net_kv::internals::{ProofRequest, ProofResponse};
 use raft_net_kv::{KvClient, KvError, RewrittenChain, VerifiedHead, VerifyError};
 use raft_net_tcp::Link;
@@ -190,7 +191,7 @@ async fn proofs_do_not_block_other_requests() {
             ResponseBody::Extension(response) if let ProofResponse::Block(proof) = ProofResponse::decode(&response) => {
                 proofs += u32::from(proof.verify().is_ok())
             }
-            ResponseBody::Refused(raft_core::Refusal::Overloaded) => refused += 1,
+            ResponseBody::Refused(raft_core::error::Refusal::Overloaded) => refused += 1,
             other => panic!("{other:?}"),
         }
     }

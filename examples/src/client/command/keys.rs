@@ -1,7 +1,7 @@
 //! The commands that read, write and watch keys.
 
 use raft_kv::literal::Literal;
-use raft_kv::{Expiry, HISTORY_BYTES_MAX, KeyRange, RangeQuery, SortBy};
+use raft_kv::store::{Expiry, HISTORY_BYTES_MAX, KeyRange, RangeQuery, SortBy};
 
 use super::arguments::Arguments;
 use super::{ClientCommand, UsageError};

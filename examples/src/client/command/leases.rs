@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_kv::LeaseId;
 use raft_kv::literal::Literal;
+use raft_kv::store::LeaseId;
 
 use super::arguments::Arguments;
 use super::{ClientCommand, UsageError};

@@ -8,7 +8,7 @@
 //!              | ('version' | 'created' | 'modified') key ('==' | '!=' | '<' | '>') number
 //! ```
 
-use raft_kv::{Comparison, Condition, Field, Operation, Query};
+use raft_kv::store::{Comparison, Condition, Field, KvQuery, Operation};
 
 use super::arguments::Arguments;
 use super::{ClientCommand, UsageError, keys};
@@ -43,7 +43,7 @@ fn separated<T>(
 
 fn operation(arguments: &mut Arguments<'_>) -> Result<Operation, UsageError> {
     if arguments.eat("get") {
-        Ok(Operation::read(Query::Get { key: arguments.literal()?.key().into() }))
+        Ok(Operation::read(KvQuery::Get { key: arguments.literal()?.key().into() }))
     } else if arguments.eat("put") {
         let (key, value) = ((&arguments.literal()?).into(), (&arguments.literal()?).into());
         Ok(Operation::Write { key, value: Some(value), expiry: keys::expiry(arguments)? })

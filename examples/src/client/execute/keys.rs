@@ -1,9 +1,9 @@
 //! The commands that read and write keys.
 
 use raft_kv::literal::Literal;
-use raft_kv::{
-    Condition, Expiry, KeyRange, Lifetime, Operation, OperationOutcome, Pair, QueryReply, RangePage, RangeQuery,
-    Record, RecordMeta, StoreError, Value,
+use raft_kv::store::{
+    Condition, Expiry, KeyRange, KeyRecord, Lifetime, Operation, OperationOutcome, Pair, QueryReply, RangePage,
+    RangeQuery, RecordMeta, StoreError, Value,
 };
 use raft_net_kv::{KvClient, KvError, TransactionOutcome};
 use raft_net_tcp::ClientResponse;
@@ -24,7 +24,7 @@ pub(super) async fn get(client: &mut KvClient, key: &Literal, at: Option<u64>, d
         let record = answer.value.records.first();
         let mut output = found(record.map(|record| &record.value)).with_origin(&answer);
         output.json = merged(output.json, json!({"revision": at.unwrap_or(answer.value.revision)}));
-        if let Some(Record { meta, .. }) = record {
+        if let Some(KeyRecord { meta, .. }) = record {
             output.json = merged(output.json, meta_json(meta));
             output.text.extend(details.then(|| meta_text(meta)));
         }
@@ -118,7 +118,7 @@ async fn scan_without_revision(client: &mut KvClient, mut query: RangeQuery) -> 
 
 fn listed(RangePage { records, more, .. }: &RangePage, details: bool) -> CommandOutput {
     let (mut lines, mut result) = (Vec::new(), Vec::<Json>::new());
-    for Record { key, value, meta } in records {
+    for KeyRecord { key, value, meta } in records {
         let pair = Pair { key: key.clone(), value: value.clone() };
         let meta = details.then_some(meta);
         lines.push(block_text::pair(&pair) + &meta.map(meta_text).unwrap_or_default());

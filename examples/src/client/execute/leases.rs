@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use humantime::format_duration;
-use raft_kv::{Lease, StoreStatus};
+use raft_kv::store::{Lease, StoreStatus};
 use raft_net_kv::KvClient;
 use serde_json::{Value as Json, json};
 

@@ -1,8 +1,8 @@
 //! `watch`, `history` and `compact`.
 
 use raft_kv::literal::Literal;
-use raft_kv::{EventDetail, KeyEvent, KeyRange, StoreError, StoreStatus};
-use raft_net_kv::{KeyHistory, KvClient, KvError, Watch};
+use raft_kv::store::{EventDetail, KeyEvent, KeyRange, StoreError, StoreStatus};
+use raft_net_kv::{KeyHistory, KeyWatch, KvClient, KvError};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
@@ -42,7 +42,7 @@ pub(super) async fn watch(
 }
 
 /// Ends with the revision that reaches the limit, or when nobody reads the output. Returns the next revision.
-async fn print_events(watch: &mut Watch, mut limit: u64, is_json: bool) -> Result<u64, KvError> {
+async fn print_events(watch: &mut KeyWatch, mut limit: u64, is_json: bool) -> Result<u64, KvError> {
     loop {
         let events = match watch.next().await {
             Ok(events) => events,

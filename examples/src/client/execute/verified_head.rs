@@ -1,9 +1,10 @@
 //! `verify` and `prove <key>`: they check the block chain without trusting the servers.
 
-use raft_core::Commands;
+use raft_core::replica::Commands;
 use raft_kv::literal::Literal;
+use raft_kv::log::Block;
 use raft_kv::proof::{ChainHead, Proof};
-use raft_kv::{Block, KvCommand};
+use raft_kv::store::KvCommand;
 use raft_net_kv::{KvClient, VerifiedHead};
 use serde_json::json;
 

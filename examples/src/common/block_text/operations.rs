@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::format_duration;
 use raft_kv::literal::Literal;
-use raft_kv::{Comparison, Condition, Edit, Expiry, Field, KeyRange, Operation, Query};
+use raft_kv::store::{Comparison, Condition, Edit, Expiry, Field, KeyRange, KvQuery, Operation};
 
 use super::{key_text, literal};
 
@@ -68,18 +68,18 @@ fn sequence_text(mut operations: &[Operation], levels: u32) -> String {
 }
 
 /// A query in a transaction.
-pub(crate) fn query_text(query: &Query) -> String {
+pub(crate) fn query_text(query: &KvQuery) -> String {
     match query {
-        Query::Get { key } => format!("get {}", canonical_text(key)),
-        Query::Written { key } => format!("last write of {}", canonical_text(key)),
-        Query::Range(range) => {
+        KvQuery::Get { key } => format!("get {}", canonical_text(key)),
+        KvQuery::Written { key } => format!("last write of {}", canonical_text(key)),
+        KvQuery::Range(range) => {
             let at = range.revision.map(|revision| format!(" --at {revision}")).unwrap_or_default();
             format!("get {}{at}", range_text(&range.keys))
         }
-        Query::Events { keys, from, .. } => format!("changes of {} from revision {from}", range_text(keys)),
-        Query::Lease { id, .. } => format!("lease show {id}"),
-        Query::Leases { .. } => "lease list".into(),
-        Query::Status => "get the revision".into(),
+        KvQuery::Events { keys, from, .. } => format!("changes of {} from revision {from}", range_text(keys)),
+        KvQuery::Lease { id, .. } => format!("lease show {id}"),
+        KvQuery::Leases { .. } => "lease list".into(),
+        KvQuery::Status => "get the revision".into(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The newest blocks of a log for the page, newest first.
 
 use raft_core::{Digest, Entry, LogIndex, NodeId, Payload, Term};
-use raft_kv::link;
+use raft_kv::log::link;
 use raft_net_tcp::{Client, ServerView};
 use serde_json::{Value, json};
 

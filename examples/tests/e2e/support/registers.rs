@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use raft_kv::literal::Literal;
-use raft_kv::{Key, Value};
+use raft_kv::store::{Key, Value};
 use raft_net_kv::KvClient;
 use tokio::sync::watch;
 

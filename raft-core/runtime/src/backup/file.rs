@@ -15,7 +15,10 @@
 
 use std::io::{BufReader, Read, Write};
 
-use raft_core::{Bytes, Digest, Entry, LogIndex, Payload, RestoreError, SnapshotChunk, SnapshotReader, Storage, Term};
+use raft_core::error::RestoreError;
+use raft_core::machine::SnapshotReader;
+use raft_core::storage::SnapshotChunk;
+use raft_core::{Bytes, Digest, Entry, LogIndex, Payload, Storage, Term};
 use raft_typed::codec;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -195,7 +198,8 @@ const FORMAT: u32 = 6;
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Configuration, NodeId, SnapshotMeta};
+    use raft_core::storage::SnapshotMeta;
+    use raft_core::{Configuration, NodeId};
 
     use super::*;
 

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use raft_core::{Digest, Entry, LogIndex, SnapshotChunk, StorageError};
+use raft_core::error::StorageError;
+use raft_core::storage::SnapshotChunk;
+use raft_core::{Digest, Entry, LogIndex};
 
 use super::file::has_known_chain;
 use super::{BackupError, BackupSource};

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use raft_core::{
-    Configuration, Entry, HardState, LogIndex, Payload, RestoreError, SnapshotChunk, StateMachine, Storage,
-    StorageError, Term, Write, WriteId, WriteOp, check_entry, force_new_cluster,
-};
+use raft_core::error::{RestoreError, StorageError};
+use raft_core::recovery::force_new_cluster;
+use raft_core::replica::check_entry;
+use raft_core::storage::{HardState, SnapshotChunk, Write, WriteId, WriteOp};
+use raft_core::{Configuration, Entry, LogIndex, Payload, StateMachine, Storage, Term};
 
 use super::file::{BackupRecord, EndMark, damaged, has_known_chain, read, read_snapshot};
 use super::{BackupError, on_thread};
@@ -59,7 +60,7 @@ impl<A, S: OpenStorage, T> Builder<A, S, T> {
     /// Makes this server, which must be stopped, the only member of its cluster, after a majority of the servers is lost for
     /// good. Returns its last entry, or `None` if it is already the only member. Later writes of the old cluster are lost.
     ///
-    /// Stop all other servers first (fault C7). See [`raft_core::force_new_cluster`].
+    /// Stop all other servers first (fault C7). See [`raft_core::recovery::force_new_cluster`].
     ///
     /// # Errors
     /// The storage is empty, or cannot be read or written.

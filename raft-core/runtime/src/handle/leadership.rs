@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use raft_core::{RoleName, Status, Term};
+use raft_core::Term;
+use raft_core::status::{RoleName, Status};
 
 use crate::error::{Error, Rejection};
 use crate::server::inbox::ServerState;
@@ -77,7 +78,7 @@ impl<A: Replicated> Leadership<A> {
     ///
     /// # Errors
     /// Those of [`Raft::write`]. After the term has ended, the command is refused as
-    /// [`LeadershipLost`](raft_core::Refusal::LeadershipLost).
+    /// [`LeadershipLost`](raft_core::error::Refusal::LeadershipLost).
     pub fn write(&self, command: A::Command) -> impl Future<Output = Result<A::Reply, Error>> + Send + use<A> {
         self.raft.write_in(Some(self.term), command)
     }

@@ -5,7 +5,9 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{ClusterRequest, NodeId, Status, Term};
+use raft_core::replica::ClusterRequest;
+use raft_core::status::Status;
+use raft_core::{NodeId, Term};
 use tokio::sync::watch;
 
 use crate::Replicated;

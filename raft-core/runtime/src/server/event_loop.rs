@@ -14,10 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
+use raft_core::error::Fault;
 use raft_core::recovery::RecoveryPolicy;
-use raft_core::{
-    Config, Fault, LogIndex, MachineTask, Message, NodeId, Replica, SnapshotTask, Status, Storage, Transport as _,
-};
+use raft_core::replica::{MachineTask, SnapshotTask};
+use raft_core::status::Status;
+use raft_core::{Config, LogIndex, Message, NodeId, Replica, Storage, Transport as _};
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
 

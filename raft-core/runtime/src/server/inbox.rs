@@ -14,7 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use raft_core::{Bytes, ClusterRequest, Digest, LogIndex, Message, NodeId, Position, Status, Term};
+use raft_core::machine::Position;
+use raft_core::replica::ClusterRequest;
+use raft_core::status::Status;
+use raft_core::{Bytes, Digest, LogIndex, Message, NodeId, Term};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::spawn_local;
 

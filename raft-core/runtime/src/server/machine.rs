@@ -13,10 +13,9 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Try
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_core::{
-    Bytes, CommandNeeds, DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position,
-    RestoreError, SnapshotReader, StateMachine, Versions,
-};
+use raft_core::error::{DatabaseError, DecodeError, RestoreError};
+use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::{Bytes, Digest, LogIndex, StateMachine};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 

@@ -5,8 +5,10 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::error::{Fault, StorageError};
 use raft_core::recovery::{FormerMembership, Recovery, RecoveryOutcome, RecoveryPolicy, RecoveryStep};
-use raft_core::{Config, Fault, NodeId, Replica, StateMachine, Status, StorageError, Transport as _};
+use raft_core::status::Status;
+use raft_core::{Config, NodeId, Replica, StateMachine, Transport as _};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
@@ -193,7 +195,7 @@ impl RecoveryDriver {
 fn storage_error(error: &ServerError) -> Option<&StorageError> {
     match error {
         ServerError::Storage(cause) => cause.downcast_ref(),
-        ServerError::Start(raft_core::StartError::Storage(error)) => Some(error),
+        ServerError::Start(raft_core::error::StartError::Storage(error)) => Some(error),
         _ => None,
     }
 }

@@ -4,9 +4,10 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::time::Duration;
 
-use raft_core::{
-    Digest, Entry, LogIndex, Replica, SnapshotChunk, StateMachine, Status, Storage, StorageError, Transport,
-};
+use raft_core::error::StorageError;
+use raft_core::status::Status;
+use raft_core::storage::SnapshotChunk;
+use raft_core::{Digest, Entry, LogIndex, Replica, StateMachine, Storage, Transport};
 
 /// A running server, within [`Inbox::inspect`](crate::Inbox::inspect).
 pub trait ServerView {

@@ -10,7 +10,9 @@ use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::task::Waker;
 use std::thread::{self, JoinHandle};
 
-use raft_core::{Bytes, Replica, SnapshotRequest, StateMachine, Storage, StorageError, Transport};
+use raft_core::error::StorageError;
+use raft_core::replica::SnapshotRequest;
+use raft_core::{Bytes, Replica, StateMachine, Storage, Transport};
 
 use crate::error::ServerError;
 

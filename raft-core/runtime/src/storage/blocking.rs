@@ -10,9 +10,9 @@
 use std::error::Error;
 use std::ops::Range;
 
-use raft_core::{
-    Bytes, Digest, Entry, HardState, Incarnation, LogIndex, SnapshotMeta, Storage, StorageError, Term, Write, WriteId,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
+use raft_core::{Bytes, Digest, Entry, LogIndex, Storage, Term};
 use raft_typed::codec;
 
 use crate::StorageContext;

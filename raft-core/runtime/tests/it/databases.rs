@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
 
-use raft_core::{Fault, MemStorage, NodeId};
+use raft_core::error::Fault;
+use raft_core::{MemStorage, NodeId};
 use raft_runtime::{
     Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, ServerError, StorageContext, TestCluster,
 };

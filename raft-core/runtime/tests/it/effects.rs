@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use raft_core::Refusal;
+use raft_core::error::Refusal;
 use raft_runtime::{Application, Error, LogTime, Rejection, ServerError, TestCluster};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use raft_core::{Bytes, MemStorage, Message, Refusal};
+use raft_core::error::Refusal;
+use raft_core::{Bytes, MemStorage, Message};
 use raft_runtime::{Error, Raft, RaftOptions, Rejection, ServerError, StorageContext, TestCluster};
 
 use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, status, three, wait_until};

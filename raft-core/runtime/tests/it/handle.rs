@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use raft_core::{LogIndex, MemStorage, NodeId, Readiness, RoleName};
+use raft_core::status::{Readiness, RoleName};
+use raft_core::{LogIndex, MemStorage, NodeId};
 use raft_runtime::{Raft, RaftOptions, ServerError, StorageContext, TestCluster};
 
 use crate::support::{Command, Journal, PATIENCE, isolate, journal, next, status, three, wait_until};

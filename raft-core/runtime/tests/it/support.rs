@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::{Bytes, NodeId, Status};
+use raft_core::status::Status;
+use raft_core::{Bytes, NodeId};
 use raft_runtime::{Application, Raft, TestCluster};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,7 @@
 //! A rolling upgrade through the handle.
 
-use raft_core::{NodeId, Refusal};
+use raft_core::NodeId;
+use raft_core::error::Refusal;
 use raft_runtime::{Application, Error, Rejection};
 use serde::{Deserialize, Serialize};
 

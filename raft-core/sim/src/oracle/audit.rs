@@ -2,7 +2,10 @@
 
 use std::rc::Rc;
 
-use raft_core::{Batch, Digest, Incarnation, NodeId, Replica, StateMachine, Status, Storage, Transport};
+use raft_core::replica::Batch;
+use raft_core::status::Status;
+use raft_core::storage::Incarnation;
+use raft_core::{Digest, NodeId, Replica, StateMachine, Storage, Transport};
 
 use super::past::check;
 use super::tap::Tap;
@@ -26,7 +29,7 @@ pub(super) fn check_status<S: Storage, T: Transport, M: StateMachine>(
     let what = || format!("server {id} has committed its whole log, but counts {bytes} uncommitted bytes");
     check(!is_idle || bytes == 0, "budgets", what)?;
     let queued = replica.queued_commands().map(Batch::cost).fold(0, usize::saturating_add);
-    let most = raft_core::Limits::default().max_queued_bytes;
+    let most = raft_core::replica::Limits::default().max_queued_bytes;
     check(queued <= most, "budgets", || format!("server {id} has {queued} queued bytes; the limit is {most}"))
 }
 

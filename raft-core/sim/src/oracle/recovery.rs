@@ -4,7 +4,8 @@
 //! to 17 for the current lineage. For the *outsiders*, which belong to an earlier lineage or were wiped, it makes only
 //! the checks that concern a single server.
 
-use raft_core::{LogIndex, NodeId, Storage, StorageError};
+use raft_core::error::StorageError;
+use raft_core::{LogIndex, NodeId, Storage};
 
 use super::past::{ClusterPast, check};
 use super::shadow::{EntryMark, ShadowState};

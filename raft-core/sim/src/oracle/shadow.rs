@@ -3,7 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use raft_core::{Digest, Entries, HardState, LogIndex, SnapshotMeta, Storage, StorageError, Term};
+use raft_core::error::StorageError;
+use raft_core::message::Entries;
+use raft_core::storage::{HardState, SnapshotMeta};
+use raft_core::{Digest, LogIndex, Storage, Term};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct EntryMark {

@@ -2,7 +2,8 @@
 //! majority's must stop.
 use std::collections::VecDeque;
 
-use raft_core::{Digest, Entry, Event, LogIndex, Payload, StateDigest, Term};
+use raft_core::message::StateDigest;
+use raft_core::{Digest, Entry, Event, LogIndex, Payload, Term};
 
 use super::past::check;
 use super::tap::Tap;

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use raft_core::{
-    Configuration, Incarnation, LogIndex, NodeId, Readiness, Replica, StateMachine, Storage, Term, Transport,
-};
+use raft_core::status::Readiness;
+use raft_core::storage::Incarnation;
+use raft_core::{Configuration, LogIndex, NodeId, Replica, StateMachine, Storage, Term, Transport};
 
 use super::past::check;
 use super::shadow::{EntryMark, ShadowLog};

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{LogIndex, NodeId, Outcome, Position, Term};
+use raft_core::machine::Position;
+use raft_core::replica::Outcome;
+use raft_core::{LogIndex, NodeId, Term};
 
 use super::past::check;
 use crate::report::Failure;
@@ -104,7 +106,7 @@ const RULE: &str = "writes apply once and in order";
 
 #[cfg(test)]
 mod tests {
-    use raft_core::Refusal;
+    use raft_core::error::Refusal;
 
     use super::*;
 

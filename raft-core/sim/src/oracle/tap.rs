@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::rc::Rc;
 
-use raft_core::{
-    Action, AppendEntriesResponse, Body, Configuration, Digest, Entry, HardState, LogIndex, Message, NodeId, Payload,
-    SnapshotMeta, Storage, StorageError, Term, Write, WriteId, WriteOp,
-};
+use raft_core::error::StorageError;
+use raft_core::message::{AppendEntriesResponse, Body};
+use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Action, Configuration, Digest, Entry, LogIndex, Message, NodeId, Payload, Storage, Term};
 
 use super::shadow::{EntryMark, ShadowState, ShadowWrite};
 use super::states::{MajorityState, OwnState};

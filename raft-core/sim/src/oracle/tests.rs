@@ -3,7 +3,7 @@
 mod group;
 mod wrong;
 
-use raft_core::Incarnation;
+use raft_core::storage::Incarnation;
 use rand::RngExt;
 
 use group::TestGroup;

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use raft_core::{LogIndex, LogTime, NodeId};
+use raft_core::machine::LogTime;
+use raft_core::{LogIndex, NodeId};
 
 use super::past::check;
 use crate::report::Failure;

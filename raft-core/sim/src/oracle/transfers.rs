@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{Action, Body, Event, LogIndex, NodeId, Notice, SnapshotChunk};
+use raft_core::message::Body;
+use raft_core::status::Notice;
+use raft_core::storage::SnapshotChunk;
+use raft_core::{Action, Event, LogIndex, NodeId};
 
 use super::Oracle;
 

@@ -3,11 +3,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{
-    Action, CommandNeeds, Configuration, DecodeError, Digest, DurableState, Entry, Event, FrozenState, HardState,
-    Incarnation, LogIndex, LogTime, Position, RestoreError, SnapshotError, SnapshotMeta, SnapshotReader, StateMachine,
-    Storage, StorageError, Term, Versions, Write, WriteId,
-};
+use raft_core::error::{DecodeError, RestoreError, SnapshotError, StorageError};
+use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta, Write, WriteId};
+use raft_core::{Action, Configuration, Digest, Entry, Event, LogIndex, StateMachine, Storage, Term};
 
 use super::tap::{STRIDE, Tap};
 use super::{AppliedBatch, AppliedCommand, split_tag};

@@ -1,6 +1,6 @@
 //! Draws the faults that only some applications can have.
 
-use raft_core::ClusterRequest;
+use raft_core::replica::ClusterRequest;
 use rand::RngExt;
 
 use super::draw::down;

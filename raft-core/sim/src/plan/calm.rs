@@ -1,6 +1,8 @@
 //! Plans by hand: a calm cluster, to which a test adds faults.
 
-use raft_core::{Config, Lease, Limits, NodeId};
+use raft_core::config::LeaderLease;
+use raft_core::replica::Limits;
+use raft_core::{Config, NodeId};
 
 use super::{ClusterShape, DiskProfile, InjectedFault, NetworkProfile, RunPlan, ScheduledFault, ServerLimits};
 use crate::time::Time;
@@ -92,7 +94,7 @@ impl ServerLimits {
             cache_bytes: self.cache_bytes,
             max_chunk_bytes: self.max_chunk_bytes,
             tail_entries: self.tail_entries,
-            lease: self.lease_drift.map(|drift_ticks| Lease { drift_ticks }),
+            lease: self.lease_drift.map(|drift_ticks| LeaderLease { drift_ticks }),
             ..Config::new(id)
         }
     }

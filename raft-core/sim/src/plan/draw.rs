@@ -7,7 +7,9 @@
 
 use std::iter::repeat_n;
 
-use raft_core::{ClusterRequest, MembershipChange, NodeId};
+use raft_core::NodeId;
+use raft_core::config::MembershipChange;
+use raft_core::replica::ClusterRequest;
 use rand::RngExt;
 
 use super::scenarios::FaultScenario;

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 
-use raft_core::{NodeId, RoleName, Term};
+use raft_core::status::RoleName;
+use raft_core::{NodeId, Term};
 
 use super::{TraceEntry, TraceEvent, html, timeline};
 use crate::plan::{FaultTarget, InjectedFault, RunPlan};

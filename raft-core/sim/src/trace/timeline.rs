@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
-use raft_core::{NodeId, RoleName, Term};
+use raft_core::status::RoleName;
+use raft_core::{NodeId, Term};
 
 use super::messages::{MessageTrace, message_traces};
 use super::words::{is_routine, kind};

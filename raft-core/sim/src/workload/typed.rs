@@ -6,7 +6,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, LogTime, NodeId, Position, Refusal, StateMachine};
+use raft_core::error::Refusal;
+use raft_core::machine::{LogTime, Position};
+use raft_core::{LogIndex, NodeId, StateMachine};
 use raft_typed::session::{SessionCommand, SessionWriter};
 use raft_typed::{TypedError, codec, encode};
 use rand::RngExt;

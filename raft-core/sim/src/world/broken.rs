@@ -1,6 +1,7 @@
 //! Servers that stay broken after the world heals. They must not hold the others back.
 
-use raft_core::{ClusterRequest, NodeId, StateMachine, Storage};
+use raft_core::replica::ClusterRequest;
+use raft_core::{NodeId, StateMachine, Storage};
 use rand::RngExt;
 
 use super::World;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use raft_core::{RoleName, StateMachine, Storage};
+use raft_core::status::RoleName;
+use raft_core::{StateMachine, Storage};
 use rand::RngExt;
 
 use super::World;

@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
+use raft_core::error::StorageError;
 use raft_core::recovery::{DamagedStorage, FormerMembership, Recovery, RecoveryPolicy, RecoveryStep};
-use raft_core::{Message, NodeId, StateMachine, Storage, StorageError};
+use raft_core::{Message, NodeId, StateMachine, Storage};
 
 use super::server::config;
 use super::{World, WorldEvent};

@@ -1,4 +1,6 @@
-use raft_core::{ClusterRequest, MembershipChange, NodeId, StateMachine, Storage};
+use raft_core::config::MembershipChange;
+use raft_core::replica::ClusterRequest;
+use raft_core::{NodeId, StateMachine, Storage};
 
 use super::clocks::Clocks;
 use super::maintenance::PartialBackup;

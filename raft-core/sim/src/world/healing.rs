@@ -7,7 +7,9 @@
 
 use std::time::Duration;
 
-use raft_core::{Configuration, MembershipChange, NodeId, Readiness, StateMachine, Status, Storage};
+use raft_core::config::MembershipChange;
+use raft_core::status::{Readiness, Status};
+use raft_core::{Configuration, NodeId, StateMachine, Storage};
 use rand::RngExt;
 
 use super::releases::Release;

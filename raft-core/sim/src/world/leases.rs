@@ -1,6 +1,7 @@
 //! Checks leases: while a leader has one, no server leads in a later term, and no quorum could elect another leader.
 
-use raft_core::{Configuration, NodeId, RoleName, StateMachine, Storage, Term};
+use raft_core::status::RoleName;
+use raft_core::{Configuration, NodeId, StateMachine, Storage, Term};
 
 use super::{SimServer, World};
 use crate::report::Failure;

@@ -9,10 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{
-    CommandNeeds, DatabaseError, DecodeError, Digest, DurableState, FrozenState, LogIndex, LogTime, Position,
-    RestoreError, SnapshotReader, StateMachine, Versions,
-};
+use raft_core::error::{DatabaseError, DecodeError, RestoreError};
+use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::{Digest, LogIndex, StateMachine};
 use rand::RngExt;
 
 use crate::plan::ClusterShape;

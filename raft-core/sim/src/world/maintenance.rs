@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use raft_core::{Digest, LogIndex, NodeId, Outcome, StateMachine, Storage};
+use raft_core::replica::Outcome;
+use raft_core::{Digest, LogIndex, NodeId, StateMachine, Storage};
 
 use super::machine::SimMachine;
 use super::server::ServerInput;

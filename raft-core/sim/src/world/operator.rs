@@ -5,7 +5,8 @@
 //! every acknowledged entry, and any loss is a bug.
 
 use raft_core::recovery::FormerMembership;
-use raft_core::{ClusterRequest, Configuration, NodeId, StateMachine, Storage};
+use raft_core::replica::ClusterRequest;
+use raft_core::{Configuration, NodeId, StateMachine, Storage};
 
 use super::{ServerProcess, World, WorldEvent};
 use crate::report::Failure;

@@ -1,4 +1,5 @@
-use raft_core::{Config, NodeId, Replica, StartError, StateMachine, Storage};
+use raft_core::error::StartError;
+use raft_core::{Config, NodeId, Replica, StateMachine, Storage};
 
 use super::clocks::Clocks;
 use super::machine::SimMachine;

@@ -13,10 +13,12 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use raft_core::{
-    Commands, Entry, HardState, LogIndex, NodeId, Payload, Position, SnapshotChunk, SnapshotMeta, StateMachine,
-    Storage, StorageError, Write, WriteId, WriteOp, force_new_cluster,
-};
+use raft_core::error::StorageError;
+use raft_core::machine::Position;
+use raft_core::recovery::force_new_cluster;
+use raft_core::replica::Commands;
+use raft_core::storage::{HardState, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Entry, LogIndex, NodeId, Payload, StateMachine, Storage};
 use rand::RngExt;
 
 use super::machine::SimMachine;

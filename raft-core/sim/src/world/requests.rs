@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{
-    Body, ClusterRequest, Configuration, LineageId, LogIndex, Message, NodeId, Outcome, RequestId, RoleName,
-    StateMachine, Storage,
-};
+use raft_core::message::Body;
+use raft_core::replica::{ClusterRequest, Outcome, RequestId};
+use raft_core::status::RoleName;
+use raft_core::storage::LineageId;
+use raft_core::{Configuration, LogIndex, Message, NodeId, StateMachine, Storage};
 
 use super::server::SimServer;
 use super::{World, WorldEvent};

@@ -3,10 +3,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use raft_core::recovery::FormerMembership;
-use raft_core::{
-    Bytes, Config, Configuration, Incarnation, LogIndex, MachineTask, Message, NodeId, Outcome, Replica, Reply,
-    RequestId, RoleName, SnapshotTask, StateMachine, Storage, Term,
-};
+use raft_core::replica::{MachineTask, Outcome, Reply, RequestId, SnapshotTask};
+use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
+use raft_core::{Bytes, Config, Configuration, LogIndex, Message, NodeId, Replica, StateMachine, Storage, Term};
 
 use super::clocks::Clocks;
 use super::machine::{Journal, SimMachine};

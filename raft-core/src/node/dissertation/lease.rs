@@ -1,7 +1,7 @@
 //! Lease reads (dissertation §6.4.1), off by default ([`Config::lease`](crate::Config::lease)).
 //!
 //! While no other server can be elected, the leader serves reads without a heartbeat round. This depends on clocks that
-//! run at a similar rate (fault R4). T is the election timeout and D the [drift bound](crate::Lease::drift_ticks), both
+//! run at a similar rate (fault R4). T is the election timeout and D the [drift bound](crate::config::LeaderLease::drift_ticks), both
 //! in ticks.
 //!
 //! **The leader** serves a lease read only if

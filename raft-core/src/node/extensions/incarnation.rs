@@ -3,7 +3,7 @@
 //! Raft assumes that a server never forgets its vote or its log. A server that restarts with an empty disk breaks this
 //! assumption: it could vote twice in one term, or deny having an entry that it acknowledged.
 //!
-//! To detect this, every disk has a random identifier, its [incarnation](crate::Incarnation). Responses carry it, and
+//! To detect this, every disk has a random identifier, its [incarnation](crate::storage::Incarnation). Responses carry it, and
 //! the configuration records the incarnation of each member. A response from another incarnation does not count towards
 //! a quorum. To use the new disk, an operator removes the member and adds it again.
 //!

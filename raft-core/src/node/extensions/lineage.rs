@@ -4,7 +4,7 @@
 //! restarts with empty disks, a forced recovery and a restore each begin another *lineage*, in which the same indexes
 //! and terms name other entries. A server that followed a leader of another lineage would discard acknowledged writes.
 //!
-//! So each lineage has a random [id](crate::LineageId). A server stores it with its term and vote, and sends it in every
+//! So each lineage has a random [id](crate::storage::LineageId). A server stores it with its term and vote, and sends it in every
 //! message. It drops messages with another id (`greeting.rs`).
 //!
 //! # How a server gets its id
@@ -14,9 +14,9 @@
 //!   others:        the first message with an id ───────────────────────────────────> id ──> commands
 //! ```
 //!
-//! The id is a hash of the random [incarnations](crate::Incarnation) in the first configuration that records any. So
+//! The id is a hash of the random [incarnations](crate::storage::Incarnation) in the first configuration that records any. So
 //! all leaders compute the same id. It is provisional until that entry is committed, because a new leader may replace
-//! the entry. [`force_new_cluster`](crate::force_new_cluster) replaces the id by a new one.
+//! the entry. [`force_new_cluster`](crate::recovery::force_new_cluster) replaces the id by a new one.
 //!
 //! The id is not an entry of the log. After a forced recovery, a new member first receives the old entries, and an id
 //! among them would make it refuse its leader.

@@ -47,7 +47,7 @@ pub(crate) struct CommittedEntry {
     pub(crate) batch: Option<AdmittedBatch>,
     /// Empty if no request on this server waits for the commands.
     pub(crate) requests: Requests,
-    /// The [work](crate::CommandNeeds::work) of the commands. It is 0 for those of another origin.
+    /// The [work](crate::machine::CommandNeeds::work) of the commands. It is 0 for those of another origin.
     pub(crate) work: usize,
 }
 

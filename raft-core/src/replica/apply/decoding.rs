@@ -65,7 +65,7 @@ pub fn check_entry<M: StateMachine>(entry: &Entry, versions: Versions) -> Result
     needs_of_entry::<M>(entry, versions).map(drop)
 }
 
-/// The sum of the [`CommandNeeds`](crate::CommandNeeds) of several commands.
+/// The sum of the [`CommandNeeds`](crate::machine::CommandNeeds) of several commands.
 #[derive(Default)]
 pub(crate) struct BatchNeeds {
     pub(crate) work: usize,

@@ -1,6 +1,6 @@
 //! Stops the growth of the state in time, so that there is a way back from a full disk or memory (fault D17).
 //!
-//! The origin of a command that [may grow](crate::CommandNeeds::may_grow) the state refuses it in three cases. Queries, deletes and
+//! The origin of a command that [may grow](crate::machine::CommandNeeds::may_grow) the state refuses it in three cases. Queries, deletes and
 //! compaction continue.
 //!
 //! 1. The state has reached the quota of any member. Every member holds all of the state.

@@ -1,6 +1,6 @@
 //! Decides when the log is compacted, and when a snapshot is needed (§7).
 //!
-//! A state in memory needs a snapshot for each compaction. A [database](crate::DurableState) only has to flush. The log then
+//! A state in memory needs a snapshot for each compaction. A [database](crate::machine::DurableState) only has to flush. The log then
 //! gets a *marker*: a snapshot without bytes. A real snapshot replaces the marker if a follower or a backup needs one.
 //!
 //! That snapshot is written to the storage, not streamed from the database. This costs disk space for one more copy. In

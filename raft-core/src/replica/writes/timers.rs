@@ -1,6 +1,6 @@
 //! The leader's clock, and the entries that it appends for timers.
 //!
-//! Timers are state of the state machine, and fire when an entry advances the [log time](crate::LogTime) to their deadline.
+//! Timers are state of the state machine, and fire when an entry advances the [log time](crate::machine::LogTime) to their deadline.
 //! So they survive a failover and a restart, and fire once. The leader only has to make sure that there is such an entry.
 //!
 //! A failover loses the time since the last entry. While a timer is pending, the leader therefore also appends entries before
@@ -29,9 +29,9 @@ pub(crate) struct LeaderClock {
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
-    /// Sets the clocks, from which a leader computes the [log time](crate::LogTime). Call it directly before each
+    /// Sets the clocks, from which a leader computes the [log time](crate::machine::LogTime). Call it directly before each
     /// [`poll`](Self::poll): with a time from before a command was submitted, its timer could fire early. Without these calls,
-    /// log time stands still, and a server that has been [ready](crate::Readiness) does not notice that it falls behind.
+    /// log time stands still, and a server that has been [ready](crate::status::Readiness) does not notice that it falls behind.
     ///
     /// `monotonic` may begin anywhere, but must not go back or jump. `unix` is the wall clock, since 1970.
     pub fn set_time(&mut self, monotonic: Duration, unix: Duration) {

@@ -29,7 +29,7 @@ use crate::types::error::Refusal;
 use crate::types::log_time::LogTime;
 use crate::types::{Entry, Payload, Term};
 
-/// The replicated state outside of the state machine. It is part of each [snapshot](crate::SnapshotMeta).
+/// The replicated state outside of the state machine. It is part of each [snapshot](crate::storage::SnapshotMeta).
 ///
 /// A [`Replica`](crate::Replica) maintains it. A program that replays a log itself begins with the value in the snapshot,
 /// and passes each later entry to [`admit`](Self::admit).

@@ -8,7 +8,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{LogTime, RestoreError, SnapshotReader};
+use raft_core::error::RestoreError;
+use raft_core::machine::{LogTime, SnapshotReader};
 use raft_typed::{Cause, Database, Record, encode, reply_hash};
 
 use super::DatabaseHarness;

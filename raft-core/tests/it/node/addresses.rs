@@ -1,6 +1,9 @@
 //! The addresses of members, which are part of the configuration.
 
-use raft_core::{Action, Event, MembershipChange, NodeId, Notice, Refusal};
+use raft_core::config::MembershipChange;
+use raft_core::error::Refusal;
+use raft_core::status::Notice;
+use raft_core::{Action, Event, NodeId};
 
 use crate::support::cluster::{Cluster, elected, elected_with_spares};
 

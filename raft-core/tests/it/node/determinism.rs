@@ -7,7 +7,8 @@
 use std::fmt::Write as _;
 use std::process::Command;
 
-use raft_core::{Event, ReadId};
+use raft_core::Event;
+use raft_core::message::ReadId;
 
 use crate::support::cluster::Cluster;
 

@@ -5,11 +5,14 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use raft_core::config::MembershipChange;
+use raft_core::message::{
+    AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, PreVote,
+    PreVoteResponse, ReadId, RequestVote, RequestVoteResponse, StateDigest, StateReport,
+};
+use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta};
 use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Event, Heartbeat,
-    HeartbeatResponse, Incarnation, InstallSnapshotResponse, LogIndex, MembershipChange, Message, Node, NodeId,
-    Payload, PreVote, PreVoteResponse, ReadId, RequestVote, RequestVoteResponse, SnapshotChunk, SnapshotMeta,
-    StateDigest, StateReport, Storage, Term,
+    Action, Config, Configuration, Digest, Entry, Event, LogIndex, Message, Node, NodeId, Payload, Storage, Term,
 };
 use raft_suite::BufferedStorage;
 

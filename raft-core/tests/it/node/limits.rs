@@ -1,7 +1,9 @@
 //! Flow control: every limit is enforced, and released again.
 
 use bytes::Bytes;
-use raft_core::{Action, Event, ForwardResponse, LogIndex, NodeId, Storage as _, WriteId};
+use raft_core::message::ForwardResponse;
+use raft_core::storage::WriteId;
+use raft_core::{Action, Event, LogIndex, NodeId, Storage as _};
 use raft_suite::ClusterStorage as _;
 
 use crate::support::cluster::Cluster;

@@ -1,10 +1,11 @@
 //! Servers that lost their disks (faults M10 and D8) are detected, and do not vote until they are removed and added
 //! again.
 
-use raft_core::{
-    Action, Body, Config, Configuration, Event, Incarnation, LogIndex, NodeId, Notice, PeerFault, PreVote, ReadId,
-    Refusal, RequestVote, RoleName, Term,
-};
+use raft_core::error::{PeerFault, Refusal};
+use raft_core::message::{Body, PreVote, ReadId, RequestVote};
+use raft_core::status::{Notice, RoleName};
+use raft_core::storage::Incarnation;
+use raft_core::{Action, Config, Configuration, Event, LogIndex, NodeId, Term};
 
 use crate::support::cluster::{Cluster, all_entries, change, configurations, elected, started, storage};
 use crate::support::messages::{

@@ -1,9 +1,9 @@
 //! Disks that lose acknowledged entries, and slow disks (faults D10, D11, E15).
 
-use raft_core::{
-    Action, AppendEntriesResponse, Body, Config, Event, Fault, LogIndex, MemStorage, Node, NodeId, Storage as _, Write,
-    WriteId, WriteOp,
-};
+use raft_core::error::Fault;
+use raft_core::message::{AppendEntriesResponse, Body};
+use raft_core::storage::{Write, WriteId, WriteOp};
+use raft_core::{Action, Config, Event, LogIndex, MemStorage, Node, NodeId, Storage as _};
 
 use crate::support::cluster::{Cluster, elected, storage};
 use crate::support::messages::{append, diverged, heartbeat_of_round, message, sent_to};

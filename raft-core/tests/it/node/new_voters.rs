@@ -1,6 +1,10 @@
 //! Adding voters whose disks may have been lost or may be unreachable (fault M10). See also `lost_disks.rs`.
 
-use raft_core::{Action, Body, Event, Incarnation, NodeId, Notice, Refusal, RoleName};
+use raft_core::error::Refusal;
+use raft_core::message::Body;
+use raft_core::status::{Notice, RoleName};
+use raft_core::storage::Incarnation;
+use raft_core::{Action, Event, NodeId};
 
 use crate::support::cluster::{Cluster, all_entries, change, configuration, configurations, started};
 use crate::support::messages::{accepted, from_disk, heartbeat_response, message, sent_to};

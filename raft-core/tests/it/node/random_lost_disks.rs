@@ -4,7 +4,8 @@
 //! all faults have ended, the cluster elects a leader and commits, and the lost disks can be replaced.
 
 use proptest::prelude::*;
-use raft_core::{Configuration, Event, Incarnation, NodeId, Payload, Storage as _};
+use raft_core::storage::Incarnation;
+use raft_core::{Configuration, Event, NodeId, Payload, Storage as _};
 
 use crate::script::interpreter::Interpreter;
 use crate::support::cluster::{all_entries, change, newest_leader};

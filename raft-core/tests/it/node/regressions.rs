@@ -1,9 +1,10 @@
 //! Bugs that this crate once had. Each test is named after the correct behaviour.
 
-use raft_core::{
-    Action, Body, Config, Configuration, Entry, Event, HardState, LogIndex, MemStorage, Node, NodeId, Notice, Payload,
-    ReadId, Refusal, RoleName, StartError, StorageError, Term,
-};
+use raft_core::error::{Refusal, StartError, StorageError};
+use raft_core::message::{Body, ReadId};
+use raft_core::status::{Notice, RoleName};
+use raft_core::storage::HardState;
+use raft_core::{Action, Config, Configuration, Entry, Event, LogIndex, MemStorage, Node, NodeId, Payload, Term};
 use raft_suite::short_hash;
 
 use crate::support::cluster::{Cluster, change, commit_on, elected, elected_with_spares, entries, storage, with_logs};
@@ -58,8 +59,12 @@ fn the_messages_that_wait_for_a_hanging_disk_are_limited() {
 #[test]
 fn a_log_with_a_higher_term_than_the_hard_state_is_reported_as_damaged() {
     let mut storage = storage(1, &[1, 3], 3);
-    let older = raft_core::WriteOp::HardState(HardState { current_term: Term(2), ..HardState::default() });
-    raft_core::Storage::write(&mut storage, raft_core::Write { id: raft_core::WriteId(1), op: older }).unwrap();
+    let older = raft_core::storage::WriteOp::HardState(HardState { current_term: Term(2), ..HardState::default() });
+    raft_core::Storage::write(
+        &mut storage,
+        raft_core::storage::Write { id: raft_core::storage::WriteId(1), op: older },
+    )
+    .unwrap();
     let started = Node::new(Config::new(NodeId(1)), storage.reopen());
     assert!(matches!(started, Err(StartError::Storage(StorageError::Damaged { .. }))));
 }

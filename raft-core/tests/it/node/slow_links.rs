@@ -1,6 +1,9 @@
 //! Large messages that need longer than an election timeout (fault N12).
 
-use raft_core::{Action, Body, Event, Incarnation, NodeId, ReadId, RoleName};
+use raft_core::message::{Body, ReadId};
+use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
+use raft_core::{Action, Event, NodeId};
 
 use crate::support::cluster::{Cluster, ELECTION_TIMEOUT, elected};
 use crate::support::messages::{heartbeat_response, message, sent_to};

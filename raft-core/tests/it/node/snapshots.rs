@@ -1,11 +1,13 @@
 //! Snapshots and log compaction (§7) on a single node. The tests compare all its actions.
 
 use bytes::Bytes;
+use raft_core::error::{Fault, PeerFault, Refusal, StorageError};
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, InstallSnapshotResponse};
+use raft_core::status::{Notice, ProgressState};
+use raft_core::storage::{Incarnation, Snapshot, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Digest, Entry, Event, Fault,
-    Incarnation, InstallSnapshotResponse, LogIndex, MemStorage, Message, Node, NodeId, Notice, Payload, PeerFault,
-    ProgressState, Refusal, Snapshot, SnapshotChunk, SnapshotMeta, Storage, StorageError, Term, Write, WriteId,
-    WriteOp,
+    Action, Config, Configuration, Digest, Entry, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage,
+    Term,
 };
 use raft_suite::{BufferedStorage, short_hash};
 use rand::{RngExt, SeedableRng};
@@ -266,7 +268,11 @@ fn responses_to_chunks_count_as_responses_of_the_follower() {
         solo.step(Event::Tick);
         solo.step(message(3, 1, 3, received(3, 4 * ((tick + 1) % 2), 4 * (tick % 2))));
     }
-    assert_eq!(solo.node.role(), raft_core::RoleName::Leader, "the leader and this follower are a quorum (fault E9)");
+    assert_eq!(
+        solo.node.role(),
+        raft_core::status::RoleName::Leader,
+        "the leader and this follower are a quorum (fault E9)"
+    );
 }
 
 // Receiving a snapshot.
@@ -404,10 +410,10 @@ fn m10_a_candidate_that_restores_a_snapshot_loses_its_votes() {
     solo.step(Event::Campaign);
     solo.step(message(3, 1, 2, from_disk(30, pre_vote_response(3, true))));
     solo.step(message(2, 1, 3, from_disk(21, vote(true))));
-    assert_eq!(solo.node.role(), raft_core::RoleName::Candidate, "the vote for itself is not durable yet");
+    assert_eq!(solo.node.role(), raft_core::status::RoleName::Candidate, "the vote for itself is not durable yet");
     solo.step(Event::Restored(LogIndex(9)));
     solo.step(Event::Persisted(WriteId(3)));
-    assert_eq!(solo.node.role(), raft_core::RoleName::Follower);
+    assert_eq!(solo.node.role(), raft_core::status::RoleName::Follower);
     assert_eq!(solo.node.status().configuration, recorded.configuration);
 }
 
@@ -481,7 +487,7 @@ fn a_leader_whose_log_lacks_a_restored_snapshot_halts() {
     let term = solo.node.status().term.0;
     solo.step(message(2, 1, term, pre_vote_response(term + 1, true)));
     solo.step(message(2, 1, term + 1, vote(true)));
-    assert_eq!(solo.node.role(), raft_core::RoleName::Leader);
+    assert_eq!(solo.node.role(), raft_core::status::RoleName::Leader);
     let halt = Action::Halt(Fault::Diverged { index: LogIndex(9) });
     assert_eq!(solo.step(Event::Restored(LogIndex(9))).last(), Some(&halt));
 }

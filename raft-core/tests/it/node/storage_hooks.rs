@@ -1,6 +1,9 @@
 //! The methods of `Storage` that let the simulator observe each step of a node.
 
-use raft_core::{Config, Event, Node, NodeId, ReadId, StorageError, WriteId};
+use raft_core::error::StorageError;
+use raft_core::message::ReadId;
+use raft_core::storage::WriteId;
+use raft_core::{Config, Event, Node, NodeId};
 
 use crate::support::cluster::storage;
 use crate::support::controlled_storage::ControlledStorage;

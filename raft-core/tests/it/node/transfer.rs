@@ -1,6 +1,8 @@
 //! Leadership transfer (dissertation §3.10). See also the script of fault E13.
 
-use raft_core::{Body, Event, NodeId, RoleName};
+use raft_core::message::Body;
+use raft_core::status::RoleName;
+use raft_core::{Event, NodeId};
 
 use crate::support::cluster::elected;
 use crate::support::messages::sent_to;

@@ -4,10 +4,11 @@
 //! This crate differs from the paper in three points that are visible here. A server requests pre-votes before it
 //! becomes a candidate, the first append of a leader contains its no-op, and heartbeats are separate messages.
 
-use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Config, Configuration, Event, HardState, LogIndex, MemStorage,
-    NodeId, Notice, PeerFault, ReadId, Refusal, RoleName, Storage, StorageError, Term, WriteOp,
-};
+use raft_core::error::{PeerFault, Refusal, StorageError};
+use raft_core::message::{AppendEntries, AppendEntriesResponse, Body, ReadId};
+use raft_core::status::{Notice, RoleName};
+use raft_core::storage::{HardState, WriteOp};
+use raft_core::{Action, Config, Configuration, Event, LogIndex, MemStorage, NodeId, Storage, Term};
 
 use crate::support::cluster::{
     Cluster, ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, change, configurations, elected, elected_with_spares, with_logs,

@@ -1,10 +1,13 @@
 //! Membership requests, removal and rejoin.
 
+use raft_core::config::MembershipChange;
+use raft_core::error::{PeerFault, Refusal, StartError};
+use raft_core::message::Body;
 use raft_core::recovery::FormerMembership;
-use raft_core::{
-    Body, ClusterRequest, Config, Limits, LineageId, MemberRole, MembershipChange, Message, NodeId, Notice, Outcome,
-    PeerFault, Refusal, Replica, RoleName, StartError, Storage as _, Term,
-};
+use raft_core::replica::{ClusterRequest, Limits, Outcome};
+use raft_core::status::{MemberRole, Notice, RoleName};
+use raft_core::storage::LineageId;
+use raft_core::{Config, Message, NodeId, Replica, Storage as _, Term};
 
 use crate::support::servers::{Servers, add, address, empty_storage, transfer};
 use crate::support::sum::Sum;

@@ -1,9 +1,14 @@
 //! Log compaction by replicas: automatically, on request, and with a snapshot of the leader.
 
+use raft_core::error::{Fault, PeerFault, RestoreError, StartError};
+use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::message::Body;
+use raft_core::recovery::force_new_cluster;
+use raft_core::replica::{Limits, Outcome, RequestId};
+use raft_core::status::{Notice, RoleName};
+use raft_core::storage::{Snapshot, SnapshotChunk, SnapshotMeta};
 use raft_core::{
-    Body, Bytes, Config, Digest, Fault, FrozenState, Limits, LogIndex, MemStorage, Message, NodeId, Notice, Outcome,
-    PeerFault, Position, Replica, RequestId, RestoreError, RoleName, Snapshot, SnapshotChunk, SnapshotMeta,
-    SnapshotReader, StartError, StateMachine, Storage as _, Term, force_new_cluster,
+    Bytes, Config, Digest, LogIndex, MemStorage, Message, NodeId, Replica, StateMachine, Storage as _, Term,
 };
 
 use crate::support::cluster::digest;
@@ -132,7 +137,7 @@ fn a_snapshot_can_be_requested() {
     let installed = Notice::SnapshotInstalled { index: LogIndex(4), first_index: LogIndex(5) };
     assert_eq!(servers.take_notices(1).pop(), Some(installed));
     servers[1].create_snapshot();
-    let refused = Notice::SnapshotRefused(raft_core::Refusal::Unchanged);
+    let refused = Notice::SnapshotRefused(raft_core::error::Refusal::Unchanged);
     assert_eq!(servers.take_notices(1).pop(), Some(refused));
     assert_eq!(servers.increment(1, 1), 4);
 }
@@ -141,7 +146,7 @@ fn a_snapshot_can_be_requested() {
 fn with_snapshot(state: &[u8], digest: Digest) -> MemStorage {
     let snapshot = Snapshot { meta: SnapshotMeta { state: Some(digest), ..meta(50, 9) }, state: state.to_vec().into() };
     MemStorage::with_snapshot(
-        raft_core::HardState { current_term: Term(9), ..raft_core::HardState::default() },
+        raft_core::storage::HardState { current_term: Term(9), ..raft_core::storage::HardState::default() },
         snapshot,
     )
     .unwrap()

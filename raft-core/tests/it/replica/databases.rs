@@ -1,9 +1,11 @@
 //! State machines with their own database (fault S12).
 
-use raft_core::{
-    Body, ClusterRequest, DatabaseError, Digest, Fault, LogIndex, MemStorage, NodeId, Notice, Outcome, Snapshot,
-    SnapshotMeta, StartError, Storage,
-};
+use raft_core::error::{DatabaseError, Fault, StartError};
+use raft_core::message::Body;
+use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::status::Notice;
+use raft_core::storage::{Snapshot, SnapshotMeta};
+use raft_core::{Digest, LogIndex, MemStorage, NodeId, Storage};
 use raft_typed::session::{DIRECT_PREFIX, OperationId, SessionCommand, session_id};
 use raft_typed::{OnDisk, decode, encode};
 

@@ -1,6 +1,9 @@
 //! Writes that apply only in the term of their leader.
 
-use raft_core::{Body, Outcome, Refusal, RequestId, Term};
+use raft_core::Term;
+use raft_core::error::Refusal;
+use raft_core::message::Body;
+use raft_core::replica::{Outcome, RequestId};
 
 use crate::support::servers::Servers;
 

@@ -1,9 +1,10 @@
 //! Writes on any server apply exactly once and in the order of the calls.
 
-use raft_core::{
-    Body, Config, ConfigError, Limits, MemStorage, Message, NodeId, Notice, Outcome, PeerFault, Refusal, Replica,
-    RequestId, RoleName, StartError,
-};
+use raft_core::error::{ConfigError, PeerFault, Refusal, StartError};
+use raft_core::message::Body;
+use raft_core::replica::{Limits, Outcome, RequestId};
+use raft_core::status::{Notice, RoleName};
+use raft_core::{Config, MemStorage, Message, NodeId, Replica};
 
 use crate::support::cluster::storage;
 use crate::support::servers::{Servers, transfer};

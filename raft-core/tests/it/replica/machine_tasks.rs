@@ -1,6 +1,8 @@
 //! Slow state machines, which work on another thread (fault P4).
 
-use raft_core::{LogIndex, MachineTask, Replica, RoleName};
+use raft_core::replica::MachineTask;
+use raft_core::status::RoleName;
+use raft_core::{LogIndex, Replica};
 
 use crate::support::servers::Servers;
 use crate::support::sum::Sum;

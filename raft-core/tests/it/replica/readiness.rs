@@ -1,6 +1,10 @@
 //! When a server is ready, and when it may be stopped (fault P7).
 
-use raft_core::{Body, ClusterRequest, Message, NodeId, Outcome, Readiness, Refusal, RequestId};
+use raft_core::error::Refusal;
+use raft_core::message::Body;
+use raft_core::replica::{ClusterRequest, Outcome, RequestId};
+use raft_core::status::Readiness;
+use raft_core::{Message, NodeId};
 
 use crate::support::servers::{Servers, address};
 

@@ -4,11 +4,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use raft_core::error::StorageError;
+use raft_core::message::Body;
 use raft_core::recovery::{Damage, DamagedStorage, FormerMembership, GapState, Recovery, RecoveryOutcome};
-use raft_core::{
-    Body, ClusterRequest, Config, Configuration, Entry, HardState, Incarnation, Limits, LineageId, LogIndex,
-    MemStorage, NodeId, Notice, Payload, Replica, RequestId, RoleName, StorageError, Term,
-};
+use raft_core::replica::{ClusterRequest, Limits, RequestId};
+use raft_core::status::{Notice, RoleName};
+use raft_core::storage::{HardState, Incarnation, LineageId};
+use raft_core::{Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Replica, Term};
 
 use crate::support::cluster::storage;
 use crate::support::servers::{Server, Servers, replica, transfer};

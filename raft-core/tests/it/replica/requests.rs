@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use raft_core::{
-    Body, ClusterRequest, LogIndex, MembershipChange, Message, NodeId, Notice, Outcome, ProgressState, ReadKind,
-    Refusal, RequestId, RoleName, StateMachine, Term,
-};
+use raft_core::config::MembershipChange;
+use raft_core::error::Refusal;
+use raft_core::message::Body;
+use raft_core::replica::{ClusterRequest, Outcome, RequestId};
+use raft_core::status::{Notice, ProgressState, ReadKind, RoleName};
+use raft_core::{LogIndex, Message, NodeId, StateMachine, Term};
 
 use crate::support::fewer_cases;
 use crate::support::servers::{Servers, poll_and_run, transfer};

@@ -3,10 +3,15 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use raft_core::error::{Fault, Refusal, RestoreError, SnapshotError, StorageError};
+use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::message::Body;
+use raft_core::replica::{Limits, Outcome, Reply, RequestId};
+use raft_core::status::{Notice, SnapshotProgress};
+use raft_core::storage::{SnapshotMeta, WriteOp};
 use raft_core::{
-    Action, Body, Bytes, Config, Configuration, Digest, Entry, Event, Fault, FrozenState, Limits, LogIndex, MemStorage,
-    Message, NodeId, Notice, Outcome, Payload, Position, Refusal, Replica, Reply, RequestId, RestoreError,
-    SnapshotError, SnapshotMeta, SnapshotProgress, SnapshotReader, StateMachine, Storage, StorageError, Term, WriteOp,
+    Action, Bytes, Config, Configuration, Digest, Entry, Event, LogIndex, MemStorage, Message, NodeId, Payload,
+    Replica, StateMachine, Storage, Term,
 };
 
 use crate::support::cluster::{digest, snapshot_chunks};
@@ -468,7 +473,10 @@ fn s13_the_status_shows_the_progress_of_a_transfer_and_of_its_restore() {
 
 /// A leader drops the messages of servers that are not members (fault N6).
 fn add_server_2(server: &mut raft_core::Replica<impl Storage, Vec<raft_core::Message>, impl StateMachine>) {
-    let request = raft_core::RequestId(u64::MAX);
-    server.request(request, raft_core::ClusterRequest::AddLearner { id: raft_core::NodeId(2), address: String::new() });
+    let request = raft_core::replica::RequestId(u64::MAX);
+    server.request(
+        request,
+        raft_core::replica::ClusterRequest::AddLearner { id: raft_core::NodeId(2), address: String::new() },
+    );
     poll_and_run(server);
 }

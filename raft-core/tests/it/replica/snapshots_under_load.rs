@@ -1,10 +1,11 @@
 //! Log compaction while clients write, and followers that are slow or cannot restore a snapshot (faults S8 to S10).
 
 use bytes::Bytes;
-use raft_core::{
-    Config, Configuration, Digest, FrozenState, Limits, MemStorage, Message, NodeId, Position, Replica, RequestId,
-    RestoreError, RoleName, SnapshotReader, StateMachine,
-};
+use raft_core::error::RestoreError;
+use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::replica::{Limits, RequestId};
+use raft_core::status::RoleName;
+use raft_core::{Config, Configuration, Digest, MemStorage, Message, NodeId, Replica, StateMachine};
 
 use crate::support::servers::poll_and_run;
 

@@ -2,10 +2,11 @@
 //! halts.
 
 use bytes::Bytes;
-use raft_core::{
-    Action, Body, Config, Digest, Event, Fault, LogIndex, MemStorage, Node, NodeId, Notice, Outcome, Payload, Refusal,
-    RoleName, StateDigest, StateReport, Storage, Term,
-};
+use raft_core::error::{Fault, Refusal};
+use raft_core::message::{Body, StateDigest, StateReport};
+use raft_core::replica::Outcome;
+use raft_core::status::{Notice, RoleName};
+use raft_core::{Action, Config, Digest, Event, LogIndex, MemStorage, Node, NodeId, Payload, Storage, Term};
 use raft_suite::Cluster;
 
 use crate::support::cluster::{all_entries, digest, storage};

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use raft_core::{ClusterRequest, LogTime, NodeId, Outcome};
+use raft_core::NodeId;
+use raft_core::machine::LogTime;
+use raft_core::replica::{ClusterRequest, Outcome};
 use raft_typed::{Application, Typed, encode};
 use serde::{Deserialize, Serialize};
 

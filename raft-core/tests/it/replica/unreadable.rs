@@ -1,9 +1,10 @@
 //! Entries and snapshots that a server cannot read (faults V1, S11).
 
-use raft_core::{
-    Batch, Bytes, Config, Configuration, Entry, Fault, HardState, Limits, LogIndex, MemStorage, NodeId, Notice,
-    Outcome, Payload, Refusal, RoleName, StartError, Storage, StorageError, Term, UnreadableEntry,
-};
+use raft_core::error::{Fault, Refusal, StartError, StorageError, UnreadableEntry};
+use raft_core::replica::{Batch, Limits, Outcome};
+use raft_core::status::{Notice, RoleName};
+use raft_core::storage::HardState;
+use raft_core::{Bytes, Config, Configuration, Entry, LogIndex, MemStorage, NodeId, Payload, Storage, Term};
 
 use crate::support::messages::{append_entries, message, receive};
 use crate::support::servers::{Servers, replica};

@@ -1,10 +1,11 @@
 //! Rolling upgrades of a state machine (faults V1 to V3).
 
-use raft_core::{
-    Bytes, ClusterRequest, CommandNeeds, DecodeError, Digest, Fault, FrozenState, LogIndex, MemStorage,
-    MembershipChange, NodeId, Outcome, PendingUpgrade, Position, Refusal, RestoreError, SnapshotReader, StartError,
-    StateMachine, UnsupportedVersion, Versions,
-};
+use raft_core::config::MembershipChange;
+use raft_core::error::{DecodeError, Fault, Refusal, RestoreError, StartError, UnsupportedVersion};
+use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader, Versions};
+use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::status::PendingUpgrade;
+use raft_core::{Bytes, Digest, LogIndex, MemStorage, NodeId, StateMachine};
 use raft_typed::{Application, Typed, decode, encode};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,7 @@
 //! Limits on the work of commands (fault P6).
 
-use raft_core::{Outcome, Refusal};
+use raft_core::error::Refusal;
+use raft_core::replica::Outcome;
 
 use crate::support::servers::Servers;
 use crate::support::sum::{COSTLY, TOO_COSTLY};

@@ -1,6 +1,7 @@
 //! The facts that `expect` checks. A fact is a name, usually a node, and the expected value.
 
-use raft_core::{Action, Message, Notice, RoleName};
+use raft_core::status::{Notice, RoleName};
+use raft_core::{Action, Message};
 
 use super::interpreter::Interpreter;
 use super::notation::{self, number, parse_link};

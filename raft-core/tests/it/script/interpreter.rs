@@ -1,7 +1,11 @@
 //! Executes the commands of a script on a cluster in memory and records the trace. `tests/scripts/README.md` explains
 //! each command.
 
-use raft_core::{Action, Event, LogIndex, Message, NodeId, Notice, ReadId, Status, Storage, StorageError, WriteId};
+use raft_core::error::StorageError;
+use raft_core::message::ReadId;
+use raft_core::status::{Notice, Status};
+use raft_core::storage::WriteId;
+use raft_core::{Action, Event, LogIndex, Message, NodeId, Storage};
 
 use super::notation::{number, numbers, parse_link, parse_message, parse_payload};
 use super::setup::Setup;

@@ -5,13 +5,14 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
-use raft_core::{
-    Action, AppendEntries, Body, Config, Configuration, Digest, Entry, Heartbeat, HeartbeatResponse, Incarnation,
-    InstallSnapshotResponse, LogIndex, Message, NodeId, Notice, Payload, PreVote, PreVoteResponse, Progress,
-    ProgressState, ReadIndex, ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, SnapshotChunk,
-    SnapshotMeta, StateDigest, StateReport, Term,
+use raft_core::message::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
+use raft_core::message::{
+    AppendEntries, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, PreVote, PreVoteResponse, ReadIndex,
+    ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, StateDigest, StateReport,
 };
+use raft_core::status::{Notice, Progress, ProgressState};
+use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta};
+use raft_core::{Action, Config, Configuration, Digest, Entry, LogIndex, Message, NodeId, Payload, Term};
 
 use crate::support::cluster::state_digest;
 
@@ -207,7 +208,7 @@ fn parse_chunk(text: &str) -> Result<SnapshotChunk, String> {
         digest: Some(Digest([7; 32])),
         configuration: parse_configuration(members)?,
         state: Some(state_digest(&state)),
-        apply_state: raft_core::ApplyState::new(),
+        apply_state: raft_core::replica::ApplyState::new(),
     };
     Ok(SnapshotChunk { meta, offset: fields.number("offset")?, data, done: fields.has("done") })
 }
@@ -447,11 +448,11 @@ fn a_formatted_message_parses_to_the_same_message() {
 
 #[test]
 fn actions_are_formatted_without_newtypes() {
-    let reason = raft_core::Refusal::NotLeader { leader: Some(NodeId(1)) };
+    let reason = raft_core::error::Refusal::NotLeader { leader: Some(NodeId(1)) };
     assert_eq!(action(&Action::ProposalRefused(reason)), "ProposalRefused(NotLeader leader=1)");
     let refused = Action::Notice(Notice::TransferRefused {
         target: NodeId(9),
-        reason: raft_core::Refusal::NotVoter { id: NodeId(9) },
+        reason: raft_core::error::Refusal::NotVoter { id: NodeId(9) },
     });
     assert_eq!(action(&refused), "TransferRefused target=9 reason=NotVoter id=9");
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{Config, Incarnation, Lease, NodeId};
+use raft_core::config::LeaderLease;
+use raft_core::storage::Incarnation;
+use raft_core::{Config, NodeId};
 
 use super::notation::number;
 use crate::support::cluster::{Cluster, storage};
@@ -82,7 +84,7 @@ fn set_limit(config: &mut Config, limit: &str) -> Result<(), String> {
         "tail" => config.tail_entries = number(value)?,
         // A follower without a boot id refuses reads.
         "boot-id" => config.boot_id = Some(number(value)?).filter(|id| *id > 0),
-        "lease" => config.lease = Some(Lease { drift_ticks: number(value)? }),
+        "lease" => config.lease = Some(LeaderLease { drift_ticks: number(value)? }),
         "heartbeat" => config.heartbeat_ticks = number(value)?,
         _ => return Err(format!("unknown limit \"{name}\"")),
     }

@@ -1,6 +1,8 @@
 //! The trace of a step: the actions of the node, and the changes of its status.
 
-use raft_core::{Action, Config, Entry, HardState, Status, Write, WriteOp};
+use raft_core::status::Status;
+use raft_core::storage::{HardState, Write, WriteOp};
+use raft_core::{Action, Config, Entry};
 
 use super::notation;
 use crate::support::cluster::Step;

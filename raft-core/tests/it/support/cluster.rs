@@ -1,8 +1,9 @@
 //! The cluster of these tests, which checks the safety properties after each step, and short constructors.
 
+use raft_core::config::MembershipChange;
+use raft_core::storage::HardState;
 use raft_core::{
-    Bytes, Config, Configuration, Digest, Entry, Event, HardState, LogIndex, MemStorage, MembershipChange, NodeId,
-    Payload, Storage as _, Term,
+    Bytes, Config, Configuration, Digest, Entry, Event, LogIndex, MemStorage, NodeId, Payload, Storage as _, Term,
 };
 use raft_suite::BufferedStorage;
 pub use raft_suite::{ClusterStep as Step, all_entries, snapshot_chunks, state_digest};

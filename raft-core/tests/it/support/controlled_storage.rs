@@ -1,9 +1,8 @@
 //! The storage of the replicas in these tests.
 
-use raft_core::{
-    Action, Bytes, Digest, Entry, Event, HardState, LogIndex, MemStorage, SnapshotMeta, Storage, StorageError, Term,
-    Write, WriteId,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId};
+use raft_core::{Action, Bytes, Digest, Entry, Event, LogIndex, MemStorage, Storage, Term};
 
 /// A storage whose writes become durable when the test decides. It can fail, and run out of space.
 pub struct ControlledStorage {
@@ -55,7 +54,7 @@ impl Storage for ControlledStorage {
         to self.inner {
             fn hard_state(&self) -> Result<HardState, StorageError>;
             fn snapshot_meta(&self) -> Result<SnapshotMeta, StorageError>;
-            fn incarnation(&self) -> raft_core::Incarnation;
+            fn incarnation(&self) -> raft_core::storage::Incarnation;
             fn first_index(&self) -> LogIndex;
             fn last_index(&self) -> LogIndex;
             fn term(&self, index: LogIndex) -> Result<Term, StorageError>;

@@ -1,10 +1,9 @@
 //! A complete storage with one selected fault, to test the conformance suite. It keeps its content after each write, so
 //! that it can simulate every crash.
 
-use raft_core::{
-    Bytes, Configuration, Digest, Entry, HardState, LogIndex, NodeId, Payload, Snapshot, SnapshotChunk, SnapshotMeta,
-    Storage, StorageError, Term, Write, WriteId, WriteOp,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Snapshot, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Bytes, Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use raft_suite::{Clause, StorageHarness, short_hash};
 
 use StorageFault::*;

@@ -1,10 +1,11 @@
 //! Short constructors for messages. Responses come from a disk without an incarnation, unless [`from_disk`] sets one.
 
-use raft_core::{
-    Action, AppendEntries, AppendEntriesResponse, Body, Entry, Heartbeat, HeartbeatResponse, Incarnation, LogIndex,
-    Message, NodeId, PreVoteResponse, Replica, RequestVote, RequestVoteResponse, StateMachine, Storage, Term,
-    Transport,
+use raft_core::message::{
+    AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, PreVoteResponse, RequestVote,
+    RequestVoteResponse,
 };
+use raft_core::storage::Incarnation;
+use raft_core::{Action, Entry, LogIndex, Message, NodeId, Replica, StateMachine, Storage, Term, Transport};
 
 use crate::support::cluster::entries;
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::{
-    Action, AppendEntriesResponse, Body, Configuration, Digest, Entry, Event, Incarnation, LogIndex, Message, Node,
-    NodeId, Payload, ReadId, RoleName, Storage, Term,
-};
+use raft_core::message::{AppendEntriesResponse, Body, ReadId};
+use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
+use raft_core::{Action, Configuration, Digest, Entry, Event, LogIndex, Message, Node, NodeId, Payload, Storage, Term};
 use raft_suite::{BufferedStorage, StepObserver, entries_between, short_hash};
 
 use crate::support::cluster::all_entries;

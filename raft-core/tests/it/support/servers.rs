@@ -6,11 +6,13 @@ use std::ops::{Index, IndexMut};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use raft_core::error::StartError;
+use raft_core::message::Body;
 use raft_core::recovery::{FormerMembership, Recovery};
-use raft_core::{
-    Body, Bytes, ClusterRequest, Config, Configuration, Incarnation, Limits, MemStorage, MemberRole, Message, NodeId,
-    Notice, Outcome, Replica, RequestId, RoleName, StartError, StateMachine, Storage,
-};
+use raft_core::replica::{ClusterRequest, Limits, Outcome, RequestId};
+use raft_core::status::{MemberRole, Notice, RoleName};
+use raft_core::storage::Incarnation;
+use raft_core::{Bytes, Config, Configuration, MemStorage, Message, NodeId, Replica, StateMachine, Storage};
 
 use crate::support::cluster::storage;
 use crate::support::controlled_storage::ControlledStorage;

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 
+use raft_core::message::Body;
+use raft_core::storage::{Snapshot, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{
-    Action, Body, Config, Configuration, Entry, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Snapshot,
-    SnapshotChunk, SnapshotMeta, Storage, Term, Write, WriteId, WriteOp,
+    Action, Config, Configuration, Entry, Event, LogIndex, MemStorage, Message, Node, NodeId, Payload, Storage, Term,
 };
 
 use crate::support::cluster::{digest, snapshot_chunks, storage};
@@ -108,7 +109,7 @@ pub fn meta(index: u64, term: u64) -> SnapshotMeta {
         digest: None,
         configuration: three(),
         state: Some(digest("state")),
-        apply_state: raft_core::ApplyState::new(),
+        apply_state: raft_core::replica::ApplyState::new(),
     }
 }
 

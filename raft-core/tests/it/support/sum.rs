@@ -2,9 +2,9 @@
 
 use std::cell::Cell;
 
-use raft_core::{
-    Bytes, CommandNeeds, DecodeError, Digest, FrozenState, Position, RestoreError, SnapshotReader, StateMachine,
-};
+use raft_core::error::{DecodeError, RestoreError};
+use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader};
+use raft_core::{Bytes, Digest, StateMachine};
 
 use crate::support::cluster::digest;
 

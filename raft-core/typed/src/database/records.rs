@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_core::SnapshotReader;
+use raft_core::machine::SnapshotReader;
 use serde::{Deserialize, Serialize};
 
 use super::Record;
@@ -102,7 +102,8 @@ const FORMAT: u32 = 1;
 mod tests {
     use super::*;
     use crate::session::{OperationId, session_id};
-    use raft_core::{LogIndex, Position, Term};
+    use raft_core::machine::Position;
+    use raft_core::{LogIndex, Term};
 
     fn at(index: u64) -> Position {
         Position { index: LogIndex(index), term: Term(1), number: 0, digest: None }

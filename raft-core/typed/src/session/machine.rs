@@ -4,10 +4,9 @@ use std::iter;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{
-    CommandNeeds, DecodeError, Digest, FrozenState, LogIndex, LogTime, Position, RestoreError, SnapshotReader,
-    StateMachine, Versions,
-};
+use raft_core::error::{DecodeError, RestoreError};
+use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::{Digest, LogIndex, StateMachine};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 

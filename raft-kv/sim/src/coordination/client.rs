@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::NodeId;
-use raft_core_sim::{Call, ClientContext, Time, between, chance, exponential};
-use raft_kv::{
-    Comparison, Condition, Expiry, Field, InlineList, Key, KeyRange, KvCommand, LeaseId, Operation, Operations,
-    QUERIES_MAX, Query, RangePage, RangeQuery, Value, codec,
+use raft_core_sim::workload::{Call, ClientContext};
+use raft_core_sim::{Time, between, chance, exponential};
+use raft_kv::store::{
+    Comparison, Condition, Expiry, Field, InlineList, Key, KeyRange, KvCommand, KvQuery, LeaseId, Operation,
+    Operations, QUERIES_MAX, RangePage, RangeQuery, Value,
 };
+use raft_typed::codec;
 use rand::RngExt;
 
 use super::Observations;
@@ -162,10 +164,10 @@ impl CoordinatorStep<'_, '_> {
             Task::Renew(id) => command(Operation::RenewLease { id: *id }),
             Task::Acquire(id) => command(if_token(0, write(LOCK, 0, Expiry::Lease(*id)))),
             Task::Fenced { token } => command(if_token(*token, write(GUARDED, *token, Expiry::Never))),
-            Task::ReadCounter => query(Query::Range(counter_query().into()), 1),
-            Task::Range { rest, .. } => query(Query::Range(rest.clone()), self.copies()),
+            Task::ReadCounter => query(KvQuery::Range(counter_query().into()), 1),
+            Task::Range { rest, .. } => query(KvQuery::Range(rest.clone()), self.copies()),
             Task::Watch(WatchPosition { keys, from, skip, detail }) => {
-                query(Query::Events { keys: keys.clone(), from: *from, skip: *skip, detail: *detail }, self.copies())
+                query(KvQuery::Events { keys: keys.clone(), from: *from, skip: *skip, detail: *detail }, self.copies())
             }
         };
         self.io.record(|| format!("{} to server {server}", task.name()));
@@ -237,7 +239,7 @@ impl Task {
     /// The second half of an increment. `version` is also the value of the counter.
     pub(super) fn increment(mod_revision: u64, version: u64) -> Self {
         let unchanged = Condition::new(&COUNTER.canonical, Comparison::Equal, Field::ModRevision(mod_revision));
-        let read = Operation::read(Query::Range(counter_query().into()));
+        let read = Operation::read(KvQuery::Range(counter_query().into()));
         let operations =
             Operation::branch(vec![unchanged], vec![write(COUNTER, version + 1, Expiry::Never)], vec![read]);
         Self::Transaction(operations)
@@ -283,8 +285,8 @@ fn command(operations: impl Into<Operations>) -> Call {
     Call::Command(KvCommand::Direct { operation: operations.into() }.encode().into())
 }
 
-fn query(query: Query, copies: usize) -> Call {
-    Call::Query(codec::encode(&InlineList::<Query>::from(vec![query; copies])).into())
+fn query(query: KvQuery, copies: usize) -> Call {
+    Call::Query(codec::encode(&InlineList::<KvQuery>::from(vec![query; copies])).into())
 }
 
 pub(super) const fn next_server(server: NodeId, io: &ClientContext<'_>) -> NodeId {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use raft_core_sim::{Rng, chance};
-use raft_kv::{
-    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, LeaseId, Operation, Query, RangeQuery, SortBy,
+use raft_kv::store::{
+    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, KvQuery, LeaseId, Operation, RangeQuery, SortBy,
     Value,
 };
 use rand::RngExt;
@@ -101,7 +101,7 @@ impl Draw<'_> {
                     operations.extend(Operation::branch(conditions, then, otherwise));
                 }
                 2 => {
-                    let query = Query::Range(RangeQuery::new(self.keys()).into());
+                    let query = KvQuery::Range(RangeQuery::new(self.keys()).into());
                     operations.push(Operation::read(query));
                 }
                 _ => operations.push(self.write()),

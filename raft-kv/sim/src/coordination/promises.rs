@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_core::LogIndex;
 use raft_core_sim::Time;
 use raft_core_sim::plan::{InjectedFault, RunPlan};
-use raft_kv::LeaseId;
+use raft_kv::store::LeaseId;
 
 /// Runs at least as fast as the clock of each server. A client must allow for this drift when it relies on a lease.
 #[derive(Debug)]

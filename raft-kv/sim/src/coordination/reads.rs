@@ -3,7 +3,9 @@
 //! The reference store has applied at least as much as the server that answers, so it has the revision of each reply.
 
 use bytes::Bytes;
-use raft_kv::{EventDetail, EventPage, KeyEvent, KeyRange, RangePage, RangeQuery, Record, SortBy, StoreError, Value};
+use raft_kv::store::{
+    EventDetail, EventPage, KeyEvent, KeyRange, KeyRecord, RangePage, RangeQuery, SortBy, StoreError, Value,
+};
 
 use super::reference::{Records, ReferenceStore, in_range};
 
@@ -79,7 +81,7 @@ impl ReferenceStore {
 
 /// Filters, sorts and limits. `revision` is that of the store.
 pub(super) fn select(query: &RangeQuery, records: &Records, revision: u64) -> RangePage {
-    let mut records: Vec<Record> = in_range(&query.keys, records).map(|it| returned(it, query.keys_only)).collect();
+    let mut records: Vec<KeyRecord> = in_range(&query.keys, records).map(|it| returned(it, query.keys_only)).collect();
     let count = records.len() as u64;
     records.retain(|record| query.mod_revisions.contains(&record.meta.mod_revision));
     let sign = if query.is_descending { -1 } else { 1 };
@@ -100,6 +102,6 @@ pub(super) fn contains(keys: &KeyRange, key: &Bytes) -> bool {
     keys.start <= *key && keys.end.as_ref().is_none_or(|end| key < end)
 }
 
-fn returned(record: &Record, omits_value: bool) -> Record {
-    Record { value: if omits_value { Value(Bytes::new()) } else { record.value.clone() }, ..record.clone() }
+fn returned(record: &KeyRecord, omits_value: bool) -> KeyRecord {
+    KeyRecord { value: if omits_value { Value(Bytes::new()) } else { record.value.clone() }, ..record.clone() }
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{LogIndex, LogTime};
-use raft_kv::{
-    Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KvCommand, Lease, LeaseId, Lifetime, Operation,
-    OperationOutcome, Outcomes, Query, QueryReply, Record, RecordMeta, StoreError, Value,
+use raft_core::LogIndex;
+use raft_core::machine::LogTime;
+use raft_kv::store::{
+    Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KeyRecord, KvCommand, KvQuery, Lease, LeaseId,
+    Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, RecordMeta, StoreError, Value,
 };
 use raft_typed::codec;
 
@@ -15,7 +16,7 @@ use super::promises::Timer;
 use super::reads::{contains, select};
 use crate::simulation::HISTORY_BYTES;
 
-pub(super) type Records = BTreeMap<Bytes, Record>;
+pub(super) type Records = BTreeMap<Bytes, KeyRecord>;
 
 #[derive(Debug)]
 pub(super) struct ReferenceStore {
@@ -65,10 +66,10 @@ impl ReferenceStore {
             self.commit();
             self.expiries.push((Timer::Lease(id), index));
         }
-        let is_due = |record: &&Record| deadline(record).is_some_and(|deadline| deadline <= time.now);
-        let mut records: Vec<Record> = self.records.values().filter(is_due).cloned().collect();
+        let is_due = |record: &&KeyRecord| deadline(record).is_some_and(|deadline| deadline <= time.now);
+        let mut records: Vec<KeyRecord> = self.records.values().filter(is_due).cloned().collect();
         records.sort_by_key(deadline);
-        for Record { key, meta, .. } in records {
+        for KeyRecord { key, meta, .. } in records {
             self.set(&key, None);
             self.expiries.push((Timer::Key { mod_revision: meta.mod_revision }, index));
         }
@@ -152,7 +153,7 @@ impl ReferenceStore {
                 Ok(OperationOutcome::DeletedRange { count, more: false, revision: self.open_revision() })
             }
             Operation::Read { query, .. } => {
-                let Query::Range(range) = &**query else { return Ok(OperationOutcome::Skipped) };
+                let KvQuery::Range(range) = &**query else { return Ok(OperationOutcome::Skipped) };
                 let page = select(range, &self.records, self.open_revision());
                 Ok(OperationOutcome::Read { reply: QueryReply::Range(page.into()), is_expected: true })
             }
@@ -224,7 +225,7 @@ impl ReferenceStore {
         self.remove_all(|record| record.meta.lifetime == Lifetime::Lease(id));
     }
 
-    fn remove_all(&mut self, is_meant: impl Fn(&Record) -> bool) -> u64 {
+    fn remove_all(&mut self, is_meant: impl Fn(&KeyRecord) -> bool) -> u64 {
         let keys: Vec<Key> = self.records.values().filter(|it| is_meant(it)).map(|it| it.key.clone()).collect();
         keys.iter().map(|key| u64::from(self.set(key, None))).sum()
     }
@@ -235,7 +236,7 @@ impl ReferenceStore {
         let old = previous.as_ref();
         let (create_revision, version) = old.map_or((revision, 1), |it| (it.meta.create_revision, it.meta.version + 1));
         let meta = |lifetime| RecordMeta { create_revision, mod_revision: revision, version, lifetime };
-        let new = new.map(|(value, lifetime)| Record { key: key.clone(), value, meta: meta(lifetime) });
+        let new = new.map(|(value, lifetime)| KeyRecord { key: key.clone(), value, meta: meta(lifetime) });
         self.records.extend(new.clone().map(|record| (key.canonical.clone(), record)));
         let existed = previous.is_some();
         if existed || new.is_some() {
@@ -260,7 +261,7 @@ impl ReferenceStore {
     }
 }
 
-const fn deadline(record: &Record) -> Option<Duration> {
+const fn deadline(record: &KeyRecord) -> Option<Duration> {
     if let Lifetime::Until { deadline, .. } = record.meta.lifetime { Some(deadline) } else { None }
 }
 
@@ -283,6 +284,6 @@ fn holds(condition: &Condition, records: &Records) -> bool {
     })
 }
 
-pub(super) fn in_range<'a>(keys: &'a KeyRange, records: &'a Records) -> impl Iterator<Item = &'a Record> {
+pub(super) fn in_range<'a>(keys: &'a KeyRange, records: &'a Records) -> impl Iterator<Item = &'a KeyRecord> {
     records.values().filter(|record| contains(keys, &record.key.canonical))
 }

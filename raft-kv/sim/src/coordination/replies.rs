@@ -1,8 +1,9 @@
 //! A client checks a reply, and learns from it.
 
 use raft_core::NodeId;
-use raft_core_sim::{CallOutcome, Time};
-use raft_kv::{Expiry, Lease, Operation, OperationOutcome, Outcomes, QueryReply, RangePage, StoreError};
+use raft_core_sim::Time;
+use raft_core_sim::workload::CallOutcome;
+use raft_kv::store::{Expiry, Lease, Operation, OperationOutcome, Outcomes, QueryReply, RangePage, StoreError};
 use raft_typed::codec;
 
 use super::client::{CoordinatorStep, HeldLease, LastTask, OpenCall, Task, counter_query, next_server, number_value};

@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
-use raft_core::{Digest, FrozenState, RestoreError, SnapshotReader};
+use raft_core::Digest;
+use raft_core::error::RestoreError;
+use raft_core::machine::{FrozenState, SnapshotReader};
 use raft_core_sim::Simulation;
-use raft_kv::{Expiry, Field, InlineList, KvCommand, KvMachine, Operation, Query, QueryReply, StoreError, codec};
+use raft_kv::KvMachine;
+use raft_kv::store::{Expiry, Field, InlineList, KvCommand, KvQuery, Operation, QueryReply, StoreError};
+use raft_typed::codec;
 use raft_typed::session::Sessions;
 
 use super::*;
@@ -14,7 +18,7 @@ use crate::with_short_history;
 #[derive(Clone, Copy)]
 struct Distortion {
     operation: fn(&mut [Operation]),
-    query: fn(&mut Query),
+    query: fn(&mut KvQuery),
     reply: fn(&mut QueryReply),
     time: fn(&mut LogTime),
     has_timers: bool,
@@ -44,7 +48,7 @@ impl StateMachine for WrongMachine {
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
-        let mut query = codec::decode::<InlineList<Query>>(query).unwrap().pop().unwrap();
+        let mut query = codec::decode::<InlineList<KvQuery>>(query).unwrap().pop().unwrap();
         (self.distortion.query)(&mut query);
         let mut replies = self.machine.machine().read(&[query]);
         replies.iter_mut().for_each(self.distortion.reply);
@@ -87,8 +91,8 @@ fn a_correct_machine_passes() {
 
 #[test]
 fn a_gap_a_repeat_and_a_wrong_order_of_events_are_found() {
-    let gap = |query: &mut Query| {
-        if let Query::Events { from, .. } = query {
+    let gap = |query: &mut KvQuery| {
+        if let KvQuery::Events { from, .. } = query {
             *from += 1;
         }
     };
@@ -121,8 +125,8 @@ fn a_history_that_is_lost_without_a_reason_is_found() {
 
 #[test]
 fn a_read_of_another_revision_and_a_stale_read_are_found() {
-    let query = |query: &mut Query| {
-        if let Query::Range(range) = query {
+    let query = |query: &mut KvQuery| {
+        if let KvQuery::Range(range) = query {
             range.revision = None;
         }
     };

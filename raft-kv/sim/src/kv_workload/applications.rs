@@ -3,8 +3,10 @@
 
 use std::collections::HashMap;
 
-use raft_core::{LogIndex, NodeId, Position};
-use raft_kv::{KvReply, codec};
+use raft_core::machine::Position;
+use raft_core::{LogIndex, NodeId};
+use raft_kv::store::KvReply;
+use raft_typed::codec;
 use raft_typed::session::OperationId;
 use serde::Deserialize;
 

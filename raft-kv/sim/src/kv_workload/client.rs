@@ -1,10 +1,13 @@
 use bytes::Bytes;
-use raft_core::{NodeId, Position, Refusal};
-use raft_kv::{Key, KvCommand, KvReply, Operation, Operations, Query, QueryReply};
+use raft_core::NodeId;
+use raft_core::error::Refusal;
+use raft_core::machine::Position;
+use raft_kv::store::{Key, KvCommand, KvQuery, KvReply, Operation, Operations, QueryReply};
 use raft_typed::session::OperationId;
 use rand::RngExt;
 
-use raft_core_sim::{Call, CallOutcome, ClientContext, Time, between, chance, exponential};
+use raft_core_sim::workload::{Call, CallOutcome, ClientContext};
+use raft_core_sim::{Time, between, chance, exponential};
 
 use super::history::{Invocation, KvHistory};
 use super::mix::NextOperation;
@@ -51,7 +54,7 @@ struct PendingOperation {
 enum ClientTask {
     OpenSession { nonce: u64 },
     Write { request: OperationId, operation: Operations },
-    Read(Query),
+    Read(KvQuery),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,7 +173,7 @@ impl ClientStep<'_, '_> {
                 let value = self.shared.mix.value(self.io.rng);
                 self.write(Operation::put(key, value).into());
             }
-            Some(FinalOperation::Read) => self.start(ClientTask::Read(Query::Get { key: self.client.own_key() })),
+            Some(FinalOperation::Read) => self.start(ClientTask::Read(KvQuery::Get { key: self.client.own_key() })),
             None => self.begin_some(),
         }
     }
@@ -329,7 +332,7 @@ impl ClientStep<'_, '_> {
         if let Err(what) = self.shared.history.add_read(self.client.invocation(&open), query, self.io.now, decoded) {
             self.shared.fail(what);
         }
-        if let (Query::Get { key }, QueryReply::Value { value }) = (query, decoded) {
+        if let (KvQuery::Get { key }, QueryReply::Value { value }) = (query, decoded) {
             self.shared.mix.saw(key, value.as_ref());
         }
         if open.is_last {

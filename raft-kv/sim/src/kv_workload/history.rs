@@ -2,8 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raft_core::StateMachine;
-use raft_kv::{
-    KeyRange, Operation, OperationOutcome, Outcomes, Query, QueryReply, RangePage, RangeQuery, Record, Value,
+use raft_kv::store::{
+    KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, Outcomes, QueryReply, RangePage, RangeQuery, Value,
 };
 
 use raft_core_sim::Time;
@@ -33,13 +33,13 @@ impl KvHistory {
 
     /// Replaces all operations by writes of the values in `state`.
     pub(super) fn begin_again(&mut self, now: Time, state: &impl StateMachine) -> Result<(), String> {
-        let scan = Query::Range(RangeQuery::new(KeyRange::ALL).into());
+        let scan = KvQuery::Range(RangeQuery::new(KeyRange::ALL).into());
         let records = match QueryReply::decode(&state.query(&scan.encode())) {
             Ok(QueryReply::Range(page)) if page.next_slice.is_none() => page.records,
             _ => return Err(String::from("the recovered state cannot be read in one page")),
         };
         (self.keys, self.recovered) = (BTreeMap::new(), Some(now));
-        for Record { key, value, .. } in records {
+        for KeyRecord { key, value, .. } in records {
             let (invocation, returned) = (Invocation { client: 0, at: Time::ZERO }, (Time::ZERO, KvOutput::Success));
             self.add(invocation, key.canonical, KvInput::Put(name(&value)), Some(returned));
         }
@@ -79,16 +79,16 @@ impl KvHistory {
     pub(super) fn add_read(
         &mut self,
         invocation: Invocation,
-        query: &Query,
+        query: &KvQuery,
         now: Time,
         reply: &QueryReply,
     ) -> Result<(), String> {
         let is_possible = match (query, reply) {
-            (Query::Get { key }, QueryReply::Value { value }) => {
+            (KvQuery::Get { key }, QueryReply::Value { value }) => {
                 self.add_value(invocation, key.clone(), now, value.as_ref());
                 true
             }
-            (Query::Range(range), QueryReply::Range(page)) => {
+            (KvQuery::Range(range), QueryReply::Range(page)) => {
                 let RangePage { records: pairs, more, .. } = &**page;
                 let end = pairs.last().filter(|_| *more).map(|pair| &pair.key.canonical);
                 let within = |key: &Bytes| range.keys.contains(key) && end.is_none_or(|end| key <= end);
@@ -113,7 +113,7 @@ impl KvHistory {
         invocation: Invocation,
         within: impl Fn(&Bytes) -> bool,
         now: Time,
-        pairs: &[Record],
+        pairs: &[KeyRecord],
     ) -> bool {
         let keys: Vec<Bytes> = self.scanned.iter().filter(|key| within(key)).cloned().collect();
         let mut found = pairs.iter().peekable();

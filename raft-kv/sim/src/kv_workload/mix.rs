@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft_core_sim::{Rng, Time, between, chance};
-use raft_kv::{Key, KeyRange, Operation, OperationOutcome, Operations, Outcomes, Query, RangeQuery, Value};
+use raft_kv::store::{Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, RangeQuery, Value};
 use rand::RngExt;
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) struct ClientBehaviour {
 #[derive(Clone, Debug)]
 pub(super) enum NextOperation {
     Write(Operations),
-    Read(Query),
+    Read(KvQuery),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl OperationMix {
         match self.kind(rng, writes_only) {
             OperationKind::Get => {
                 let key = rng.random_range(0..self.keys.len());
-                self.keys.get(key).map(|key| NextOperation::Read(Query::Get { key: key.clone() }))
+                self.keys.get(key).map(|key| NextOperation::Read(KvQuery::Get { key: key.clone() }))
             }
             OperationKind::Scan => Some(NextOperation::Read(self.scan(rng))),
             OperationKind::Transaction => {
@@ -196,10 +196,10 @@ impl OperationMix {
         if is_free(drawn) { Some(drawn) } else { (0..self.keys.len()).find(|at| is_free(*at)) }
     }
 
-    fn scan(&self, rng: &mut Rng) -> Query {
+    fn scan(&self, rng: &mut Rng) -> KvQuery {
         let after = if chance(rng, 300) { self.keys.get(rng.random_range(0..self.keys.len())) } else { None };
         let keys = KeyRange::prefix(b"k").after(after.map_or(&[], |key| key));
-        Query::Range(RangeQuery { limit: rng.random_range(1..=10_u32).into(), ..RangeQuery::new(keys) }.into())
+        KvQuery::Range(RangeQuery { limit: rng.random_range(1..=10_u32).into(), ..RangeQuery::new(keys) }.into())
     }
 }
 

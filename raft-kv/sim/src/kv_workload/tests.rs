@@ -3,15 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{LogIndex, Refusal, StateMachine, Term};
-use raft_kv::{
-    Key, KeyRange, KvCommand, KvMachine, KvReply, Lifetime, Operation, Operations, Query, QueryReply, RangePage,
-    RangeQuery, Record, RecordMeta, Value,
+use raft_core::error::Refusal;
+use raft_core::{LogIndex, StateMachine, Term};
+use raft_kv::KvMachine;
+use raft_kv::store::{
+    Key, KeyRange, KeyRecord, KvCommand, KvQuery, KvReply, Lifetime, Operation, Operations, QueryReply, RangePage,
+    RangeQuery, RecordMeta, Value,
 };
 use raft_typed::session::{OperationId, SessionLimits, Sessions};
 use rand::RngExt;
 
-use raft_core_sim::{Call, CallOutcome, Time, chance, exponential};
+use raft_core_sim::workload::{Call, CallOutcome};
+use raft_core_sim::{Time, chance, exponential};
 
 use super::history::Invocation;
 use super::*;
@@ -187,7 +190,7 @@ impl TestCluster {
                 let reply = self.machine.apply(at, &write(Operation::put(key.clone(), new.clone()).into()));
                 match KvReply::decode(&reply) {
                     Ok(KvReply::Done { height, hash, .. }) => {
-                        KvReply::Done { outcome: raft_kv::OperationOutcome::Swapped.into(), height, hash }
+                        KvReply::Done { outcome: raft_kv::store::OperationOutcome::Swapped.into(), height, hash }
                             .encode()
                             .into()
                     }
@@ -327,12 +330,12 @@ fn the_name_of_a_value_excludes_a_correct_padding_only() {
 fn a_page_is_a_read_of_every_key_in_its_range() {
     let keys: Vec<Bytes> = ["k0", "k1", "k2", "k3"].map(Bytes::from).to_vec();
     let meta = RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: Lifetime::Permanent };
-    let pair = |key: &'static str| Record {
+    let pair = |key: &'static str| KeyRecord {
         meta,
         key: Key { canonical: key.into(), literal: None },
         value: Value("v1".into()),
     };
-    let scan = Query::Range(RangeQuery { limit: 2, ..RangeQuery::new(KeyRange::prefix(b"k").after(b"k0")) }.into());
+    let scan = KvQuery::Range(RangeQuery { limit: 2, ..RangeQuery::new(KeyRange::prefix(b"k").after(b"k0")) }.into());
     let read = |records, more| {
         let mut history = KvHistory::new(keys.clone());
         let invocation = Invocation { client: 1, at: Time(1) };

@@ -1,4 +1,4 @@
-use raft_kv::{Operation, Query, QueryReply, Value};
+use raft_kv::store::{KvQuery, Operation, QueryReply, Value};
 
 use super::mix::name;
 
@@ -19,10 +19,10 @@ fn operation(operation: &Operation) -> String {
     }
 }
 
-pub(super) fn query(query: &Query) -> String {
+pub(super) fn query(query: &KvQuery) -> String {
     match query {
-        Query::Get { key } => format!("get {}", text(key)),
-        Query::Range(range) => format!("scan from {}, {} at most", range.keys.start.escape_ascii(), range.limit),
+        KvQuery::Get { key } => format!("get {}", text(key)),
+        KvQuery::Range(range) => format!("scan from {}, {} at most", range.keys.start.escape_ascii(), range.limit),
         other => format!("{other:?}"),
     }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{
-    Configuration, Digest, Entry, HardState, Incarnation, LogIndex, NodeId, Payload, SnapshotChunk, SnapshotMeta,
-    Storage, StorageError, Term, Write, WriteId, WriteOp,
-};
-use raft_kv::{BlockLog, ClusterId, DiskError, LogOptions, MemDisk, OpenError};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
+use raft_kv::BlockLog;
+use raft_kv::log::{ClusterId, DiskError, LogOptions, MemDisk, OpenError};
 use raft_sim::{Rng, SimDisk, SimulatedDisk, chance, rng};
 use raft_suite::StorageHarness;
 use rand::RngExt;
@@ -196,7 +196,7 @@ impl LogRun {
             digest: self.log.digest(index).unwrap(),
             configuration: members(),
             state: None,
-            apply_state: raft_core::ApplyState::new(),
+            apply_state: raft_core::replica::ApplyState::new(),
         };
         for (offset, done) in [(0, false), (300, true)] {
             let data = Bytes::from(vec![9; 300]);

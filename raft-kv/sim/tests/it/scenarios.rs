@@ -11,9 +11,12 @@ mod snapshots;
 mod states;
 mod watching;
 
-use raft_core::{NodeId, RoleName, Term};
+use raft_core::status::RoleName;
+use raft_core::{NodeId, Term};
 use raft_sim::plan::{FaultTarget, RunPlan};
-use raft_sim::{Report, SimDisk, Simulation, Time, TraceEntry, TraceEvent, Workload, kv_simulation};
+use raft_sim::trace::{TraceEntry, TraceEvent};
+use raft_sim::workload::Workload;
+use raft_sim::{Report, SimDisk, Simulation, Time, kv_simulation};
 use raft_typed::session::Sessions;
 
 type SimulationWith<W> = Simulation<Sessions<raft_kv::KvMachine>, raft_kv::BlockLog<SimDisk>, W>;

@@ -3,7 +3,7 @@
 use super::super::seal::{LogEnd, SEAL, Seal};
 use super::super::segments::{segment_name, segment_number};
 use super::walk::SegmentWalk;
-use super::{Salvage, Severity};
+use super::{FindingSeverity, Salvage};
 use crate::disk::Disk as _;
 
 impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
@@ -30,15 +30,15 @@ impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
         let disk = self.disk;
         for offset in Seal::invalid_slots(disk).filter(|_| disk.holds(SEAL)) {
             let what = "this slot of the seal is invalid; the server writes it again";
-            self.report(Severity::Harmless, SEAL, Some(offset), what.into());
+            self.report(FindingSeverity::Harmless, SEAL, Some(offset), what.into());
         }
         let Some(seal) = self.seal else { return };
         if self.incarnation.is_some_and(|incarnation| incarnation != seal.incarnation) {
-            self.report(Severity::Damage, SEAL, None, "the seal belongs to another log".into());
+            self.report(FindingSeverity::Damage, SEAL, None, "the seal belongs to another log".into());
             self.lose_replay();
         } else if last_segment.is_some_and(|last| last < seal.end.segment) {
             let what = "the seal records that the log ends in this segment, but it is missing";
-            self.report(Severity::Damage, &segment_name(seal.end.segment), None, what.into());
+            self.report(FindingSeverity::Damage, &segment_name(seal.end.segment), None, what.into());
             self.lose_replay();
         }
     }

@@ -1,10 +1,12 @@
 //! Inspection of snapshot files.
 
-use raft_core::{Digest, LogIndex, SnapshotMeta, StorageError};
+use raft_core::error::StorageError;
+use raft_core::storage::SnapshotMeta;
+use raft_core::{Digest, LogIndex};
 
 use super::super::block_reader::BlockReader;
 use super::super::segments::{RECEIVING, find_segment, is_snapshot, snapshot_name};
-use super::Severity;
+use super::FindingSeverity;
 use super::walk::SegmentWalk;
 use crate::block_log::snapshot::file::{self, SnapshotLayout, StoredChunk};
 use crate::disk::Disk;
@@ -44,21 +46,22 @@ impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
             self.counts.snapshots = self.counts.snapshots.saturating_add(1);
             if !is_wanted && !self.has_lost_replay() {
                 let what = "a snapshot that is not installed; the next start deletes it";
-                self.report(Severity::Harmless, file, None, what.into());
+                self.report(FindingSeverity::Harmless, file, None, what.into());
             }
             self.snapshot(file, installed.as_ref().filter(|_| is_wanted), is_wanted);
         }
         for file in files.iter().filter(|file| file.starts_with(RECEIVING)) {
             let what = "a partly received snapshot; the next start deletes it";
-            self.report(Severity::Harmless, file, None, what.into());
+            self.report(FindingSeverity::Harmless, file, None, what.into());
         }
         if let Some(file) = wanted.filter(|file| !files.contains(file)) {
-            self.report(Severity::Damage, &file, None, "the installed snapshot is missing".into());
+            self.report(FindingSeverity::Damage, &file, None, "the installed snapshot is missing".into());
         }
     }
 
     fn snapshot(&mut self, file: &str, installed: Option<&SnapshotMeta>, is_wanted: bool) {
-        let severity = if is_wanted || self.has_lost_replay() { Severity::Damage } else { Severity::Harmless };
+        let severity =
+            if is_wanted || self.has_lost_replay() { FindingSeverity::Damage } else { FindingSeverity::Harmless };
         let SnapshotLayout { meta, state_at, chunks } = match file::read(self.disk, file) {
             Ok(layout) => layout,
             Err(StorageError::Damaged { what, .. }) => return self.report(severity, file, None, what),

@@ -1,12 +1,12 @@
 //! Directories with one kind of damage each, and the findings for them.
 
-use raft_core::WriteOp;
+use raft_core::storage::WriteOp;
 
 use super::*;
 use crate::block_log::segments::segment_name;
 use crate::block_log::tests::fixture::*;
 use crate::block_log::tests::model::snapshot_writes;
-use crate::{FileDisk, LogOptions, MemDisk};
+use crate::log::{FileDisk, LogOptions, MemDisk};
 
 const OPTIONS: LogOptions = segments_of(700);
 
@@ -32,7 +32,7 @@ fn inspect(dir: &TestDir) -> Inspection {
 }
 
 /// Severity and file name of each finding.
-fn summary(findings: &[Finding]) -> Vec<(Severity, String)> {
+fn summary(findings: &[Finding]) -> Vec<(FindingSeverity, String)> {
     findings.iter().map(|found| (found.severity, found.file.rsplit('/').next().unwrap().to_owned())).collect()
 }
 
@@ -77,7 +77,7 @@ fn d7_a_directory_in_use_is_refused_and_inspections_share_one() {
     let written = written(true);
     let found = inspect(&written);
     assert!(inspect(&written).is_intact());
-    assert!(matches!(FileDisk::open(written.path(), || ()), Err(crate::DiskError::InUse { .. })));
+    assert!(matches!(FileDisk::open(written.path(), || ()), Err(crate::log::DiskError::InUse { .. })));
     drop(found);
     let _log = written.open().unwrap();
     let refused = Inspection::of(written.path(), |_, _| ()).unwrap_err().to_string();
@@ -123,7 +123,10 @@ fn one_inspection_finds_all_damage() {
     written.flip(&bad, 40, 1);
     written.flip(snapshot, written.read(snapshot).len() - 50, 1);
     let found = inspect(&written);
-    assert_eq!(summary(found.findings()), [segment_name(2), bad, snapshot.into()].map(|file| (Severity::Damage, file)));
+    assert_eq!(
+        summary(found.findings()),
+        [segment_name(2), bad, snapshot.into()].map(|file| (FindingSeverity::Damage, file))
+    );
     assert!(found.findings()[0].is_archived && !found.findings()[1].is_archived);
     assert!(found.findings().iter().all(|found| found.advice().is_some()));
     let heights: Vec<u64> = found.blocks(LogIndex(0), LogIndex(99)).map(|block| block.unwrap().height.0).collect();
@@ -137,12 +140,12 @@ fn d2_a_missing_segment_is_reported() {
     let written = written(true);
     written.remove(&format!("archive/{}", segment_name(2)));
     let findings = inspect(&written).findings;
-    assert_eq!(summary(&findings), [(Severity::Incomplete, segment_name(3))]);
+    assert_eq!(summary(&findings), [(FindingSeverity::Incomplete, segment_name(3))]);
     assert!(findings[0].what.contains(&format!("{} is missing", segment_name(2))));
     let first_live = inspect(&written).counts().archived + 2;
     written.remove(&segment_name(first_live + 1));
     let findings = inspect(&written).findings;
-    assert_eq!(summary(&findings)[1], (Severity::Damage, segment_name(first_live + 2)), "{findings:?}");
+    assert_eq!(summary(&findings)[1], (FindingSeverity::Damage, segment_name(first_live + 2)), "{findings:?}");
     written.remove(&segment_name(first_live));
     assert!(!inspect(&written).is_intact());
 }
@@ -154,7 +157,7 @@ fn d1_a_torn_write_is_harmless() {
     let bytes = written.read(FIRST);
     written.write(FIRST, &bytes[..used_len(&bytes) - 6]);
     let findings = inspect(&written).findings;
-    assert_eq!(summary(&findings), [(Severity::Harmless, segment_name(1))]);
+    assert_eq!(summary(&findings), [(FindingSeverity::Harmless, segment_name(1))]);
     assert!(findings[0].byte.is_some() && findings[0].what.contains("the next start removes it"), "{findings:?}");
     assert_eq!(inspect(&written).ranges().last(), Some((LogIndex(1), LogIndex(1))));
     assert!(inspect(&written).findings()[0].advice().is_none());
@@ -168,7 +171,10 @@ fn interrupted_creations_of_segments_and_logs_are_harmless() {
     std::fs::write(written.join("receiving-1"), "part").unwrap();
     std::fs::copy(written.join("snapshot-0000000000000009"), written.join("snapshot-0000000000000004")).unwrap();
     let findings = inspect(&written).findings;
-    assert!(findings.len() == 3 && findings.iter().all(|found| found.severity == Severity::Harmless), "{findings:?}");
+    assert!(
+        findings.len() == 3 && findings.iter().all(|found| found.severity == FindingSeverity::Harmless),
+        "{findings:?}"
+    );
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join(segment_name(1)), [0; 60]).unwrap();
     let found = Inspection::of(dir.path(), |_, _| ()).unwrap();
@@ -181,5 +187,8 @@ fn a_missing_snapshot_is_damage() {
     written.remove("snapshot-0000000000000009");
     let findings = inspect(&written).findings;
     assert_eq!(findings.len(), 1, "{findings:?}");
-    assert!(findings[0].severity == Severity::Damage && findings[0].what.contains("the installed snapshot is missing"));
+    assert!(
+        findings[0].severity == FindingSeverity::Damage
+            && findings[0].what.contains("the installed snapshot is missing")
+    );
 }

@@ -1,6 +1,8 @@
 //! Inspection of segments, which continues behind damage.
 
-use raft_core::{HardState, Incarnation, LogIndex, SnapshotMeta, StorageError};
+use raft_core::LogIndex;
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotMeta};
 
 use super::super::OpenError;
 use super::super::frame::{
@@ -11,7 +13,7 @@ use super::super::frame_replay::{FrameReplay, FrameReplayError};
 use super::super::seal::{SEAL, Seal};
 use super::super::segments::{Segment, Segments, is_snapshot, segment_name, segment_number, segment_numbers};
 use super::map::BlockMap;
-use super::{Counts, Finding, Severity};
+use super::{Counts, Finding, FindingSeverity};
 use crate::block::{Genesis, link};
 use crate::block_log::segments::reader::SegmentReader;
 use crate::disk::{Disk, ReadOnlyDisk};
@@ -72,7 +74,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         self.replay.is_none()
     }
 
-    pub(super) fn report(&mut self, severity: Severity, file: &str, byte: Option<u64>, what: String) {
+    pub(super) fn report(&mut self, severity: FindingSeverity, file: &str, byte: Option<u64>, what: String) {
         let is_archived = self.disk.is_below(file);
         self.findings.push(Finding { severity, file: self.disk.place_of(file), byte, what, is_archived });
     }
@@ -104,7 +106,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             let next = next.and_then(|_| headers.get(behind).copied().flatten());
             let context = SegmentContext { number: *number, next, is_last: behind == numbers.len() };
             if let Err(error) = self.segment(context, *start) {
-                self.report(Severity::Damage, &segment_name(*number), None, error.to_string());
+                self.report(FindingSeverity::Damage, &segment_name(*number), None, error.to_string());
                 self.lose_replay();
             }
             before = Some(*number);
@@ -137,7 +139,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         };
         // Gaps in the archive only make the chain incomplete.
         let is_needed = !self.disk.is_below(&segment_name(before));
-        let severity = if is_needed { Severity::Damage } else { Severity::Incomplete };
+        let severity = if is_needed { FindingSeverity::Damage } else { FindingSeverity::Incomplete };
         self.report(severity, &segment_name(number), None, format!("{missing}, but this segment exists"));
         self.lose_replay();
     }
@@ -148,7 +150,12 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         let mut reader = SegmentReader::open(self.disk, context.number)?;
         let len = reader.len();
         let Some(start) = header.or(self.sealed_in(context.number).map(|end| end.segment_start)).or(expected) else {
-            self.report(Severity::Damage, &file, Some(0), "invalid segment header: the segment cannot be read".into());
+            self.report(
+                FindingSeverity::Damage,
+                &file,
+                Some(0),
+                "invalid segment header: the segment cannot be read".into(),
+            );
             self.lose_replay();
             self.advance(len);
             return Ok(());
@@ -160,11 +167,11 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             return Ok(());
         }
         if header.is_none() {
-            self.report(Severity::Damage, &file, Some(0), "invalid segment header".into());
+            self.report(FindingSeverity::Damage, &file, Some(0), "invalid segment header".into());
         }
         if expected.is_some_and(|expected| expected != start) {
             let what = format!("the segment starts at byte {start} of the log, but the previous one ends elsewhere");
-            self.report(Severity::Damage, &file, Some(0), what);
+            self.report(FindingSeverity::Damage, &file, Some(0), what);
             self.lose_replay();
         }
         let segment =
@@ -177,7 +184,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             }
             None => {
                 let what = "invalid checkpoint";
-                self.report(Severity::Damage, &file, Some(SEGMENT_HEADER_LEN as u64), what.into());
+                self.report(FindingSeverity::Damage, &file, Some(SEGMENT_HEADER_LEN as u64), what.into());
                 self.lose_replay();
                 self.next_known_position(reader.next_frame(start, start)?, context.number, start)
             }
@@ -206,7 +213,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         } else {
             "a crash interrupted the creation of this segment"
         };
-        self.report(Severity::Harmless, &file, None, format!("{what}; the next start creates it again"));
+        self.report(FindingSeverity::Harmless, &file, None, format!("{what}; the next start creates it again"));
         Ok(true)
     }
 
@@ -216,7 +223,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
         let byte = Some(SEGMENT_HEADER_LEN as u64);
         if self.genesis.as_ref().is_some_and(|genesis| *genesis != checkpoint.genesis) {
             let what = format!("the segment belongs to another chain: {}", checkpoint.genesis);
-            self.report(Severity::Damage, &file, byte, what);
+            self.report(FindingSeverity::Damage, &file, byte, what);
             self.replay = None;
         }
         self.genesis.get_or_insert_with(|| checkpoint.genesis.clone());
@@ -228,7 +235,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             Some((segments, _)) if is_equal == Some(true) => return segments.push(segment),
             Some(_) => {
                 let what = "the checkpoint contradicts the previous segments";
-                self.report(Severity::Damage, &file, byte, what.into());
+                self.report(FindingSeverity::Damage, &file, byte, what.into());
             }
             None => {}
         }
@@ -280,7 +287,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             if evidence.damage.is_none() {
                 if evidence.is_torn {
                     let what = "a torn write, or damage to a write that was not sealed yet; the next start removes it";
-                    self.report(Severity::Harmless, &file, byte, what.into());
+                    self.report(FindingSeverity::Harmless, &file, byte, what.into());
                 }
                 return Ok(None);
             }
@@ -303,7 +310,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             Some(next) => what.push_str(&format!("; reading continues at byte {}", segment.offset(next))),
             None => what.push_str("; the rest of the file cannot be read"),
         }
-        self.report(Severity::Damage, &file, byte, what);
+        self.report(FindingSeverity::Damage, &file, byte, what);
         // The damaged frame may have contained a later vote, unless its intact header shows another length.
         let end = |header: FrameHeader| at.saturating_add(FRAME_HEADER_LEN as u64).saturating_add(header.len as u64);
         let was_other = |header: FrameHeader| header.len != HARD_STATE_LEN && behind == Some(end(header));
@@ -325,7 +332,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 FrameReplayError::Content(what) => String::from(what),
                 FrameReplayError::Storage(error) => error.to_string(),
             };
-            self.report(Severity::Damage, &segment.name(), Some(segment.offset(at)), what);
+            self.report(FindingSeverity::Damage, &segment.name(), Some(segment.offset(at)), what);
             self.lose_replay();
         }
         match FrameBody::parse(body) {
@@ -349,7 +356,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                     self.last = None;
                 } else if link(&last.hash, &entry) != hash {
                     let what = format!("block {} does not link to the previous block", entry.index);
-                    self.report(Severity::Damage, &segment.name(), Some(segment.offset(position)), what);
+                    self.report(FindingSeverity::Damage, &segment.name(), Some(segment.offset(position)), what);
                     self.last = None;
                 }
             }
@@ -372,7 +379,8 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
     }
 
     fn check_end(&mut self) {
-        let is_told = self.findings.iter().any(|finding| finding.severity == Severity::Damage && !finding.is_archived);
+        let is_told =
+            self.findings.iter().any(|finding| finding.severity == FindingSeverity::Damage && !finding.is_archived);
         let snapshot = self.installed.as_ref().map_or(LogIndex(0), |meta| meta.last_included_index);
         let last = self.last.map_or(LogIndex(0), |last| last.height);
         let live =
@@ -392,7 +400,7 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
             _ => return,
         };
         if !is_told {
-            let (severity, file) = (Severity::Damage, self.disk.place());
+            let (severity, file) = (FindingSeverity::Damage, self.disk.place());
             self.findings.push(Finding { severity, file, byte: None, what, is_archived: false });
         }
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use raft_core::recovery::FormerMembership;
-use raft_core::{Incarnation, LineageId};
+use raft_core::storage::{Incarnation, LineageId};
 
 use super::super::segments::ARCHIVE;
 use super::super::{BlockLog, LogOptions, OpenError};

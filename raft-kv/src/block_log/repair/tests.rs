@@ -1,18 +1,20 @@
 //! Damages a directory in one place at a time. It must be repaired or reset, and must never lose data silently.
 
-use raft_core::{Incarnation, Storage, StorageError};
+use raft_core::Storage;
+use raft_core::error::StorageError;
+use raft_core::storage::Incarnation;
 
 use super::*;
-use crate::LogOptions;
 use crate::block_log::tests::fixture::*;
 use crate::block_log::tests::model::{self, LogModel, snapshot_writes};
+use crate::log::LogOptions;
 
 mod sectors;
 
 const OPTIONS: LogOptions = segments_of(900);
 
 const FORMER: raft_core::recovery::FormerMembership =
-    raft_core::recovery::FormerMembership { lineage: raft_core::LineageId(0xfe), was_voter: false };
+    raft_core::recovery::FormerMembership { lineage: raft_core::storage::LineageId(0xfe), was_voter: false };
 
 /// Writes blocks 1 to 24 in three terms and a snapshot of block 9. Also returns all blocks, as another server has them.
 fn written() -> (TestDir, LogModel, Vec<Entry>) {

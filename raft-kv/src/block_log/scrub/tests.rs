@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use raft_core::{LogIndex, Storage};
 
 use super::*;
-use crate::FileDisk;
 use crate::block_log::frame::{encode_append, encode_block, encode_frame};
 use crate::block_log::tests::fixture::*;
+use crate::log::FileDisk;
 
 fn append(log: &mut Log<FileDisk>, count: usize) {
     let block = |index| append_entry(command(index, 1, format!("what block {index} says ").repeat(3)));

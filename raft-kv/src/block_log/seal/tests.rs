@@ -1,7 +1,7 @@
-use raft_core::WriteOp;
+use raft_core::storage::WriteOp;
 
 use super::*;
-use crate::block_log::inspect::{Inspection, Severity};
+use crate::block_log::inspect::{FindingSeverity, Inspection};
 use crate::block_log::tests::fixture::*;
 use crate::disk::ReadOnlyDisk;
 
@@ -58,7 +58,7 @@ fn d15_closing_fills_both_slots_and_inspection_reports_an_invalid_one() {
     dir.write(SEAL, &dir.read(SEAL)[..SLOT_LEN]);
     let inspection = Inspection::of(dir.path(), |_, _| ()).unwrap();
     let findings: Vec<_> = inspection.findings().iter().map(|found| (found.severity, found.byte)).collect();
-    assert_eq!(findings, [(Severity::Harmless, Some(4096))]);
+    assert_eq!(findings, [(FindingSeverity::Harmless, Some(4096))]);
 }
 
 #[test]

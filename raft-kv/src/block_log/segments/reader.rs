@@ -7,7 +7,7 @@
 //!
 //! `start` is the position of the segment's first frame, which is at offset [`SEGMENT_HEADER_LEN`].
 
-use raft_core::StorageError;
+use raft_core::error::StorageError;
 
 use crate::block_log::frame::{
     Checkpoint, FRAME_HEADER_LEN, FrameBody, FrameHeader, SEGMENT_HEADER_LEN, SegmentHeader,

@@ -9,7 +9,8 @@
 //!
 //! The file is written from the beginning to the end. Without a valid trailer it is incomplete.
 
-use raft_core::{SnapshotMeta, StorageError};
+use raft_core::error::StorageError;
+use raft_core::storage::SnapshotMeta;
 
 use crate::block_log::frame::{VERSION, encode_snapshot_meta, parse_snapshot_meta};
 use crate::crc::{crc32c, crc32c_of_both};

@@ -1,4 +1,5 @@
-use raft_core::{Configuration, Digest, Entry, NodeId, Payload, Storage, Term, WriteId, WriteOp};
+use raft_core::storage::{WriteId, WriteOp};
+use raft_core::{Configuration, Digest, Entry, NodeId, Payload, Storage, Term};
 
 use super::*;
 use crate::block_log::tests::fixture::*;
@@ -66,7 +67,7 @@ fn the_chain_continues_from_the_hash_of_the_snapshot() {
             (Ok(far.clone()), LogIndex(91), LogIndex(92))
         );
         let blocks: Vec<_> = log.blocks(LogIndex(91)).map(Result::unwrap).collect();
-        assert!(blocks.iter().all(crate::Block::is_intact));
+        assert!(blocks.iter().all(crate::log::Block::is_intact));
         assert_eq!((blocks[0].prev_hash, blocks[1].prev_hash), (Digest([6; 32]), blocks[0].hash));
         assert_eq!(log.block(LogIndex(0)).unwrap(), log.genesis().block(), "the genesis is always known");
         let first = LogIndex(91);

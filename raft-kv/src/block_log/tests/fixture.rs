@@ -114,7 +114,7 @@ pub(crate) fn describe(log: &impl Storage, index: u64) -> SnapshotMeta {
         digest: log.digest(LogIndex(index)).unwrap_or(other),
         configuration: Configuration::new([NodeId(index as u32), NodeId(1)]),
         state: Some(Digest([!index as u8; 32])),
-        apply_state: raft_core::ApplyState::new(),
+        apply_state: raft_core::replica::ApplyState::new(),
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use raft_typed::session::{OperationId, SessionLimits, Sessions, session_id};
 
 use super::*;
-use crate::{KvCommand, KvReply};
+use crate::store::{KvCommand, KvReply};
 
 /// Refers to earlier steps by their distance from the end.
 #[derive(Clone, Debug)]
@@ -185,7 +185,7 @@ proptest! {
         prop_assert_eq!(machine.machine().pairs().collect::<Vec<_>>(), model.pairs());
         let keys = ["", "a", "b", "aa", "ab", "ba", "bb"].map(Bytes::from);
         for key in keys.iter().chain(model.store.current.keys()) {
-            let query = Query::Written { key: key.clone() };
+            let query = KvQuery::Written { key: key.clone() };
             prop_assert_eq!(QueryReply::decode(&machine.query(&query.encode())), Ok(model.store.written(key)));
         }
         let open: BTreeSet<u64> = model.open.iter().copied().collect();

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use raft_core::{MemberRole, MemberStatus, NodeId, Readiness};
+use raft_core::NodeId;
+use raft_core::status::{MemberRole, MemberStatus, Readiness};
 use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection};
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_local;
@@ -23,7 +24,7 @@ use crate::native::extension::ETCD_PORT;
 
 pub(super) struct ClusterView {
     id: NodeId,
-    status: watch::Receiver<Option<raft_core::Status>>,
+    status: watch::Receiver<Option<raft_core::status::Status>>,
     /// Whether this server has had no leader for longer than an election usually takes.
     is_leaderless: watch::Receiver<bool>,
     /// Whether this server has caught up with a leader since it started.
@@ -89,7 +90,7 @@ impl Handler {
     }
 
     /// Also returns the revision. Needs no leader.
-    async fn own_status(&self) -> Result<(raft_core::Status, u64), LocalError> {
+    async fn own_status(&self) -> Result<(raft_core::status::Status, u64), LocalError> {
         let revision = self.server.store.status(Consistency::Local).await?.revision;
         let status = self.server.cluster.status.borrow().clone();
         Ok((status.ok_or(Error::NotApplied(Rejection::Recovering))?, revision))
@@ -120,7 +121,7 @@ impl ClusterView {
     pub(super) async fn caught_up(&self) -> Result<(), Status> {
         if !self.was_ready.get() {
             let is_ready =
-                |it: &Option<raft_core::Status>| it.as_ref().is_some_and(|it| it.readiness == Readiness::Ready);
+                |it: &Option<raft_core::status::Status>| it.as_ref().is_some_and(|it| it.readiness == Readiness::Ready);
             let wait = async { timeout(CATCH_UP_WAIT, self.status.clone().wait_for(is_ready)).await.is_ok() };
             Box::pin(wait).await.then(|| self.was_ready.set(true)).ok_or_else(error::no_leader)?;
         }
@@ -152,11 +153,11 @@ impl ClusterView {
 
 /// An ordinary failover must not end the watches: Kubernetes would list all objects again.
 async fn follow_leader(
-    mut status: watch::Receiver<Option<raft_core::Status>>,
+    mut status: watch::Receiver<Option<raft_core::status::Status>>,
     grace_period: Duration,
     is_leaderless: watch::Sender<bool>,
 ) {
-    let has_leader = |status: &Option<raft_core::Status>| status.as_ref().is_some_and(|it| it.leader.is_some());
+    let has_leader = |status: &Option<raft_core::status::Status>| status.as_ref().is_some_and(|it| it.leader.is_some());
     while status.wait_for(|status| !has_leader(status)).await.is_ok() {
         if timeout(grace_period, status.wait_for(has_leader)).await.is_err() {
             is_leaderless.send_replace(true);
@@ -166,7 +167,7 @@ async fn follow_leader(
     }
 }
 
-fn lacks_space(status: &raft_core::Status) -> bool {
+fn lacks_space(status: &raft_core::status::Status) -> bool {
     !status.has_free_space || status.growth_refusal.as_ref().is_some_and(error::lacks_space)
 }
 

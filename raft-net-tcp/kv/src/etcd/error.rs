@@ -1,7 +1,7 @@
 //! The errors of calls. Clients recognize those of etcd by their exact text.
 
-use raft_core::Refusal;
-use raft_kv::StoreError;
+use raft_core::error::Refusal;
+use raft_kv::store::StoreError;
 use raft_net_tcp::{Error, Rejection};
 use tonic::{Code, Status};
 

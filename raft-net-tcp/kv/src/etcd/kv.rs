@@ -6,9 +6,9 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use prost::Message;
 use raft_kv::literal::Literal;
-use raft_kv::{
-    Expiry, Key, KeyRange, LeaseId, Operation, OperationOutcome, Operations, Outcomes, Query, QueryReply, RangePage,
-    RangeQuery, Record, SortBy, TEXT_BYTES_MAX, Value,
+use raft_kv::store::{
+    Expiry, Key, KeyRange, KeyRecord, KvQuery, LeaseId, Operation, OperationOutcome, Operations, Outcomes, QueryReply,
+    RangePage, RangeQuery, SortBy, TEXT_BYTES_MAX, Value,
 };
 use tokio::task::yield_now;
 use tonic::Status;
@@ -85,7 +85,7 @@ impl Handler {
 
     pub(super) async fn read_slice(&self, query: &RangeQuery, consistency: Consistency) -> Result<RangePage, Status> {
         let QueryReply::Range(slice) =
-            self.server.store.query(&Query::Range(query.clone().into()), consistency).await?
+            self.server.store.query(&KvQuery::Range(query.clone().into()), consistency).await?
         else {
             return Err(unexpected_reply().into());
         };
@@ -175,7 +175,7 @@ pub(super) fn range_response(
 }
 
 /// A value without a [text](Value::text) appears in its stored encoding.
-pub(super) fn key_value(Record { key, value: Value(value), meta }: Record) -> KeyValue {
+pub(super) fn key_value(KeyRecord { key, value: Value(value), meta }: KeyRecord) -> KeyValue {
     KeyValue {
         key: key_bytes(&key.canonical),
         create_revision: signed(meta.create_revision),
@@ -190,7 +190,7 @@ pub(super) fn key_value(Record { key, value: Value(value), meta }: Record) -> Ke
     }
 }
 
-pub(super) fn record_bytes(record: &Record) -> usize {
+pub(super) fn record_bytes(record: &KeyRecord) -> usize {
     record.key.canonical.len() + record.value.0.len() + RECORD_BYTES
 }
 

@@ -4,7 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
-use raft_kv::{Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_ITEMS_MAX, Query, QueryReply, StoreError};
+use raft_kv::store::{
+    KvQuery, Lease, LeaseId, Operation, OperationOutcome, Outcomes, PAGE_ITEMS_MAX, QueryReply, StoreError,
+};
 use tokio::task::yield_now;
 use tonic::{Code, Status};
 
@@ -76,7 +78,7 @@ impl Handler {
         let mut response = LeaseTimeToLiveResponse { header, id: request.id, ..Default::default() };
         let mut keys_from = request.keys.then(|| visible.start.clone());
         loop {
-            let query = Query::Lease { id: lease_id(request.id), keys_from };
+            let query = KvQuery::Lease { id: lease_id(request.id), keys_from };
             let QueryReply::Lease(page) = store.query(&query, Consistency::Local).await? else {
                 return Err(unexpected_reply().into());
             };
@@ -98,7 +100,7 @@ impl Handler {
         let header = self.header(store.status(Consistency::Linearizable).await?.revision);
         let (mut leases, mut after) = (Vec::new(), LeaseId(0));
         loop {
-            let QueryReply::Leases(page) = store.query(&Query::Leases { after }, Consistency::Local).await? else {
+            let QueryReply::Leases(page) = store.query(&KvQuery::Leases { after }, Consistency::Local).await? else {
                 return Err(unexpected_reply().into());
             };
             self.memory.grow(page.len() * size_of::<LeaseRef>())?;

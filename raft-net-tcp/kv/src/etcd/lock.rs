@@ -4,9 +4,9 @@
 //! token. A candidate watches only its predecessor, so a release wakes one of them.
 
 use bytes::Bytes;
-use raft_kv::{
-    Comparison, Condition, EventDetail, Field, KeyRange, Operation, OperationOutcome, Query, QueryReply, RangeQuery,
-    Record, SortBy, StoreError,
+use raft_kv::store::{
+    Comparison, Condition, EventDetail, Field, KeyRange, KeyRecord, KvQuery, Operation, OperationOutcome, QueryReply,
+    RangeQuery, SortBy, StoreError,
 };
 use tokio::task::yield_now;
 use tonic::Status;
@@ -25,7 +25,7 @@ use crate::local::{Consistency, LocalError, LocalStore, unexpected_reply};
 struct Candidacy {
     store: LocalStore,
     /// `None` once the candidate has won.
-    record: Option<Record>,
+    record: Option<KeyRecord>,
 }
 
 impl Handler {
@@ -113,8 +113,8 @@ impl Handler {
     }
 
     /// Writes the key of a candidate, and waits until all older keys of the `queue` are deleted. Returns its record.
-    async fn enter_queue(&self, put: Operation, key: KeyRange, queue: KeyRange) -> Result<Record, Status> {
-        let read = Query::Range(RangeQuery { keys_only: true, ..RangeQuery::new(key) }.into());
+    async fn enter_queue(&self, put: Operation, key: KeyRange, queue: KeyRange) -> Result<KeyRecord, Status> {
+        let read = KvQuery::Range(RangeQuery { keys_only: true, ..RangeQuery::new(key) }.into());
         let operations = vec![put, Operation::read(read)];
         let own = match self.write(operations.into()).await?.pop() {
             Some(OperationOutcome::Read { reply: QueryReply::Range(mut page), .. }) => page.records.pop(),
@@ -149,7 +149,7 @@ impl Handler {
 
 impl Drop for Candidacy {
     fn drop(&mut self) {
-        let Some(Record { key, meta, .. }) = self.record.take() else { return };
+        let Some(KeyRecord { key, meta, .. }) = self.record.take() else { return };
         let is_unchanged = Condition::new(&key.canonical, Comparison::Equal, Field::ModRevision(meta.mod_revision));
         let operations = Operation::branch(vec![is_unchanged], vec![Operation::Delete { key }], Vec::new());
         let store = self.store.clone();

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::vec::IntoIter;
 
 use bytes::Bytes;
-use raft_kv::{
-    Comparison, Condition, Expiry, Field, Key, KeyRange, Operation, OperationOutcome, Query, QueryReply, RangePage,
+use raft_kv::store::{
+    Comparison, Condition, Expiry, Field, Key, KeyRange, KvQuery, Operation, OperationOutcome, QueryReply, RangePage,
     RangeQuery, StoreError, TRANSACTION_OPERATIONS_MAX,
 };
 use tokio::task::yield_now;
@@ -35,7 +35,7 @@ impl Handler {
             return self.read_txn(&request).await;
         }
         check_size(&request)?;
-        operations.push(Operation::read(Query::Status));
+        operations.push(Operation::read(KvQuery::Status));
         let mut outcomes = Vec::from(self.write(operations.into()).await?);
         let Some(OperationOutcome::Read { reply: QueryReply::Status(status), .. }) = outcomes.pop() else {
             return Err(unexpected_reply().into());
@@ -206,7 +206,7 @@ fn translate(request: &TxnRequest, count_max: usize) -> Result<Vec<Operation>, S
 }
 
 fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<Operation>) -> Result<(), Status> {
-    let read = |query: RangeQuery| Operation::read(Query::Range(query.into()));
+    let read = |query: RangeQuery| Operation::read(KvQuery::Range(query.into()));
     let previous = |keys: &KeyRange| read(RangeQuery::new(keys.clone()));
     if let Some(range) = &request.request_range {
         operations.push(read(range.query()?));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::{FutureExt as _, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message as _;
-use raft_kv::{EventDetail, EventPage, KeyEvent, StoreError};
+use raft_kv::store::{EventDetail, EventPage, KeyEvent, StoreError};
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use raft_kv::{BlockLog, Disk as _, FileDisk, Operation};
+use raft_kv::BlockLog;
+use raft_kv::log::{Disk as _, FileDisk};
+use raft_kv::store::Operation;
 use raft_net_tcp::ServerView;
 use tokio::time::{sleep, timeout};
 use tracing::info;

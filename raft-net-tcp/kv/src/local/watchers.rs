@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_kv::{EventDetail, EventPage, KeyRange, Query, QueryReply, StoreError, StoreStatus};
+use raft_kv::store::{EventDetail, EventPage, KeyRange, KvQuery, QueryReply, StoreError, StoreStatus};
 use raft_net_tcp::{Error, Rejection};
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, yield_now};
@@ -149,7 +149,7 @@ impl LocalStore {
         (from, skip): (u64, u32),
         detail: EventDetail,
     ) -> Result<EventPage, LocalError> {
-        match self.query(&Query::Events { keys: keys.clone(), from, skip, detail }, Consistency::Local).await? {
+        match self.query(&KvQuery::Events { keys: keys.clone(), from, skip, detail }, Consistency::Local).await? {
             QueryReply::Events(page) => Ok(*page),
             _ => Err(unexpected_reply()),
         }
@@ -329,7 +329,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests {
-    use raft_kv::{Key, KeyEvent};
+    use raft_kv::store::{Key, KeyEvent};
 
     use super::*;
 

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::{BlockProof, ChainHead, ProofError};
-use raft_kv::{
-    Expiry, Key, KeyRange, Operation, OperationOutcome, Operations, Outcomes, Query, QueryReply, RangePage, RangeQuery,
-    StoreStatus, Value,
+use raft_kv::store::{
+    Expiry, Key, KeyRange, KvQuery, Operation, OperationOutcome, Operations, Outcomes, QueryReply, RangePage,
+    RangeQuery, StoreStatus, Value,
 };
 use raft_net_tcp::{Client, ClientError, ClientResponse};
 use raft_typed::codec;
@@ -22,16 +22,16 @@ mod watch;
 pub use conditional::TransactionOutcome;
 pub use lease::KeptLease;
 pub use lock::Lock;
-pub use watch::{KeyHistory, Watch};
+pub use watch::{KeyHistory, KeyWatch};
 
 /// A client of the key-value machine. Each write is applied exactly once, and each read is linearizable.
 ///
-/// It sends one request at a time. Give each task a [clone](Client::clone). [`Watch`] and [`Lock`] have further examples.
+/// It sends one request at a time. Give each task a [clone](Client::clone). [`KeyWatch`] and [`Lock`] have further examples.
 ///
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use raft_kv::{Condition, Expiry, Key, Operation, Value};
+/// use raft_kv::store::{Condition, Expiry, Key, Operation, Value};
 /// use raft_net_kv::KvClient;
 /// use raft_net_tcp::{Client, ClientOptions};
 ///
@@ -150,7 +150,7 @@ impl KvClient {
     /// Reads the value under a canonical key.
     pub async fn get(&mut self, canonical: Bytes) -> Result<ClientResponse<Option<Value>>, KvError> {
         let found = |reply| if let QueryReply::Value { value } = reply { Some(value) } else { None };
-        self.query(&Query::Get { key: canonical }, found).await
+        self.query(&KvQuery::Get { key: canonical }, found).await
     }
 
     /// Reads records, with their revisions. A large range takes several requests, which all read the same revision.
@@ -167,12 +167,12 @@ impl KvClient {
     /// Reads the first slice of a range, with one request. [`RangeQuery::add_slice`] continues it.
     pub async fn range_slice(&mut self, query: RangeQuery) -> Result<ClientResponse<RangePage>, KvError> {
         let found = |reply| if let QueryReply::Range(slice) = reply { Some(*slice) } else { None };
-        self.query(&Query::Range(query.into()), found).await
+        self.query(&KvQuery::Range(query.into()), found).await
     }
 
     /// Returns the revision of the store, and the size of its history.
     pub async fn store_status(&mut self) -> Result<ClientResponse<StoreStatus>, KvError> {
-        self.query(&Query::Status, |reply| if let QueryReply::Status(status) = reply { Some(*status) } else { None })
+        self.query(&KvQuery::Status, |reply| if let QueryReply::Status(status) = reply { Some(*status) } else { None })
             .await
     }
 
@@ -180,7 +180,7 @@ impl KvClient {
     pub async fn last_write(&mut self, canonical: Bytes) -> Result<ClientResponse<Option<LogIndex>>, KvError> {
         let found =
             |reply| if let QueryReply::Written { height, .. } = reply { Some(height.map(LogIndex)) } else { None };
-        self.query(&Query::Written { key: canonical }, found).await
+        self.query(&KvQuery::Written { key: canonical }, found).await
     }
 
     /// The newest verified head of the chain. Store it apart from the servers, and pass it to the next client.
@@ -197,11 +197,11 @@ impl KvClient {
     /// Verifies the cluster's chain, and updates the trusted head.
     pub async fn verify(&mut self) -> Result<VerifiedHead, KvError> {
         let since = self.trusted_head();
-        let floor = self.query(&Query::Status, Some).await?.index;
+        let floor = self.query(&KvQuery::Status, Some).await?.index;
         // A new client responds only after a server has passed the check.
         let mut checking = self.client.with_check(self.verifier.check(self.client.servers(), Some(floor)));
         let server =
-            checking.query(&Query::Status.encode()).await.map_err(|error| self.verifier.explain(error))?.server;
+            checking.query(&KvQuery::Status.encode()).await.map_err(|error| self.verifier.explain(error))?.server;
         Ok(VerifiedHead { server, head: self.trusted_head().ok_or(ClientError::UnexpectedReply)?, since })
     }
 
@@ -231,7 +231,7 @@ impl KvClient {
     /// `found` returns `None` for a reply that does not match the query.
     async fn query<T>(
         &mut self,
-        query: &Query,
+        query: &KvQuery,
         found: impl FnOnce(QueryReply) -> Option<T>,
     ) -> Result<ClientResponse<T>, KvError> {
         let response = self.client.query(&query.encode()).await.map_err(|error| self.verifier.explain(error))?;

@@ -2,7 +2,7 @@
 
 use raft_core::{LogIndex, NodeId};
 use raft_kv::proof::{ChainHead, NoProof, ProofError};
-use raft_kv::{LeaseId, StoreError};
+use raft_kv::store::{LeaseId, StoreError};
 use raft_net_tcp::ClientError;
 
 /// Why a request failed. Nothing was changed, unless [`is_unknown`](Self::is_unknown) holds.

@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Readiness, Refusal};
-use raft_kv::{EventDetail, EventPage, KeyRange, StoreError};
+use raft_core::error::Refusal;
+use raft_core::status::Readiness;
+use raft_kv::store::{EventDetail, EventPage, KeyRange, StoreError};
 use raft_net_tcp::{Error, Rejection};
 use raft_typed::codec;
 use serde::de::DeserializeOwned;

@@ -10,8 +10,9 @@
 use std::sync::Arc;
 
 use raft_core::LogIndex;
+use raft_kv::BlockLog;
+use raft_kv::log::FileDisk;
 use raft_kv::proof::{BlockProof, ChainHead, ChainSource, NoProof, PrefixProof, Prover};
-use raft_kv::{BlockLog, FileDisk};
 use raft_net_tcp::{Error, Inbox};
 use raft_typed::codec;
 use serde::{Deserialize, Serialize};

@@ -153,7 +153,9 @@ pub(super) const UNEXPECTED_REPLY: &str =
 
 #[cfg(test)]
 mod tests {
-    use raft_kv::{Key, KeyRange, Lifetime, Operation, Query, QueryReply, RangePage, Record, RecordMeta, Value};
+    use raft_kv::store::{
+        Key, KeyRange, KeyRecord, KvQuery, Lifetime, Operation, QueryReply, RangePage, RecordMeta, Value,
+    };
 
     use super::super::reply_buffer::ReplyBuffer;
     use super::*;
@@ -180,7 +182,7 @@ mod tests {
 
     fn page(keys: impl IntoIterator<Item = Key>, more: bool) -> QueryReply {
         let meta = RecordMeta { create_revision: 2, mod_revision: 2, version: 1, lifetime: Lifetime::Permanent };
-        let records = keys.into_iter().map(|key| Record { key, value: Value(Bytes::new()), meta }).collect();
+        let records = keys.into_iter().map(|key| KeyRecord { key, value: Value(Bytes::new()), meta }).collect();
         QueryReply::Range(RangePage { records, more, ..RangePage::default() }.into())
     }
 
@@ -256,7 +258,7 @@ mod tests {
     fn a_scan_continues_after_the_last_key_of_a_page() {
         let mut cursors = ScanCursors::new(0);
         let RedisCommand::Read(read) = parse("scan 0 match a[xy]* count 2") else { panic!() };
-        let Some(Query::Range(range)) = read.queries.first() else { panic!("{read:?}") };
+        let Some(KvQuery::Range(range)) = read.queries.first() else { panic!("{read:?}") };
         assert_eq!((&range.keys, range.limit), (&KeyRange::prefix(b"\x21a"), 2));
         let mut out = ReplyBuffer::default();
         let page = page([Key::of_bytes(b"ax"), Key::of_bytes(b"az")], true);
@@ -264,7 +266,7 @@ mod tests {
         assert_eq!(std::str::from_utf8(out.unwritten()).unwrap(), "*2\r\n$1\r\n1\r\n*1\r\n$2\r\nax\r\n");
         let next = RedisCommand::parse(&[b"scan", b"1"], &cursors);
         let RedisCommand::Read(next) = next else { panic!() };
-        let Some(Query::Range(range)) = next.queries.first() else { panic!("{next:?}") };
+        let Some(KvQuery::Range(range)) = next.queries.first() else { panic!("{next:?}") };
         assert_eq!(&range.keys.start[..], b"\x21az\0");
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{Readiness, RoleName, Status};
+use raft_core::status::{Readiness, RoleName, Status};
 use subtle::ConstantTimeEq as _;
 
 use super::command::expiry::wall_clock;

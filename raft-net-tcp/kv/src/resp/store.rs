@@ -1,8 +1,8 @@
 //! The requests that the connections send to the store.
 
-use raft_core::Refusal;
-use raft_kv::{
-    InlineList, KeyRange, Lifetime, Operation, OperationOutcome, Outcomes, Query, QueryReply, StoreError, StoreStatus,
+use raft_core::error::Refusal;
+use raft_kv::store::{
+    InlineList, KeyRange, KvQuery, Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, StoreError, StoreStatus,
 };
 use raft_net_tcp::{Error, Rejection, ServerError};
 
@@ -46,7 +46,7 @@ impl RedisServer {
     ///
     /// A key expires with the first entry after its deadline, which may be a tick away. If the wall clock shows that a key is overdue,
     /// an empty write makes the leader check that at once. So the clock of this server never decides that a key has expired.
-    pub(super) async fn read(&self, queries: OneOrMore<&Query>) -> Result<Vec<QueryReply>, LocalError> {
+    pub(super) async fn read(&self, queries: OneOrMore<&KvQuery>) -> Result<Vec<QueryReply>, LocalError> {
         let (replies, status) = self.store.several(&queries).await?;
         if !status.next_deadline.is_some_and(|deadline| is_overdue(deadline, &status)) {
             return Ok(replies);
@@ -56,7 +56,7 @@ impl RedisServer {
     }
 
     /// Returns `None` if the queries concern no overdue key. After an error, the first replies are still linearizable.
-    async fn read_after_expiry(&self, queries: &[&Query], status: &StoreStatus) -> Option<Vec<QueryReply>> {
+    async fn read_after_expiry(&self, queries: &[&KvQuery], status: &StoreStatus) -> Option<Vec<QueryReply>> {
         if !self.may_read_overdue_key(queries, status).await {
             return None;
         }
@@ -71,14 +71,14 @@ impl RedisServer {
         Some(self.store.several(queries).await.ok()?.0)
     }
 
-    async fn may_read_overdue_key(&self, mut queries: &[&Query], status: &StoreStatus) -> bool {
+    async fn may_read_overdue_key(&self, mut queries: &[&KvQuery], status: &StoreStatus) -> bool {
         loop {
             let keys;
             (keys, queries) = match queries {
                 [] => return false,
-                [Query::Get { key } | Query::Written { key }, rest @ ..] => (KeyRange::key(key), rest),
+                [KvQuery::Get { key } | KvQuery::Written { key }, rest @ ..] => (KeyRange::key(key), rest),
                 // `TTL` needs only the time from the status.
-                [Query::Range(range), Query::Status, rest @ ..] if range.keys.single().is_some() => {
+                [KvQuery::Range(range), KvQuery::Status, rest @ ..] if range.keys.single().is_some() => {
                     (range.keys.clone(), rest)
                 }
                 // A query of many keys is assumed to include the overdue one.

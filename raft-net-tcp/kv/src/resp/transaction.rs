@@ -7,8 +7,8 @@
 //! The check of an existing key compares its block and its checksum. A revision would not do: after a restore, it is used again (fault C6).
 
 use bytes::Bytes;
-use raft_kv::{
-    Comparison, Condition, Field, Operation, OperationOutcome, Outcomes, Query, QueryReply, StoreStatus,
+use raft_kv::store::{
+    Comparison, Condition, Field, KvQuery, Operation, OperationOutcome, Outcomes, QueryReply, StoreStatus,
     TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
 };
 
@@ -21,7 +21,7 @@ pub(super) enum TransactionCommand {
     Exec,
     Discard,
     /// Contains a query for the last write of each key.
-    Watch(Vec<Query>),
+    Watch(Vec<KvQuery>),
     /// A `WATCH` that gets this error.
     RefusedWatch(String),
     /// An `EXEC` that gets this error, and discards the transaction.
@@ -62,7 +62,7 @@ impl RedisTransaction {
     /// `replies` are the present replies to `queries`.
     pub(super) fn watch(
         &mut self,
-        queries: Vec<Query>,
+        queries: Vec<KvQuery>,
         replies: Vec<QueryReply>,
         status: &StoreStatus,
     ) -> Result<(), &'static str> {
@@ -70,7 +70,7 @@ impl RedisTransaction {
             return Err(super::command::UNEXPECTED_REPLY);
         }
         let missing = queries.iter().zip(&replies).filter_map(|watched| match watched {
-            (Query::Written { key }, QueryReply::Written { height: None, .. }) => Some(key.clone()),
+            (KvQuery::Written { key }, QueryReply::Written { height: None, .. }) => Some(key.clone()),
             _ => None,
         });
         let missing: Vec<Bytes> = missing.collect();
@@ -181,7 +181,7 @@ impl RedisTransaction {
 }
 
 /// The queries of a transaction, unless it writes.
-pub(super) fn only_queries(operations: &[Operation]) -> Option<OneOrMore<&Query>> {
+pub(super) fn only_queries(operations: &[Operation]) -> Option<OneOrMore<&KvQuery>> {
     operations.iter().map(|it| if let Operation::Read { query, .. } = it { Some(&**query) } else { None }).collect()
 }
 

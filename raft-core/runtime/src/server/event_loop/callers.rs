@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::mem::take;
 use std::time::{Duration, Instant};
 
-use raft_core::{Bytes, LogIndex, Position, RequestId};
+use raft_core::machine::Position;
+use raft_core::replica::RequestId;
+use raft_core::{Bytes, LogIndex};
 use slab::Slab;
 
 use crate::error::{Error, Rejection};

@@ -1,4 +1,4 @@
-//! Ticks for servers with leases ([`raft_core::Lease`]), and a warning about late ticks.
+//! Ticks for servers with leases ([`raft_core::config::LeaderLease`]), and a warning about late ticks.
 //!
 //! Without leases, a server skips the ticks that it has missed while its process was stopped, so that it reads the waiting
 //! messages before it starts an election (fault P1). With leases, the pause must count, or a lease would be used after its end

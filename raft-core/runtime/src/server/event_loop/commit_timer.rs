@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use metrics::histogram;
-use raft_core::{LogIndex, Node, RoleName, Storage};
+use raft_core::status::RoleName;
+use raft_core::{LogIndex, Node, Storage};
 
 /// Follows one entry at a time, so that measuring costs nearly nothing.
 #[derive(Debug, Default)]

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::{NodeId, Notice, Severity};
+use raft_core::NodeId;
+use raft_core::status::{Notice, Severity};
 use tracing::{error, info, warn};
 
 /// Suppresses a repeated notice about a server until the members or the leader change.
@@ -50,7 +51,8 @@ const SERVERS_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Configuration, PeerFault, Refusal};
+    use raft_core::Configuration;
+    use raft_core::error::{PeerFault, Refusal};
 
     use super::*;
 

@@ -2,7 +2,10 @@
 
 use std::time::Instant;
 
-use raft_core::{Fault, Notice, Outcome, Refusal, Reply, Storage, Transport as _};
+use raft_core::error::{Fault, Refusal};
+use raft_core::replica::{Outcome, Reply};
+use raft_core::status::Notice;
+use raft_core::{Storage, Transport as _};
 use tracing::info;
 
 use super::EventLoop;

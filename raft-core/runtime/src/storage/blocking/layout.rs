@@ -4,9 +4,9 @@
 
 use std::fmt::Display;
 
-use raft_core::{
-    Bytes, Entry, HardState, Incarnation, LogIndex, SnapshotChunk, SnapshotMeta, StorageError, Term, WriteOp,
-};
+use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, WriteOp};
+use raft_core::{Bytes, Entry, LogIndex, Term};
 use raft_typed::codec;
 use serde::{Deserialize, Serialize};
 

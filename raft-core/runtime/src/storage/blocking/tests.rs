@@ -4,7 +4,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use raft_core::{Configuration, NodeId, Payload, SnapshotChunk, WriteOp};
+use raft_core::storage::{SnapshotChunk, WriteOp};
+use raft_core::{Configuration, NodeId, Payload};
 use raft_suite::StorageHarness;
 
 use super::*;

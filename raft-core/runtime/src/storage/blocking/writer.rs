@@ -7,7 +7,9 @@ use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::task::Waker;
 use std::thread::{self, JoinHandle};
 
-use raft_core::{Bytes, StorageError, WriteId};
+use raft_core::Bytes;
+use raft_core::error::StorageError;
+use raft_core::storage::WriteId;
 
 use super::layout::Key;
 use super::{BackendChange, BlockingBackend};

@@ -1,10 +1,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_core::{
-    ClusterRequest, Config, Configuration, Digest, FrozenState, Incarnation, LogIndex, MembershipChange, Message,
-    NodeId, Position, Replica, RequestId, RestoreError, RoleName, SnapshotReader, StateMachine,
-};
+use raft_core::config::MembershipChange;
+use raft_core::error::RestoreError;
+use raft_core::machine::{FrozenState, Position, SnapshotReader};
+use raft_core::replica::{ClusterRequest, RequestId};
+use raft_core::status::RoleName;
+use raft_core::storage::Incarnation;
+use raft_core::{Config, Configuration, Digest, LogIndex, Message, NodeId, Replica, StateMachine};
 use rand::RngExt;
 
 use crate::oracle::{Oracle, WatchedMachine, WatchedStorage};

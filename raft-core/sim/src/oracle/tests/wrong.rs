@@ -3,11 +3,12 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use raft_core::{
-    AppendEntriesResponse, Body, Configuration, Digest, Entry, Event, HardState, Heartbeat, LogIndex, Message, NodeId,
-    Outcome, Payload, Position, ReadKind, RequestVoteResponse, SnapshotMeta, StateDigest, StateReport, Storage, Term,
-    Write, WriteId, WriteOp,
-};
+use raft_core::machine::Position;
+use raft_core::message::{AppendEntriesResponse, Body, Heartbeat, RequestVoteResponse, StateDigest, StateReport};
+use raft_core::replica::Outcome;
+use raft_core::status::ReadKind;
+use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Configuration, Digest, Entry, Event, LogIndex, Message, NodeId, Payload, Storage, Term};
 
 use super::group::{TestGroup, TestReplica};
 use crate::oracle::past::ClusterPast;
@@ -146,8 +147,8 @@ fn i7_i8_a_majority_of_the_disks_is_lost() {
     let (mut group, leader, follower) = settled();
     group.crash(6 - leader - follower, 0);
     let rule = broken_rule(|| {
-        group.wipe(leader, raft_core::Incarnation(90));
-        group.wipe(follower, raft_core::Incarnation(91));
+        group.wipe(leader, raft_core::storage::Incarnation(90));
+        group.wipe(follower, raft_core::storage::Incarnation(91));
         group.network.clear();
         group.settle();
     });
@@ -310,7 +311,7 @@ fn a_snapshot_of_another_lineage_is_sent() {
     let mut meta = SnapshotMeta::genesis(Configuration::new([NodeId(1)]));
     (meta.last_included_index, meta.last_included_term) = (LogIndex(2), term);
     meta.digest = Some(Digest([9; 32]));
-    let chunk = raft_core::SnapshotChunk { meta, offset: 0, data: Bytes::new(), done: true };
+    let chunk = raft_core::storage::SnapshotChunk { meta, offset: 0, data: Bytes::new(), done: true };
     assert_eq!(
         rule_broken_by(&mut group, leader, follower, term, Body::InstallSnapshot(chunk.into())),
         "state machine safety"

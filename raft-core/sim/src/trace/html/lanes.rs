@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use raft_core::{NodeId, RoleName, Term};
+use raft_core::status::RoleName;
+use raft_core::{NodeId, Term};
 
 use super::{AXIS, PageView, TraceEntry, TraceEvent, colour, escape};
 use crate::time::Time;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use raft_core::{CommandNeeds, DecodeError, LogIndex, LogTime, Position, SnapshotReader, StateMachine};
+use raft_core::error::DecodeError;
+use raft_core::machine::{CommandNeeds, LogTime, Position, SnapshotReader};
+use raft_core::{LogIndex, StateMachine};
 use raft_typed::decode;
 use raft_typed::session::{DIRECT_PREFIX, OperationId};
 use serde::de::DeserializeOwned;

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use raft_kv::{OperationOutcome, Value};
+use raft_kv::store::{OperationOutcome, Value};
 use raft_sim::linearizability::{CheckError, check, check_by_key, check_within};
 use raft_sim::model::{KvInput, KvModel, KvOperation, KvOutput, check_keys};
 

@@ -1,6 +1,6 @@
 //! Rolling upgrades, and a state on disk.
 
-use raft_core::ClusterRequest;
+use raft_core::replica::ClusterRequest;
 use raft_sim::plan::InjectedFault;
 
 use super::*;

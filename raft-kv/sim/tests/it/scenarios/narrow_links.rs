@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use raft_core::NodeId;
 use raft_sim::plan::{InjectedFault, RunPlan};
-use raft_sim::{Time, TraceEvent, kv_simulation};
+use raft_sim::trace::TraceEvent;
+use raft_sim::{Time, kv_simulation};
 
 use super::{ObservedRun, run, server};
 

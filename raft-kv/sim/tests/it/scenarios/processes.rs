@@ -1,8 +1,10 @@
 //! Processes that are paused, crash, or have a wrong clock.
 
-use raft_core::{NodeId, RoleName};
+use raft_core::NodeId;
+use raft_core::status::RoleName;
+use raft_sim::Time;
 use raft_sim::plan::{FaultTarget, InjectedFault};
-use raft_sim::{Time, TraceEvent};
+use raft_sim::trace::TraceEvent;
 
 use super::{run, run_whatever_happens, server, started, world};
 

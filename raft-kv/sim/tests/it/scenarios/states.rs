@@ -1,6 +1,7 @@
 use raft_core::NodeId;
+use raft_sim::Time;
 use raft_sim::plan::{InjectedFault, RunPlan};
-use raft_sim::{Time, TraceEvent};
+use raft_sim::trace::TraceEvent;
 
 use super::{ObservedRun, run, server, started, world};
 

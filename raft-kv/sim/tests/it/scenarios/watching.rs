@@ -1,10 +1,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use raft_core::{NodeId, Position};
-use raft_kv::{KvCommand, KvMachine};
+use raft_core::NodeId;
+use raft_core::machine::Position;
+use raft_kv::KvMachine;
+use raft_kv::store::KvCommand;
 use raft_sim::plan::RunPlan;
-use raft_sim::{CallOutcome, ClientContext, KvWorkload, Workload, kv_simulation, with_short_history};
+use raft_sim::workload::{CallOutcome, ClientContext, Workload};
+use raft_sim::{KvWorkload, kv_simulation, with_short_history};
 use raft_typed::session::{OperationId, SessionLimits, Sessions};
 
 use super::{ObservedRun, run_in};

@@ -1,7 +1,7 @@
 //! Overwrites each sector and each page of each file, with garbage and with zeros (fault D15). The log must then open
 //! with all its contents, or be repaired. Opening, inspection and the scrub must agree.
 
-use raft_core::WriteOp;
+use raft_core::storage::WriteOp;
 
 use super::*;
 use crate::block_log::seal::SEAL;
@@ -155,7 +155,7 @@ fn d12_a_missing_last_segment_or_the_seal_of_another_log_needs_a_reset() {
     let (whole, ..) = written();
     close(whole.open().unwrap());
     let segments: Vec<String> = whole.files().into_keys().filter(|file| segment_number(file).is_some()).collect();
-    let other = open_or_create(crate::MemDisk::new(), Incarnation(9), OPTIONS).unwrap();
+    let other = open_or_create(crate::log::MemDisk::new(), Incarnation(9), OPTIONS).unwrap();
     let changes: [&dyn Fn(&TestDir); 3] = [
         &|dir| dir.remove(segments.last().unwrap()),
         &|dir| dir.files().keys().filter(|file| *file != SEAL).for_each(|file| dir.remove(file)),

@@ -4,7 +4,9 @@
 //! bytes that the store has.
 
 use raft_kv::literal::Literal;
-use raft_kv::{Comparison, Condition, Field, Key, Operation, OperationOutcome, Query, QueryReply, RangeQuery, Value};
+use raft_kv::store::{
+    Comparison, Condition, Field, Key, KvQuery, Operation, OperationOutcome, QueryReply, RangeQuery, Value,
+};
 use raft_net_tcp::ClientResponse;
 
 use super::{KvClient, select};
@@ -95,7 +97,7 @@ impl KvClient {
         use OperationOutcome::{Checked, Read};
         let is_guarded = !guards.is_empty();
         let mut operations = if is_guarded { Operation::branch(guards, branches, Vec::new()) } else { branches };
-        operations.push(Operation::read(Query::Status));
+        operations.push(Operation::read(KvQuery::Status));
         let response = self.write_all(operations.into()).await?;
         if !response.value.is_committed() {
             return Err(KvError::Undone);

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_kv::{
-    KeyRange, Lease, LeaseId, LeasePage, Operation, OperationOutcome, PAGE_ITEMS_MAX, Query, QueryReply, StoreError,
+use raft_kv::store::{
+    KeyRange, KvQuery, Lease, LeaseId, LeasePage, Operation, OperationOutcome, PAGE_ITEMS_MAX, QueryReply, StoreError,
 };
 use raft_net_tcp::ClientResponse;
 use tokio::sync::watch;
@@ -57,7 +57,7 @@ impl KvClient {
         loop {
             let keys_from = all.last().map_or(Some(Bytes::new()), |last| KeyRange::key(last).end);
             let found = |reply| if let QueryReply::Lease(page) = reply { Some(*page) } else { None };
-            let LeasePage { lease, keys, more } = self.query(&Query::Lease { id, keys_from }, found).await?.value;
+            let LeasePage { lease, keys, more } = self.query(&KvQuery::Lease { id, keys_from }, found).await?.value;
             all.extend(keys);
             if !more {
                 return Ok((lease.ok_or(StoreError::LeaseNotFound(id))?, all));
@@ -71,7 +71,7 @@ impl KvClient {
         loop {
             let after = all.last().map_or(LeaseId(0), |last| last.id);
             let found = |reply| if let QueryReply::Leases(leases) = reply { Some(leases) } else { None };
-            let page = self.query(&Query::Leases { after }, found).await?.value;
+            let page = self.query(&KvQuery::Leases { after }, found).await?.value;
             let is_last = u32::try_from(page.len()).is_ok_and(|len| len < PAGE_ITEMS_MAX);
             all.extend(page);
             if is_last {
@@ -110,7 +110,7 @@ impl KvClient {
 }
 
 impl KeptLease {
-    /// The id, for [`Expiry::Lease`](raft_kv::Expiry::Lease).
+    /// The id, for [`Expiry::Lease`](raft_kv::store::Expiry::Lease).
     #[must_use]
     pub const fn id(&self) -> LeaseId {
         self.id

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use raft_kv::{
-    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, Operation, RangePage, RangeQuery, Record, SortBy,
-    Value,
+use raft_kv::store::{
+    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, KeyRecord, Operation, RangePage, RangeQuery,
+    SortBy, Value,
 };
 use tokio::time::sleep;
 
@@ -73,12 +73,12 @@ impl KvClient {
     }
 
     /// Returns the record of an election's leader, or of a lock's holder.
-    pub async fn leader(&mut self, name: &[u8]) -> Result<Option<Record>, KvError> {
+    pub async fn leader(&mut self, name: &[u8]) -> Result<Option<KeyRecord>, KvError> {
         Ok(self.range(oldest_contender(name)).await?.value.records.pop())
     }
 
     /// Waits until the [leader](Self::leader) or its value differs from `known`, and returns it.
-    pub async fn next_leader(&mut self, name: &[u8], known: Option<&Record>) -> Result<Option<Record>, KvError> {
+    pub async fn next_leader(&mut self, name: &[u8], known: Option<&KeyRecord>) -> Result<Option<KeyRecord>, KvError> {
         loop {
             let RangePage { mut records, revision, .. } = self.range(oldest_contender(name)).await?.value;
             if records.first() != known {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_kv::{EventDetail, KeyEvent, KeyRange, RangeQuery, Record, StoreError};
+use raft_kv::store::{EventDetail, KeyEvent, KeyRange, KeyRecord, RangeQuery, StoreError};
 use raft_net_tcp::{ClientError, ClientResponse};
 use tokio::time::sleep;
 
@@ -14,7 +14,7 @@ use crate::native::long_poll::{POLL_WAIT, PollRequest, PollResponse, decode, enc
 /// The changes of a range of keys: in order, without gaps and without repeats, also if servers fail.
 ///
 /// ```no_run
-/// # use raft_kv::{EventDetail, Key, KeyRange, RangeQuery};
+/// # use raft_kv::store::{EventDetail, Key, KeyRange, RangeQuery};
 /// # async fn example(mut client: raft_net_kv::KvClient) -> Result<(), raft_net_kv::KvError> {
 /// let keys = KeyRange::prefix(&Key::of_bytes(b"services/").canonical);
 /// let present = client.range(RangeQuery::new(keys.clone())).await?.value;
@@ -27,7 +27,7 @@ use crate::native::long_poll::{POLL_WAIT, PollRequest, PollResponse, decode, enc
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct Watch {
+pub struct KeyWatch {
     /// Its clones find a server, with the timeouts of the user.
     template: KvClient,
     /// `None` after a failure.
@@ -54,12 +54,12 @@ pub struct KeyHistory {
 
 impl KvClient {
     /// Watches `keys` from the revision `from` on, or with `None`, from the next change. The watch uses a [clone](Clone) of this client.
-    pub async fn watch(&mut self, keys: KeyRange, from: Option<u64>, detail: EventDetail) -> Result<Watch, KvError> {
+    pub async fn watch(&mut self, keys: KeyRange, from: Option<u64>, detail: EventDetail) -> Result<KeyWatch, KvError> {
         let ClientResponse { server, value: status, .. } = self.store_status().await?;
         let from = from.unwrap_or(status.revision.saturating_add(1));
         let request = PollRequest { keys, detail, from, skip: 0, waits: true };
         let source = Some(Source::new(server, self.clone()));
-        Ok(Watch { template: self.clone(), source, request, incomplete: Vec::new() })
+        Ok(KeyWatch { template: self.clone(), source, request, incomplete: Vec::new() })
     }
 
     /// Returns the changes of a canonical key that are still in the history.
@@ -92,7 +92,7 @@ impl KvClient {
     }
 }
 
-impl Watch {
+impl KeyWatch {
     /// Waits for the next changes. The result is never empty, and has only whole revisions. Dropping the future loses none.
     ///
     /// # Errors
@@ -155,7 +155,7 @@ impl Source {
     }
 }
 
-fn event_of(record: Record) -> KeyEvent {
+fn event_of(record: KeyRecord) -> KeyEvent {
     KeyEvent { revision: record.meta.mod_revision, key: record.key.clone(), new: Some(record), previous: None }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_kv::{Comparison, Condition, Expiry, Field, Key, KeyRange, Lifetime, Operation, Query, StoreStatus};
+use raft_kv::store::{Comparison, Condition, Expiry, Field, Key, KeyRange, KvQuery, Lifetime, Operation, StoreStatus};
 
 use super::keys::names_in;
 use super::read::{ReadReplyForm, read};
@@ -52,7 +52,7 @@ pub(in crate::resp) fn persist(call: &Call<'_>) -> Translation {
 }
 
 pub(in crate::resp) fn ttl(call: &Call<'_>, format: TimeFormat) -> Translation {
-    read(ReadReplyForm::Expiry(format), [names_in(KeyRange::key(&canonical(call.word(1))), 1), Query::Status])
+    read(ReadReplyForm::Expiry(format), [names_in(KeyRange::key(&canonical(call.word(1))), 1), KvQuery::Status])
 }
 
 pub(super) fn has_expiry(canonical: &[u8]) -> Condition {

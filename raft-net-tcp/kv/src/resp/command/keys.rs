@@ -1,7 +1,7 @@
 //! Commands about keys, whatever their values are.
 
 use bytes::Bytes;
-use raft_kv::{Condition, Key, KeyRange, Operation, PAGE_ITEMS_MAX, Query, RangePage, RangeQuery, Record};
+use raft_kv::store::{Condition, Key, KeyRange, KeyRecord, KvQuery, Operation, PAGE_ITEMS_MAX, RangePage, RangeQuery};
 use rand::seq::IndexedRandom as _;
 
 use super::read::{ReadReplyForm, read};
@@ -67,7 +67,7 @@ pub(in crate::resp) fn move_to(call: &Call<'_>) -> Translation {
 }
 
 pub(in crate::resp) fn dbsize(_: &Call<'_>) -> Translation {
-    read(ReadReplyForm::Size, [Query::Status])
+    read(ReadReplyForm::Size, [KvQuery::Status])
 }
 
 pub(in crate::resp) fn flush(call: &Call<'_>) -> Translation {
@@ -118,7 +118,7 @@ pub(in crate::resp) fn scan(call: &Call<'_>) -> Translation {
 
 /// Compares the pattern with at least one key. If the page would take too long, the next one continues it.
 pub(super) fn reply_with_page(
-    records: &[Record],
+    records: &[KeyRecord],
     more: bool,
     pattern: Option<&[u8]>,
     cursors: &mut ScanCursors,
@@ -157,12 +157,12 @@ pub(in crate::resp) fn all() -> KeyRange {
 }
 
 /// Reads records without their values.
-pub(in crate::resp) fn names_in(keys: KeyRange, limit: u64) -> Query {
-    Query::Range(RangeQuery { keys_only: true, limit, ..RangeQuery::new(keys) }.into())
+pub(in crate::resp) fn names_in(keys: KeyRange, limit: u64) -> KvQuery {
+    KvQuery::Range(RangeQuery { keys_only: true, limit, ..RangeQuery::new(keys) }.into())
 }
 
-pub(super) fn written(name: &[u8]) -> Query {
-    Query::Written { key: canonical(name) }
+pub(super) fn written(name: &[u8]) -> KvQuery {
+    KvQuery::Written { key: canonical(name) }
 }
 
 fn pattern(word: &[u8]) -> Result<Bytes, &'static str> {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use raft_kv::{QUERIES_MAX, Query, QueryReply, Value};
+use raft_kv::store::{KvQuery, QUERIES_MAX, QueryReply, Value};
 
 use super::expiry::TimeFormat;
 use super::lcs::LcsOptions;
@@ -13,7 +13,7 @@ use crate::resp::reply_buffer::ReplyBuffer;
 
 #[derive(Debug)]
 pub(in crate::resp) struct ReadCommand {
-    pub(in crate::resp) queries: OneOrMore<Query>,
+    pub(in crate::resp) queries: OneOrMore<KvQuery>,
     form: ReadReplyForm,
 }
 
@@ -47,8 +47,8 @@ pub(super) enum ReadReplyForm {
     RandomKey,
 }
 
-pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = Query>) -> Translation {
-    let queries: OneOrMore<Query> = queries.into_iter().collect();
+pub(super) fn read(form: ReadReplyForm, queries: impl IntoIterator<Item = KvQuery>) -> Translation {
+    let queries: OneOrMore<KvQuery> = queries.into_iter().collect();
     if queries.len() > QUERIES_MAX && !matches!(form, ReadReplyForm::Values) {
         return Ok(RedisCommand::Refused("ERR too many keys: a read can have at most 1024, split it".into()));
     }

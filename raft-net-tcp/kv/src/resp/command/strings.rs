@@ -1,7 +1,7 @@
 //! Commands that read or change values.
 
 use bytes::Bytes;
-use raft_kv::{Condition, Edit, Expiry, Key, Operation, Query, Value};
+use raft_kv::store::{Condition, Edit, Expiry, Key, KvQuery, Operation, Value};
 
 use super::expiry::{TimeFormat, change_expiry, has_expiry};
 use super::keys::written;
@@ -180,8 +180,8 @@ fn with_old_value(name: &[u8], operations: Vec<Operation>) -> Translation {
     write(WriteReplyForm::OldValue, std::iter::once(read_value(name)).chain(operations))
 }
 
-pub(super) fn value_of(name: &[u8]) -> Query {
-    Query::Get { key: canonical(name) }
+pub(super) fn value_of(name: &[u8]) -> KvQuery {
+    KvQuery::Get { key: canonical(name) }
 }
 
 fn read_value(name: &[u8]) -> Operation {

@@ -3,7 +3,9 @@
 //! A command that fails must not undo the others in its transaction. So each operation that needs an existing key is in a branch that
 //! checks this.
 
-use raft_kv::{Condition, EditError, Operation, OperationOutcome, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use raft_kv::store::{
+    Condition, EditError, Operation, OperationOutcome, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+};
 
 use super::read::value_or_null;
 use super::{NOT_INTEGER, OneOrMore, RedisCommand, Translation, UNEXPECTED_REPLY, WRONG_TYPE};

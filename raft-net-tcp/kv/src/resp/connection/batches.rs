@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use raft_kv::{KeyRange, QUERIES_MAX, Query, QueryReply, RangePage, RangeQuery, TRANSACTION_BYTES_MAX, Value};
+use raft_kv::store::{KeyRange, KvQuery, QUERIES_MAX, QueryReply, RangePage, RangeQuery, TRANSACTION_BYTES_MAX, Value};
 use tokio::task::yield_now;
 
 use super::{ConnectionClosed, RedisConnection};
@@ -34,7 +34,7 @@ impl RedisConnection {
             let mut rest = &replies[..];
             while let Some(read) = reads.pop_front_if(|read| read.queries.len() <= rest.len()) {
                 let own = rest.split_off(..read.queries.len()).unwrap_or_default();
-                if let (Some(pattern), [Query::Range(query)], [QueryReply::Range(slice)]) =
+                if let (Some(pattern), [KvQuery::Range(query)], [QueryReply::Range(slice)]) =
                     (read.keys_pattern(), &read.queries[..], own)
                 {
                     let listed = Box::pin(self.list_keys(pattern, (**query).clone(), (**slice).clone())).await;
@@ -83,8 +83,8 @@ impl RedisConnection {
         let mut values = ReplyBuffer::default();
         values.is_version_3 = self.replies.is_version_3;
         for query in &read.queries {
-            let Query::Get { key } = query else { return Err(UNEXPECTED_REPLY.into()) };
-            let range = Query::Range(RangeQuery { revision, ..RangeQuery::new(KeyRange::key(key)) }.into());
+            let KvQuery::Get { key } = query else { return Err(UNEXPECTED_REPLY.into()) };
+            let range = KvQuery::Range(RangeQuery { revision, ..RangeQuery::new(KeyRange::key(key)) }.into());
             let reply =
                 self.server.store.query(&range, Consistency::Local).await.map_err(|error| error_reply(&error))?;
             let QueryReply::Range(page) = reply else { return Err(UNEXPECTED_REPLY.into()) };
@@ -124,7 +124,7 @@ impl RedisConnection {
                 return Ok(());
             }
             yield_now().await;
-            slice = match self.server.store.query(&Query::Range(query.clone().into()), Consistency::Local).await {
+            slice = match self.server.store.query(&KvQuery::Range(query.clone().into()), Consistency::Local).await {
                 Ok(QueryReply::Range(slice)) => *slice,
                 Ok(_) => return Err(UNEXPECTED_REPLY.into()),
                 Err(error) => return Err(error_reply(&error)),

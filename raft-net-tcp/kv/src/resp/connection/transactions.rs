@@ -1,6 +1,6 @@
 //! Executes `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. [`RedisTransaction`] has their state.
 
-use raft_kv::{OperationOutcome, Query};
+use raft_kv::store::{KvQuery, OperationOutcome};
 use tokio::task::yield_now;
 
 use super::RedisConnection;
@@ -53,7 +53,7 @@ impl RedisConnection {
 
     /// The status may be of a later state than the replies. The watch of the missing keys then begins there, which is still before the
     /// client receives the reply.
-    async fn watch(&mut self, queries: Vec<Query>) -> Result<(), String> {
+    async fn watch(&mut self, queries: Vec<KvQuery>) -> Result<(), String> {
         self.transaction.check_room(queries.len(), 0)?;
         let replies = self.server.read(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
         let status = self.server.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
