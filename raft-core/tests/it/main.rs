@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod layers;
 mod node;
 mod paper;
 mod replica;
