@@ -46,7 +46,7 @@ impl Client {
     /// The change may continue if [`ClientError::is_unknown`] holds.
     pub async fn add_member(&mut self, id: NodeId, address: &str) -> Result<Vec<MemberStatus>, ClientError> {
         let deadline = self.deadline();
-        let ServerStatus { members, id: server, leader, .. } = self.members().await?;
+        let ServerStatus { members, id: server, leader, configuration_index, .. } = self.members().await?;
         let is_address_change = match members.iter().find(|member| member.id == id) {
             Some(member) => member.address.as_deref() != Some(address),
             // The list of a follower may lack a member (fault C7).
@@ -55,7 +55,20 @@ impl Client {
         if is_address_change {
             self.check_new_address(id, address, server).await?;
         }
-        self.request(ClusterRequest::AddVoter { id, address: address.into() }, deadline).await
+        let request = ClusterRequest::AddVoter { id, address: address.into() };
+        let mut search = self.search(deadline);
+        loop {
+            match self.send_change(&request, Delivery::AtMostOnce, &mut search).await {
+                Err(ClientError::Timeout { unknown: true }) if Instant::now() < deadline => search.pause().await,
+                result => return result,
+            }
+            // The response is lost. Catching up may take hours, and another copy must not undo a removal in that time.
+            let status = self.members().await.map_err(|error| search.unless_unknown(error))?;
+            if status.configuration_index > configuration_index && status.member_role(id).is_none() {
+                return Err(ClientError::ChangeInterrupted);
+            }
+            self.target = Some(status.id);
+        }
     }
 
     /// Adds the server at `address`, which then receives the log but does not vote. A voter becomes such a server. Requires
@@ -65,12 +78,12 @@ impl Client {
         if !members.iter().any(|member| member.id == id && member.address.as_deref() == Some(address)) {
             self.check_new_address(id, address, server).await?;
         }
-        self.request(ClusterRequest::AddLearner { id, address: address.into() }, self.deadline()).await
+        self.request(ClusterRequest::AddLearner { id, address: address.into() }).await
     }
 
     /// Transfers the leadership to this server, and waits until it leads. Requires an [`operator`](Self::operator).
     pub async fn transfer_leadership(&mut self, target: NodeId) -> Result<(), ClientError> {
-        self.request(ClusterRequest::TransferLeadership { target: Some(target) }, self.deadline()).await.map(drop)
+        self.request(ClusterRequest::TransferLeadership { target: Some(target) }).await.map(drop)
     }
 
     /// Activates a version of the state machine after all members were upgraded, and waits until it is active. Requires an
@@ -79,7 +92,16 @@ impl Client {
     /// # Errors
     /// A member does not support the version, or does not respond. The error names it.
     pub async fn activate(&mut self, version: u32) -> Result<(), ClientError> {
-        self.request(ClusterRequest::Activate { version }, self.deadline()).await.map(drop)
+        let mut search = self.search(self.deadline());
+        loop {
+            match self.send_change(&ClusterRequest::Activate { version }, Delivery::AtLeastOnce, &mut search).await {
+                // The activation has begun, but its commit takes longer than `OLD_REPORT_TIME_MAX`.
+                Err(ClientError::Timeout { unknown: true }) if Instant::now() < search.deadline => {
+                    search.outcome_unknown = true
+                }
+                result => return result.map(drop),
+            }
+        }
     }
 
     /// Checks that a server may be stopped now: see [`Raft::check_stoppable`](crate::Raft::check_stoppable). Any server can
@@ -110,23 +132,32 @@ impl Client {
 
     /// Removes a server, and waits until the change is committed. Requires an [`operator`](Self::operator).
     pub async fn remove_member(&mut self, id: NodeId) -> Result<Vec<MemberStatus>, ClientError> {
-        self.request(ClusterRequest::Remove { id }, self.deadline()).await
+        self.request(ClusterRequest::Remove { id }).await
     }
 
     /// Returns the members after the change.
-    async fn request(&mut self, request: ClusterRequest, deadline: Instant) -> Result<Vec<MemberStatus>, ClientError> {
+    async fn request(&mut self, request: ClusterRequest) -> Result<Vec<MemberStatus>, ClientError> {
+        let mut search = self.search(self.deadline());
+        self.send_change(&request, Delivery::AtLeastOnce, &mut search).await
+    }
+
+    async fn send_change(
+        &mut self,
+        request: &ClusterRequest,
+        delivery: Delivery,
+        search: &mut LeaderSearch,
+    ) -> Result<Vec<MemberStatus>, ClientError> {
         let is_activation = matches!(request, ClusterRequest::Activate { .. });
         let timeout = if is_activation { OLD_REPORT_TIME_MAX } else { Duration::MAX };
         let body = RequestBody::Change { request: request.clone().into(), timeout };
-        let mut search = self.search(deadline);
-        match self.send_with_retries(body, Delivery::AtLeastOnce, &mut search).await {
+        match self.send_with_retries(body, delivery, search).await {
             Ok((_, ResponseBody::Changed(members))) => {
                 self.discover_servers(&members);
                 Ok(members)
             }
-            Ok((_, response)) => Err(unfinished_error(&request, &response)),
+            Ok((_, response)) => Err(unfinished_error(request, &response)),
             // An earlier copy of the request has made the change, and its response was lost.
-            Err(error) if search.outcome_unknown && is_already_done(&error) => {
+            Err(error) if search.outcome_unknown && is_already_done(request, &error) => {
                 self.members().await.map(|status| status.members).map_err(|error| search.unless_unknown(error))
             }
             Err(error) => Err(search.unless_unknown(error)),
@@ -201,8 +232,10 @@ fn waiting_error(leader: &ServerStatus, added: NodeId) -> Option<ClientError> {
     Some(ClientError::Waiting { added, id, address, is_connected })
 }
 
-const fn is_already_done(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(Refusal::Unchanged | Refusal::NoMember { .. }))
+fn is_already_done(request: &ClusterRequest, error: &ClientError) -> bool {
+    let unchanged =
+        if let ClusterRequest::Remove { id } = *request { Refusal::NoMember { id } } else { Refusal::Unchanged };
+    *error == ClientError::Refused(unchanged)
 }
 
 /// The leader asks for the versions of the members once per election timeout. [`Raft::activate`](crate::Raft::activate) waits

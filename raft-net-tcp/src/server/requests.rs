@@ -90,7 +90,18 @@ impl Endpoint {
 
     async fn change(self, request: ClusterRequest, timeout: Duration) -> Result<ResponseBody, Error> {
         let start = Instant::now();
-        let is_complete = match self.inbox.change(request, timeout).await {
+        let this = self.policy.this;
+        let names_this =
+            matches!(request, ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if id == this);
+        let result = tokio::select! {
+            result = self.inbox.change(request, timeout) => result,
+            () = self.leader_lost() => return Ok(ResponseBody::Unknown),
+        };
+        let is_complete = match result {
+            // This server was removed while the request waited, so the client continues with another one.
+            Err(Error::NotApplied(Rejection::Refused(Refusal::NoMember { id }))) if id == this && !names_this => {
+                return Ok(ResponseBody::Refused(Refusal::NotLeader { leader: None }));
+            }
             Ok(()) => true,
             Err(Error::OutcomeUnknown) => false,
             Err(error) => return Err(error),
@@ -102,6 +113,16 @@ impl Endpoint {
             // This server stops, so the client continues with another one.
             _ => ResponseBody::Unknown,
         })
+    }
+
+    /// Ends once this server has had no leader for longer than an election takes. It may be cut off from a majority that has one.
+    async fn leader_lost(&self) {
+        let mut leaderless = 0;
+        while leaderless < LEADERLESS_TIMEOUTS_MAX {
+            tokio::time::sleep(self.inbox.options().election_timeout).await;
+            let has_leader = self.inbox.status().borrow().as_ref().is_some_and(|status| status.leader.is_some());
+            leaderless = if has_leader { 0 } else { leaderless + 1 };
+        }
     }
 
     fn check_address(&self, id: NodeId, address: String) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
@@ -136,6 +157,7 @@ impl TcpState {
             leader: status.leader,
             members: status.members,
             is_changing: status.is_changing,
+            configuration_index: status.configuration_index,
             last_index: status.last_index,
             persisted_index: status.persisted_index,
             commit_index: status.commit_index,
@@ -204,3 +226,6 @@ fn read_snapshot(server: &mut dyn ServerView, offset: u64) -> ResponseBody {
 
 /// The last block may exceed this size, but the response still fits into a frame.
 const RESPONSE_BYTES: usize = 512 << 10;
+
+/// A change waits for a leader on one server for this number of election timeouts.
+const LEADERLESS_TIMEOUTS_MAX: u32 = 4;

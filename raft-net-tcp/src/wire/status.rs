@@ -27,6 +27,8 @@ pub struct ServerStatus {
     /// Whether a membership change is in progress. Only the leader knows whether it still waits for new voters to catch
     /// up.
     pub is_changing: bool,
+    /// The entry that contains these members.
+    pub configuration_index: LogIndex,
     /// The last entry in the log, durable or not.
     pub last_index: LogIndex,
     /// The last durable entry.

@@ -9,9 +9,10 @@ use raft_core::{LogIndex, NodeId};
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::protocol::{CloseReason, RequestBody, ResponseBody};
 use raft_net_tcp::internals::{ConnectionError, Identity};
-use raft_net_tcp::{ClientError, ClientOptions, ServerError, ServerStatus};
+use raft_net_tcp::{Client, ClientError, ClientOptions, Link, ServerError, ServerStatus};
 
 use crate::cluster::{Cluster, PATIENCE, identity, key, send, value, wait_for, within};
+use crate::fake_server::FakeServer;
 
 const UNREACHABLE: &str = "127.0.0.1:1";
 
@@ -193,6 +194,59 @@ async fn an_operator_learns_why_a_change_was_not_completed() {
     let id = cluster.others(leader)[0];
     cluster.stop(id);
     assert_eq!(first.transfer_leadership(id).await, Err(ClientError::NotTakenOver { id }));
+}
+
+#[tokio::test]
+async fn an_addition_leaves_a_leader_that_is_cut_off_from_its_peers() {
+    let (mut cluster, leader) = Cluster::settled(3).await;
+    let mut operator = cluster.client(7001).cluster().operator();
+    let address = cluster.join(NodeId(4));
+    cluster.stop(NodeId(4));
+    let isolate_leader = async {
+        wait_until_catching_up(&cluster, leader, NodeId(4)).await;
+        cluster.wait_until_equal().await;
+        (1..=4).for_each(|peer| cluster.cut(leader, Link::Server(NodeId(peer))));
+        cluster.restart(NodeId(4));
+    };
+    let (added, ()) = tokio::join!(operator.add_member(NodeId(4), &address), isolate_leader);
+    assert_eq!(added.unwrap().iter().filter(|member| member.role == MemberRole::Voter).count(), 4);
+}
+
+/// An operator of a fake leader, which gives these responses to changes. Each change advances its configuration, but not its members.
+async fn operator_with(responses: impl FnOnce(&ServerStatus) -> [ResponseBody; 2]) -> Client {
+    let (cluster, leader) = Cluster::settled(1).await;
+    let mut status = cluster.status(leader).await;
+    let mut responses = responses(&status).into_iter();
+    let respond = move |body: RequestBody<'_>| {
+        if !matches!(body, RequestBody::Change { .. }) {
+            return ResponseBody::Status(status.clone().into());
+        }
+        status.configuration_index = status.configuration_index.next();
+        responses.next().unwrap()
+    };
+    Client::new([(1, FakeServer::spawn(1, 7001, respond).await)], within(PATIENCE)).operator()
+}
+
+#[tokio::test]
+async fn an_addition_is_not_sent_again_after_a_removal() {
+    let mut operator = operator_with(|_| [ResponseBody::Unknown, ResponseBody::Changed(Vec::new())]).await;
+    assert_eq!(operator.add_member(NodeId(4), UNREACHABLE).await, Err(ClientError::ChangeInterrupted));
+}
+
+#[tokio::test]
+async fn the_absence_of_another_server_confirms_no_removal() {
+    let refused = ResponseBody::Refused(Refusal::NoMember { id: NodeId(1) });
+    let mut operator = operator_with(|_| [ResponseBody::Unknown, refused]).await;
+    assert!(operator.remove_member(NodeId(3)).await.unwrap_err().is_unknown());
+}
+
+#[tokio::test]
+async fn an_activation_waits_for_a_slow_commit() {
+    let mut operator = operator_with(|status| {
+        [ResponseBody::ChangeTimedOut(status.clone().into()), ResponseBody::Changed(Vec::new())]
+    })
+    .await;
+    assert_eq!(operator.activate(2).await, Ok(()));
 }
 
 #[tokio::test]

@@ -39,7 +39,7 @@ pub enum ClusterRequest {
         id: NodeId,
     },
     /// Replaces the members, so that several change at once. This cancels a change that waits for its new voters. It would also undo
-    /// concurrent changes, so a new leader does not begin it again.
+    /// concurrent changes, so a new leader begins it again only if the configuration is unchanged.
     SetMembers(MembershipChange),
     /// Makes another voter the leader.
     TransferLeadership {
