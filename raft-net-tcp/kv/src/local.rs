@@ -83,7 +83,7 @@ impl LocalStore {
         Ok(self.read(consistency, KvMachine::status).await?)
     }
 
-    async fn read<R>(&self, consistency: Consistency, read: impl Fn(&KvMachine) -> R) -> Result<R, Error> {
+    pub(crate) async fn read<R>(&self, consistency: Consistency, read: impl Fn(&KvMachine) -> R) -> Result<R, Error> {
         let read = move |sessions: &StoreMachine| read(sessions.machine());
         match consistency {
             Consistency::Linearizable => self.inbox.read(read).await,

@@ -1,6 +1,7 @@
 //! The requests that the connections send to the store.
 
 use raft_core::error::Refusal;
+use raft_kv::KvMachine;
 use raft_kv::store::{
     InlineList, KeyRange, KvQuery, Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, StoreError, StoreStatus,
 };
@@ -57,7 +58,7 @@ impl RedisServer {
 
     /// Returns `None` if the queries concern no overdue key. After an error, the first replies are still linearizable.
     async fn read_after_expiry(&self, queries: &[&KvQuery], status: &StoreStatus) -> Option<Vec<QueryReply>> {
-        if !self.may_read_overdue_key(queries, status).await {
+        if !self.store.read(Consistency::Local, |store| may_read_overdue_key(store, queries, status)).await.ok()? {
             return None;
         }
         // An entry expires a limited number of keys.
@@ -70,26 +71,26 @@ impl RedisServer {
         }
         Some(self.store.several(queries).await.ok()?.0)
     }
+}
 
-    async fn may_read_overdue_key(&self, mut queries: &[&KvQuery], status: &StoreStatus) -> bool {
-        loop {
-            let keys;
-            (keys, queries) = match queries {
-                [] => return false,
-                [KvQuery::Get { key } | KvQuery::Written { key }, rest @ ..] => (KeyRange::key(key), rest),
-                // `TTL` needs only the time from the status.
-                [KvQuery::Range(range), KvQuery::Status, rest @ ..] if range.keys.single().is_some() => {
-                    (range.keys.clone(), rest)
-                }
-                // A query of many keys is assumed to include the overdue one.
-                _ => return true,
-            };
-            if let Ok(QueryReply::Range(page)) = self.store.query(&keys::names_in(keys, 1), Consistency::Local).await
-                && let Some(Lifetime::Until { deadline, .. }) = page.records.first().map(|record| record.meta.lifetime)
-                && is_overdue(deadline, status)
-            {
-                return true;
+fn may_read_overdue_key(store: &KvMachine, mut queries: &[&KvQuery], status: &StoreStatus) -> bool {
+    loop {
+        let keys;
+        (keys, queries) = match queries {
+            [] => return false,
+            [KvQuery::Get { key } | KvQuery::Written { key }, rest @ ..] => (KeyRange::key(key), rest),
+            // `TTL` needs only the time from the status.
+            [KvQuery::Range(range), KvQuery::Status, rest @ ..] if range.keys.single().is_some() => {
+                (range.keys.clone(), rest)
             }
+            // A query of many keys is assumed to include the overdue one.
+            _ => return true,
+        };
+        if let Some(QueryReply::Range(page)) = store.read(&[keys::names_in(keys, 1)]).pop()
+            && let Some(Lifetime::Until { deadline, .. }) = page.records.first().map(|record| record.meta.lifetime)
+            && is_overdue(deadline, status)
+        {
+            return true;
         }
     }
 }

@@ -66,18 +66,21 @@ impl KvClient {
                 let (Some(key), Some(constant)) = (keys.single(), ambiguous_value(field)) else { continue };
                 let read = self.range(RangeQuery::new(keys.clone())).await?;
                 let record = read.value.records.first();
-                match record.filter(|record| Value::same_literal(&record.value.0, &constant.0)) {
-                    Some(equal) => constant.clone_from(&equal.value),
+                let guard = match record.filter(|record| Value::same_literal(&record.value.0, &constant.0)) {
+                    // A write of the same bytes must not cause another attempt.
+                    Some(equal) => {
+                        constant.clone_from(&equal.value);
+                        Field::Value(equal.value.clone())
+                    }
                     // There is nothing to apply, so the read has decided the outcome.
                     None if *comparison == Comparison::Equal && otherwise.is_empty() => {
                         return select(read, |page| {
                             Some(TransactionOutcome { holds: false, outcomes: Vec::new(), revision: page.revision })
                         });
                     }
-                    None => {}
-                }
-                let revision = record.map_or(0, |record| record.meta.mod_revision);
-                are_unchanged.push(Condition::new(key, Comparison::Equal, Field::ModRevision(revision)));
+                    None => Field::ModRevision(record.map_or(0, |record| record.meta.mod_revision)),
+                };
+                are_unchanged.push(Condition::new(key, Comparison::Equal, guard));
             }
             let branches = Operation::branch(conditions.clone(), then.clone(), otherwise.clone());
             if let Some(response) = self.write_guarded(are_unchanged, branches, then.len()).await? {
