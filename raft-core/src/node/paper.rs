@@ -75,8 +75,7 @@
 //! # Committing
 //!
 //! An entry of the leader's own term is **committed** once a majority has it on disk, and so are all entries before it.
-//! The
-//! **commit index** marks the last one (Leaders 4: `update_commit_index`). Each server executes the committed commands
+//! The **commit index** marks the last one (Leaders 4: `update_commit_index`). Each server executes the committed commands
 //! in order (All Servers 1: `apply_committed`). Only then does the client get its reply, so B's entries were never
 //! promised to anybody.
 //!

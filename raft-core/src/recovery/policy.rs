@@ -123,8 +123,12 @@ mod tests {
     use alloc::collections::BTreeMap;
 
     use super::*;
-    use crate::status::PendingUpgrade;
-    use crate::{Config, Configuration, MemStorage, Node, NodeId};
+    use crate::node::Node;
+    use crate::traits::storage::MemStorage;
+    use crate::types::NodeId;
+    use crate::types::config::Config;
+    use crate::types::quorum::Configuration;
+    use crate::types::version::PendingUpgrade;
 
     fn damaged(place: &str) -> StorageError {
         StorageError::Damaged { place: place.into(), what: "wrong checksum".into() }

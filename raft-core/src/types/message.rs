@@ -10,8 +10,8 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::recovery::RecoveryMessage;
 use crate::types::entry::apply_state::ApplyState;
+use crate::types::message::recovery::RecoveryMessage;
 use crate::types::quorum::Configuration;
 use crate::types::settings::SharedSettings;
 use crate::types::{Digest, Entries, EntryMeta, Incarnation, LineageId, LogIndex, NodeId, Term};
