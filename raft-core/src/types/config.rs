@@ -16,7 +16,7 @@ pub struct Config {
     pub id: NodeId,
     /// The election timeout T. A follower that receives nothing from a leader for a random time in `[T, 1.75 T)` starts
     /// an election. A leader steps down if no quorum has responded for T, or if its disk has completed no write for T. T grows to
-    /// twice the time that the disk has needed for its last two writes, up to 8 T.
+    /// twice the time that the disk has needed for its last two writes, up to 8 T. A write may take three times that time.
     /// The upper bound is below 2 T, so two survivors replace a failed leader within two election timeouts.
     pub election_timeout_ticks: u32,
     /// Interval between heartbeats. Must be below `election_timeout_ticks`.

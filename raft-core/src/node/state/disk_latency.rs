@@ -45,8 +45,13 @@ impl DiskLatency {
 
     /// The election timeout, or twice the latency of a slow disk.
     pub(crate) fn timeout(&self, election_timeout: u32) -> u32 {
+        self.time_for_writes(2, election_timeout)
+    }
+
+    /// The usual time of this many writes, but at least the election timeout.
+    fn time_for_writes(&self, count: u32, election_timeout: u32) -> u32 {
         let latency = self.latency().min(election_timeout.saturating_mul(Self::TIMEOUTS_MAX));
-        election_timeout.max(latency.saturating_mul(2))
+        election_timeout.max(latency.saturating_mul(count))
     }
 
     /// Whether the disk needs a longer timeout.
@@ -54,9 +59,10 @@ impl DiskLatency {
         self.timeout(election_timeout) > election_timeout
     }
 
-    /// Whether the disk has completed no write for that time, although some are in progress.
+    /// Whether the disk has completed no write for too long, although some are in progress. Twice the latency is normal: a write
+    /// may first wait for the sync of a seal.
     pub(crate) fn is_stalled(&self, election_timeout: u32) -> bool {
-        self.waiting >= self.timeout(election_timeout)
+        self.waiting >= self.time_for_writes(3, election_timeout)
     }
 
     /// Whether the current write has taken longer than that of the slowest disk which is tolerated.
@@ -88,11 +94,11 @@ mod tests {
     }
 
     #[test]
-    fn e15_a_slow_disk_is_stalled_after_twice_its_usual_latency() {
+    fn e15_a_slow_disk_is_stalled_after_three_times_its_usual_latency() {
         let mut disk = DiskLatency::default();
         write(&mut disk, 30);
         assert_eq!(disk.timeout(10), 60);
-        (0..59).for_each(|_| disk.tick(false));
+        (0..89).for_each(|_| disk.tick(false));
         assert!(!disk.is_stalled(10));
         disk.tick(false);
         assert!(disk.is_stalled(10));
