@@ -41,12 +41,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         }
     }
 
-    /// Reads the next chunk. A backup gives up after an error, and if the snapshot was replaced.
+    /// Reads the next chunk. A backup gives up after an error, and begins again if the snapshot was replaced.
     pub(super) fn continue_backup(&mut self, id: NodeId) -> Result<(), Failure> {
         let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
         let Some(PartialBackup { index, mut bytes }) = process.backup.take() else { return Ok(()) };
         let Ok(Some(chunk)) = process.replica.snapshot_chunk(bytes.len() as u64, CHUNK_BYTES) else { return Ok(()) };
         if !bytes.is_empty() && chunk.meta.last_included_index != index {
+            process.backup = Some(PartialBackup::default());
             return Ok(());
         }
         bytes.extend_from_slice(&chunk.data);
