@@ -4,10 +4,12 @@
 
 use bytes::BytesMut;
 use raft_core::{Action, Config, Digest, Event, LogIndex, MemStorage, Message, Node, NodeId, Storage};
-use raft_typed::codec;
-use raft_net_tcp::internals::frame::{BufferUse, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, WireFrame, encode_into};
+use raft_net_tcp::internals::frame::{
+    BufferUse, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, WireFrame, encode_into,
+};
 use raft_net_tcp::internals::protocol::{ClientRequest, RequestBody, Response, ResponseBody};
 use raft_net_tcp::internals::{WireBody, read_body};
+use raft_typed::codec;
 
 use crate::input::FuzzInput;
 use crate::log::members;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
-use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::error::StorageError;
+use raft_core::storage::{HardState, Incarnation, SnapshotChunk, SnapshotMeta, Write, WriteId, WriteOp};
+use raft_core::{Configuration, Digest, Entry, LogIndex, NodeId, Payload, Storage, Term};
 use raft_kv::BlockLog;
 use raft_kv::log::{ClusterId, LogOptions, MemDisk, OpenError};
 

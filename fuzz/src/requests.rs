@@ -3,13 +3,16 @@
 
 use std::time::Duration;
 
-use raft_typed::session::{DIRECT_PREFIX, Sessions, OperationId, SessionLimits};
-use raft_core::{Bytes, Digest, LogIndex, StateMachine as _, Term};
 use raft_core::machine::{LogTime, Position};
-use raft_kv::literal::Literal;
-use raft_kv::store::{Comparison, Condition, Edit, EventDetail, Expiry, Field, InlineList, Key, KeyRange, KvCommand, KvReply, LeaseId, Operation, Operations, KvQuery, QueryReply, RangeQuery, SortBy, Value};
+use raft_core::{Bytes, Digest, LogIndex, StateMachine as _, Term};
 use raft_kv::KvMachine;
+use raft_kv::literal::Literal;
+use raft_kv::store::{
+    Comparison, Condition, Edit, EventDetail, Expiry, Field, InlineList, Key, KeyRange, KvCommand, KvQuery, KvReply,
+    LeaseId, Operation, Operations, QueryReply, RangeQuery, SortBy, Value,
+};
 use raft_typed::codec;
+use raft_typed::session::{DIRECT_PREFIX, OperationId, SessionLimits, Sessions};
 
 use crate::input::{FuzzInput, sized};
 use crate::snapshot::encode;

@@ -3,13 +3,13 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use raft_typed::session::{Sessions, OperationId};
-use raft_core::{Bytes, Digest, LogIndex, StateMachine as _, Storage as _, Term};
-use raft_core::machine::{LogTime, Position, SnapshotReader};
 use raft_core::error::StorageError;
-use raft_kv::literal::Literal;
-use raft_kv::store::{EventDetail, Key, KeyRange, KvCommand, Operation, KvQuery, RangeQuery, Value};
+use raft_core::machine::{LogTime, Position, SnapshotReader};
+use raft_core::{Bytes, Digest, LogIndex, StateMachine as _, Storage as _, Term};
 use raft_kv::KvMachine;
+use raft_kv::literal::Literal;
+use raft_kv::store::{EventDetail, Key, KeyRange, KvCommand, KvQuery, Operation, RangeQuery, Value};
+use raft_typed::session::{OperationId, Sessions};
 
 use crate::checksums;
 use crate::log::{self, Files};
@@ -66,8 +66,15 @@ fn restore(bytes: &[u8]) {
         assert_eq!((encode(&machine), machine.digest()), (encoded, digest));
     }
     let oldest = machine.machine().status().compact_revision;
-    let _ = machine.machine().read(&[KvQuery::Range(RangeQuery { revision: Some(oldest), ..RangeQuery::new(KeyRange::ALL) }.into())]);
-    let _ = machine.machine().read(&[KvQuery::Events { keys: KeyRange::ALL, from: oldest, skip: 0, detail: EventDetail::PreviousValues }]);
+    let _ = machine
+        .machine()
+        .read(&[KvQuery::Range(RangeQuery { revision: Some(oldest), ..RangeQuery::new(KeyRange::ALL) }.into())]);
+    let _ = machine.machine().read(&[KvQuery::Events {
+        keys: KeyRange::ALL,
+        from: oldest,
+        skip: 0,
+        detail: EventDetail::PreviousValues,
+    }]);
     machine.advance(LogIndex(10), LogTime { now: Duration::MAX, unix: Duration::MAX });
     encode(&machine);
 }

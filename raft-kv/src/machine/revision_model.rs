@@ -719,7 +719,7 @@ fn n5_the_replies_of_a_transaction_fit_into_a_frame() {
     [b"a", b"b", b"c"].into_iter().for_each(|key| _ = run.apply(write(key, &vec![7; 1_300_000], Expiry::Never)));
     let (key, others) = (Key::of_bytes(b"a").canonical, KeyRange { start: Key::of_bytes(b"b").canonical, end: None });
     let reads = [KvQuery::Get { key }, KvQuery::Range(RangeQuery::new(others).into())];
-    let operations: Vec<_> = reads.map(|query| Operation::read(query)).into();
+    let operations: Vec<_> = reads.map(Operation::read).into();
     assert_eq!(run.apply(operations).error(), Some(StoreError::TooMuchWork));
     let take = |key: Key| {
         let query = KvQuery::Get { key: key.canonical.clone() }.into();

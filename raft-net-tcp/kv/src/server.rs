@@ -28,6 +28,7 @@ pub struct FrontEnds {
 
 /// Starts a server with the block log that [serves watches and proofs](crate::serve_watches_and_proofs), and returns at once, as
 /// [`Builder::spawn`](raft_net_tcp::Builder::spawn) does.
+#[allow(clippy::type_complexity, reason = "an alias would hide the state machine from the reader")]
 pub fn spawn(
     mut options: Options,
     front_ends: FrontEnds,

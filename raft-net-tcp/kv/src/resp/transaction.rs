@@ -116,7 +116,7 @@ impl RedisTransaction {
     pub(super) fn queue(&mut self, mut command: RedisCommand, out: &mut ReplyBuffer) {
         let (operations, other_bytes) = match &mut command {
             RedisCommand::Read(read) => {
-                let reads = read.queries.drain(..).map(|query| Operation::read(query));
+                let reads = read.queries.drain(..).map(Operation::read);
                 (reads.collect(), 0)
             }
             RedisCommand::Write(write) => (write.operations.drain(..).collect(), 0),
