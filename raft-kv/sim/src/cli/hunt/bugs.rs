@@ -142,7 +142,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader with a stalled disk continues to send heartbeats: no request is answered.")
             .in_file("raft-core/src/node/state/disk_latency.rs")
             .replace(
-                "self.waiting >= self.timeout(election_timeout)",
+                "self.waiting >= self.time_for_writes(3, election_timeout)",
                 "self.waiting == u32::MAX && election_timeout > 0",
             ),
         SeededBug::new("OlderTermCommits", "L1")
