@@ -62,7 +62,7 @@ impl<S: Storage> Node<S> {
         id
     }
 
-    pub(crate) const fn hard_state(&self) -> HardState {
+    pub(crate) fn hard_state(&self) -> HardState {
         let Self { current_term, voted_for, lineage, has_joined, .. } = *self;
         HardState { current_term, voted_for, lineage, has_joined }
     }

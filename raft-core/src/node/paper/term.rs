@@ -86,7 +86,7 @@ impl<S: Storage> Node<S> {
 
 /// A pre-vote is about a term that no server has started, so its term is not compared. A refused pre-vote, however, has the
 /// sender's term: a server that has fallen behind adopts it, and can win the next round (faults E4, E5).
-const fn is_exempt_from_terms(body: &Body) -> bool {
+fn is_exempt_from_terms(body: &Body) -> bool {
     match body {
         Body::PreVote(_) => true,
         Body::PreVoteResponse(_, response) => response.vote_granted,

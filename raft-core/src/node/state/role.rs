@@ -192,7 +192,7 @@ impl Uncommitted {
     }
 
     /// Whether a proposal of this size may be appended. One proposal is always accepted.
-    pub(crate) const fn has_capacity(&self, bytes: usize, max: usize) -> bool {
+    pub(crate) fn has_capacity(&self, bytes: usize, max: usize) -> bool {
         self.bytes == 0 || self.bytes.saturating_add(bytes) <= max
     }
 

@@ -5,6 +5,8 @@ use std::io;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use indicatif::ProgressBar;
+
 use super::engine::SimEngine;
 use super::interrupt::Interrupt;
 use super::parse;
@@ -12,6 +14,7 @@ use super::parse;
 pub(crate) mod bugs;
 mod scratch;
 pub(crate) mod search;
+mod switches;
 
 use bugs::{SEEDED_BUGS, SeededBug};
 use scratch::ScratchCopy;
@@ -19,9 +22,9 @@ use search::{BugFound, Search};
 
 /// Checks that the simulator finds deliberate bugs
 ///
-/// Copies the sources to target/seeded-bugs. For each bug it changes the copy, builds it, and runs seeds until one fails; then it
+/// Builds a copy of the sources with a switch for each bug. It turns on one bug at a time, and runs seeds until one fails; then it
 /// prints how many seeds and seconds that took, and the broken rule. The first seeds must pass without a bug.
-/// After `hunt --bug NAME` the program with that bug is target/seeded-bugs/target/hunt/raft-sim; its `replay` shows a failed seed.
+/// To see a failed seed afterwards: `RAFT_SEEDED_BUG=NAME target/seeded-bugs/target/release/raft-sim replay --seed X`.
 /// Exit codes: 0 all bugs were caught, 1 a bug was not caught, or the hunt could not start.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct HuntArgs {
@@ -55,7 +58,12 @@ struct HuntedBug<'a> {
 /// Returns whether all bugs were caught.
 pub(crate) fn main(args: &HuntArgs, engine: SimEngine) -> Result<bool, String> {
     let interrupt = Interrupt::listen();
-    let scratch = ScratchCopy::create(args.threads)?;
+    // An unknown name must not wait for the build.
+    choose(&args.bugs, &SEEDED_BUGS)?;
+    let spinner = ProgressBar::new_spinner().with_message("building the simulator with all bugs, which takes minutes");
+    spinner.enable_steady_tick(Duration::from_millis(200));
+    let scratch = ScratchCopy::build(&SEEDED_BUGS, args.threads)?;
+    spinner.finish_and_clear();
     let search = |bug: &_, seeds, time| scratch.search(bug, &seeds, time);
     hunt(args, &SEEDED_BUGS, engine, search, &interrupt, &mut io::stdout())
 }

@@ -16,7 +16,7 @@ pub(crate) struct SeededBug {
     current_file: &'static str,
 }
 
-/// Replaces `find`, which occurs exactly once in `file`.
+/// Replaces `find`, which occurs exactly once in `file`, in the body of a function that is not `const`.
 #[derive(Debug)]
 pub(crate) struct Edit {
     /// Relative to the root of the repository.
@@ -35,11 +35,11 @@ impl SeededBug {
     }
 
     /// Selects the file for the following calls of [`replace`](Self::replace).
-    fn in_file(self, current_file: &'static str) -> Self {
+    pub(super) fn in_file(self, current_file: &'static str) -> Self {
         Self { current_file, ..self }
     }
 
-    fn replace(mut self, find: &'static str, replace: &'static str) -> Self {
+    pub(super) fn replace(mut self, find: &'static str, replace: &'static str) -> Self {
         self.edits.push(Edit { file: self.current_file, find, replace });
         self
     }
@@ -163,8 +163,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("HeartbeatCommitsBlindly", "L3")
             .effect("A heartbeat commits entries that were not compared with the leader's: a follower applies entries of a failed leader.")
             .in_file("raft-core/src/node/paper/heartbeat.rs")
-            .replace("if self.log.last().term == self.current_term {", "if self.current_term > Term(0) {")
-            .replace("use crate::types::NodeId;", "use crate::types::{NodeId, Term};")
+            .replace("if self.log.last().term == self.current_term {", "if true {")
             .in_file("raft-core/src/node/output.rs")
             .replace(
                 "self.log.commit_index().min(progress.match_index())",
@@ -177,12 +176,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
                 "match self.compare(&request)? {",
                 "let tail = self.log.last().index;\n        match self.compare(&request)? {",
             )
-            .replace("self.acknowledge(from, verified);", "self.acknowledge(from, verified, tail);")
-            .replace("leader: NodeId, verified: LogIndex)", "leader: NodeId, verified: LogIndex, tail: LogIndex)")
-            .replace(
-                "AppendEntriesResponse::Accepted { match_index: verified }",
-                "AppendEntriesResponse::Accepted { match_index: verified.max(tail) }",
-            ),
+            .replace("self.acknowledge(from, verified);", "self.acknowledge(from, verified.max(tail));"),
         SeededBug::new("OldAcknowledgementsCount", "L5")
             .effect("An acknowledgement of an older term counts in the current one: a commit without a quorum.")
             .in_file("raft-core/src/node/paper/term.rs")
@@ -468,24 +462,13 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .in_file("raft-core/typed/src/session.rs")
             .replace("request.number <= session.acknowledged", "false"),
         SeededBug::new("SessionsExpireLocally", "C2")
-            .effect("Sessions expire by a counter that starts at 0 when a server starts: the states of servers differ at the same index.")
+            .effect("A session expires if it is used while this server writes a snapshot: the states of servers differ at the same index.")
             .in_file("raft-core/typed/src/session.rs")
-            .replace("struct SessionTable {", "struct SessionTable { writes: u64,")
-            .replace("Self { limits, opened: 0,", "Self { writes: 0, limits, opened: 0,")
-            .replace(
-                "let session = self.open.get_mut(&request.session)",
-                "self.writes += 1;
-        if self.writes % 50 == 49
-            && let Some(first) = self.open.keys().next().copied()
-        {
-            self.remove(first);
-        }
-        let session = self.open.get_mut(&request.session)",
-            ),
+            .replace("session.client == request.client", "session.client == request.client && Arc::strong_count(session) == 1"),
         SeededBug::new("SessionsNotInSnapshot", "C3")
             .effect("Snapshots contain no sessions: a server that starts from one refuses writes that the others apply, and the states differ.")
             .in_file("raft-core/typed/src/session/machine.rs")
-            .replace("let shared = self.open.clone();", "let shared = Self::new(self.limits).open;")
+            .replace("self.sessions = sessions;", "self.sessions = SessionTable { opened: sessions.opened, ..SessionTable::new(sessions.limits) };")
             .in_file("raft-core/typed/src/session.rs")
             .replace(".. }) in self.iter() {", ".. }) in self.iter().take(0) {"),
         SeededBug::new("RepliesNotInSnapshot", "C3")
@@ -688,17 +671,16 @@ mod tests {
 
     use super::*;
     use crate::cli::hunt::scratch::repository;
+    use crate::cli::hunt::switches;
 
     #[test]
     fn every_substitution_applies_exactly_once() {
         let mut wrong = Vec::new();
-        for SeededBug { name, edits, .. } in SEEDED_BUGS.iter() {
-            for Edit { file, find, replace } in edits {
-                let text = std::fs::read_to_string(repository().join(file)).unwrap_or_default();
-                let count = text.matches(find).count();
-                if count != 1 || find == replace {
-                    wrong.push(format!("{name}: {file} contains {count} times: {find}"));
-                }
+        for bug in SEEDED_BUGS.iter() {
+            for Edit { file, find, replace } in &bug.edits {
+                assert_ne!(find, replace);
+                let source = std::fs::read_to_string(repository().join(file)).unwrap_or_default();
+                wrong.extend(switches::insert(std::slice::from_ref(bug), file, &source).err());
             }
         }
         assert!(wrong.is_empty(), "adapt these entries to the changed sources:\n{}", wrong.join("\n"));
