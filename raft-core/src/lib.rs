@@ -54,7 +54,8 @@
 //!
 //! "The paper" is Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm*. Its Figure 2 summarizes
 //! the algorithm. We number the rules under each of its headings. The functions are methods of [`Node`], and the paths
-//! begin in `src/`.
+//! begin in `src/`. `commitIndex` and `lastApplied` are in `node/state/log.rs`; `nextIndex` and `matchIndex` are in
+//! `node/state/progress.rs`.
 //!
 //! | rule | subject | function | file |
 //! |---|---|---|---|

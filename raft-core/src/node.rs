@@ -303,6 +303,7 @@ impl<S: Storage> Node<S> {
         Ok(())
     }
 
+    /// Followers 1 (Figure 2): checks the term of a message, and passes it to its handler.
     fn on_message(&mut self, message: Message) -> Result<(), Fault> {
         if message.to != self.config.id || message.from == self.config.id {
             self.drop_message(message.from, PeerFault::Misrouted);

@@ -94,7 +94,7 @@ use write::PendingWrite;
 /// Options of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Full length of a segment in bytes; 64 MiB by default. The first segment has at most 1 MiB, and each further one twice
+    /// Full length of a segment in bytes; 64 MiB by default. The first segment has at most 4 MiB, and each further one twice
     /// as much. A longer write gets a longer segment. On a small device, a segment has at most a sixteenth of its capacity.
     pub segment_bytes: u64,
     /// Whether segments that a snapshot covers move to the directory `archive` instead of being deleted.

@@ -40,7 +40,7 @@
 //! * The votes are split, and it tries again after a timeout (Candidates 4: `tick_election`). Timeouts are random, so
 //!   one server usually asks first and wins.
 //!
-//! A server has one vote per term, so two candidates cannot both collect a majority. It also refuses a candidate whose
+//! A server has one vote per term, so two candidates cannot both collect a majority in one term. It also refuses a candidate whose
 //! log is behind its own: it compares the terms of the two last entries, and then their indexes (RequestVote 2:
 //! `on_request_vote`).
 //!
@@ -69,7 +69,7 @@
 //! 4. It appends the entries that it lacks.
 //! 5. It adopts the leader's commit index (see below), but only as far as this request has shown the logs to be equal.
 //!
-//! After a refusal, the leader retries from an earlier index: B accepts the entries from 3 on. After a success, the
+//! After a refusal, the leader retries from an earlier index: B accepts once the preceding entry is number 2. After a success, the
 //! leader records how much of its log the follower has (Leaders 3: `on_append_entries_response`).
 //!
 //! # Committing
@@ -80,13 +80,13 @@
 //! promised to anybody.
 //!
 //! A committed entry is never lost. A majority has it, and the next leader needs the vote of at least one server of
-//! that majority. That server refuses a candidate whose log ends earlier. So the next leader has the entry, and passes
+//! that majority. That server refuses a candidate whose log is behind its own. So the next leader has the entry, and passes
 //! it on.
 //!
 //! Why only the leader's own term? Suppose that a leader of term 4 copies an old entry of term 2 to a majority. Another
 //! server may have an entry of term 3 at that index. Its log counts as newer, so it can still win, and replace all the
 //! copies (Figure 8). It cannot win once a majority has an entry of term 4. A new leader therefore appends an empty
-//! entry at once (`become_leader`).
+//! entry at once (Leaders 1: `become_leader`).
 //!
 //! None of these arguments depends on time. Slow clocks and networks can stop progress, but cannot change a committed
 //! entry.
@@ -131,8 +131,9 @@
 //! **Snapshots** keep the log short (§7). A server saves its state, and removes the entries that led to it
 //! (`compact_log`). A follower that needs a removed entry gets the snapshot instead (Figure 13: `on_install_snapshot`).
 //!
-//! **Reads** need no entry (§8). But the leader may have been replaced, as server 1 was above. It notes its commit
-//! index, and answers once a majority has responded to a new heartbeat and that index is applied (`read_as_leader`).
+//! **Reads** need no entry (§8). But the leader may have been replaced, as server 1 was above. Once its empty entry is
+//! committed, it notes its commit index. It answers when a majority has responded to a new heartbeat and that index is applied
+//! (`read_as_leader`).
 //!
 //! # Reading the handlers
 //!

@@ -65,7 +65,7 @@ impl<S: Storage> Node<S> {
         self.role = Role::Candidate { votes: Votes::default(), own_vote };
     }
 
-    /// Appends a no-op. Entries of earlier terms commit together with it (§5.4.2), and reads wait for it (§8).
+    /// Leaders 1 (Figure 2): appends a no-op, which is then sent to each follower. Entries of earlier terms commit together with it (§5.4.2), and reads wait for it (§8).
     pub(super) fn become_leader(&mut self) -> Result<(), Fault> {
         let (id, last) = (self.config.id, self.log.last().index);
         let current = self.configurations.current();

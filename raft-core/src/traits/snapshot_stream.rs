@@ -7,10 +7,8 @@
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
-use core::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
@@ -91,26 +89,19 @@ impl FrozenState {
     }
 
     /// Puts these parts before this state. A state machine that wraps another one adds its own state this way. The iterator runs on
-    /// the thread that writes the snapshot.
+    /// the thread that writes the snapshot. `verify_parts` reads exactly these parts from the stored snapshot, and checks them.
     #[must_use]
-    pub fn with_prefix(self, parts: impl IntoIterator<Item = Vec<u8>> + Send + 'static) -> Self {
+    pub fn with_prefix(
+        self,
+        parts: impl IntoIterator<Item = Vec<u8>> + Send + 'static,
+        verify_parts: impl FnOnce(&mut SnapshotReader<'_>) -> Result<(), RestoreError> + Send + 'static,
+    ) -> Self {
         let Self { write, verify } = self;
-        let prefix_bytes = Arc::new(AtomicUsize::new(0));
-        let written_bytes = Arc::clone(&prefix_bytes);
         let write = move |out: &mut SnapshotWriter<'_>| {
-            for part in parts {
-                written_bytes.fetch_add(part.len(), Ordering::Release);
-                out.append(&part)?;
-            }
+            parts.into_iter().try_for_each(|part| out.append(&part))?;
             write(out)
         };
-        Self::verified_stream(write, move |snapshot| {
-            let mut left = prefix_bytes.load(Ordering::Acquire);
-            while left > 0 {
-                left = left.saturating_sub(snapshot.bytes(left.min(CHUNK_BYTES))?.len());
-            }
-            verify(snapshot)
-        })
+        Self::verified_stream(write, move |stored| verify_parts(stored).and_then(|()| verify(stored)))
     }
 
     /// Encodes and verifies the whole snapshot in memory, for tests and tools.
@@ -363,6 +354,7 @@ mod tests {
             Ok(())
         };
         let frozen = FrozenState::verified_stream(|out| out.append(b"state"), verify);
-        assert_eq!(frozen.with_prefix([b"my ".into(), b"own ".into()]).into_bytes().unwrap(), "my own state");
+        let frozen = frozen.with_prefix([b"my ".into(), b"own ".into()], |stored| stored.bytes(7).map(drop));
+        assert_eq!(frozen.into_bytes().unwrap(), "my own state");
     }
 }

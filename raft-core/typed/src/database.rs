@@ -236,7 +236,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
         let frozen = FrozenState::stream(move |out| {
             write.and_then(|write| write(out)).map_err(|cause| SnapshotError::Failed { what: cause.to_string() })
         });
-        frozen.with_prefix(self.sessions.freeze().chain([codec::encode(&self.command_digest.hash)]))
+        self.sessions.prepend_to(crate::state::with_header(frozen, &self.command_digest.hash))
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {

@@ -325,7 +325,7 @@ impl<A: Application> StateMachine for Typed<A> {
 
     fn snapshot(&self) -> FrozenState {
         let frozen = state::freeze(self.application.clone(), self.version, self.application.checksum(self.version));
-        frozen.with_prefix([codec::encode(&(self.command_digest.hash, self.version))])
+        state::with_header(frozen, &(self.command_digest.hash, self.version))
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {

@@ -222,21 +222,6 @@ impl SessionTable {
             }
             Some(_) => {}
         }
-        self.reply_once(at, request, acknowledged, || {
-            codec::encode_with_tail(&SessionReply::Done { height: at.index.0, hash: at.digest, outcome: () }, &apply())
-                .into()
-        })
-    }
-
-    /// Calls `apply` only for a new write of an open session, and stores its reply.
-    #[inline]
-    fn reply_once(
-        &mut self,
-        at: &Position,
-        request: &OperationId,
-        acknowledged: u64,
-        apply: impl FnOnce() -> Bytes,
-    ) -> Bytes {
         if self.reply_bytes > TOTAL_REPLY_BYTES_MAX {
             self.limit_replies();
         }
@@ -261,7 +246,8 @@ impl SessionTable {
             }
         };
 
-        let reply = apply();
+        let done = SessionReply::Done { height: at.index.0, hash: at.digest, outcome: () };
+        let reply = Bytes::from(codec::encode_with_tail(&done, &apply()));
         session.store_reply(request.number, reply_index, &reply);
         self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
         let bytes_max = reply_bytes_max(self.limits);

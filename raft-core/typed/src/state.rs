@@ -20,6 +20,15 @@ pub(super) fn freeze<A: Application>(state: A, version: u32, checksum: u64) -> F
     )
 }
 
+/// Puts a short record before a state.
+pub(super) fn with_header(state: FrozenState, header: &impl Serialize) -> FrozenState {
+    let header = crate::codec::encode(header);
+    state.with_prefix([header.clone()], move |stored| {
+        let what = "its header has changed";
+        if stored.bytes(header.len())? == header { Ok(()) } else { Err(RestoreError { what: what.into() }) }
+    })
+}
+
 pub(super) fn write<A: Application>(state: &A, mut out: impl Write) -> Result<(), String> {
     out.write_all(&A::VERSION.to_le_bytes()).map_err(|error| error.to_string())?;
     write_stream(state, &mut out)

@@ -9,9 +9,8 @@
 //! server then refuses commands before any write fails: the reserve is for terms, votes, membership changes, and
 //! entries that have already been accepted.
 //!
-//! The first segments are short, so that a small log takes little space. The reserve and all margins are still those of a
-//! segment of full length. While a part of the reserve is not preallocated, the disk also counts as full if the device lacks
-//! that part.
+//! The first segments are short, so that a small log takes little space. Their reserve is at most half of their length. While a part
+//! of the reserve is not preallocated, the disk also counts as full if the device lacks that part.
 //!
 //! The state stops growing much earlier (fault D17): the device must have space for a snapshot, even after it has allocated both
 //! segments. The log then has at least a quarter of a segment for deletes.
@@ -32,10 +31,8 @@ const SNAPSHOT_MARGIN_DIVISOR: u64 = 8;
 /// Compaction frees only whole segments, so a small device gets short ones.
 const SEGMENTS_PER_DEVICE_MIN: u64 = 16;
 
-const SHORTENED_SEGMENT_BYTES_MIN: u64 = 4 << 20;
-
-/// Each further segment is twice as long, up to [`LogOptions::segment_bytes`].
-const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
+/// Half of it holds the largest command of the store. Each further segment is twice as long, up to [`LogOptions::segment_bytes`].
+const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct FreeSpace {
@@ -49,7 +46,7 @@ pub(super) struct FreeSpace {
 
 impl LogOptions {
     pub(super) fn fitted_to(self, disk: &impl Disk) -> Self {
-        let longest = (disk.capacity() / SEGMENTS_PER_DEVICE_MIN).max(SHORTENED_SEGMENT_BYTES_MIN);
+        let longest = (disk.capacity() / SEGMENTS_PER_DEVICE_MIN).max(FIRST_SEGMENT_BYTES);
         Self { segment_bytes: self.segment_bytes.min(longest), ..self }
     }
 
@@ -155,7 +152,8 @@ impl<D: Disk> BlockLog<D> {
     }
 
     fn unallocated_reserve(&self) -> u64 {
-        let beyond_segment = (self.options.segment_bytes / RESERVE_DIVISOR).saturating_sub(self.unused_in_segment());
+        let reserve = (self.options.segment_bytes / RESERVE_DIVISOR).min(self.last_segment_len() / 2);
+        let beyond_segment = reserve.saturating_sub(self.unused_in_segment());
         let spare = if beyond_segment > 0 && self.disk.holds(SPARE) { self.free_space.spare_len } else { 0 };
         beyond_segment.saturating_sub(spare)
     }

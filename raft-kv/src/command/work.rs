@@ -85,6 +85,7 @@ impl Estimate {
 /// A page of a scan counts in full, so that a command with too many pages does not enter the log.
 fn requested_items(query: &KvQuery) -> usize {
     match query {
+        KvQuery::Range(range) if range.keys.single().is_some() => 1,
         KvQuery::Range(range) if !range.counts_all && range.limit <= crate::store::PAGE_ITEMS_MAX.into() => {
             range.records_max()
         }

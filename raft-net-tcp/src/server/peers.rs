@@ -261,7 +261,7 @@ impl Drop for PeerConnection {
 /// The control connection is first, because its messages are urgent.
 const LANES: [Lane; 2] = [Lane::Control, Lane::Main];
 
-/// So many bytes at once may cause a backlog.
+/// Sending this number of bytes at once may cause a backlog.
 const BUSY_BYTES_MIN: usize = 4 << 10;
 
 /// About a second. The reports of the receiver prolong it.

@@ -141,7 +141,8 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        self.inner.snapshot().with_prefix([vec![0; self.padding]])
+        let padding = self.padding;
+        self.inner.snapshot().with_prefix([vec![0; padding]], move |stored| stored.bytes(padding).map(drop))
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {

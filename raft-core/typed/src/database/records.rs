@@ -102,7 +102,7 @@ const FORMAT: u32 = 2;
 mod tests {
     use super::*;
     use crate::session::{OperationId, session_id};
-    use raft_core::machine::Position;
+    use raft_core::machine::{FrozenState, Position};
     use raft_core::{LogIndex, Term};
 
     fn at(index: u64) -> Position {
@@ -114,6 +114,7 @@ mod tests {
         let mut sessions = SessionTable::new(SessionLimits { sessions_max: 3, ..SessionLimits::default() });
         let (mut stored, mut database) =
             (SessionRecords::default(), BTreeMap::from([(4, b"from before a restore".to_vec())]));
+        let snapshot = |table: &SessionTable| table.prepend_to(FrozenState::stream(|_| Ok(()))).into_bytes().unwrap();
         for client in 1..10 {
             sessions.open(&at(2 * client), client, client);
             let request = OperationId { client: 1, session: session_id(1, 1), number: client };
@@ -123,10 +124,7 @@ mod tests {
             database.extend(changes.into_iter().chain([Head::record(b"position", 7, &sessions, &stored)]));
 
             let (head, decoded, reloaded) = decode(database.clone().into_iter().collect()).unwrap();
-            assert_eq!(
-                (decoded.freeze().collect::<Vec<_>>(), u64::from(head.unwrap().slots)),
-                (sessions.freeze().collect::<Vec<_>>(), client.min(3))
-            );
+            assert_eq!((snapshot(&decoded), u64::from(head.unwrap().slots)), (snapshot(&sessions), client.min(3)));
             (sessions, stored) = (decoded, reloaded);
         }
         database.remove(&2);

@@ -68,7 +68,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        self.machine.snapshot().with_prefix(self.sessions.freeze())
+        self.sessions.prepend_to(self.machine.snapshot())
     }
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
@@ -142,15 +142,20 @@ impl SessionTable {
         }
     }
 
-    /// The beginning of a snapshot. The iterator shares the sessions, and encodes one at a time (fault S13).
-    pub(crate) fn freeze(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
+    /// Puts the sessions before `state`. The snapshot shares the sessions, and encodes one at a time (fault S13).
+    pub(crate) fn prepend_to(&self, state: FrozenState) -> FrozenState {
         let shared = self.open.clone();
         let sessions = u64::try_from(shared.len()).unwrap_or(u64::MAX);
         let header = Header { format: FORMAT, limits: self.limits, opened: self.opened, sessions };
-        iter::once(codec::encode(&header)).chain(shared.into_iter().map(|(id, session)| session.encode(id)))
+        let records = shared.into_iter().map(|(id, session)| session.encode(id));
+        let hash = self.hash();
+        state.with_prefix(iter::once(codec::encode(&header)).chain(records), move |stored| {
+            let what = "it is restored to other sessions";
+            if Self::read(stored)?.hash() == hash { Ok(()) } else { Err(RestoreError { what: what.into() }) }
+        })
     }
 
-    /// Reads the result of [`freeze`](Self::freeze).
+    /// Reads the sessions that [`prepend_to`](Self::prepend_to) has written.
     pub(crate) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Self, RestoreError> {
         let Header { format, limits, opened, sessions } = snapshot.record(|bytes| codec::decode_next(bytes))?;
         if format != FORMAT {
@@ -177,3 +182,18 @@ fn decode_command(mut rest: &[u8]) -> Result<SessionCommand<&[u8]>, codec::Codec
 
 /// "session" and, in the highest byte, the version of the format.
 const FORMAT: u64 = u64::from_le_bytes(*b"session\x04");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn s11_a_snapshot_whose_sessions_cannot_be_restored_is_refused() {
+        let mut table = SessionTable { opened: 1, ..SessionTable::new(SessionLimits::default()) };
+        let snapshot = |table: &SessionTable| table.prepend_to(FrozenState::stream(|_| Ok(()))).into_bytes();
+        table.insert(7, Session::new(1, (1, 0), 0));
+        assert!(snapshot(&table).is_ok());
+        table.opened = 0;
+        assert!(snapshot(&table).unwrap_err().to_string().contains("more sessions than were opened"));
+    }
+}

@@ -244,7 +244,7 @@ pub(super) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// Sorting or converting so many takes about a millisecond.
+/// Sorting or converting this number of records takes about a millisecond.
 const RECORDS_ON_LOOP_MAX: usize = 4096;
 
 /// A range with a limit ends after this size.

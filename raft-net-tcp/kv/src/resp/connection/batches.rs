@@ -103,7 +103,7 @@ impl RedisConnection {
         } else if self.socket.count_buffers(self.buffered_bytes() + bytes) {
             Ok(())
         } else {
-            Err("TRYAGAIN the server has no memory for so many keys: retry, read fewer keys, or use SCAN")
+            Err("TRYAGAIN the server has no memory for this reply: retry, read fewer keys, or use SCAN")
         }
     }
 
@@ -191,5 +191,5 @@ impl RedisConnection {
 
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Applying so many takes about a millisecond (fault P6).
+/// Applying this number of operations takes about a millisecond (fault P6).
 const GROUPED_OPERATIONS_MAX: usize = 1024;
