@@ -3,7 +3,6 @@
 //! The snapshot of this counter omits a field. A server that restores it gives other replies than the others.
 //!
 //! `cargo run --release -p raft-core-sim --example broken`
-#![allow(unreachable_pub, reason = "a test uses it")]
 
 use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, minimize, trace};
@@ -31,7 +30,7 @@ impl Application for Broken {
 }
 
 /// Runs a plan that fails, after it was minimized.
-pub fn report() -> Report {
+fn report() -> Report {
     let simulation = Simulation::typed(Broken::default, |rng| rng.random_range(1..100));
     let rule = |plan: &RunPlan| simulation.run_plan(plan.clone(), false).failure.map(|failure| failure.rule);
     let plan = RunPlan::calm(1, 3);
@@ -42,4 +41,13 @@ pub fn report() -> Report {
 
 fn main() {
     print!("{}", trace::timeline(&report()));
+}
+
+#[test]
+fn a_snapshot_that_omits_a_field_is_found() {
+    let report = report();
+    let failure = report.failure.as_ref().expect("it is wrong");
+    assert!(failure.to_string().contains("omits a field"), "{failure}");
+    let documented = include_str!("broken.txt");
+    assert_eq!(trace::timeline(&report).to_string(), documented, "save the new output of the example as broken.txt");
 }

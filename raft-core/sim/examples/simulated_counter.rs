@@ -30,3 +30,8 @@ fn main() {
         println!("seed {seed}: {} operations in {} simulated seconds", report.operations, report.simulated);
     }
 }
+
+#[test]
+fn the_counter_survives_all_faults() {
+    main();
+}

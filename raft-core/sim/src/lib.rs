@@ -15,7 +15,7 @@
 //! commands. [`Simulation::database`] does the same for a state on disk, and [`Simulation::old_release`] adds a rolling upgrade.
 //! For any other state machine, implement its clients as a [`Workload`](workload::Workload). This is `examples/simulated_counter.rs`:
 //!
-//! ```
+//! ```no_run
 #![doc = include_str!("../examples/simulated_counter.rs")]
 //! ```
 //!

@@ -370,12 +370,11 @@ fn d6_a_short_log_on_a_full_disk_uses_half_of_its_segment_and_still_stores_votes
     append(&mut log, 1);
     log.disk_mut().set_full(true);
     log.persisted().unwrap();
-    let mut bytes = 0;
     while log.has_space_for_commands() {
         apply(&mut log, &LogOperation::Append(vec![(0, 60_000)]));
         log.persisted().unwrap();
-        bytes += 60_000;
     }
+    let bytes = log.segments.end();
     assert!((1_900_000..2_200_000).contains(&bytes), "{bytes}");
     let mut log = reopen(&log, LogOptions::default());
     assert!(!log.has_space_for_commands());

@@ -1,25 +1,11 @@
-//! Simulations of typed applications. The documentation shows the output of the example `broken`.
-#![allow(clippy::expect_used, reason = "a test fails by panicking")]
+//! Simulations of typed applications.
 
 use std::collections::HashSet;
 
-use raft_core_sim::{Simulation, trace};
+use raft_core_sim::Simulation;
 use raft_typed::Application;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
-
-#[allow(dead_code, unused_imports, reason = "it is a program too")]
-#[path = "../examples/broken.rs"]
-mod broken;
-
-#[test]
-fn a_snapshot_that_omits_a_field_is_found() {
-    let report = broken::report();
-    let failure = report.failure.as_ref().expect("it is wrong");
-    assert!(failure.to_string().contains("omits a field"), "{failure}");
-    let documented = include_str!("../examples/broken.txt");
-    assert_eq!(trace::timeline(&report).to_string(), documented, "save the new output of the example as broken.txt");
-}
 
 /// A command adds a job, or takes one: the smallest if `IS_ORDERED`, otherwise any.
 #[derive(Clone, Default, Serialize, Deserialize)]
