@@ -20,11 +20,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use raft_core::status::Status;
 use raft_core::{Message, NodeId, Transport};
 use raft_kv::log::ClusterId;
-use raft_runtime::{Cause, Error, Inbox};
-use tokio::sync::watch;
+use raft_runtime::{Cause, Error, Inbox, StatusWatch};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 use tracing::info;
@@ -96,7 +94,7 @@ struct TcpState {
 struct Endpoint {
     tcp: Arc<TcpState>,
     inbox: Inbox,
-    status: watch::Receiver<Option<Status>>,
+    status: StatusWatch,
     policy: HandshakePolicy,
 }
 

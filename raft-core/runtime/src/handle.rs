@@ -3,4 +3,5 @@
 pub(crate) mod builder;
 pub(crate) mod leadership;
 pub(crate) mod raft;
+pub(crate) mod status;
 pub(crate) mod watch;

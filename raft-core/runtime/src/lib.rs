@@ -65,6 +65,7 @@ pub use error::{Error, Rejection, ServerError};
 pub use handle::builder::Builder;
 pub use handle::leadership::Leadership;
 pub use handle::raft::Raft;
+pub use handle::status::{StatusRef, StatusWatch};
 pub use handle::watch::Watch;
 pub use options::RaftOptions;
 pub use raft_core::machine::LogTime;

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::replica::ClusterRequest;
+#[cfg(doc)]
 use raft_core::status::Status;
 use raft_core::{NodeId, Term};
-use tokio::sync::watch;
 
 use crate::Replicated;
 use crate::error::{Error, Rejection, ServerError};
 use crate::handle::builder::Builder;
+use crate::handle::status::StatusWatch;
 use crate::options::RaftOptions;
 use crate::server::inbox::{Inbox, Job, ServerState};
 use crate::server::machine::MachineLock;
@@ -116,7 +117,7 @@ impl<A> Raft<A> {
     /// the role or the members, and 15 times per election timeout. `None` while the server is being repaired, and after it
     /// has stopped.
     #[must_use]
-    pub fn status(&self) -> watch::Receiver<Option<Status>> {
+    pub fn status(&self) -> StatusWatch {
         self.inbox.status()
     }
 

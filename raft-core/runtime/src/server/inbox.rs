@@ -22,6 +22,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::spawn_local;
 
 use crate::error::{Error, Rejection, ServerError};
+use crate::handle::status::StatusWatch;
 use crate::options::RaftOptions;
 use crate::server::machine::MachineLock;
 use crate::server::server_view::ServerView;
@@ -43,7 +44,7 @@ pub(crate) struct Shared {
     queues: Mutex<Queues>,
     pub(crate) woken: Notify,
     pub(crate) state: watch::Sender<ServerState>,
-    pub(crate) status: watch::Sender<Option<Status>>,
+    pub(crate) status: watch::Sender<Arc<Option<Status>>>,
     /// Changes whenever entries were applied, or a snapshot was restored.
     pub(crate) applied: watch::Sender<()>,
     pub(crate) remarks: Mutex<Vec<String>>,
@@ -160,8 +161,8 @@ impl Inbox {
 
     /// See [`Raft::status`](crate::Raft::status).
     #[must_use]
-    pub fn status(&self) -> watch::Receiver<Option<Status>> {
-        self.shared.status.subscribe()
+    pub fn status(&self) -> StatusWatch {
+        StatusWatch(self.shared.status.subscribe())
     }
 }
 
@@ -252,7 +253,7 @@ impl Inbox {
             queues: Mutex::default(),
             woken: Notify::new(),
             state: watch::Sender::new(ServerState::Starting),
-            status: watch::Sender::new(None),
+            status: watch::Sender::default(),
             applied: watch::Sender::new(()),
             remarks: Mutex::default(),
             tasks,

@@ -89,7 +89,8 @@ impl RecoveryDriver {
         opener: &mut impl OpenStorage,
         cause: ServerError,
     ) -> Result<(), ServerError> {
-        self.last_status = self.shared.status.send_replace(None).or(self.last_status.take());
+        self.last_status =
+            Arc::unwrap_or_clone(self.shared.status.send_replace(Arc::new(None))).or(self.last_status.take());
         let remark = match step {
             RecoveryStep::Retry(line) => return self.pause(&line).await,
             RecoveryStep::RebuildState(line) => line,

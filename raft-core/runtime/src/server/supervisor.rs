@@ -63,7 +63,7 @@ pub(crate) fn spawn<A: Replicated, S: OpenStorage>(
         let run = AssertUnwindSafe(|| run_tasks(supervise(inbox, parts), tasks));
         let reason = catch_unwind(run).unwrap_or(ServerError::Panicked);
         shared.close(&reason.clone().into());
-        shared.status.send_replace(None);
+        shared.status.send_replace(Arc::new(None));
         shared.state.send_replace(ServerState::Stopped(reason));
     })?;
     Ok(())

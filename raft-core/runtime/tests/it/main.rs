@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "tests fail by panicking")]
 
 mod backups;
+mod blocking;
 mod databases;
 mod effects;
 mod errors;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_core::status::{MemberRole, MemberStatus, Readiness};
-use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection};
+use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection, StatusWatch};
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -24,7 +24,7 @@ use crate::native::extension::ETCD_PORT;
 
 pub(super) struct ClusterView {
     id: NodeId,
-    status: watch::Receiver<Option<raft_core::status::Status>>,
+    status: StatusWatch,
     /// Whether this server has had no leader for longer than an election usually takes.
     is_leaderless: watch::Receiver<bool>,
     /// Whether this server has caught up with a leader since it started.
@@ -152,11 +152,7 @@ impl ClusterView {
 }
 
 /// An ordinary failover must not end the watches: Kubernetes would list all objects again.
-async fn follow_leader(
-    mut status: watch::Receiver<Option<raft_core::status::Status>>,
-    grace_period: Duration,
-    is_leaderless: watch::Sender<bool>,
-) {
+async fn follow_leader(mut status: StatusWatch, grace_period: Duration, is_leaderless: watch::Sender<bool>) {
     let has_leader = |status: &Option<raft_core::status::Status>| status.as_ref().is_some_and(|it| it.leader.is_some());
     while status.wait_for(|status| !has_leader(status)).await.is_ok() {
         if timeout(grace_period, status.wait_for(has_leader)).await.is_err() {

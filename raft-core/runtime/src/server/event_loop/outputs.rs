@@ -60,8 +60,8 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             self.peers = peers;
         }
         let status = Some(self.replica.status());
-        if *self.shared.status.borrow() != status {
-            self.shared.status.send_replace(status);
+        if **self.shared.status.borrow() != status {
+            self.shared.status.send_replace(status.into());
         }
     }
 

@@ -1,0 +1,66 @@
+//! Follows the status of a server.
+//!
+//! A receiver of Tokio's `watch` lends its value under a lock, for which the event loop would wait. So callers get a shared
+//! copy instead, and none of their code runs under that lock (fault A6).
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use raft_core::status::Status;
+use tokio::sync::watch::Receiver;
+
+use crate::error::ServerError;
+
+/// The latest status of a server. From [`Raft::status`](crate::Raft::status); it does not keep the server running.
+#[derive(Clone, Debug)]
+pub struct StatusWatch(pub(crate) Receiver<Arc<Option<Status>>>);
+
+/// The status at one moment, which dereferences to an `Option<Status>`. It holds no lock, so you may keep it.
+#[derive(Debug)]
+pub struct StatusRef(Arc<Option<Status>>);
+
+impl StatusWatch {
+    /// The current status.
+    #[must_use]
+    pub fn borrow(&self) -> StatusRef {
+        StatusRef(self.0.borrow().clone())
+    }
+
+    /// Like [`borrow`](Self::borrow), but [`changed`](Self::changed) then waits for a later status.
+    pub fn borrow_and_update(&mut self) -> StatusRef {
+        StatusRef(self.0.borrow_and_update().clone())
+    }
+
+    /// Waits until the status has changed since the last call.
+    ///
+    /// # Errors
+    /// The server has stopped, and all its handles were dropped.
+    pub async fn changed(&mut self) -> Result<(), ServerError> {
+        self.0.changed().await.map_err(|_| ServerError::ShutDown)
+    }
+
+    /// Waits until the status meets a condition, which the current one may already do.
+    ///
+    /// # Errors
+    /// As for [`changed`](Self::changed).
+    pub async fn wait_for(
+        &mut self,
+        mut condition: impl FnMut(&Option<Status>) -> bool,
+    ) -> Result<StatusRef, ServerError> {
+        loop {
+            let status = self.borrow_and_update();
+            if condition(&status) {
+                return Ok(status);
+            }
+            self.changed().await?;
+        }
+    }
+}
+
+impl Deref for StatusRef {
+    type Target = Option<Status>;
+
+    fn deref(&self) -> &Option<Status> {
+        &self.0
+    }
+}
