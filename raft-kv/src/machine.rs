@@ -137,6 +137,10 @@ impl StateMachine for KvMachine {
         self.store.pairs.merge(MERGED_PER_TICK);
     }
 
+    fn has_fast_queries(&self) -> bool {
+        true
+    }
+
     fn versions(&self) -> Versions {
         Versions { oldest: 1, newest: VERSION }
     }

@@ -71,6 +71,12 @@ pub trait StateMachine {
     /// Answers the encoded query of a remote client from the current state.
     fn query(&self, query: &[u8]) -> Bytes;
 
+    /// Whether every [`query`](Self::query) ends within a few milliseconds. Queries then run on the thread that sends heartbeats,
+    /// which saves two thread switches. Default: `false`, so they run on other threads (fault A6).
+    fn has_fast_queries(&self) -> bool {
+        false
+    }
+
     /// Captures the current state for a snapshot. No command is applied meanwhile, so a large state should return a
     /// [stream](FrozenState::stream).
     ///

@@ -1,18 +1,22 @@
-//! State machines that panic (fault P5), and that are slow (fault P4).
+//! State machines that panic (fault P5), and that are slow (faults P4, A6).
 
+use std::sync::Barrier;
 use std::time::Duration;
 
 use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, NodeId, StateMachine};
-use raft_net_tcp::{Client, ClientError, Raft, RaftOptions, Raw, ServerError, Tcp, TcpOptions};
+use raft_net_tcp::{Client, ClientError, ClientOptions, Raft, RaftOptions, Raw, ServerError, Tcp, TcpOptions};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::cluster::{Log, within};
+use crate::cluster::{Log, PATIENCE, within};
 use crate::disk::Disk;
 
 #[derive(Clone)]
 struct Faulty;
+
+/// A blocked query meets its test here, at its beginning and at its end.
+static BLOCKED: Barrier = Barrier::new(2);
 
 impl StateMachine for Faulty {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
@@ -23,6 +27,10 @@ impl StateMachine for Faulty {
     }
     fn query(&self, query: &[u8]) -> Bytes {
         assert!(query != b"panic", "a bug in the query");
+        if query == b"block" {
+            BLOCKED.wait();
+            BLOCKED.wait();
+        }
         // The server measures CPU time. On a busy machine, that is much less than the wall time.
         let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
         let start = cpu_time();
@@ -66,11 +74,27 @@ async fn p5_a_remote_query_that_panics_fails_alone() {
 }
 
 #[tokio::test]
+async fn a6_a_remote_query_that_hangs_blocks_neither_the_event_loop_nor_other_queries() {
+    let (raft, _) = faulty_server(&Log::default()).await;
+    let options = ClientOptions { attempt_max: PATIENCE, ..within(PATIENCE) };
+    let address: std::net::SocketAddr = raft.address().unwrap().parse().unwrap();
+    let [mut blocked, mut other] = [(); 2].map(|()| Client::new([(NodeId(1), address)], options.clone()));
+    // A waiting entry would keep the second query out.
+    raft.with_timeout(PATIENCE).write(b"first".into()).await.unwrap();
+    let meanwhile = async {
+        tokio::task::spawn_blocking(|| BLOCKED.wait()).await.unwrap();
+        other.query(b"").await.unwrap();
+        BLOCKED.wait();
+    };
+    tokio::join!(blocked.query(b"block"), meanwhile).0.unwrap();
+}
+
+#[tokio::test]
 async fn p4_a_slow_query_on_the_event_loop_is_reported() {
     let log = Log::default();
     let (raft, _) = faulty_server(&log).await;
     let inbox = raft.inbox().clone();
-    raft.inbox().spawn(async move || drop(inbox.query(b"slow").await));
+    raft.inbox().spawn(async move || drop(inbox.read(|faulty: &Faulty| faulty.query(b"slow")).await));
     log.wait_for("the event loop was busy").await;
 }
 

@@ -183,14 +183,16 @@ impl Inbox {
 
     /// Like [`Raft::read`](crate::Raft::read), for a query of the [`StateMachine`](raft_core::StateMachine). Returns an
     /// entry that the state includes, the digest of that entry, and the answer.
+    ///
+    /// The query runs on a blocking thread of the current Tokio runtime, unless it is [fast](raft_core::StateMachine::has_fast_queries).
     pub async fn query(&self, query: &[u8]) -> Result<(LogIndex, Option<Digest>, Bytes), Error> {
         let ConfirmedState { machine, index, digest } = self.confirm().await?;
-        Ok((index, digest, machine.read_in_turn(self.timeout, |machine| machine.query(query)).await?))
+        Ok((index, digest, machine.query(self.timeout, query).await?))
     }
 
     /// Like [`query`](Self::query), but without an encoding: `read` gets the state machine, which must have the type `M`.
     ///
-    /// The future never blocks its thread. After 2 ms of such reads, the other tasks of that thread run first (fault P6).
+    /// `read` runs on the calling thread. After 2 ms of such reads, the other tasks of that thread run first (fault P6).
     pub async fn read<M: Any, R>(&self, read: impl Fn(&M) -> R) -> Result<R, Error> {
         let machine = self.confirm().await?.machine;
         Ok(machine.read_in_turn(self.timeout, |machine| machine.downcast().map(&read)).await??)

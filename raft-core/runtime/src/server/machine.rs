@@ -3,6 +3,8 @@
 //! A read runs on its caller's thread, under a read lock. So it needs no message to the event loop, and a panic in it
 //! harms nobody else. A caller never blocks on the lock: it waits asynchronously until a batch is applied. The
 //! next batch then leaves it a moment, so that slow commands do not starve it.
+//!
+//! The query of a remote client arrives on the thread of the event loop, so it moves to another one (fault A6).
 
 use std::any::Any;
 use std::cell::Cell;
@@ -16,8 +18,9 @@ use std::time::{Duration, Instant};
 use raft_core::error::{DatabaseError, DecodeError, RestoreError};
 use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
 use raft_core::{Bytes, Digest, LogIndex, StateMachine};
-use tokio::sync::Notify;
-use tokio::task::yield_now;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::{spawn_blocking, yield_now};
 
 use crate::error::{Error, Rejection, ServerError};
 
@@ -34,6 +37,9 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     is_closed: AtomicBool,
     /// The number of applied commands, which shows the progress within a slow batch.
     pub(crate) applied: AtomicU64,
+    has_fast_queries: bool,
+    /// A query keeps its permit until it ends, even if its client has left.
+    query_threads: Arc<Semaphore>,
     machine: RwLock<M>,
 }
 
@@ -90,6 +96,20 @@ impl<M: ?Sized> MachineLock<M> {
 }
 
 impl MachineLock {
+    pub(crate) async fn query(self: Arc<Self>, timeout: Option<Duration>, query: &[u8]) -> Result<Bytes, Error> {
+        if self.has_fast_queries {
+            return self.read_in_turn(timeout, |machine| machine.query(query)).await;
+        }
+        let permit = self.query_threads.clone().acquire_owned().await;
+        let query = query.to_vec();
+        let answer = spawn_blocking(move || {
+            let _permit = permit;
+            Handle::current().block_on(self.read(timeout, |machine| machine.query(&query)))
+        });
+        // `read` catches a panic, so the task fails only if its runtime ends.
+        answer.await.map_err(|_| ServerError::ShutDown)?
+    }
+
     /// Reads for a remote client. That usually happens on the thread of the event loop, and many reads can become ready at once. So they
     /// share a time limit, after which the other tasks run first (fault P6).
     pub(crate) async fn read_in_turn<R>(
@@ -151,6 +171,8 @@ impl<M: StateMachine> SharedMachine<M> {
             is_starving: false.into(),
             is_closed: false.into(),
             applied: 0.into(),
+            has_fast_queries: machine.has_fast_queries(),
+            query_threads: Semaphore::new(QUERY_THREADS_MAX).into(),
             machine: machine.into(),
         });
         Self { lock, is_durable }
@@ -204,6 +226,10 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
             drop(machine);
             self.lock.unlocked.notify_waiters();
         }
+    }
+
+    fn has_fast_queries(&self) -> bool {
+        self.lock.has_fast_queries
     }
 
     fn versions(&self) -> Versions {
@@ -260,3 +286,6 @@ const WAIT_MAX: Duration = Duration::from_millis(10);
 const READERS_PAUSE: Duration = Duration::from_millis(1);
 
 const READ_TIME_PER_TURN: Duration = Duration::from_millis(2);
+
+/// Further queries wait for a thread.
+const QUERY_THREADS_MAX: usize = 16;

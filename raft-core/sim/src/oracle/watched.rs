@@ -113,6 +113,7 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
         to self.inner {
             fn query(&self, query: &[u8]) -> Bytes;
             fn size(&self) -> Option<u64>;
+            fn has_fast_queries(&self) -> bool;
             fn release_memory(&mut self);
             fn versions(&self) -> Versions;
             fn next_deadline(&self) -> Option<Duration>;

@@ -127,6 +127,7 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
             fn query(&self, query: &[u8]) -> Bytes;
             fn digest(&self) -> Digest;
             fn size(&self) -> Option<u64>;
+            fn has_fast_queries(&self) -> bool;
             fn release_memory(&mut self);
             fn versions(&self) -> Versions;
             fn next_deadline(&self) -> Option<Duration>;

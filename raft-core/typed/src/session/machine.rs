@@ -97,6 +97,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.release_memory();
     }
 
+    fn has_fast_queries(&self) -> bool {
+        self.machine.has_fast_queries()
+    }
+
     fn versions(&self) -> Versions {
         self.machine.versions()
     }
