@@ -117,6 +117,18 @@ pub trait Database: Sized + Send + Sync + 'static {
     fn next_deadline(&self) -> Result<Option<Duration>, Cause> {
         Ok(None)
     }
+
+    /// See [`Application::size`](super::Application::size). Called like [`next_deadline`](Self::next_deadline). It must decrease
+    /// after deletes, so do not count the free pages of a file.
+    fn size(&self) -> Result<Option<u64>, Cause> {
+        Ok(None)
+    }
+
+    /// See [`Application::may_grow`](super::Application::may_grow).
+    fn may_grow(command: &Self::Command) -> bool {
+        let _ = command;
+        true
+    }
 }
 
 /// The state machine of a [`Database`], with client sessions. Its commands are
@@ -128,6 +140,7 @@ pub struct OnDisk<D> {
     sessions: SessionTable,
     stored_sessions: SessionRecords,
     next_deadline: Option<Duration>,
+    size: Option<u64>,
 }
 
 enum Connection<D> {
@@ -161,7 +174,15 @@ impl<D: Database> OnDisk<D> {
     fn closed(open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>) -> Self {
         let (command_digest, sessions) = (CommandDigest::new(), SessionTable::new(SessionLimits::default()));
         let stored_sessions = SessionRecords::default();
-        Self { open, connection: Connection::Closed, command_digest, sessions, stored_sessions, next_deadline: None }
+        Self {
+            open,
+            connection: Connection::Closed,
+            command_digest,
+            sessions,
+            stored_sessions,
+            next_deadline: None,
+            size: None,
+        }
     }
 
     /// Reads the records, and returns the position in them.
@@ -170,12 +191,13 @@ impl<D: Database> OnDisk<D> {
         let (head, sessions, stored_sessions) = loaded;
         (self.sessions, self.stored_sessions) = (sessions, stored_sessions);
         self.command_digest.hash = head.as_ref().map_or(0, |head| head.command_digest);
-        self.read_deadline()?;
+        self.read_deadline_and_size()?;
         Ok(head.map(|head| head.position))
     }
 
-    fn read_deadline(&mut self) -> Result<(), DatabaseError> {
+    fn read_deadline_and_size(&mut self) -> Result<(), DatabaseError> {
         self.next_deadline = self.connection.call(|database| database.next_deadline())?;
+        self.size = self.connection.call(|database| database.size())?;
         Ok(())
     }
 
@@ -245,7 +267,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
         (self.sessions, self.stored_sessions) = (sessions, SessionRecords::default());
         let records = self.changed_records(snapshot.position());
         let restored = self.connection.call(|database| database.restore(snapshot, records));
-        restored.and_then(|()| self.read_deadline()).map_err(|DatabaseError { what }| RestoreError { what })
+        restored.and_then(|()| self.read_deadline_and_size()).map_err(|DatabaseError { what }| RestoreError { what })
     }
 
     fn digest(&self) -> Digest {
@@ -255,8 +277,12 @@ impl<D: Database> StateMachine for OnDisk<D> {
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         SessionTable::check_command(command, |operation| {
             let command = strict::decode(operation).map_err(|what| DecodeError { what })?;
-            Ok(CommandNeeds::of_version(D::version_of(&command)))
+            Ok(CommandNeeds { may_grow: D::may_grow(&command), ..CommandNeeds::of_version(D::version_of(&command)) })
         })
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.size
     }
 
     fn versions(&self) -> Versions {
@@ -294,7 +320,7 @@ impl<D: Database> DurableState for OnDisk<D> {
         let records = self.changed_records(position);
         self.connection.change(|database| database.commit(records))?;
         self.connection.set_in_transaction(false);
-        self.read_deadline()
+        self.read_deadline_and_size()
     }
 
     fn flush(&mut self) -> Result<(), DatabaseError> {

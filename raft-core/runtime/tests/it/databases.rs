@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
 
-use raft_core::error::Fault;
+use raft_core::error::{Fault, Refusal};
 use raft_core::{MemStorage, NodeId};
 use raft_runtime::{
-    Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, ServerError, StorageContext, TestCluster,
+    Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, Rejection, ServerError, StorageContext,
+    TestCluster,
 };
 use raft_typed::codec;
 
@@ -22,6 +23,9 @@ struct File {
     is_full: bool,
     applied: u64,
 }
+
+/// The command that deletes all earlier rows.
+const DELETE: u64 = u64::MAX;
 
 type SharedFile = Arc<Mutex<File>>;
 
@@ -66,7 +70,9 @@ impl Database for Table {
 
     fn commit(&mut self, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
         let mut file = self.file.lock().unwrap();
-        file.rows.append(&mut self.uncommitted);
+        for row in self.uncommitted.drain(..) {
+            if row == DELETE { file.rows.clear() } else { file.rows.push(row) }
+        }
         file.records.extend(records);
         Ok(())
     }
@@ -85,6 +91,14 @@ impl Database for Table {
         snapshot.read_to_end(&mut bytes)?;
         self.file.lock().unwrap().rows = codec::decode(&bytes)?;
         self.commit(records)
+    }
+
+    fn size(&self) -> Result<Option<u64>, Cause> {
+        Ok(Some(1000 * self.file.lock().unwrap().rows.len() as u64))
+    }
+
+    fn may_grow(row: &u64) -> bool {
+        *row != DELETE
     }
 
     fn clear(&mut self) -> Result<(), Cause> {
@@ -167,6 +181,23 @@ async fn s12_a_full_database_stops_only_its_server() {
     file(full.id()).lock().unwrap().is_full = false;
     let restarted = cluster.restart(full.id()).await.with_timeout(PATIENCE);
     assert_eq!(restarted.read(Table::rows).await.unwrap(), [1, 2]);
+}
+
+#[tokio::test]
+async fn d17_a_database_at_its_quota_accepts_only_deletes() {
+    let file = SharedFile::default();
+    let configure = |options: &mut RaftOptions| options.limits.max_state_bytes = Some(1000);
+    let mut cluster = TestCluster::start_with(1, move |_| Table::on_disk(file.clone()), configure).await;
+    let mut raft = cluster.server(1).with_timeout(PATIENCE);
+    raft.write(1).await.unwrap();
+    for _ in 0..2 {
+        let result = raft.write(2).await;
+        assert!(matches!(result, Err(Error::NotApplied(Rejection::Refused(Refusal::QuotaExceeded { .. })))));
+        raft = cluster.restart(1).await.with_timeout(PATIENCE);
+    }
+    raft.write(DELETE).await.unwrap();
+    raft.write(3).await.unwrap();
+    assert_eq!(raft.read(Table::rows).await.unwrap(), [3]);
 }
 
 #[tokio::test]

@@ -94,6 +94,7 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
             return Err(wrong_digest());
         }
         applier.facts.next_deadline = applier.machine.next_deadline();
+        applier.facts.size = applier.machine.size();
         return Ok((stored, 0));
     }
     if meta.state.is_none() {
