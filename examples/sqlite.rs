@@ -22,6 +22,7 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{Connection, ErrorCode, OpenFlags, functions::FunctionFlags, types::Value as Sql};
 use serde_json::{Value, json};
+use tokio::task::block_in_place;
 
 struct Sqlite {
     /// Queries have their own connection, so they never see a part of a transaction.
@@ -116,20 +117,27 @@ impl Database for Sqlite {
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read, records: impl Iterator<Item = Record>) -> Result<(), Cause> {
-        with_temporary_file(&self.dir.join("restore"), |path| {
-            io::copy(snapshot, &mut File::create(path)?)?;
-            let received = Connection::open(path)?;
-            received.execute_batch(&format!("PRAGMA synchronous=OFF; BEGIN; {CREATE_RECORDS}"))?;
-            received.execute_batch("DELETE FROM raft_records")?;
-            commit_with(&received, records)?;
-            // One step replaces the database in one transaction.
-            let is_done = Backup::new(&received, &mut lock(&self.writer))?.step(-1)? == StepResult::Done;
-            if is_done { Ok(()) } else { Err("the database is locked".into()) }
-        })
+        // The copy has a directory of its own, because a crash may leave it there together with its WAL.
+        drop(fs::remove_dir_all(self.dir.join("restore")));
+        let temporary = tempfile::Builder::new().prefix("restore").rand_bytes(0).tempdir_in(&self.dir)?;
+        let path = &temporary.path().join("copy.db");
+        io::copy(snapshot, &mut File::create(path)?)?;
+        let received = Connection::open(path)?;
+        received.execute_batch(&format!("PRAGMA synchronous=OFF; BEGIN; {CREATE_RECORDS}"))?;
+        received.execute_batch("DELETE FROM raft_records")?;
+        commit_with(&received, records)?;
+        // One step replaces the database in one transaction.
+        let is_done = Backup::new(&received, &mut lock(&self.writer))?.step(-1)? == StepResult::Done;
+        if is_done { Ok(()) } else { Err("the database is locked".into()) }
     }
 
     fn clear(&mut self) -> Result<(), Cause> {
         self.restore(&mut io::empty(), std::iter::empty())
+    }
+
+    /// With a WAL, a long query delays no statement.
+    fn reader(&self) -> Result<Option<Self>, Cause> {
+        Self::open(&self.dir).map(Some)
     }
 }
 
@@ -183,13 +191,6 @@ fn commit_with(connection: &Connection, mut records: impl Iterator<Item = Record
     Ok(connection.execute_batch("COMMIT")?)
 }
 
-/// The file has a directory of its own, because a crash may leave it there together with its WAL.
-fn with_temporary_file(dir: &Path, task: impl FnOnce(&Path) -> Result<(), Cause>) -> Result<(), Cause> {
-    drop(fs::remove_dir_all(dir));
-    fs::create_dir(dir)?;
-    task(&dir.join("copy.db")).and(fs::remove_dir_all(dir).map_err(Cause::from))
-}
-
 fn open_reader(dir: &Path) -> rusqlite::Result<Connection> {
     Connection::open_with_flags(dir.join("data.db"), OpenFlags::SQLITE_OPEN_READ_ONLY)
 }
@@ -233,7 +234,7 @@ async fn execute(raft: Server, Json(statement): Json<Statement>) -> Result<Json<
 }
 
 async fn query(raft: Server, Json(statement): Json<Statement>) -> Result<Json<Rows>, HttpError> {
-    let rows = raft.read(|sqlite| run(&lock(&sqlite.reader), &statement)).await.map_err(failure)?;
+    let rows = raft.read(|sqlite| block_in_place(|| run(&lock(&sqlite.reader), &statement))).await.map_err(failure)?;
     rows.unwrap_or_else(|error| Err(error.to_string())).map(Json).map_err(|error| (StatusCode::BAD_REQUEST, error))
 }
 

@@ -85,6 +85,20 @@ fn a_query_changes_nothing() {
 }
 
 #[test]
+fn a6_a_statement_commits_during_a_query() {
+    let (_dir, mut sqlite) = in_transaction(&["CREATE TABLE t (a)", "INSERT INTO t VALUES (1), (2)"]);
+    sqlite.commit(std::iter::empty()).unwrap();
+    let second = sqlite.reader().unwrap().unwrap();
+    let write = |_: &rusqlite::Row<'_>| {
+        sqlite.begin().unwrap();
+        execute(&mut sqlite, "INSERT INTO t VALUES (3)").unwrap();
+        Ok(sqlite.commit(std::iter::empty()))
+    };
+    lock(&second.reader).query_row("SELECT a FROM t", [], write).unwrap().unwrap();
+    assert_eq!(query(&second, "SELECT count(*) FROM t").unwrap(), [[3]]);
+}
+
+#[test]
 fn s12_a_full_database_is_not_a_reply() {
     let (_dir, mut sqlite) = in_transaction(&["CREATE TABLE t (a)"]);
     lock(&sqlite.writer).execute_batch("PRAGMA max_page_count=10").unwrap();

@@ -48,7 +48,8 @@ pub type Record = (u32, Vec<u8>);
 ///    disk, is an `Err`.
 /// 4. A new database has the same content on every server, in the schema of version 1.
 ///
-/// A read may run between `begin` and `commit`, so give reads a connection of their own.
+/// A read may run between `begin` and `commit`, so give reads a connection of their own. Commands wait for a read, unless
+/// there is a [`reader`](Self::reader).
 ///
 /// `raft_suite::database` checks this contract.
 pub trait Database: Sized + Send + Sync + 'static {
@@ -93,6 +94,15 @@ pub trait Database: Sized + Send + Sync + 'static {
     /// Atomically returns to the content of a new database, without records. A server calls this when it has discarded its
     /// damaged log, and copies the state from the others.
     fn clear(&mut self) -> Result<(), Cause>;
+
+    /// Opens a second instance on the same data, once per start. It gets all reads and queries, which then run beside commands
+    /// (fault A6). The library calls none of this trait's methods on it. Default: there is none, so commands wait for reads.
+    ///
+    /// It must see each `commit` and `restore` as a whole, at the latest when that has returned. The data may change during a
+    /// read, so a read of several steps needs a read transaction.
+    fn reader(&self) -> Result<Option<Self>, Cause> {
+        Ok(None)
+    }
 
     /// See [`Application::version_of`](super::Application::version_of).
     fn version_of(command: &Self::Command) -> u32 {
@@ -169,6 +179,14 @@ impl<D: Database> OnDisk<D> {
     #[must_use]
     pub const fn database(&self) -> Option<&D> {
         if let Connection::Open { database, .. } = &self.connection { Some(database) } else { None }
+    }
+
+    /// A state machine for the [reader](Database::reader) of the open database.
+    pub(crate) fn open_reader(&self) -> Result<Option<Self>, DatabaseError> {
+        let opened = self.database().map_or(Ok(None), D::reader);
+        let reader = opened.map_err(|cause| DatabaseError { what: cause.to_string() })?;
+        let connection = reader.map(|database| Connection::Open { database, is_in_transaction: false });
+        Ok(connection.map(|connection| Self { connection, ..self.unopened() }))
     }
 
     fn closed(open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>) -> Self {

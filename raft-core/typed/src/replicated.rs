@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use raft_core::StateMachine;
+use raft_core::error::DatabaseError;
 use serde::Serialize;
 
 use super::{Application, Database, OnDisk, Typed, TypedError, decode, encode_initial_state, encode_into};
@@ -24,6 +25,11 @@ pub trait Replicated: Send + 'static {
 
     /// Returns the state within the state machine; `None` if its database is closed.
     fn state(machine: &Self::Machine) -> Option<&Self::State>;
+
+    /// Returns a second state machine that only reads the same state, if reads may run beside commands.
+    fn reader(_machine: &Self::Machine) -> Result<Option<Self::Machine>, DatabaseError> {
+        Ok(None)
+    }
 
     /// Encodes a command.
     fn encode(command: Self::Command) -> Result<Vec<u8>, TypedError>;
@@ -90,6 +96,10 @@ impl<D: Database> Replicated for OnDisk<D> {
 
     fn state(machine: &Self) -> Option<&D> {
         machine.database()
+    }
+
+    fn reader(machine: &Self) -> Result<Option<Self>, DatabaseError> {
+        machine.open_reader()
     }
 
     fn encode(command: D::Command) -> Result<Vec<u8>, TypedError> {

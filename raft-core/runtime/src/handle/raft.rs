@@ -62,7 +62,7 @@ impl<A: Replicated> Raft<A> {
 
     /// Reads a state that has every write which was complete when the read began, on any server (linearizability).
     ///
-    /// `read` runs on the calling thread, and commands wait for it.
+    /// `read` runs on the calling thread, and commands wait for it, unless a database has a [reader](crate::Database::reader).
     ///
     /// # Errors
     /// No majority responds in time, `read` panics, or the server has stopped.

@@ -47,6 +47,8 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     shared: Arc<Shared>,
     replica: Replica<S, SharedTransport, SharedMachine<A::Machine>>,
     machine: Arc<MachineLock<A::Machine>>,
+    /// Callers read this. It is `machine`, unless a database has a [reader](crate::Database::reader).
+    readable: Arc<MachineLock<A::Machine>>,
     pub(crate) has_database: bool,
     machine_thread: Worker<MachineTask<SharedMachine<A::Machine>>>,
     snapshot_thread: Worker<SnapshotTask>,
@@ -97,6 +99,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             lease_clock: LeaseClock::new(options),
             shared,
             replica,
+            readable: lock.for_reads(A::reader)?,
             machine: lock,
             has_database,
             machine_thread,
@@ -130,6 +133,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         if self.has_database {
             self.snapshot_thread.join();
             self.machine_thread.join();
+            self.readable.close(initial.machine());
             self.machine.close(initial.machine());
         }
     }
@@ -260,7 +264,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.send_replies(None);
         if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
             self.publish_status();
-            self.shared.state.send_replace(ServerState::Running(self.machine.clone()));
+            self.shared.state.send_replace(ServerState::Running(self.readable.clone()));
         }
         if replace(&mut self.announced, self.replica.node().last_applied()) != self.announced {
             // Fails if there is no watcher.

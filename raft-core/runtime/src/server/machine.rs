@@ -15,7 +15,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Try
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_core::error::{DatabaseError, DecodeError, RestoreError};
+use raft_core::error::{DatabaseError, DecodeError, RestoreError, StartError};
 use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
 use raft_core::{Bytes, Digest, LogIndex, StateMachine};
 use tokio::runtime::Handle;
@@ -152,7 +152,16 @@ impl dyn AnyMachine {
     }
 }
 
-impl<M> MachineLock<M> {
+impl<M: StateMachine> MachineLock<M> {
+    /// The lock for callers: that of the reader which `open` returns, or else this one.
+    pub(crate) fn for_reads(
+        self: &Arc<Self>,
+        open: impl FnOnce(&M) -> Result<Option<M>, DatabaseError>,
+    ) -> Result<Arc<Self>, StartError> {
+        let reader = open(&self.machine.read().unwrap_or_else(PoisonError::into_inner))?;
+        Ok(reader.map_or_else(|| self.clone(), |reader| SharedMachine::new(reader).lock))
+    }
+
     /// Drops the state machine, although readers may still have this lock. The next run can then open its database.
     pub(crate) fn close(&self, unopened: M) {
         let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);

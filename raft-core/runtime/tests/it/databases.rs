@@ -12,7 +12,7 @@ use raft_runtime::{
 };
 use raft_typed::codec;
 
-use crate::support::{PATIENCE, TAIL_ENTRIES, next, status, wait_until};
+use crate::support::{HangingRead, PATIENCE, TAIL_ENTRIES, next, status, wait_until};
 
 /// The file of a database. Only one connection can have it open.
 #[derive(Default)]
@@ -21,6 +21,7 @@ struct File {
     records: BTreeMap<u32, Vec<u8>>,
     is_open: bool,
     is_full: bool,
+    has_reader: bool,
     applied: u64,
 }
 
@@ -91,6 +92,11 @@ impl Database for Table {
         snapshot.read_to_end(&mut bytes)?;
         self.file.lock().unwrap().rows = codec::decode(&bytes)?;
         self.commit(records)
+    }
+
+    fn reader(&self) -> Result<Option<Self>, Cause> {
+        let has_reader = self.file.lock().unwrap().has_reader;
+        Ok(has_reader.then(|| Self { file: self.file.clone(), uncommitted: Vec::new() }))
     }
 
     fn size(&self) -> Result<Option<u64>, Cause> {
@@ -181,6 +187,18 @@ async fn s12_a_full_database_stops_only_its_server() {
     file(full.id()).lock().unwrap().is_full = false;
     let restarted = cluster.restart(full.id()).await.with_timeout(PATIENCE);
     assert_eq!(restarted.read(Table::rows).await.unwrap(), [1, 2]);
+}
+
+#[tokio::test]
+async fn a6_the_reads_of_a_database_with_a_reader_run_beside_writes() {
+    let file = Arc::new(Mutex::new(File { has_reader: true, ..File::default() }));
+    let mut cluster = TestCluster::start(1, move || Table::on_disk(file.clone())).await;
+    let raft = cluster.server(1).with_timeout(PATIENCE);
+    let read = HangingRead::begin(&raft).await;
+    raft.write(1).await.unwrap();
+    assert_eq!(raft.read(Table::rows).await.unwrap(), [1]);
+    drop(read);
+    assert_eq!(cluster.restart(1).await.read_local(Table::rows).await.unwrap(), [1]);
 }
 
 #[tokio::test]

@@ -1,11 +1,14 @@
 //! An application, and helpers for its clusters.
 
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use raft_core::status::Status;
 use raft_core::{Bytes, NodeId};
-use raft_runtime::{Application, Raft, TestCluster};
+use raft_runtime::{Application, Raft, Replicated, TestCluster};
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 /// The numbers of all commands, in the order in which they were applied.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -32,6 +35,23 @@ impl Application for Journal {
             Command::Panic => panic!("as the test has ordered"),
         }
         self.0.len()
+    }
+}
+
+/// A read on another thread, which ends when this is dropped.
+pub(crate) struct HangingRead {
+    _end: mpsc::Sender<()>,
+}
+
+impl HangingRead {
+    pub(crate) async fn begin<A: Replicated>(raft: &Raft<A>) -> Self {
+        let (begin, begun) = oneshot::channel();
+        let (end, ended) = mpsc::channel();
+        let raft = raft.with_timeout(PATIENCE);
+        let read = move |_: &A::State| begin.send(()).map(|()| ended.recv());
+        tokio::task::spawn_blocking(move || Handle::current().block_on(raft.read(read)));
+        begun.await.unwrap();
+        Self { _end: end }
     }
 }
 

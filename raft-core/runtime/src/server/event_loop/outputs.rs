@@ -76,7 +76,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
                 (Caller::Write(caller), Outcome::Applied { position, reply }) => caller.finish(Ok((position, reply))),
                 (Caller::Reads(callers), Outcome::Readable { index, .. }) => {
                     let digest = self.replica.node().digest(index).ok().flatten();
-                    let state = ConfirmedState { machine: self.machine.clone(), index, digest };
+                    let state = ConfirmedState { machine: self.readable.clone(), index, digest };
                     callers.into_iter().for_each(|caller| caller.finish(Ok(state.clone())));
                 }
                 (Caller::Change(caller), Outcome::Done) => {
