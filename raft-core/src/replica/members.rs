@@ -46,6 +46,7 @@ mod origin;
 mod own;
 mod rejoin;
 mod removal;
+mod stall;
 mod stop_check;
 mod versions;
 
@@ -53,6 +54,7 @@ use addresses::Contacts;
 use origin::{Next, OpenRequest, Owner};
 use rejoin::Rejoin;
 use removal::Removal;
+use stall::TaskTimer;
 use stop_check::StopCheck;
 use versions::VersionReports;
 
@@ -71,6 +73,7 @@ pub(super) struct Members {
     removal: Removal,
     rejoin: Option<Rejoin>,
     has_reported_lost_disk: bool,
+    task: TaskTimer,
 }
 
 impl Members {
@@ -89,6 +92,7 @@ impl Members {
             removal: Removal::new(election_timeout_ticks),
             rejoin: rejoin.map(|_| Rejoin::new(election_timeout_ticks, was_added_again)),
             has_reported_lost_disk: false,
+            task: TaskTimer::default(),
         }
     }
 
@@ -140,6 +144,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.tick_removal();
         self.tick_rejoin();
         self.tick_stop_checks();
+        self.tick_stall();
         if self.members.requests.is_empty() {
             return;
         }
@@ -162,6 +167,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return None;
         }
         self.members.contacts.confirm(from, node.now());
+        if self.declines_election(&message.body) {
+            return None;
+        }
         // While there is a leader, a non-member can only get a greeting or data for a repair (fault N6). Without a leader,
         // this server's configuration may be outdated.
         let is_admitted = node.leader().is_none_or(|leader| leader == from)
@@ -196,7 +204,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Content::Shortage(shortage) => self.on_growth_report(from, *shortage),
             Content::Response(response) => self.on_response(from, response),
             Content::AskHealth(token) => self.on_ask_health(from, *token),
-            Content::Health(health) => self.on_health(from, health),
+            Content::Health(health) => {
+                self.on_health(from, health);
+                self.transfer_if_overtaken(from, health);
+            }
         }
     }
 

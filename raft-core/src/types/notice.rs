@@ -134,6 +134,11 @@ pub enum Notice {
     GrowthRefused(Refusal),
     /// This server accepts these commands again.
     GrowthAccepted,
+    /// This leader's state machine makes no progress, so it transfers its leadership (fault A6).
+    MachineStalled {
+        /// A voter whose state machine has done the same work.
+        target: NodeId,
+    },
     /// This server votes again after a reset.
     Rejoined,
     /// This leader has appended the entry that activates a version of the state machine.
@@ -164,6 +169,7 @@ impl Notice {
             | Self::Removed
             | Self::PeerDiverged { .. }
             | Self::EntriesLost { .. }
+            | Self::MachineStalled { .. }
             | Self::StateDiffers { .. } => Severity::Warning,
             _ => Severity::Info,
         }
@@ -171,6 +177,7 @@ impl Notice {
 }
 
 impl fmt::Display for Notice {
+    #[allow(clippy::too_many_lines, reason = "one arm per notice")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RoleChanged { role: RoleName::Leader, term, .. } => write!(f, "leader of term {term}"),
@@ -238,6 +245,9 @@ impl fmt::Display for Notice {
             Self::RejoinDelayed(reason) => write!(f, "waiting to rejoin the cluster: {reason}"),
             Self::GrowthRefused(reason) => write!(f, "refusing writes that add data: {reason}"),
             Self::GrowthAccepted => f.write_str("accepting all writes again"),
+            Self::MachineStalled { target } => {
+                write!(f, "the state machine makes no progress: transferring leadership to server {target}")
+            }
             Self::Rejoined => f.write_str("member of the cluster again"),
             Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
             Self::Halted(fault) => write!(f, "halted: {fault}"),

@@ -3,7 +3,7 @@
 use raft_runtime::TestCluster;
 use tokio::time::timeout;
 
-use crate::support::{Command, Journal, PATIENCE};
+use crate::support::{Command, HangingRead, Journal, PATIENCE, next, status, wait_until};
 
 #[tokio::test]
 async fn a6_a_kept_status_does_not_block_the_server() {
@@ -14,4 +14,15 @@ async fn a6_a_kept_status_does_not_block_the_server() {
     timeout(PATIENCE, leader.write(Command::Push(1))).await.unwrap().unwrap();
     let later = status.wait_for(|now| kept.iter().all(|before| **before != *now));
     timeout(PATIENCE, later).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a6_a_read_that_hangs_on_the_leader_moves_the_leadership() {
+    let cluster = TestCluster::start(3, Journal::default).await;
+    let leader = cluster.leader().await;
+    let follower = cluster.server(next(leader.id())).with_timeout(PATIENCE);
+    let _read = HangingRead::begin(&leader).await;
+    follower.write(Command::Push(1)).await.unwrap();
+    wait_until("another server leads", async || status(&follower).leader.is_some_and(|id| id != leader.id())).await;
+    assert_eq!(follower.write(Command::Push(2)).await.unwrap(), 2);
 }

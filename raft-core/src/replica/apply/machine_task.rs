@@ -129,6 +129,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 task.work = TaskWork::Restore(meta, position);
             }
         }
+        self.start_task_timer(match &task.work {
+            TaskWork::Apply(_, Ok(commit)) => commit.last,
+            TaskWork::Restore(meta, _) => meta.last_included_index,
+            _ => self.node.last_applied(),
+        });
         Some(task)
     }
 

@@ -79,7 +79,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn health(&self, token: Token) -> Health {
-        let (node, is_ready) = (&self.node, self.readiness() == Readiness::Ready);
+        let (node, is_ready) = (&self.node, self.readiness() == Readiness::Ready && !self.is_stalled());
         // The quorum of the previous configuration is needed too until the new one is committed.
         let is_certain = node.has_committed_in_term() && node.configuration_index() <= node.commit_index();
         Health {

@@ -87,11 +87,12 @@ pub(crate) enum Content {
     Shortage(Option<Refusal>),
 }
 
-/// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`).
+/// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`), and for a
+/// leader whose state machine is stalled (`stall.rs`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Health {
     pub(crate) token: Token,
-    /// The last applied entry, if the server is ready and has free space.
+    /// The last applied entry, if the server is ready, has free space, and is not stalled.
     pub(crate) applied: Option<LogIndex>,
     /// Leader only: its commit index, and its configuration if that is committed.
     pub(crate) committed: Option<(LogIndex, Configuration)>,

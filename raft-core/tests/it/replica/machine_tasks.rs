@@ -1,10 +1,10 @@
-//! Slow state machines, which work on another thread (fault P4).
+//! Slow state machines, which work on another thread (faults P4, A6).
 
-use raft_core::replica::MachineTask;
+use raft_core::replica::{MachineTask, Outcome};
 use raft_core::status::RoleName;
 use raft_core::{LogIndex, Replica};
 
-use crate::support::servers::Servers;
+use crate::support::servers::{Servers, transfer};
 use crate::support::sum::Sum;
 
 type Tasks = Vec<Option<MachineTask<Sum>>>;
@@ -51,6 +51,54 @@ fn p4_a_slow_command_costs_no_leadership() {
     let status = servers[1].status();
     assert_eq!((status.role, status.term), (RoleName::Leader, term));
     assert!(servers[1].is_idle());
+}
+
+/// The state machine of server 1 never finishes its task. Returns the next leader.
+fn hang_leader(servers: &mut Servers) -> u32 {
+    servers.submit(1, &[1]);
+    let mut tasks = begin_tasks(servers);
+    tasks[0].take().unwrap();
+    finish_tasks(servers, tasks);
+    servers.run_until(|servers| servers[1].status().role == RoleName::Follower);
+    servers.leader()
+}
+
+#[test]
+fn a6_a_leader_whose_state_machine_hangs_hands_over_and_is_not_elected_again() {
+    let mut servers = cluster();
+    let next = hang_leader(&mut servers);
+    assert_eq!(servers.increment(next, 1), 2);
+    assert_eq!(servers.call(next, transfer(Some(1))), Outcome::Unknown);
+    let term = servers[1].status().term;
+    // Without a leader, the other two would grant their votes at once.
+    [2, 3].into_iter().for_each(|id| servers.restart(id));
+    servers[1].campaign();
+    servers.run_until(|servers| servers[1].status().term > term);
+    assert_ne!(servers.leader(), 1);
+}
+
+#[test]
+fn a6_a_stalled_server_is_elected_if_no_other_one_is() {
+    let mut servers = cluster();
+    hang_leader(&mut servers);
+    let term = servers[1].status().term;
+    [2, 3].into_iter().for_each(|id| servers.restart(id));
+    servers.run_only(&[1], 200);
+    assert!(servers[1].status().term > term);
+}
+
+#[test]
+fn a6_a_leader_stays_if_a_command_is_nearly_as_slow_on_its_followers() {
+    let mut servers = cluster();
+    servers.submit(1, &[1]);
+    servers.run(10);
+    let mut tasks = begin_tasks(&mut servers);
+    tasks[0].take().unwrap();
+    servers.run(400);
+    finish_tasks(&mut servers, tasks);
+    servers.run(300);
+    assert_eq!(servers.leader(), 1);
+    servers.run_until(|servers| servers.leader() != 1);
 }
 
 #[test]

@@ -1,0 +1,92 @@
+//! Keeps the leadership away from a server whose state machine hangs (fault A6).
+//!
+//! Such a leader still sends heartbeats, but answers no client and fires no timer. It cannot tell by itself whether its state
+//! machine hangs, or a command is slow on every server. So it compares itself with its followers:
+//!
+//! 1. A state machine is *stalled* once a task has run for [`STALL_TIMEOUTS`]. A leader then asks its followers for their health.
+//! 2. A healthy voter reports that it has applied all entries of that task.
+//! 3. The leader waits until the task has taken twice as long as at that report, and then transfers its leadership.
+//!
+//! A stalled server lets the others win elections. It only waits for a while, because no other log may be up-to-date.
+
+use alloc::vec::Vec;
+
+use crate::replica::Replica;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::event::Event;
+use crate::types::message::Body;
+use crate::types::message::cluster_request::{Content, Health};
+use crate::types::notice::Notice;
+use crate::types::{LogIndex, NodeId};
+
+/// Measures the running task of the state machine.
+#[derive(Debug, Default)]
+pub(super) struct TaskTimer {
+    /// The last applied entry after the task.
+    last: LogIndex,
+    ticks: u64,
+    /// The most recent of these ticks, in which there was no leader.
+    leaderless_ticks: u64,
+    /// The most recent of these ticks, in which this server was the leader.
+    leading_ticks: u64,
+    /// The value of `leading_ticks` from which on a transfer is due. `None` until a follower has applied `last`.
+    transfer_at: Option<u64>,
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    pub(crate) fn start_task_timer(&mut self, last: LogIndex) {
+        self.members.task = TaskTimer { last, ..TaskTimer::default() };
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_machine_away() && self.members.task.ticks >= self.election_timeouts(STALL_TIMEOUTS)
+    }
+
+    pub(super) fn tick_stall(&mut self) {
+        let is_leader = self.node.as_leader().is_some();
+        let task = &mut self.members.task;
+        task.ticks = task.ticks.saturating_add(1);
+        task.leaderless_ticks = if self.node.leader().is_none() { task.leaderless_ticks.saturating_add(1) } else { 0 };
+        task.leading_ticks = if is_leader { task.leading_ticks.saturating_add(1) } else { 0 };
+        task.transfer_at = task.transfer_at.filter(|_| is_leader);
+        let Some(leader) = self.node.as_leader().filter(|_| self.is_stalled() && self.is_heartbeat_due()) else {
+            return;
+        };
+        let followers: Vec<NodeId> = leader.followers().iter().map(|(id, _)| *id).collect();
+        let token = self.members.next_token();
+        for to in followers {
+            self.send_cluster_message(to, None, Content::AskHealth(token));
+        }
+    }
+
+    pub(super) fn transfer_if_overtaken(&mut self, target: NodeId, health: &Health) {
+        let is_overtaken = self.is_stalled() && health.applied >= Some(self.members.task.last);
+        if !is_overtaken || self.node.transfer_refusal(target).is_some() {
+            return;
+        }
+        let pause = self.election_timeouts(STALL_TIMEOUTS);
+        let TaskTimer { leading_ticks, transfer_at, .. } = &mut self.members.task;
+        if *leading_ticks < *transfer_at.get_or_insert(leading_ticks.saturating_mul(2)) {
+            return;
+        }
+        // A transfer may fail, and each attempt delays the writes of the followers.
+        *transfer_at = Some(leading_ticks.saturating_add(pause));
+        self.notice(Notice::MachineStalled { target });
+        self.handle(Event::TransferLeadership(target));
+    }
+
+    /// Whether this server drops the message, because it could make it a candidate.
+    pub(super) fn declines_election(&self, body: &Body) -> bool {
+        matches!(body, Body::TimeoutNow | Body::PreVoteResponse(..))
+            && self.is_stalled()
+            && self.members.task.leaderless_ticks < self.election_timeouts(DECLINE_TIMEOUTS)
+    }
+}
+
+/// A state machine is stalled after a task has run for this number of election timeouts.
+const STALL_TIMEOUTS: u64 = 5;
+
+/// A stalled server becomes a candidate only after this number of election timeouts without a leader.
+const DECLINE_TIMEOUTS: u64 = 4;
