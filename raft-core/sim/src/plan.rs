@@ -200,6 +200,8 @@ pub enum InjectedFault {
     },
     /// The process is stopped (SIGSTOP) and continues later (SIGCONT).
     Pause { target: FaultTarget, lasts: Time },
+    /// The state machine finishes no task, while the rest of the server continues (fault A6).
+    HungMachine { target: FaultTarget, lasts: Time },
     /// The clock runs too fast or too slowly.
     Drift {
         target: FaultTarget,
@@ -339,6 +341,7 @@ impl InjectedFault {
             Self::Crash { .. } => "crash",
             Self::CrashAtWrite { .. } => "crash at a write",
             Self::Pause { .. } => "pause",
+            Self::HungMachine { .. } => "hung state machine",
             Self::Drift { .. } => "clock drift",
             Self::Jump { .. } => "clock jump",
             Self::AlteredState { .. } => "altered state",
@@ -397,6 +400,7 @@ impl InjectedFault {
             | Self::Restore { down: lasts, .. }
             | Self::WipedMajority { lasts, .. }
             | Self::Pause { lasts, .. }
+            | Self::HungMachine { lasts, .. }
             | Self::Drift { lasts, .. }
             | Self::Partition { lasts, .. }
             | Self::Isolate { lasts, .. }
@@ -428,6 +432,7 @@ impl InjectedFault {
             Self::Crash { .. }
             | Self::CrashAtWrite { .. }
             | Self::Pause { .. }
+            | Self::HungMachine { .. }
             | Self::Drift { .. }
             | Self::Jump { .. }
             | Self::Upgrade { .. }
@@ -466,6 +471,7 @@ impl InjectedFault {
             Self::Crash { target, .. }
             | Self::CrashAtWrite { target, .. }
             | Self::Pause { target, .. }
+            | Self::HungMachine { target, .. }
             | Self::Drift { target, .. }
             | Self::Jump { target, .. }
             | Self::AlteredState { target }

@@ -35,6 +35,7 @@ mod clocks;
 mod damage;
 mod faults;
 mod healing;
+mod hung;
 mod leases;
 mod machine;
 mod maintenance;
@@ -217,7 +218,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             WorldEvent::Process(id, _, ProcessEvent::Tick) => self.tick(id)?,
             WorldEvent::Process(id, _, ProcessEvent::Poll) => self.poll(id)?,
             WorldEvent::Process(id, _, ProcessEvent::Synced) => self.synced(id),
-            WorldEvent::Process(id, _, ProcessEvent::MachineTaskDone) => self.give(id, ServerInput::MachineTaskDone)?,
+            WorldEvent::Process(id, _, ProcessEvent::MachineTaskDone) => self.end_machine_task(id)?,
             WorldEvent::Process(id, _, ProcessEvent::SnapshotTaskDone) => {
                 self.give(id, ServerInput::SnapshotTaskDone)?
             }

@@ -37,6 +37,7 @@ impl RunPlan {
         plan.slow_down_machines(&mut stream("machines"));
         plan.add_disasters(&mut stream("disasters"));
         plan.add_routine_events(&mut stream("routine"));
+        plan.hang_machines(&mut stream("hung machines"));
         plan.narrow_links(&mut stream("narrow links"));
         plan.faults.sort_by_key(|timed| timed.at);
         plan
@@ -95,6 +96,19 @@ impl RunPlan {
             Time::micros(pick(rng, &[0, 50, 50, 500, 5_000]))
         };
         self.shape.snapshot_task = Time::millis(pick(rng, &[0, 0, 1, 10, 100]));
+    }
+
+    /// In some plans, state machines hang (fault A6). A few plans are replaced by one without other faults, in which the leader
+    /// must hand over in time.
+    fn hang_machines(&mut self, rng: &mut Rng) {
+        if chance(rng, 20) {
+            let lasts = between(rng, Time::secs(2), Time::secs(8));
+            let fault = InjectedFault::HungMachine { target: FaultTarget::Leader, lasts };
+            *self =
+                Self::calm(self.seed, pick(rng, &[2, 3, 3, 5])).with(between(rng, Time::secs(1), Time::secs(4)), fault);
+        } else if !self.faults.is_empty() && chance(rng, 100) {
+            self.add_some(rng, |target, rng| InjectedFault::HungMachine { target, lasts: lasts(rng) });
+        }
     }
 
     /// The operating system refuses resources for a moment (fault D13).

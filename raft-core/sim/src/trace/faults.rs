@@ -20,6 +20,7 @@ impl fmt::Display for InjectedFault {
                 write!(f, "{target} crashes at write {writes} from now, {when}")
             }
             Self::Pause { target, .. } => write!(f, "{target} is paused"),
+            Self::HungMachine { target, .. } => write!(f, "the state machine of {target} hangs"),
             Self::Drift { target, permille, .. } => {
                 write!(f, "the clock of {target} runs at {permille} ‰ of its speed")
             }

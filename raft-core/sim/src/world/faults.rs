@@ -84,6 +84,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 self.schedule(id, *lasts, ProcessEvent::Resume);
                 self.record(|| TraceEvent::Paused { server: id });
             }
+            InjectedFault::HungMachine { lasts, .. } => process.machine_hangs_until = now + *lasts,
             InjectedFault::Drift { permille, lasts, .. } => {
                 server.clock = (*permille).max(1);
                 self.queue.push(now + *lasts, WorldEvent::FaultEnd(FaultEnd::Clock(id)));

@@ -82,6 +82,9 @@ pub(super) struct ServerProcess<S, M> {
     /// The number of applied commands whose time has passed, or passes until `machine_busy_until`.
     pub(super) timed_commands: u64,
     pub(super) machine_busy_until: Time,
+    pub(super) machine_hangs_until: Time,
+    /// For how many ticks in total this process has led while a task hung.
+    pub(super) hung_leader_ticks: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -213,6 +216,8 @@ impl<S, M> ServerProcess<S, M> {
             is_syncing: false,
             timed_commands: 0,
             machine_busy_until: Time::ZERO,
+            machine_hangs_until: Time::ZERO,
+            hung_leader_ticks: 0,
         }
     }
 }

@@ -662,6 +662,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader appends no entry for a timer: in an idle cluster it never fires.")
             .in_file("raft-core/src/replica/writes.rs")
             .replace("0 if self.is_timer_due() =>", "0 if self.is_timer_due() && false =>"),
+        SeededBug::new("StalledLeaderStays", "A6")
+            .effect("A leader whose state machine hangs keeps its leadership: no timer fires, and its clients wait.")
+            .in_file("raft-core/src/replica/members/stall.rs")
+            .replace("self.handle(Event::TransferLeadership(target));", ""),
     ]
 });
 

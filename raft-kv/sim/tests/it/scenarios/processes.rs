@@ -164,3 +164,12 @@ fn a_backup_gets_a_whole_snapshot_while_the_log_is_compacted_and_connections_bre
     let faults = run_whatever_happens(&raft_sim::kv_simulation(), plan).report.faults;
     assert_eq!((faults["disconnect"], faults["complete backup"]), (1, 1));
 }
+
+#[test]
+fn a6_a_healthy_server_takes_over_from_a_hung_state_machine() {
+    let hang = InjectedFault::HungMachine { target: FaultTarget::Leader, lasts: Time::secs(6) };
+    let observed = run(world(3).with(Time::secs(2), hang));
+    let hung = observed.leader_at(Time::secs(2));
+    assert_eq!(observed.notices(hung, "MachineStalled").len(), 1);
+    assert_ne!(observed.leader_at(Time::secs(7)), hung);
+}

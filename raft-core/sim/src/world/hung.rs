@@ -1,0 +1,43 @@
+//! State machines that hang, and the check that their servers give up the leadership (fault A6).
+//!
+//! The check needs a healthy successor. So it applies only if a plan has no other fault, and fast links, disks and state machines.
+
+use raft_core::{NodeId, StateMachine, Storage};
+
+use super::server::ServerInput;
+use super::{ProcessEvent, World};
+use crate::oracle::check;
+use crate::plan::RunPlan;
+use crate::report::Failure;
+use crate::workload::Workload;
+
+impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
+    /// Finishes the task of a server, or tries again after a tick if its state machine hangs.
+    pub(super) fn end_machine_task(&mut self, id: NodeId) -> Result<(), Failure> {
+        let hangs = self.servers.process_mut(id).is_some_and(|process| self.now < process.machine_hangs_until);
+        if !hangs || !self.phase.has_faults() {
+            return self.give(id, ServerInput::MachineTaskDone);
+        }
+        self.schedule(id, self.plan.shape.tick, ProcessEvent::MachineTaskDone);
+        if self.leader() == Some(id) && self.has_healthy_successor() { self.check_handover(id) } else { Ok(()) }
+    }
+
+    fn check_handover(&mut self, id: NodeId) -> Result<(), Failure> {
+        let Some(process) = self.servers.process_mut(id) else { return Ok(()) };
+        process.hung_leader_ticks += 1;
+        check(process.hung_leader_ticks <= self.plan.shape.election_ticks * HANDOVER_TIMEOUTS, "handover", || {
+            format!("server {id} has led for {HANDOVER_TIMEOUTS} election timeouts while its state machine hangs")
+        })
+    }
+
+    fn has_healthy_successor(&self) -> bool {
+        let RunPlan { seed, shape, faults } = &self.plan;
+        let calm = RunPlan::calm(*seed, shape.voters).shape;
+        let is_fast =
+            shape.network == calm.network && shape.disk == calm.disk && shape.machine_task == calm.machine_task;
+        is_fast && faults.len() == 1 && shape.voters > 1
+    }
+}
+
+/// A leader hands over after ten election timeouts. This allows for a failed attempt.
+const HANDOVER_TIMEOUTS: u32 = 18;
