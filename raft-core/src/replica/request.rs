@@ -20,7 +20,8 @@ pub struct Limits {
     /// The quota of the state: from this [size](crate::StateMachine::size) on, the cluster refuses the commands that may grow it.
     /// The lowest quota of the running members applies. `None`: no quota.
     pub max_state_bytes: Option<u64>,
-    /// Size of the applied entries after which a snapshot is created. `None`: only on request.
+    /// Size of the applied entries after which a snapshot is created. The first one may come after half of this, so that the
+    /// servers take turns. `None`: only on request.
     pub snapshot_every_bytes: Option<usize>,
     /// Compare the state digests of all replicas every `state_digest_every` entries. `None` or 0: never. Servers with
     /// different values refuse each other.

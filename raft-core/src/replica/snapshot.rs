@@ -72,7 +72,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.is_snapshot_requested {
             return;
         }
-        self.compaction.applied_bytes = 0;
+        self.compaction.begin_interval();
         self.compaction.discards_tail = self.growth.begin_compaction(self.facts.size);
         if self.node.last_applied() <= self.node.log().snapshot_index() {
             return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));

@@ -6,6 +6,9 @@
 //! That snapshot is written to the storage, not streamed from the database. This costs disk space for one more copy. In
 //! return, storages and transfers need only one kind of snapshot, and a slow transfer holds no read transaction open.
 //!
+//! Commands wait while a state is frozen or flushed, so the servers take turns (fault A6). A server whose interval begins at the same
+//! entry as that of another one shortens it once, by less than half. The offset then remains, at no further cost.
+//!
 //! Invariant: a marker is before the last applied entry. So a real snapshot is always newer, as the storage requires.
 
 use alloc::boxed::Box;
@@ -20,7 +23,7 @@ use crate::traits::transport::Transport;
 use crate::types::error::StorageError;
 use crate::types::event::Event;
 use crate::types::message::{SnapshotChunk, SnapshotMeta};
-use crate::types::{Digest, LogIndex};
+use crate::types::{Digest, LogIndex, NodeId};
 
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
@@ -30,6 +33,8 @@ pub(crate) struct Compaction {
     pub(crate) applied_bytes: usize,
     /// Size of the last real snapshot in bytes.
     pub(crate) snapshot_bytes: u64,
+    /// The server whose interval has begun at the same entry.
+    pub(crate) in_step_with: Option<NodeId>,
     /// The last marker; 0 if there was none.
     marker_index: LogIndex,
     /// A marker that is not installed yet. The database has flushed an entry after it.
@@ -46,7 +51,13 @@ impl Compaction {
     /// `snapshot_bytes` is the size of the `installed` snapshot, if known.
     pub(crate) fn new(installed: &SnapshotMeta, snapshot_bytes: u64, applied_bytes: usize) -> Self {
         let marker_index = if installed.state.is_none() { installed.last_included_index } else { LogIndex(0) };
-        Self { applied_bytes, snapshot_bytes, marker_index, ..Self::default() }
+        let in_step_with = (installed.last_included_index == LogIndex(0)).then_some(ALL_SERVERS);
+        Self { applied_bytes, snapshot_bytes, in_step_with, marker_index, ..Self::default() }
+    }
+
+    pub(crate) fn begin_interval(&mut self) {
+        let follows_upgrade = core::mem::take(&mut self.applied_bytes) == usize::MAX;
+        self.in_step_with = follows_upgrade.then_some(ALL_SERVERS);
     }
 }
 
@@ -103,7 +114,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if !(self.facts.is_durable && self.needs_compaction() && self.has_new_state()) {
             return Ok(None);
         }
-        self.compaction.applied_bytes = 0;
+        self.compaction.begin_interval();
         self.describe_state().map(Some)
     }
 
@@ -153,12 +164,25 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return true;
         }
         let Compaction { applied_bytes, snapshot_bytes, .. } = self.compaction;
+        let applied_bytes = self.staggered(applied_bytes);
         if self.limits.snapshot_every_bytes.is_none_or(|every| applied_bytes < every.max(1)) {
             return false;
         }
         let removed = self.node.log().last_removed(self.node.last_applied(), self.node.config().tail_entries);
         let is_cheap = self.facts.is_durable && !self.has_active_follower(|its| its.match_index() < removed);
         is_cheap || crate::replica::disk::free_space::length_of(applied_bytes) >= snapshot_bytes
+    }
+
+    /// Counts applied bytes up to twice, by the distance among the voters from the server with which this one is in step.
+    fn staggered(&self, bytes: usize) -> usize {
+        // This runs after each event, so it returns early while no result could end the interval.
+        let is_near = self.limits.snapshot_every_bytes.is_some_and(|every| bytes >= every / 2);
+        let Some(other) = self.compaction.in_step_with.filter(|_| is_near) else { return bytes };
+        let voters = self.node.configuration().voters();
+        let rank = |id| voters.iter().filter(|voter| **voter < id).count();
+        let count = voters.len().max(1);
+        let distance = rank(self.node.id()).saturating_add(count).saturating_sub(rank(other)) % count;
+        bytes.saturating_add((bytes / count).saturating_mul(distance))
     }
 
     /// Whether a follower or a backup needs a snapshot, but there is only a marker.
@@ -176,6 +200,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         followers.iter().any(|(_, its)| is_meant(its) && its.has_responded_within(timeout, now))
     }
 }
+
+/// No server has this id. It has the rank of the first voter.
+const ALL_SERVERS: NodeId = NodeId(0);
 
 /// After this number of election timeouts without a request, a backup no longer delays compaction.
 const BACKUP_TIMEOUTS: u64 = 16;

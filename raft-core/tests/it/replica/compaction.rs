@@ -86,9 +86,9 @@ fn s6_a_snapshot_replaces_the_state_of_a_lagging_server() {
 #[test]
 fn a_snapshot_transfer_succeeds_although_new_snapshots_are_due_meanwhile() {
     let mut servers = Servers::compacting();
-    servers.increment(1, 5);
+    servers.increment(1, 3);
     servers.cut = Some(3);
-    servers.increment(1, 40);
+    servers.increment(1, 42);
     // From now on, the link to server 3 delivers one message per tick.
     servers.undelivered.clear();
     let installed = |servers: &Servers| servers[3].status().snapshot_index;
@@ -162,13 +162,13 @@ fn forged(state: &'static [u8], digest: Digest) -> Message {
 #[test]
 fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_server() {
     let mut servers = Servers::compacting();
-    servers.increment(1, 5);
+    servers.increment(1, 3);
     servers.run(5);
     receive(&mut servers[3], forged(b"short", Sum::default().digest()));
     poll_and_run(&mut servers[3]);
     let dropped = Notice::MessageDropped { from: NodeId(1), reason: PeerFault::InvalidSnapshot };
     assert_eq!(servers.take_notices(3).pop(), Some(dropped));
-    assert_eq!((servers[3].machine().unwrap().sum, servers[3].status().snapshot_index), (5, LogIndex(0)));
+    assert_eq!((servers[3].machine().unwrap().sum, servers[3].status().snapshot_index), (3, LogIndex(0)));
     // The state 7 with the digest of the state 0.
     receive(&mut servers[3], forged(&[7, 0, 0, 0, 0, 0, 0, 0], Sum::default().digest()));
     poll_and_run(&mut servers[3]);
@@ -177,7 +177,7 @@ fn s5_an_invalid_snapshot_is_dropped_and_one_with_a_wrong_digest_halts_the_serve
     // The snapshot was not installed, so a restart restores the previous state.
     servers.restart(3);
     let again = &servers[3];
-    assert_eq!((again.status().snapshot_index, again.status().last_index), (LogIndex(0), LogIndex(6)));
+    assert_eq!((again.status().snapshot_index, again.status().last_index), (LogIndex(0), LogIndex(4)));
 }
 
 #[test]

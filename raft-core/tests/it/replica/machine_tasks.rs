@@ -1,7 +1,7 @@
 //! Slow state machines, which work on another thread (faults P4, A6).
 
 use raft_core::replica::{MachineTask, Outcome};
-use raft_core::status::RoleName;
+use raft_core::status::{Notice, RoleName};
 use raft_core::{LogIndex, Replica};
 
 use crate::support::servers::{Servers, transfer};
@@ -99,6 +99,21 @@ fn a6_a_leader_stays_if_a_command_is_nearly_as_slow_on_its_followers() {
     servers.run(300);
     assert_eq!(servers.leader(), 1);
     servers.run_until(|servers| servers.leader() != 1);
+}
+
+#[test]
+fn a6_servers_take_their_snapshots_at_different_entries() {
+    let mut servers = Servers::plain_with(3, |_, limits| limits.snapshot_every_bytes = Some(5000));
+    for _ in 0..200 {
+        servers.increment(1, 1);
+        servers.run(1);
+    }
+    let mut indices = Vec::from_iter(servers.notices.iter().filter_map(|(_, notice)| match notice {
+        Notice::SnapshotInstalled { index, .. } => Some(index.0),
+        _ => None,
+    }));
+    indices.sort_unstable();
+    assert!(indices.len() >= 9 && indices.is_sorted_by(|one, next| one + 3 <= *next), "{indices:?}");
 }
 
 #[test]
