@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::status::RoleName;
 use raft_core::{Bytes, Message, NodeId, Transport};
+use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::Replicated;
 use crate::handle::raft::Raft;
@@ -17,6 +18,9 @@ use crate::storage::StorageContext;
 use crate::storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
 
 /// Servers with the ids 1, 2, 3, … that need no ports and no files. They run in real time, with the code of real servers.
+///
+/// [`advance`](Self::advance) skips time. While a cluster exists, a paused clock of Tokio follows the real one, because it would
+/// otherwise end each timeout before the servers can respond.
 ///
 /// ```
 /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -45,6 +49,8 @@ pub struct TestCluster<A> {
     /// Those of server 1.
     options: RaftOptions,
     initial: Box<dyn Fn(NodeId) -> A + Send + Sync>,
+    /// Runs [`pace_paused_clock`] until it is dropped.
+    _pacer: JoinSet<()>,
 }
 
 #[derive(Clone, Default)]
@@ -57,6 +63,8 @@ struct Network {
     partitions: Vec<BTreeSet<NodeId>>,
     /// These servers can only send.
     unreachable: BTreeSet<NodeId>,
+    /// The time that all servers have skipped.
+    clock_offset: Duration,
 }
 
 #[derive(Clone, Default)]
@@ -79,7 +87,13 @@ impl<A: Replicated> TestCluster<A> {
         let mut options = RaftOptions::new(1, ids.clone().map(|id| (id, address(id))));
         configure(&mut options);
         let (servers, network) = (BTreeMap::new(), MemoryTransport::default());
-        let mut cluster = Self { servers, network, options, initial: Box::new(initial) };
+        let mut cluster = Self {
+            servers,
+            network,
+            options,
+            initial: Box::new(initial),
+            _pacer: JoinSet::from_iter([pace_paused_clock()]),
+        };
         for id in ids {
             cluster.start_server(id, false, MemoryBackend::default(), (cluster.initial)(id)).await;
         }
@@ -105,6 +119,24 @@ impl<A: Replicated> TestCluster<A> {
             tokio::time::sleep(self.options.tick()).await;
         }
         panic!("no leader within {ELECTION_MAX:?}: a majority of the servers must run and be connected")
+    }
+
+    /// Advances the [log time](crate::LogTime) and the wall clocks in one step, and waits until the timers that are due have
+    /// fired on the leader. Elections and the timeouts of requests are not affected.
+    pub async fn advance(&self, time: Duration) {
+        // Log time passes only while there is a leader.
+        self.leader().await;
+        lock(&self.network.0).skip(time);
+        // The lag grows until an entry has the new time.
+        let mut previous = time;
+        while let Ok(Some(lag)) = self.leader().await.inbox.inspect(|server| server.timer_lag()).await
+            && lag >= previous
+        {
+            previous = lag;
+            tokio::time::sleep(self.options.tick()).await;
+        }
+        // This confirms a read, which waits until that entry is applied.
+        self.leader().await;
     }
 
     /// Cuts these servers off from all others. Earlier partitions remain.
@@ -174,6 +206,8 @@ impl<A: Replicated> TestCluster<A> {
         let builder = Raft::builder(options)
             .storage(move |context: &StorageContext| Ok(BlockingStorage::open(data.clone(), context)?))
             .transport(move |inbox| {
+                let clock_offset = lock(&transport.0).clock_offset;
+                inbox.shared.queues().clock_offset = clock_offset;
                 lock(&transport.0).inboxes.insert(id, inbox);
                 Ok(transport)
             });
@@ -185,6 +219,13 @@ impl<A: Replicated> TestCluster<A> {
 
     fn find(&self, id: NodeId) -> &(Raft<A>, MemoryBackend) {
         self.servers.get(&id).unwrap_or_else(|| panic!("the test cluster has no server {id}"))
+    }
+}
+
+impl Network {
+    fn skip(&mut self, time: Duration) {
+        self.clock_offset = self.clock_offset.saturating_add(time);
+        self.inboxes.values().for_each(|inbox| inbox.shared.queues().clock_offset = self.clock_offset);
     }
 }
 
@@ -215,6 +256,14 @@ impl BlockingBackend for MemoryBackend {
             }
         }
         Ok(())
+    }
+}
+
+/// An idle runtime advances a paused clock to its next timer, but not while a blocking task runs.
+async fn pace_paused_clock() {
+    const STEP: Duration = Duration::from_millis(10);
+    loop {
+        drop(tokio::join!(spawn_blocking(|| std::thread::sleep(STEP)), tokio::time::sleep(STEP)));
     }
 }
 

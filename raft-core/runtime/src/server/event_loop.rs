@@ -56,6 +56,7 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     task_progress: Option<Option<u64>>,
     last_task: Instant,
     start: Instant,
+    clock_offset: Duration,
     /// The last entry that the watchers know of.
     announced: LogIndex,
     callers: Callers,
@@ -107,6 +108,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             task_progress: None,
             last_task: Instant::now(),
             start: Instant::now(),
+            clock_offset: Duration::ZERO,
             announced: LogIndex(0),
             callers: Callers::new(),
             initial_command,
@@ -250,7 +252,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.take_inbox();
         // After the commands have arrived, so that their timers are never early.
         let now = Instant::now();
-        self.replica.set_time(now - self.start, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+        let clocks = [now - self.start, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()];
+        let [monotonic, unix] = clocks.map(|time| time.saturating_add(self.clock_offset));
+        self.replica.set_time(monotonic, unix);
         if self.batch.stays_open(self.replica.poll_writes(), now) {
             self.shared.woken.notify_one();
         } else {
@@ -308,6 +312,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             swap(&mut queues.messages, &mut messages);
             swap(&mut queues.writes, &mut writes);
             self.callers.unconfirmed.append(&mut queues.reads);
+            self.clock_offset = queues.clock_offset;
             take(&mut queues.jobs)
         };
         // After the reads have begun: they must not use a lease that ended before.

@@ -75,6 +75,8 @@ pub(crate) struct Queues {
     pub(crate) jobs: Vec<Job>,
     last_write: u64,
     pub(crate) is_stopping: bool,
+    /// Is added to the clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
+    pub(crate) clock_offset: Duration,
     /// The error for all requests, while no event loop runs.
     closed: Option<Error>,
 }

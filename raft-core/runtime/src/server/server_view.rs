@@ -39,6 +39,9 @@ pub trait ServerView {
     /// asks for votes, and the votes that it has.
     fn election(&self, timeout: Duration) -> (Duration, Duration, usize);
 
+    /// See [`Replica::timer_lag`].
+    fn timer_lag(&self) -> Option<Duration>;
+
     /// Begins a snapshot without waiting for its end.
     fn start_snapshot(&mut self);
 }
@@ -79,6 +82,10 @@ impl<S: Storage + 'static, T: Transport, M: StateMachine> ServerView for Replica
     fn election(&self, timeout: Duration) -> (Duration, Duration, usize) {
         let (tick, (elapsed, randomized)) = (timeout / crate::options::ELECTION_TICKS, self.node().election_timer());
         (tick.saturating_mul(elapsed), tick.saturating_mul(randomized), self.node().votes())
+    }
+
+    fn timer_lag(&self) -> Option<Duration> {
+        self.timer_lag()
     }
 
     fn start_snapshot(&mut self) {

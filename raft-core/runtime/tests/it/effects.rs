@@ -113,4 +113,15 @@ async fn a_timer_fires_once_and_not_early_after_a_failover_and_a_restart() {
     }
 }
 
+#[tokio::test]
+async fn a_test_advances_the_time_also_across_a_restart() {
+    let mut cluster = TestCluster::start(1, Alarm::default).await;
+    cluster.server(1).with_timeout(PATIENCE).write(Duration::from_secs(3600)).await.unwrap();
+    for rings in [0, 1, 1] {
+        cluster.advance(Duration::from_secs(1800)).await;
+        assert_eq!(cluster.server(1).read_local(|alarm| alarm.rings).await.unwrap(), rings);
+        cluster.restart(1).await;
+    }
+}
+
 const ENTRIES_BEYOND_THE_TAIL: u64 = crate::support::TAIL_ENTRIES + 10;

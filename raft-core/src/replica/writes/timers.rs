@@ -57,13 +57,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether this leader must append an entry, even without commands.
     pub(crate) fn is_timer_due(&self) -> bool {
-        let Some(deadline) = self.facts.next_deadline.filter(|_| self.clock.has_ticked) else { return false };
-        if !self.has_applied_as_leader(self.clock.last_entry) {
-            return false;
-        }
+        self.clock.has_ticked && self.timer_lag().is_some() && self.has_applied_as_leader(self.clock.last_entry)
+    }
+
+    /// How far the log time is behind the clock of this leader, if a timer needs a new entry.
+    #[must_use]
+    pub fn timer_lag(&self) -> Option<Duration> {
+        let deadline = self.facts.next_deadline.filter(|_| self.node.role() == RoleName::Leader)?;
         let last = self.apply_state.now();
         let interval = (deadline.saturating_sub(last) / INTERVAL_DIVISOR).max(INTERVAL_MIN);
-        self.apply_state.time_of(self.node.current_term(), &self.stamp()) >= deadline.min(last.saturating_add(interval))
+        let now = self.apply_state.time_of(self.node.current_term(), &self.stamp());
+        (now >= deadline.min(last.saturating_add(interval))).then(|| now.saturating_sub(last))
     }
 
     /// Whether this server leads, and has applied the entry at `index` and all entries of earlier terms.
