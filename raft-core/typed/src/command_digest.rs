@@ -6,7 +6,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use twox_hash::XxHash3_128;
 
-use super::{NO_REPLY, UNKNOWN, encode_into, reply_hash, strict};
+use super::{NO_REPLY, UNKNOWN, encode_into, reply_hash};
+use crate::value::receive;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct CommandDigest {
@@ -21,17 +22,17 @@ impl CommandDigest {
         Self { hash: 0, buffer: Vec::new() }
     }
 
-    /// Decodes a command, applies it, and returns its encoded reply.
-    pub(super) fn apply<C: DeserializeOwned, R: Serialize>(
+    /// Decodes a command, applies it, and returns its encoded reply. `apply` returns `None` if its database has failed.
+    pub(super) fn apply<C: Serialize + DeserializeOwned, R: Serialize>(
         &mut self,
         command: &[u8],
-        apply: impl FnOnce(C) -> R,
+        apply: impl FnOnce(C) -> Option<R>,
     ) -> Bytes {
-        let Ok(known) = strict::decode(command) else {
+        let Ok(known) = receive::decode(command) else {
             self.record(UNKNOWN, UNKNOWN);
             return Bytes::from_static(UNKNOWN);
         };
-        let reply = self.encode_reply(&apply(known));
+        let reply = apply(known).map_or(Bytes::from_static(NO_REPLY), |reply| self.encode_reply(&reply));
         self.record(command, &reply);
         reply
     }

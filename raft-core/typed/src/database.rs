@@ -14,9 +14,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::command_digest::CommandDigest;
-use super::{NO_REPLY, Queries, strict};
+use super::{NO_REPLY, Queries};
 use crate::codec;
 use crate::session::{SessionLimits, SessionTable};
+use crate::value::receive;
 
 mod records;
 
@@ -294,7 +295,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         SessionTable::check_command(command, |operation| {
-            let command = strict::decode(operation).map_err(|what| DecodeError { what })?;
+            let command = receive::decode_checked(operation)?;
             Ok(CommandNeeds { may_grow: D::may_grow(&command), ..CommandNeeds::of_version(D::version_of(&command)) })
         })
     }

@@ -33,23 +33,29 @@
 //!
 //! # Changing the types
 //!
-//! Everything is encoded as MessagePack with the names of fields and variants. So a new version of a program reads the
+//! Everything is encoded with the names of fields and variants. So a new version of a program reads the
 //! log and the snapshots of the old one:
 //!
 //! * You may add variants, and fields that have `#[serde(default)]`. To remove a field, make it an `Option` with `default`
 //!   and `skip_serializing_if`, and clear it in [`Application::migrate`]. Until then, the old release still needs it.
 //! * Raise [`Application::VERSION`], and name the commands that need the new version in [`Application::version_of`]. The
 //!   cluster refuses them until all servers are upgraded and that version is activated.
-//! * A new field of an old command needs `skip_serializing_if`, so that old servers can read it while it is unused.
+//! * A new field of an old command is unused while it has its default value. Old servers then drop it. With another value, the
+//!   command needs the new version.
 //!
-//! A server never skips a command or a field that it cannot decode. It stops, names the entry, and keeps its files. There
-//! are two exceptions:
+//! A server never skips a command, a variant or a used field that it cannot decode. It stops, names the entry, and keeps its files. There
+//! are two exceptions, both in the state:
 //!
 //! * An old release drops unknown fields from a state that a release with a higher version has written. This allows a
 //!   rollback, so leave a new field unused until its version is active.
 //! * Serde itself drops unknown fields in types with `tag`, `untagged` or `flatten`, unless they have `deny_unknown_fields`.
 //!
-//! MessagePack does not distinguish `Some(None)` and `Some(())` from `None`: use an enum instead of an option in an option.
+//! # Supported types
+//!
+//! Types that work with JSON work here. So do NaN, `Some(None)`, and maps with any keys. A command is refused before the log if it
+//! would be decoded to another value, and such a state gets no snapshot. That check sees only what `Serialize` writes: it cannot
+//! see a field with `skip` or `skip_serializing`, or distinguish variants of a nested untagged enum that have the same content.
+//! A state is decoded from a stream, so its types cannot borrow a `&str` from the input.
 //!
 //! # Comparison of the servers' states
 //!
@@ -61,14 +67,12 @@
 //! Until its version is active, a new release must give the same replies as the old one. Otherwise it has another digest, and
 //! halts. A new field of a reply is therefore an `Option`, which is `None` until then: fields that are `None` are not compared.
 
-use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{DecodeError, RestoreError};
 use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotReader, Versions};
 use raft_core::{Digest, LogIndex, StateMachine};
-use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -77,16 +81,16 @@ mod command_digest;
 mod database;
 mod query;
 mod replicated;
-mod reply_hash;
 pub mod session;
 mod state;
-mod strict;
+mod value;
 
 use command_digest::CommandDigest;
 pub use database::{Cause, Database, OnDisk, Record};
 pub use query::{Queries, Query};
 pub use replicated::{Raw, Replicated};
-pub use reply_hash::reply_hash;
+pub use value::hash::reply_hash;
+use value::{encoder, receive, send};
 
 /// A replicated type.
 ///
@@ -183,7 +187,7 @@ pub struct Typed<A> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TypedError {
-    /// The type refuses to be serialized.
+    /// The type refuses to be serialized, or the value would be decoded to another one.
     #[error("the value cannot be encoded: {0}")]
     Encode(String),
     /// The bytes have another type.
@@ -203,7 +207,7 @@ pub enum TypedError {
     NoQueries,
 }
 
-/// Encodes a command, query, reply or answer. It must not be larger than 2 MiB.
+/// Encodes a value, such as a reply or an answer. It must not be larger than 2 MiB.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, TypedError> {
     let mut encoded = Vec::with_capacity(128);
     encode_into(value, &mut encoded)?;
@@ -212,21 +216,23 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, TypedError> {
 
 /// Like [`encode`], but appends to `buffer`. After an error, `buffer` is unchanged.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Result<(), TypedError> {
-    let start = buffer.len();
-    let reason = match serialize(value, buffer) {
-        Ok(()) if buffer.len().saturating_sub(start) <= ENCODED_BYTES_MAX => return Ok(()),
-        Ok(()) => TOO_LARGE.into(),
-        Err(reason) => reason,
-    };
-    buffer.truncate(start);
-    Err(TypedError::Encode(reason))
+    append_limited(buffer, |buffer| encoder::append(value, buffer).map(drop))
+}
+
+/// Like [`encode`], but fails if the command would be decoded to another value (fault A4). If it `has_older_readers`, this
+/// decodes it once more per field, and marks the unused fields, which an older release may drop (fault A3).
+pub fn encode_command<C: Serialize + DeserializeOwned>(
+    command: &C,
+    has_older_readers: bool,
+) -> Result<Vec<u8>, TypedError> {
+    encode_command_after(&[], command, has_older_readers)
 }
 
 /// Encodes the command that gives a machine from [`Typed::without_initial_state`] its state. Only the first such command
 /// in the log has an effect. The state must not be larger than 2 MiB.
 pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedError> {
     let mut encoded = Vec::new();
-    state::write(state, &mut encoded).map_err(TypedError::Encode)?;
+    state::write(state, &mut encoded).map_err(|error| TypedError::Encode(error.to_string()))?;
     if encoded.len() > ENCODED_BYTES_MAX {
         return Err(TypedError::Encode(TOO_LARGE.into()));
     }
@@ -234,14 +240,14 @@ pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedE
     Ok([&[INITIAL_STATE], &encoded[..]].concat())
 }
 
-/// Decodes the result of [`encode`].
+/// Decodes the result of [`encode`]. It skips unknown fields, so that a client can read the replies of newer servers.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
     match bytes {
         UNKNOWN => Err(TypedError::Unknown),
         NO_REPLY => Err(TypedError::NoReply),
         NO_QUERIES => Err(TypedError::NoQueries),
         NO_INITIAL_STATE => Err(TypedError::NoInitialState),
-        _ => strict::decode_known_fields(bytes).map_err(TypedError::Decode),
+        _ => receive::decode_known_fields(bytes).map_err(|error| TypedError::Decode(error.to_string())),
     }
 }
 
@@ -298,18 +304,18 @@ impl<A: Application> StateMachine for Typed<A> {
         if self.lacks_initial_state() {
             return Bytes::from_static(NO_INITIAL_STATE);
         }
-        self.command_digest.apply(command, |command| self.application.apply(command))
+        self.command_digest.apply(command, |command| Some(self.application.apply(command)))
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         let needs = match command {
             [INITIAL_STATE, state @ ..] => state::read::<A>(&mut &*state).map(|_| CommandNeeds::of_version(1)),
-            _ => strict::decode(command).map(|command| CommandNeeds {
+            _ => receive::decode_checked(command).map(|command| CommandNeeds {
                 may_grow: A::may_grow(&command),
                 ..CommandNeeds::of_version(A::version_of(&command))
             }),
         };
-        needs.map_err(|what| DecodeError { what })
+        Ok(needs?)
     }
 
     fn size(&self) -> Option<u64> {
@@ -330,7 +336,7 @@ impl<A: Application> StateMachine for Typed<A> {
 
     fn restore(&mut self, snapshot: &mut SnapshotReader<'_>) -> Result<(), RestoreError> {
         let (command_digest, version) = snapshot.record(|bytes| codec::decode_next(bytes))?;
-        self.application = state::read(snapshot).map_err(|what| RestoreError { what })?;
+        self.application = state::read(snapshot).map_err(|error| RestoreError { what: error.to_string() })?;
         (self.command_digest.hash, self.version) = (command_digest, version);
         Ok(())
     }
@@ -358,26 +364,36 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 }
 
-/// Appends the encoding of `value`, in which a `Vec<u8>` is a byte string. Returns the reason as the error.
-fn serialize<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) -> Result<(), String> {
+fn encode_command_after<C: Serialize + DeserializeOwned>(
+    prefix: &[u8],
+    command: &C,
+    has_older_readers: bool,
+) -> Result<Vec<u8>, TypedError> {
+    let mut encoded = Vec::with_capacity(COMMAND_BYTES_TYPICAL);
+    encoded.extend_from_slice(prefix);
+    append_limited(&mut encoded, |encoded| send::append(command, has_older_readers, encoded))?;
+    Ok(encoded)
+}
+
+/// Undoes `append` if it fails, or appends too much.
+fn append_limited(buffer: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>) -> value::Result) -> Result<(), TypedError> {
     let start = buffer.len();
-    let mut write = |mode| {
-        buffer.truncate(start);
-        write_value(value, &mut *buffer, mode)
+    let reason = match append(buffer) {
+        Ok(()) if buffer.len().saturating_sub(start) <= ENCODED_BYTES_MAX => return Ok(()),
+        Ok(()) => TOO_LARGE.into(),
+        Err(error) => error.to_string(),
     };
-    // The first mode fails on a sequence that only begins with a `u8`, as one of an untagged enum can.
-    write(BytesMode::ForceIterables).or_else(|_| write(BytesMode::Normal))
+    buffer.truncate(start);
+    Err(TypedError::Encode(reason))
 }
 
-fn write_value<T: Serialize + ?Sized>(value: &T, out: impl Write, mode: BytesMode) -> Result<(), String> {
-    let mut serializer = rmp_serde::Serializer::new(out).with_struct_map().with_bytes(mode);
-    value.serialize(&mut serializer).map_err(|error| error.to_string())
-}
+/// Most commands then need one allocation.
+const COMMAND_BYTES_TYPICAL: usize = 512;
 
-/// The first byte of the command that contains the initial state. MessagePack never uses this byte.
+/// The first byte of the command that contains the initial state. No value begins with it.
 const INITIAL_STATE: u8 = 0xc1;
 
-/// The reply to an unknown command or query. No value has this encoding: MessagePack never uses this byte.
+/// The reply to an unknown command or query. No value has this encoding.
 const UNKNOWN: &[u8] = &[0xc1];
 
 /// The reply in place of one that cannot be encoded.
@@ -578,9 +594,8 @@ mod tests {
     #[derive(Clone, Default, Serialize, Deserialize)]
     struct Lossy {
         unordered: HashMap<u64, f64>,
-        /// `Some(None)` is decoded to `None`, which is not encoded.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        nested: Option<Option<u64>>,
+        #[serde(skip_deserializing)]
+        unread: u64,
         #[serde(skip)]
         skipped: u64,
     }
@@ -596,7 +611,7 @@ mod tests {
 
     #[test]
     fn s11_a_state_that_is_decoded_to_another_one_has_no_snapshot() {
-        for state in [Lossy { nested: Some(None), ..Lossy::default() }, Lossy { skipped: 1, ..Lossy::default() }] {
+        for state in [Lossy { unread: 1, ..Lossy::default() }, Lossy { skipped: 1, ..Lossy::default() }] {
             assert!(encode_initial_state(&state).is_err());
             assert!(Typed::new(state).snapshot().into_bytes().unwrap_err().to_string().contains("another state"));
         }

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{NO_QUERIES, NO_REPLY, UNKNOWN, encode, strict};
+use super::{NO_QUERIES, NO_REPLY, UNKNOWN, encode};
+use crate::value::receive;
 
 /// A question that a remote client asks about the state of the application `A`. Use an enum for several questions.
 ///
@@ -57,7 +58,7 @@ impl<A> Queries<A> {
     #[must_use]
     pub const fn of<Q: Query<A>>() -> Self {
         Self(|state, query| {
-            let Ok(query) = strict::decode::<Q>(query) else { return Bytes::from_static(UNKNOWN) };
+            let Ok(query) = receive::decode_checked::<Q>(query) else { return Bytes::from_static(UNKNOWN) };
             encode(&query.answer(state)).map_or(Bytes::from_static(NO_REPLY), Bytes::from)
         })
     }

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use raft_core::StateMachine;
 use raft_core::error::DatabaseError;
-use serde::Serialize;
 
-use super::{Application, Database, OnDisk, Typed, TypedError, decode, encode_initial_state, encode_into};
+use super::{Application, Database, OnDisk, Typed, TypedError, decode, encode_command_after, encode_initial_state};
 use crate::session::{DIRECT_PREFIX, SessionLimits, Sessions};
 
 /// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. You do not implement this trait:
@@ -31,8 +30,13 @@ pub trait Replicated: Send + 'static {
         Ok(None)
     }
 
-    /// Encodes a command.
-    fn encode(command: Self::Command) -> Result<Vec<u8>, TypedError>;
+    /// Whether a command is accepted before the newest version is active, so that an older release may have to apply it.
+    fn has_older_readers(_command: &Self::Command) -> bool {
+        false
+    }
+
+    /// Encodes a command. `active_version` may return an earlier version than the cluster's.
+    fn encode(command: Self::Command, active_version: impl FnOnce() -> u32) -> Result<Vec<u8>, TypedError>;
 
     /// Decodes a reply.
     fn decode(reply: Bytes) -> Result<Self::Reply, TypedError>;
@@ -67,8 +71,16 @@ impl<A: Application + Sync> Replicated for A {
         Some(machine.machine().application())
     }
 
-    fn encode(command: A::Command) -> Result<Vec<u8>, TypedError> {
-        encode_direct(&command)
+    fn has_older_readers(command: &A::Command) -> bool {
+        A::OLDEST_VERSION < A::VERSION && A::version_of(command) < A::VERSION
+    }
+
+    fn encode(command: A::Command, active_version: impl FnOnce() -> u32) -> Result<Vec<u8>, TypedError> {
+        encode_command_after(
+            DIRECT_PREFIX,
+            &command,
+            Self::has_older_readers(&command) && active_version() < A::VERSION,
+        )
     }
 
     fn decode(reply: Bytes) -> Result<A::Reply, TypedError> {
@@ -102,8 +114,16 @@ impl<D: Database> Replicated for OnDisk<D> {
         machine.open_reader()
     }
 
-    fn encode(command: D::Command) -> Result<Vec<u8>, TypedError> {
-        encode_direct(&command)
+    fn has_older_readers(command: &D::Command) -> bool {
+        D::OLDEST_VERSION < D::VERSION && D::version_of(command) < D::VERSION
+    }
+
+    fn encode(command: D::Command, active_version: impl FnOnce() -> u32) -> Result<Vec<u8>, TypedError> {
+        encode_command_after(
+            DIRECT_PREFIX,
+            &command,
+            Self::has_older_readers(&command) && active_version() < D::VERSION,
+        )
     }
 
     fn decode(reply: Bytes) -> Result<D::Reply, TypedError> {
@@ -125,7 +145,7 @@ impl<M: StateMachine + Clone + Send + Sync + 'static> Replicated for Raw<M> {
         Some(machine)
     }
 
-    fn encode(command: Vec<u8>) -> Result<Vec<u8>, TypedError> {
+    fn encode(command: Vec<u8>, _: impl FnOnce() -> u32) -> Result<Vec<u8>, TypedError> {
         Ok(command)
     }
 
@@ -133,13 +153,3 @@ impl<M: StateMachine + Clone + Send + Sync + 'static> Replicated for Raw<M> {
         Ok(reply)
     }
 }
-
-fn encode_direct(command: &impl Serialize) -> Result<Vec<u8>, TypedError> {
-    let mut encoded = Vec::with_capacity(COMMAND_BYTES_TYPICAL);
-    encoded.extend_from_slice(DIRECT_PREFIX);
-    encode_into(command, &mut encoded)?;
-    Ok(encoded)
-}
-
-/// Most commands then need one allocation.
-const COMMAND_BYTES_TYPICAL: usize = 512;

@@ -2,20 +2,28 @@
 //!
 //! Both record the newest version of the release that wrote them. An older release skips the fields that it does not have,
 //! because they are unused until their version is active. This allows a rollback after the new release has taken a snapshot.
+//!
+//! ```text
+//!   format (4 bytes) | version (u32) | chunks, each after its length (u64) | hash of the value (u64) | hash of its types (u64)
+//! ```
 
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 
 use raft_core::error::{RestoreError, SnapshotError};
 use raft_core::machine::FrozenState;
-use rmp_serde::config::BytesMode;
 use serde::Serialize;
 
-use super::{Application, strict, write_value};
+use crate::Application;
+use crate::value::decoder::Decoder;
+use crate::value::encoder::Types;
+use crate::value::hash::hash_stream;
+use crate::value::token::flatten_options;
+use crate::value::{Result, ValueError, send};
 
 /// `checksum` is that of `state` under the active `version`.
 pub(super) fn freeze<A: Application>(state: A, version: u32, checksum: u64) -> FrozenState {
     FrozenState::verified_stream(
-        move |out| write(&state, out).map_err(|what| SnapshotError::Failed { what }),
+        move |out| write(&state, out).map_err(|error| SnapshotError::Failed { what: error.to_string() }),
         move |stored| check_copy::<A>(stored, version, checksum).map_err(|what| RestoreError { what }),
     )
 }
@@ -29,60 +37,82 @@ pub(super) fn with_header(state: FrozenState, header: &impl Serialize) -> Frozen
     })
 }
 
-pub(super) fn write<A: Application>(state: &A, mut out: impl Write) -> Result<(), String> {
-    out.write_all(&A::VERSION.to_le_bytes()).map_err(|error| error.to_string())?;
-    write_stream(state, &mut out)
+pub(super) fn write<A: Application>(state: &A, mut out: impl Write) -> Result {
+    out.write_all([FORMAT, A::VERSION.to_le_bytes()].as_flattened())?;
+    let is_flat = send::needs_flat_options(state)?;
+    let (hash, types) = hash_stream(state, |chunk| {
+        let flat = if is_flat { flatten_options(chunk) } else { None };
+        let chunk = flat.as_deref().unwrap_or(chunk);
+        out.write_all(&(chunk.len() as u64).to_le_bytes())?;
+        Ok(out.write_all(chunk)?)
+    })?;
+    Ok(out.write_all([hash.to_le_bytes(), types.to_le_bytes()].as_flattened())?)
 }
 
-/// Returns the reason as the error.
-pub(super) fn read<A: Application>(encoded: &mut dyn Read) -> Result<A, String> {
-    let mut written_by = [0; 4];
-    encoded.read_exact(&mut written_by).map_err(|_| "it is too short")?;
-    strict::read(encoded, u32::from_le_bytes(written_by) > A::VERSION)
+pub(super) fn read<A: Application>(encoded: &mut dyn Read) -> Result<A> {
+    let stored = StoredState::<A>::read(encoded)?;
+    if stored.skipped > 0 && stored.written_by <= A::VERSION && stored.skipped > skipped_in_own_encoding(&stored.state)?
+    {
+        return Err(ValueError::Ignored);
+    }
+    Ok(stored.state)
 }
 
-/// Checks that `encoded` decodes to a state with this checksum and the same encoding (fault S11).
+/// Checks that `encoded` decodes to a state with this checksum and the hashes of the original (fault S11).
 pub(super) fn check_copy<A: Application>(encoded: &mut dyn Read, version: u32, checksum: u64) -> Result<(), String> {
-    let mut counted = CountedReader(encoded, ByteCounts([0; 256]));
-    let copy: A = read(&mut counted).map_err(|what| format!("the state cannot be decoded again: {what}"))?;
-    let mut encoded_again = ByteCounts([0; 256]);
-    write(&copy, &mut encoded_again as &mut dyn Write)?;
-    if copy.checksum(version) == checksum && encoded_again == counted.1 {
+    let copy =
+        StoredState::<A>::read(encoded).map_err(|error| format!("the state cannot be decoded again: {error}"))?;
+    if copy.state.checksum(version) == checksum && hash_stream(&copy.state, |_| Ok(())).ok() == Some(copy.hashes) {
         return Ok(());
     }
     Err("the state is decoded to another state: check the serde attributes of its types".into())
 }
 
-/// Written bytes cannot be taken back, so a dry run chooses the mode.
-fn write_stream(value: &impl Serialize, out: &mut dyn Write) -> Result<(), String> {
-    let is_compact = write_value(value, &mut io::sink() as &mut dyn Write, BytesMode::ForceIterables).is_ok();
-    write_value(value, out, if is_compact { BytesMode::ForceIterables } else { BytesMode::Normal })
+struct StoredState<A> {
+    state: A,
+    written_by: u32,
+    /// The number of values that the type has skipped.
+    skipped: u64,
+    hashes: (u64, Types),
 }
 
-/// How often each byte occurs. Unlike the bytes, this does not depend on the order of a `HashMap`.
-#[derive(PartialEq)]
-struct ByteCounts([usize; 256]);
-
-struct CountedReader<'a>(&'a mut dyn Read, ByteCounts);
-
-impl Write for ByteCounts {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        for byte in bytes {
-            if let Some(count) = self.0.get_mut(usize::from(*byte)) {
-                *count = count.saturating_add(1);
-            }
+impl<A: Application> StoredState<A> {
+    fn read(encoded: &mut dyn Read) -> Result<Self> {
+        if read_array(encoded)? != FORMAT {
+            return Err(ValueError::Other("the state has another format: start the release that wrote it".into()));
         }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        let written_by = u32::from_le_bytes(read_array(encoded)?);
+        let mut source = |chunk: &mut Vec<u8>| read_chunk(encoded, chunk);
+        let mut decoder = Decoder::of_chunks(&mut source);
+        decoder.hides_unknown_fields = written_by > A::VERSION;
+        let state = decoder.decode()?;
+        let skipped = decoder.skipped;
+        let hashes = (u64::from_le_bytes(read_array(encoded)?), u64::from_le_bytes(read_array(encoded)?));
+        if encoded.read(&mut [0])? > 0 {
+            return Err(ValueError::Malformed);
+        }
+        Ok(Self { state, written_by, skipped, hashes })
     }
 }
 
-impl Read for CountedReader<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.0.read(buffer)?;
-        self.1.write(buffer.get(..count).unwrap_or_default())
-    }
+/// Some types write fields that they never read, such as the `tag` of a struct.
+fn skipped_in_own_encoding<A: Application>(state: &A) -> Result<u64> {
+    let mut encoded = Vec::new();
+    send::append(state, false, &mut encoded)?;
+    let mut decoder = Decoder::new(&encoded);
+    decoder.decode::<A>().map(|_| decoder.skipped)
 }
+
+fn read_chunk(encoded: &mut dyn Read, chunk: &mut Vec<u8>) -> Result {
+    let length = u64::from_le_bytes(read_array(encoded)?);
+    chunk.clear();
+    if encoded.take(length).read_to_end(chunk)? as u64 == length { Ok(()) } else { Err(ValueError::Malformed) }
+}
+
+fn read_array<const N: usize>(encoded: &mut dyn Read) -> Result<[u8; N]> {
+    let mut bytes = [0; N];
+    encoded.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+const FORMAT: [u8; 4] = *b"app\x01";

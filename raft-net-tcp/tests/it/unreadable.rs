@@ -9,6 +9,7 @@ use std::path::Path;
 use raft_core::LogIndex;
 use raft_core::error::{Fault, Refusal};
 use raft_net_tcp::{Application, Error, Options, Raft, Rejection, ServerError};
+use raft_typed::session::DIRECT_PREFIX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -40,11 +41,14 @@ struct NotedDeposit {
     note: String,
 }
 
-/// Serde decodes the content of a tagged enum as a human-readable format, so it expects the address as a string.
+/// `Host` is encoded under a name that is not decoded.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(tag = "kind")]
 enum Endpoint {
-    Host { ip: IpAddr },
+    #[serde(rename(serialize = "host"))]
+    Host {
+        ip: IpAddr,
+    },
     Local,
 }
 
@@ -111,7 +115,10 @@ async fn v1_leader_and_follower_refuse_a_command_that_can_be_encoded_but_not_dec
     let options = options(23, &[1, 2], &dir);
     let (one, two) = tokio::join!(start(&options[0]), start(&options[1]));
     for (count, raft) in (1..).zip([&one.unwrap(), &two.unwrap()]) {
-        let error = raft.write(Endpoint::Host { ip: [10, 0, 0, 1].into() }).await.unwrap_err();
+        let host = Endpoint::Host { ip: [10, 0, 0, 1].into() };
+        let unchecked = [DIRECT_PREFIX, &raft_typed::encode(&host).unwrap()].concat();
+        assert!(matches!(raft.write(host).await, Err(Error::NotApplied(Rejection::Invalid { .. }))));
+        let error = raft.inbox().write(unchecked).await.unwrap_err();
         assert!(matches!(error, Error::NotApplied(Rejection::Refused(Refusal::Undecodable))), "{error}");
         assert_eq!(raft.write(Endpoint::Local).await.unwrap(), count);
     }

@@ -278,6 +278,11 @@ impl Inbox {
         WriteFuture { shared: Some(self.shared.clone()), number, result }
     }
 
+    /// The active version in the last published status, or 0.
+    pub(crate) fn active_version(&self) -> u32 {
+        self.shared.status.borrow().as_ref().map_or(0, |status| status.version)
+    }
+
     pub(crate) async fn confirm(&self) -> Result<ConfirmedState, Error> {
         let (caller, result) = self.waiting(self.timeout);
         self.shared.push(|queues| queues.check_open().map(|()| queues.reads.push(caller)))?;

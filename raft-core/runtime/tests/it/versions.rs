@@ -1,7 +1,7 @@
 //! A rolling upgrade through the handle.
 
-use raft_core::NodeId;
 use raft_core::error::Refusal;
+use raft_core::{Bytes, NodeId};
 use raft_runtime::{Application, Error, Rejection};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,7 @@ struct SortedJournal(Vec<u64>);
 #[derive(Serialize, Deserialize)]
 enum NewCommand {
     Push(u64),
+    PushPadded(u64, Bytes, #[serde(default)] Option<String>),
     Pop,
 }
 
@@ -25,14 +26,14 @@ impl Application for SortedJournal {
 
     fn apply(&mut self, command: NewCommand) -> usize {
         match command {
-            NewCommand::Push(number) => self.0.push(number),
+            NewCommand::Push(number) | NewCommand::PushPadded(number, ..) => self.0.push(number),
             NewCommand::Pop => drop(self.0.pop()),
         }
         self.0.len()
     }
 
     fn version_of(command: &NewCommand) -> u32 {
-        if matches!(command, NewCommand::Pop) { 2 } else { 1 }
+        if matches!(command, NewCommand::Pop | NewCommand::PushPadded(.., Some(_))) { 2 } else { 1 }
     }
 
     fn migrate(&mut self, _version: u32) {
@@ -71,5 +72,18 @@ async fn v2_a_new_command_is_refused_until_all_servers_are_upgraded_and_its_vers
     assert_eq!(servers[2].write(NewCommand::Pop).await.unwrap(), 2);
     for server in servers {
         assert_eq!(server.read(|journal| journal.0.clone()).await.unwrap(), [1, 2]);
+    }
+}
+
+#[tokio::test]
+async fn a3_an_unused_field_halts_no_old_server_and_allows_a_rollback() {
+    let (mut cluster, leader, follower) = three().await;
+    let new = cluster.restart_as(follower.id(), SortedJournal::default()).await.with_timeout(PATIENCE);
+    assert_eq!(new.write(NewCommand::PushPadded(7, Bytes::new(), None)).await.unwrap(), 1);
+    let used = new.write(NewCommand::PushPadded(8, Bytes::new(), Some("note".into()))).await;
+    assert!(matches!(used, Err(Error::NotApplied(Rejection::Refused(Refusal::InactiveVersion { version: 2 })))));
+    let rolled_back = cluster.restart(follower.id()).await.with_timeout(PATIENCE);
+    for old in [leader, rolled_back] {
+        assert_eq!(old.read(|journal| journal.0.clone()).await.unwrap(), [7]);
     }
 }

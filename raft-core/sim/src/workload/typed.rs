@@ -10,7 +10,7 @@ use raft_core::error::Refusal;
 use raft_core::machine::{LogTime, Position};
 use raft_core::{LogIndex, NodeId, StateMachine};
 use raft_typed::session::{SessionCommand, SessionWriter};
-use raft_typed::{TypedError, codec, encode};
+use raft_typed::{TypedError, codec, encode_command};
 use rand::RngExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -73,7 +73,12 @@ impl TypedWorkload {
             has_last_write: false,
         };
         let clients = (1..=clients).map(client).collect();
-        let (draw, model) = (Box::new(move |rng: &mut Rng| encode(&draw(rng))), Model::new::<M, C, R>(machine));
+        // Any run may have an old release.
+        let has_older_readers = true;
+        let (draw, model) = (
+            Box::new(move |rng: &mut Rng| encode_command(&draw(rng), has_older_readers)),
+            Model::new::<M, C, R>(machine),
+        );
         Self { draw, model, clients, is_finishing: false, completed: 0, error: None }
     }
 

@@ -96,7 +96,7 @@ pub(super) fn decode(records: Vec<Record>) -> Result<(Option<Head>, SessionTable
     Ok((Some(head), sessions, SessionRecords { stored, free, slots }))
 }
 
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,79 @@
+//! The encoding of an application's values: commands, replies, queries and states (faults A3, A4).
+//!
+//! A type sees what JSON would show it: names of fields and variants, and the human-readable form of an address or a date. Serde
+//! requires that form in the types whose content it buffers, those with `tag`, `untagged` or `flatten`. Unlike JSON, MessagePack
+//! and CBOR, this format also distinguishes `Some(None)` from `None`.
+//!
+//! * `token`: the bytes.
+//! * `encoder` and `decoder`: the connection to serde.
+//! * `hash`: compares values, regardless of the order of a `HashMap`.
+//! * `send` and `receive`: check that a command arrives unchanged, also at another release.
+
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+pub(crate) mod decoder;
+pub(crate) mod encoder;
+pub(crate) mod hash;
+pub(crate) mod receive;
+pub(crate) mod send;
+#[cfg(test)]
+mod tests;
+pub(crate) mod token;
+
+/// The reason why a value cannot be encoded or decoded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ValueError {
+    #[error("its bytes are incomplete, or have another format")]
+    Malformed,
+    #[error("the value is nested too deeply")]
+    TooDeep,
+    #[error("missing field `{0}`")]
+    MissingField(&'static str),
+    #[error("it has a field or variant that this program does not have")]
+    Ignored,
+    #[error("it would be decoded to another value: check the serde attributes of its types")]
+    Changed,
+    #[error("the type has panicked while it was decoded")]
+    Panicked,
+    #[error("{0}")]
+    Other(String),
+}
+
+pub(crate) type Result<T = (), E = ValueError> = std::result::Result<T, E>;
+
+impl serde::ser::Error for ValueError {
+    fn custom<T: Display>(message: T) -> Self {
+        Self::Other(message.to_string())
+    }
+}
+
+impl serde::de::Error for ValueError {
+    fn custom<T: Display>(message: T) -> Self {
+        Self::Other(message.to_string())
+    }
+
+    fn missing_field(name: &'static str) -> Self {
+        Self::MissingField(name)
+    }
+}
+
+impl From<std::io::Error> for ValueError {
+    fn from(error: std::io::Error) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
+impl From<ValueError> for raft_core::error::DecodeError {
+    fn from(error: ValueError) -> Self {
+        Self { what: error.to_string() }
+    }
+}
+
+/// The bytes come from clients, so a type that panics on them must not stop the server.
+fn catch_panic<T>(decode: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch_unwind(AssertUnwindSafe(decode)).unwrap_or(Err(ValueError::Panicked))
+}
+
+/// A recursive type must not overflow the stack of 2 MiB that a thread has.
+const DEPTH_MAX: u8 = u8::MAX;

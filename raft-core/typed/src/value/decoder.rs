@@ -1,0 +1,263 @@
+//! Converts tokens to a value.
+
+use std::borrow::Cow;
+
+use serde::de::value::SeqDeserializer;
+use serde::de::{
+    Deserialize, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, IgnoredAny, IntoDeserializer,
+    MapAccess, SeqAccess, VariantAccess, Visitor,
+};
+
+use super::token::{END, MAP, NULL, SOME, Token, UNUSED};
+use super::{DEPTH_MAX, Result, ValueError, catch_panic};
+
+pub(crate) struct Decoder<'de> {
+    /// All of the input, or the current chunk of `source`.
+    chunk: Cow<'de, [u8]>,
+    position: usize,
+    source: Option<Source<'de>>,
+    /// The number of levels that may still be nested.
+    levels: u8,
+    /// Whether to skip unknown fields also for a struct with `deny_unknown_fields`.
+    pub(crate) hides_unknown_fields: bool,
+    /// The number of values that were skipped.
+    pub(crate) skipped: u64,
+    /// Whether the type could have ignored something: it has skipped or buffered a value, or received an unknown variant.
+    pub(super) may_have_ignored: bool,
+}
+
+/// Replaces a chunk of whole tokens by the next one.
+type Source<'a> = &'a mut dyn FnMut(&mut Vec<u8>) -> Result;
+
+type Names = &'static [&'static str];
+
+/// The entries of a map. If there are names, only the entries with these keys.
+struct Entries<'d, 'de>(&'d mut Decoder<'de>, Names);
+
+impl<'de> Decoder<'de> {
+    #[inline]
+    pub(crate) const fn new(bytes: &'de [u8]) -> Self {
+        let chunk = Cow::Borrowed(bytes);
+        Self {
+            chunk,
+            position: 0,
+            source: None,
+            levels: DEPTH_MAX,
+            hides_unknown_fields: false,
+            skipped: 0,
+            may_have_ignored: false,
+        }
+    }
+
+    pub(crate) fn of_chunks(source: Source<'de>) -> Self {
+        Self { source: Some(source), ..Self::new(&[]) }
+    }
+
+    /// Decodes all of the input.
+    pub(crate) fn decode<T: DeserializeOwned>(&mut self) -> Result<T> {
+        let value = catch_panic(|| T::deserialize(&mut *self))?;
+        if self.position == self.chunk.len() { Ok(value) } else { Err(ValueError::Malformed) }
+    }
+
+    /// Advances to the next token, and returns its first byte.
+    #[inline]
+    fn peek_tag(&mut self) -> Result<u8> {
+        loop {
+            match self.chunk.get(self.position) {
+                Some(&UNUSED) => self.position += 1,
+                Some(tag) => return Ok(*tag),
+                None => self.read_chunk()?,
+            }
+        }
+    }
+
+    #[cold]
+    fn read_chunk(&mut self) -> Result {
+        self.source.as_mut().ok_or(ValueError::Malformed)?(self.chunk.to_mut())?;
+        self.position = 0;
+        Ok(())
+    }
+
+    /// Consumes the next token if it consists of this tag.
+    #[inline]
+    fn take(&mut self, tag: u8) -> Result<bool> {
+        let is_next = self.peek_tag()? == tag;
+        self.position += usize::from(is_next);
+        Ok(is_next)
+    }
+
+    /// Whether the next token is a text, but none of these.
+    fn is_unknown_name(&mut self, names: Names) -> Result<bool> {
+        self.peek_tag()?;
+        let token = Token::read(&self.chunk, &mut { self.position })?;
+        Ok(matches!(token, Token::Text(text) if names.iter().all(|name| name.as_bytes() != text)))
+    }
+
+    fn nested<T>(&mut self, decode: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let Some(levels) = self.levels.checked_sub(1) else { return Err(ValueError::TooDeep) };
+        self.levels = levels;
+        let value = decode(self);
+        self.levels += 1;
+        value
+    }
+
+    fn container<T>(&mut self, decode: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let value = self.nested(decode)?;
+        if self.take(END)? { Ok(value) } else { Err(ValueError::custom("it has more elements than its type")) }
+    }
+
+    /// Unless the type `wants_bytes`, a byte string is a sequence: serde cannot read a `Vec<u8>` from a buffered byte string.
+    fn visit<V: Visitor<'de>>(&mut self, visitor: V, wants_bytes: bool) -> Result<V::Value> {
+        self.peek_tag()?;
+        let token = match &self.chunk {
+            &Cow::Borrowed(input) => match Token::read(input, &mut self.position)? {
+                Token::Text(text) => return visitor.visit_borrowed_str(utf8(text)?),
+                Token::Bytes(bytes) if wants_bytes => return visitor.visit_borrowed_bytes(bytes),
+                token => token,
+            },
+            Cow::Owned(chunk) => Token::read(chunk, &mut self.position)?,
+        };
+        match token {
+            Token::Null => visitor.visit_unit(),
+            Token::Bool(value) => visitor.visit_bool(value),
+            Token::Unsigned(value) if value <= u64::MAX.into() => visitor.visit_u64(value as u64),
+            Token::Unsigned(value) => visitor.visit_u128(value),
+            Token::Negative(value) if value >= i64::MIN.into() => visitor.visit_i64(value as i64),
+            Token::Negative(value) => visitor.visit_i128(value),
+            Token::F32(value) => visitor.visit_f32(value),
+            Token::F64(value) => visitor.visit_f64(value),
+            Token::Text(text) => visitor.visit_str(utf8(text)?),
+            Token::Bytes(bytes) if wants_bytes => visitor.visit_bytes(bytes),
+            Token::Bytes(bytes) => SeqDeserializer::new(bytes.iter().copied()).deserialize_any(visitor),
+            Token::Some => self.nested(|decoder| visitor.visit_some(decoder)),
+            Token::Sequence => self.container(|decoder| visitor.visit_seq(decoder)),
+            Token::Map => self.container(|decoder| visitor.visit_map(Entries(decoder, &[]))),
+            Token::End | Token::Unused => Err(ValueError::Malformed),
+        }
+    }
+}
+
+macro_rules! visit {
+    (wants_bytes: $wants_bytes:literal, $($method:ident($($kind:ty),*))*) => {$(
+        fn $method<V: Visitor<'de>>(self, $(_: $kind,)* visitor: V) -> Result<V::Value> {
+            self.visit(visitor, $wants_bytes)
+        }
+    )*};
+}
+
+impl<'de> Deserializer<'de> for &mut Decoder<'de> {
+    type Error = ValueError;
+
+    visit! { wants_bytes: true, deserialize_bytes() deserialize_byte_buf() }
+
+    visit! {
+        wants_bytes: false,
+        deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
+        deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
+        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
+        deserialize_str() deserialize_string() deserialize_identifier() deserialize_unit() deserialize_unit_struct(&str)
+        deserialize_seq() deserialize_map() deserialize_tuple(usize) deserialize_tuple_struct(&str, usize)
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.may_have_ignored = true;
+        self.visit(visitor, false)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.skipped += 1;
+        self.deserialize_any(visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        if self.take(NULL)? {
+            return visitor.visit_none();
+        }
+        self.take(SOME)?;
+        self.nested(|decoder| visitor.visit_some(decoder))
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &str, visitor: V) -> Result<V::Value> {
+        // The `RawValue` of `serde_json` asks for a newtype, but writes and accepts only a map.
+        if name.starts_with("$serde_json") && self.take(MAP)? {
+            return self.container(|decoder| visitor.visit_map(Entries(decoder, &[])));
+        }
+        self.nested(|decoder| visitor.visit_newtype_struct(decoder))
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(self, _: &str, fields: Names, visitor: V) -> Result<V::Value> {
+        if self.hides_unknown_fields && self.take(MAP)? {
+            return self.container(|decoder| visitor.visit_map(Entries(decoder, fields)));
+        }
+        self.visit(visitor, false)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(self, _: &str, variants: Names, visitor: V) -> Result<V::Value> {
+        let has_content = self.take(MAP)?;
+        self.may_have_ignored |= self.is_unknown_name(variants)?;
+        if has_content {
+            return self.container(|decoder| visitor.visit_enum(decoder));
+        }
+        match Token::read(&self.chunk, &mut self.position)? {
+            Token::Text(name) => visitor.visit_enum(utf8(name)?.into_deserializer()),
+            _ => Err(ValueError::invalid_type(serde::de::Unexpected::Other("a value without a variant"), &visitor)),
+        }
+    }
+}
+
+impl<'de> SeqAccess<'de> for Decoder<'de> {
+    type Error = ValueError;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
+        if self.peek_tag()? == END { Ok(None) } else { seed.deserialize(self).map(Some) }
+    }
+}
+
+impl<'de> MapAccess<'de> for Entries<'_, 'de> {
+    type Error = ValueError;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
+        let Self(decoder, names) = self;
+        while !names.is_empty() && decoder.is_unknown_name(names)? {
+            let _key = decoder.next_element::<IgnoredAny>()?;
+            let _value = decoder.next_element::<IgnoredAny>()?;
+        }
+        decoder.next_element_seed(seed)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value> {
+        seed.deserialize(&mut *self.0)
+    }
+}
+
+impl<'de> EnumAccess<'de> for &mut Decoder<'de> {
+    type Error = ValueError;
+    type Variant = Self;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self)> {
+        Ok((seed.deserialize(&mut *self)?, self))
+    }
+}
+
+impl<'de> VariantAccess<'de> for &mut Decoder<'de> {
+    type Error = ValueError;
+
+    visit! { wants_bytes: false, tuple_variant(usize) }
+
+    fn unit_variant(self) -> Result {
+        Deserialize::deserialize(self)
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value> {
+        seed.deserialize(self)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value> {
+        self.deserialize_struct("", fields, visitor)
+    }
+}
+
+#[inline]
+fn utf8(text: &[u8]) -> Result<&str> {
+    str::from_utf8(text).map_err(|_| ValueError::Malformed)
+}

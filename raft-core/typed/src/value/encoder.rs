@@ -1,0 +1,375 @@
+//! Converts a value to tokens.
+
+use std::mem;
+use std::ops::Range;
+
+use serde::ser::{self, Serialize, Serializer};
+
+use super::hash::{hash_bytes, hash_pair};
+use super::token::Token;
+use super::{Result, ValueError};
+
+pub(crate) struct Encoder<'a> {
+    out: &'a mut Vec<u8>,
+    /// Takes the content of `out` whenever that is long enough.
+    sink: Option<Sink<'a>>,
+    /// Receives each field of a struct.
+    fields: Option<&'a mut Vec<Field>>,
+    /// The [`Field::path`] at the current position.
+    path: u64,
+    types: Types,
+    /// The number of `Some`s around the next token.
+    options: usize,
+    /// The elements of the current slice, as long as all are a `u8`. Nothing of that slice is written yet.
+    bytes: Option<Vec<u8>>,
+}
+
+/// A hash of the names of all types in a value. They are not encoded, but often distinguish the variants of an untagged enum.
+pub(crate) type Types = u64;
+
+type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result;
+
+pub(super) struct Field {
+    /// The bytes of its name and value.
+    pub(super) range: Range<usize>,
+    /// A hash of the names that lead to it. It is equal for the same field in all elements of a collection.
+    pub(super) path: u64,
+}
+
+/// An unfinished sequence or map.
+pub(crate) struct Container<'e, 'a> {
+    encoder: &'e mut Encoder<'a>,
+    outer_path: u64,
+    is_variant: bool,
+    has_fields: bool,
+    key_start: usize,
+}
+
+/// Appends the encoding of `value` to `out`.
+pub(crate) fn append<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<Types> {
+    Encoder::new(out).run(value)
+}
+
+/// Passes the encoding of `value` to `sink`, in chunks of whole tokens.
+pub(super) fn stream(value: &impl Serialize, sink: Sink<'_>) -> Result<Types> {
+    let mut chunk = Vec::new();
+    let types = Encoder { sink: Some(&mut *sink), ..Encoder::new(&mut chunk) }.run(value)?;
+    sink(&chunk).map(|()| types)
+}
+
+/// Returns the encoding of `value`, and its fields.
+pub(super) fn with_fields(value: &impl Serialize) -> Result<(Vec<u8>, Vec<Field>)> {
+    let mut encoded = Vec::new();
+    let mut fields = Vec::new();
+    Encoder { fields: Some(&mut fields), ..Encoder::new(&mut encoded) }.run(value)?;
+    Ok((encoded, fields))
+}
+
+impl<'a> Encoder<'a> {
+    #[inline]
+    const fn new(out: &'a mut Vec<u8>) -> Self {
+        Self { out, sink: None, fields: None, path: 0, types: 0, options: 0, bytes: None }
+    }
+
+    fn run<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Types> {
+        value.serialize(&mut self).map(|()| self.types)
+    }
+
+    #[inline]
+    fn write(&mut self, token: Token<'_>) -> Result {
+        if self.bytes.is_some() || self.out.len() >= CHUNK_BYTES {
+            self.flush()?;
+        }
+        let options = mem::take(&mut self.options);
+        if matches!(token, Token::Null) {
+            (0..options).for_each(|_| Token::Some.write(self.out));
+        }
+        token.write(self.out);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result {
+        if let Some(bytes) = self.bytes.take() {
+            Token::Sequence.write(self.out);
+            bytes.into_iter().for_each(|byte| Token::Unsigned(byte.into()).write(self.out));
+        }
+        if let Some(sink) = &mut self.sink
+            && self.out.len() >= CHUNK_BYTES
+        {
+            sink(self.out)?;
+            self.out.clear();
+        }
+        Ok(())
+    }
+
+    /// The compiler can compute this hash, which is FNV-1a.
+    #[inline]
+    fn note_type(&mut self, name: &str) {
+        let hash = name
+            .bytes()
+            .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
+        self.types = self.types.wrapping_add(hash);
+    }
+
+    #[inline]
+    fn open(&mut self, token: Token<'_>, name: &str) -> Result<Container<'_, 'a>> {
+        self.note_type(name);
+        self.write(token)?;
+        let outer_path = self.path;
+        if self.fields.is_some() {
+            self.path = hash_pair(outer_path, hash_bytes(name.as_bytes()));
+        }
+        Ok(Container { encoder: self, outer_path, is_variant: false, has_fields: true, key_start: 0 })
+    }
+
+    #[inline]
+    fn open_variant(&mut self, token: Token<'_>, name: &str, variant: &str) -> Result<Container<'_, 'a>> {
+        self.note_type(name);
+        self.write(Token::Map)?;
+        self.write(Token::Text(variant.as_bytes()))?;
+        Ok(Container { is_variant: true, ..self.open(token, variant)? })
+    }
+
+    /// Adds the bytes from `start` on to the path.
+    fn extend_path(&mut self, start: usize) {
+        self.path = hash_pair(self.path, hash_bytes(self.out.get(start..).unwrap_or_default()));
+    }
+}
+
+macro_rules! scalars {
+    ($($method:ident($kind:ty) => $token:expr;)*) => {$(
+        #[inline]
+        fn $method(self, value: $kind) -> Result {
+            self.note_type(stringify!($kind));
+            self.write($token(value.into()))
+        }
+    )*};
+}
+
+impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
+    type Ok = ();
+    type Error = ValueError;
+    type SerializeSeq = Container<'e, 'a>;
+    type SerializeTuple = Container<'e, 'a>;
+    type SerializeTupleStruct = Container<'e, 'a>;
+    type SerializeTupleVariant = Container<'e, 'a>;
+    type SerializeMap = Container<'e, 'a>;
+    type SerializeStruct = Container<'e, 'a>;
+    type SerializeStructVariant = Container<'e, 'a>;
+
+    scalars! {
+        serialize_bool(bool) => Token::Bool;
+        serialize_u16(u16) => Token::Unsigned;
+        serialize_u32(u32) => Token::Unsigned;
+        serialize_u64(u64) => Token::Unsigned;
+        serialize_u128(u128) => Token::Unsigned;
+        serialize_i8(i8) => signed;
+        serialize_i16(i16) => signed;
+        serialize_i32(i32) => signed;
+        serialize_i64(i64) => signed;
+        serialize_i128(i128) => signed;
+        serialize_f32(f32) => Token::F32;
+        serialize_f64(f64) => Token::F64;
+        serialize_bytes(&[u8]) => Token::Bytes;
+    }
+
+    #[inline]
+    fn serialize_u8(self, value: u8) -> Result {
+        match &mut self.bytes {
+            Some(bytes) => bytes.push(value),
+            None => self.write(Token::Unsigned(value.into()))?,
+        }
+        Ok(())
+    }
+
+    fn serialize_char(self, value: char) -> Result {
+        self.serialize_newtype_struct("char", value.encode_utf8(&mut [0; 4]))
+    }
+
+    #[inline]
+    fn serialize_str(self, value: &str) -> Result {
+        self.write(Token::Text(value.as_bytes()))
+    }
+
+    #[inline]
+    fn serialize_none(self) -> Result {
+        self.serialize_unit_struct("None")
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result {
+        self.options += 1;
+        self.serialize_newtype_struct("Some", value)
+    }
+
+    #[inline]
+    fn serialize_unit(self) -> Result {
+        self.serialize_unit_struct("()")
+    }
+
+    #[inline]
+    fn serialize_unit_struct(self, name: &str) -> Result {
+        self.note_type(name);
+        self.write(Token::Null)
+    }
+
+    #[inline]
+    fn serialize_unit_variant(self, name: &'static str, _: u32, variant: &str) -> Result {
+        self.serialize_newtype_struct(name, variant)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> Result {
+        self.note_type(name);
+        // A slice of options or newtypes is not a byte string.
+        if self.bytes.is_some() {
+            self.flush()?;
+        }
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(self, name: &str, _: u32, variant: &str, value: &T) -> Result {
+        self.note_type(name);
+        let map = self.open(Token::Map, variant)?;
+        map.encoder.serialize_str(variant)?;
+        value.serialize(&mut *map.encoder)?;
+        map.close()
+    }
+
+    /// Writes a `Vec<u8>` as a byte string. A `HashSet<u8>` must stay a sequence, whose hash ignores the order. Only the size of
+    /// the iterator distinguishes them.
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result {
+        let mut elements = elements.into_iter();
+        if size_of_val(&elements) == size_of::<std::slice::Iter<'_, u8>>() {
+            self.flush()?;
+            self.options = 0;
+            self.bytes = Some(Vec::new());
+        } else {
+            self.write(Token::Sequence)?;
+        }
+        elements.next().map_or(Ok(()), |first| first.serialize(&mut *self))?;
+        if let Some(bytes) = &mut self.bytes {
+            bytes.reserve(elements.size_hint().0);
+        }
+        elements.try_for_each(|element| element.serialize(&mut *self))?;
+        let bytes = self.bytes.take_if(|bytes| !bytes.is_empty());
+        self.write(bytes.as_deref().map_or(Token::End, Token::Bytes))
+    }
+
+    #[inline]
+    fn serialize_seq(self, _: Option<usize>) -> Result<Container<'e, 'a>> {
+        self.open(Token::Sequence, "")
+    }
+
+    #[inline]
+    fn serialize_tuple(self, _: usize) -> Result<Container<'e, 'a>> {
+        self.open(Token::Sequence, "")
+    }
+
+    #[inline]
+    fn serialize_tuple_struct(self, name: &str, _: usize) -> Result<Container<'e, 'a>> {
+        self.open(Token::Sequence, name)
+    }
+
+    #[inline]
+    fn serialize_tuple_variant(self, name: &str, _: u32, variant: &str, _: usize) -> Result<Container<'e, 'a>> {
+        self.open_variant(Token::Sequence, name, variant)
+    }
+
+    /// A struct with `flatten` is a map of unknown length.
+    #[inline]
+    fn serialize_map(self, length: Option<usize>) -> Result<Container<'e, 'a>> {
+        Ok(Container { has_fields: length.is_none(), ..self.open(Token::Map, "")? })
+    }
+
+    #[inline]
+    fn serialize_struct(self, name: &str, _: usize) -> Result<Container<'e, 'a>> {
+        self.open(Token::Map, name)
+    }
+
+    #[inline]
+    fn serialize_struct_variant(self, name: &str, _: u32, variant: &str, _: usize) -> Result<Container<'e, 'a>> {
+        self.open_variant(Token::Map, name, variant)
+    }
+}
+
+impl Container<'_, '_> {
+    fn unnamed_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
+        self.key_start = self.encoder.out.len();
+        self.encoder.path = self.encoder.path.wrapping_add(1);
+        ser::SerializeMap::serialize_value(self, value)
+    }
+
+    #[inline]
+    fn close(self) -> Result {
+        self.encoder.path = self.outer_path;
+        if self.is_variant {
+            self.encoder.write(Token::End)?;
+        }
+        self.encoder.write(Token::End)
+    }
+}
+
+impl ser::SerializeMap for Container<'_, '_> {
+    type Ok = ();
+    type Error = ValueError;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result {
+        self.key_start = self.encoder.out.len();
+        key.serialize(&mut *self.encoder)
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
+        let encoder = &mut *self.encoder;
+        if encoder.fields.is_none() || !self.has_fields {
+            return value.serialize(encoder);
+        }
+        let struct_path = encoder.path;
+        encoder.extend_path(self.key_start);
+        value.serialize(&mut *encoder)?;
+        let path = mem::replace(&mut encoder.path, struct_path);
+        // Serde passes the `tag` of an enum as a `str`. The fields of a type have a size.
+        if size_of::<&T>() == size_of::<&str>() {
+            encoder.extend_path(self.key_start);
+        } else if let Some(fields) = &mut encoder.fields {
+            fields.push(Field { range: self.key_start..encoder.out.len(), path });
+        }
+        Ok(())
+    }
+
+    fn end(self) -> Result {
+        self.close()
+    }
+}
+
+macro_rules! containers {
+    ($($kind:ident::$method:ident($this:ident, $value:ident $(, $name:ident)?) => $body:expr;)*) => {$(
+        impl ser::$kind for Container<'_, '_> {
+            type Ok = ();
+            type Error = ValueError;
+
+            fn $method<T: Serialize + ?Sized>(&mut $this, $($name: &'static str,)? $value: &T) -> Result {
+                $body
+            }
+
+            #[inline]
+            fn end(self) -> Result {
+                self.close()
+            }
+        }
+    )*};
+}
+
+containers! {
+    SerializeSeq::serialize_element(self, value) => value.serialize(&mut *self.encoder);
+    SerializeTuple::serialize_element(self, value) => value.serialize(&mut *self.encoder);
+    SerializeTupleStruct::serialize_field(self, value) => self.unnamed_field(value);
+    SerializeTupleVariant::serialize_field(self, value) => self.unnamed_field(value);
+    SerializeStruct::serialize_field(self, value, name) => ser::SerializeMap::serialize_entry(self, name, value);
+    SerializeStructVariant::serialize_field(self, value, name) => ser::SerializeMap::serialize_entry(self, name, value);
+}
+
+#[inline]
+fn signed(value: i128) -> Token<'static> {
+    u128::try_from(value).map_or(Token::Negative(value), Token::Unsigned)
+}
+
+const CHUNK_BYTES: usize = 64 << 10;

@@ -1,0 +1,162 @@
+//! The hash by which values are compared: replies between servers (fault I12), and a state or command with its decoded copy.
+//!
+//! A `HashMap` or `HashSet` has another order on each server, and serde encodes a set like a `Vec`. So the hash of a map
+//! or a sequence is the sum of the hashes of its elements. An entry whose value is `None` counts as absent, so that a new
+//! version of a program can add an optional field to a reply.
+//!
+//! The hash is part of the digests in the log, and must not change between versions.
+
+use serde::Serialize;
+use smallvec::SmallVec;
+use twox_hash::XxHash3_128;
+
+use super::encoder::{self, Types};
+use super::token::Token;
+use super::{Result, ValueError};
+
+/// The hash by which servers compare an [encoded](crate::encode) reply. It ignores the order of elements, and fields that are `None`.
+/// All errors have the same hash.
+#[must_use]
+pub fn reply_hash(reply: &[u8]) -> u64 {
+    let mut hasher = ValueHasher::default();
+    hasher.update(reply).map_or(u64::MAX, |()| hasher.hash)
+}
+
+/// Returns the same hash for a value of any size, and passes its encoding to `sink` in chunks.
+pub(crate) fn hash_stream(value: &impl Serialize, mut sink: impl FnMut(&[u8]) -> Result) -> Result<(u64, Types)> {
+    let mut hasher = ValueHasher::default();
+    let types = encoder::stream(value, &mut |chunk| hasher.update(chunk).and_then(|()| sink(chunk)))?;
+    Ok((hasher.hash, types))
+}
+
+#[derive(Default)]
+struct ValueHasher {
+    open: SmallVec<[OpenContainer; 8]>,
+    /// The number of `Some`s around the next token.
+    options: u64,
+    /// Set when the outermost value is complete.
+    hash: u64,
+}
+
+struct OpenContainer {
+    kind: Kind,
+    sum: u64,
+    /// The hash of a key whose value follows.
+    key: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Bool = 1,
+    Unsigned = 2,
+    Negative = 3,
+    Float = 4,
+    Bytes = 5,
+    Sequence = 6,
+    Map = 7,
+}
+
+impl ValueHasher {
+    fn update(&mut self, tokens: &[u8]) -> Result {
+        let mut position = 0;
+        while position < tokens.len() {
+            match Token::read(tokens, &mut position)? {
+                Token::Null => self.add_hash(NONE + self.options),
+                Token::Bool(value) => self.add(Kind::Bool, value.into()),
+                Token::Unsigned(value) => self.add(Kind::Unsigned, hash_bytes(&value.to_le_bytes())),
+                Token::Negative(value) => self.add(Kind::Negative, hash_bytes(&value.to_le_bytes())),
+                Token::F32(value) => self.add(Kind::Float, float_bits(value.into())),
+                Token::F64(value) => self.add(Kind::Float, float_bits(value)),
+                Token::Text(bytes) | Token::Bytes(bytes) => self.add(Kind::Bytes, hash_bytes(bytes)),
+                Token::Some => self.options += 1,
+                Token::Sequence => self.open.push(OpenContainer { kind: Kind::Sequence, sum: 0, key: None }),
+                Token::Map => self.open.push(OpenContainer { kind: Kind::Map, sum: 0, key: None }),
+                Token::End => {
+                    let closed = self.open.pop().ok_or(ValueError::Malformed)?;
+                    self.add(closed.kind, closed.sum);
+                }
+                Token::Unused => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, kind: Kind, content: u64) {
+        self.add_hash(hash_pair(kind as u64, content));
+    }
+
+    fn add_hash(&mut self, hash: u64) {
+        self.options = 0;
+        let Some(container) = self.open.last_mut() else {
+            self.hash = hash;
+            return;
+        };
+        match container.key.take() {
+            None if container.kind == Kind::Map => container.key = Some(hash),
+            Some(_) if hash == NONE => {}
+            key => container.sum = container.sum.wrapping_add(hash_pair(key.unwrap_or(0), hash)),
+        }
+    }
+}
+
+#[inline]
+pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
+    XxHash3_128::oneshot(bytes) as u64
+}
+
+pub(super) fn hash_pair(first: u64, second: u64) -> u64 {
+    hash_bytes([first.to_le_bytes(), second.to_le_bytes()].as_flattened())
+}
+
+/// The bits of a NaN differ between processors.
+const fn float_bits(value: f64) -> u64 {
+    if value.is_nan() { u64::MAX } else { value.to_bits() }
+}
+
+const NONE: u64 = 0;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeSet, HashMap, HashSet};
+
+    use serde::Serialize;
+
+    use crate::encode;
+
+    fn hash(reply: impl Serialize) -> u64 {
+        super::reply_hash(&encode(&reply).unwrap())
+    }
+
+    #[test]
+    fn i12_the_order_of_a_hash_map_or_hash_set_is_not_compared() {
+        let reply = || (0..99_u8).map(|key| (key, (0..key).collect::<HashSet<_>>())).collect::<HashMap<_, _>>();
+        let (one, other) = (reply(), reply());
+        assert_ne!(encode(&one), encode(&other));
+        assert_eq!(hash(one), hash(other));
+    }
+
+    #[test]
+    fn i12_different_replies_have_different_hashes() {
+        let map = |one: u8, other: u8| hash(HashMap::from([(1, one), (2, other)]));
+        let simple = [hash(()), hash(false), hash(0), hash(-1), hash(0.0), hash(""), hash("a"), hash(&b"ba"[..])];
+        let nested = [hash([(); 0]), hash([()]), hash([[1, 2], [3, 4]]), hash([[1, 3], [2, 4]]), map(1, 2), map(2, 1)];
+        let variants = [hash(Ok::<u8, u8>(0)), hash(Err::<u8, u8>(0)), hash(&b"ab"[..])];
+        let all = [&simple[..], &nested, &variants].concat();
+        assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len());
+    }
+
+    #[test]
+    fn a_new_field_is_compared_only_if_it_has_a_value() {
+        #[derive(Serialize)]
+        struct Old {
+            balance: u64,
+        }
+        #[derive(Serialize)]
+        struct New {
+            fee: Option<u64>,
+            balance: u64,
+        }
+        assert_eq!(hash(Old { balance: 7 }), hash(New { fee: None, balance: 7 }));
+        assert_ne!(hash(Old { balance: 7 }), hash(New { fee: Some(0), balance: 7 }));
+    }
+}
