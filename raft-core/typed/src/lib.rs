@@ -205,6 +205,12 @@ pub enum TypedError {
     /// The query was not answered.
     #[error("the application accepts no queries: set `Application::QUERIES`")]
     NoQueries,
+    /// The query was not sent.
+    #[error("`QUERIES` names only the type `{expected}`: use one enum for all queries")]
+    OtherQuery {
+        /// The type of the application's queries.
+        expected: &'static str,
+    },
 }
 
 /// Encodes a value, such as a reply or an answer. It must not be larger than 2 MiB.
@@ -662,6 +668,20 @@ mod tests {
         let query = encode("next").unwrap();
         assert_eq!(decode::<usize>(&Typed::new(Jobs::default()).query(&query)), Err(TypedError::Unknown));
         assert_eq!(decode::<usize>(&Typed::new(Lossy::default()).query(&query)), Err(TypedError::NoQueries));
+    }
+
+    #[test]
+    fn a4_a_query_of_another_type_is_refused_although_it_has_the_same_bytes() {
+        #[derive(Serialize, Deserialize)]
+        struct Zero;
+        impl Query<Jobs> for Zero {
+            type Answer = usize;
+            fn answer(self, _: &Jobs) -> usize {
+                0
+            }
+        }
+        assert_eq!(Jobs::encode_query(&()), encode(&Zero));
+        assert_eq!(Jobs::encode_query(&Zero), Err(TypedError::OtherQuery { expected: "()" }));
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Queries of remote clients.
 
+use std::any::type_name;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{NO_QUERIES, NO_REPLY, UNKNOWN, encode};
+use super::{NO_QUERIES, NO_REPLY, TypedError, UNKNOWN, encode, encode_command};
 use crate::value::receive;
 
 /// A question that a remote client asks about the state of the application `A`. Use an enum for several questions.
@@ -48,22 +50,35 @@ pub trait Query<A>: Serialize + DeserializeOwned {
 
 /// Names the type of an application's queries: the value of [`Application::QUERIES`](super::Application::QUERIES).
 #[derive(Debug)]
-pub struct Queries<A>(fn(&A, &[u8]) -> Bytes);
+pub struct Queries<A> {
+    answer: fn(&A, &[u8]) -> Bytes,
+    type_name: Option<fn() -> &'static str>,
+}
 
 impl<A> Queries<A> {
-    /// Each query fails with [`TypedError::NoQueries`](super::TypedError::NoQueries).
-    pub const NONE: Self = Self(|_, _| Bytes::from_static(NO_QUERIES));
+    /// Each query fails with [`TypedError::NoQueries`].
+    pub const NONE: Self = Self { answer: |_, _| Bytes::from_static(NO_QUERIES), type_name: None };
 
     /// The queries have the type `Q`.
     #[must_use]
     pub const fn of<Q: Query<A>>() -> Self {
-        Self(|state, query| {
+        let answer = |state: &A, query: &[u8]| {
             let Ok(query) = receive::decode_checked::<Q>(query) else { return Bytes::from_static(UNKNOWN) };
             encode(&query.answer(state)).map_or(Bytes::from_static(NO_REPLY), Bytes::from)
-        })
+        };
+        Self { answer, type_name: Some(type_name::<Q>) }
+    }
+
+    /// A query of another type is refused here, because a server could decode its bytes as the named type.
+    pub(super) fn encode<Q: Query<A>>(&self, query: &Q, has_older_readers: bool) -> Result<Vec<u8>, TypedError> {
+        let expected = self.type_name.ok_or(TypedError::NoQueries)?();
+        if expected != type_name::<Q>() {
+            return Err(TypedError::OtherQuery { expected });
+        }
+        encode_command(query, has_older_readers)
     }
 
     pub(super) fn answer(&self, state: &A, query: &[u8]) -> Bytes {
-        (self.0)(state, query)
+        (self.answer)(state, query)
     }
 }

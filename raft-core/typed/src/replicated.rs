@@ -4,7 +4,9 @@ use bytes::Bytes;
 use raft_core::StateMachine;
 use raft_core::error::DatabaseError;
 
-use super::{Application, Database, OnDisk, Typed, TypedError, decode, encode_command_after, encode_initial_state};
+use super::{
+    Application, Database, OnDisk, Query, Typed, TypedError, decode, encode_command_after, encode_initial_state,
+};
 use crate::session::{DIRECT_PREFIX, SessionLimits, Sessions};
 
 /// Connects the types of a server's handle with a [`StateMachine`], which works with bytes. You do not implement this trait:
@@ -37,6 +39,11 @@ pub trait Replicated: Send + 'static {
 
     /// Encodes a command. `active_version` may return an earlier version than the cluster's.
     fn encode(command: Self::Command, active_version: impl FnOnce() -> u32) -> Result<Vec<u8>, TypedError>;
+
+    /// Encodes a query, if it has the type in [`Application::QUERIES`].
+    fn encode_query(_query: &impl Query<Self::State>) -> Result<Vec<u8>, TypedError> {
+        Err(TypedError::NoQueries)
+    }
 
     /// Decodes a reply.
     fn decode(reply: Bytes) -> Result<Self::Reply, TypedError>;
@@ -83,6 +90,10 @@ impl<A: Application + Sync> Replicated for A {
         )
     }
 
+    fn encode_query(query: &impl Query<A>) -> Result<Vec<u8>, TypedError> {
+        A::QUERIES.encode(query, A::OLDEST_VERSION < A::VERSION)
+    }
+
     fn decode(reply: Bytes) -> Result<A::Reply, TypedError> {
         decode(&reply)
     }
@@ -124,6 +135,10 @@ impl<D: Database> Replicated for OnDisk<D> {
             &command,
             Self::has_older_readers(&command) && active_version() < D::VERSION,
         )
+    }
+
+    fn encode_query(query: &impl Query<D>) -> Result<Vec<u8>, TypedError> {
+        D::QUERIES.encode(query, D::OLDEST_VERSION < D::VERSION)
     }
 
     fn decode(reply: Bytes) -> Result<D::Reply, TypedError> {

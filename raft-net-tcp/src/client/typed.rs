@@ -46,10 +46,10 @@ impl<A: Replicated<Command: Serialize + DeserializeOwned, Reply: DeserializeOwne
         raft_typed::decode(&reply).map_err(|error| ClientError::ReplyLost { what: error.to_string() })
     }
 
-    /// Answers a query from a state that has every write which was complete when the read began. `Q` must be the type in
+    /// Answers a query from a state that has every write which was complete when the read began. It fails unless `Q` is the type in
     /// [`Application::QUERIES`](crate::Application::QUERIES).
     pub async fn read<Q: Query<A::State>>(&mut self, query: &Q) -> Result<Q::Answer, ClientError> {
-        let answer = self.client.query(&raft_typed::encode(query).map_err(malformed)?).await?;
+        let answer = self.client.query(&A::encode_query(query).map_err(malformed)?).await?;
         raft_typed::decode(&answer.value).map_err(malformed)
     }
 }
