@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use raft_core::{Message, NodeId, Transport};
-use raft_runtime::{
+use raft_net_tcp::raft_core::{Message, NodeId, Transport};
+use raft_net_tcp::{
     Application, BackendChange, BlockingBackend, BlockingStorage, Cause, Inbox, Raft, RaftOptions, StorageContext,
 };
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};

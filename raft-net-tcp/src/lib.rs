@@ -4,8 +4,8 @@
 //! * [`Tcp`] and [`BlockFiles`] are its two parts. [`Raft::builder`] combines each of them with a part of your own.
 //! * [`RaftClient`] writes and reads from another process. [`Client`] sends encoded requests, and administers a cluster.
 //!
-//! This crate exports all of `raft-runtime`, so it is the only one that a program needs. To follow a request from `accept`
-//! to its reply, start with the comment at the top of `server.rs`.
+//! This crate exports all of `raft-runtime`, and [`raft_core`] as a module, so it is the only one that a program needs. To follow a
+//! request from `accept` to its reply, start with the comment at the top of `server.rs`.
 //!
 //! Comments cite known faults of consensus systems by an id, such as "fault E11". `docs/FAULTS.md` in the repository
 //! explains each id.
@@ -42,8 +42,10 @@ pub use address::port_of;
 pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient, ServerCheck};
 pub use files::BlockFiles;
 pub use options::{Options, start};
+pub use raft_core;
+pub use raft_core::status::{Readiness, Status};
 pub use raft_runtime::*;
-use raft_typed::codec;
+pub use raft_typed::codec;
 pub use server::{AcceptedSocket, AnonymousConnections, ConnectionLimits, Link, Tcp, TcpError, TcpOptions};
 pub use tls::{CertificateOwner, Tls};
 pub use wire::handshake::HandshakeRefusal;
