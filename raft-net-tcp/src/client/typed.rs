@@ -54,6 +54,13 @@ impl<A: Replicated<Command: Serialize, Reply: DeserializeOwned>> RaftClient<A> {
     }
 }
 
+impl<A> Clone for RaftClient<A> {
+    /// Returns a client with a session of its own, for concurrent requests.
+    fn clone(&self) -> Self {
+        self.client.clone().into()
+    }
+}
+
 impl<A> From<Client> for RaftClient<A> {
     fn from(client: Client) -> Self {
         Self { client, application: PhantomData }

@@ -209,4 +209,6 @@ async fn c1_a_remote_client_with_one_address_writes_exactly_once_while_that_serv
     tokio::join!(writes, follower.shutdown()).1.unwrap();
     assert!(matches!(counter.read(&DividedBy(0)).await, Err(ClientError::Panicked { .. })));
     assert_eq!(counter.read(&DividedBy(4)).await, Ok(25));
+    assert_eq!(counter.clone().write(&CounterCommand::Add(1)).await, Ok(101));
+    assert_eq!(counter.write(&CounterCommand::Add(1)).await, Ok(102), "the clone has another session");
 }
