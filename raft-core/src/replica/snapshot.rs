@@ -89,6 +89,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.snapshot = Some(NewSnapshot::new(meta, self.snapshot_attempts));
     }
 
+    /// Whether the snapshot that was installed last survives a crash.
+    #[must_use]
+    pub fn is_snapshot_durable(&self) -> bool {
+        self.node.last_install() <= self.durable
+    }
+
     /// The state machine has captured the state with this digest.
     pub(super) fn snapshot_frozen(&mut self, state: Digest, frozen: FrozenState) {
         let Some(snapshot) = &mut self.snapshot else { return };

@@ -212,3 +212,19 @@ async fn c1_a_remote_client_with_one_address_writes_exactly_once_while_that_serv
     assert_eq!(counter.clone().write(&CounterCommand::Add(1)).await, Ok(101));
     assert_eq!(counter.write(&CounterCommand::Add(1)).await, Ok(102), "the clone has another session");
 }
+
+#[tokio::test]
+async fn a8_a_snapshot_returns_when_its_file_is_in_place() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options::new(1, [(1, "127.0.0.1:0")], dir.path());
+    let raft = start(&options).await.with_timeout(PATIENCE);
+    let files = || Vec::from_iter(std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().file_name()));
+    raft.write(CounterCommand::Add(1)).await.unwrap();
+    for _ in 0..5 {
+        raft.snapshot().await.unwrap();
+        let at_once = files();
+        // The disk completes its writes in order.
+        raft.write(CounterCommand::Add(1)).await.unwrap();
+        assert!(files().iter().all(|file| at_once.contains(file)), "{at_once:?}, then {:?}", files());
+    }
+}

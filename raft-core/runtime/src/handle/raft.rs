@@ -171,7 +171,7 @@ impl<A> Raft<A> {
         self.inbox.change(change, CHANGE_TIMEOUT).await
     }
 
-    /// Writes a snapshot of this server's state, and compacts its log. This also happens by itself.
+    /// Writes a snapshot of this server's state, compacts its log, and waits until both are durable. This also happens by itself.
     pub async fn snapshot(&self) -> Result<(), Error> {
         self.inbox.request(Duration::MAX, Job::Snapshot).await
     }

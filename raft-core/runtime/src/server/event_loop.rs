@@ -379,10 +379,12 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         }
         let installed = self.replica.status().snapshot_index;
         self.publish_status();
-        for (_, caller) in self.callers.snapshots.extract_if(.., |(index, _)| *index <= installed) {
+        let is_durable = self.replica.is_snapshot_durable();
+        for (_, caller) in self.callers.snapshots.extract_if(.., |(index, _)| is_durable && *index <= installed) {
             caller.finish(Ok(()));
         }
-        if !self.callers.snapshots.is_empty() {
+        // A halted replica refuses, which ends the wait.
+        if self.callers.snapshots.iter().any(|(index, _)| *index > installed || self.replica.is_halted()) {
             self.replica.create_snapshot();
         }
     }

@@ -69,7 +69,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if meta.last_included_index == LogIndex(0) {
             return Ok(None);
         }
-        if is_marker || self.node.last_install() > self.durable {
+        if is_marker || !self.is_snapshot_durable() {
             self.run();
             return Ok(Some(SnapshotChunk { meta, offset, data: Bytes::new(), done: false }));
         }
