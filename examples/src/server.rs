@@ -246,7 +246,7 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     std::thread::spawn(move || commands::read(&console_args, &console));
     let result = tokio::select! {
         () = stop => server.raft.shutdown().await,
-        error = server.raft.stopped() => Err(error),
+        error = server.raft.closed() => Err(error),
         () = name_options(&server).instrument(span.clone()) => Ok(()),
     };
     match result {

@@ -89,7 +89,7 @@ async fn v1_a_program_that_cannot_decode_its_log_does_not_start_and_changes_no_f
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn v1_a_running_server_stops_at_a_command_of_another_version() {
+async fn a8_v1_a_running_server_stops_at_a_command_of_another_version() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(22, &[1, 2, 3], &dir);
     let (one, two) = tokio::join!(start::<NotedDeposit>(&options[0]), start::<NotedDeposit>(&options[1]));
@@ -101,6 +101,8 @@ async fn v1_a_running_server_stops_at_a_command_of_another_version() {
     assert!(matches!(fault, Fault::Unreadable(_)), "{fault}");
     let error = old.read(|tally| tally.0).await.unwrap_err().to_string();
     assert!(error.starts_with(&fault.to_string()), "{error}");
+    let cause = tokio::time::timeout(crate::cluster::PATIENCE, old.stopped()).await.unwrap();
+    assert_eq!(cause.to_string(), fault.to_string());
     old.shutdown().await.unwrap();
     assert_eq!(start::<NotedDeposit>(&options[2]).await.unwrap().read(|tally| tally.0).await.unwrap(), 1);
 }

@@ -192,7 +192,7 @@ impl<A> Raft<A> {
     /// The server had stopped before, for this reason.
     pub async fn shutdown(&self) -> Result<(), ServerError> {
         self.inbox.shared.stop();
-        match self.stopped().await {
+        match self.closed().await {
             ServerError::ShutDown => Ok(()),
             error => Err(error),
         }
@@ -208,9 +208,19 @@ impl<A> Raft<A> {
         }
     }
 
-    /// Waits until the server has stopped, and returns the reason. A halted server has not stopped: it reports
-    /// [`Status::fault`].
+    /// Waits until the server has stopped or halted, and returns the cause. A halted server keeps its storage and its transport
+    /// open, and reports its status, until it is shut down or dropped.
     pub async fn stopped(&self) -> ServerError {
+        let has_ended = |state: &ServerState| matches!(state, ServerState::Halted(_) | ServerState::Stopped(_));
+        match self.inbox.shared.state.subscribe().wait_for(has_ended).await.as_deref() {
+            Ok(ServerState::Halted(cause) | ServerState::Stopped(cause)) => cause.clone(),
+            _ => ServerError::Panicked,
+        }
+    }
+
+    /// Waits until the storage and the transport are closed, and returns the cause. Unlike [`stopped`](Self::stopped), it continues to
+    /// wait after a halt, for a program that keeps reporting the status.
+    pub async fn closed(&self) -> ServerError {
         self.inbox.shared.stopped().await
     }
 
