@@ -185,8 +185,10 @@ impl<A> Raft<A> {
         self.inbox.check_stoppable(self.id()).await
     }
 
-    /// Transfers the leadership if this server leads, stops the server, and waits until its storage and its transport are
-    /// closed.
+    /// Refuses new requests, completes the writes that have begun, transfers the leadership if this server leads, and waits until
+    /// its storage and its transport are closed.
+    ///
+    /// The writes fail after 5 s without progress, or after three election timeouts if there is no leader.
     ///
     /// # Errors
     /// The server had stopped before, for this reason.

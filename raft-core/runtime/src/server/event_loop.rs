@@ -36,6 +36,7 @@ mod commit_timer;
 mod notice_log;
 mod open_batch;
 mod outputs;
+mod shutdown;
 
 use callers::{Caller, Callers};
 use clock::{BusyWarning, LeaseClock};
@@ -162,6 +163,11 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         };
         let error =
             if matches!(end, ServerError::Halted(_)) { Rejection::Recovering.into() } else { end.clone().into() };
+        if matches!(end, ServerError::ShutDown)
+            && let Err(error) = self.complete_writes().await
+        {
+            return error;
+        }
         self.shared.close(&error);
         let finished = self.finish().await;
         self.replica.cancel(|_| true);
@@ -173,17 +179,6 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 
     fn has_remedy(&self, fault: &Fault) -> bool {
         self.policy.clone().after_fault(fault).is_some()
-    }
-
-    async fn finish(&mut self) -> Result<(), ServerError> {
-        let start = Instant::now();
-        self.replica.resign_leadership();
-        let is_over = |this: &Self| start.elapsed() > TRANSFER_MAX && !this.replica.node().is_transferring();
-        self.run_until(|this| (this.replica.status().transfer.is_none() || is_over(this)).then_some(())).await?;
-        let start = Instant::now();
-        self.run_until(|this| (this.replica.is_idle() || start.elapsed() > SHUTDOWN_MAX).then_some(())).await?;
-        self.replica.seal();
-        Ok(())
     }
 
     /// Ticks that are missed while the process is stopped are skipped (fault P1).
@@ -393,8 +388,3 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 /// A task costs two context switches. While no caller or watcher waits for it, a server collects entries for this time, or until its
 /// next tick.
 const TASK_INTERVAL: Duration = Duration::from_millis(5);
-
-/// An election takes a few milliseconds if another server is available.
-const TRANSFER_MAX: Duration = Duration::from_millis(300);
-
-const SHUTDOWN_MAX: Duration = Duration::from_millis(500);

@@ -74,8 +74,8 @@ pub(crate) struct Queues {
     pub(crate) jobs: Vec<Job>,
     last_write: u64,
     pub(crate) is_stopping: bool,
-    /// The error for all requests, while no event loop runs.
-    closed: Option<Error>,
+    /// The error for new requests, during a shutdown and while no event loop runs.
+    pub(crate) closed: Option<Error>,
 }
 
 pub(crate) struct Write {

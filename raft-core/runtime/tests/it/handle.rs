@@ -58,6 +58,19 @@ async fn a_follower_adds_promotes_and_removes_members() {
 }
 
 #[tokio::test]
+async fn a8_a_shutdown_completes_the_accepted_writes() {
+    let (mut cluster, leader, follower) = three().await;
+    for raft in [follower, leader] {
+        let writes = Vec::from_iter((0..32).map(|number| raft.write(Command::Push(number))));
+        raft.shutdown().await.unwrap();
+        for write in writes {
+            write.await.unwrap();
+        }
+        assert_eq!(journal(&cluster.restart(raft.id()).await).await.last(), Some(&31));
+    }
+}
+
+#[tokio::test]
 async fn a_follower_transfers_the_leadership() {
     let (cluster, _, follower) = three().await;
     let target = next(follower.id());

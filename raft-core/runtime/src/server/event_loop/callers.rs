@@ -58,6 +58,10 @@ impl Callers {
         self.requests.is_empty()
     }
 
+    pub(super) fn has_writes(&self) -> bool {
+        self.requests.iter().any(|(_, caller)| matches!(caller, Caller::Write(_)))
+    }
+
     pub(super) fn insert(&mut self, caller: Caller) -> RequestId {
         RequestId(self.requests.insert(caller) as u64)
     }
@@ -190,4 +194,4 @@ fn expire<T>(caller: Waiting<T>) {
 /// Without a timeout of its own, a request fails after this time in which no write was applied.
 ///
 /// So a burst or a narrow link makes requests slow, but does not fail them.
-const STALL_MAX: Duration = Duration::from_secs(5);
+pub(super) const STALL_MAX: Duration = Duration::from_secs(5);

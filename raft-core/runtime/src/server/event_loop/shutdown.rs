@@ -1,0 +1,45 @@
+//! The end of a run.
+
+use std::time::{Duration, Instant};
+
+use raft_core::Storage;
+
+use super::EventLoop;
+use super::callers::STALL_MAX;
+use crate::Replicated;
+use crate::error::ServerError;
+
+impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
+    /// Refuses new requests, and runs until the accepted writes have their replies, or make no progress (fault A8).
+    pub(super) async fn complete_writes(&mut self) -> Result<(), ServerError> {
+        self.shared.queues().closed = Some(ServerError::ShutDown.into());
+        let start = Instant::now();
+        let election_max = self.shared.options.election_timeout.saturating_mul(LEADERLESS_TIMEOUTS).min(STALL_MAX);
+        self.run_until(|this| {
+            let is_complete = this.shared.queues().writes.is_empty() && !this.callers.has_writes();
+            let limit = if this.replica.node().leader().is_some() { STALL_MAX } else { election_max };
+            (is_complete || start.max(this.callers.last_progress).elapsed() > limit).then_some(())
+        })
+        .await
+    }
+
+    /// Transfers the leadership, waits for the disk, and seals the log.
+    pub(super) async fn finish(&mut self) -> Result<(), ServerError> {
+        let start = Instant::now();
+        self.replica.resign_leadership();
+        let is_over = |this: &Self| start.elapsed() > TRANSFER_MAX && !this.replica.node().is_transferring();
+        self.run_until(|this| (this.replica.status().transfer.is_none() || is_over(this)).then_some(())).await?;
+        let start = Instant::now();
+        self.run_until(|this| (this.replica.is_idle() || start.elapsed() > SHUTDOWN_MAX).then_some(())).await?;
+        self.replica.seal();
+        Ok(())
+    }
+}
+
+/// Writes wait for a leader for this number of election timeouts. A failover usually takes at most two.
+const LEADERLESS_TIMEOUTS: u32 = 3;
+
+/// An election takes a few milliseconds if another server is available.
+const TRANSFER_MAX: Duration = Duration::from_millis(300);
+
+const SHUTDOWN_MAX: Duration = Duration::from_millis(500);
