@@ -56,9 +56,14 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
     /// Returns the current value at the first call, and then waits until it differs from the previous one. It also waits while the
     /// server is repaired. Dropping the future loses no change.
     ///
+    /// A value that differs from itself, such as NaN, is returned again after each batch of entries.
+    ///
     /// # Errors
     /// The closure panics, or the server has halted or stopped.
     pub async fn next(&mut self) -> Result<T, Error> {
+        if self.last.as_ref().is_some_and(differs_from_itself) {
+            self.server_changed().await;
+        }
         let last = self.last.clone();
         self.wait_for(|value| Some(value) != last.as_ref()).await
     }
@@ -68,6 +73,8 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
     /// # Errors
     /// As for [`next`](Self::next).
     pub async fn wait_for(&mut self, mut condition: impl FnMut(&T) -> bool) -> Result<T, Error> {
+        // If this future is dropped, `next` must not wait for a notification that the loop has consumed.
+        self.last.take_if(|last| differs_from_itself(last));
         loop {
             self.applied.mark_unchanged();
             self.state.mark_unchanged();
@@ -76,13 +83,21 @@ impl<A: Replicated, T: Clone + PartialEq, F: FnMut(&A::State) -> T> Watch<A, T, 
                 Ok(_) | Err(Error::NotApplied(Rejection::Recovering | Rejection::Timeout)) => {}
                 Err(error) => return Err(error),
             }
-            // `raft` keeps the senders alive, so neither fails.
-            tokio::select! {
-                _ = self.applied.changed() => {}
-                _ = self.state.changed() => {}
-            }
+            self.server_changed().await;
         }
     }
+
+    async fn server_changed(&mut self) {
+        // `raft` keeps the senders alive, so neither fails.
+        tokio::select! {
+            _ = self.applied.changed() => {}
+            _ = self.state.changed() => {}
+        }
+    }
+}
+
+fn differs_from_itself<T: PartialEq>(value: &T) -> bool {
+    value.ne(value)
 }
 
 impl<A, T: fmt::Debug, F> fmt::Debug for Watch<A, T, F> {

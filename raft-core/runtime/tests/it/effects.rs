@@ -37,6 +37,18 @@ impl Application for Alarm {
 }
 
 #[tokio::test]
+async fn a8_a_watch_of_nan_waits_for_an_entry() {
+    let cluster = TestCluster::start(1, Journal::default).await;
+    let raft = cluster.leader().await.with_timeout(PATIENCE);
+    raft.write(Command::Push(1)).await.unwrap();
+    let mut watch = raft.watch(|journal| (f64::NAN, journal.0.len()));
+    assert_eq!(watch.next().await.unwrap().1, 1);
+    wait_until("the watch waits", async || timeout(SHORT, watch.next()).await.is_err()).await;
+    raft.write(Command::Push(2)).await.unwrap();
+    assert_eq!(timeout(PATIENCE, watch.next()).await.unwrap().unwrap().1, 2);
+}
+
+#[tokio::test]
 async fn a_watch_yields_only_changes_and_ends_with_its_server() {
     let (_cluster, leader, follower) = three().await;
     let mut length = follower.watch(|journal| journal.0.len());
