@@ -289,6 +289,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Checks which writes are durable, proposes or forwards queued commands, and writes the next chunk of a snapshot
     /// if it is due. Call it after other inputs, and whenever the storage has completed a write.
     pub fn poll(&mut self) {
+        self.check_overdue_timer();
         while self.check_writes() {
             self.start_catch_up();
             if self.due_bytes() > 0 {

@@ -159,6 +159,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             payloads.extend(core::iter::from_fn(|| self.own_writes.next_payload(commit_index, &stamp)));
             if payloads.is_empty() {
                 mark!(TimerEntry);
+                self.count_timer_entry();
                 payloads.push(stamp.put_on(Batch::default().into_payload()));
             }
             self.own_writes.confirm_all();

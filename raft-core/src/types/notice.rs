@@ -134,6 +134,8 @@ pub enum Notice {
     GrowthRefused(Refusal),
     /// This server accepts these commands again.
     GrowthAccepted,
+    /// Several entries have not removed a timer that is due. This leader slows down to one entry per second for it.
+    TimerStaysDue,
     /// This server votes again after a reset.
     Rejoined,
     /// This leader has appended the entry that activates a version of the state machine.
@@ -162,6 +164,7 @@ impl Notice {
             Self::Halted(_) | Self::SnapshotDiscarded(_) | Self::PeerRefused { .. } => Severity::Error,
             Self::GrowthRefused(_)
             | Self::Removed
+            | Self::TimerStaysDue
             | Self::PeerDiverged { .. }
             | Self::EntriesLost { .. }
             | Self::StateDiffers { .. } => Severity::Warning,
@@ -171,6 +174,7 @@ impl Notice {
 }
 
 impl fmt::Display for Notice {
+    #[allow(clippy::too_many_lines, reason = "one arm per notice")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RoleChanged { role: RoleName::Leader, term, .. } => write!(f, "leader of term {term}"),
@@ -238,6 +242,10 @@ impl fmt::Display for Notice {
             Self::RejoinDelayed(reason) => write!(f, "waiting to rejoin the cluster: {reason}"),
             Self::GrowthRefused(reason) => write!(f, "refusing writes that add data: {reason}"),
             Self::GrowthAccepted => f.write_str("accepting all writes again"),
+            Self::TimerStaysDue => f.write_str(
+                "a timer stays due, so other timers may be a second late: `advance` must remove the timer that \
+                 `next_deadline` reports",
+            ),
             Self::Rejoined => f.write_str("member of the cluster again"),
             Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
             Self::Halted(fault) => write!(f, "halted: {fault}"),

@@ -5,6 +5,9 @@
 //!
 //! A failover loses the time since the last entry. While a timer is pending, the leader therefore also appends entries before
 //! its deadline. Otherwise a long timer would never fire in an idle cluster whose leaders change often.
+//!
+//! A timer may stay due after its entry. The state machine may be spreading its work over several entries, so the leader appends one per
+//! tick. If they show no progress, it warns and continues with exponential backoff.
 
 use core::time::Duration;
 
@@ -15,6 +18,7 @@ use crate::traits::transport::Transport;
 use crate::types::LogIndex;
 use crate::types::action::RoleName;
 use crate::types::entry::batch::Stamp;
+use crate::types::notice::Notice;
 
 #[derive(Debug, Default)]
 pub(crate) struct LeaderClock {
@@ -24,8 +28,18 @@ pub(crate) struct LeaderClock {
     unix: Duration,
     /// The last entry that this leader has stamped.
     pub(crate) last_entry: LogIndex,
-    /// Whether a tick has passed since. A state machine that keeps a past deadline causes one entry per tick.
+    /// Whether a tick has passed since. Timers cause at most one entry per tick.
     pub(crate) has_ticked: bool,
+    /// The timer that stays due, and the number of entries that were appended for it in this state.
+    overdue: Option<(OverdueTimer, u32)>,
+}
+
+/// A timer that an entry has left due. A change of these values counts as progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct OverdueTimer {
+    /// `None` if it equals the log time: a deadline that only follows the time is no progress.
+    deadline: Option<Duration>,
+    state_bytes: Option<u64>,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -63,7 +77,35 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         let last = self.apply_state.now();
         let interval = (deadline.saturating_sub(last) / INTERVAL_DIVISOR).max(INTERVAL_MIN);
-        self.apply_state.time_of(self.node.current_term(), &self.stamp()) >= deadline.min(last.saturating_add(interval))
+        let due = match self.entries_without_progress().checked_sub(ENTRIES_BEFORE_BACKOFF) {
+            None => deadline,
+            Some(excess) => last.saturating_add(BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(excess))),
+        };
+        self.apply_state.time_of(self.node.current_term(), &self.stamp()) >= due.min(last.saturating_add(interval))
+    }
+
+    /// Call this before the leader appends an entry without commands.
+    pub(crate) fn count_timer_entry(&mut self) {
+        let entries = self.entries_without_progress().saturating_add(1);
+        self.clock.overdue = self.overdue_timer().map(|timer| (timer, entries));
+        if entries == ENTRIES_BEFORE_BACKOFF {
+            self.notice(Notice::TimerStaysDue);
+        }
+    }
+
+    /// Ends the backoff once no timer is due. A later timer may have the same deadline.
+    pub(crate) fn check_overdue_timer(&mut self) {
+        self.clock.overdue = self.clock.overdue.filter(|_| self.overdue_timer().is_some());
+    }
+
+    fn entries_without_progress(&self) -> u32 {
+        self.clock.overdue.filter(|(timer, _)| Some(*timer) == self.overdue_timer()).map_or(0, |(_, entries)| entries)
+    }
+
+    fn overdue_timer(&self) -> Option<OverdueTimer> {
+        let now = self.apply_state.now();
+        let deadline = self.facts.next_deadline.filter(|deadline| *deadline <= now)?;
+        Some(OverdueTimer { deadline: (deadline < now).then_some(deadline), state_bytes: self.facts.size })
     }
 
     /// Whether this server leads, and has applied the entry at `index` and all entries of earlier terms.
@@ -76,3 +118,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 const INTERVAL_DIVISOR: u32 = 16;
+
+const ENTRIES_BEFORE_BACKOFF: u32 = 10;
+
+/// The pause doubles up to [`INTERVAL_MIN`]. That bounds the delay of later timers, which the due one hides.
+const BACKOFF_MIN: Duration = Duration::from_millis(40);

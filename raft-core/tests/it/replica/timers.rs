@@ -5,6 +5,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::machine::LogTime;
 use raft_core::replica::{ClusterRequest, Outcome};
+use raft_core::status::Notice;
 use raft_typed::{Application, Typed, encode};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ struct Alarm {
     fired: u32,
     /// Whether it wrongly keeps its deadline.
     repeats: bool,
+    /// Its size, which shrinks each time that the timer fires.
+    backlog: u64,
 }
 
 impl Application for Alarm {
@@ -33,7 +36,11 @@ impl Application for Alarm {
         if self.deadline.is_some_and(|deadline| deadline <= time.now) {
             self.deadline = self.deadline.filter(|_| self.repeats);
             self.fired += 1;
+            self.backlog = self.backlog.saturating_sub(1);
         }
+    }
+    fn size(&self) -> Option<u64> {
+        Some(self.backlog)
     }
     fn next_deadline(&self) -> Option<Duration> {
         self.deadline
@@ -142,9 +149,27 @@ fn a_timer_fires_although_no_leader_lasts_until_its_deadline() {
 }
 
 #[test]
-fn a_deadline_that_stays_in_the_past_costs_one_entry_per_tick() {
-    let mut servers = Servers::stopped(|_| Typed::new(Alarm { repeats: true, ..Alarm::default() })).started();
+fn a_deadline_that_stays_in_the_past_costs_one_entry_per_tick_while_the_state_shrinks() {
+    let mut servers =
+        Servers::stopped(|_| Typed::new(Alarm { repeats: true, backlog: 20, ..Alarm::default() })).started();
     set(&mut servers, Duration::ZERO);
     servers.run(20);
     assert_eq!(servers[1].machine().unwrap().application().fired, 20);
+}
+
+#[test]
+fn a_timer_that_stays_due_causes_a_warning_and_one_entry_per_second() {
+    let mut servers = Servers::stopped(|_| Typed::new(Alarm { repeats: true, ..Alarm::default() })).started();
+    let fired = |servers: &Alarms| servers[1].machine().unwrap().application().fired;
+    set(&mut servers, Duration::ZERO);
+    servers.run(200);
+    let before = fired(&servers);
+    servers.run(300);
+    assert!(before < 20, "{before}");
+    assert_eq!((fired(&servers), servers.count(1, &Notice::TimerStaysDue)), (before + 3, 1));
+
+    let due = set(&mut servers, 5 * TICK);
+    let before = fired(&servers);
+    servers.run_until(|servers| fired(servers) > before);
+    assert!(servers.now <= due + TICK, "the next timer is on time");
 }
