@@ -37,11 +37,9 @@ pub enum ClientError {
         message: String,
     },
     /// A new server is still catching up.
-    #[error("{}", waiting_text(*.added, *.id, .address.as_deref(), *.is_connected))]
+    #[error("{}", waiting_text(*.id, .address.as_deref(), *.is_connected))]
     Waiting {
         /// The server to be added.
-        added: NodeId,
-        /// The server that the leader waits for.
         id: NodeId,
         /// Its address.
         address: Option<String>,
@@ -153,17 +151,16 @@ const fn timeout_text(unknown: bool) -> &'static str {
     }
 }
 
-fn waiting_text(added: NodeId, id: NodeId, address: Option<&str>, is_connected: bool) -> String {
+fn waiting_text(id: NodeId, address: Option<&str>, is_connected: bool) -> String {
     let location = address.map(|address| format!(" at {address}")).unwrap_or_default();
-    let voters = if added == id { "it votes".into() } else { format!("it and server {added} vote") };
     if is_connected {
         format!(
-            "server {id}{location} is still catching up, {voters} after that: watch it with status, or cancel with \
+            "server {id}{location} is still catching up, it votes after that: watch it with status, or cancel with \
              remove {id}"
         )
     } else {
         format!(
-            "the leader cannot reach server {id}{location}: start it, or cancel with remove {id}; {voters} once it has \
+            "the leader cannot reach server {id}{location}: start it, or cancel with remove {id}; it votes once it has \
              caught up"
         )
     }

@@ -223,13 +223,9 @@ fn unfinished_error(request: &ClusterRequest, response: &ResponseBody) -> Client
     }
 }
 
-fn waiting_error(leader: &ServerStatus, added: NodeId) -> Option<ClientError> {
-    let is_catching_up = |member: &&MemberStatus| member.role == MemberRole::CatchingUp;
-    leader.members.iter().find(|member| member.id == added && is_catching_up(member))?;
-    let is_connected = |member: &MemberStatus| leader.connected.contains(&member.id);
-    let member = leader.members.iter().filter(is_catching_up).min_by_key(|member| is_connected(member))?;
-    let (id, address, is_connected) = (member.id, member.address.clone(), is_connected(member));
-    Some(ClientError::Waiting { added, id, address, is_connected })
+fn waiting_error(leader: &ServerStatus, id: NodeId) -> Option<ClientError> {
+    let member = leader.members.iter().find(|member| member.id == id && member.role == MemberRole::CatchingUp)?;
+    Some(ClientError::Waiting { id, address: member.address.clone(), is_connected: leader.connected.contains(&id) })
 }
 
 fn is_already_done(request: &ClusterRequest, error: &ClientError) -> bool {

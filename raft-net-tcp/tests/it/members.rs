@@ -156,10 +156,9 @@ async fn other_changes_do_not_cancel_the_addition_of_a_server() {
     assert!(is_catching_up(&cluster.status(leader).await, 4));
 
     let address = cluster.join(NodeId(5));
-    let timeout = operator.add_member(NodeId(5), &address).await.unwrap_err().to_string();
-    assert!(timeout.contains("server 4 at 127.0.0.1:1") && timeout.contains("server 5"), "{timeout}");
+    cluster.client(7003).cluster().operator().add_member(NodeId(5), &address).await.unwrap();
     let status = cluster.status(leader).await;
-    assert!(is_catching_up(&status, 4) && is_catching_up(&status, 5), "{status:?}");
+    assert!(is_catching_up(&status, 4) && voters(&status).contains(&5), "{status:?}");
     let address = cluster.join(NodeId(4));
     cluster.client(7003).cluster().operator().add_member(NodeId(4), &address).await.unwrap();
     let expected: Vec<u32> = [1, 2, 3].into_iter().filter(|id| *id != removed.0).chain([4, 5]).collect();

@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::error::Refusal;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::Status;
 use raft_core::{NodeId, Term};
@@ -133,7 +134,9 @@ impl<A> Raft<A> {
     }
 
     /// Adds a server that was started with [`RaftOptions::join`], and waits until it has caught up and votes. For a
-    /// member, this changes its address.
+    /// member, this changes its address. It is safe to repeat the call.
+    ///
+    /// After a timeout, the server may remain a learner, and get its vote later. [`remove_member`](Self::remove_member) cancels that.
     pub async fn add_member(&self, id: impl Into<NodeId>, address: &str) -> Result<(), Error> {
         self.change(ClusterRequest::AddVoter { id: id.into(), address: address.into() }).await
     }
@@ -168,7 +171,11 @@ impl<A> Raft<A> {
     }
 
     async fn change(&self, change: ClusterRequest) -> Result<(), Error> {
-        self.inbox.change(change, CHANGE_TIMEOUT).await
+        match self.inbox.change(change, CHANGE_TIMEOUT).await {
+            // An earlier call may have completed after its timeout (fault A8).
+            Err(Error::NotApplied(Rejection::Refused(Refusal::Unchanged))) => Ok(()),
+            result => result,
+        }
     }
 
     /// Writes a snapshot of this server's state, compacts its log, and waits until both are durable. This also happens by itself.

@@ -6,7 +6,7 @@ use raft_core::status::{Readiness, RoleName};
 use raft_core::{LogIndex, MemStorage, NodeId};
 use raft_runtime::{Raft, RaftOptions, ServerError, StorageContext, TestCluster};
 
-use crate::support::{Command, Journal, PATIENCE, isolate, journal, next, status, three, wait_until};
+use crate::support::{Command, Journal, PATIENCE, SHORT, isolate, journal, next, status, three, wait_until};
 
 #[tokio::test]
 async fn a_follower_writes_reads_and_compacts() {
@@ -80,6 +80,16 @@ async fn a_follower_transfers_the_leadership() {
     assert_eq!(status(&follower).role, RoleName::Leader);
     cluster.server(target).transfer_leadership(None).await.unwrap();
     assert_ne!(cluster.leader().await.id(), follower.id());
+}
+
+#[tokio::test]
+async fn a8_an_addition_succeeds_after_a_failed_one_and_when_it_is_repeated() {
+    let mut cluster = TestCluster::start(1, Journal::default).await;
+    let raft = cluster.leader().await;
+    raft.with_timeout(SHORT).add_member(9, "nowhere").await.unwrap_err();
+    let new = cluster.add_server().await;
+    raft.add_member(new.id(), new.address().unwrap()).await.unwrap();
+    assert_eq!(status(&raft).configuration.voters(), [raft.id(), new.id()]);
 }
 
 #[tokio::test]

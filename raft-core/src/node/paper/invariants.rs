@@ -132,7 +132,10 @@ fn check_membership<S: Storage>(node: &Node<S>, leader: &Leader) -> Result<(), &
     check([
         (all_are_followers && all_are_members, "the followers are the other members"),
         (leader.transfer.is_none_or(|transfer| current.is_voter(transfer.target)), "leadership goes to a voter"),
-        (leader.promotion.is_none() || !current.is_joint(), "nobody is promoted during a joint configuration"),
+        (
+            leader.promotion.as_ref().is_none_or(|promotion| promotion.is_slow) || !current.is_joint(),
+            "only a slow promotion waits during a joint configuration",
+        ),
         (previous.is_none_or(|(index, _)| *index <= node.log.commit_index()), "one configuration is uncommitted"),
         (previous.is_none_or(|(_, previous)| is_successor(previous, current)), "consecutive quorums intersect (§6)"),
         (!node.is_replaced(), "a leader has the recorded disk"),

@@ -10,7 +10,8 @@
 //! If the leader fails in between, the next leader continues (fault M3).
 //!
 //! New voters are first added as learners, which do not count. The leader promotes them when it knows their disks
-//! (`incarnation.rs`) and, if requested, when they have caught up (dissertation §4.2.1).
+//! (`incarnation.rs`) and, if requested, when they have caught up (dissertation §4.2.1). If that is slow and the change removes
+//! no voter, it promotes each one separately, so that a failed server does not block the others (fault A8).
 //!
 //! Invariants:
 //!
@@ -19,6 +20,8 @@
 //!   term (faults M1, M4).
 //! * No change is started whose new voters could not commit it, because it would stop the cluster.
 //! * A leader that is no longer a voter transfers its leadership once its removal is committed (fault M7).
+
+use alloc::vec::Vec;
 
 use crate::node::Node;
 use crate::node::state::progress::Progress;
@@ -47,7 +50,7 @@ impl<S: Storage> Node<S> {
         };
         let index = self.log.last().index.next();
         if let Role::Leader(leader) = &mut self.role {
-            let promotion = Promotion { change, start: index, round_end: index, round_start: self.now };
+            let promotion = Promotion { change, start: index, round_end: index, round_start: self.now, is_slow: false };
             leader.promotion = must_wait.then_some(promotion);
         }
         // The entry is in the log even if sending it fails and this node halts.
@@ -151,29 +154,48 @@ impl<S: Storage> Node<S> {
     fn promote(&mut self, mut promotion: Promotion) -> Option<Configuration> {
         let (commit_index, current) = (self.log.commit_index(), self.configurations.current());
         let Role::Leader(leader) = &self.role else { return None };
+        let duration = self.now.saturating_sub(promotion.round_start);
+        let is_short_round = duration < u64::from(self.disk.timeout(self.config.election_timeout_ticks));
+        promotion.is_slow |= !is_short_round;
+        let partial = self.partial_target(leader, &promotion);
+        let is_partial = partial.is_some();
+        let target = partial.unwrap_or_else(|| promotion.change.configuration()).inheriting(current);
         // Old voters need not catch up: they count already, even if they are down.
-        let new_voters = promotion.change.voters.iter().filter(|id| !current.is_voter(**id));
+        let new_voters = target.voters().iter().filter(|id| !current.is_voter(**id));
         let new_voters = new_voters.filter(|id| leader.follower(**id).is_some());
         let matched = new_voters.map(|id| leader.recognized(*id).map_or(LogIndex(0), Progress::match_index));
         let reached = matched.min().unwrap_or(commit_index).min(commit_index);
-        let duration = self.now.saturating_sub(promotion.round_start);
-        let is_short_round = duration < u64::from(self.disk.timeout(self.config.election_timeout_ticks));
         let is_up_to_date = reached == commit_index || (reached >= promotion.round_end && is_short_round);
         // A server that has the entry which made it a learner has responded since, so its disk is known.
         let is_ready = reached >= promotion.start && (is_up_to_date || !promotion.change.catch_up);
-        let target = promotion.change.configuration().inheriting(current);
+        let mut next = None;
         if is_ready && self.check_voters(leader, &target, |_| false).is_ok() {
             mark!(LearnerPromoted);
-            return Some(next_configuration(current, &target));
-        }
-        if reached >= promotion.round_end {
+            next = Some(next_configuration(current, &target));
+        } else if reached >= promotion.round_end {
             mark!(CatchUpRound);
             (promotion.round_end, promotion.round_start) = (commit_index, self.now);
         }
         if let Role::Leader(leader) = &mut self.role {
-            leader.promotion = Some(promotion);
+            leader.promotion = (next.is_none() || is_partial).then_some(promotion);
         }
-        None
+        next
+    }
+
+    /// The current members, with votes for the new voters that have finished the round. `None` if they wait for the others.
+    fn partial_target(&self, leader: &Leader, promotion: &Promotion) -> Option<Configuration> {
+        let current = self.configurations.current();
+        let voters = &promotion.change.voters;
+        if !promotion.is_slow || !current.voters().iter().all(|id| voters.contains(id)) {
+            return None;
+        }
+        let has_finished = |id| leader.recognized(id).is_some_and(|its| its.match_index() >= promotion.round_end);
+        let (ahead, behind): (Vec<NodeId>, Vec<NodeId>) = voters
+            .iter()
+            .partition(|id| current.is_voter(**id) || (has_finished(**id) && self.is_responsive(leader, **id)));
+        let learners = current.learners().iter().copied().filter(|id| !ahead.contains(id));
+        let target = Configuration::joint(ahead.iter().copied(), [], learners);
+        (!behind.is_empty() && target.voters() != current.voters()).then_some(target)
     }
 }
 

@@ -85,6 +85,8 @@ pub(crate) struct Promotion {
     pub(crate) round_end: LogIndex,
     /// Tick at which the current round started.
     pub(crate) round_start: u64,
+    /// Whether a round has lasted for an election timeout.
+    pub(crate) is_slow: bool,
 }
 
 /// The size of the proposals that are not committed yet. It belongs to one leadership, so it cannot leak (fault L12).

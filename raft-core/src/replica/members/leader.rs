@@ -1,7 +1,7 @@
 //! The leader's side of a [`ClusterRequest`].
 //!
 //! A new server must catch up before it becomes a voter, and other changes must not cancel this. If a second server is
-//! added meanwhile, the leader waits for both. If a server is removed meanwhile, the leader defers the promotion, and
+//! added meanwhile, it joins the same change. If a server is removed meanwhile, the leader defers the promotion, and
 //! repeats it afterwards.
 
 use alloc::string::String;

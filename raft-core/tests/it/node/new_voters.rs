@@ -103,14 +103,14 @@ fn promoting_a_known_learner_does_not_wait_for_it() {
     assert_eq!(configurations(&cluster, 1).len() - before, 2);
 }
 
-/// All new voters wait for the unreachable one, until another change replaces the first.
+/// The unreachable new voter remains a learner, until another change replaces the first.
 #[test]
 fn another_change_can_exclude_an_unreachable_new_voter() {
     let mut cluster = started(3, 5);
     cluster.isolate(5);
     cluster.step(1, change(&[1, 2, 3, 4, 5], &[], false));
     cluster.run(30);
-    assert_eq!(configuration(&cluster, 1).voters().len(), 3);
+    assert_eq!(configuration(&cluster, 1).to_string(), "1,2,3,4, learners 5");
     cluster.step(1, change(&[1, 2, 3, 4], &[], false));
     cluster.run(10);
     let now = configuration(&cluster, 1);

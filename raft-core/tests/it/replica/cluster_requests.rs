@@ -90,15 +90,27 @@ fn a_list_of_members_is_not_set_again_after_a_failover() {
 #[test]
 fn other_changes_do_not_cancel_an_addition() {
     let mut servers = Servers::new();
-    servers.join(5);
     let requests = [servers.request(1, add(4)), servers.request(2, add(5))];
     servers.run(20);
     assert_eq!(servers.call(2, remove(1)), Outcome::Refused(Refusal::PendingVoter { id: NodeId(4) }));
     assert_eq!(servers.call(2, remove(3)), Outcome::Done);
     assert_eq!([4, 5].map(|id| servers.role(1, id)), [Some(MemberRole::CatchingUp); 2]);
-    servers.join(4);
+    [4, 5].into_iter().for_each(|id| servers.join(id));
     assert_eq!(requests.map(|request| servers.outcome(request)), [Outcome::Done, Outcome::Done]);
     assert_eq!(servers.members(2), "1,2,4,5");
+}
+
+#[test]
+fn a8_a_new_server_that_is_down_blocks_no_other_addition() {
+    for (healthy, down) in [(4, 5), (5, 4)] {
+        let mut servers = Servers::new();
+        let requests = [4, 5].map(|id| servers.request(2, add(id)));
+        servers.run(20);
+        for (id, members) in [(healthy, format!("1,2,3,{healthy}, learners {down}")), (down, "1,2,3,4,5".into())] {
+            servers.join(id);
+            assert_eq!((servers.outcome(requests[id as usize - 4]), servers.members(2)), (Outcome::Done, members));
+        }
+    }
 }
 
 #[test]
