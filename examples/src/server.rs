@@ -12,6 +12,7 @@ use raft_core::config::SharedSettings;
 use raft_core::error::{Mismatch, StartError};
 use raft_kv::KvMachine;
 use raft_kv::log::OpenError;
+use raft_kv::log::inspect::Inspection;
 use raft_net_kv::FrontEnds;
 use raft_net_tcp::{
     BackupError, ClientOptions, Options, Raft, Raw, ServerError, ServerStatus, Tcp, TcpError, Tls, port_of,
@@ -320,6 +321,10 @@ fn options(args: &ServerArgs) -> Result<Options, String> {
 
     let Options { raft, files, tcp, .. } = &mut options;
     (raft.join, raft.address) = (args.join, Some(own_address.clone()));
+    // Numbered servers share a directory, so the files of server 1 show whether their number has changed (fault A7).
+    let first = Inspection::genesis_of(&args.data_dir.join("server-1"));
+    let has_changed = first.is_some_and(|genesis| genesis.configuration.members() != initial_members);
+    raft.waits_for_all_members = !shared.peers.is_empty() || has_changed;
     raft.cluster.clone_from(&shared.cluster);
     raft.moved = shared.moved.iter().cloned().collect();
     raft.election_timeout = Duration::from_millis(args.election_timeout_ms) + delay * DELAYS_PER_ELECTION;

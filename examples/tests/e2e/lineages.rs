@@ -91,3 +91,17 @@ fn n10_servers_with_leases_need_the_same_election_timeout() {
     cluster.server(1).wait_for_log("(600ms; this server: 300ms)");
     cluster.server(1).wait_for_log("--election-timeout-ms");
 }
+
+#[test]
+fn a7_a_higher_number_of_servers_creates_no_second_cluster() {
+    let mut cluster = Cluster::new(3);
+    cluster.options = vec!["--servers=1"];
+    cluster.start_server(1);
+    cluster.client(1, &["--servers=1", "--timeout=30s", "put", "'a'", "1"]).ok();
+    cluster.kill(1);
+    cluster.options.clear();
+    run_program(&mut cluster.server_command(1), "").code(1).logs("To add a member");
+    (2..=3).for_each(|id| cluster.start_server(id));
+    cluster.server(2).wait_for_log("waiting for server 1: a new cluster needs all");
+    assert!(!cluster.client(1, &["--timeout=1s", "put", "'a'", "2"]).status.success());
+}

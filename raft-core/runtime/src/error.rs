@@ -29,7 +29,10 @@ pub enum Error {
 #[non_exhaustive]
 pub enum Rejection {
     /// No leader could be reached in time, or the state machine was busy.
-    #[error("no leader in time, nothing was done: a majority of the servers must run and be connected")]
+    #[error(
+        "no leader in time, nothing was done: a majority of the servers must run and be connected; a new \
+         cluster needs all of them"
+    )]
     Timeout,
     /// The server opens or repairs its storage.
     #[error("the server is restoring its files: try again")]

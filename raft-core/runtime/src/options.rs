@@ -25,6 +25,9 @@ pub struct RaftOptions {
     /// Join a running cluster instead of creating one: the server waits until it is [added](crate::Raft::add_member).
     /// Needed at the first start of a new server, and of one that has lost its storage.
     pub join: bool,
+    /// A new cluster begins only after all [`members`](Self::members) have responded. With `false`, a majority begins after two
+    /// seconds, even if a stopped member has the data of an existing cluster (fault A7). Default: `true`.
+    pub waits_for_all_members: bool,
     /// Addresses of members that have moved while the cluster was down. They take precedence over the replicated
     /// configuration (fault M11).
     pub moved: BTreeMap<NodeId, String>,
@@ -50,6 +53,7 @@ impl RaftOptions {
             members: members.into_iter().map(|(id, address)| (id.into(), address.to_string())).collect(),
             address: None,
             join: false,
+            waits_for_all_members: true,
             moved: BTreeMap::new(),
             cluster: "raft".into(),
             election_timeout: Duration::from_millis(300),
@@ -101,6 +105,7 @@ impl RaftOptions {
             boot_id: Some(rand::random()),
             is_initial_member: !self.join,
             discovery_ticks: self.ticks(CONNECTING_MAX).saturating_add(ELECTION_TICKS),
+            waits_for_all_members: self.waits_for_all_members,
             lease: self.lease_drift.map(lease),
             addresses: self.members.iter().cloned().chain(own).collect(),
             moved: self.moved.clone(),

@@ -77,6 +77,8 @@ impl<A: Replicated> TestCluster<A> {
     ) -> Self {
         let ids = (1..=servers).map(NodeId);
         let mut options = RaftOptions::new(1, ids.clone().map(|id| (id, address(id))));
+        // A test may stop a server before the others have reached it.
+        options.waits_for_all_members = false;
         configure(&mut options);
         let (servers, network) = (BTreeMap::new(), MemoryTransport::default());
         let mut cluster = Self { servers, network, options, initial: Box::new(initial) };

@@ -256,7 +256,9 @@ impl<S: Storage> Node<S> {
 
     /// Whether this server is empty, and still asks the other initial members for their lineages (`greeting.rs`).
     pub(crate) fn is_discovering(&self) -> bool {
-        self.is_empty() && self.peers.is_discovering(self.now)
+        // With a lineage, this server creates no cluster, and the existing one may need its vote.
+        let needs_all = self.config.waits_for_all_members && !self.lineage.is_known();
+        self.is_empty() && !self.peers.undiscovered().is_empty() && (needs_all || self.now < self.peers.discovery_end())
     }
 
     /// The lineage of the log.

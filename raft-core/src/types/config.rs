@@ -74,6 +74,9 @@ pub struct Config {
     /// A server with an empty log takes part in elections only when all initial members have responded, or after this
     /// number of ticks. If one of them has data, it creates no cluster (fault M12).
     pub discovery_ticks: u32,
+    /// Whether a new cluster begins only after all initial members have responded, however long that takes. A silent one may have the
+    /// data of an existing cluster (fault A7). Default: `false`.
+    pub waits_for_all_members: bool,
     /// Settings of the application that must be equal on all servers. The library adds its own (fault N10).
     pub shared_settings: SharedSettings,
     /// Leases, with which a leader serves reads without contacting the other servers. Off by default.
@@ -130,6 +133,7 @@ impl Config {
             rejoin: None,
             addresses: BTreeMap::new(),
             moved: BTreeMap::new(),
+            waits_for_all_members: false,
             discovery_ticks: 100,
             shared_settings: SharedSettings::default(),
             lease: None,

@@ -254,7 +254,7 @@ pub enum StartError {
         compacted: LogIndex,
     },
     /// The server neither is an initial member nor joins a cluster.
-    #[error("server {id} is not an initial member: add it to the list on all servers, or let it join the cluster")]
+    #[error("server {id} is not an initial member: let it join the cluster, or add it to the list of a new cluster")]
     NoMember {
         /// The server.
         id: NodeId,

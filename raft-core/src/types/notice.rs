@@ -76,6 +76,11 @@ pub enum Notice {
         /// Whether the peer's configuration contains this server. Otherwise it must be added.
         is_member: bool,
     },
+    /// This server is empty, and creates no cluster before an initial member has responded (fault A7).
+    MemberAwaited {
+        /// The member.
+        peer: NodeId,
+    },
     /// This server is empty, and creates no cluster while a peer repairs its storage (fault M12).
     PeerRepairing {
         /// The peer.
@@ -165,6 +170,7 @@ impl Notice {
             Self::GrowthRefused(_)
             | Self::Removed
             | Self::TimerStaysDue
+            | Self::MemberAwaited { .. }
             | Self::PeerDiverged { .. }
             | Self::EntriesLost { .. }
             | Self::StateDiffers { .. } => Severity::Warning,
@@ -227,6 +233,11 @@ impl fmt::Display for Notice {
                 "the transfer of leadership to server {target} was aborted: that server is too slow or no longer a voter"
             ),
             Self::PeerRefused { peer, mismatch } => write!(f, "server {peer} is refused: {mismatch}"),
+            Self::MemberAwaited { peer } => write!(
+                f,
+                "waiting for server {peer}: a new cluster needs all its initial members. To add a member to an existing \
+                 cluster, keep the original list, start the new server with `join`, and add it"
+            ),
             Self::PeerRepairing { peer } => {
                 write!(f, "waiting for server {peer}, which may have data: the server is repairing its files")
             }

@@ -12,11 +12,12 @@ use raft_core::{Digest, Entry, LogIndex, Term};
 
 use super::OpenError;
 use super::block_reader::BlockReader;
-use super::frame::BlockRef;
+use super::frame::{BlockRef, SegmentHeader};
 use super::seal::Seal;
-use super::segments::{ARCHIVE, Segment, find_segment, snapshot_name};
+use super::segments::reader::SegmentReader;
+use super::segments::{ARCHIVE, Segment, find_segment, segment_numbers, snapshot_name};
 use crate::block::{Block, Genesis, payload};
-use crate::disk::ReadOnlyDisk;
+use crate::disk::{Disk as _, ReadOnlyDisk};
 
 mod map;
 mod sealed;
@@ -120,6 +121,17 @@ impl Inspection {
         let found = Self::read_all(disk, progress)?;
         found.disk.recheck().map_err(OpenError::Disk)?;
         Ok(found)
+    }
+
+    /// Reads only the content of block 0, without a lock, so its server may run. `None` if there is no readable log.
+    #[must_use]
+    pub fn genesis_of(dir: &Path) -> Option<Genesis> {
+        let disk = ReadOnlyDisk::unlocked(dir).ok()?;
+        segment_numbers(&disk.files()).into_iter().find_map(|number| {
+            let mut reader = SegmentReader::open(&disk, number).ok()?;
+            let SegmentHeader::Known { start, .. } = reader.header().ok()? else { return None };
+            reader.checkpoint(start).ok()?.map(|(checkpoint, _)| checkpoint.genesis)
+        })
     }
 
     pub(super) fn locked(dir: &Path) -> Result<Self, OpenError> {

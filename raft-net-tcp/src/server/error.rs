@@ -14,7 +14,9 @@ use crate::tls::CertificateOwner;
 #[non_exhaustive]
 pub enum TcpError {
     /// The options have no address for this server.
-    #[error("server {id} is not an initial member: add it to the list on all servers, or let it join with its address")]
+    #[error(
+        "server {id} is not an initial member: add it to the list of a new cluster, or let it join with its address"
+    )]
     NoAddress {
         /// This server.
         id: NodeId,

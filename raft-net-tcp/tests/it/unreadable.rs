@@ -91,7 +91,8 @@ async fn v1_a_program_that_cannot_decode_its_log_does_not_start_and_changes_no_f
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a8_v1_a_running_server_stops_at_a_command_of_another_version() {
     let dir = tempfile::tempdir().unwrap();
-    let options = options(22, &[1, 2, 3], &dir);
+    let mut options = options(22, &[1, 2, 3], &dir);
+    options.iter_mut().for_each(|options| options.raft.waits_for_all_members = false);
     let (one, two) = tokio::join!(start::<NotedDeposit>(&options[0]), start::<NotedDeposit>(&options[1]));
     let (one, _two) = (one.unwrap(), two.unwrap());
     assert_eq!(one.write(NotedDeposit::default()).await.unwrap(), 1);

@@ -7,6 +7,9 @@
 //! A server with an empty log also greets the other initial members. It takes no part in elections until all have
 //! responded, or until [`discovery_ticks`](crate::Config::discovery_ticks) have passed. If one of them has data, the
 //! empty server adopts its lineage, and therefore never creates a second cluster (`lineage.rs`).
+//!
+//! A member with data may be down, or refuse to start because the list of members was extended. So with
+//! [`waits_for_all_members`](crate::Config::waits_for_all_members), the time limit applies only after a cluster was found (fault A7).
 
 use alloc::boxed::Box;
 use alloc::string::ToString;
@@ -54,6 +57,11 @@ impl<S: Storage> Node<S> {
         if is_due && self.is_empty() {
             for peer in self.peers.undiscovered().to_vec() {
                 self.greet(peer, false);
+            }
+        }
+        if self.now == self.peers.discovery_end() && self.is_discovering() {
+            for peer in self.peers.undiscovered().to_vec() {
+                self.notify(Notice::MemberAwaited { peer });
             }
         }
     }

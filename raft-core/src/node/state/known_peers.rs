@@ -45,8 +45,8 @@ impl KnownPeers {
         self.discovery_end = now.saturating_add(ticks.into());
     }
 
-    pub(crate) const fn is_discovering(&self, now: u64) -> bool {
-        !self.undiscovered.is_empty() && now < self.discovery_end
+    pub(crate) const fn discovery_end(&self) -> u64 {
+        self.discovery_end
     }
 
     /// Returns `true` only at the first call.

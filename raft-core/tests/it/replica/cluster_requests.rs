@@ -293,3 +293,21 @@ fn n6_a_non_member_and_an_impossible_term_do_not_depose_the_leader() {
     assert_eq!(leader.node().role(), RoleName::Leader);
     assert_eq!(leader.next_notice(), Some(Notice::MessageDropped { from: NodeId(2), reason: PeerFault::TermTooHigh }));
 }
+
+#[test]
+fn a7_only_a_new_cluster_needs_all_initial_members() {
+    let mut servers = Servers::stopped(|_| Sum::default());
+    servers.configure = Box::new(|config, _| (config.waits_for_all_members, config.discovery_ticks) = (true, 30));
+    [1, 2].into_iter().for_each(|id| servers.start(id, None, |_| ()));
+    servers.run(200);
+    assert_eq!((servers[1].status().term, servers.count(1, &Notice::MemberAwaited { peer: NodeId(3) })), (Term(0), 1));
+
+    // Server 3 responds, but receives no entry. It later votes without having reached server 2 again.
+    servers.is_lost = |message| message.to == NodeId(3) && !matches!(message.body, Body::Greeting(_));
+    servers.start(3, None, |_| ());
+    servers.run(200);
+    servers.stop(2);
+    [1, 3].into_iter().for_each(|id| servers.restart(id));
+    servers.is_lost = |_| false;
+    servers.run_until(|servers| servers[3].status().leader == Some(NodeId(1)));
+}
