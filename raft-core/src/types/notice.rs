@@ -76,6 +76,11 @@ pub enum Notice {
         /// Whether the peer's configuration contains this server. Otherwise it must be added.
         is_member: bool,
     },
+    /// This server is empty, and creates no cluster before an initial member has responded (fault A7).
+    MemberAwaited {
+        /// The member.
+        peer: NodeId,
+    },
     /// This server is empty, and creates no cluster while a peer repairs its storage (fault M12).
     PeerRepairing {
         /// The peer.
@@ -139,6 +144,8 @@ pub enum Notice {
         /// A voter whose state machine has done the same work.
         target: NodeId,
     },
+    /// Several entries have not removed a timer that is due. This leader slows down to one entry per second for it.
+    TimerStaysDue,
     /// This server votes again after a reset.
     Rejoined,
     /// This leader has appended the entry that activates a version of the state machine.
@@ -167,6 +174,8 @@ impl Notice {
             Self::Halted(_) | Self::SnapshotDiscarded(_) | Self::PeerRefused { .. } => Severity::Error,
             Self::GrowthRefused(_)
             | Self::Removed
+            | Self::TimerStaysDue
+            | Self::MemberAwaited { .. }
             | Self::PeerDiverged { .. }
             | Self::EntriesLost { .. }
             | Self::MachineStalled { .. }
@@ -230,6 +239,11 @@ impl fmt::Display for Notice {
                 "the transfer of leadership to server {target} was aborted: that server is too slow or no longer a voter"
             ),
             Self::PeerRefused { peer, mismatch } => write!(f, "server {peer} is refused: {mismatch}"),
+            Self::MemberAwaited { peer } => write!(
+                f,
+                "waiting for server {peer}: a new cluster needs all its initial members. To add a member to an existing \
+                 cluster, keep the original list, start the new server with `join`, and add it"
+            ),
             Self::PeerRepairing { peer } => {
                 write!(f, "waiting for server {peer}, which may have data: the server is repairing its files")
             }
@@ -248,6 +262,10 @@ impl fmt::Display for Notice {
             Self::MachineStalled { target } => {
                 write!(f, "the state machine makes no progress: transferring leadership to server {target}")
             }
+            Self::TimerStaysDue => f.write_str(
+                "a timer stays due, so other timers may be a second late: `advance` must remove the timer that \
+                 `next_deadline` reports",
+            ),
             Self::Rejoined => f.write_str("member of the cluster again"),
             Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
             Self::Halted(fault) => write!(f, "halted: {fault}"),

@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::error::Refusal;
 use raft_core::replica::ClusterRequest;
 #[cfg(doc)]
 use raft_core::status::Status;
@@ -135,7 +136,9 @@ impl<A> Raft<A> {
     }
 
     /// Adds a server that was started with [`RaftOptions::join`], and waits until it has caught up and votes. For a
-    /// member, this changes its address.
+    /// member, this changes its address. It is safe to repeat the call.
+    ///
+    /// After a timeout, the server may remain a learner, and get its vote later. [`remove_member`](Self::remove_member) cancels that.
     pub async fn add_member(&self, id: impl Into<NodeId>, address: &str) -> Result<(), Error> {
         self.change(ClusterRequest::AddVoter { id: id.into(), address: address.into() }).await
     }
@@ -170,10 +173,14 @@ impl<A> Raft<A> {
     }
 
     async fn change(&self, change: ClusterRequest) -> Result<(), Error> {
-        self.inbox.change(change, CHANGE_TIMEOUT).await
+        match self.inbox.change(change, CHANGE_TIMEOUT).await {
+            // An earlier call may have completed after its timeout (fault A8).
+            Err(Error::NotApplied(Rejection::Refused(Refusal::Unchanged))) => Ok(()),
+            result => result,
+        }
     }
 
-    /// Writes a snapshot of this server's state, and compacts its log. This also happens by itself.
+    /// Writes a snapshot of this server's state, compacts its log, and waits until both are durable. This also happens by itself.
     pub async fn snapshot(&self) -> Result<(), Error> {
         self.inbox.request(Duration::MAX, Job::Snapshot).await
     }
@@ -187,14 +194,16 @@ impl<A> Raft<A> {
         self.inbox.check_stoppable(self.id()).await
     }
 
-    /// Transfers the leadership if this server leads, stops the server, and waits until its storage and its transport are
-    /// closed.
+    /// Refuses new requests, completes the writes that have begun, transfers the leadership if this server leads, and waits until
+    /// its storage and its transport are closed.
+    ///
+    /// The writes fail after 5 s without progress, or after three election timeouts if there is no leader.
     ///
     /// # Errors
     /// The server had stopped before, for this reason.
     pub async fn shutdown(&self) -> Result<(), ServerError> {
         self.inbox.shared.stop();
-        match self.stopped().await {
+        match self.closed().await {
             ServerError::ShutDown => Ok(()),
             error => Err(error),
         }
@@ -210,9 +219,19 @@ impl<A> Raft<A> {
         }
     }
 
-    /// Waits until the server has stopped, and returns the reason. A halted server has not stopped: it reports
-    /// [`Status::fault`].
+    /// Waits until the server has stopped or halted, and returns the cause. A halted server keeps its storage and its transport
+    /// open, and reports its status, until it is shut down or dropped.
     pub async fn stopped(&self) -> ServerError {
+        let has_ended = |state: &ServerState| matches!(state, ServerState::Halted(_) | ServerState::Stopped(_));
+        match self.inbox.shared.state.subscribe().wait_for(has_ended).await.as_deref() {
+            Ok(ServerState::Halted(cause) | ServerState::Stopped(cause)) => cause.clone(),
+            _ => ServerError::Panicked,
+        }
+    }
+
+    /// Waits until the storage and the transport are closed, and returns the cause. Unlike [`stopped`](Self::stopped), it continues to
+    /// wait after a halt, for a program that keeps reporting the status.
+    pub async fn closed(&self) -> ServerError {
         self.inbox.shared.stopped().await
     }
 

@@ -77,8 +77,8 @@ pub(crate) struct Queues {
     pub(crate) is_stopping: bool,
     /// Is added to the clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
     pub(crate) clock_offset: Duration,
-    /// The error for all requests, while no event loop runs.
-    closed: Option<Error>,
+    /// The error for new requests, during a shutdown and while no event loop runs.
+    pub(crate) closed: Option<Error>,
 }
 
 pub(crate) struct Write {
