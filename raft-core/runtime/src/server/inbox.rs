@@ -280,7 +280,7 @@ impl Inbox {
 
     /// The active version in the last published status, or 0.
     pub(crate) fn active_version(&self) -> u32 {
-        self.shared.status.borrow().as_ref().map_or(0, |status| status.version)
+        Option::as_ref(&self.shared.status.borrow()).map_or(0, |status| status.version)
     }
 
     pub(crate) async fn confirm(&self) -> Result<ConfirmedState, Error> {
