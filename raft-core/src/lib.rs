@@ -202,7 +202,7 @@ pub mod message {
     pub use crate::types::message::{
         AppendEntries, AppendEntriesResponse, Body, Forward, ForwardResponse, Greeting, Heartbeat, HeartbeatResponse,
         InstallSnapshotResponse, PreVote, PreVoteResponse, ReadIndex, ReadIndexResponse, ReadToken, RequestVote,
-        RequestVoteResponse, StateDigest, StateReport,
+        RequestVoteResponse, StateDigest, StateReport, StateSource,
     };
     pub use crate::types::{Entries, ReadId};
 }

@@ -129,7 +129,7 @@ marks! {
     LineageAdopted "A server takes over the lineage of a peer, without having its first configuration (M12)."
     OtherLineageRefused "A server refuses a peer of another lineage (M13)."
 
-    StateDecided "A majority has reported the same state digest, and the leader appends it to the log (I12)."
+    StateDecided "The leader appends the result of a comparison of the states to the log (I12)."
     BatchResent "An origin sends a batch again."
     CopyConfirmed "A leader receives a copy of a batch in its log, and confirms it again."
     ReplyLost "A received snapshot covers a batch of this server (S7)."

@@ -30,7 +30,9 @@ pub use crate::types::entry::apply_state::ApplyState;
 pub use crate::types::entry::batch::{Batch, Commands};
 pub use crate::types::message::cluster_request::ClusterRequest;
 use apply::applier::{Applier, MachineFacts};
+use apply::comparison::Comparisons;
 pub use apply::decoding::check_entry;
+use apply::digests::OwnDigests;
 pub use apply::machine_task::MachineTask;
 use apply::machine_task::WaitingWork;
 use apply::{database, decoding};
@@ -124,6 +126,9 @@ pub struct Replica<S, T, M> {
     apply_state: ApplyState,
     /// The last entry that the state had at the start, with its term. A database may be ahead of the snapshot.
     stored: (LogIndex, Term),
+    /// The last entry whose digest the log had at the start, with its term.
+    recorded_at_start: (LogIndex, Term),
+    comparisons: Comparisons,
     clock: LeaderClock,
     own_writes: OwnWrites,
     forwarded_writes: ForwardedWrites,
@@ -170,11 +175,22 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         decoding::check_configurations::<M>(&storage, versions)?;
         let node = Node::new(node_config(config, &limits, &storage, &machine), storage)?;
-        let mut applier = Applier::new(machine, limits.state_digest_every);
+        let mut applier = Applier::new(machine);
         let (stored, snapshot_bytes) = database::load_state(&node, &mut applier)?;
-        decoding::check_log::<M>(node.storage(), stored.index, stored.apply_state.clone(), versions)?;
+        let records = decoding::check_log::<M>(node.storage(), stored.index, stored.apply_state.clone(), versions)?;
         members::check_initial_member(&node)?;
-        Ok(Self {
+        let mut recorded_at_start = Default::default();
+        if limits.compares_states() {
+            let digests =
+                applier.digests.insert(OwnDigests::new(stored.index, node.log().last().index, records.disputed));
+            if let Some(record) = records.last_digest {
+                digests.expect(record);
+                recorded_at_start = (record.index, node.storage().term(record.index)?);
+            }
+        }
+        let mut replica = Self {
+            recorded_at_start,
+            comparisons: Comparisons::default(),
             stored: (stored.index, stored.term),
             apply_state: stored.apply_state,
             clock: LeaderClock::default(),
@@ -206,7 +222,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             restored_bytes: 0,
             is_snapshot_requested: false,
             seal: SealTimer::default(),
-        })
+        };
+        replica.update_digest_progress();
+        Ok(replica)
     }
 
     /// Advances time by one tick, the unit of all timeouts in [`Config`].
@@ -221,6 +239,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.handle(Event::Tick);
         self.tick_readiness();
         self.tick_members();
+        self.tick_comparisons();
         let is_writing = self.durable != self.begun || self.proposal_bytes() > 0;
         if self.seal.tick((self.durable, self.node.commit_index()), is_writing) && !self.is_halted() {
             self.seal();
@@ -297,6 +316,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             } else if self.may_continue_snapshot() {
                 self.continue_snapshot();
             } else {
+                self.begin_comparison_if_due();
                 return self.check_free_space();
             }
         }
@@ -408,7 +428,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 /// The configuration with which a [`Replica`] runs its node. `machine` is in its initial state.
 fn node_config(mut config: Config, limits: &Limits, storage: &impl Storage, machine: &impl StateMachine) -> Config {
     config.tail_bytes = config.tail_bytes.min(limits.snapshot_every_bytes.unwrap_or(usize::MAX));
-    config.shared_settings.set("initial state", machine.digest());
+    // The second half may differ between releases.
+    config.shared_settings.set("initial state", format_args!("{:.32}", machine.digest()));
     if let Some(every) = limits.state_digest_every.filter(|every| *every > 0) {
         config.shared_settings.set("state digest interval", every);
     }

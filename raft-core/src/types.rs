@@ -84,7 +84,7 @@ pub enum Payload {
     Command(Bytes),
     /// The members of the cluster from this entry on (§6), [encoded](crate::Configuration::to_bytes).
     Configuration(Bytes),
-    /// The state that a majority had after an earlier entry, [encoded](crate::message::StateDigest::to_bytes).
+    /// The state that a majority had after an earlier entry, or a dispute about it, [encoded](crate::message::StateDigest::to_bytes).
     StateDigest(Bytes),
 }
 

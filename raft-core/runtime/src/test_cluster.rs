@@ -163,6 +163,7 @@ impl<A: Replicated> TestCluster<A> {
     pub async fn stop(&self, id: impl Into<NodeId>) {
         let id = id.into();
         lock(&self.network.0).inboxes.remove(&id);
+        self.server(id).inbox.shared.queues().skips_record = true;
         // It may have stopped before, for any reason.
         drop(self.server(id).shutdown().await);
     }
@@ -170,14 +171,16 @@ impl<A: Replicated> TestCluster<A> {
     /// Stops a server if it runs, and starts it again with its data.
     pub async fn restart(&mut self, id: impl Into<NodeId>) -> Raft<A> {
         let id = id.into();
+        self.stop(id).await;
         self.restart_as(id, (self.initial)(id)).await
     }
 
-    /// Like [`restart`](Self::restart), but with another release of the application, to test an upgrade. Only the returned handle
+    /// Shuts a server down, and starts it with another release of the application, to test an upgrade. Only the returned handle
     /// can read its state; that from [`server`](Self::server) still sends the commands of `A`.
     pub async fn restart_as<B: Replicated>(&mut self, id: impl Into<NodeId>, initial: B) -> Raft<B> {
         let id = id.into();
-        self.stop(id).await;
+        // It may have stopped before, for any reason.
+        drop(self.server(id).shutdown().await);
         self.start_server(id, false, self.find(id).1.clone(), initial).await
     }
 

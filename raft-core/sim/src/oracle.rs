@@ -17,7 +17,7 @@
 //! | 9 | order | snapshot <= applied <= commit <= last; match < next; no committed entry is removed. |
 //! | 10 | configurations | A log has at most one uncommitted configuration. Consecutive configurations have overlapping quorums. |
 //! | 11 | durable responses | A response to a client names a committed entry that is on disk. |
-//! | 12 | equal states | Servers have equal state digests at every 64th entry and in snapshots, and equal states at the end. A server whose state differs from the majority's stops. |
+//! | 12 | equal states | Servers have equal state digests at every 64th entry and in snapshots, and equal states at the end. A server whose state differs from the majority's, or whose replay differs from a recorded digest, stops. No server answers during a dispute. |
 //! | 13, 14 | exactly once, linearizable | The workload checks these ([`take_applied`](Oracle::take_applied)). |
 //! | 15 | budgets | Queues and uncommitted entries stay within their limits. A server without free space appends no commands. |
 //! | 16 | nothing is sent too early | Terms, votes, acknowledgements and responses leave a server only when they are durable. |
@@ -204,7 +204,7 @@ impl Oracle {
         if let Some(server) = self.servers.get_mut(&server) {
             server.view = None;
             server.forget_messages();
-            server.tap.borrow_mut().state.is_altered = false;
+            server.tap.borrow_mut().state = states::OwnState::default();
         }
     }
 
@@ -309,6 +309,10 @@ impl Oracle {
     /// The response is wrong, or may be lost.
     pub fn replied(&mut self, id: NodeId, outcome: &Outcome) -> Result<(), Failure> {
         let Some(ObservedServer { view: Some(seen), tap, .. }) = self.servers.get(&id) else { return Ok(()) };
+        let is_answer = matches!(outcome, Outcome::Applied { .. } | Outcome::Readable { .. });
+        check(!(is_answer && tap.borrow().state.is_doubtful()), "no doubtful answers", || {
+            format!("server {id} answers during a dispute, or from a replay that differs")
+        })?;
         match outcome {
             Outcome::Applied { position, .. } => {
                 let mark = EntryMark { term: position.term, digest: position.digest };

@@ -214,6 +214,9 @@ pub enum InjectedFault {
     /// A bit flips in the memory of the state machine, until the server restarts or installs a snapshot. Responses stay
     /// correct. The server must never be the only voter, because its state would then be that of the majority.
     AlteredState { target: FaultTarget },
+    /// The server restarts with a release that has the same version, but applies the commands differently that a digest in its
+    /// log covers (fault A1). It must halt. Its next start has the previous release.
+    ChangedApply { target: FaultTarget, down: Time },
     /// The server restarts with the new release. Skipped without an [old one](crate::Simulation::old_release).
     Upgrade { target: FaultTarget, down: Time },
     /// The server restarts with the old release. Skipped once a leader has begun to activate the new version.
@@ -345,6 +348,7 @@ impl InjectedFault {
             Self::Drift { .. } => "clock drift",
             Self::Jump { .. } => "clock jump",
             Self::AlteredState { .. } => "altered state",
+            Self::ChangedApply { .. } => "changed apply",
             Self::Upgrade { .. } => "upgrade",
             Self::Rollback { .. } => "rollback",
             Self::FailedDatabase { .. } => "failed database",
@@ -391,6 +395,7 @@ impl InjectedFault {
             Self::Crash { down: lasts, .. }
             | Self::CrashAtWrite { down: lasts, .. }
             | Self::PlannedRestart { down: lasts, .. }
+            | Self::ChangedApply { down: lasts, .. }
             | Self::Upgrade { down: lasts, .. }
             | Self::Rollback { down: lasts, .. }
             | Self::FailedWrite { down: lasts, .. }
@@ -433,6 +438,7 @@ impl InjectedFault {
             | Self::CrashAtWrite { .. }
             | Self::Pause { .. }
             | Self::HungMachine { .. }
+            | Self::ChangedApply { .. }
             | Self::Drift { .. }
             | Self::Jump { .. }
             | Self::Upgrade { .. }
@@ -472,6 +478,7 @@ impl InjectedFault {
             | Self::CrashAtWrite { target, .. }
             | Self::Pause { target, .. }
             | Self::HungMachine { target, .. }
+            | Self::ChangedApply { target, .. }
             | Self::Drift { target, .. }
             | Self::Jump { target, .. }
             | Self::AlteredState { target }

@@ -407,8 +407,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                         NodeFault::Storage(_) => may_halt,
                         NodeFault::Diverged { .. } | NodeFault::CommittedEntryLost { .. } => false,
                         NodeFault::StateDiverged { .. } | NodeFault::StateCorrupted { .. } => is_altered,
-                        // Three different states need two alterations.
-                        NodeFault::NotDeterministic { .. } => self.faults.get("altered state") >= Some(&2),
+                        NodeFault::ReplayDiffers { .. } => is_altered || self.oracle.has_changed_apply(id),
                         NodeFault::Database(_) => process.has_failing_database,
                         NodeFault::Version(_) => self.upgrade_if_too_old(id),
                         NodeFault::Unreadable(_) | NodeFault::SnapshotDigest { .. } => false,
@@ -428,6 +427,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 Notice::StateDiffers { peer, index } if !self.faults.contains_key("altered state") => {
                     let what = format!("server {id} reports that the state of server {peer} differs after {index}");
                     return Err(Failure::new("equal states", what));
+                }
+                Notice::Dispute { index } if !self.faults.contains_key("altered state") => {
+                    return Err(Failure::new("equal states", format!("server {id} has a dispute about entry {index}")));
                 }
                 Notice::RoleChanged { .. } => {}
                 notice => self.record(|| TraceEvent::Server { server: id, words: format!("{notice:?}") }),

@@ -17,6 +17,7 @@ use crate::types::error::{Fault, StartError, StorageError};
 /// | the system lacks a resource, such as file descriptors | try again after a pause | the same |
 /// | state differs from that of a majority | rebuild the state from the storage | reset the server |
 /// | the same in a database, which cannot be rebuilt | reset the server | the same |
+/// | the replay differs from the recorded past (fault A1) | nothing: the files stay for the previous release | |
 ///
 /// A new release that computes other replies or digests also differs from the majority, but its files are intact (fault V3). So
 /// the server is only reset if its snapshot or database can be the cause, and the program is unlikely to be.
@@ -87,9 +88,10 @@ impl RecoveryPolicy {
                     .then(|| RecoveryStep::Reset(format!("the database was wrong after block {index}")));
             }
             // No comparison has shown that the rebuilt state was ever right, so the storage may be the cause.
-            (Fault::StateDiverged { index } | Fault::StateCorrupted { index }, PreviousStep::StateRebuilt)
-                if *index <= self.first_comparison =>
-            {
+            (
+                Fault::StateDiverged { index } | Fault::StateCorrupted { index } | Fault::ReplayDiffers { index },
+                PreviousStep::StateRebuilt,
+            ) if *index <= self.first_comparison => {
                 let reason = format!("the state rebuilt from its files was also wrong after block {index}");
                 return self.may_reset.then_some(RecoveryStep::Reset(reason));
             }
@@ -185,6 +187,15 @@ mod tests {
         assert!(is_rebuild(diverges(&mut policy, 4100, 9216)), "the rebuilt state was right for a while");
         assert_eq!(after_damage(&mut policy, "segment 3 at byte 7", 1), Some(RecoveryStep::Repair));
         assert!(is_rebuild(diverges(&mut policy, 9220, 9216)), "the files were repaired meanwhile");
+    }
+
+    #[test]
+    fn a1_a_replay_that_differs_keeps_the_files() {
+        for has_database in [false, true] {
+            let mut policy = RecoveryPolicy::default();
+            policy.run_started(&Status { snapshot_index: LogIndex(1), ..status(5) }, &Limits::default(), has_database);
+            assert_eq!(policy.after_fault(&Fault::ReplayDiffers { index: LogIndex(9) }), None);
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::action::Action;
+use crate::types::error::Refusal;
 use crate::types::event::Event;
 use crate::types::notice::Notice;
 
@@ -95,7 +96,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.snapshot = None;
                 self.transport.discard_data();
                 self.own_writes.halt(&mut self.replies);
-                self.revoke_reads();
+                self.revoke_reads(Refusal::Halted);
                 self.abort_cluster_requests();
             }
             _ => {}

@@ -203,6 +203,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Content::Request(attempt) => self.on_attempt(from, attempt),
             Content::Shortage(shortage) => self.on_growth_report(from, *shortage),
             Content::Response(response) => self.on_response(from, response),
+            Content::AskDigest(index) => self.on_ask_digest(from, *index),
+            Content::AskRecord(index) => self.on_ask_record(*index),
             Content::AskHealth(token) => self.on_ask_health(from, *token),
             Content::Health(health) => {
                 self.on_health(from, health);

@@ -6,6 +6,9 @@
 //!
 //! The server has caught up once a round is short. It has fallen behind once the last complete round began long ago. The second
 //! limit is much higher than the first, so that the result does not alternate under a steady load.
+//!
+//! A server that has replayed unrecorded commands also waits for their comparison, so that a rolling restart ends at the first
+//! server with a changed `apply` (fault A1).
 
 use core::time::Duration;
 
@@ -59,7 +62,9 @@ impl LagMonitor {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn readiness(&self) -> Readiness {
-        if self.may_be_ready() && self.lag.current_at.is_some() {
+        if self.dispute().is_some() && !self.is_halted() {
+            Readiness::StatesDiffer
+        } else if self.may_be_ready() && self.lag.current_at.is_some() && !self.is_recording_state() {
             Readiness::Ready
         } else {
             self.node.unmeasured_readiness()

@@ -24,6 +24,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     ///
     /// The request is refused as [`Overloaded`](Refusal::Overloaded) while 16,384 others wait.
     pub fn read(&mut self, request: RequestId) {
+        if let Some(refusal) = self.dispute().filter(|_| !self.is_halted()) {
+            return self.reply(request, Outcome::Refused(refusal));
+        }
         if self.reads.requests.len() >= READS_MAX {
             return self.reply(request, Outcome::Refused(Refusal::Overloaded));
         }
@@ -34,14 +37,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn end_read(&mut self, read: ReadId, outcome: Outcome) {
         if let Some(request) = self.reads.requests.remove(&read) {
-            self.reply(request, outcome);
+            self.reply(request, self.dispute().map_or(outcome, Outcome::Refused));
         }
     }
 
-    /// The state of a halted server may be wrong, so the confirmations that the caller has not taken yet become refusals.
-    pub(super) fn revoke_reads(&mut self) {
+    /// The state may be wrong, so the confirmations that the caller has not taken yet become refusals.
+    pub(super) fn revoke_reads(&mut self, refusal: Refusal) {
         for reply in self.replies.iter_mut().filter(|reply| matches!(reply.outcome, Outcome::Readable { .. })) {
-            reply.outcome = Outcome::Refused(Refusal::Halted);
+            reply.outcome = Outcome::Refused(refusal);
         }
     }
 }

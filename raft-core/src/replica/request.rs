@@ -23,8 +23,9 @@ pub struct Limits {
     /// Size of the applied entries after which a snapshot is created. The first one may come after half of this, so that the
     /// servers take turns. `None`: only on request.
     pub snapshot_every_bytes: Option<usize>,
-    /// Compare the state digests of all replicas every `state_digest_every` entries. `None` or 0: never. Servers with
-    /// different values refuse each other.
+    /// Under load, the servers compare their states after this number of entries, or later if digests are expensive. They also
+    /// compare them soon after the last write, and at a shutdown. `None` or 0: never, and the digests in the log are ignored.
+    /// Servers with different values refuse each other.
     pub state_digest_every: Option<u64>,
 }
 
@@ -62,12 +63,18 @@ pub enum Outcome {
     /// The request was not executed and never will be. A retry is safe.
     Refused(Refusal),
     /// The command may have been executed, or may be executed later, because it was cancelled after it was sent, or this
-    /// server halted.
+    /// server halted or has a [dispute](crate::Replica::dispute).
     Unknown,
     /// The command was applied, but its reply is lost: this server received a snapshot in place of the entry.
     ReplyLost,
     /// The [`ClusterRequest`](crate::replica::ClusterRequest) has taken effect.
     Done,
+}
+
+impl Limits {
+    pub(crate) const fn compares_states(&self) -> bool {
+        matches!(self.state_digest_every, Some(1..))
+    }
 }
 
 impl Default for Limits {

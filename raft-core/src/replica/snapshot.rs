@@ -67,8 +67,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let refusal = if self.is_halted() { Refusal::Halted } else { Refusal::SnapshotInProgress };
             return self.notice(Notice::SnapshotRefused(refusal));
         }
-        // A database may be ahead of the entry that the snapshot would name.
-        self.is_snapshot_requested = self.is_machine_away() || self.node.last_applied() < self.stored.0;
+        self.is_snapshot_requested = self.is_machine_away() || self.is_starting();
         if self.is_snapshot_requested {
             return;
         }

@@ -82,6 +82,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let largest = length_of(self.limits.max_command_bytes).min(Batch::COMMAND_BYTES_MAX.into());
         if self.is_halted() {
             Err(Refusal::Halted)
+        } else if let Some(refusal) = self.dispute() {
+            Err(refusal)
         } else if length_of(command.len()) > largest {
             Err(Refusal::TooLarge { limit: largest })
         } else if !self.has_free_space() {
@@ -204,6 +206,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.lag.reset();
         self.restart_clock();
         self.forget_activation();
+        self.forget_rounds();
         self.growth.forget_reports();
         self.is_dropping_data = false;
     }

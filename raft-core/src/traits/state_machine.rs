@@ -60,8 +60,8 @@ use crate::types::{Digest, LogIndex, Term};
 /// 3. `query` does not change the state.
 /// 4. `restore` replaces the state by the one that `snapshot` returned. It never merges them.
 /// 5. Equal states have equal digests, on every server.
-/// 6. While a [version](Self::versions) is active, all releases that support it have the same replies and digests, and
-///    can restore each other's snapshots.
+/// 6. While a [version](Self::versions) is active, all releases that support it have the same replies and the same first
+///    half of the digest, and can restore each other's snapshots.
 ///
 /// A state machine that wraps another one must forward all methods, also those that have a default.
 pub trait StateMachine {
@@ -93,8 +93,16 @@ pub trait StateMachine {
     /// Digest of the state, which must cover everything that affects replies. Servers compare it to detect replicas
     /// that have diverged.
     ///
-    /// It is called for every snapshot and every [`state_digest_every`](crate::replica::Limits::state_digest_every) entries.
-    /// Maintain it incrementally if the state is large.
+    /// | bytes | content | compared |
+    /// |---|---|---|
+    /// | 0 to 15 | the history: everything that all releases compute alike, such as commands and replies | always |
+    /// | 16 to 31 | the state as this release represents it | while the release's newest [version](Self::versions) is active |
+    ///
+    /// One hash may fill both halves if no release changes it. A wrapper must keep the halves apart. A half in which all bits are
+    /// set is reserved for "unknown".
+    ///
+    /// It is called for every snapshot and every [comparison](crate::replica::Limits::state_digest_every), and commands wait for it.
+    /// The longer it takes, the rarer the comparisons are.
     fn digest(&self) -> Digest;
 
     /// Checks that this program can decode all of a command, and returns what the command needs. The command is refused if

@@ -159,6 +159,16 @@ pub enum Refusal {
         /// The quota in bytes.
         limit: u64,
     },
+    /// The servers had different states, and none had a majority (fault A2).
+    #[error(
+        "the servers have different states after entry {index}, and none has a majority. If some run a new release, start \
+         the previous one. Otherwise make sure that `apply` uses no clock, no random numbers and no order of a `HashMap`, \
+         and restart all servers. If they still differ, force a new cluster from one of them, or restore a backup"
+    )]
+    StatesDiffer {
+        /// The entry.
+        index: LogIndex,
+    },
 }
 
 fn missing_hint(missing: Option<NodeId>) -> String {
@@ -436,12 +446,13 @@ pub enum Fault {
         /// The entry.
         index: LogIndex,
     },
-    /// No two voters had the same state after an entry.
+    /// This server has applied old entries, and its state differs from the one that they gave before (fault A1).
     #[error(
-        "all servers have different states or replies after entry {index}, so the state machine is not deterministic. \
-         Make sure that `apply` uses no clock, no random numbers and no order of a `HashMap`, and restart all servers"
+        "applying the log up to entry {index} gives another state or other replies than it gave before. Probably this \
+         release has changed `apply` without a new VERSION, or `apply` is not deterministic. This server stops, and keeps \
+         its files: start the previous release"
     )]
-    NotDeterministic {
+    ReplayDiffers {
         /// The entry.
         index: LogIndex,
     },

@@ -86,7 +86,7 @@ pub enum Event {
     ConfirmForward(NodeId, ForwardResponse),
     /// Ask the leader for its commit index, as for a read. A [`Replica`](crate::Replica) measures its lag with the response.
     RequestReadIndex,
-    /// A durable state machine had applied the entry with this index and term before the restart. If the log has that entry, the
+    /// A state machine had applied the entry with this index and term before the restart. If the log has that entry, the
     /// node commits it.
     AppliedBeforeRestart(LogIndex, Term),
 }

@@ -20,6 +20,9 @@ use cluster_request::ClusterMessage;
 pub(crate) mod cluster_request;
 mod display;
 pub(crate) mod recovery;
+mod state_digest;
+
+pub use state_digest::{StateDigest, StateReport, StateSource};
 
 /// A message from one server to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -371,52 +374,4 @@ pub struct InstallSnapshotResponse {
     pub offset: u64,
     /// Offset of the next chunk to send.
     pub next_offset: u64,
-}
-
-/// The digest of a server's state after an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateDigest {
-    /// The entry.
-    pub index: LogIndex,
-    /// [`StateMachine::digest`](crate::StateMachine::digest) after that entry.
-    pub state: Digest,
-}
-
-/// A server's report of its state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateReport {
-    /// The digest.
-    pub digest: StateDigest,
-    /// Whether the state does not depend on a peer's snapshot, or a majority has confirmed it since.
-    pub is_independent: bool,
-}
-
-impl StateDigest {
-    /// The index as 8 bytes, little-endian, and the 32 bytes of the digest.
-    #[must_use]
-    pub fn to_bytes(&self) -> Bytes {
-        [&self.index.0.to_le_bytes()[..], &self.state.0].concat().into()
-    }
-
-    /// Decodes the result of [`to_bytes`](Self::to_bytes).
-    #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (index, state) = bytes.split_first_chunk()?;
-        Some(Self { index: LogIndex(u64::from_le_bytes(*index)), state: Digest(state.try_into().ok()?) })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_state_digest_decodes_only_from_its_own_encoding() {
-        let digest = StateDigest { index: LogIndex(7), state: Digest([9; 32]) };
-        let bytes = digest.to_bytes();
-        assert_eq!(bytes.len(), 40);
-        assert_eq!(StateDigest::from_bytes(&bytes), Some(digest));
-        assert_eq!(StateDigest::from_bytes(&bytes[..39]), None);
-        assert_eq!(StateDigest::from_bytes(&[0; 41]), None);
-    }
 }

@@ -127,6 +127,13 @@ pub enum Notice {
         /// The entry.
         index: LogIndex,
     },
+    /// The server refuses reads and writes as [`StatesDiffer`](Refusal::StatesDiffer).
+    Dispute {
+        /// The entry after which the states differed.
+        index: LogIndex,
+    },
+    /// A majority has the same state again.
+    DisputeEnded,
     /// A [`Replica`](crate::Replica) has stopped, and refuses all requests. A `Node` returns
     /// [`Action::Halt`](crate::Action::Halt) instead.
     Halted(Fault),
@@ -171,7 +178,9 @@ impl Notice {
     #[must_use]
     pub const fn severity(&self) -> Severity {
         match self {
-            Self::Halted(_) | Self::SnapshotDiscarded(_) | Self::PeerRefused { .. } => Severity::Error,
+            Self::Halted(_) | Self::Dispute { .. } | Self::SnapshotDiscarded(_) | Self::PeerRefused { .. } => {
+                Severity::Error
+            }
             Self::GrowthRefused(_)
             | Self::Removed
             | Self::TimerStaysDue
@@ -266,6 +275,8 @@ impl fmt::Display for Notice {
                 "a timer stays due, so other timers may be a second late: `advance` must remove the timer that \
                  `next_deadline` reports",
             ),
+            Self::Dispute { index } => write!(f, "refusing all requests: {}", Refusal::StatesDiffer { index: *index }),
+            Self::DisputeEnded => f.write_str("a majority has the same state again: accepting requests"),
             Self::Rejoined => f.write_str("member of the cluster again"),
             Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
             Self::Halted(fault) => write!(f, "halted: {fault}"),

@@ -17,6 +17,8 @@ pub enum Readiness {
     NoMember,
     /// A fault has stopped it.
     Halted,
+    /// The servers have different states, and none has a majority.
+    StatesDiffer,
 }
 
 impl fmt::Display for Readiness {
@@ -27,6 +29,7 @@ impl fmt::Display for Readiness {
             Self::CatchingUp => "this server has not caught up with the leader",
             Self::NoMember => "this server is not a member, or has lost its disk",
             Self::Halted => "this server has halted",
+            Self::StatesDiffer => "the servers have different states, and none has a majority",
         })
     }
 }

@@ -152,6 +152,7 @@ impl Client {
             | Refusal::DiskFull
             | Refusal::ChangeInProgress
             | Refusal::NoCommitInTerm
+            | Refusal::StatesDiffer { .. }
             | Refusal::UnknownVersions { .. }
             | Refusal::VoterUnreachable { .. } => search.last_error = ClientError::Refused(refusal),
             Refusal::TransferInProgress { target } => {

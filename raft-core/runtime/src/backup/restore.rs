@@ -140,7 +140,7 @@ fn verify<M: StateMachine>(mut file: &File, mut machine: M) -> Result<EndMark, B
     if machine.durable().is_none() {
         file.rewind()?;
         machine.restore(&mut read_snapshot(file))?;
-        if meta.state != Some(machine.digest()) {
+        if !meta.state.is_some_and(|state| state.agrees_with(machine.digest().comparable(versions, version))) {
             return Err(RestoreError { what: "the restored state has another digest".into() }.into());
         }
     }

@@ -76,7 +76,7 @@ impl<A: Replicated> Raft<A> {
     /// others. This needs no majority.
     ///
     /// # Errors
-    /// `read` panics, or the server is being repaired or has stopped.
+    /// `read` panics, the states of the servers differ, or the server is being repaired or has stopped.
     pub async fn read_local<R>(&self, read: impl FnOnce(&A::State) -> R) -> Result<R, Error> {
         self.read_from(&*self.inbox.machine().await?, read).await
     }
@@ -194,10 +194,10 @@ impl<A> Raft<A> {
         self.inbox.check_stoppable(self.id()).await
     }
 
-    /// Refuses new requests, completes the writes that have begun, transfers the leadership if this server leads, and waits until
-    /// its storage and its transport are closed.
+    /// Refuses new requests, completes the writes that have begun, has a digest of the state recorded, transfers the leadership
+    /// if this server leads, and waits until its storage and its transport are closed.
     ///
-    /// The writes fail after 5 s without progress, or after three election timeouts if there is no leader.
+    /// The writes fail after 5 s without progress, or after three election timeouts if there is no leader. The digest has the same limits.
     ///
     /// # Errors
     /// The server had stopped before, for this reason.

@@ -25,7 +25,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::Replicated;
 use crate::backup::check_not_restoring;
 use crate::error::{Rejection, ServerError};
-use crate::server::inbox::{Job, ServerState, Shared, Write};
+use crate::server::inbox::{Job, Shared, Write};
 use crate::server::machine::{MachineLock, SharedMachine};
 use crate::server::supervisor::SharedTransport;
 use crate::server::workers::Worker;
@@ -93,11 +93,11 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         let replica = Replica::new(config, options.limits, storage, transport, machine)?;
         let (name, readers) = (|role| format!("raft-{}-{role}", options.id), lock.clone());
         let machine_thread = Worker::start(name("machine"), shared.waker(), move |task: MachineTask<_>, serve| {
-            readers.between_reads(|| task.run(serve))
+            readers.run_task(task, serve)
         })?;
         let snapshot_thread = Worker::start(name("snapshot"), shared.waker(), SnapshotTask::run)?;
         Ok(Self {
-            ready_at: Some(replica.node().commit_index()),
+            ready_at: Some(replica.node().commit_index().max(replica.replay_end())),
             lease_clock: LeaseClock::new(options),
             shared,
             replica,
@@ -170,7 +170,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         let error =
             if matches!(end, ServerError::Halted(_)) { Rejection::Recovering.into() } else { end.clone().into() };
         if matches!(end, ServerError::ShutDown)
-            && let Err(error) = self.complete_writes().await
+            && let Err(error) = self.prepare_shutdown().await
         {
             return error;
         }
@@ -262,8 +262,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.start_tasks();
         self.send_replies(None);
         if self.ready_at.take_if(|index| *index <= self.replica.node().last_applied()).is_some() {
-            self.publish_status();
-            self.shared.state.send_replace(ServerState::Running(self.readable.clone()));
+            self.publish_state();
         }
         if replace(&mut self.announced, self.replica.node().last_applied()) != self.announced {
             // Fails if there is no watcher.
@@ -285,7 +284,10 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn start_tasks(&mut self) {
-        let is_awaited = !self.callers.is_empty() || self.ready_at.is_some() || !self.shared.applied.is_closed();
+        let is_awaited = !self.callers.is_empty()
+            || self.ready_at.is_some()
+            || !self.shared.applied.is_closed()
+            || self.replica.is_recording_state();
         if (is_awaited || self.last_task.elapsed() >= TASK_INTERVAL)
             && let Some(task) = self.replica.take_task()
         {

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
+use raft_core::error::Refusal;
 use raft_core::machine::Position;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::Status;
@@ -58,6 +59,8 @@ pub(crate) enum ServerState {
     /// The same after a fault, and the repair before it.
     Recovering,
     Running(Arc<MachineLock>),
+    /// It runs, but its state must not be read (fault A2).
+    Disputed(Refusal),
     /// It does nothing but report its status.
     Halted(ServerError),
     /// Its storage and its transport are closed.
@@ -75,6 +78,8 @@ pub(crate) struct Queues {
     pub(crate) jobs: Vec<Job>,
     last_write: u64,
     pub(crate) is_stopping: bool,
+    /// Whether the server stops without a record of its state, as in a crash.
+    pub(crate) skips_record: bool,
     /// Is added to the clocks: see [`TestCluster::advance`](crate::TestCluster::advance).
     pub(crate) clock_offset: Duration,
     /// The error for new requests, during a shutdown and while no event loop runs.
@@ -300,6 +305,7 @@ impl Inbox {
         let current = |state: &ServerState| match state {
             ServerState::Running(machine) => Some(Ok(machine.clone())),
             ServerState::Starting => None,
+            ServerState::Disputed(refusal) => Some(Err((*refusal).into())),
             ServerState::Recovering => Some(Err(Rejection::Recovering.into())),
             ServerState::Halted(error) | ServerState::Stopped(error) => Some(Err(error.clone().into())),
         };

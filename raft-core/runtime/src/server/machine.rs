@@ -9,7 +9,7 @@
 use std::any::Any;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::thread;
@@ -17,12 +17,14 @@ use std::time::{Duration, Instant};
 
 use raft_core::error::{DatabaseError, DecodeError, RestoreError, StartError};
 use raft_core::machine::{CommandNeeds, DurableState, FrozenState, LogTime, Position, SnapshotReader, Versions};
+use raft_core::replica::MachineTask;
 use raft_core::{Bytes, Digest, LogIndex, StateMachine};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::{spawn_blocking, yield_now};
 
 use crate::error::{Error, Rejection, ServerError};
+use crate::server::workers::Serve;
 
 pub(crate) trait AnyMachine: StateMachine + Any + Send + Sync {}
 
@@ -33,7 +35,9 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     pub(crate) unlocked: Notify,
     /// Set by a reader that has waited for long, and cleared by the next one that gets the lock.
     is_starving: AtomicBool,
-    /// Set under the write lock, when the run has ended and its database is closed.
+    /// Set while a task replays entries whose result it has not checked yet (fault A1). Readers wait.
+    is_doubtful: AtomicBool,
+    /// Set when the state is wrong, or when the run has ended and its database is closed.
     is_closed: AtomicBool,
     /// The number of applied commands, which shows the progress within a slow batch.
     pub(crate) applied: AtomicU64,
@@ -75,11 +79,16 @@ impl<M: ?Sized> MachineLock<M> {
     }
 
     /// Runs a task of the state machine, and wakes the readers afterwards.
-    pub(crate) fn between_reads<R>(&self, task: impl FnOnce() -> R) -> R {
+    pub(crate) fn run_task<N: StateMachine>(&self, task: MachineTask<N>, serve: Serve<'_>) -> MachineTask<N> {
         if self.is_starving.swap(false, Relaxed) {
             thread::sleep(READERS_PAUSE);
         }
-        let result = catch_unwind(AssertUnwindSafe(task));
+        self.is_doubtful.store(task.is_state_doubtful(), Release);
+        let result = catch_unwind(AssertUnwindSafe(|| task.run(serve)));
+        if result.as_ref().is_ok_and(MachineTask::is_state_doubtful) {
+            self.is_closed.store(true, Relaxed);
+        }
+        self.is_doubtful.store(false, Release);
         self.unlocked.notify_waiters();
         result.unwrap_or_else(|panic| resume_unwind(panic))
     }
@@ -87,6 +96,7 @@ impl<M: ?Sized> MachineLock<M> {
     /// Returns the closure if the state machine is being changed.
     pub(crate) fn try_read<R, F: FnOnce(&M) -> R>(&self, read: F) -> Result<Result<R, Error>, F> {
         match self.machine.try_read() {
+            Ok(_) if self.is_doubtful.load(Acquire) => Err(read),
             Ok(_) if self.is_closed.load(Relaxed) => Ok(Err(Rejection::Recovering.into())),
             Ok(machine) => Ok(catch_unwind(AssertUnwindSafe(|| read(&machine))).map_err(|panic| panicked(&*panic))),
             Err(TryLockError::Poisoned(_)) => Ok(Err(ServerError::Panicked.into())),
@@ -178,6 +188,7 @@ impl<M: StateMachine> SharedMachine<M> {
         let lock = Arc::new(MachineLock {
             unlocked: Notify::new(),
             is_starving: false.into(),
+            is_doubtful: false.into(),
             is_closed: false.into(),
             applied: 0.into(),
             has_fast_queries: machine.has_fast_queries(),

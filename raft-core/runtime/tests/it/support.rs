@@ -21,6 +21,8 @@ pub(crate) enum Command {
     PushPadded(u64, Bytes),
     Sleep(Duration),
     Panic,
+    /// Not deterministic.
+    Randomize,
 }
 
 impl Application for Journal {
@@ -32,6 +34,7 @@ impl Application for Journal {
         match command {
             Command::Push(number) | Command::PushPadded(number, _) => self.0.push(number),
             Command::Sleep(time) => std::thread::sleep(time),
+            Command::Randomize => self.0.resize(rand::random_range(1..50_000), rand::random()),
             Command::Panic => panic!("as the test has ordered"),
         }
         self.0.len()

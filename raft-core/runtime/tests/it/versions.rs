@@ -1,11 +1,13 @@
 //! A rolling upgrade through the handle.
 
-use raft_core::error::Refusal;
+use std::time::Duration;
+
+use raft_core::error::{Fault, Refusal};
 use raft_core::{Bytes, NodeId};
-use raft_runtime::{Application, Error, Rejection};
+use raft_runtime::{Application, Error, Rejection, ServerError, TestCluster};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{Command, PATIENCE, SHORT, status, three, wait_until};
+use crate::support::{Command, Journal, PATIENCE, SHORT, journal, status, three, wait_until};
 
 /// The next release of the journal.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -15,6 +17,8 @@ struct SortedJournal(Vec<u64>);
 enum NewCommand {
     Push(u64),
     PushPadded(u64, Bytes, #[serde(default)] Option<String>),
+    /// In the previous release, this command only sleeps.
+    Sleep(Duration),
     Pop,
 }
 
@@ -27,6 +31,7 @@ impl Application for SortedJournal {
     fn apply(&mut self, command: NewCommand) -> usize {
         match command {
             NewCommand::Push(number) | NewCommand::PushPadded(number, ..) => self.0.push(number),
+            NewCommand::Sleep(_) => self.0.push(0),
             NewCommand::Pop => drop(self.0.pop()),
         }
         self.0.len()
@@ -86,4 +91,33 @@ async fn a3_an_unused_field_halts_no_old_server_and_allows_a_rollback() {
     for old in [leader, rolled_back] {
         assert_eq!(old.read(|journal| journal.0.clone()).await.unwrap(), [7]);
     }
+}
+
+#[tokio::test]
+async fn a1_a_release_that_changes_the_past_serves_nothing_and_the_previous_one_starts_again() {
+    let alone = TestCluster::start(1, Journal::default).await;
+    let (group, _, follower) = three().await;
+    for (mut cluster, id) in [(alone, NodeId(1)), (group, follower.id())] {
+        cluster.server(id).with_timeout(PATIENCE).write(Command::Sleep(Duration::ZERO)).await.unwrap();
+        let changed = cluster.restart_as(id, SortedJournal::default()).await;
+        assert!(changed.read_local(|_| ()).await.is_err());
+        assert!(matches!(changed.stopped().await, ServerError::Halted(Fault::ReplayDiffers { .. })));
+        assert_eq!(journal(&cluster.restart(id).await).await, []);
+    }
+}
+
+#[tokio::test]
+async fn a2_no_server_answers_once_all_states_are_known_to_differ() {
+    let mut cluster = TestCluster::start(3, Journal::default).await;
+    cluster.server(1).with_timeout(PATIENCE).write(Command::Randomize).await.unwrap();
+    let is_refused = |result: Result<(), Error>| {
+        matches!(result, Err(Error::NotApplied(Rejection::Refused(Refusal::StatesDiffer { .. }))))
+    };
+    for server in [1, 2, 3].map(|id| cluster.server(id).with_timeout(PATIENCE)) {
+        wait_until("local reads are refused", async || is_refused(server.read_local(|_| ()).await)).await;
+        assert!(is_refused(server.read(|_| ()).await));
+        assert!(is_refused(server.watch(|_| ()).next().await));
+        assert!(is_refused(server.write(Command::Push(1)).await.map(drop)));
+    }
+    assert!(is_refused(cluster.restart(1).await.read_local(|_| ()).await));
 }

@@ -119,7 +119,7 @@ impl ClusterPast {
             let before = checkpoint.saturating_mul(stride);
             format!("before entry {before} server {server} has state {state:.8}, and server {other} had {first:.8}")
         };
-        check(first == state, "equal states", what)
+        check(first.agrees_with(state), "equal states", what)
     }
 
     /// Invariant 12.
@@ -130,7 +130,7 @@ impl ClusterPast {
                 "at {index} the snapshot of server {server} has state {state:.8}, and that of {other} has {first:.8}"
             )
         };
-        check(first == state, "equal states", what)
+        check(first.agrees_with(state), "equal states", what)
     }
 
     pub(super) fn record_majority_state(&mut self, decided: MajorityState) {

@@ -1,9 +1,9 @@
 //! Invariant 12, second part: servers compare their states through the log, and a server whose state differs from the
-//! majority's must stop.
+//! majority's must stop. So must a server whose replay differs, and no server answers during a dispute.
 use std::collections::VecDeque;
 
 use raft_core::message::StateDigest;
-use raft_core::{Digest, Entry, Event, LogIndex, Payload, Term};
+use raft_core::{Digest, Entry, Event, LogIndex, NodeId, Payload, Term};
 
 use super::past::check;
 use super::tap::Tap;
@@ -27,6 +27,12 @@ impl MajorityState {
 #[derive(Debug, Default)]
 pub(super) struct OwnState {
     pub(super) is_altered: bool,
+    /// The release of this process applies the commands up to this entry differently. The log has a digest of that entry.
+    pub(super) changed_until: Option<LogIndex>,
+    /// Whether the state includes such a command.
+    pub(super) has_changed_past: bool,
+    /// The entry of an open dispute that this process has applied.
+    disputed: Option<LogIndex>,
     /// Contains no digests from before the last snapshot.
     digests: VecDeque<StateDigest>,
 }
@@ -43,9 +49,16 @@ impl OwnState {
                 }
                 self.digests.push_back(report.digest);
             }
-            Event::Restored(_) => self.digests.clear(),
+            Event::Restored(_) => {
+                self.digests.clear();
+                self.disputed = None;
+            }
             _ => {}
         }
+    }
+
+    pub(super) const fn is_doubtful(&self) -> bool {
+        self.has_changed_past || self.disputed.is_some()
     }
 
     fn after(&self, index: LogIndex) -> Option<Digest> {
@@ -54,10 +67,36 @@ impl OwnState {
 }
 
 impl Oracle {
-    pub(super) fn check_majority_states(&self, tap: &Tap, before: &NodeView, now: &NodeView) -> Result<(), Failure> {
+    /// Call this after the start of a release that applies the commands up to `recorded` differently.
+    pub(crate) fn change_apply(&mut self, server: NodeId, recorded: Option<LogIndex>) {
+        self.tap(server).borrow_mut().state.changed_until = recorded;
+    }
+
+    pub(crate) fn has_changed_apply(&self, server: NodeId) -> bool {
+        self.servers.get(&server).is_some_and(|server| server.tap.borrow().state.changed_until.is_some())
+    }
+
+    pub(super) fn check_majority_states(
+        &self,
+        tap: &mut Tap,
+        before: &NodeView,
+        now: &NodeView,
+    ) -> Result<(), Failure> {
+        let has_passed_record = tap.state.changed_until.is_some_and(|recorded| now.applied >= recorded);
+        check(!(tap.state.has_changed_past && has_passed_record), "the past stays", || {
+            format!(
+                "server {} has replayed its log up to {} with a changed `apply`, and continues",
+                tap.server, now.applied
+            )
+        })?;
         for MajorityState { index, state: decided, .. } in self.past.majority_states(before.applied, now.applied) {
+            if decided.is_dispute() {
+                tap.state.disputed = tap.state.disputed.max(Some(decided.index));
+                continue;
+            }
+            tap.state.disputed.take_if(|disputed| *disputed <= decided.index);
             let Some(mine) = tap.state.after(decided.index) else { continue };
-            check(mine == decided.state, "servers with a different state stop", || {
+            check(mine.agrees_with(decided.state), "servers with a different state stop", || {
                 let StateDigest { index: after, state } = decided;
                 let id = tap.server;
                 format!(

@@ -100,7 +100,7 @@ impl Oracle {
         }
         self.check_commits(&tap.borrow(), before, now)?;
         self.check_applied(id, now, changes)?;
-        self.check_majority_states(&tap.borrow(), before, now)?;
+        self.check_majority_states(&mut tap.borrow_mut(), before, now)?;
         self.check_order(&tap.borrow(), now)?;
         let mut tap = tap.borrow_mut();
         tap.commit = now.commit;

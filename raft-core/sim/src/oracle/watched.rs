@@ -124,9 +124,14 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
     fn apply(&mut self, at: &Position, command: &[u8]) -> Bytes {
         let stride = at.index.0 / STRIDE;
         if self.stride.is_some_and(|before| before != stride) && !self.has_failed() {
-            self.tap.borrow_mut().changes.states.push((stride, self.inner.digest()));
+            // The active version is unknown here, so later releases compare only their histories.
+            let digest = self.inner.digest().comparable(self.inner.versions(), 1);
+            self.tap.borrow_mut().changes.states.push((stride, digest));
         }
         self.stride = Some(stride);
+        if Some(at.index) <= self.tap.borrow().state.changed_until {
+            self.tap.borrow_mut().state.has_changed_past = true;
+        }
         let (command, tag) = split_tag(command);
         let reply = self.inner.apply(at, command);
         if self.has_failed() {
@@ -166,13 +171,18 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
         self.inner.restore(snapshot)?;
         self.stride = None;
         self.tap.borrow_mut().state.is_altered = false;
+        self.tap.borrow_mut().state.has_changed_past = false;
         Ok(())
     }
 
     fn digest(&self) -> Digest {
         let (Digest(mut digest), tap) = (self.inner.digest(), self.tap.borrow());
         if tap.state.is_altered {
-            digest.iter_mut().zip(tap.server.0.to_le_bytes()).for_each(|(byte, flipped)| *byte ^= flipped);
+            // The replies are the same, and so is the first half.
+            digest.iter_mut().rev().zip(tap.server.0.to_le_bytes()).for_each(|(byte, flipped)| *byte ^= flipped);
+        }
+        if tap.state.has_changed_past {
+            digest = digest.map(|byte| byte ^ 1);
         }
         Digest(digest)
     }

@@ -31,6 +31,13 @@ impl RunPlan {
         self.add_some(rng, |target, _| InjectedFault::Request { target, change: ClusterRequest::Activate { version } });
     }
 
+    /// In some plans, a release changes `apply` without a new version (fault A1).
+    pub(super) fn change_apply(&mut self, rng: &mut Rng) {
+        if self.shape.limits.state_digest_every.is_some() && !self.faults.is_empty() && chance(rng, 150) {
+            self.add_some(rng, |target, rng| InjectedFault::ChangedApply { target, down: down(rng) });
+        }
+    }
+
     pub(crate) fn add_database_errors(&mut self) {
         let rng = &mut rng(self.seed, "databases");
         if chance(rng, 500) {

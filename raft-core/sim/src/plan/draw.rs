@@ -37,6 +37,7 @@ impl RunPlan {
         plan.slow_down_machines(&mut stream("machines"));
         plan.add_disasters(&mut stream("disasters"));
         plan.add_routine_events(&mut stream("routine"));
+        plan.change_apply(&mut stream("changed apply"));
         plan.hang_machines(&mut stream("hung machines"));
         plan.narrow_links(&mut stream("narrow links"));
         plan.faults.sort_by_key(|timed| timed.at);

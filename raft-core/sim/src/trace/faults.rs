@@ -25,6 +25,7 @@ impl fmt::Display for InjectedFault {
                 write!(f, "the clock of {target} runs at {permille} ‰ of its speed")
             }
             Self::Jump { target, ticks } => write!(f, "the clock of {target} jumps by {ticks} ticks"),
+            Self::ChangedApply { target, .. } => write!(f, "{target} gets a changed `apply`, and is down"),
             Self::AlteredState { target } => write!(f, "a bit flips in the state of {target}"),
             Self::Upgrade { target, .. } => write!(f, "{target} is upgraded"),
             Self::Rollback { target, .. } => write!(f, "{target} is rolled back"),

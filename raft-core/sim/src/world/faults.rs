@@ -93,6 +93,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 server.is_altered = true;
                 self.oracle.alter_state(id);
             }
+            InjectedFault::ChangedApply { down, .. } => {
+                server.gets_changed_apply = true;
+                self.restart(id, *down);
+            }
             InjectedFault::FailedDatabase { calls, .. } => {
                 process.has_failing_database = true;
                 server.database.borrow_mut().fails_after = Some(*calls);

@@ -151,6 +151,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         for id in self.plan.shape.servers() {
             let Some(server) = self.servers.get_mut(id) else { continue };
             server.repair();
+            server.gets_changed_apply = false;
             self.resume(id)?;
             self.install(id, Release::New, Time::ZERO);
             self.restart_if_needed(id)?;
@@ -162,7 +163,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     fn restart_if_needed(&mut self, id: NodeId) -> Result<(), Failure> {
         let Some(server) = self.servers.get_mut(id) else { return Ok(()) };
         let has_halted = server.process.as_ref().is_some_and(|process| process.replica.is_halted());
-        if has_halted || server.is_altered {
+        if has_halted || server.is_altered || self.oracle.has_changed_apply(id) {
             self.crash(id);
         }
         self.start(id)
@@ -177,7 +178,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         };
         let configurations: Vec<Configuration> = statuses.flat_map(known).collect();
         let mut broken: Vec<NodeId> = Vec::new();
-        if chance(&mut self.fault_rng, 500) && !self.has_open_request() {
+        // The end of a dispute may need all voters.
+        let may_have_dispute = self.faults.contains_key("altered state");
+        if chance(&mut self.fault_rng, 500) && !self.has_open_request() && !may_have_dispute {
             let attempts = self.fault_rng.random_range(0..self.servers.0.len().max(1));
             for _ in 0..attempts {
                 let drawn = self.fault_rng.random_range(0..self.servers.0.len());

@@ -56,19 +56,20 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             return Ok(());
         }
         *self.faults.entry("complete backup").or_default() += 1;
-        let restored = self.digest_of_snapshot(&bytes);
-        check(restored.as_ref().is_ok_and(|digest| Some(*digest) == chunk.meta.state), "snapshots", || {
+        let restored = self.digest_of_snapshot(&bytes, chunk.meta.apply_state.version());
+        let is_right = |digest: &Digest| chunk.meta.state.is_some_and(|state| state.agrees_with(*digest));
+        check(restored.as_ref().is_ok_and(is_right), "snapshots", || {
             format!("the backup of server {id} is restored to {restored:?}, instead of {:?}", chunk.meta.state)
         })
     }
 
-    fn digest_of_snapshot(&self, snapshot: &[u8]) -> Result<Digest, Box<dyn std::error::Error>> {
+    fn digest_of_snapshot(&self, snapshot: &[u8], version: u32) -> Result<Digest, Box<dyn std::error::Error>> {
         let mut machine = SimMachine::<M>::new((self.simulation.machine)(), &Rc::default(), &self.plan.shape);
         if let Some(database) = machine.durable() {
             database.open()?;
         }
         machine.restore(&mut snapshot.into())?;
-        Ok(machine.digest())
+        Ok(machine.digest().comparable(machine.versions(), version))
     }
 }
 

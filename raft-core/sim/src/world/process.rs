@@ -3,7 +3,7 @@ use raft_core::{Config, NodeId, Replica, StateMachine, Storage};
 
 use super::clocks::Clocks;
 use super::machine::SimMachine;
-use super::releases::Release;
+use super::releases::{Release, last_recorded};
 use super::server::{Caller, ServerInput, ServerProcess, SimServer, config};
 use super::{ProcessEvent, World, WorldEvent};
 use crate::network::{Outbox, address};
@@ -49,6 +49,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         match opened {
             Ok(replica) => {
                 self.oracle.started(id, &replica)?;
+                if std::mem::take(&mut server.gets_changed_apply) {
+                    self.oracle.change_apply(id, last_recorded(replica.node().storage()));
+                }
                 server.process = Some(ServerProcess::new(replica));
                 server.is_altered = false;
                 if self.operator.damaged.take_if(|damaged| *damaged == id).is_some() {
@@ -178,7 +181,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             ServerInput::Message(message) => process.replica.receive(*message),
             ServerInput::Receiving(from) => process.replica.receiving(from),
             ServerInput::Unreachable(peer) => process.replica.unreachable(peer),
-            ServerInput::Resign => process.replica.resign_leadership(),
+            ServerInput::Resign => {
+                process.replica.record_state();
+                process.replica.resign_leadership();
+            }
             ServerInput::PeerCannotGreet => process.replica.peer_cannot_greet(),
             ServerInput::MachineTaskDone => {
                 if let Some(task) = process.machine_task.take() {

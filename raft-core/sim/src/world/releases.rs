@@ -3,7 +3,8 @@
 //! If the simulation has an old release, all servers begin with it. A server that still runs it when it needs the new one must
 //! stop and keep its files. The operator then upgrades it.
 
-use raft_core::{NodeId, StateMachine, Storage};
+use raft_core::message::StateDigest;
+use raft_core::{LogIndex, NodeId, Payload, StateMachine, Storage};
 
 use super::World;
 use crate::report::Failure;
@@ -58,4 +59,14 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             Err(Failure::new("versions", what))
         })
     }
+}
+
+/// The last entry whose digest a log records.
+pub(super) fn last_recorded(storage: &impl Storage) -> Option<LogIndex> {
+    let entries = storage.entries(storage.first_index(), storage.last_index(), usize::MAX).ok()?;
+    let records = entries.iter().filter_map(|entry| match &entry.payload {
+        Payload::StateDigest(bytes) => StateDigest::from_bytes(bytes),
+        _ => None,
+    });
+    records.filter(|record| !record.is_dispute()).map(|record| record.index).max()
 }

@@ -51,6 +51,8 @@ pub(super) struct SimServer<S, M> {
     pub(super) may_halt: bool,
     /// A fault altered the state of the process, which must therefore halt.
     pub(super) is_altered: bool,
+    /// The next start has a release with a changed `apply`.
+    pub(super) gets_changed_apply: bool,
     pub(super) crashes_at_creation: bool,
 }
 
@@ -152,6 +154,7 @@ impl<S, M> SimServer<S, M> {
             stalls: 0,
             may_halt: false,
             is_altered: false,
+            gets_changed_apply: false,
             crashes_at_creation: false,
         }
     }

@@ -6,7 +6,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::decoding::{check_version, needs_of_entry};
-use super::digests::RecentDigests;
+use super::digests::OwnDigests;
 use crate::replica::request::{Outcome, Reply};
 use crate::replica::writes::own::Requests;
 use crate::traits::snapshot_stream::SnapshotReader;
@@ -15,14 +15,17 @@ use crate::types::entry::apply_state::AdmittedBatch;
 use crate::types::entry::batch::Commands;
 use crate::types::error::{Fault, RestoreError, StorageError};
 use crate::types::event::Event;
-use crate::types::message::SnapshotMeta;
+use crate::types::message::{SnapshotMeta, StateDigest};
 use crate::types::version::Versions;
 use crate::types::{Digest, Entry, LogIndex, Payload};
 
 #[derive(Debug)]
 pub(crate) struct Applier<M> {
     pub(crate) machine: M,
-    digests: RecentDigests,
+    /// `None` if the servers do not compare their states.
+    pub(crate) digests: Option<OwnDigests>,
+    /// The active version.
+    pub(crate) version: u32,
     pub(crate) facts: MachineFacts,
     /// The work of the entries that the interval between snapshots does not include yet.
     pub(crate) work: usize,
@@ -69,19 +72,14 @@ pub(crate) enum RestoreFault {
 }
 
 impl<M: StateMachine> Applier<M> {
-    pub(crate) fn new(mut machine: M, digest_every: Option<u64>) -> Self {
+    pub(crate) fn new(mut machine: M) -> Self {
         let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
         let facts = MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0 };
-        Self { machine, digests: RecentDigests::new(digest_every), facts, work: 0 }
+        Self { machine, digests: None, version: 0, facts, work: 0 }
     }
 
     /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.
-    pub(crate) fn apply(
-        &mut self,
-        committed: &mut CommittedEntry,
-        replies: &mut VecDeque<Reply>,
-        events: &mut VecDeque<Event>,
-    ) -> Result<(), Fault> {
+    pub(crate) fn apply(&mut self, committed: &mut CommittedEntry, replies: &mut VecDeque<Reply>) -> Result<(), Fault> {
         let CommittedEntry { ref entry, digest, batch, ref mut requests, mut work } = *committed;
         if let Some(batch) = batch {
             check_version(entry.index, batch.version, self.facts.versions).map_err(Fault::Version)?;
@@ -91,11 +89,12 @@ impl<M: StateMachine> Applier<M> {
             work = needs_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?.work;
         }
         self.work = self.work.saturating_add(work);
-        if let Some(index) = self.digests.contradicted_by(entry) {
-            return Err(Fault::StateDiverged { index });
+        self.check_replay(entry.index.prev())?;
+        if let Some((digests, record)) = self.digests.as_mut().zip(StateDigest::of_entry(entry)) {
+            digests.apply_record(&record)?;
         }
         if let (Payload::Command(payload), Some(batch)) = (&entry.payload, batch) {
-            begin_batch(&batch, entry.index, &mut self.machine);
+            self.begin_batch(&batch, entry.index, Commands::of(payload).next().is_some());
             let mut requests = requests.drain(..);
             for ((condition, command), number) in Commands::of(payload).with_conditions().zip(0..) {
                 let outcome = if let Some(refusal) = condition.and_then(|it| batch.refusal(it, entry.term)) {
@@ -111,9 +110,51 @@ impl<M: StateMachine> Applier<M> {
             }
             self.check_database()?;
         }
-        let report = self.digests.applied(entry, || self.machine.digest());
-        events.extend(report.map(Event::StateDigested));
+        self.check_replay(entry.index)
+    }
+
+    /// Prepares the state machine for the commands of the entry at `index`.
+    fn begin_batch(&mut self, batch: &AdmittedBatch, index: LogIndex, has_commands: bool) {
+        for previous in batch.previous_version.max(1)..batch.version {
+            mark!(Migrated);
+            self.machine.migrate(previous.saturating_add(1));
+        }
+        self.version = batch.version;
+        let is_timer_due = |machine: &M| machine.next_deadline().is_some_and(|deadline| deadline <= batch.time.now);
+        let may_fire_timer = !has_commands && is_timer_due(&self.machine);
+        self.machine.advance(index, batch.time);
+        if let Some(digests) = &mut self.digests {
+            // An entry that only advances the time needs no comparison.
+            let has_fired_timer = may_fire_timer && !is_timer_due(&self.machine);
+            digests.applied_batch(index, has_commands || has_fired_timer || batch.is_upgrade());
+        }
+    }
+
+    /// Call this before these entries are applied.
+    pub(crate) fn expect_last_record(&mut self, entries: &[CommittedEntry]) {
+        let mut records = entries.iter().filter_map(|committed| StateDigest::of_entry(&committed.entry));
+        if let Some((digests, record)) = self.digests.as_mut().zip(records.rfind(|record| !record.is_dispute())) {
+            digests.expect(record);
+        }
+    }
+
+    /// Compares the state, which is that after `applied`, with the record that is expected for it (fault A1).
+    fn check_replay(&mut self, applied: LogIndex) -> Result<(), Fault> {
+        while let Some(record) = self.digests.as_mut().and_then(|digests| digests.take_expected(applied)) {
+            let own = self.digest()?;
+            self.digests.as_mut().map_or(Ok(()), |digests| digests.check_replay(&record, own))?;
+        }
         Ok(())
+    }
+
+    pub(crate) fn digest(&mut self) -> Result<Digest, Fault> {
+        let digest = self.machine.digest().comparable(self.facts.versions, self.version);
+        self.check_database().map(|()| digest)
+    }
+
+    /// Whether the state matches the digest of a snapshot in which `version` is active.
+    pub(crate) fn has_digest(&self, digest: Digest, version: u32) -> bool {
+        self.machine.digest().comparable(self.facts.versions, version).agrees_with(digest)
     }
 
     /// Ends a run of [`apply`](Self::apply) that had this `result`, and produced these `replies`. Returns the event for the node.
@@ -154,7 +195,9 @@ impl<M: StateMachine> Applier<M> {
     pub(crate) fn restore_received(&mut self, meta: &SnapshotMeta, position: &[u8], read: ReadChunk<'_>) -> Event {
         match self.restore(meta, position, read) {
             Ok(()) => {
-                self.digests.restored();
+                if let Some(digests) = &mut self.digests {
+                    digests.restored(meta.last_included_index, meta.apply_state.disputed);
+                }
                 Event::Restored(meta.last_included_index)
             }
             Err(RestoreFault::Rejected(_)) => Event::RestoreFailed(meta.last_included_index),
@@ -175,10 +218,11 @@ impl<M: StateMachine> Applier<M> {
             .map_err(|error| RestoreFault::Fatal(error.into()))?;
         self.check_database().map_err(RestoreFault::Fatal)?;
         restored.map_err(RestoreFault::Rejected)?;
+        self.version = version;
         self.update_facts();
         // The storage has verified its checksums, so a difference is no damage. Either the snapshot has the wrong index (fault
         // S5), or this release computes other digests (fault V3).
-        if meta.state == Some(self.machine.digest()) {
+        if meta.state.is_some_and(|state| self.has_digest(state, version)) {
             Ok(())
         } else {
             Err(RestoreFault::Fatal(Fault::SnapshotDigest { index }))
@@ -205,13 +249,4 @@ pub(crate) fn read_snapshot(
     };
     let result = consume(&mut SnapshotReader::new(next_chunk).with_position(position));
     failure.map_or(Ok(result), Err)
-}
-
-/// Prepares the state machine for the commands of the entry at `index`.
-fn begin_batch(batch: &AdmittedBatch, index: LogIndex, machine: &mut impl StateMachine) {
-    for previous in batch.previous_version.max(1)..batch.version {
-        mark!(Migrated);
-        machine.migrate(previous.saturating_add(1));
-    }
-    machine.advance(index, batch.time);
 }

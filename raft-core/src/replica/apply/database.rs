@@ -90,9 +90,12 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
     if stored.index >= index {
         check_version(stored.index, stored.apply_state.version(), applier.facts.versions)?;
         // A database keeps a restore whose digest was refused at the previous start (fault S5).
-        if stored.index == index && meta.state.is_some_and(|state| state != applier.machine.digest()) {
+        if stored.index == index
+            && meta.state.is_some_and(|state| !applier.has_digest(state, stored.apply_state.version()))
+        {
             return Err(wrong_digest());
         }
+        applier.version = stored.apply_state.version();
         applier.facts.next_deadline = applier.machine.next_deadline();
         applier.facts.size = applier.machine.size();
         return Ok((stored, 0));
@@ -146,12 +149,19 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         StoredPosition::of_snapshot(&self.node, meta).to_bytes()
     }
 
-    /// Reports the last entry of the database until the node has committed it. The log may receive that entry only later.
+    /// Reports the last entry of the database, and the last one with a recorded digest, until the node has committed them. The log
+    /// may receive the former only later. A record proves that its entry was applied, even if the record is not committed.
     pub(crate) fn report_stored(&mut self) {
-        let (index, term) = self.stored;
-        if index > self.node.commit_index() {
-            self.handle(Event::AppliedBeforeRestart(index, term));
+        for (index, term) in [self.stored, self.recorded_at_start] {
+            if index > self.node.commit_index() {
+                self.handle(Event::AppliedBeforeRestart(index, term));
+            }
         }
+    }
+
+    /// Whether a database is ahead of the last applied entry, or the replay is not checked yet. Neither allows a snapshot.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.node.last_applied() < self.stored.0.max(self.replay_end())
     }
 
     /// Returns the first of the committed entries from `first` to `last` that the database lacks; `None` if it has all.

@@ -27,13 +27,20 @@ pub(crate) fn check_configurations<M: StateMachine>(
     check_log::<M>(storage, meta.last_included_index, meta.apply_state, versions).and(Err(error.into()))
 }
 
+/// The results of comparisons in a log, committed or not.
+pub(crate) struct LogRecords {
+    pub(crate) last_digest: Option<StateDigest>,
+    pub(crate) disputed: Option<LogIndex>,
+}
+
 /// Checks the entries after the one at `applied`, before the server votes, leads or writes anything.
 pub(crate) fn check_log<M: StateMachine>(
     storage: &impl Storage,
     applied: LogIndex,
     mut state: ApplyState,
     versions: Versions,
-) -> Result<(), StartError> {
+) -> Result<LogRecords, StartError> {
+    let mut last_digest = None;
     let (mut next, last) = (applied.next(), storage.last_index());
     while next <= last {
         let entries = storage.entries(next, last, READ_BYTES)?;
@@ -42,10 +49,13 @@ pub(crate) fn check_log<M: StateMachine>(
                 check_version(entry.index, state.version(), versions)?;
             }
             check_entry::<M>(entry, versions)?;
+            let is_usable =
+                |record: &StateDigest| !record.is_dispute() && (applied..entry.index).contains(&record.index);
+            last_digest = StateDigest::of_entry(entry).filter(is_usable).or(last_digest);
         }
         next = entries.last().ok_or(StorageError::OutOfRange { index: next, last })?.index.next();
     }
-    Ok(())
+    Ok(LogRecords { last_digest, disputed: state.disputed })
 }
 
 /// `version` is active at the entry `index`. It is 0 before the first batch.

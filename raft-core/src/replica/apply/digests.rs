@@ -1,127 +1,172 @@
-//! Recent state digests of this server, compared with those that a majority has agreed on (`state_digest.rs`).
+//! Checks the state of this server against the digests that the log records (`state_digest.rs`).
+//!
+//! A record follows the entry that it describes. A server that has taken part in the comparison still has its own digest then. A
+//! server that replays its log, or catches up, looks ahead instead. A digest is expensive and covers all earlier commands, so it
+//! *expects* only the last record of the log at its start, and after that the last record of each task.
 
 use alloc::collections::VecDeque;
 
-use crate::types::message::{StateDigest, StateReport};
-use crate::types::{Digest, Entry, LogIndex, Payload};
+use crate::types::error::Fault;
+use crate::types::message::{StateDigest, StateReport, StateSource};
+use crate::types::{Digest, LogIndex};
 
-/// Oldest first. Empty after a restart and after a restored snapshot.
-#[derive(Debug)]
-pub(crate) struct RecentDigests {
-    /// Interval in entries.
-    every: Option<u64>,
-    recent: VecDeque<StateDigest>,
-    /// Whether the state may have changed since the last digest.
-    is_changed: bool,
-    /// See [`StateReport::is_independent`].
-    is_independent: bool,
+#[derive(Debug, Default)]
+pub(crate) struct OwnDigests {
+    pub(crate) progress: DigestProgress,
+    /// The digests that this server has reported, oldest first.
+    reported: VecDeque<StateDigest>,
+    /// Records of states that this server has not reached yet, oldest first.
+    expected: VecDeque<StateDigest>,
+    /// The state is the same after all applied entries from this one on.
+    last_batch: LogIndex,
+    /// The last entry after which the state has matched a record.
+    confirmed: Option<LogIndex>,
+    /// The end of the log at the start. Another release may have applied the entries up to it.
+    inherited: LogIndex,
+    is_restored: bool,
 }
 
-impl RecentDigests {
-    /// The leader decides about a digest well before this server has computed 16 more.
-    const RECENT_MAX: usize = 16;
+/// Each field is the last entry of its kind, or 0.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DigestProgress {
+    /// Its state came from a snapshot or a database.
+    pub(crate) loaded: LogIndex,
+    /// It had commands, or caused a migration, or fired a timer.
+    pub(crate) changed: LogIndex,
+    /// The same among the entries that the log had at the start.
+    pub(crate) replayed: LogIndex,
+    /// An applied entry records its digest.
+    pub(crate) recorded: LogIndex,
+    /// The log records a dispute about it, and no digest since.
+    pub(crate) disputed: Option<LogIndex>,
+}
 
-    pub(crate) const fn new(every: Option<u64>) -> Self {
-        Self { every, recent: VecDeque::new(), is_changed: true, is_independent: true }
+impl OwnDigests {
+    /// The leader decides about a digest well before this server has computed 16 more.
+    const REPORTED_MAX: usize = 16;
+
+    /// The state is that after `loaded`, and the log ends at `inherited`.
+    pub(crate) fn new(loaded: LogIndex, inherited: LogIndex, disputed: Option<LogIndex>) -> Self {
+        let progress = DigestProgress { loaded, disputed, ..DigestProgress::default() };
+        Self { progress, last_batch: loaded, inherited, ..Self::default() }
     }
 
     /// The state now comes from another server's snapshot.
-    pub(crate) fn restored(&mut self) {
-        *self = Self { is_independent: false, ..Self::new(self.every) };
+    pub(crate) fn restored(&mut self, index: LogIndex, disputed: Option<LogIndex>) {
+        *self = Self { is_restored: true, ..Self::new(index, LogIndex(0), disputed) };
     }
 
-    /// Compares this server's digest with the one in a `StateDigest` entry, and returns the index at which they differ.
-    /// If they are equal, this server's reports count as independent again.
-    pub(crate) fn contradicted_by(&mut self, entry: &Entry) -> Option<LogIndex> {
-        let Payload::StateDigest(bytes) = &entry.payload else { return None };
-        let agreed = StateDigest::from_bytes(bytes)?;
-        let own = self.recent.iter().find(|own| own.index == agreed.index)?;
-        let is_equal = own.state == agreed.state;
-        self.is_independent |= is_equal;
-        (!is_equal).then_some(agreed.index)
+    /// Whether a later batch has replaced the state after this entry.
+    pub(crate) fn has_passed(&self, index: LogIndex) -> bool {
+        index < self.last_batch
     }
 
-    pub(crate) fn applied(&mut self, entry: &Entry, state: impl FnOnce() -> Digest) -> Option<StateReport> {
-        let every = self.every?;
-        self.is_changed |= matches!(entry.payload, Payload::Command(_));
-        if !self.is_changed || !entry.index.0.is_multiple_of(every) {
-            return None;
+    pub(crate) fn applied_batch(&mut self, index: LogIndex, is_change: bool) {
+        self.last_batch = index;
+        if is_change {
+            self.progress.changed = index;
+            if index <= self.inherited {
+                self.progress.replayed = index;
+            }
         }
-        self.is_changed = false;
-        let digest = StateDigest { index: entry.index, state: state() };
-        if self.recent.len() >= Self::RECENT_MAX {
-            self.recent.pop_front();
+    }
+
+    pub(crate) fn report(&mut self, digest: StateDigest) -> StateReport {
+        if self.reported.len() >= Self::REPORTED_MAX {
+            self.reported.pop_front();
         }
-        self.recent.push_back(digest);
-        Some(StateReport { digest, is_independent: self.is_independent })
+        self.reported.push_back(digest);
+        StateReport { digest, source: self.source(), is_disputed: self.progress.disputed.is_some() }
+    }
+
+    /// Announces a record in an entry that is not applied yet.
+    pub(crate) fn expect(&mut self, record: StateDigest) {
+        let last = self.expected.back().map(|last| last.index).max(self.confirmed);
+        let is_new = Some(record.index) > last && self.reported_at(record.index).is_none();
+        if is_new && !self.has_passed(record.index) {
+            self.expected.push_back(record);
+        }
+    }
+
+    pub(crate) fn is_replaying(&self) -> bool {
+        !self.expected.is_empty()
+    }
+
+    /// The expected record of the current state. Call [`check_replay`](Self::check_replay) with it.
+    pub(crate) fn take_expected(&mut self, applied: LogIndex) -> Option<StateDigest> {
+        self.expected.pop_front_if(|record| record.index <= applied)
+    }
+
+    pub(crate) fn check_replay(&mut self, record: &StateDigest, own: Digest) -> Result<(), Fault> {
+        self.compare(record, own, self.confirmed.is_none())
+    }
+
+    pub(crate) fn apply_record(&mut self, record: &StateDigest) -> Result<(), Fault> {
+        if !record.is_dispute() {
+            if let Some(own) = self.reported_at(record.index) {
+                self.compare(record, own, false)?;
+            }
+            self.progress.recorded = self.progress.recorded.max(record.index);
+        }
+        self.progress.disputed = record.dispute_after(self.progress.disputed);
+        Ok(())
+    }
+
+    fn compare(&mut self, record: &StateDigest, own: Digest, is_replay: bool) -> Result<(), Fault> {
+        let index = record.index;
+        if own.agrees_with(record.state) {
+            self.confirmed = self.confirmed.max(Some(index));
+            Ok(())
+        } else if is_replay || self.source() == StateSource::Replayed {
+            Err(Fault::ReplayDiffers { index })
+        } else {
+            Err(Fault::StateDiverged { index })
+        }
+    }
+
+    fn source(&self) -> StateSource {
+        match self.confirmed {
+            None if self.is_restored => StateSource::Restored,
+            // The server has passed a recorded state before it received the record.
+            None if self.progress.recorded > self.progress.loaded => StateSource::Replayed,
+            confirmed if self.progress.replayed > confirmed.unwrap_or_default() => StateSource::Replayed,
+            _ => StateSource::Live,
+        }
+    }
+
+    fn reported_at(&self, index: LogIndex) -> Option<Digest> {
+        self.reported.iter().find(|own| own.index == index).map(|own| own.state)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::types::Term;
 
-    fn entry(index: u64, payload: Payload) -> Entry {
-        Entry { index: LogIndex(index), term: Term(1), payload }
-    }
-
-    fn command(index: u64) -> Entry {
-        entry(index, Payload::Command(Bytes::new()))
-    }
-
-    const STATE: Digest = Digest([7; 32]);
-
-    #[test]
-    fn i12_a_digest_is_computed_every_n_entries_if_commands_were_applied() {
-        let mut digests = RecentDigests::new(Some(4));
-        let reported = |digests: &mut RecentDigests, entry: Entry| {
-            digests.applied(&entry, || STATE).map(|report| report.digest.index.0)
-        };
-        assert_eq!([3, 4, 5].map(|index| reported(&mut digests, command(index))), [None, Some(4), None]);
-        assert_eq!([6, 7, 8].map(|index| reported(&mut digests, entry(index, Payload::Noop))), [None, None, Some(8)]);
-        // `StateDigest` entries do not change the state.
-        let agreed =
-            |index| entry(index, Payload::StateDigest(StateDigest { index: LogIndex(8), state: STATE }.to_bytes()));
-        assert!((9..=40).all(|index| reported(&mut digests, agreed(index)).is_none()));
-        let mut off = RecentDigests::new(None);
-        assert!((1..=40).all(|index| reported(&mut off, command(index)).is_none()));
+    const fn digest(index: u64, state: u8) -> StateDigest {
+        StateDigest { index: LogIndex(index), state: Digest([state; 32]) }
     }
 
     #[test]
     fn i12_only_recent_digests_are_compared() {
-        let mut digests = RecentDigests::new(Some(1));
-        let agreed =
-            |index, state| entry(99, Payload::StateDigest(StateDigest { index: LogIndex(index), state }.to_bytes()));
-        for index in 1..=20 {
-            digests.applied(&command(index), || STATE);
+        let mut digests = OwnDigests::default();
+        (1..=20).for_each(|index| _ = digests.report(digest(index, 7)));
+        assert_eq!(digests.apply_record(&digest(20, 7)), Ok(()));
+        for index in [5, 20] {
+            assert_eq!(digests.apply_record(&digest(index, 8)), Err(Fault::StateDiverged { index: LogIndex(index) }));
         }
-        assert_eq!(digests.contradicted_by(&agreed(20, STATE)), None);
-        assert_eq!(digests.contradicted_by(&agreed(20, Digest([8; 32]))), Some(LogIndex(20)));
-        assert_eq!(digests.contradicted_by(&agreed(5, Digest([8; 32]))), Some(LogIndex(5)));
-        assert_eq!(digests.contradicted_by(&agreed(4, Digest([8; 32]))), None, "no longer recent");
-        assert_eq!(digests.contradicted_by(&agreed(21, Digest([8; 32]))), None, "not applied yet");
-        assert_eq!(digests.contradicted_by(&command(99)), None);
+        assert_eq!(digests.apply_record(&digest(4, 8)), Ok(()), "no longer recent");
+        assert_eq!(digests.apply_record(&digest(21, 8)), Ok(()), "not applied yet");
     }
 
     #[test]
     fn i12_a_restored_state_is_not_independent_until_a_majority_confirms_it() {
-        let mut digests = RecentDigests::new(Some(4));
-        let agreed =
-            |index| entry(99, Payload::StateDigest(StateDigest { index: LogIndex(index), state: STATE }.to_bytes()));
-        let is_independent =
-            |digests: &mut RecentDigests, entry: Entry| digests.applied(&entry, || STATE).unwrap().is_independent;
-        digests.applied(&command(4), || Digest([8; 32]));
-        digests.restored();
-        assert_eq!(digests.contradicted_by(&agreed(4)), None, "the digest at entry 4 was of the replaced state");
-        assert!(
-            !is_independent(&mut digests, entry(8, Payload::Noop)),
-            "a digest is due although no command was applied"
-        );
-        assert!(!is_independent(&mut digests, command(12)), "the agreed digest at entry 4 confirmed nothing");
-        assert_eq!(digests.contradicted_by(&agreed(8)), None);
-        assert!(is_independent(&mut digests, command(16)));
+        let mut digests = OwnDigests::default();
+        digests.report(digest(4, 8));
+        digests.restored(LogIndex(5), None);
+        assert_eq!(digests.apply_record(&digest(4, 7)), Ok(()), "the digest at entry 4 was of the replaced state");
+        assert_eq!(digests.report(digest(8, 7)).source, StateSource::Restored);
+        assert_eq!(digests.apply_record(&digest(8, 7)), Ok(()));
+        assert_eq!(digests.report(digest(16, 7)).source, StateSource::Live);
     }
 }

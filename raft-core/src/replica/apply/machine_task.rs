@@ -6,7 +6,7 @@
 //! At most one task exists at a time, because it owns the state machine. A task
 //!
 //! 1. freezes the state for a snapshot, if one is due: the replica has already recorded which entry it covers;
-//! 2. applies committed entries, or restores a received snapshot.
+//! 2. applies committed entries, restores a received snapshot, or computes a digest for a comparison.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -15,6 +15,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::applier::{Applier, Commit, CommittedEntry};
+use super::digests::OwnDigests;
 use crate::replica::Replica;
 use crate::replica::request::{Outcome, Reply};
 use crate::replica::snapshot::Phase;
@@ -25,7 +26,7 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::error::{Fault, StorageError};
 use crate::types::event::Event;
-use crate::types::message::SnapshotMeta;
+use crate::types::message::{SnapshotMeta, StateDigest, StateReport};
 use crate::types::{Digest, LogIndex, Term};
 
 /// Work of a state machine, from [`Replica::take_task`]. Call [`run`](Self::run) on any thread, then
@@ -51,6 +52,9 @@ enum TaskWork {
     Applied(Event),
     /// With the position for a database.
     Restore(Box<SnapshotMeta>, Bytes),
+    /// The current state is that after this entry.
+    Digest(LogIndex),
+    Digested(StateReport),
 }
 
 /// Work of the state machine.
@@ -66,10 +70,12 @@ impl<M: StateMachine> MachineTask<M> {
     #[must_use]
     pub fn run(mut self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
         if self.snapshot.is_some() {
-            self.frozen = Some((self.applier.machine.digest(), self.applier.machine.snapshot()));
+            let Applier { machine, facts, version, .. } = &self.applier;
+            self.frozen = Some((machine.digest().comparable(facts.versions, *version), machine.snapshot()));
         }
         match core::mem::replace(&mut self.work, TaskWork::None) {
-            TaskWork::None | TaskWork::Applied(_) => {}
+            TaskWork::None | TaskWork::Applied(_) | TaskWork::Digested(_) => {}
+            TaskWork::Digest(index) => self.work = self.digest(index),
             TaskWork::Apply(entries, commit) => self.work = TaskWork::Applied(self.apply(entries, commit)),
             TaskWork::Restore(meta, position) => {
                 let mut read = |offset| serve(SnapshotRequest::read((meta.last_included_index, 0), offset));
@@ -85,9 +91,29 @@ impl<M: StateMachine> MachineTask<M> {
         &self.applier.machine
     }
 
+    /// Whether the state must not be read: the task has yet to check it against a recorded digest, or has found it wrong.
+    #[must_use]
+    pub fn is_state_doubtful(&self) -> bool {
+        match &self.work {
+            TaskWork::Applied(Event::MachineFailed(fault)) => {
+                matches!(**fault, Fault::ReplayDiffers { .. } | Fault::StateDiverged { .. })
+            }
+            TaskWork::Apply(..) => self.applier.digests.as_ref().is_some_and(OwnDigests::is_replaying),
+            _ => false,
+        }
+    }
+
+    fn digest(&mut self, index: LogIndex) -> TaskWork {
+        match (self.applier.digest(), &mut self.applier.digests) {
+            (Ok(state), Some(digests)) => TaskWork::Digested(digests.report(StateDigest { index, state })),
+            (Ok(_), None) => TaskWork::None,
+            (Err(fault), _) => TaskWork::Applied(fault.into()),
+        }
+    }
+
     fn apply(&mut self, mut entries: Vec<CommittedEntry>, commit: Result<Commit, Fault>) -> Event {
         let result = commit.and_then(|commit| {
-            let apply = |entry| self.applier.apply(entry, &mut self.replies, &mut self.events);
+            let apply = |entry| self.applier.apply(entry, &mut self.replies);
             entries.iter_mut().try_for_each(apply).map(|()| commit)
         });
         let not_applied = entries.into_iter().flat_map(|entry| entry.requests).flatten();
@@ -101,7 +127,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// after [`poll`](Self::poll).
     pub fn take_task(&mut self) -> Option<MachineTask<M>> {
         let snapshot = self.snapshot.as_ref().filter(|own| own.phase == Phase::Freezing).map(|own| own.id);
-        if self.is_halted() || (snapshot.is_none() && self.waiting_work.is_empty()) {
+        let next_digest = self.next_digest();
+        let due_digest = next_digest.filter(|index| *index <= self.node.last_applied());
+        if self.is_halted() || (snapshot.is_none() && due_digest.is_none() && self.waiting_work.is_empty()) {
             return None;
         }
         let mut task = MachineTask {
@@ -113,15 +141,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             replies: VecDeque::new(),
             events: VecDeque::new(),
         };
-        match self.waiting_work.pop_front() {
+        if let Some(index) = due_digest {
+            self.begin_digest();
+            task.work = TaskWork::Digest(index);
+        }
+        match self.waiting_work.pop_front_if(|_| due_digest.is_none()) {
             None => {}
             Some(WaitingWork::Apply { first, last }) => {
                 let mut entries = Vec::new();
                 let commit = self.next_marker().map_err(Fault::from).and_then(|marker| {
                     task.marker = marker.map(Box::new);
-                    let (last, term) = self.admit_entries(first, last, &mut entries)?;
+                    let (last, term) = self.admit_entries(first, last, next_digest, &mut entries)?;
                     Ok(Commit { last, position: self.position_after(last, term), must_flush: task.marker.is_some() })
                 });
+                task.applier.expect_last_record(&entries);
                 task.work = TaskWork::Apply(entries, commit);
             }
             Some(WaitingWork::Restore(meta)) => {
@@ -147,6 +180,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.applier = Some(applier);
         self.replies.append(&mut replies);
         self.events.append(&mut events);
+        self.update_digest_progress();
         match work {
             TaskWork::Applied(applied @ Event::Applied(_)) => {
                 self.events.push_back(applied);
@@ -154,7 +188,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             // A fault comes first, so that the node appends no report of a wrong state.
             TaskWork::Applied(fault) => self.events.push_front(fault),
-            TaskWork::None | TaskWork::Apply(..) | TaskWork::Restore(..) => {}
+            TaskWork::Digested(report) => self.finish_digest(report),
+            TaskWork::None | TaskWork::Apply(..) | TaskWork::Restore(..) | TaskWork::Digest(_) => {}
         }
         // The snapshot may have been cancelled meanwhile.
         if let Some((state, frozen)) = frozen.filter(|_| self.snapshot.as_ref().map(|own| own.id) == snapshot) {
@@ -185,11 +220,12 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Adds the committed entries from `first` to `last` to `admitted`, and returns the index and term of the last one added. If there
-    /// are too many for one task, the others wait for the next one.
+    /// are too many for one task, or a digest is due, the others wait for the next one.
     fn admit_entries(
         &mut self,
         first: LogIndex,
         last: LogIndex,
+        next_digest: Option<LogIndex>,
         admitted: &mut Vec<CommittedEntry>,
     ) -> Result<(LogIndex, Term), StorageError> {
         let (mut next, mut bytes, mut own_work) = (first, 0_usize, 0_usize);
@@ -209,7 +245,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 if next > last {
                     return Ok((entry.index, entry.term));
                 }
-                if bytes >= ENTRY_BYTES_MAX || own_work >= OWN_WORK_MAX {
+                if bytes >= ENTRY_BYTES_MAX || own_work >= OWN_WORK_MAX || next_digest == Some(entry.index) {
                     self.waiting_work.push_front(WaitingWork::Apply { first: next, last });
                     return Ok((entry.index, entry.term));
                 }

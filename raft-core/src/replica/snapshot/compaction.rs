@@ -152,9 +152,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.has_new_state() && !self.is_halted() && self.snapshot.is_none() && !self.is_machine_away()
     }
 
-    /// Whether the state is newer than the installed snapshot, and not ahead of the last applied entry.
+    /// Whether the state is newer than the installed snapshot, and may replace it.
     fn has_new_state(&self) -> bool {
-        self.node.last_applied() > self.node.log().snapshot_index() && self.node.last_applied() >= self.stored.0
+        self.node.last_applied() > self.node.log().snapshot_index() && !self.is_starting()
     }
 
     /// The interval grows with the state. Otherwise a large state would be written again and again for a few commands. For a

@@ -1,6 +1,6 @@
-//! The library's part of the replicated state: the origins of writes, the active version, and the time.
+//! The library's part of the replicated state: the origins of writes, the active version, the time, and an open dispute.
 //!
-//! All three depend only on the log, so every server has the same values after the same entry. The leader puts a
+//! They depend only on the log, so every server has the same values after the same entry. The leader puts a
 //! [`Stamp`] on each batch, which advances the version and the time.
 //!
 //! # Log time
@@ -27,7 +27,8 @@ use crate::types::entry::batch::{BatchHeader, Condition, Stamp};
 use crate::types::entry::origins::Origins;
 use crate::types::error::Refusal;
 use crate::types::log_time::LogTime;
-use crate::types::{Entry, Payload, Term};
+use crate::types::message::StateDigest;
+use crate::types::{Entry, LogIndex, Payload, Term};
 
 /// The replicated state outside of the state machine. It is part of each [snapshot](crate::storage::SnapshotMeta).
 ///
@@ -43,6 +44,8 @@ pub struct ApplyState {
     /// The log time of the last stamp, in nanoseconds.
     now: u64,
     pub(crate) origins: Origins,
+    /// The entry after which the states differed, until a majority agrees again (`state_digest.rs`).
+    pub(crate) disputed: Option<LogIndex>,
 }
 
 /// A batch that applies, with the values that hold for its commands.
@@ -57,7 +60,7 @@ impl ApplyState {
     /// The value before the first entry.
     #[must_use]
     pub const fn new() -> Self {
-        Self { version: 0, term: Term(0), term_start: 0, now: 0, origins: Origins::new() }
+        Self { version: 0, term: Term(0), term_start: 0, now: 0, origins: Origins::new(), disputed: None }
     }
 
     /// The active version of the state machine. It is 0 until the first batch of the cluster sets it.
@@ -72,6 +75,9 @@ impl ApplyState {
     }
 
     pub(crate) fn admit_batch(&mut self, entry: &Entry) -> Option<AdmittedBatch> {
+        if let Some(record) = StateDigest::of_entry(entry) {
+            self.disputed = record.dispute_after(self.disputed);
+        }
         let Payload::Command(payload) = &entry.payload else { return None };
         if BatchHeader::of(payload).is_some_and(|batch| !self.origins.admit(entry.index, &batch)) {
             return None;
@@ -102,12 +108,13 @@ impl ApplyState {
 
     /// The version (4 bytes), and the term and the two times of the last stamp (8 bytes each). Then, for each origin by
     /// ascending id: the id (4 bytes), its boot id, the index of its first batch and the number of its last one (8 bytes
-    /// each). All are little-endian.
+    /// each). During a dispute, the index of its entry follows (8 bytes). All are little-endian.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.version.to_le_bytes().to_vec();
         [self.term.0, self.term_start, self.now].into_iter().for_each(|field| bytes.put_u64_le(field));
         self.origins.encode_into(&mut bytes);
+        bytes.extend(self.disputed.iter().flat_map(|index| index.0.to_le_bytes()));
         bytes
     }
 
@@ -117,7 +124,11 @@ impl ApplyState {
         let version = bytes.try_get_u32_le().ok()?;
         let mut field = || bytes.try_get_u64_le().ok();
         let (term, term_start, now) = (Term(field()?), field()?, field()?);
-        Some(Self { version, term, term_start, now, origins: Origins::decode(bytes)? })
+        let (origins, disputed) = match bytes.as_chunks::<{ Origins::RECORD_BYTES }>() {
+            (origins, []) => (origins, None),
+            (origins, index) => (origins, Some(LogIndex(u64::from_le_bytes(index.try_into().ok()?)))),
+        };
+        Some(Self { version, term, term_start, now, origins: Origins::decode(origins.as_flattened())?, disputed })
     }
 }
 
@@ -144,7 +155,6 @@ impl AdmittedBatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::LogIndex;
     use crate::types::entry::batch::Batch;
 
     fn admit(state: &mut ApplyState, term: u64, stamp: Stamp) -> AdmittedBatch {
@@ -180,6 +190,8 @@ mod tests {
     fn the_encoding_is_decoded_unchanged() {
         let state = ApplyState::from_bytes(&[7; 56]).unwrap();
         assert_eq!(state.to_bytes(), [7; 56]);
+        let disputed = ApplyState { disputed: Some(LogIndex(9)), ..state };
+        assert_eq!(ApplyState::from_bytes(&disputed.to_bytes()), Some(disputed));
         assert_eq!([27, 55].map(|length| ApplyState::from_bytes(&[7; 56][..length])), [None, None]);
     }
 }

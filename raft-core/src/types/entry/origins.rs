@@ -36,6 +36,9 @@ pub(crate) struct OriginRecord {
 }
 
 impl Origins {
+    /// The encoded size of one origin.
+    pub(crate) const RECORD_BYTES: usize = 28;
+
     pub(crate) const fn new() -> Self {
         Self(BTreeMap::new())
     }

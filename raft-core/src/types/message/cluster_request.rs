@@ -85,6 +85,10 @@ pub(crate) enum Content {
     Health(Health),
     /// Why the state must not grow, if there is a reason (`replica/growth.rs`).
     Shortage(Option<Refusal>),
+    /// The leader asks for the digest of the state after this entry (`replica/apply/comparison.rs`).
+    AskDigest(LogIndex),
+    /// Asks the leader to record a digest that covers this entry.
+    AskRecord(LogIndex),
 }
 
 /// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`), and for a
@@ -198,6 +202,8 @@ impl fmt::Display for ClusterMessage {
             Content::AskVersions => f.write_str("which versions?"),
             Content::AskHealth(token) => write!(f, "health {}?", token.sequence),
             Content::Health(health) => write!(f, "health {}", health.token.sequence),
+            Content::AskDigest(index) => write!(f, "digest after {index}?"),
+            Content::AskRecord(index) => write!(f, "record a digest after {index}"),
             Content::Address => f.write_str("address"),
             Content::Request(Attempt { token, change, version }) => {
                 write!(f, "request {}: {}{change}", token.sequence, if version.is_some() { "" } else { "check " })

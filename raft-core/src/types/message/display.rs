@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use super::{AppendEntries, AppendEntriesResponse, Body};
+use super::{AppendEntries, AppendEntriesResponse, Body, StateSource};
 use crate::types::entry::batch::BatchHeader;
 
 /// A summary in one line, without payloads. The first word is the name of the variant. `9/3` is entry 9 of term 3.
@@ -57,7 +57,11 @@ impl fmt::Display for Body {
                 }
             }
             Self::StateDigest(report) => {
-                let source = if report.is_independent { "" } else { ", from a snapshot" };
+                let source = match report.source {
+                    StateSource::Live => "",
+                    StateSource::Replayed => ", from a replay",
+                    StateSource::Restored => ", from a snapshot",
+                };
                 write!(f, "StateDigest {:.8} after {}{source}", report.digest.state, report.digest.index)
             }
             Self::Recovery(message) => write!(f, "Recovery {message}"),

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use raft_core::config::MembershipChange;
 use raft_core::message::{
     AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, PreVote,
-    PreVoteResponse, ReadId, RequestVote, RequestVoteResponse, StateDigest, StateReport,
+    PreVoteResponse, ReadId, RequestVote, RequestVoteResponse, StateDigest, StateReport, StateSource,
 };
 use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta};
 use raft_core::{
@@ -119,9 +119,10 @@ fn install_response() -> impl Strategy<Value = InstallSnapshotResponse> {
 }
 
 fn state_report() -> impl Strategy<Value = StateReport> {
-    (index(), 0_u8..3, any::<bool>()).prop_map(|(index, state, is_independent)| {
+    let source = prop::sample::select(&[StateSource::Live, StateSource::Replayed, StateSource::Restored][..]);
+    (index(), 0_u8..3, source, any::<bool>()).prop_map(|(index, state, source, is_disputed)| {
         let digest = StateDigest { index, state: Digest([state; 32]) };
-        StateReport { digest, is_independent }
+        StateReport { digest, source, is_disputed }
     })
 }
 

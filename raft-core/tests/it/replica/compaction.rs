@@ -42,7 +42,11 @@ fn a_restarted_server_restores_its_snapshot_and_applies_the_rest() {
     let again = &servers[2];
     assert_eq!((again.machine().unwrap().sum, again.status().last_applied.0), (covered, covered + 1));
     servers.run(10);
-    assert_eq!((servers[2].machine().unwrap().sum, servers[2].status().last_applied), (30, LogIndex(31)));
+    assert_eq!(
+        (servers[2].machine().unwrap().sum, servers[2].status().last_applied),
+        (30, LogIndex(32)),
+        "with a digest"
+    );
 }
 
 #[test]

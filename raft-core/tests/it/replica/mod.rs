@@ -2,6 +2,7 @@
 
 mod cluster_requests;
 mod compaction;
+mod comparisons;
 mod databases;
 mod fencing;
 mod forwarding;

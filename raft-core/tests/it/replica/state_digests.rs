@@ -3,9 +3,10 @@
 
 use bytes::Bytes;
 use raft_core::error::{Fault, Refusal};
-use raft_core::message::{Body, StateDigest, StateReport};
+use raft_core::message::{Body, StateDigest, StateReport, StateSource};
 use raft_core::replica::Outcome;
 use raft_core::status::{Notice, RoleName};
+use raft_core::storage::{Write, WriteOp};
 use raft_core::{Action, Config, Digest, Event, LogIndex, MemStorage, Node, NodeId, Payload, Storage, Term};
 use raft_suite::Cluster;
 
@@ -40,7 +41,7 @@ fn decided_digests(server: &Server) -> Vec<(u64, StateDigest)> {
         Payload::StateDigest(bytes) => Some((entry.index.0, StateDigest::from_bytes(bytes).unwrap())),
         _ => None,
     };
-    all_entries(server.node()).iter().filter_map(digest).collect()
+    all_entries(server.node()).iter().filter_map(digest).filter(|(_, digest)| !digest.is_dispute()).collect()
 }
 
 fn fault(server: &Server) -> Option<Fault> {
@@ -57,10 +58,10 @@ fn i12_the_leader_regularly_appends_the_digest_of_the_majority() {
     submit_all(&mut servers, 1, 3);
     let indexes = decided_digests(&servers[1]).into_iter().map(|(at, digest)| (at, digest.index.0));
     assert_eq!(Vec::from_iter(indexes), [(5, 4), (9, 8)]);
-    // Digest entries alone do not cause further digests.
+    // One more covers the last commands. Digest entries alone do not cause further digests.
     let last = servers[1].status().last_index;
     servers.run(100);
-    assert_eq!(servers[1].status().last_index, last);
+    assert_eq!(servers[1].status().last_index, last.next());
     assert!(servers.running.values().all(|server| fault(server).is_none()));
 }
 
@@ -107,7 +108,7 @@ fn i12_a_replica_whose_state_machine_is_wrong_halts_again_after_a_restart() {
     servers.restart(3);
     servers[3].machine().unwrap().miscounts.set(true);
     servers.run(10);
-    assert_eq!(fault(&servers[3]), Some(Fault::StateDiverged { index: LogIndex(4) }));
+    assert_eq!(fault(&servers[3]), Some(Fault::ReplayDiffers { index: LogIndex(4) }));
 }
 
 #[test]
@@ -149,12 +150,13 @@ fn i12_a_confirmed_read_is_refused_if_the_state_has_diverged_meanwhile() {
 }
 
 #[test]
-fn i12_without_a_majority_the_leader_only_reports_the_difference() {
+fn i12_without_a_majority_the_leader_records_a_dispute() {
     for wrong in [1, 2] {
         let mut servers = diverging_cluster(2, wrong);
         submit_all(&mut servers, 1, 6);
         assert!(servers.running.values().all(|server| fault(server).is_none()));
         assert_eq!(decided_digests(&servers[1]), []);
+        assert_eq!(servers[1].dispute(), Some(Refusal::StatesDiffer { index: LogIndex(4) }));
         let differs = Notice::StateDiffers { peer: NodeId(2), index: LogIndex(4) };
         assert!(servers.take_notices(1).contains(&differs), "server {wrong} is wrong");
     }
@@ -192,8 +194,9 @@ fn i12_a_state_from_a_snapshot_of_the_leader_does_not_confirm_the_state_of_the_l
     assert!(servers.running.values().all(|server| fault(server).is_none()), "there is no majority");
     assert_eq!(decided_digests(&servers[3]), []);
     let notices = servers.take_notices(1);
-    let differs = |index| notices.contains(&Notice::StateDiffers { peer: NodeId(3), index: LogIndex(index) });
-    assert!(differs(8) && differs(12), "the leader reports both differences: {notices:?}");
+    assert!(notices.contains(&Notice::StateDiffers { peer: NodeId(3), index: LogIndex(4) }), "{notices:?}");
+    servers.run(100);
+    assert!(servers.running.values().all(|server| fault(server).is_none() && server.dispute().is_some()));
 }
 
 #[test]
@@ -208,7 +211,7 @@ fn i12_a_restored_state_counts_after_a_majority_has_confirmed_it() {
     submit_all(&mut servers, 1, 8);
     assert_eq!([1, 2].map(|id| fault(&servers[id])), [None, None], "one against one");
     servers.cut = None;
-    servers.run_only(&[1], 10);
+    servers.run_only(&[1], 60);
     assert!(matches!(fault(&servers[1]), Some(Fault::StateDiverged { .. })));
 }
 
@@ -219,7 +222,7 @@ fn i12_if_all_voters_agree_states_of_a_common_origin_count_again() {
     catch_up_by_snapshot(&mut servers, 1, 3, 3);
     let last = servers[1].status().last_index.0;
     servers.cut = Some(3);
-    submit_all(&mut servers, 1, 40 - last);
+    submit_all(&mut servers, 1, 32 - last);
     assert_eq!(decided_digests(&servers[1]), [], "one independent state of three, and a copy of it");
     servers.cut = None;
     servers.run_only(&[1], 10);
@@ -264,21 +267,28 @@ fn leader_after(reports: impl IntoIterator<Item = Event>) -> Node<MemStorage> {
 }
 
 fn report(from: u32, index: u64, state: u8) -> Event {
-    state_event(from, index, state, true)
+    state_event(from, index, state, StateSource::Live)
 }
 
 /// The same for a state that was restored from the snapshot of a peer.
 fn restored_report(from: u32, index: u64, state: u8) -> Event {
-    state_event(from, index, state, false)
+    state_event(from, index, state, StateSource::Restored)
 }
 
-fn state_event(from: u32, index: u64, state: u8, is_independent: bool) -> Event {
+fn state_event(from: u32, index: u64, state: u8, source: StateSource) -> Event {
     let digest = StateDigest { index: LogIndex(index), state: Digest([state; 32]) };
-    let report = StateReport { digest, is_independent };
+    let report = StateReport { digest, source, is_disputed: false };
     match from {
         1 => Event::StateDigested(report),
         _ => message(from, 1, 1, Body::StateDigest(report.into())).into(),
     }
+}
+
+fn disputes(actions: &[Action]) -> bool {
+    actions.iter().any(|action| {
+        let Action::Persist(Write { op: WriteOp::Append { entries, .. }, .. }) = action else { return false };
+        StateDigest::from_bytes(entries[0].payload.bytes()).unwrap().is_dispute()
+    })
 }
 
 fn appends(actions: &[Action]) -> bool {
@@ -296,7 +306,7 @@ fn i12_a_leader_decides_once_and_only_after_it_has_its_own_digest() {
         node.step(report(2, 2, 8)),
         [Action::Notice(Notice::StateDiffers { peer: NodeId(2), index: LogIndex(2) })]
     );
-    assert_eq!(node.step(report(2, 2, 7)), [], "the first report of a server counts");
+    assert_eq!(node.step(report(2, 2, 8)), [], "a server counts once");
     let actions = node.step(report(3, 2, 8));
     assert!(actions.contains(&Action::Halt(Fault::StateDiverged { index: LogIndex(2) })), "{actions:?}");
     let mut node = leader_after([report(2, 2, 8)]);
@@ -305,10 +315,9 @@ fn i12_a_leader_decides_once_and_only_after_it_has_its_own_digest() {
 }
 
 #[test]
-fn i12_the_leader_halts_if_all_voters_have_different_states() {
+fn i12_the_leader_records_a_dispute_if_all_voters_have_different_states() {
     let mut node = leader_after([report(1, 2, 7), report(2, 2, 8)]);
-    assert!(!node.is_halted());
-    assert!(node.step(report(3, 2, 9)).contains(&Action::Halt(Fault::NotDeterministic { index: LogIndex(2) })));
+    assert!(disputes(&node.step(report(3, 2, 9))));
 }
 
 #[test]
@@ -324,7 +333,7 @@ fn i12_restored_states_do_not_count_for_a_majority_but_for_agreement_of_all_vote
     let mut node = leader_after([report(1, 2, 7)]);
     let differs = |peer| [Action::Notice(Notice::StateDiffers { peer: NodeId(peer), index: LogIndex(2) })];
     assert_eq!(node.step(restored_report(2, 2, 8)), differs(2));
-    assert_eq!(node.step(report(3, 2, 8)), differs(3));
+    assert!(disputes(&node.step(report(3, 2, 8))) && !node.is_halted());
 }
 
 #[test]

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
+use raft_core::Payload;
 use raft_core::machine::LogTime;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::Notice;
 use raft_typed::{Application, Typed, encode};
 use serde::{Deserialize, Serialize};
 
+use crate::support::cluster::all_entries;
 use crate::support::servers::{Servers, TICK};
 
 /// A command sets a timer. It counts each time that it finds the timer due.
@@ -88,7 +90,17 @@ fn a_timer_fires_once_within_a_tick_and_an_idle_cluster_appends_nothing() {
     let due = set(&mut servers, Duration::from_millis(555));
     assert!(lateness(&mut servers, due) < TICK);
     servers.run(300);
-    assert_eq!(servers[1].status().last_index.0, before + 2, "the command, and the entry for its timer");
+    assert_eq!(servers[1].status().last_index.0, before + 4, "the command, the entry for its timer, and their digests");
+}
+
+#[test]
+fn a1_entries_that_only_advance_the_time_cause_no_digests() {
+    let mut servers = alarms();
+    set(&mut servers, Duration::from_secs(10));
+    servers.run(400);
+    let entries = all_entries(servers[1].node());
+    assert!(matches!(entries.last().unwrap().payload, Payload::Command(_)));
+    assert_eq!(entries.iter().filter(|entry| matches!(entry.payload, Payload::StateDigest(_))).count(), 1);
 }
 
 #[test]

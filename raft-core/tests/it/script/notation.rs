@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft_core::message::AppendEntriesResponse::{Accepted, Diverged, EntriesLost, Rejected, SnapshotRejected};
 use raft_core::message::{
     AppendEntries, Body, Heartbeat, HeartbeatResponse, InstallSnapshotResponse, PreVote, PreVoteResponse, ReadIndex,
-    ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, StateDigest, StateReport,
+    ReadIndexResponse, ReadToken, RequestVote, RequestVoteResponse, StateDigest, StateReport, StateSource,
 };
 use raft_core::status::{Notice, Progress, ProgressState};
 use raft_core::storage::{Incarnation, SnapshotChunk, SnapshotMeta};
@@ -92,7 +92,7 @@ fn content(body: &Body) -> String {
             format!("ReadIndexResponse {} index={index}{lease}", self::token(*token))
         }
         Body::StateDigest(report) => {
-            let of = if report.is_independent { "" } else { " restored" };
+            let of = if report.source == StateSource::Restored { " restored" } else { "" };
             format!("StateDigest {}{of}", digest(&report.digest))
         }
         Body::Recovery(message) => format!("Recovery {message}"),
@@ -270,8 +270,9 @@ fn digest(digest: &StateDigest) -> String {
 
 /// A digest, followed by ` restored` if the state comes from the snapshot of a peer.
 fn parse_report(text: &str) -> Result<StateReport, String> {
-    let (digest, is_independent) = text.strip_suffix(" restored").map_or((text, true), |digest| (digest, false));
-    Ok(StateReport { digest: parse_digest(digest)?, is_independent })
+    let (digest, source) =
+        text.strip_suffix(" restored").map_or((text, StateSource::Live), |digest| (digest, StateSource::Restored));
+    Ok(StateReport { digest: parse_digest(digest)?, source, is_disputed: false })
 }
 
 fn parse_digest(text: &str) -> Result<StateDigest, String> {

@@ -8,7 +8,6 @@ use raft_core::error::{DecodeError, RestoreError};
 use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotReader, Versions};
 use raft_core::{Digest, LogIndex, StateMachine};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::{Session, SessionCommand, SessionLimits, SessionTable, malformed};
 use crate::codec;
@@ -80,8 +79,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
 
     /// Does not cover the bytes of stored replies: their encoding may differ between versions of the program.
     fn digest(&self) -> Digest {
-        let sessions = self.sessions.hash().to_le_bytes();
-        Digest(Sha256::new().chain_update(sessions).chain_update(self.machine.digest().0).finalize().into())
+        let Digest(mut digest) = self.machine.digest();
+        // The sessions belong to the first half, which all releases compute alike.
+        digest.iter_mut().zip(self.sessions.hash().to_le_bytes()).for_each(|(byte, sessions)| *byte ^= sessions);
+        Digest(digest)
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {

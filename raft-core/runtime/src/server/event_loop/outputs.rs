@@ -25,6 +25,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             self.notices.push(&notice);
             match notice {
                 Notice::Halted(fault) => self.halt(fault),
+                Notice::Dispute { .. } | Notice::DisputeEnded => self.publish_state(),
                 Notice::ClusterFound { is_member: false, .. } => self.log_waiting(),
                 Notice::SnapshotInstalled { .. } => self.continue_snapshots(),
                 Notice::SnapshotRefused(refusal) => {
@@ -46,6 +47,15 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         (self.fault, self.ready_at) = (Some(fault), None);
         self.publish_status();
         self.shared.state.send_replace(state);
+    }
+
+    /// Lets callers read the state, unless it is too old or may be wrong.
+    pub(super) fn publish_state(&mut self) {
+        if self.ready_at.is_none() && !self.replica.is_halted() {
+            self.publish_status();
+            let running = ServerState::Running(self.readable.clone());
+            self.shared.state.send_replace(self.replica.dispute().map_or(running, ServerState::Disputed));
+        }
     }
 
     pub(super) fn log_waiting(&self) {

@@ -10,8 +10,19 @@ use crate::Replicated;
 use crate::error::ServerError;
 
 impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
+    /// Completes the accepted writes, and waits until the log has a digest of their result (fault A1).
+    pub(super) async fn prepare_shutdown(&mut self) -> Result<(), ServerError> {
+        self.complete_writes().await?;
+        if self.shared.queues().skips_record {
+            return Ok(());
+        }
+        let start = Instant::now();
+        self.replica.record_state();
+        self.run_until(|this| (!this.replica.is_recording_state() || start.elapsed() > STALL_MAX).then_some(())).await
+    }
+
     /// Refuses new requests, and runs until the accepted writes have their replies, or make no progress (fault A8).
-    pub(super) async fn complete_writes(&mut self) -> Result<(), ServerError> {
+    async fn complete_writes(&mut self) -> Result<(), ServerError> {
         self.shared.queues().closed = Some(ServerError::ShutDown.into());
         let start = Instant::now();
         let election_max = self.shared.options.election_timeout.saturating_mul(LEADERLESS_TIMEOUTS).min(STALL_MAX);

@@ -4,7 +4,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use raft_core::machine::Position;
-use raft_core::message::{AppendEntriesResponse, Body, Heartbeat, RequestVoteResponse, StateDigest, StateReport};
+use raft_core::message::{
+    AppendEntriesResponse, Body, Heartbeat, RequestVoteResponse, StateDigest, StateReport, StateSource,
+};
 use raft_core::replica::Outcome;
 use raft_core::status::ReadKind;
 use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
@@ -247,7 +249,7 @@ fn i12_a_server_with_a_different_state_continues() {
     let (mut group, _, follower) = settled();
     let index = LogIndex((group.oracle.committed().0 / 16 + 1) * 16);
     let digest = StateDigest { index, state: Digest([9; 32]) };
-    let event = Event::StateDigested(StateReport { digest, is_independent: true });
+    let event = Event::StateDigested(StateReport { digest, source: StateSource::Live, is_disputed: false });
     group.input(follower, |server| server.storage_mut().step_begins(&event));
     assert_eq!(broken_rule(|| (0..3).for_each(|_| group.settle())), "servers with a different state stop");
 }

@@ -585,12 +585,17 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("StateDigestIgnored", "I12")
             .effect("A server whose state differs from the majority's continues: it answers from a wrong state.")
             .in_file("raft-core/src/node/extensions/state_digest.rs")
-            .replace(
-                "if other_states.any(has_majority) {",
-                "if other_states.any(has_majority) && index == LogIndex(0) {",
-            )
+            .replace("Some(state) if state.agrees_with(own.digest.state) =>", "Some(state) if index > LogIndex(0) =>")
             .in_file("raft-core/src/replica/apply/digests.rs")
-            .replace("own.state == agreed.state", "own.index == agreed.index"),
+            .replace("self.compare(record, own, false)?;", "drop(self.compare(record, own, false));"),
+        SeededBug::new("ReplayNotChecked", "A1")
+            .effect("A server does not compare its replay with the recorded digests: a changed `apply` rewrites the past.")
+            .in_file("raft-core/src/replica/apply/digests.rs")
+            .replace("self.expected.push_back(record);", ""),
+        SeededBug::new("DisputeIgnored", "A2")
+            .effect("The servers answer although their states are known to differ, and none has a majority.")
+            .in_file("raft-core/src/replica/apply/digests.rs")
+            .replace("self.progress.disputed = record.dispute_after(self.progress.disputed);", "self.progress.disputed = None;"),
         SeededBug::new("AnswersCrossed", "I14")
             .effect("The commands of one log entry get each other's replies: the history is not linearizable.")
             .in_file("raft-core/src/replica/apply/applier.rs")
