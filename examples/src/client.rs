@@ -61,7 +61,7 @@ const AFTER_HELP: &str = "\
 Commands: get <key>, put <key> <value>, del <key>, cas <key> <expected> <new>, scan [prefix] [limit],
   txn if <conditions> then <commands>, watch [key], history [key], compact <revision>, lease ..., lock <name> -- <command>,
   verify, prove <key>, status, members, add <id> <host:port> [learner], promote <id>, remove <id>, transfer <id>,
-  stoppable <id>, activate <version>, snapshot, backup <file>, help, exit
+  stoppable <id>, activate <version>, skip <step>, resume, snapshot, backup <file>, help, exit
 Their options, such as get <key> --at <revision> and put <key> <value> --ttl <time>: client 1 help
 Keys and values are Python literals. The shell removes one level of quotes: client 1 put \"'key'\" 5
 Exit codes: 0 success, 1 the command failed, 2 invalid usage, 3 no leader could be reached, 4 timed out with an unknown

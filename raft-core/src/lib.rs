@@ -128,7 +128,8 @@
 //!
 //! # Features
 //!
-//! * `std`: snapshots implement `io::Read` and `io::Write`, and `Digest::link` computes the hash chain.
+//! * `std`: snapshots implement `io::Read` and `io::Write`, `Digest::link` computes the hash chain, and a panic in
+//!   `apply` becomes a fault.
 //! * `ring`: computes that chain with the crate `ring`.
 //! * `marks`: counts how often subtle branches are taken, for tests of the simulator.
 //!
@@ -182,6 +183,7 @@ pub mod config {
 /// Refusals of requests, and faults that stop a server.
 pub mod error {
     pub use crate::traits::snapshot_stream::SnapshotError;
+    pub use crate::types::entry::skip::MachinePanic;
     pub use crate::types::error::{
         ConfigError, DatabaseError, DecodeError, Fault, Mismatch, PeerFault, Refusal, RestoreError, StartError,
         StorageError, UnreadableEntry, UnsupportedVersion,
@@ -192,6 +194,7 @@ pub mod error {
 pub mod machine {
     pub use crate::traits::snapshot_stream::{FrozenState, SnapshotReader, SnapshotWriter};
     pub use crate::traits::state_machine::{CommandNeeds, DurableState, Position};
+    pub use crate::types::entry::skip::{ApplyStep, MachineCall};
     pub use crate::types::log_time::LogTime;
     pub use crate::types::version::Versions;
 }
@@ -212,6 +215,7 @@ pub mod status {
     pub use crate::node::state::progress::{Progress, ProgressState};
     pub use crate::node::status::{MemberRole, MemberStatus, SnapshotProgress, Status};
     pub use crate::types::action::{ReadKind, RoleName};
+    pub use crate::types::entry::skip::Skipped;
     pub use crate::types::notice::{Notice, Severity};
     pub use crate::types::readiness::Readiness;
     pub use crate::types::version::PendingUpgrade;

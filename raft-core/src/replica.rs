@@ -10,7 +10,7 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::action::Action;
 use crate::types::config::Config;
-use crate::types::error::{ConfigError, Refusal, StartError};
+use crate::types::error::{ConfigError, Fault, Refusal, StartError};
 use crate::types::event::Event;
 use crate::types::message::{Body, Message};
 use crate::types::notice::Notice;
@@ -35,6 +35,7 @@ pub use apply::decoding::check_entry;
 use apply::digests::OwnDigests;
 pub use apply::machine_task::MachineTask;
 use apply::machine_task::WaitingWork;
+use apply::panics::Panics;
 use apply::{database, decoding};
 use disk::growth::Growth;
 use disk::seal_timer::SealTimer;
@@ -107,7 +108,7 @@ use writes::timers::LeaderClock;
 ///   if messages are lost or the leader changes.
 /// * A reply to a command leaves after a quorum has committed the command, and after it is durable and applied on this
 ///   server.
-/// * A command enters the log only if the state machine can decode it, and no committed command is skipped.
+/// * A command enters the log only if the state machine can decode it, and only an operator can skip a committed one.
 /// * A snapshot replaces the log only after it was verified.
 /// * Commands are written with group commit. They are queued while the disk is busy, and proposed together when it is
 ///   idle. This needs no timer and adds no latency.
@@ -121,6 +122,7 @@ pub struct Replica<S, T, M> {
     facts: MachineFacts,
     /// For the next tasks.
     waiting_work: VecDeque<WaitingWork>,
+    panics: Panics,
     limits: Limits,
     /// As of the last entry that was passed to a task.
     apply_state: ApplyState,
@@ -177,7 +179,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let node = Node::new(node_config(config, &limits, &storage, &machine), storage)?;
         let mut applier = Applier::new(machine);
         let (stored, snapshot_bytes) = database::load_state(&node, &mut applier)?;
-        let records = decoding::check_log::<M>(node.storage(), stored.index, stored.apply_state.clone(), versions)?;
+        let mut panics = Panics::new(node.config().panic.clone());
+        let records =
+            decoding::check_log::<M>(node.storage(), stored.index, stored.apply_state.clone(), versions, |entry| {
+                panics.record(entry)
+            })?;
         members::check_initial_member(&node)?;
         let mut recorded_at_start = Default::default();
         if limits.compares_states() {
@@ -201,6 +207,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             facts: applier.facts,
             applier: Some(applier),
             waiting_work: VecDeque::new(),
+            panics,
             limits,
             own_writes,
             forwarded_writes: ForwardedWrites::default(),
@@ -310,6 +317,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub fn poll(&mut self) {
         self.check_overdue_timer();
         while self.check_writes() {
+            self.poll_panic();
             self.start_catch_up();
             if self.due_bytes() > 0 {
                 self.send_batches();
@@ -373,6 +381,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             snapshot_progress: self.snapshot_progress(),
             version: self.apply_state.version(),
             upgrade: self.pending_upgrade(),
+            skipped: self.apply_state.skipped.clone(),
+            fault: self.blocking_panic().cloned().map(Fault::Panicked).or(status.fault),
             ..status
         }
     }
@@ -414,7 +424,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// once the server has halted.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let machine_is_idle = !self.is_machine_away() && self.waiting_work.is_empty();
+        let machine_is_idle = !self.is_machine_away() && (self.waiting_work.is_empty() || self.blocked_at().is_some());
         self.is_halted() || (self.durable == self.begun && self.due_bytes() == 0 && machine_is_idle)
     }
 

@@ -43,6 +43,7 @@ pub use client::{Client, ClientError, ClientOptions, ClientResponse, RaftClient,
 pub use files::BlockFiles;
 pub use options::{Options, start};
 pub use raft_core;
+pub use raft_core::machine::ApplyStep;
 pub use raft_core::status::{Readiness, Status};
 pub use raft_runtime::*;
 pub use raft_typed::codec;

@@ -2,6 +2,7 @@
 //! follow the literals.
 
 use raft_core::NodeId;
+use raft_core::machine::ApplyStep;
 use raft_kv::literal::Literal;
 use raft_kv::store::{Condition, Expiry, KeyRange, Operation, RangeQuery};
 
@@ -95,6 +96,10 @@ pub enum ClientCommand {
     Stoppable(NodeId),
     /// `activate <version>`
     Activate(u32),
+    /// `skip <step>`
+    Skip(ApplyStep),
+    /// `resume`
+    Resume,
     /// `snapshot`
     Snapshot,
     /// `backup <file>`
@@ -111,7 +116,7 @@ pub enum ClientCommand {
 pub struct UsageError(pub String);
 
 /// The names of all commands, for tab completion.
-pub const NAMES: [&str; 25] = [
+pub const NAMES: [&str; 27] = [
     "get",
     "put",
     "del",
@@ -133,6 +138,8 @@ pub const NAMES: [&str; 25] = [
     "transfer",
     "stoppable",
     "activate",
+    "skip",
+    "resume",
     "snapshot",
     "backup",
     "help",
@@ -185,6 +192,8 @@ remove <id>                 remove a server from the cluster; it stops by itself
 transfer <id>               make a server the leader
 stoppable <id>              check that the cluster continues if this server is stopped now
 activate <version>          finish an upgrade of all servers; status shows the version
+skip <step>                 continue without a command that has panicked; status shows the step
+resume                      let timers fire again after skip has suspended them
 snapshot                    take a snapshot on every server, which shortens the logs
 backup <file>               save all data in a new file; `server <id> --restore <file>` reads it
 help                        show this help
@@ -229,6 +238,10 @@ impl ClientCommand {
                 .filter(|version| *version > 0)
                 .map(Self::Activate)
                 .ok_or_else(|| UsageError("usage: activate <version>, for example: activate 2".into())),
+            "skip" => ApplyStep::parse(rest)
+                .map(Self::Skip)
+                .ok_or_else(|| UsageError("usage: skip <step>, for example: skip 17.0".into())),
+            "resume" => without_arguments(rest, Self::Resume),
             "snapshot" => without_arguments(rest, Self::Snapshot),
             "backup" if rest.is_empty() => {
                 Err(UsageError("usage: backup <file>, for example: backup monday.backup".into()))
@@ -287,6 +300,8 @@ impl ClientCommand {
             Self::Transfer(_) => "transfer",
             Self::Stoppable(_) => "stoppable",
             Self::Activate(_) => "activate",
+            Self::Skip(_) => "skip",
+            Self::Resume => "resume",
             Self::Snapshot => "snapshot",
             Self::Backup(_) => "backup",
             Self::Help => "help",

@@ -187,6 +187,14 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
             let version = client.cluster().members().await.map_or(*version, |status| status.version.max(*version));
             CommandOutput::ok(name, format!("version {version} is active"), json!({}))
         }
+        ClientCommand::Skip(step) => {
+            client.cluster().operator().skip(*step).await?;
+            CommandOutput::ok(name, format!("all servers skip step {step}"), json!({}))
+        }
+        ClientCommand::Resume => {
+            client.cluster().operator().resume_timers().await?;
+            CommandOutput::ok(name, String::from("the timers run"), json!({}))
+        }
         ClientCommand::Snapshot => snapshot(client).await?,
         ClientCommand::Backup(path) => backup(client, path).await?,
         ClientCommand::Watch { .. } | ClientCommand::Lock(_) | ClientCommand::Help | ClientCommand::Exit => {

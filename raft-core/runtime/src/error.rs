@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 use raft_core::error::{Fault, Refusal, StartError};
+use raft_core::machine::ApplyStep;
 pub(crate) use raft_typed::Cause;
 
 /// Why a request has failed.
@@ -94,7 +95,7 @@ pub enum ServerError {
     /// The server has halted. It still reports its status.
     #[error(transparent)]
     Halted(Fault),
-    /// The state machine or the storage has panicked (fault P5).
+    /// The storage or the state machine has panicked (fault P5). A panic while an entry is applied is a [`Fault::Panicked`] instead.
     #[error("the server cannot run: the state machine or the storage has panicked")]
     Panicked,
     /// The server is no longer a member.
@@ -103,6 +104,19 @@ pub enum ServerError {
     /// The application has stopped the server.
     #[error("the server has stopped")]
     ShutDown,
+}
+
+impl ServerError {
+    /// The step that has panicked, if the server awaits the decision to [skip](crate::Raft::skip) it.
+    #[must_use]
+    pub const fn panicked_step(&self) -> Option<ApplyStep> {
+        if let Self::Halted(Fault::Panicked(panic)) = self { Some(panic.step) } else { None }
+    }
+
+    /// The error for requests between a run that has ended for this reason and the next one.
+    pub(crate) fn while_recovering(&self) -> Error {
+        if self.panicked_step().is_some() { self.clone().into() } else { Rejection::Recovering.into() }
+    }
 }
 
 impl From<Refusal> for Error {

@@ -3,5 +3,6 @@
 pub(crate) mod builder;
 pub(crate) mod leadership;
 pub(crate) mod raft;
+mod skip;
 pub(crate) mod status;
 pub(crate) mod watch;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_core::config::{LeaderLease, SharedSettings};
+use raft_core::machine::ApplyStep;
 use raft_core::replica::Limits;
 use raft_core::{Config, Configuration, NodeId};
 
@@ -43,6 +44,9 @@ pub struct RaftOptions {
     /// As the leader, tell the followers of each commit at once, so that their [watches](crate::Raft::watch) do not wait for the next
     /// heartbeat. This doubles the number of messages if clients write one after another. Default: `false`.
     pub announce_commits: bool,
+    /// If exactly this step panics, the server requests to [skip](crate::Raft::skip) it, and its start waits for the decision. Default:
+    /// the environment variable `RAFT_SKIP`, so that an operator can also continue a program that exits after a halt.
+    pub skip: Option<ApplyStep>,
 }
 
 impl RaftOptions {
@@ -60,6 +64,7 @@ impl RaftOptions {
             lease_drift: None,
             limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
             announce_commits: false,
+            skip: std::env::var("RAFT_SKIP").ok().and_then(|text| ApplyStep::parse(&text)),
         }
     }
 

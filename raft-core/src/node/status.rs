@@ -11,6 +11,7 @@ use crate::node::state::progress::Progress;
 use crate::node::state::role::Role;
 use crate::traits::storage::Storage;
 use crate::types::action::RoleName;
+use crate::types::entry::skip::Skipped;
 use crate::types::error::{Fault, Mismatch, Refusal};
 use crate::types::event::MembershipChange;
 use crate::types::quorum::Configuration;
@@ -60,6 +61,8 @@ pub struct Status {
     pub version: u32,
     /// A newer version that this server supports, and the members that block its activation.
     pub upgrade: Option<PendingUpgrade>,
+    /// The steps that operators have skipped after panics.
+    pub skipped: Skipped,
     /// Last entry in the log.
     pub last_index: LogIndex,
     /// Last durable entry.
@@ -179,6 +182,7 @@ impl<S: Storage> Node<S> {
             snapshot_progress: None,
             version: 0,
             upgrade: None,
+            skipped: Skipped::NONE,
             last_index: self.log.last().index,
             persisted_index: self.log.persisted_index(),
             commit_index: self.log.commit_index(),

@@ -15,6 +15,7 @@ use crate::types::error::{Fault, StartError, StorageError};
 /// |---|---|---|
 /// | damaged storage | repair it | reset the server: discard its log and rejoin the cluster |
 /// | the system lacks a resource, such as file descriptors | try again after a pause | the same |
+/// | the state machine has panicked | rebuild the state, with [`Config::panic`](crate::Config::panic) | the same |
 /// | state differs from that of a majority | rebuild the state from the storage | reset the server |
 /// | the same in a database, which cannot be rebuilt | reset the server | the same |
 /// | the replay differs from the recorded past (fault A1) | nothing: the files stay for the previous release | |
@@ -99,6 +100,12 @@ impl RecoveryPolicy {
                 self.previous = PreviousStep::StateRebuilt;
                 let line = format!("the state was wrong after block {index}; rebuilding it from the files");
                 RecoveryStep::RebuildState(line)
+            }
+            (Fault::Panicked(_) | Fault::SkipMissed { is_stored: false, .. }, _) => {
+                RecoveryStep::RebuildState("rebuilding the state from the files after a panic".into())
+            }
+            (Fault::SkipMissed { step, .. }, _) => {
+                RecoveryStep::Reset(format!("its files include the skipped step {step}"))
             }
             _ => return None,
         })

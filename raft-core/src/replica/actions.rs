@@ -32,6 +32,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 (self.compaction.applied_bytes, self.compaction.snapshot_bytes) = (0, snapshot.next_offset);
                 self.compaction.in_step_with = self.node.leader();
                 self.stored = Default::default();
+                // Entries that have waited for a decision about a panic.
+                self.waiting_work.clear();
             }
             let mut actions = core::mem::take(&mut self.actions);
             self.node.step_into(event, &mut actions);
@@ -50,6 +52,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Action::Send(message) => self.transport.send(message),
             Action::Persist(write) => {
                 self.begun = write.id;
+                self.panics.record_write(&write.op);
                 if let Err(error) = self.node.storage_mut().write(write) {
                     self.events.push_back(Event::WriteFailed(error));
                 }

@@ -6,3 +6,4 @@ pub(crate) mod database;
 pub(crate) mod decoding;
 pub(crate) mod digests;
 pub(crate) mod machine_task;
+pub(crate) mod panics;

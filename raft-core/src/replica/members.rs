@@ -46,6 +46,7 @@ mod origin;
 mod own;
 mod rejoin;
 mod removal;
+mod skips;
 mod stall;
 mod stop_check;
 mod versions;
@@ -54,6 +55,7 @@ use addresses::Contacts;
 use origin::{Next, OpenRequest, Owner};
 use rejoin::Rejoin;
 use removal::Removal;
+use skips::PanicReports;
 use stall::TaskTimer;
 use stop_check::StopCheck;
 use versions::VersionReports;
@@ -66,6 +68,7 @@ pub(super) struct Members {
     last_token: Token,
     contacts: Contacts,
     versions: VersionReports,
+    panics: PanicReports,
     /// Leader only: a change to repeat as soon as the current one is committed, and the term in which it was deferred.
     deferred: Option<(Term, MembershipChange)>,
     /// The number of changes that this server has begun as a leader.
@@ -87,6 +90,7 @@ impl Members {
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             contacts: Contacts::default(),
             versions: VersionReports::default(),
+            panics: PanicReports::default(),
             deferred: None,
             changes: 0,
             removal: Removal::new(election_timeout_ticks),
@@ -145,6 +149,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.tick_rejoin();
         self.tick_stop_checks();
         self.tick_stall();
+        self.tick_panic_reports();
         if self.members.requests.is_empty() {
             return;
         }
@@ -201,6 +206,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             _ if !agrees => self.handle(Event::Message(message)),
             _ if self.is_halted() => {}
             Content::Request(attempt) => self.on_attempt(from, attempt),
+            Content::Blocked(step) => self.on_panic_report(from, *step),
             Content::Shortage(shortage) => self.on_growth_report(from, *shortage),
             Content::Response(response) => self.on_response(from, response),
             Content::AskDigest(index) => self.on_ask_digest(from, *index),

@@ -62,7 +62,9 @@ impl LagMonitor {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(super) fn readiness(&self) -> Readiness {
-        if self.dispute().is_some() && !self.is_halted() {
+        if self.blocked_at().is_some() {
+            Readiness::Halted
+        } else if self.dispute().is_some() && !self.is_halted() {
             Readiness::StatesDiffer
         } else if self.may_be_ready() && self.lag.current_at.is_some() && !self.is_recording_state() {
             Readiness::Ready

@@ -24,7 +24,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     ///
     /// The request is refused as [`Overloaded`](Refusal::Overloaded) while 16,384 others wait.
     pub fn read(&mut self, request: RequestId) {
-        if let Some(refusal) = self.dispute().filter(|_| !self.is_halted()) {
+        if let Some(refusal) = self.check_not_blocked().err().or(self.dispute()).filter(|_| !self.is_halted()) {
             return self.reply(request, Outcome::Refused(refusal));
         }
         if self.reads.requests.len() >= READS_MAX {

@@ -79,6 +79,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn check_submission(&mut self, command: &[u8]) -> Result<CommandNeeds, Refusal> {
+        self.check_not_blocked()?;
         let largest = length_of(self.limits.max_command_bytes).min(Batch::COMMAND_BYTES_MAX.into());
         if self.is_halted() {
             Err(Refusal::Halted)
@@ -141,7 +142,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// The cost of the entries that wait for this leader's log.
     pub(super) fn proposal_bytes(&self) -> usize {
-        if self.node.role() != RoleName::Leader {
+        if self.node.role() != RoleName::Leader || self.blocked_at().is_some() {
             return 0;
         }
         let sizes = self.own_writes.due_sizes().chain(self.forwarded_writes.sizes());

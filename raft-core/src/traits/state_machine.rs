@@ -133,6 +133,12 @@ pub trait StateMachine {
     /// be fast. It must not change replies, digests or snapshots. Default: does nothing.
     fn release_memory(&mut self) {}
 
+    /// Replaces [`apply`](Self::apply) for a command that has panicked, and that an operator has
+    /// [skipped](crate::replica::ClusterRequest::Skip). Sessions record this, so that a retry does not panic again. Default: does nothing.
+    fn skip(&mut self, at: &Position, command: &[u8]) {
+        let _ = (at, command);
+    }
+
     /// The versions that this program supports. A new cluster begins with the newest one. Later, the active version changes
     /// only on [request](crate::replica::ClusterRequest::Activate). Default: only version 1.
     fn versions(&self) -> Versions {

@@ -5,6 +5,7 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 
+use crate::types::entry::skip::MachinePanic;
 use crate::types::error::ConfigError;
 use crate::types::settings::SharedSettings;
 use crate::types::{LineageId, NodeId};
@@ -66,6 +67,9 @@ pub struct Config {
     /// before. Set it at each start until [`is_rejoining`](crate::Replica::is_rejoining) has become `false`. Such a server
     /// is not an initial member.
     pub rejoin: Option<FormerMembership>,
+    /// The [panic](crate::error::Fault::Panicked) that has ended the previous run. A [`Replica`](crate::Replica) stops before its entry,
+    /// and awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator.
+    pub panic: Option<MachinePanic>,
     /// The addresses of the initial members and of this server, in the transport's format. Addresses in the replicated
     /// configuration take precedence. See [`Replica::peers`](crate::Replica::peers).
     pub addresses: BTreeMap<NodeId, String>,
@@ -131,6 +135,7 @@ impl Config {
             boot_id: None,
             is_initial_member: true,
             rejoin: None,
+            panic: None,
             addresses: BTreeMap::new(),
             moved: BTreeMap::new(),
             waits_for_all_members: false,

@@ -3,3 +3,4 @@
 pub(crate) mod apply_state;
 pub(crate) mod batch;
 pub(crate) mod origins;
+pub(crate) mod skip;

@@ -5,6 +5,7 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::entry::skip::{ApplyStep, MachinePanic};
 use crate::types::version::Versions;
 use crate::types::{LineageId, LogIndex, NodeId};
 
@@ -168,6 +169,29 @@ pub enum Refusal {
     StatesDiffer {
         /// The entry.
         index: LogIndex,
+    },
+    /// The server awaits the decision of an operator after a panic (fault A5).
+    #[error("the state machine has panicked in entry {}. {}", .step.index, .step.advice())]
+    Panicked {
+        /// The call that has panicked.
+        step: ApplyStep,
+    },
+    /// An operator has skipped the command.
+    #[error("the command has panicked, and an operator has skipped it: do not send it again")]
+    Skipped,
+    /// The step was applied, has not panicked, or is a migration.
+    #[error(
+        "this step cannot be skipped: a server has applied it, or it is not the command or timer in the leader's status"
+    )]
+    NotSkippable,
+    /// A member may have applied the step that is to be skipped.
+    #[error(
+        "server {id} has not reported a panic at this step, and may have applied it: start it if it is down, or remove it if it \
+         is lost"
+    )]
+    NotPanicked {
+        /// The first such member.
+        id: NodeId,
     },
 }
 
@@ -481,6 +505,24 @@ pub enum Fault {
     SnapshotDigest {
         /// The last entry that the snapshot covers.
         index: LogIndex,
+    },
+    /// The state machine has panicked (fault A5). The server continues if an operator [skips](crate::replica::ClusterRequest::Skip) the
+    /// step.
+    #[error("{0}. {advice}", advice = .0.step.advice())]
+    Panicked(MachinePanic),
+    /// The state machine has panicked in an entry that other servers or an earlier release have applied.
+    #[error(
+        "{0}. The cluster has applied this entry, so it cannot be skipped. If this server runs a new release, start the previous \
+         one. Otherwise restart it; if this happens again, replace it"
+    )]
+    PanickedOnApplied(MachinePanic),
+    /// This server has applied a step before it received the decision to skip it.
+    #[error("this server has applied step {step}, which an operator has skipped, so it must discard its state")]
+    SkipMissed {
+        /// The step.
+        step: ApplyStep,
+        /// Whether its snapshot or its database has the effect of the step.
+        is_stored: bool,
     },
 }
 

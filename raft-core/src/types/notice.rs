@@ -5,6 +5,7 @@ use alloc::string::String;
 use core::fmt;
 
 use crate::types::action::RoleName;
+use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic};
 use crate::types::error::{Fault, Mismatch, PeerFault, Refusal};
 use crate::types::quorum::Configuration;
 use crate::types::{LogIndex, NodeId, Term};
@@ -153,6 +154,12 @@ pub enum Notice {
     },
     /// Several entries have not removed a timer that is due. This leader slows down to one entry per second for it.
     TimerStaysDue,
+    /// This server refuses reads and writes, and awaits the decision of an operator about this panic (fault A5).
+    Blocked(Box<MachinePanic>),
+    /// This server has received that decision, or a snapshot with the entry.
+    Unblocked,
+    /// This server has skipped a step, as an operator has decided.
+    Skipped(ApplyStep),
     /// This server votes again after a reset.
     Rejoined,
     /// This leader has appended the entry that activates a version of the state machine.
@@ -178,12 +185,15 @@ impl Notice {
     #[must_use]
     pub const fn severity(&self) -> Severity {
         match self {
-            Self::Halted(_) | Self::Dispute { .. } | Self::SnapshotDiscarded(_) | Self::PeerRefused { .. } => {
-                Severity::Error
-            }
+            Self::Halted(_)
+            | Self::Blocked(_)
+            | Self::Dispute { .. }
+            | Self::SnapshotDiscarded(_)
+            | Self::PeerRefused { .. } => Severity::Error,
             Self::GrowthRefused(_)
             | Self::Removed
             | Self::TimerStaysDue
+            | Self::Skipped(_)
             | Self::MemberAwaited { .. }
             | Self::PeerDiverged { .. }
             | Self::EntriesLost { .. }
@@ -277,6 +287,12 @@ impl fmt::Display for Notice {
             ),
             Self::Dispute { index } => write!(f, "refusing all requests: {}", Refusal::StatesDiffer { index: *index }),
             Self::DisputeEnded => f.write_str("a majority has the same state again: accepting requests"),
+            Self::Blocked(panic) => write!(f, "waiting for an operator: {panic}. {}", panic.step.advice()),
+            Self::Unblocked => f.write_str("continuing after the panic"),
+            Self::Skipped(ApplyStep { index, call: MachineCall::Advance }) => {
+                write!(f, "an operator has suspended the timers at entry {index}: `resume` in a client ends that")
+            }
+            Self::Skipped(step) => write!(f, "skipped step {step}, as an operator has decided"),
             Self::Rejoined => f.write_str("member of the cluster again"),
             Self::Activating { version } => write!(f, "activating version {version}: older releases can no longer run"),
             Self::Halted(fault) => write!(f, "halted: {fault}"),

@@ -44,7 +44,8 @@ pub type Record = (u32, Vec<u8>);
 /// # Contract
 ///
 /// 1. `migrate`, `advance` and `apply` are deterministic, as for an [`Application`](super::Application).
-/// 2. They change the database only within the transaction. A crash keeps all of a transaction or none of it.
+/// 2. They change the database only within the transaction. A crash keeps all of a transaction or none of it. Dropping the
+///    database, as after a panic, rolls an open transaction back.
 /// 3. A failure that is the same on every server, such as a violated constraint, is a reply. Any other one, such as a full
 ///    disk, is an `Err`.
 /// 4. A new database has the same content on every server, in the schema of version 1.
@@ -266,6 +267,10 @@ impl<D: Database> StateMachine for OnDisk<D> {
         self.sessions.apply(at, command, |operation| {
             self.command_digest.apply(operation, |command| self.connection.change(|it| it.apply(command)).ok())
         })
+    }
+
+    fn skip(&mut self, at: &Position, command: &[u8]) {
+        self.sessions.skip(at, command, |_| ());
     }
 
     fn query(&self, query: &[u8]) -> Bytes {

@@ -95,7 +95,7 @@ use value::{encoder, receive, send};
 /// A replicated type.
 ///
 /// `apply` must be deterministic: it uses no clock, no random numbers, and no iteration order of a `HashMap`. If it panics,
-/// the server stops, and panics again when it applies the same command after a restart.
+/// the servers name the entry, and wait until an operator skips the command or starts a corrected release.
 ///
 /// A snapshot begins with a `clone`, during which no command is applied. To make it cheap for a large state, use persistent
 /// collections, such as those of the crate `imbl`. A state that outgrows the memory is a [`Database`].

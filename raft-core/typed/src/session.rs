@@ -206,13 +206,13 @@ impl SessionTable {
         encoded(&SessionReply::SessionOpened { session })
     }
 
-    /// Applies a write unless it is a copy, and returns the encoded [`SessionReply`].
+    /// Applies a write unless it is a copy, and returns the encoded [`SessionReply`]. `apply` returns `None` if the write is skipped.
     pub(crate) fn apply_once(
         &mut self,
         at: &Position,
         request: &OperationId,
         acknowledged: u64,
-        apply: impl FnOnce() -> Bytes,
+        apply: impl FnOnce() -> Option<Bytes>,
     ) -> Bytes {
         // These checks depend only on the command, so all its copies get the same reply.
         match request.number.checked_sub(acknowledged) {
@@ -247,7 +247,10 @@ impl SessionTable {
         };
 
         let done = SessionReply::Done { height: at.index.0, hash: at.digest, outcome: () };
-        let reply = Bytes::from(codec::encode_with_tail(&done, &apply()));
+        let reply = match apply() {
+            Some(outcome) => Bytes::from(codec::encode_with_tail(&done, &outcome)),
+            None => encoded(&SessionReply::Skipped),
+        };
         session.store_reply(request.number, reply_index, &reply);
         self.reply_bytes = self.reply_bytes.saturating_add(reply.len());
         let bytes_max = reply_bytes_max(self.limits);

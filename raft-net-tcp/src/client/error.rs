@@ -134,6 +134,7 @@ impl From<SessionError> for ClientError {
         match error {
             SessionError::UnknownOutcome => Self::Timeout { unknown: true },
             SessionError::Malformed { what } => Self::Malformed { what },
+            SessionError::Skipped => Self::Refused(Refusal::Skipped),
             SessionError::UnexpectedReply => Self::UnexpectedReply,
         }
     }

@@ -147,6 +147,10 @@ impl Client {
                 search.last_error = ClientError::NoLeader;
                 self.turn_from(server, search);
             }
+            Refusal::Panicked { .. } => {
+                search.last_error = ClientError::Refused(refusal);
+                self.turn_from(server, search);
+            }
             Refusal::LeadershipLost | Refusal::Cancelled => search.last_error = ClientError::NoLeader,
             Refusal::Overloaded
             | Refusal::DiskFull

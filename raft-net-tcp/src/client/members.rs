@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt as _;
 use raft_core::NodeId;
 use raft_core::error::Refusal;
+use raft_core::machine::ApplyStep;
 use raft_core::replica::ClusterRequest;
 use raft_core::status::{MemberRole, MemberStatus, RoleName};
 
@@ -92,10 +93,25 @@ impl Client {
     /// # Errors
     /// A member does not support the version, or does not respond. The error names it.
     pub async fn activate(&mut self, version: u32) -> Result<(), ClientError> {
+        self.decide(ClusterRequest::Activate { version }).await
+    }
+
+    /// Skips a step that has panicked: see [`Raft::skip`](crate::Raft::skip). Requires an [`operator`](Self::operator).
+    pub async fn skip(&mut self, step: ApplyStep) -> Result<(), ClientError> {
+        self.decide(ClusterRequest::Skip(step)).await
+    }
+
+    /// See [`Raft::resume_timers`](crate::Raft::resume_timers). Requires an [`operator`](Self::operator).
+    pub async fn resume_timers(&mut self) -> Result<(), ClientError> {
+        self.request(ClusterRequest::ResumeTimers).await.map(drop)
+    }
+
+    /// Sends a request for which the leader needs the reports of the members.
+    async fn decide(&mut self, request: ClusterRequest) -> Result<(), ClientError> {
         let mut search = self.search(self.deadline());
         loop {
-            match self.send_change(&ClusterRequest::Activate { version }, Delivery::AtLeastOnce, &mut search).await {
-                // The activation has begun, but its commit takes longer than `OLD_REPORT_TIME_MAX`.
+            match self.send_change(&request, Delivery::AtLeastOnce, &mut search).await {
+                // The change has begun, but its commit takes longer than `OLD_REPORT_TIME_MAX`.
                 Err(ClientError::Timeout { unknown: true }) if Instant::now() < search.deadline => {
                     search.outcome_unknown = true
                 }
@@ -147,8 +163,8 @@ impl Client {
         delivery: Delivery,
         search: &mut LeaderSearch,
     ) -> Result<Vec<MemberStatus>, ClientError> {
-        let is_activation = matches!(request, ClusterRequest::Activate { .. });
-        let timeout = if is_activation { OLD_REPORT_TIME_MAX } else { Duration::MAX };
+        let needs_reports = matches!(request, ClusterRequest::Activate { .. } | ClusterRequest::Skip(_));
+        let timeout = if needs_reports { OLD_REPORT_TIME_MAX } else { Duration::MAX };
         let body = RequestBody::Change { request: request.clone().into(), timeout };
         match self.send_with_retries(body, delivery, search).await {
             Ok((_, ResponseBody::Changed(members))) => {

@@ -149,6 +149,7 @@ impl TcpState {
         let timeout = inbox.options().election_timeout;
         let (status, (silence, election_timeout, votes), applied_commands) =
             inbox.inspect(move |server| (server.status(), server.election(timeout), server.applied_commands())).await?;
+        let skipped = (!status.skipped.steps.is_empty()).then(|| status.skipped.to_string());
         let peers = lock(&self.peers);
         Ok(ServerStatus {
             id: status.id,
@@ -169,7 +170,7 @@ impl TcpState {
             has_free_space: status.has_free_space,
             growth_refusal: status.growth_refusal,
             readiness: status.readiness,
-            remarks: inbox.remarks(),
+            remarks: inbox.remarks().into_iter().chain(skipped).collect(),
             lineage: status.lineage,
             refused: status.refused,
             snapshot_progress: status.snapshot_progress,
@@ -202,7 +203,8 @@ fn failure(error: Error) -> ResponseBody {
         Error::NotApplied(Rejection::Panicked { message }) => return ResponseBody::Panicked(message),
         Error::NotApplied(Rejection::Refused(refusal)) => refusal,
         Error::NotApplied(Rejection::Timeout) => Refusal::NotLeader { leader: None },
-        Error::NotApplied(_) | Error::Stopped(_) => Refusal::Halted,
+        Error::NotApplied(_) => Refusal::Halted,
+        Error::Stopped(cause) => cause.panicked_step().map_or(Refusal::Halted, |step| Refusal::Panicked { step }),
     })
 }
 

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use raft_core::error::Refusal;
 use raft_core::status::{RoleName, Status};
-use raft_net_tcp::{Application, ClientError, Error, Options, Queries, Query, Raft, RaftClient, ServerError};
+use raft_net_tcp::{Application, Client, ClientError, Error, Options, Queries, Query, Raft, RaftClient};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -170,8 +171,32 @@ async fn p5_a_panic_of_the_application_is_an_error_for_every_caller() {
     let error = timeout(PATIENCE, raft.write(CounterCommand::Panic)).await.unwrap().unwrap_err();
     assert!(matches!(error, Error::OutcomeUnknown), "{error}");
     let error = raft.write(CounterCommand::Add(1)).await.unwrap_err();
-    assert!(matches!(error, Error::Stopped(ServerError::Panicked)), "{error}");
-    assert!(raft.shutdown().await.unwrap_err().to_string().contains("panicked"));
+    assert!(matches!(&error, Error::Stopped(cause) if cause.panicked_step().is_some()), "{error}");
+    assert!(raft.stopped().await.to_string().contains("a bug in the application"));
+    raft.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a5_a_client_or_an_option_skips_a_command_and_its_retry_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options(45, &[1], &dir).remove(0);
+    let raft = start(&options).await.with_timeout(PATIENCE);
+    let client = Client::new([(raft.id(), raft.address().unwrap())], within(PATIENCE));
+    let mut writer = RaftClient::<Counter>::from(client.clone());
+    writer.write(&CounterCommand::Add(10)).await.unwrap();
+    let skip = async { client.operator().skip(raft.stopped().await.panicked_step().unwrap()).await.unwrap() };
+    let (retried, ()) = tokio::join!(writer.write(&CounterCommand::Panic), skip);
+    assert_eq!(retried, Err(ClientError::Refused(Refusal::Skipped)));
+    assert_eq!(writer.write(&CounterCommand::Add(1)).await, Ok(11));
+
+    raft.snapshot().await.unwrap();
+    raft.write(CounterCommand::Panic).await.unwrap_err();
+    let advice = raft.stopped().await.to_string();
+    options.raft.skip = raft_net_tcp::ApplyStep::parse(advice.split_once("RAFT_SKIP=").unwrap().1);
+    raft.shutdown().await.unwrap();
+    let raft = start(&options).await.with_timeout(PATIENCE);
+    wait_for_status(&raft, |status| status.skipped.steps.len() == 2).await;
+    assert_eq!(raft.read(|counter| counter.count).await.unwrap(), 11);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

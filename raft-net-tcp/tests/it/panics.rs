@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_core::error::RestoreError;
 use raft_core::machine::{FrozenState, Position, SnapshotReader};
 use raft_core::{Bytes, Digest, NodeId, StateMachine};
-use raft_net_tcp::{Client, ClientError, ClientOptions, Raft, RaftOptions, Raw, ServerError, Tcp, TcpOptions};
+use raft_net_tcp::{Client, ClientError, ClientOptions, Raft, RaftOptions, Raw, Tcp, TcpOptions};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::cluster::{Log, PATIENCE, within};
@@ -63,7 +63,7 @@ async fn p5_a_panic_of_the_state_machine_ends_the_server_with_an_error() {
     let (raft, mut client) = faulty_server(&Log::default()).await;
     let (remote, embedded) = tokio::join!(client.submit(b"panic"), raft.write(b"panic".into()));
     assert!(remote.is_err() && embedded.is_err());
-    assert!(matches!(raft.stopped().await, ServerError::Panicked));
+    assert!(raft.stopped().await.panicked_step().is_some());
 }
 
 #[tokio::test]

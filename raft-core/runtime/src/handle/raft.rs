@@ -220,7 +220,7 @@ impl<A> Raft<A> {
     }
 
     /// Waits until the server has stopped or halted, and returns the cause. A halted server keeps its storage and its transport
-    /// open, and reports its status, until it is shut down or dropped.
+    /// open, and reports its status, until it is shut down or dropped. After a panic in `apply`, [`skip`](Self::skip) lets it continue.
     pub async fn stopped(&self) -> ServerError {
         let has_ended = |state: &ServerState| matches!(state, ServerState::Halted(_) | ServerState::Stopped(_));
         match self.inbox.shared.state.subscribe().wait_for(has_ended).await.as_deref() {

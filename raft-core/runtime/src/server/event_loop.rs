@@ -24,7 +24,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::Replicated;
 use crate::backup::check_not_restoring;
-use crate::error::{Rejection, ServerError};
+use crate::error::ServerError;
 use crate::server::inbox::{Job, Shared, Write};
 use crate::server::machine::{MachineLock, SharedMachine};
 use crate::server::supervisor::SharedTransport;
@@ -167,8 +167,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             Ok(end) => end,
             Err(error) => return error,
         };
-        let error =
-            if matches!(end, ServerError::Halted(_)) { Rejection::Recovering.into() } else { end.clone().into() };
+        let error = if matches!(end, ServerError::Halted(_)) { end.while_recovering() } else { end.clone().into() };
         if matches!(end, ServerError::ShutDown)
             && let Err(error) = self.prepare_shutdown().await
         {
@@ -316,7 +315,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.count_lease_ticks();
         messages.drain(..).for_each(|message| self.replica.receive(message));
         jobs.into_iter().for_each(|job| self.run_job(job));
-        if self.has_initial_state(!writes.is_empty()) {
+        if self.replica.blocking_panic().is_some() || self.has_initial_state(!writes.is_empty()) {
             self.submit(&mut writes);
             if let Some(request) = self.callers.begin_reads() {
                 self.replica.read(request);

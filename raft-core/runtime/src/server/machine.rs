@@ -198,7 +198,7 @@ impl<M: StateMachine> SharedMachine<M> {
         Self { lock, is_durable }
     }
 
-    // A panic under the lock ends the server, so these never find it poisoned.
+    // A panic under the lock ends the run, so these never find it poisoned.
     fn read(&self) -> RwLockReadGuard<'_, M> {
         self.lock.machine.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -213,6 +213,10 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         // Only one thread at a time writes it.
         self.lock.applied.store(self.lock.applied.load(Relaxed).wrapping_add(1), Relaxed);
         self.write().apply(at, command)
+    }
+
+    fn skip(&mut self, at: &Position, command: &[u8]) {
+        self.write().skip(at, command);
     }
 
     fn query(&self, query: &[u8]) -> Bytes {

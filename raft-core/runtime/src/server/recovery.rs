@@ -5,7 +5,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::error::{Fault, StorageError};
+use raft_core::error::{Fault, MachinePanic, StorageError};
 use raft_core::recovery::{FormerMembership, Recovery, RecoveryOutcome, RecoveryPolicy, RecoveryStep};
 use raft_core::status::Status;
 use raft_core::{Config, NodeId, Replica, StateMachine, Transport as _};
@@ -24,6 +24,8 @@ pub(crate) struct RecoveryDriver {
     policy: RecoveryPolicy,
     /// `Some` while the storage has the marker of a reset.
     former: Option<FormerMembership>,
+    /// The panic that has ended the last run.
+    panic: Option<MachinePanic>,
     /// The status at the end of the last run that had one.
     last_status: Option<Status>,
     remarks: VecDeque<String>,
@@ -32,13 +34,13 @@ pub(crate) struct RecoveryDriver {
 impl RecoveryDriver {
     pub(crate) fn new(shared: Arc<Shared>, transport: SharedTransport) -> Self {
         let (policy, remarks) = (RecoveryPolicy::default(), VecDeque::new());
-        Self { shared, transport, policy, former: None, last_status: None, remarks }
+        Self { shared, transport, policy, former: None, panic: None, last_status: None, remarks }
     }
 
     /// Returns the configuration of a run with this storage.
     pub(crate) fn begin_run<S: OpenStorage>(&mut self, opener: &S, storage: &S::Storage) -> Config {
         self.former = opener.former_membership(storage);
-        Config { rejoin: self.former, ..self.node_config() }
+        Config { rejoin: self.former, panic: self.panic.take(), ..self.node_config() }
     }
 
     /// Returns the policy for a run that has started with this status.
@@ -70,6 +72,9 @@ impl RecoveryDriver {
 
     /// The step after a run that has ended for this reason; `None` if the server stops.
     pub(crate) fn next_step(&mut self, end: &ServerError) -> Option<RecoveryStep> {
+        if let ServerError::Halted(Fault::Panicked(panic)) = end {
+            self.panic = Some(panic.clone());
+        }
         let step = match end {
             ServerError::Halted(fault) => return self.policy.after_fault(fault),
             ServerError::Start(error) => self.policy.after_start_error(error),

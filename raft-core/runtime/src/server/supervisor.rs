@@ -1,9 +1,9 @@
 //! The thread of a server.
 //!
 //! ```text
-//!     ┌──> open the storage ──> event loop ──> stopped, removed, or the state machine has panicked: the end
+//!     ┌──> open the storage ──> event loop ──> stopped or removed: the end
 //!     │           │                 │
-//!     │           └────────┬────────┘ damaged storage, a wrong state, or a lack of resources
+//!     │           └────────┬────────┘ damaged storage, a wrong state, a panic in `apply`, or a lack of resources
 //!     │                    v
 //!     └── repair the storage, reset the server, or try again (recovery.rs)
 //! ```
@@ -26,7 +26,7 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher, info_span};
 
 use crate::Replicated;
-use crate::error::{Cause, Rejection, ServerError};
+use crate::error::{Cause, ServerError};
 use crate::server::event_loop::EventLoop;
 use crate::server::inbox::{Inbox, ServerState, Shared, StartTask, lock};
 use crate::server::recovery::RecoveryDriver;
@@ -128,7 +128,7 @@ async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, 
             Err(error) => error,
         };
         let Some(step) = recovery.next_step(&end) else { break end };
-        shared.close(&Rejection::Recovering.into());
+        shared.close(&end.while_recovering());
         shared.state.send_replace(ServerState::Recovering);
         if let Err(error) = recovery.perform(step, &mut storage, end).await {
             break error;

@@ -28,6 +28,9 @@ struct File {
 /// The command that deletes all earlier rows.
 const DELETE: u64 = u64::MAX;
 
+/// The command that panics after it has changed the transaction.
+const PANIC: u64 = u64::MAX - 1;
+
 type SharedFile = Arc<Mutex<File>>;
 
 struct Table {
@@ -63,9 +66,10 @@ impl Database for Table {
     }
 
     fn apply(&mut self, row: u64) -> Result<(), Cause> {
+        self.uncommitted.push(row);
+        assert_ne!(row, PANIC);
         let mut file = self.file.lock().unwrap();
         file.applied += 1;
-        self.uncommitted.push(row);
         if file.is_full { Err("the disk is full".into()) } else { Ok(()) }
     }
 
@@ -230,4 +234,21 @@ async fn s13_a_backup_of_a_database_begins_a_snapshot_and_is_restored() {
     builder().restore(&path, Table::on_disk(file.clone())).await.unwrap();
     let restored = builder().transport(|_| Ok(Vec::new())).start(Table::on_disk(file)).await.unwrap();
     assert_eq!(restored.with_timeout(PATIENCE).read(Table::rows).await.unwrap(), rows);
+}
+
+#[tokio::test]
+async fn a5_a_database_rolls_back_and_applies_the_other_commands_once() {
+    let (mut cluster, _) = start(3).await;
+    let raft = cluster.leader().await.with_timeout(PATIENCE);
+    let (_, panicked) = tokio::join!(raft.write(1), raft.write(PANIC));
+    assert!(matches!(panicked, Err(Error::OutcomeUnknown)));
+    let step = raft.stopped().await.panicked_step().unwrap();
+    cluster.server(next(raft.id())).with_timeout(PATIENCE).skip(step).await.unwrap();
+    cluster.restart(1).await;
+    cluster.add_server().await;
+    for server in (1..=4).map(|id| cluster.server(id)) {
+        wait_until("the server continues", async || server.read(Table::rows).await.is_ok()).await;
+        assert_eq!(server.read_local(Table::rows).await.unwrap(), [1]);
+        wait_until("the status has the step", async || status(&server).skipped.steps == [step]).await;
+    }
 }

@@ -108,8 +108,8 @@ async fn p5_a_command_that_panics_stops_the_server() {
     let cluster = TestCluster::start(1, Journal::default).await;
     let raft = cluster.leader().await.with_timeout(PATIENCE);
     assert!(matches!(raft.write(Command::Panic).await, Err(Error::OutcomeUnknown)));
-    assert!(matches!(raft.stopped().await, ServerError::Panicked));
-    assert!(matches!(raft.read_local(|_| ()).await, Err(Error::Stopped(ServerError::Panicked))));
+    assert!(raft.stopped().await.panicked_step().is_some());
+    assert!(matches!(raft.read_local(|_| ()).await, Err(Error::Stopped(cause)) if cause.panicked_step().is_some()));
 }
 
 #[tokio::test]

@@ -115,6 +115,7 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
             fn size(&self) -> Option<u64>;
             fn has_fast_queries(&self) -> bool;
             fn release_memory(&mut self);
+            fn skip(&mut self, at: &Position, command: &[u8]);
             fn versions(&self) -> Versions;
             fn next_deadline(&self) -> Option<Duration>;
             fn durable(&mut self) -> Option<&mut dyn DurableState>;

@@ -119,6 +119,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                 })
             }
             ClusterRequest::Activate { version } => *version <= self.oldest_version() || self.may_need_new_release,
+            // A panic ends the simulation, so nothing can be skipped, and the timers always run.
+            ClusterRequest::Skip(_) => false,
+            ClusterRequest::ResumeTimers => true,
             ClusterRequest::Remove { id: removed } => {
                 self.was_committed(*since, |members| !members.is_member(*removed))
             }

@@ -1,19 +1,22 @@
 //! The state machine, and the digests of its recent states.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
 
 use super::decoding::{check_version, needs_of_entry};
 use super::digests::OwnDigests;
+use super::panics::catch_panic;
 use crate::replica::request::{Outcome, Reply};
 use crate::replica::writes::own::Requests;
 use crate::traits::snapshot_stream::SnapshotReader;
 use crate::traits::state_machine::{Position, StateMachine};
 use crate::types::entry::apply_state::AdmittedBatch;
 use crate::types::entry::batch::Commands;
-use crate::types::error::{Fault, RestoreError, StorageError};
+use crate::types::entry::skip::MachineCall;
+use crate::types::error::{Fault, Refusal, RestoreError, StorageError};
 use crate::types::event::Event;
 use crate::types::message::{SnapshotMeta, StateDigest};
 use crate::types::version::Versions;
@@ -52,6 +55,8 @@ pub(crate) struct CommittedEntry {
     pub(crate) requests: Requests,
     /// The [work](crate::machine::CommandNeeds::work) of the commands. It is 0 for those of another origin.
     pub(crate) work: usize,
+    /// By the decision of an operator (`panics.rs`).
+    pub(crate) skipped: Vec<MachineCall>,
 }
 
 /// Follows the entries of one [`Apply`](crate::Action::Apply) action.
@@ -80,7 +85,7 @@ impl<M: StateMachine> Applier<M> {
 
     /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.
     pub(crate) fn apply(&mut self, committed: &mut CommittedEntry, replies: &mut VecDeque<Reply>) -> Result<(), Fault> {
-        let CommittedEntry { ref entry, digest, batch, ref mut requests, mut work } = *committed;
+        let CommittedEntry { ref entry, digest, batch, ref mut requests, mut work, ref skipped } = *committed;
         if let Some(batch) = batch {
             check_version(entry.index, batch.version, self.facts.versions).map_err(Fault::Version)?;
         }
@@ -94,15 +99,26 @@ impl<M: StateMachine> Applier<M> {
             digests.apply_record(&record)?;
         }
         if let (Payload::Command(payload), Some(batch)) = (&entry.payload, batch) {
-            self.begin_batch(&batch, entry.index, Commands::of(payload).next().is_some());
+            self.begin_batch(&batch, entry.index, Commands::of(payload).next().is_some(), skipped)?;
             let mut requests = requests.drain(..);
             for ((condition, command), number) in Commands::of(payload).with_conditions().zip(0..) {
+                let position = Position { index: entry.index, term: entry.term, number, digest };
+                let call = MachineCall::Command(number);
                 let outcome = if let Some(refusal) = condition.and_then(|it| batch.refusal(it, entry.term)) {
                     Outcome::Refused(refusal)
+                } else if skipped.contains(&call) {
+                    self.machine.skip(&position, command);
+                    Outcome::Refused(Refusal::Skipped)
                 } else {
-                    let position = Position { index: entry.index, term: entry.term, number, digest };
                     self.facts.commands = self.facts.commands.saturating_add(1);
-                    Outcome::Applied { position, reply: self.machine.apply(&position, command) }
+                    match catch_panic(entry.index, call, || self.machine.apply(&position, command)) {
+                        Ok(reply) => Outcome::Applied { position, reply },
+                        Err(fault) => {
+                            replies
+                                .extend(requests.flatten().map(|request| Reply { request, outcome: Outcome::Unknown }));
+                            return Err(fault);
+                        }
+                    }
                 };
                 if let Some(request) = requests.next().flatten() {
                     replies.push_back(Reply { request, outcome });
@@ -114,20 +130,29 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Prepares the state machine for the commands of the entry at `index`.
-    fn begin_batch(&mut self, batch: &AdmittedBatch, index: LogIndex, has_commands: bool) {
+    fn begin_batch(
+        &mut self,
+        batch: &AdmittedBatch,
+        index: LogIndex,
+        has_commands: bool,
+        skipped: &[MachineCall],
+    ) -> Result<(), Fault> {
         for previous in batch.previous_version.max(1)..batch.version {
             mark!(Migrated);
-            self.machine.migrate(previous.saturating_add(1));
+            catch_panic(index, MachineCall::Migrate, || self.machine.migrate(previous.saturating_add(1)))?;
         }
         self.version = batch.version;
         let is_timer_due = |machine: &M| machine.next_deadline().is_some_and(|deadline| deadline <= batch.time.now);
         let may_fire_timer = !has_commands && is_timer_due(&self.machine);
-        self.machine.advance(index, batch.time);
+        if !skipped.contains(&MachineCall::Advance) {
+            catch_panic(index, MachineCall::Advance, || self.machine.advance(index, batch.time))?;
+        }
         if let Some(digests) = &mut self.digests {
             // An entry that only advances the time needs no comparison.
             let has_fired_timer = may_fire_timer && !is_timer_due(&self.machine);
             digests.applied_batch(index, has_commands || has_fired_timer || batch.is_upgrade());
         }
+        Ok(())
     }
 
     /// Call this before these entries are applied.

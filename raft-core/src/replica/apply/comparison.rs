@@ -188,7 +188,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn lacks_record(&self) -> bool {
         let is_lacking = self.needed_record().is_some() || self.node.last_applied() < self.comparisons.stops_after;
-        is_lacking && self.limits.compares_states() && self.dispute().is_none() && !self.is_halted()
+        is_lacking
+            && self.limits.compares_states()
+            && self.dispute().is_none()
+            && !self.is_halted()
+            && self.blocked_at().is_none()
     }
 
     fn needed_record(&self) -> Option<LogIndex> {

@@ -24,7 +24,7 @@ pub(crate) fn check_configurations<M: StateMachine>(
 ) -> Result<(), StartError> {
     let Err(error) = storage.configurations() else { return Ok(()) };
     let meta = storage.snapshot_meta()?;
-    check_log::<M>(storage, meta.last_included_index, meta.apply_state, versions).and(Err(error.into()))
+    check_log::<M>(storage, meta.last_included_index, meta.apply_state, versions, |_| ()).and(Err(error.into()))
 }
 
 /// The results of comparisons in a log, committed or not.
@@ -39,6 +39,7 @@ pub(crate) fn check_log<M: StateMachine>(
     applied: LogIndex,
     mut state: ApplyState,
     versions: Versions,
+    mut visit: impl FnMut(&Entry),
 ) -> Result<LogRecords, StartError> {
     let mut last_digest = None;
     let (mut next, last) = (applied.next(), storage.last_index());
@@ -52,6 +53,7 @@ pub(crate) fn check_log<M: StateMachine>(
             let is_usable =
                 |record: &StateDigest| !record.is_dispute() && (applied..entry.index).contains(&record.index);
             last_digest = StateDigest::of_entry(entry).filter(is_usable).or(last_digest);
+            visit(entry);
         }
         next = entries.last().ok_or(StorageError::OutOfRange { index: next, last })?.index.next();
     }

@@ -127,9 +127,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// after [`poll`](Self::poll).
     pub fn take_task(&mut self) -> Option<MachineTask<M>> {
         let snapshot = self.snapshot.as_ref().filter(|own| own.phase == Phase::Freezing).map(|own| own.id);
+        if self.is_halted() || self.is_machine_away() {
+            return None;
+        }
         let next_digest = self.next_digest();
         let due_digest = next_digest.filter(|index| *index <= self.node.last_applied());
-        if self.is_halted() || (snapshot.is_none() && due_digest.is_none() && self.waiting_work.is_empty()) {
+        let work = if due_digest.is_none() { self.next_work() } else { None };
+        if snapshot.is_none() && due_digest.is_none() && work.is_none() {
             return None;
         }
         let mut task = MachineTask {
@@ -145,7 +149,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             self.begin_digest();
             task.work = TaskWork::Digest(index);
         }
-        match self.waiting_work.pop_front_if(|_| due_digest.is_none()) {
+        let skipped_before = self.apply_state.skipped.steps.len();
+        match work {
             None => {}
             Some(WaitingWork::Apply { first, last }) => {
                 let mut entries = Vec::new();
@@ -162,6 +167,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 task.work = TaskWork::Restore(meta, position);
             }
         }
+        self.announce_skips(skipped_before);
         self.start_task_timer(match &task.work {
             TaskWork::Apply(_, Ok(commit)) => commit.last,
             TaskWork::Restore(meta, _) => meta.last_included_index,
@@ -227,18 +233,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         last: LogIndex,
         next_digest: Option<LogIndex>,
         admitted: &mut Vec<CommittedEntry>,
-    ) -> Result<(LogIndex, Term), StorageError> {
+    ) -> Result<(LogIndex, Term), Fault> {
         let (mut next, mut bytes, mut own_work) = (first, 0_usize, 0_usize);
         loop {
             let entries = self.node.entries(next, last)?;
             entries.first().ok_or(StorageError::OutOfRange { index: next, last: next.prev() })?;
             for entry in entries.iter() {
                 let digest = self.node.digest(entry.index)?;
+                let skipped =
+                    self.panics.admit(entry, &mut self.apply_state.skipped).map_err(|step| self.skip_missed(step))?;
                 let (batch, requests, work) = self.own_writes.admit(&mut self.apply_state, entry);
                 // A snapshot follows an upgrade, so that a later release need not support the previous version.
                 let cost = if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.cost() };
                 self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(cost);
-                admitted.push(CommittedEntry { entry: entry.clone(), digest, batch, requests, work });
+                admitted.push(CommittedEntry { entry: entry.clone(), digest, batch, requests, work, skipped });
                 next = entry.index.next();
                 bytes = bytes.saturating_add(entry.cost());
                 own_work = own_work.saturating_add(work);

@@ -15,6 +15,7 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
 use crate::types::action::RoleName;
+use crate::types::entry::skip::Decision;
 use crate::types::error::{Refusal, StorageError};
 use crate::types::event::{Event, MembershipChange};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
@@ -24,6 +25,7 @@ enum Plan {
     Change { change: MembershipChange, deferred: Option<MembershipChange> },
     Transfer(NodeId),
     Activate(u32),
+    Decide(Decision),
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -64,6 +66,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             }
             Plan::Transfer(target) => self.handle(Event::TransferLeadership(target)),
             Plan::Activate(version) => self.activate(version),
+            Plan::Decide(decision) => self.propose([decision.into_payload()].into()),
         }
     }
 
@@ -95,6 +98,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
             _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
             ClusterRequest::Activate { version } => self.check_activation(version).map(|()| Plan::Activate(version)),
+            ClusterRequest::Skip(step) => self.check_decision(Decision::Skip(step)).map(Plan::Decide),
+            ClusterRequest::ResumeTimers => self.check_decision(Decision::ResumeTimers).map(Plan::Decide),
             ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if self.member_role(id).is_none() => {
                 Err(Refusal::NoMember { id })
             }
@@ -179,9 +184,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             ClusterRequest::TransferLeadership { .. } => {
                 self.node.as_leader().is_some_and(|own| own.transfer.is_some())
             }
-            ClusterRequest::AddLearner { .. } | ClusterRequest::Remove { .. } | ClusterRequest::Activate { .. } => {
-                false
-            }
+            ClusterRequest::AddLearner { .. }
+            | ClusterRequest::Remove { .. }
+            | ClusterRequest::Activate { .. }
+            | ClusterRequest::Skip(_)
+            | ClusterRequest::ResumeTimers => false,
         }
     }
 

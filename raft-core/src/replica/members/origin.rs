@@ -64,6 +64,7 @@ impl OpenRequest {
         if self.has_taken_effect(from, response.verdict) {
             // A non-member receives no more entries.
             let deadline = if response.is_member { deadline } else { 0 };
+            let index = if let ClusterRequest::Skip(_) = self.attempt.change { response.commit_index } else { index };
             self.confirmed = Some(Confirmed { term, index: index.min(response.commit_index), deadline });
             return Next::Wait;
         }
@@ -111,7 +112,9 @@ impl OpenRequest {
             ClusterRequest::TransferLeadership { target: Some(target) } => from == target,
             ClusterRequest::TransferLeadership { target: None } => self.leader.is_some_and(|leader| leader != from),
             ClusterRequest::Remove { id } => may_have_begun && verdict == Verdict::Refused(Refusal::NoMember { id }),
-            ClusterRequest::Activate { .. } => verdict == Verdict::Refused(Refusal::Unchanged),
+            ClusterRequest::Activate { .. } | ClusterRequest::Skip(_) | ClusterRequest::ResumeTimers => {
+                verdict == Verdict::Refused(Refusal::Unchanged)
+            }
             _ => may_have_begun && verdict == Verdict::Refused(Refusal::Unchanged),
         }
     }
@@ -119,7 +122,7 @@ impl OpenRequest {
     const fn is_transient(&self, reason: Refusal) -> bool {
         match reason {
             Refusal::ChangeInProgress | Refusal::NoCommitInTerm | Refusal::TransferInProgress { .. } => true,
-            Refusal::UnknownVersions { .. } => true,
+            Refusal::UnknownVersions { .. } | Refusal::NotPanicked { .. } => true,
             // The report of a member may be from just before its upgrade.
             Refusal::UnsupportedVersion { .. } => matches!(self.attempt.change, ClusterRequest::Activate { .. }),
             // A new leader may not have received responses from all voters yet.

@@ -8,6 +8,8 @@
 //! 3. The leader waits until the task has taken twice as long as at that report, and then transfers its leadership.
 //!
 //! A stalled server lets the others win elections. It only waits for a while, because no other log may be up-to-date.
+//!
+//! A server that a panic has blocked is stalled too, and does not wait in step 3.
 
 use alloc::vec::Vec;
 
@@ -41,7 +43,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        self.is_machine_away() && self.members.task.ticks >= self.election_timeouts(STALL_TIMEOUTS)
+        let hangs = self.is_machine_away() && self.members.task.ticks >= self.election_timeouts(STALL_TIMEOUTS);
+        hangs || self.blocked_at().is_some()
     }
 
     pub(super) fn tick_stall(&mut self) {
@@ -62,13 +65,16 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn transfer_if_overtaken(&mut self, target: NodeId, health: &Health) {
-        let is_overtaken = self.is_stalled() && health.applied >= Some(self.members.task.last);
+        let panicked = self.blocked_at().map(|step| step.index);
+        let is_overtaken = self.is_stalled() && health.applied >= panicked.or(Some(self.members.task.last));
         if !is_overtaken || self.node.transfer_refusal(target).is_some() {
             return;
         }
         let pause = self.election_timeouts(STALL_TIMEOUTS);
         let TaskTimer { leading_ticks, transfer_at, .. } = &mut self.members.task;
-        if *leading_ticks < *transfer_at.get_or_insert(leading_ticks.saturating_mul(2)) {
+        if *leading_ticks
+            < *transfer_at.get_or_insert(if panicked.is_some() { 0 } else { leading_ticks.saturating_mul(2) })
+        {
             return;
         }
         // A transfer may fail, and each attempt delays the writes of the followers.

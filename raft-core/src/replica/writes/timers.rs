@@ -77,6 +77,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// How far the log time is behind the clock of this leader, if a timer needs a new entry.
     #[must_use]
     pub fn timer_lag(&self) -> Option<Duration> {
+        if self.apply_state.skipped.are_timers_suspended {
+            return None;
+        }
         let deadline = self.facts.next_deadline.filter(|_| self.node.role() == RoleName::Leader)?;
         let last = self.apply_state.now();
         let interval = (deadline.saturating_sub(last) / INTERVAL_DIVISOR).max(INTERVAL_MIN);

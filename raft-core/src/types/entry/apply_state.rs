@@ -1,4 +1,4 @@
-//! The library's part of the replicated state: the origins of writes, the active version, the time, and an open dispute.
+//! The library's part of the replicated state: the origins of writes, the active version, the time, skipped steps, and an open dispute.
 //!
 //! They depend only on the log, so every server has the same values after the same entry. The leader puts a
 //! [`Stamp`] on each batch, which advances the version and the time.
@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::entry::batch::{BatchHeader, Condition, Stamp};
 use crate::types::entry::origins::Origins;
+use crate::types::entry::skip::{Decision, Skipped};
 use crate::types::error::Refusal;
 use crate::types::log_time::LogTime;
 use crate::types::message::StateDigest;
@@ -46,6 +47,7 @@ pub struct ApplyState {
     pub(crate) origins: Origins,
     /// The entry after which the states differed, until a majority agrees again (`state_digest.rs`).
     pub(crate) disputed: Option<LogIndex>,
+    pub(crate) skipped: Skipped,
 }
 
 /// A batch that applies, with the values that hold for its commands.
@@ -60,7 +62,15 @@ impl ApplyState {
     /// The value before the first entry.
     #[must_use]
     pub const fn new() -> Self {
-        Self { version: 0, term: Term(0), term_start: 0, now: 0, origins: Origins::new(), disputed: None }
+        Self {
+            version: 0,
+            term: Term(0),
+            term_start: 0,
+            now: 0,
+            origins: Origins::new(),
+            disputed: None,
+            skipped: Skipped::NONE,
+        }
     }
 
     /// The active version of the state machine. It is 0 until the first batch of the cluster sets it.
@@ -79,7 +89,9 @@ impl ApplyState {
             self.disputed = record.dispute_after(self.disputed);
         }
         let Payload::Command(payload) = &entry.payload else { return None };
-        if BatchHeader::of(payload).is_some_and(|batch| !self.origins.admit(entry.index, &batch)) {
+        if Decision::of(entry).is_some()
+            || BatchHeader::of(payload).is_some_and(|batch| !self.origins.admit(entry.index, &batch))
+        {
             return None;
         }
         let (stamp, previous_version) = (Stamp::of(payload), self.version);
@@ -108,11 +120,17 @@ impl ApplyState {
 
     /// The version (4 bytes), and the term and the two times of the last stamp (8 bytes each). Then, for each origin by
     /// ascending id: the id (4 bytes), its boot id, the index of its first batch and the number of its last one (8 bytes
-    /// each). During a dispute, the index of its entry follows (8 bytes). All are little-endian.
+    /// each). During a dispute, the index of its entry follows (8 bytes). All are little-endian. If steps were skipped, the
+    /// highest bit of the term is set, and they precede the origins.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.version.to_le_bytes().to_vec();
-        [self.term.0, self.term_start, self.now].into_iter().for_each(|field| bytes.put_u64_le(field));
+        let has_skipped = self.skipped != Skipped::NONE;
+        let term = if has_skipped { self.term.0 | HAS_SKIPPED } else { self.term.0 };
+        [term, self.term_start, self.now].into_iter().for_each(|field| bytes.put_u64_le(field));
+        if has_skipped {
+            self.skipped.encode_into(&mut bytes);
+        }
         self.origins.encode_into(&mut bytes);
         bytes.extend(self.disputed.iter().flat_map(|index| index.0.to_le_bytes()));
         bytes
@@ -123,12 +141,22 @@ impl ApplyState {
     pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
         let version = bytes.try_get_u32_le().ok()?;
         let mut field = || bytes.try_get_u64_le().ok();
-        let (term, term_start, now) = (Term(field()?), field()?, field()?);
+        let (term, term_start, now) = (field()?, field()?, field()?);
+        let skipped = if term & HAS_SKIPPED == 0 { Skipped::NONE } else { Skipped::decode(&mut bytes)? };
+        let term = Term(term & !HAS_SKIPPED);
         let (origins, disputed) = match bytes.as_chunks::<{ Origins::RECORD_BYTES }>() {
             (origins, []) => (origins, None),
             (origins, index) => (origins, Some(LogIndex(u64::from_le_bytes(index.try_into().ok()?)))),
         };
-        Some(Self { version, term, term_start, now, origins: Origins::decode(origins.as_flattened())?, disputed })
+        Some(Self {
+            version,
+            term,
+            term_start,
+            now,
+            origins: Origins::decode(origins.as_flattened())?,
+            disputed,
+            skipped,
+        })
     }
 }
 
@@ -151,6 +179,8 @@ impl AdmittedBatch {
         is_fenced.then_some(Refusal::LeadershipLost)
     }
 }
+
+const HAS_SKIPPED: u64 = 1 << 63;
 
 #[cfg(test)]
 mod tests {

@@ -5,6 +5,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::entry::skip::ApplyStep;
 use crate::types::error::Refusal;
 use crate::types::event::MembershipChange;
 use crate::types::quorum::Configuration;
@@ -52,6 +53,11 @@ pub enum ClusterRequest {
         /// The version.
         version: u32,
     },
+    /// Skips a step that has [panicked](crate::error::Fault::Panicked), on all servers. It waits while a member may have applied the
+    /// step. This cannot be undone.
+    Skip(ApplyStep),
+    /// Ends the [suspension](crate::machine::MachineCall::Advance) of the timers.
+    ResumeTimers,
 }
 
 /// A message about the members of the cluster, from one [`Replica`](crate::Replica) to another.
@@ -89,6 +95,8 @@ pub(crate) enum Content {
     AskDigest(LogIndex),
     /// Asks the leader to record a digest that covers this entry.
     AskRecord(LogIndex),
+    /// The sender awaits a decision about this step (`replica/members/skips.rs`).
+    Blocked(ApplyStep),
 }
 
 /// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`), and for a
@@ -156,7 +164,11 @@ impl ClusterRequest {
             Self::AddVoter { id, .. } | Self::AddLearner { id, .. } | Self::Promote { id } | Self::Remove { id } => {
                 Some(*id)
             }
-            Self::SetMembers(_) | Self::TransferLeadership { .. } | Self::Activate { .. } => None,
+            Self::SetMembers(_)
+            | Self::TransferLeadership { .. }
+            | Self::Activate { .. }
+            | Self::Skip(_)
+            | Self::ResumeTimers => None,
         }
     }
 
@@ -175,7 +187,9 @@ impl ClusterRequest {
             | Self::Remove { .. }
             | Self::SetMembers(_)
             | Self::TransferLeadership { .. }
-            | Self::Activate { .. } => "",
+            | Self::Activate { .. }
+            | Self::Skip(_)
+            | Self::ResumeTimers => "",
         }
     }
 }
@@ -192,6 +206,8 @@ impl fmt::Display for ClusterRequest {
             Self::TransferLeadership { target: Some(target) } => write!(f, "transfer leadership to {target}"),
             Self::TransferLeadership { target: None } => f.write_str("transfer leadership"),
             Self::Activate { version } => write!(f, "activate version {version}"),
+            Self::Skip(step) => write!(f, "skip {step}"),
+            Self::ResumeTimers => f.write_str("resume the timers"),
         }
     }
 }
@@ -208,6 +224,7 @@ impl fmt::Display for ClusterMessage {
             Content::Request(Attempt { token, change, version }) => {
                 write!(f, "request {}: {}{change}", token.sequence, if version.is_some() { "" } else { "check " })
             }
+            Content::Blocked(step) => write!(f, "blocked at {step}"),
             Content::Shortage(shortage) => write!(f, "shortage: {shortage:?}"),
             Content::Response(response) => write!(f, "response {}: {:?}", response.token.sequence, response.verdict),
         }

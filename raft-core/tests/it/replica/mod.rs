@@ -8,6 +8,7 @@ mod fencing;
 mod forwarding;
 mod growth;
 mod machine_tasks;
+mod panics;
 mod readiness;
 mod recovery;
 mod requests;

@@ -118,7 +118,7 @@ mod tests {
         for client in 1..10 {
             sessions.open(&at(2 * client), client, client);
             let request = OperationId { client: 1, session: session_id(1, 1), number: client };
-            sessions.apply_once(&at(2 * client + 1), &request, 0, || client.to_string().into());
+            sessions.apply_once(&at(2 * client + 1), &request, 0, || Some(client.to_string().into()));
             let changes = stored.changes(&sessions);
             assert_eq!(changes.len() as u64, client.min(2), "the new session, and the one that has written");
             database.extend(changes.into_iter().chain([Head::record(b"position", 7, &sessions, &stored)]));

@@ -85,6 +85,8 @@ pub enum SessionReply<R> {
         /// The reason.
         what: Cow<'static, str>,
     },
+    /// The write has panicked, and an operator has skipped it (fault A5). No copy will be applied.
+    Skipped,
 }
 
 /// The maximum number of unacknowledged writes in a session.
@@ -144,6 +146,7 @@ impl<R: fmt::Display> fmt::Display for SessionReply<R> {
             Self::SessionExpired => f.write_str("the session has expired: open another one"),
             Self::Stale => f.write_str("not applied: the write is acknowledged, or its reply was discarded"),
             Self::Malformed { what } => write!(f, "malformed: {what}"),
+            Self::Skipped => f.write_str("not applied: an operator has skipped the write"),
         }
     }
 }

@@ -62,6 +62,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.sessions.apply(at, command, |operation| self.machine.apply(at, operation))
     }
 
+    fn skip(&mut self, at: &Position, command: &[u8]) {
+        self.sessions.skip(at, command, |operation| self.machine.skip(at, operation));
+    }
+
     fn query(&self, query: &[u8]) -> Bytes {
         self.machine.query(query)
     }
@@ -126,11 +130,23 @@ impl SessionTable {
         match decode_command(command) {
             Ok(SessionCommand::OpenSession { client, nonce }) => self.open(at, client, nonce),
             Ok(SessionCommand::Write { request, acknowledged, operation }) => {
-                self.apply_once(at, &request, acknowledged, || apply(operation))
+                self.apply_once(at, &request, acknowledged, || Some(apply(operation)))
             }
             Ok(SessionCommand::Direct { operation }) => apply(operation),
             // The decoder's message may differ between versions of this program.
             Err(_) => malformed("not a command"),
+        }
+    }
+
+    /// Stores [`SessionReply::Skipped`](super::SessionReply::Skipped) for the copies of a write. `skip` receives its operation.
+    pub(crate) fn skip(&mut self, at: &Position, command: &[u8], skip: impl FnOnce(&[u8])) {
+        match decode_command(command) {
+            Ok(SessionCommand::Write { request, acknowledged, operation }) => {
+                self.apply_once(at, &request, acknowledged, || None);
+                skip(operation);
+            }
+            Ok(SessionCommand::Direct { operation }) => skip(operation),
+            Ok(SessionCommand::OpenSession { .. }) | Err(_) => {}
         }
     }
 

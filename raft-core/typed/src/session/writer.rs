@@ -44,6 +44,9 @@ pub enum SessionError {
         /// The reason.
         what: String,
     },
+    /// The write was not applied, because it has panicked.
+    #[error("an operator has skipped the write")]
+    Skipped,
     /// The reply has another type. The write may have been applied.
     #[error("unexpected reply: the servers run another state machine")]
     UnexpectedReply,
@@ -104,6 +107,7 @@ impl SessionWriter {
                 if repeated { Err(SessionError::UnknownOutcome) } else { Ok(None) }
             }
             (SessionReply::Stale, Some(_)) => Err(SessionError::UnknownOutcome),
+            (SessionReply::Skipped, Some(_)) => Err(SessionError::Skipped),
             (SessionReply::Malformed { what }, _) => Err(SessionError::Malformed { what: what.into_owned() }),
             _ => Err(SessionError::UnexpectedReply),
         }

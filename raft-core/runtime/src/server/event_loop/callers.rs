@@ -35,7 +35,7 @@ pub(super) enum Caller {
     Reads(Vec<Waiting<ConfirmedState>>),
     Change(Waiting<()>),
     InitialState,
-    /// The caller of a write has had its error.
+    /// The caller of a write has had its error, or the request has no caller.
     Gone,
 }
 

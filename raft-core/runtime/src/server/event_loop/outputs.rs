@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use raft_core::error::{Fault, Refusal};
-use raft_core::replica::{Outcome, Reply};
+use raft_core::error::{Fault, MachinePanic, Refusal};
+use raft_core::replica::{ClusterRequest, Outcome, Reply};
 use raft_core::status::Notice;
 use raft_core::{Storage, Transport as _};
 use tracing::info;
@@ -26,6 +26,8 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             match notice {
                 Notice::Halted(fault) => self.halt(fault),
                 Notice::Dispute { .. } | Notice::DisputeEnded => self.publish_state(),
+                Notice::Blocked(panic) => self.block(*panic),
+                Notice::Unblocked => self.unblock(),
                 Notice::ClusterFound { is_member: false, .. } => self.log_waiting(),
                 Notice::SnapshotInstalled { .. } => self.continue_snapshots(),
                 Notice::SnapshotRefused(refusal) => {
@@ -51,11 +53,27 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 
     /// Lets callers read the state, unless it is too old or may be wrong.
     pub(super) fn publish_state(&mut self) {
-        if self.ready_at.is_none() && !self.replica.is_halted() {
+        if self.ready_at.is_none() && !self.replica.is_halted() && self.replica.blocking_panic().is_none() {
             self.publish_status();
             let running = ServerState::Running(self.readable.clone());
             self.shared.state.send_replace(self.replica.dispute().map_or(running, ServerState::Disputed));
         }
+    }
+
+    fn block(&mut self, panic: MachinePanic) {
+        self.ready_at = None;
+        if self.shared.options.skip == Some(panic.step) {
+            info!("requesting to skip step {}, as RAFT_SKIP or the options specify", panic.step);
+            self.replica.request(self.callers.insert(Caller::Gone), ClusterRequest::Skip(panic.step));
+        } else {
+            self.publish_status();
+            self.shared.state.send_replace(ServerState::Halted(ServerError::Halted(Fault::Panicked(panic))));
+        }
+    }
+
+    fn unblock(&mut self) {
+        self.ready_at = self.ready_at.max(Some(self.replica.node().commit_index().max(self.replica.replay_end())));
+        self.shared.state.send_replace(ServerState::Starting);
     }
 
     pub(super) fn log_waiting(&self) {
@@ -112,6 +130,9 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn error(&self, outcome: &Outcome, end: Option<&Error>) -> Error {
+        if let (Outcome::Refused(Refusal::Panicked { .. }), Some(panic)) = (outcome, self.replica.blocking_panic()) {
+            return ServerError::Halted(Fault::Panicked(panic.clone())).into();
+        }
         match (outcome, &self.fault, end) {
             (Outcome::Refused(Refusal::Halted), Some(fault), _) => ServerError::Halted(fault.clone()).into(),
             (Outcome::Refused(Refusal::Cancelled), _, Some(end)) => end.clone(),

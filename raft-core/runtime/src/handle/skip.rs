@@ -1,0 +1,42 @@
+//! The decisions of an operator after a panic of the state machine (fault A5).
+
+use std::time::{Duration, Instant};
+
+use raft_core::error::Fault;
+use raft_core::machine::ApplyStep;
+use raft_core::replica::ClusterRequest;
+
+use crate::error::{Error, ServerError};
+use crate::handle::raft::Raft;
+
+impl<A> Raft<A> {
+    /// Skips a [step that has panicked](ServerError::panicked_step) on all servers, and waits until they continue. The log records
+    /// this decision, and it cannot be undone. The other commands of the entry are applied. It is safe to repeat the call.
+    ///
+    /// Skipping a step of the timers suspends all timers until [`resume_timers`](Self::resume_timers).
+    ///
+    /// # Errors
+    /// The step has not panicked, or a member may have applied it. The call waits for their reports until the timeout (default: 10 s).
+    pub async fn skip(&self, step: ApplyStep) -> Result<(), Error> {
+        let start = Instant::now();
+        let timeout = self.inbox.timeout.unwrap_or(DECISION_TIMEOUT);
+        loop {
+            let result = self.inbox.change(ClusterRequest::Skip(step), timeout).await;
+            // Each panic ends a run of this server, and with it the request.
+            let is_interrupted =
+                matches!(result, Err(Error::OutcomeUnknown | Error::Stopped(ServerError::Halted(Fault::Panicked(_)))));
+            if !is_interrupted || start.elapsed() >= timeout {
+                return result;
+            }
+            self.started().await.map_err(|_| Error::OutcomeUnknown)?;
+        }
+    }
+
+    /// Lets the timers fire again after [`skip`](Self::skip) has suspended them. First remove the timer that has panicked, with a
+    /// command.
+    pub async fn resume_timers(&self) -> Result<(), Error> {
+        self.inbox.change(ClusterRequest::ResumeTimers, DECISION_TIMEOUT).await
+    }
+}
+
+const DECISION_TIMEOUT: Duration = Duration::from_secs(10);

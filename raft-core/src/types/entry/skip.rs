@@ -1,0 +1,167 @@
+//! Calls of the state machine that have panicked, and the decisions of an operator about them (fault A5).
+//!
+//! `replica/apply/panics.rs` explains the procedure.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use bytes::{Buf, BufMut, Bytes};
+use serde::{Deserialize, Serialize};
+
+use crate::types::entry::batch::Batch;
+use crate::types::{Entry, LogIndex, Payload};
+
+/// One call of the state machine for an entry. Its text is `17.0` for the first command of entry 17, or `17.timers`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApplyStep {
+    /// The entry.
+    pub index: LogIndex,
+    /// The call.
+    pub call: MachineCall,
+}
+
+/// The calls that apply an entry, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MachineCall {
+    /// [`migrate`](crate::StateMachine::migrate), which cannot be skipped.
+    Migrate,
+    /// [`advance`](crate::StateMachine::advance). Its timer would panic again in the next entry, so skipping it suspends all later
+    /// calls too, until [`ResumeTimers`](crate::replica::ClusterRequest::ResumeTimers).
+    Advance,
+    /// [`apply`](crate::StateMachine::apply), with the [number](crate::machine::Position::number) of the command.
+    Command(u32),
+}
+
+/// A panic of the state machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("the state machine has panicked in entry {} (step {step}): {message}", .step.index)]
+pub struct MachinePanic {
+    /// The call that has panicked.
+    pub step: ApplyStep,
+    /// The message of the panic.
+    pub message: String,
+}
+
+/// The steps that operators have skipped. This is a part of the replicated state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Skipped {
+    /// Oldest first.
+    pub steps: Vec<ApplyStep>,
+    /// See [`MachineCall::Advance`].
+    pub are_timers_suspended: bool,
+}
+
+/// An entry with the decision of an operator. It is a batch without an origin and without commands, whose header begins with the kind
+/// of the decision (4 bytes) and the step (12 bytes). The leader accepts only numbered batches from others, so no client can forge one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Skip(ApplyStep),
+    ResumeTimers,
+}
+
+impl ApplyStep {
+    /// Parses the text of a step that can be skipped.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (index, call) = text.trim().split_once('.')?;
+        let call = if call == "timers" { MachineCall::Advance } else { MachineCall::Command(call.parse().ok()?) };
+        Some(Self { index: LogIndex(index.parse().ok()?), call })
+    }
+
+    /// The choices of an operator after this step has panicked.
+    pub(crate) fn advice(&self) -> String {
+        let effect = match self.call {
+            MachineCall::Migrate => return "Start a release that corrects `migrate`".into(),
+            MachineCall::Advance => "suspend the timers",
+            MachineCall::Command(_) => "skip this command",
+        };
+        format!(
+            "Start a corrected release, or {effect} on all servers: run `skip {self}` in a client, or restart them with \
+             RAFT_SKIP={self}"
+        )
+    }
+
+    fn encode_into(self, bytes: &mut Vec<u8>) {
+        bytes.put_u64_le(self.index.0);
+        bytes.put_u32_le(if let MachineCall::Command(number) = self.call { number } else { ADVANCE });
+    }
+
+    fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let index = LogIndex(bytes.try_get_u64_le().ok()?);
+        let number = bytes.try_get_u32_le().ok()?;
+        Some(Self { index, call: if number == ADVANCE { MachineCall::Advance } else { MachineCall::Command(number) } })
+    }
+}
+
+impl fmt::Display for ApplyStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.call {
+            MachineCall::Migrate => write!(f, "{}.migration", self.index),
+            MachineCall::Advance => write!(f, "{}.timers", self.index),
+            MachineCall::Command(number) => write!(f, "{}.{number}", self.index),
+        }
+    }
+}
+
+impl Skipped {
+    pub(crate) const NONE: Self = Self { steps: Vec::new(), are_timers_suspended: false };
+
+    pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
+        bytes.put_u8(self.are_timers_suspended.into());
+        bytes.put_u32_le(u32::try_from(self.steps.len()).unwrap_or(u32::MAX));
+        self.steps.iter().for_each(|step| step.encode_into(bytes));
+    }
+
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let are_timers_suspended = bytes.try_get_u8().ok()? != 0;
+        let count = bytes.try_get_u32_le().ok()?;
+        let steps = (0..count).map(|_| ApplyStep::decode(bytes)).collect::<Option<_>>()?;
+        Some(Self { steps, are_timers_suspended })
+    }
+}
+
+impl fmt::Display for Skipped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("skipped by an operator:")?;
+        self.steps.iter().try_for_each(|step| write!(f, " {step}"))?;
+        f.write_str(if self.are_timers_suspended { "; no timer fires until you run `resume` in a client" } else { "" })
+    }
+}
+
+impl Decision {
+    #[inline]
+    pub(crate) fn of(entry: &Entry) -> Option<Self> {
+        let Payload::Command(payload) = &entry.payload else { return None };
+        let mut fields = (payload.len() == Batch::HEADER_LEN).then_some(payload)?.strip_suffix(&PADDING)?;
+        match fields.try_get_u32_le().ok()? {
+            SKIP => ApplyStep::decode(&mut fields).map(Self::Skip),
+            RESUME_TIMERS => Some(Self::ResumeTimers),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn into_payload(self) -> Bytes {
+        let mut bytes = Vec::new();
+        match self {
+            Self::Skip(step) => {
+                bytes.put_u32_le(SKIP);
+                step.encode_into(&mut bytes);
+            }
+            Self::ResumeTimers => bytes.put_u32_le(RESUME_TIMERS),
+        }
+        bytes.resize(Batch::HEADER_LEN, 0);
+        bytes.into()
+    }
+}
+
+const SKIP: u32 = 1;
+
+const RESUME_TIMERS: u32 = 2;
+
+/// The rest of the header, which includes the number of the batch.
+const PADDING: [u8; Batch::HEADER_LEN - 16] = [0; _];
+
+/// No command has this number.
+const ADVANCE: u32 = u32::MAX;
