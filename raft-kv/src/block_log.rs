@@ -458,6 +458,9 @@ impl<D: Disk> Storage for BlockLog<D> {
 
     fn persisted(&mut self) -> Result<WriteId, StorageError> {
         self.refresh()?;
+        if let Some(commit_index) = self.sealed.deferred {
+            self.seal(commit_index);
+        }
         Ok(self.persisted)
     }
 

@@ -68,6 +68,8 @@ pub(super) struct StoredSeal {
     offset: u64,
     /// Ticket of its write; 0 if it was durable when the log was opened.
     ticket: u64,
+    /// The commit index of the next seal, if that waits for this write.
+    pub deferred: Option<LogIndex>,
 }
 
 impl LogEnd {
@@ -114,7 +116,7 @@ impl Seal {
             disk.settle(&create.into_iter().chain([write]).collect::<Vec<_>>())?;
         }
         let [_, offset] = offsets;
-        Ok(StoredSeal { seal: self, offset, ticket: 0 })
+        Ok(StoredSeal { seal: self, offset, ticket: 0, deferred: None })
     }
 
     fn read_slot(disk: &impl Disk, offset: u64) -> Result<Option<Self>, DiskError> {
@@ -153,7 +155,7 @@ impl StoredSeal {
     fn read(disk: &impl Disk) -> Result<Option<Self>, DiskError> {
         let mut intact = Vec::new();
         for offset in SLOT_OFFSETS {
-            intact.extend(Seal::read_slot(disk, offset)?.map(|seal| Self { seal, offset, ticket: 0 }));
+            intact.extend(Seal::read_slot(disk, offset)?.map(|seal| Self { seal, offset, ticket: 0, deferred: None }));
         }
         Ok(intact.into_iter().max_by_key(|stored| (stored.seal.end.position, stored.seal.commit_index)))
     }
@@ -170,22 +172,21 @@ impl<D: Disk> BlockLog<D> {
     /// An unchanged seal is written only to a slot that lacks it.
     pub(super) fn write_seal(&mut self, commit_index: LogIndex) -> Result<(), StorageError> {
         let durable_ticket = self.refresh()?;
+        let commit_index = commit_index.max(self.sealed.deferred.take().unwrap_or_default());
+        // With two writes in progress, a crash could tear both slots, or the only slot with a recent seal.
+        if self.sealed.ticket > durable_ticket {
+            self.sealed.deferred = Some(commit_index);
+            return Ok(());
+        }
         let (previous, last) = (self.sealed, self.durable.last);
         // A truncation that is not durable yet may have replaced the last durable blocks with committed ones.
         let is_current = self.term(last.height) == Ok(last.term);
         let committed = if is_current { commit_index.min(last.height) } else { LogIndex(0) };
         let seal = Seal { end: self.durable, commit_index: committed.max(previous.seal.commit_index), ..previous.seal };
-        // Only one slot at a time has a write in progress, so that a crash cannot tear both.
-        let is_writing = previous.ticket > durable_ticket;
-        let offset = match (seal == previous.seal, is_writing) {
-            (false, false) => Some(previous.other_offset()),
-            (false, true) => Some(previous.offset),
-            (true, false) => self.slot_without(seal),
-            (true, true) => None,
-        };
+        let offset = if seal == previous.seal { self.slot_without(seal) } else { Some(previous.other_offset()) };
         let Some(offset) = offset else { return Ok(()) };
         let ticket = self.submit(FileOperation::Write { file: SEAL, offset, bytes: &seal.to_bytes() })?;
-        self.sealed = StoredSeal { seal, offset, ticket };
+        self.sealed = StoredSeal { seal, offset, ticket, deferred: None };
         Ok(())
     }
 

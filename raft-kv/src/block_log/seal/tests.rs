@@ -27,7 +27,7 @@ fn d15_an_unchanged_seal_is_copied_once_it_is_durable() {
     log.seal(LogIndex(1));
     assert_eq!(log.disk().unsynced(), SLOT_LEN as u64);
     sync(&mut log);
-    assert!(slots(log.disk()).contains(&Some(0)));
+    assert!(slots(&log.disk().crash(0, |_, _| true)).contains(&Some(0)));
     log.seal(LogIndex(1));
     sync(&mut log);
     assert_eq!(slots(log.disk()), [Some(1); 2]);
@@ -117,8 +117,23 @@ fn d15_a_crash_never_tears_the_last_durable_seal() {
             true
         });
         disk.corrupt(SEAL, |bytes| written.iter().for_each(|at| bytes[*at..][..SLOT_LEN].fill(0xa5)));
-        assert_eq!((written.len(), sealed_height(&disk)), (2, height - 1));
+        assert_eq!((written.len(), sealed_height(&disk)), (1, height - 1));
+        sync(&mut log);
     }
+}
+
+#[test]
+fn d15_a_seal_waits_for_the_previous_one_and_goes_to_the_other_slot() {
+    let mut log = create(LONG);
+    append(&mut log, 1, 1);
+    sync(&mut log);
+    log.seal(LogIndex(0));
+    append(&mut log, 2, 1);
+    log.seal(LogIndex(1));
+    sync(&mut log);
+    sync(&mut log);
+    assert!(matches!(slots(log.disk()), [Some(1), Some(2)] | [Some(2), Some(1)]));
+    assert_eq!(log.commit_index(), LogIndex(1));
 }
 
 #[test]
