@@ -60,6 +60,10 @@ impl Transfers {
                 }
                 _ => {}
             },
+            // A snapshot that began before a transfer does not wait for it.
+            Action::Notice(Notice::SnapshotInstalled { index, .. }) => {
+                self.open.retain(|_, open| *index > open.applied_at_start || *index <= open.snapshot);
+            }
             Action::Notice(Notice::RoleChanged { .. }) => self.open.clear(),
             Action::Notice(Notice::MembershipChanged(members)) => self.open.retain(|id, _| members.is_member(*id)),
             _ => {}

@@ -36,6 +36,15 @@ impl DamagedStorage for DamagedDisk {
     }
 }
 
+/// Reads the snapshot, like the scrub of a real server. A start does not read it if the database is newer.
+pub(super) fn scrub(storage: &impl Storage) -> Result<(), StorageError> {
+    let meta = storage.snapshot_meta()?;
+    if meta.state.is_some() {
+        storage.snapshot_chunk(meta.last_included_index, 0, usize::MAX)?;
+    }
+    Ok(())
+}
+
 impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
     pub(super) fn begin_repair(&mut self, id: NodeId, boot_id: u64, error: String) -> Result<(), Failure> {
         let damage = StorageError::Damaged { place: format!("the disk of server {id}"), what: error };

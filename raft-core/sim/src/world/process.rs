@@ -2,6 +2,7 @@ use raft_core::error::StartError;
 use raft_core::{Config, NodeId, Replica, StateMachine, Storage};
 
 use super::clocks::Clocks;
+use super::damage::scrub;
 use super::machine::SimMachine;
 use super::releases::Release;
 use super::server::{Caller, ServerInput, ServerProcess, SimServer, config};
@@ -44,7 +45,11 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let opened = storage.and_then(|storage| {
             let (storage, watched) = (self.oracle.watch(id, storage), self.oracle.watch_machine(id, machine));
             let replica = Replica::new(config, shape.limits.replica_limits(), storage, Outbox::new(id), watched);
-            replica.map_err(|error| refusal.insert(error).to_string())
+            let replica = replica.map_err(|error| refusal.insert(error).to_string())?;
+            if self.operator.damaged == Some(id) {
+                scrub(replica.node().storage()).map_err(|error| error.to_string())?;
+            }
+            Ok(replica)
         });
         match opened {
             Ok(replica) => {
