@@ -12,11 +12,9 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool, atomic::Ordering::Relaxed};
 
-use axum::extract::{Path as UrlPath, State};
-use axum::{Json, Router, http::StatusCode, routing};
+use axum::{Json, Router, extract::Path as UrlPath, extract::State, http::StatusCode, routing};
 use raft_net_tcp::{Cause, Database, Error, OnDisk, Options, Raft, Record};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
@@ -135,6 +133,10 @@ impl Database for Sqlite {
         self.restore(&mut io::empty(), std::iter::empty())
     }
 
+    fn checksum(&self) -> Result<u64, Cause> {
+        Ok(sqlite_checksum::of_database(&lock(&self.writer))?)
+    }
+
     /// With a WAL, a long query delays no statement.
     fn reader(&self) -> Result<Option<Self>, Cause> {
         Self::open(&self.dir).map(Some)
@@ -200,10 +202,8 @@ fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
 }
 
 const CREATE_RECORDS: &str = "CREATE TABLE IF NOT EXISTS raft_records (key INTEGER PRIMARY KEY, value BLOB)";
-
 /// The first three can fail the transaction of the whole batch. EXPLAIN returns page numbers.
 const KEYWORDS: [&str; 4] = ["ROLLBACK", "DEFERRED", "AUTOINCREMENT", "EXPLAIN"];
-
 const NONDETERMINISTIC: &str = "random randomblob changes total_changes last_insert_rowid current_date current_time
     current_timestamp date time datetime julianday unixepoch strftime timediff sqlite_version sqlite_source_id
     sqlite_compileoption_get sqlite_compileoption_used fts5_source_id fts3_tokenizer";
@@ -244,6 +244,7 @@ fn failure(error: Error) -> HttpError {
     (if is_unknown { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::SERVICE_UNAVAILABLE }, error.to_string())
 }
 
+mod sqlite_checksum;
 #[cfg(test)]
 #[path = "tests/applications/sqlite.rs"]
 mod tests;

@@ -99,6 +99,23 @@ fn a6_a_statement_commits_during_a_query() {
 }
 
 #[test]
+fn a2_the_checksum_covers_the_schema_and_all_rows() {
+    let (_dir, mut sqlite) = in_transaction(&["CREATE TABLE t (a, b)", "INSERT INTO t VALUES (1, 2), (2, 1)"]);
+    let mut checksums = std::collections::BTreeSet::from([sqlite.checksum().unwrap()]);
+    for sql in [
+        "UPDATE t SET a = b, b = a",
+        "UPDATE t SET a = x'ff'",
+        "UPDATE t SET a = CAST(a AS TEXT)",
+        "CREATE TABLE 'a \"name' (a PRIMARY KEY) WITHOUT ROWID",
+        "INSERT INTO 'a \"name' VALUES (1)",
+        "ALTER TABLE t ADD COLUMN fails AS (json(a))",
+    ] {
+        execute(&mut sqlite, sql).unwrap();
+        assert!(checksums.insert(sqlite.checksum().unwrap()), "{sql}");
+    }
+}
+
+#[test]
 fn s12_a_full_database_is_not_a_reply() {
     let (_dir, mut sqlite) = in_transaction(&["CREATE TABLE t (a)"]);
     lock(&sqlite.writer).execute_batch("PRAGMA max_page_count=10").unwrap();

@@ -76,6 +76,7 @@ pub use watched::{WatchedMachine, WatchedStorage};
 #[derive(Debug)]
 pub struct Oracle {
     limits: ServerLimits,
+    is_typed: bool,
     servers: BTreeMap<NodeId, ObservedServer>,
     lost_disks: Vec<LostDisk>,
     past: ClusterPast,
@@ -153,6 +154,7 @@ impl Oracle {
     pub fn new(limits: &ServerLimits) -> Self {
         Self {
             limits: limits.clone(),
+            is_typed: false,
             servers: BTreeMap::new(),
             lost_disks: Vec::new(),
             past: ClusterPast::default(),
@@ -160,6 +162,11 @@ impl Oracle {
             acknowledged: None,
             changes: StepChanges::default(),
         }
+    }
+
+    /// See [`Workload::IS_TYPED`](crate::workload::Workload::IS_TYPED).
+    pub(crate) fn typed(self, is_typed: bool) -> Self {
+        Self { is_typed, ..self }
     }
 
     /// Wraps the storage for the next start of a server.
@@ -173,7 +180,7 @@ impl Oracle {
     }
 
     fn tap(&mut self, id: NodeId) -> Rc<RefCell<Tap>> {
-        Rc::clone(&self.servers.entry(id).or_insert_with(|| ObservedServer::new(id)).tap)
+        Rc::clone(&self.servers.entry(id).or_insert_with(|| ObservedServer::new(id, self.is_typed)).tap)
     }
 
     /// Call this when a server has started, before its first input.
@@ -213,7 +220,7 @@ impl Oracle {
         let Some(server) = self.servers.get_mut(&id) else { return };
         let log = server.tap.borrow().durable.log.clone();
         self.lost_disks.push(LostDisk { server: id, incarnation: server.incarnation, log });
-        *server = ObservedServer { disk: server.disk.saturating_add(1), ..ObservedServer::new(id) };
+        *server = ObservedServer { disk: server.disk.saturating_add(1), ..ObservedServer::new(id, self.is_typed) };
     }
 
     /// Changes the state digest of a server until it restarts or installs a snapshot.
@@ -241,9 +248,9 @@ impl Oracle {
 }
 
 impl ObservedServer {
-    fn new(id: NodeId) -> Self {
+    fn new(id: NodeId, is_typed: bool) -> Self {
         Self {
-            tap: Rc::new(RefCell::new(Tap::new(id))),
+            tap: Rc::new(RefCell::new(Tap::new(id, is_typed))),
             incarnation: Incarnation::UNKNOWN,
             disk: 0,
             is_known: false,

@@ -54,8 +54,6 @@ pub struct StorageConfig {
 
 impl<A: Application<Command: Debug, Reply: Debug>> Simulation<Sessions<Typed<A>>, SimStorage, TypedWorkload> {
     /// Creates a simulation of a typed application. `initial` returns its first state, and `draw` a random command.
-    ///
-    /// Replies are compared byte by byte, so they must not contain a `HashMap` or a `HashSet`.
     #[must_use]
     pub fn typed(
         initial: impl Fn() -> A + Send + Sync + 'static,

@@ -18,6 +18,10 @@ pub trait Workload {
     /// forced recoveries and restores. It also skips them during an upgrade. Such a workload must send no fenced commands.
     const SURVIVES_RECOVERY: bool = false;
 
+    /// Whether the state machine is a typed one with sessions. Equal replies and states may then have different bytes, so they are
+    /// compared by their hashes.
+    const IS_TYPED: bool = false;
+
     /// Wakes a client: at the beginning of the run, and at each time in [`ClientContext::wake_at`].
     fn wake(&mut self, client: u32, io: &mut ClientContext<'_>);
 

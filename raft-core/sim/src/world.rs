@@ -149,7 +149,7 @@ impl<'a, M: StateMachine, S: Storage, W: Workload> World<'a, M, S, W> {
             may_need_new_release: false,
             submissions: Submissions::default(),
             clients: ClientSchedule { rng: rng(seed, "clients"), wakes: vec![None; shape.clients as usize] },
-            oracle: Oracle::new(&shape.limits),
+            oracle: Oracle::new(&shape.limits).typed(W::IS_TYPED),
             workload: (simulation.workload)(&plan),
             operator: Operator::default(),
             membership: MembershipRecord::default(),

@@ -13,14 +13,18 @@ struct Jobs<const IS_ORDERED: bool>(HashSet<u8>);
 
 impl<const IS_ORDERED: bool> Application for Jobs<IS_ORDERED> {
     type Command = Option<u8>;
-    type Reply = Option<u8>;
+    /// Has other bytes on each server, but does not show which job was taken.
+    type Reply = (HashSet<u8>, f64);
 
-    fn apply(&mut self, job: Option<u8>) -> Option<u8> {
-        let Some(job) = job else {
-            let next = *if IS_ORDERED { self.0.iter().min() } else { self.0.iter().next() }?;
-            return self.0.take(&next);
+    fn apply(&mut self, job: Option<u8>) -> Self::Reply {
+        let next = if IS_ORDERED { self.0.iter().min() } else { self.0.iter().next() }.copied();
+        match job {
+            Some(job) => self.0.insert(job),
+            None => next.is_some_and(|next| self.0.remove(&next)),
         };
-        self.0.replace(job)
+        let digits = HashSet::from_iter(0..job.unwrap_or(0) % 10);
+        let not_a_number = if digits.iter().is_sorted() { f64::NAN } else { -f64::NAN };
+        (digits, not_a_number)
     }
 }
 
@@ -29,7 +33,7 @@ fn draw(rng: &mut raft_core_sim::Rng) -> Option<u8> {
 }
 
 #[test]
-fn a_correct_application_passes() {
+fn a2_an_application_with_sets_and_nan_passes() {
     let simulation = Simulation::typed(Jobs::<true>::default, draw);
     for seed in (0..4).step_by(raft_suite::stride()) {
         let report = simulation.run(seed);
@@ -39,7 +43,7 @@ fn a_correct_application_passes() {
 }
 
 #[test]
-fn an_application_that_is_not_deterministic_fails() {
+fn a2_an_application_whose_state_is_not_deterministic_fails() {
     let plan = raft_core_sim::plan::RunPlan::calm(1, 3);
     assert!(Simulation::typed(Jobs::<false>::default, draw).run_plan(plan, false).failure.is_some());
 }

@@ -29,6 +29,7 @@ pub trait DatabaseHarness {
     fn command(&self, number: u32) -> <Self::Database as Database>::Command;
 
     /// All data without the records, in a fixed order. A new database may return an error, because it is not migrated yet.
+    /// The suite also passes the [reader](Database::reader).
     fn content(&self, database: &Self::Database) -> Result<String, Cause>;
 
     /// Undoes the last `writes` writes of a closed database, as far as they are not durable. Default: does nothing.
@@ -72,6 +73,7 @@ pub fn check_database<H: DatabaseHarness>(harness: H) -> Result<(), Violation> {
     run.test("a restore of a snapshot that was written after later batches", Clause::Frozen, |run| {
         restore(run, 0, &snapshot)
     })?;
+    run.test("a reader", Clause::Reader, |run| reader(run, &snapshot))?;
     run.test("clear", Clause::Clear, clear)
 }
 
@@ -141,6 +143,16 @@ fn snapshot_during_changes<H: DatabaseHarness>(run: &mut Run<H>) -> Result<Vec<u
     run.flush()?;
     run.change(&Countdown::never())?;
     run.write(view)
+}
+
+fn reader<H: DatabaseHarness>(run: &mut Run<H>, snapshot: &[u8]) -> Result<(), Violation> {
+    let Some(reader) = run.call("reader", |database| database.reader())? else { return Ok(()) };
+    run.apply_until(1)?;
+    run.expect_of_reader(&reader, "after `commit`", 1)?;
+    run.restore(SNAPSHOT_BATCH, snapshot, &Countdown::never())?;
+    run.expect_of_reader(&reader, "after `restore`", SNAPSHOT_BATCH)?;
+    run.change(&Countdown::never())?;
+    run.expect_of_reader(&reader, "during a transaction", SNAPSHOT_BATCH)
 }
 
 fn clear<H: DatabaseHarness>(run: &mut Run<H>) -> Result<(), Violation> {

@@ -125,6 +125,10 @@ pub enum Clause {
     AtomicRestore,
     /// A cleared database equals a new one.
     Clear,
+    /// The checksum depends on the data, and on nothing else.
+    Checksum,
+    /// A reader has the committed data.
+    Reader,
 }
 
 /// A broken rule.
@@ -205,6 +209,8 @@ impl Clause {
                 "`Database::restore`: it is atomic, so a crash or an error keeps all old or all new data and records"
             }
             Self::Clear => "`Database::clear`: no data, record or migration remains",
+            Self::Checksum => "`Database::checksum`: it covers the data with the open transaction, and nothing else",
+            Self::Reader => "`Database::reader`: it has the data of the last `commit` or `restore`",
         }
     }
 }

@@ -42,11 +42,6 @@ impl CommandDigest {
         self.hash = XxHash3_128::oneshot(&concatenate(self.hash, step));
     }
 
-    pub(super) fn digest(&self, checksum: u64) -> Digest {
-        // A change of the checksum also changes the first bytes, which messages show.
-        Digest(concatenate(self.hash ^ u128::from(checksum), u128::from(checksum)))
-    }
-
     /// A reply of one byte, such as `()`, `None` or a small number, needs no allocation.
     fn encode_reply(&mut self, reply: &impl Serialize) -> Bytes {
         self.buffer.clear();
@@ -64,6 +59,11 @@ impl CommandDigest {
         }
         Bytes::copy_from_slice(&self.buffer)
     }
+}
+
+/// All releases have the same `history`. Only releases with the same version have the same `state`.
+pub(super) fn digest(history: u128, state: u128) -> Digest {
+    Digest(concatenate(history, state))
 }
 
 #[inline]

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt;
 use std::io::{Read, Write};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use raft_core::{Digest, LogIndex, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::command_digest::CommandDigest;
+use super::command_digest::{self, CommandDigest};
 use super::{NO_REPLY, Queries};
 use crate::codec;
 use crate::session::{SessionLimits, SessionTable};
@@ -105,6 +105,16 @@ pub trait Database: Sized + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// A hash of the data, by which the servers compare their databases (fault A2). Default: 0, so that only the commands and their
+    /// replies are compared.
+    ///
+    /// It includes the changes of the open transaction, but not the records or the layout of the files. Raise
+    /// [`VERSION`](Self::VERSION) when you add or change it. Commands wait for it, so a large database should store a sum of the hashes
+    /// of its rows, and update that with each change. An error stops only this server, and does not count as a difference.
+    fn checksum(&self) -> Result<u64, Cause> {
+        Ok(0)
+    }
+
     /// See [`Application::version_of`](super::Application::version_of).
     fn version_of(command: &Self::Command) -> u32 {
         let _ = command;
@@ -159,6 +169,8 @@ enum Connection<D> {
     Open {
         database: D,
         is_in_transaction: bool,
+        /// The next call closes the database with this error.
+        checksum_error: OnceLock<DatabaseError>,
     },
     /// The database was dropped, which rolls its transaction back.
     Failed(DatabaseError),
@@ -186,7 +198,7 @@ impl<D: Database> OnDisk<D> {
     pub(crate) fn open_reader(&self) -> Result<Option<Self>, DatabaseError> {
         let opened = self.database().map_or(Ok(None), D::reader);
         let reader = opened.map_err(|cause| DatabaseError { what: cause.to_string() })?;
-        let connection = reader.map(|database| Connection::Open { database, is_in_transaction: false });
+        let connection = reader.map(Connection::new);
         Ok(connection.map(|connection| Self { connection, ..self.unopened() }))
     }
 
@@ -229,15 +241,34 @@ impl<D: Database> OnDisk<D> {
 }
 
 impl<D: Database> Connection<D> {
+    const fn new(database: D) -> Self {
+        Self::Open { database, is_in_transaction: false, checksum_error: OnceLock::new() }
+    }
+
+    fn failure(&self) -> Option<DatabaseError> {
+        match self {
+            Self::Closed => None,
+            Self::Open { checksum_error, .. } => checksum_error.get().cloned(),
+            Self::Failed(error) => Some(error.clone()),
+        }
+    }
+
+    /// After a [failure](Self::failure), all bits are set, which means "unknown" in a digest.
+    fn checksum(&self) -> u128 {
+        let Self::Open { database, checksum_error, .. } = self else { return u128::MAX };
+        let keep = |cause: Cause| checksum_error.set(DatabaseError { what: cause.to_string() });
+        database.checksum().map_err(keep).map_or(u128::MAX, u128::from)
+    }
+
     /// The first error closes the database for good.
     fn call<R>(&mut self, call: impl FnOnce(&mut D) -> Result<R, Cause>) -> Result<R, DatabaseError> {
-        let error = match self {
-            Self::Open { database, .. } => match call(database) {
+        let error = match (self.failure(), &mut *self) {
+            (Some(error), _) => error,
+            (None, Self::Open { database, .. }) => match call(database) {
                 Ok(result) => return Ok(result),
                 Err(cause) => DatabaseError { what: cause.to_string() },
             },
-            Self::Closed => DatabaseError { what: "it is not open".into() },
-            Self::Failed(error) => error.clone(),
+            (None, _) => DatabaseError { what: "it is not open".into() },
         };
         *self = Self::Failed(error.clone());
         Err(error)
@@ -273,7 +304,8 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        let write = self.database().ok_or_else(|| Cause::from("the database is not open")).and_then(D::snapshot);
+        let intact = self.database().filter(|_| self.failure().is_none());
+        let write = intact.ok_or_else(|| Cause::from("the database is not open")).and_then(D::snapshot);
         let frozen = FrozenState::stream(move |out| {
             write.and_then(|write| write(out)).map_err(|cause| SnapshotError::Failed { what: cause.to_string() })
         });
@@ -290,7 +322,9 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn digest(&self) -> Digest {
-        self.command_digest.digest(self.sessions.opened())
+        // Before its first command, a database may not be migrated yet.
+        let checksum = if self.command_digest.hash == 0 { 0 } else { self.connection.checksum() };
+        command_digest::digest(self.command_digest.hash ^ u128::from(self.sessions.opened()), checksum)
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
@@ -330,7 +364,7 @@ impl<D: Database> DurableState for OnDisk<D> {
     fn open(&mut self) -> Result<Option<Bytes>, DatabaseError> {
         if matches!(self.connection, Connection::Closed) {
             let database = (self.open)().map_err(|cause| DatabaseError { what: cause.to_string() })?;
-            self.connection = Connection::Open { database, is_in_transaction: false };
+            self.connection = Connection::new(database);
         }
         self.load()
     }
@@ -352,7 +386,7 @@ impl<D: Database> DurableState for OnDisk<D> {
     }
 
     fn failure(&self) -> Option<DatabaseError> {
-        if let Connection::Failed(error) = &self.connection { Some(error.clone()) } else { None }
+        self.connection.failure()
     }
 }
 

@@ -59,8 +59,12 @@
 //!
 //! # Comparison of the servers' states
 //!
-//! The [digest](StateMachine::digest) covers all commands with their replies, and [`Application::checksum`]. It does not
-//! cover the encoded state, so that servers with different versions of a type can be compared.
+//! The [digest](StateMachine::digest) covers all commands with their replies, and everything that `Serialize` writes of the state.
+//! Only releases with the same [`Application::VERSION`] compare the state, so raise it when you change the types in the state.
+//!
+//! The order of maps, sets, heaps and fields is not compared, nor are the bits of a NaN. A field that is zero, `false`, `None` or
+//! empty counts as absent. The order of a `Vec` or `VecDeque` is compared, unless serde hides that type: behind `serialize_with`,
+//! `into`, `transparent` or `untagged`, it could be the copy of a set. If you serialize a set as one text, sort it first.
 //!
 //! The order of the elements in a reply is not compared, so a reply may contain a `HashMap` or a `HashSet`.
 //!
@@ -105,8 +109,8 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// The result of a change. If a change can fail, this is a `Result`.
     type Reply: Serialize + DeserializeOwned;
 
-    /// The newest version that this release supports. Raise it for a new command or field, or for another effect, reply or
-    /// checksum. A new cluster begins with it; an existing one keeps its version until you activate this one. Default: 1.
+    /// The newest version that this release supports. Raise it for a new command or field, or for another effect or
+    /// reply. A new cluster begins with it; an existing one keeps its version until you activate this one. Default: 1.
     const VERSION: u32 = 1;
 
     /// The oldest version that this release supports. It refuses to start on older entries or snapshots. Default: 1.
@@ -157,20 +161,11 @@ pub trait Application: Clone + Serialize + DeserializeOwned + Send + 'static {
         let _ = command;
         true
     }
-
-    /// A number that depends on the state. All releases must compute it alike for the same active `version`. The servers compare
-    /// it now and then, and a server that disagrees with a majority restores its state. Default: 0, so that only the applied
-    /// commands and their replies are compared.
-    fn checksum(&self, version: u32) -> u64 {
-        let _ = version;
-        0
-    }
 }
 
 /// The state machine of an [`Application`].
 ///
-/// Another thread encodes a snapshot from a clone of the state. It replaces the log only if it decodes to a state with the same
-/// encoding and [checksum](Application::checksum).
+/// Another thread encodes a snapshot from a clone of the state. It replaces the log only if it decodes to the same state.
 #[derive(Clone, Debug)]
 pub struct Typed<A> {
     application: A,
@@ -242,7 +237,7 @@ pub fn encode_initial_state<A: Application>(state: &A) -> Result<Vec<u8>, TypedE
     if encoded.len() > ENCODED_BYTES_MAX {
         return Err(TypedError::Encode(TOO_LARGE.into()));
     }
-    state::check_copy::<A>(&mut &encoded[..], 1, state.checksum(1)).map_err(TypedError::Encode)?;
+    state::check_copy::<A>(&mut &encoded[..]).map_err(TypedError::Encode)?;
     Ok([&[INITIAL_STATE], &encoded[..]].concat())
 }
 
@@ -295,10 +290,6 @@ impl<A: Application> Typed<A> {
             self.command_digest.record(command, &[]);
         }
     }
-
-    fn checksum(&self) -> u64 {
-        if self.lacks_initial_state() { 0 } else { self.application.checksum(self.version) }
-    }
 }
 
 impl<A: Application> StateMachine for Typed<A> {
@@ -336,7 +327,7 @@ impl<A: Application> StateMachine for Typed<A> {
     }
 
     fn snapshot(&self) -> FrozenState {
-        let frozen = state::freeze(self.application.clone(), self.version, self.application.checksum(self.version));
+        let frozen = state::freeze(self.application.clone());
         state::with_header(frozen, &(self.command_digest.hash, self.version))
     }
 
@@ -347,8 +338,10 @@ impl<A: Application> StateMachine for Typed<A> {
         Ok(())
     }
 
+    /// Reads the whole state.
     fn digest(&self) -> Digest {
-        self.command_digest.digest(self.checksum())
+        let state = if self.lacks_initial_state() { 0 } else { state::state_hash(&self.application) };
+        command_digest::digest(self.command_digest.hash, state.into())
     }
 
     fn versions(&self) -> Versions {
@@ -560,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn i12_the_checksum_distinguishes_states() {
+    fn a2_different_states_with_the_same_replies_have_different_digests() {
         #[derive(Clone, Serialize, Deserialize)]
         struct Random(u64);
         impl Application for Random {
@@ -569,15 +562,13 @@ mod tests {
             fn apply(&mut self, (): ()) -> Vec<u8> {
                 vec![0; ENCODED_BYTES_MAX]
             }
-            fn checksum(&self, _version: u32) -> u64 {
-                self.0
-            }
         }
         let (mut one, mut other) = (Typed::new(Random(1)), Typed::new(Random(2)));
         let reply = one.apply(&at(1), &encode(&()).unwrap());
         assert_eq!(decode::<Vec<u8>>(&reply), Err(TypedError::NoReply), "it is too large");
         assert_eq!(other.apply(&at(1), &encode(&()).unwrap()), reply);
         assert_ne!(one.digest(), other.digest());
+        assert_eq!(one.digest().0[..16], other.digest().0[..16], "the history is the same");
     }
 
     #[test]
@@ -602,25 +593,19 @@ mod tests {
         unordered: HashMap<u64, f64>,
         #[serde(skip_deserializing)]
         unread: u64,
-        #[serde(skip)]
-        skipped: u64,
     }
 
     impl Application for Lossy {
         type Command = ();
         type Reply = ();
         fn apply(&mut self, (): ()) {}
-        fn checksum(&self, _version: u32) -> u64 {
-            self.skipped
-        }
     }
 
     #[test]
     fn s11_a_state_that_is_decoded_to_another_one_has_no_snapshot() {
-        for state in [Lossy { unread: 1, ..Lossy::default() }, Lossy { skipped: 1, ..Lossy::default() }] {
-            assert!(encode_initial_state(&state).is_err());
-            assert!(Typed::new(state).snapshot().into_bytes().unwrap_err().to_string().contains("another state"));
-        }
+        let state = Lossy { unread: 1, ..Lossy::default() };
+        assert!(encode_initial_state(&state).is_err());
+        assert!(Typed::new(state).snapshot().into_bytes().unwrap_err().to_string().contains("another state"));
         let unordered = (0..1000).map(|key| (key, f64::NAN)).collect();
         assert!(Typed::new(Lossy { unordered, ..Lossy::default() }).snapshot().into_bytes().is_ok());
     }

@@ -15,16 +15,21 @@ use serde::Serialize;
 
 use crate::Application;
 use crate::value::decoder::Decoder;
-use crate::value::encoder::Types;
-use crate::value::hash::hash_stream;
+use crate::value::encoder::{self, Types};
 use crate::value::token::flatten_options;
 use crate::value::{Result, ValueError, send};
 
-/// `checksum` is that of `state` under the active `version`.
-pub(super) fn freeze<A: Application>(state: A, version: u32, checksum: u64) -> FrozenState {
+mod hash;
+mod order;
+#[cfg(test)]
+mod tests;
+
+pub(super) use hash::state_hash;
+
+pub(super) fn freeze<A: Application>(state: A) -> FrozenState {
     FrozenState::verified_stream(
         move |out| write(&state, out).map_err(|error| SnapshotError::Failed { what: error.to_string() }),
-        move |stored| check_copy::<A>(stored, version, checksum).map_err(|what| RestoreError { what }),
+        |stored| check_copy::<A>(stored).map_err(|what| RestoreError { what }),
     )
 }
 
@@ -40,13 +45,13 @@ pub(super) fn with_header(state: FrozenState, header: &impl Serialize) -> Frozen
 pub(super) fn write<A: Application>(state: &A, mut out: impl Write) -> Result {
     out.write_all([FORMAT, A::VERSION.to_le_bytes()].as_flattened())?;
     let is_flat = send::needs_flat_options(state)?;
-    let (hash, types) = hash_stream(state, |chunk| {
+    let types = encoder::stream(state, &mut |chunk| {
         let flat = if is_flat { flatten_options(chunk) } else { None };
         let chunk = flat.as_deref().unwrap_or(chunk);
         out.write_all(&(chunk.len() as u64).to_le_bytes())?;
         Ok(out.write_all(chunk)?)
     })?;
-    Ok(out.write_all([hash.to_le_bytes(), types.to_le_bytes()].as_flattened())?)
+    Ok(out.write_all([state_hash(state).to_le_bytes(), types.to_le_bytes()].as_flattened())?)
 }
 
 pub(super) fn read<A: Application>(encoded: &mut dyn Read) -> Result<A> {
@@ -58,11 +63,12 @@ pub(super) fn read<A: Application>(encoded: &mut dyn Read) -> Result<A> {
     Ok(stored.state)
 }
 
-/// Checks that `encoded` decodes to a state with this checksum and the hashes of the original (fault S11).
-pub(super) fn check_copy<A: Application>(encoded: &mut dyn Read, version: u32, checksum: u64) -> Result<(), String> {
+/// Checks that `encoded` decodes to a state with the hashes of the original (fault S11).
+pub(super) fn check_copy<A: Application>(encoded: &mut dyn Read) -> Result<(), String> {
     let copy =
         StoredState::<A>::read(encoded).map_err(|error| format!("the state cannot be decoded again: {error}"))?;
-    if copy.state.checksum(version) == checksum && hash_stream(&copy.state, |_| Ok(())).ok() == Some(copy.hashes) {
+    if encoder::stream(&copy.state, &mut |_| Ok(())).is_ok_and(|types| (state_hash(&copy.state), types) == copy.hashes)
+    {
         return Ok(());
     }
     Err("the state is decoded to another state: check the serde attributes of its types".into())

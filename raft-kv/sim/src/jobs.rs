@@ -108,10 +108,6 @@ impl<const VERSION: u32> Application for Jobs<VERSION> {
     fn next_deadline(&self) -> Option<Duration> {
         self.taken.values().min().copied()
     }
-
-    fn checksum(&self, _version: u32) -> u64 {
-        self.waiting.iter().chain(&self.timeouts).fold(self.last_id, |sum, id| sum.rotate_left(7) ^ id)
-    }
 }
 
 impl<const VERSION: u32> Database for JobDatabase<VERSION> {
@@ -174,5 +170,10 @@ impl<const VERSION: u32> Database for JobDatabase<VERSION> {
 
     fn next_deadline(&self) -> Result<Option<Duration>, Cause> {
         Ok(self.jobs.next_deadline())
+    }
+
+    fn checksum(&self) -> Result<u64, Cause> {
+        let Jobs { waiting, timeouts, last_id, .. } = &self.jobs;
+        Ok(waiting.iter().chain(timeouts).fold(*last_id, |sum, id| sum.rotate_left(7) ^ id))
     }
 }

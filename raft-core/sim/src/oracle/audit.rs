@@ -111,8 +111,8 @@ impl Oracle {
                 format!("at the end server {id} has state {state:.8}, and server {other} has {expected:.8}")
             })?;
             // A machine that caches its digest may return the old one after its state has changed. The files of equal databases
-            // may differ.
-            check(bytes == *equal || machine.is_durable, "equal states", || {
+            // may differ, and so may the encodings of equal typed states.
+            check(bytes == *equal || machine.is_durable || self.is_typed, "equal states", || {
                 format!("at the end servers {id} and {other} have different states with the same digest, {state:.8}")
             })?;
         }

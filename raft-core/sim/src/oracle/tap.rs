@@ -12,6 +12,8 @@ use raft_core::error::StorageError;
 use raft_core::message::{AppendEntriesResponse, Body};
 use raft_core::storage::{HardState, SnapshotMeta, Write, WriteId, WriteOp};
 use raft_core::{Action, Configuration, Digest, Entry, LogIndex, Message, NodeId, Payload, Storage, Term};
+use raft_typed::session::SessionReply;
+use raft_typed::{codec, reply_hash};
 
 use super::shadow::{EntryMark, ShadowState, ShadowWrite};
 use super::states::{MajorityState, OwnState};
@@ -24,6 +26,7 @@ use crate::report::Failure;
 #[derive(Debug)]
 pub(super) struct Tap {
     pub(super) server: NodeId,
+    is_typed: bool,
     pub(super) live: ShadowState,
     pub(super) durable: ShadowState,
     pending: VecDeque<(WriteId, ShadowWrite)>,
@@ -80,9 +83,10 @@ impl StepChanges {
 }
 
 impl Tap {
-    pub(super) fn new(server: NodeId) -> Self {
+    pub(super) fn new(server: NodeId, is_typed: bool) -> Self {
         Self {
             server,
+            is_typed,
             live: ShadowState::default(),
             durable: ShadowState::default(),
             pending: VecDeque::new(),
@@ -357,7 +361,8 @@ impl Tap {
                 0
             }
         };
-        let sum = hash(hash(before, &applied.command), &applied.reply);
+        let hash_reply = if self.is_typed { hash_typed_reply } else { hash };
+        let sum = hash_reply(hash(before, &applied.command), &applied.reply);
         self.applying = Some((index, sum));
         self.applied.push(applied);
         self.changes.any = true;
@@ -371,6 +376,12 @@ impl Tap {
     pub(super) fn finish_entry(&mut self) {
         self.changes.executed.extend(self.applying.take());
     }
+}
+
+fn hash_typed_reply(seed: u64, reply: &[u8]) -> u64 {
+    let mut value = reply;
+    let Ok(head) = codec::decode_next::<SessionReply<()>>(&mut value) else { return hash(seed, reply) };
+    hash(seed ^ reply_hash(value), &codec::encode(&head))
 }
 
 /// Whether the term decreases, or the vote of a term is changed or withdrawn.

@@ -146,6 +146,8 @@ impl TypedClient {
 }
 
 impl Workload for TypedWorkload {
+    const IS_TYPED: bool = true;
+
     fn wake(&mut self, client: u32, io: &mut ClientContext<'_>) {
         let index = (client as usize).wrapping_sub(1);
         let result = self.retry_or_begin(index, io);

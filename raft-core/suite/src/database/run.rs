@@ -1,7 +1,7 @@
 //! Drives one database at a time, and compares it with the first run.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -35,6 +35,9 @@ struct BatchResult {
     /// Their hashes, which do not depend on the order of a `HashMap`.
     replies: Vec<u64>,
     content: String,
+    /// The content without the next deadline.
+    data: String,
+    checksum: u64,
 }
 
 /// The data after a batch, with the records that a commit or a restore has stored.
@@ -72,10 +75,11 @@ impl<H: DatabaseHarness> Run<H> {
                 ensure(run.batch_with(&content).is_none(), || {
                     Violation::new(Clause::Workload, "the content after the last batch", "a new one", &content)
                 })?;
-                run.batches.push(BatchResult { replies, content });
+                let result = run.result(replies)?;
+                run.batches.push(result);
                 run.expect("before a crash", Expected::Committed(run.batch))?;
                 if run.batch == BATCHES {
-                    return Ok(());
+                    return run.check_checksums_differ();
                 }
                 replies = run.apply(&Countdown::never())?;
             }
@@ -100,11 +104,13 @@ impl<H: DatabaseHarness> Run<H> {
     /// Applies and commits the next batch, and returns its replies.
     pub(super) fn apply(&mut self, countdown: &Countdown) -> Result<Vec<u64>, Violation> {
         let replies = self.change(countdown)?;
+        let checksum = self.checksum()?;
         let (previous, next) = (self.possible.last().copied(), Expected::Committed(self.batch));
         let stored = previous.map(Expected::records).unwrap_or_default();
         self.possible.push(next);
         let changed = next.records().into_iter().filter(|(key, value)| stored.get(key) != Some(value));
         self.call("commit", |database| database.commit(countdown.records(changed.collect())))?;
+        self.expect_checksum("before and after `commit`", checksum)?;
         countdown.step();
         Ok(replies)
     }
@@ -138,7 +144,8 @@ impl<H: DatabaseHarness> Run<H> {
 
     pub(super) fn apply_until(&mut self, last: u8) -> Result<(), Violation> {
         while self.batch < last {
-            let found = BatchResult { replies: self.apply(&Countdown::never())?, content: self.content() };
+            let replies = self.apply(&Countdown::never())?;
+            let found = self.result(replies)?;
             let Some(expected) = self.batches.get(usize::from(self.batch)) else { break };
             ensure(found.content == expected.content, || {
                 Violation::new(Clause::Deterministic, "the content after the batch", &expected.content, &found.content)
@@ -146,6 +153,7 @@ impl<H: DatabaseHarness> Run<H> {
             ensure(found.replies == expected.replies, || {
                 Violation::new(Clause::Deterministic, "the replies of the batch", "those of the first run", "others")
             })?;
+            self.expect_checksum("after the batch", expected.checksum)?;
         }
         Ok(())
     }
@@ -205,7 +213,7 @@ impl<H: DatabaseHarness> Run<H> {
                     Violation::new(Clause::Flush, event, "all flushed batches", format!("only those up to {data}"))
                 })?;
                 (self.batch, self.possible) = (data, vec![state]);
-                return Ok(());
+                return self.expect_checksum(event, self.recorded_checksum());
             }
             (Some(data), Some(state)) => {
                 let effect = if data > state.batch() { "would apply twice" } else { "would be lost" };
@@ -223,13 +231,47 @@ impl<H: DatabaseHarness> Run<H> {
         let (content, records) = (self.content(), self.records()?);
         let expected = self.batches.get(usize::from(state.batch())).map_or("", |batch| &batch.content);
         ensure(content == expected, || Violation::new(self.clause, format!("the content {when}"), expected, &content))?;
-        let Some(key) = state.mismatch(&records) else { return Ok(()) };
+        let Some(key) = state.mismatch(&records) else { return self.expect_checksum(when, self.recorded_checksum()) };
         let clause = if self.clause == Clause::Clear { Clause::Clear } else { Clause::Records };
         let describe = |value: Option<&Vec<u8>>| {
             value.map_or("none".into(), |value| format!("{} bytes, beginning with {:?}", value.len(), value.first()))
         };
         let (expected, found) = (describe(state.records().get(&key)), describe(records.get(&key)));
         Err(Violation::new(clause, format!("record {key} {when}"), expected, found))
+    }
+
+    pub(super) fn expect_of_reader(&self, reader: &H::Database, when: &str, batch: u8) -> Result<(), Violation> {
+        let expected = self.batches.get(usize::from(batch)).map_or("", |batch| &batch.data);
+        let found = self.data(reader);
+        ensure(found == expected, || Violation::new(Clause::Reader, format!("its content {when}"), expected, &found))
+    }
+
+    fn expect_checksum(&self, when: &str, expected: u64) -> Result<(), Violation> {
+        let found = self.checksum()?;
+        ensure(found == expected, || Violation::new(Clause::Checksum, format!("the checksum {when}"), expected, found))
+    }
+
+    /// A database without a checksum always returns 0.
+    fn check_checksums_differ(&self) -> Result<(), Violation> {
+        let checksums = BTreeSet::from_iter(self.batches.iter().skip(1).map(|batch| batch.checksum));
+        ensure(checksums.len() == usize::from(BATCHES) || checksums.last() == Some(&0), || {
+            Violation::new(Clause::Checksum, "the checksums of different data", "different ones", "equal ones")
+        })
+    }
+
+    /// A server needs no checksum before the first command.
+    fn checksum(&self) -> Result<u64, Violation> {
+        let checksum = self.database.as_ref().filter(|_| self.batch > 0).map_or(Ok(0), Database::checksum);
+        checksum.map_err(|cause| Violation::new(Clause::Checksum, "checksum", "Ok", cause))
+    }
+
+    fn recorded_checksum(&self) -> u64 {
+        self.batches.get(usize::from(self.batch)).map_or(0, |batch| batch.checksum)
+    }
+
+    fn result(&self, replies: Vec<u64>) -> Result<BatchResult, Violation> {
+        let data = self.database.as_ref().map(|database| self.data(database)).unwrap_or_default();
+        Ok(BatchResult { replies, content: self.content(), data, checksum: self.checksum()? })
     }
 
     fn open(&mut self) -> Result<(), Violation> {
@@ -239,7 +281,11 @@ impl<H: DatabaseHarness> Run<H> {
         Ok(())
     }
 
-    fn call<R>(&mut self, name: &str, call: impl FnOnce(&mut H::Database) -> Result<R, Cause>) -> Result<R, Violation> {
+    pub(super) fn call<R>(
+        &mut self,
+        name: &str,
+        call: impl FnOnce(&mut H::Database) -> Result<R, Cause>,
+    ) -> Result<R, Violation> {
         if let Some(line) = self.steps.last_mut() {
             line.extend([" ", name]);
         }
@@ -254,11 +300,15 @@ impl<H: DatabaseHarness> Run<H> {
     /// The next deadline is a part of the content.
     fn content(&self) -> String {
         let Some(database) = &self.database else { return String::new() };
-        let content = self.harness.content(database).unwrap_or_else(|cause| format!("error: {cause}"));
+        let content = self.data(database);
         match database.next_deadline().map_err(|cause| cause.to_string()) {
             Ok(None) => content,
             deadline => format!("{content}; next deadline: {deadline:?}"),
         }
+    }
+
+    fn data(&self, database: &H::Database) -> String {
+        self.harness.content(database).unwrap_or_else(|cause| format!("error: {cause}"))
     }
 
     fn batch_with(&self, content: &str) -> Option<u8> {

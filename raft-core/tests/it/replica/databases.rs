@@ -49,6 +49,13 @@ impl Databases {
         self.servers.run(4);
     }
 
+    fn insert_until_halt_of(&mut self, id: u32) {
+        while !self.servers[id].is_halted() {
+            assert!(self.rows < 3000, "server {id} does not halt");
+            self.insert(20);
+        }
+    }
+
     /// Each running server has each row once, and has migrated once.
     #[track_caller]
     fn assert_complete(&mut self) {
@@ -201,6 +208,28 @@ fn s12_an_io_error_halts_only_that_server_and_is_never_a_reply() {
     (databases.rows, databases.disks[1].lock().is_full) = (4, false);
     databases.servers.restart(1);
     databases.assert_complete();
+}
+
+#[test]
+fn a2_an_error_of_a_checksum_is_no_difference() {
+    let mut databases = Databases::new(None);
+    databases.disks[3].lock().fails_checksums = true;
+    databases.insert_until_halt_of(3);
+    let error = DatabaseError { what: "a page is unreadable".into() };
+    assert_eq!(databases.servers[3].status().fault, Some(Fault::Database(error)));
+    databases.disks[3].lock().fails_checksums = false;
+    databases.servers.restart(3);
+    databases.assert_complete();
+}
+
+#[test]
+fn a2_a_database_with_other_data_but_the_same_replies_halts() {
+    let mut databases = Databases::new(None);
+    databases.insert(2);
+    databases.disks[3].lock().unflushed.last_mut().unwrap().data.rows.reverse();
+    databases.servers.restart(3);
+    databases.insert_until_halt_of(3);
+    assert_eq!(databases.servers[1].status().fault, None);
 }
 
 #[test]

@@ -264,7 +264,7 @@ struct OldCounter {
     count: u64,
 }
 
-/// Has a new field, and another checksum from version 2 on.
+/// Has a new field, which is used from version 2 on.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct NewCounter {
     count: u64,
@@ -277,9 +277,6 @@ impl Application for OldCounter {
     type Reply = u64;
     fn apply(&mut self, amount: u64) -> u64 {
         self.count += amount;
-        self.count
-    }
-    fn checksum(&self, _version: u32) -> u64 {
         self.count
     }
 }
@@ -297,9 +294,6 @@ impl Application for NewCounter {
     }
     fn migrate(&mut self, _version: u32) {
         self.count_at_upgrade = self.count;
-    }
-    fn checksum(&self, version: u32) -> u64 {
-        if version == 1 { self.count } else { self.count * 1000 + self.count_at_upgrade }
     }
 }
 
@@ -340,7 +334,7 @@ fn v2_a_rollback_works_after_the_new_release_has_taken_a_snapshot() {
 }
 
 #[test]
-fn v3_a_new_checksum_is_not_damage() {
+fn v3_a_new_field_is_not_damage() {
     let mut old = counters::<OldCounter>().started();
     count(&mut old);
     // The new release replays these entries, with the digests that the old one has agreed on.

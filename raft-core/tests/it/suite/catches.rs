@@ -132,6 +132,10 @@ fn s12_each_database_fault_is_detected_and_named() {
         (DatabaseFault::RestoreIgnoresErrors, Clause::AtomicRestore, "an error"),
         (DatabaseFault::ClearKeepsData, Clause::Clear, "no data"),
         (DatabaseFault::ClearKeepsRecords, Clause::Clear, "record"),
+        (DatabaseFault::ConstantChecksum, Clause::Checksum, "different data"),
+        (DatabaseFault::ChecksumOfCommittedData, Clause::Checksum, "before and after `commit`"),
+        (DatabaseFault::ChecksumInMemory, Clause::Checksum, "after a crash"),
+        (DatabaseFault::StaleReader, Clause::Reader, "after `commit`"),
     ] {
         let Err(violation) = check_database(TableHarness::new(Some(fault))) else { panic!("{fault:?} passes") };
         assert!(violation.clause == clause && violation.to_string().contains(text), "{fault:?}: {violation}");

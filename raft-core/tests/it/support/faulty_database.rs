@@ -30,6 +30,10 @@ pub enum DatabaseFault {
     RestoreIgnoresErrors,
     ClearKeepsData,
     ClearKeepsRecords,
+    ConstantChecksum,
+    ChecksumOfCommittedData,
+    ChecksumInMemory,
+    StaleReader,
 }
 
 use DatabaseFault::*;
@@ -66,6 +70,7 @@ pub struct Disk {
     pub unflushed: Vec<Content>,
     /// Whether `apply` and `snapshot` fail.
     pub is_full: bool,
+    pub fails_checksums: bool,
     /// Numbers of calls.
     pub applied: usize,
     pub snapshots: usize,
@@ -210,6 +215,23 @@ impl Database for Table {
         }
         self.store();
         Ok(())
+    }
+
+    fn checksum(&self) -> Result<u64, Cause> {
+        if self.disk.lock().fails_checksums {
+            return Err("a page is unreadable".into());
+        }
+        let of = |content: &Content| content.data.rows.iter().fold(1, |sum: u64, row| sum.rotate_left(7) ^ row);
+        Ok(match self.fault {
+            Some(ConstantChecksum) => 1,
+            Some(ChecksumOfCommittedData) => of(&self.disk.committed()),
+            Some(ChecksumInMemory) => self.applied,
+            _ => of(&self.current),
+        })
+    }
+
+    fn reader(&self) -> Result<Option<Self>, Cause> {
+        Ok(self.has(StaleReader).then(|| self.disk.open(None)))
     }
 
     fn migrate(&mut self, version: u32) -> Result<(), Cause> {

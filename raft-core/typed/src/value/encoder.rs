@@ -51,7 +51,7 @@ pub(crate) fn append<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Res
 }
 
 /// Passes the encoding of `value` to `sink`, in chunks of whole tokens.
-pub(super) fn stream(value: &impl Serialize, sink: Sink<'_>) -> Result<Types> {
+pub(crate) fn stream(value: &impl Serialize, sink: Sink<'_>) -> Result<Types> {
     let mut chunk = Vec::new();
     let types = Encoder { sink: Some(&mut *sink), ..Encoder::new(&mut chunk) }.run(value)?;
     sink(&chunk).map(|()| types)

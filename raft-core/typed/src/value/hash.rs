@@ -1,4 +1,4 @@
-//! The hash by which values are compared: replies between servers (fault I12), and a state or command with its decoded copy.
+//! The hash by which encoded values are compared: replies between releases (fault I12), and a command with its decoded copy.
 //!
 //! A `HashMap` or `HashSet` has another order on each server, and serde encodes a set like a `Vec`. So the hash of a map
 //! or a sequence is the sum of the hashes of its elements. An entry whose value is `None` counts as absent, so that a new
@@ -6,11 +6,9 @@
 //!
 //! The hash is part of the digests in the log, and must not change between versions.
 
-use serde::Serialize;
 use smallvec::SmallVec;
 use twox_hash::XxHash3_128;
 
-use super::encoder::{self, Types};
 use super::token::Token;
 use super::{Result, ValueError};
 
@@ -20,13 +18,6 @@ use super::{Result, ValueError};
 pub fn reply_hash(reply: &[u8]) -> u64 {
     let mut hasher = ValueHasher::default();
     hasher.update(reply).map_or(u64::MAX, |()| hasher.hash)
-}
-
-/// Returns the same hash for a value of any size, and passes its encoding to `sink` in chunks.
-pub(crate) fn hash_stream(value: &impl Serialize, mut sink: impl FnMut(&[u8]) -> Result) -> Result<(u64, Types)> {
-    let mut hasher = ValueHasher::default();
-    let types = encoder::stream(value, &mut |chunk| hasher.update(chunk).and_then(|()| sink(chunk)))?;
-    Ok((hasher.hash, types))
 }
 
 #[derive(Default)]
@@ -46,7 +37,7 @@ struct OpenContainer {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Kind {
+pub(crate) enum Kind {
     Bool = 1,
     Unsigned = 2,
     Negative = 3,
@@ -54,6 +45,7 @@ enum Kind {
     Bytes = 5,
     Sequence = 6,
     Map = 7,
+    Option = 8,
 }
 
 impl ValueHasher {
@@ -63,8 +55,8 @@ impl ValueHasher {
             match Token::read(tokens, &mut position)? {
                 Token::Null => self.add_hash(NONE + self.options),
                 Token::Bool(value) => self.add(Kind::Bool, value.into()),
-                Token::Unsigned(value) => self.add(Kind::Unsigned, hash_bytes(&value.to_le_bytes())),
-                Token::Negative(value) => self.add(Kind::Negative, hash_bytes(&value.to_le_bytes())),
+                Token::Unsigned(value) => self.add(Kind::Unsigned, hash_integer(value)),
+                Token::Negative(value) => self.add(Kind::Negative, hash_integer(value.unsigned_abs())),
                 Token::F32(value) => self.add(Kind::Float, float_bits(value.into())),
                 Token::F64(value) => self.add(Kind::Float, float_bits(value)),
                 Token::Text(bytes) | Token::Bytes(bytes) => self.add(Kind::Bytes, hash_bytes(bytes)),
@@ -100,16 +92,32 @@ impl ValueHasher {
 }
 
 #[inline]
-pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
+pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
     XxHash3_128::oneshot(bytes) as u64
 }
 
-pub(super) fn hash_pair(first: u64, second: u64) -> u64 {
-    hash_bytes([first.to_le_bytes(), second.to_le_bytes()].as_flattened())
+#[inline]
+pub(crate) const fn hash_pair(first: u64, second: u64) -> u64 {
+    mix(mix(first) ^ second)
+}
+
+#[inline]
+pub(crate) fn hash_integer(value: u128) -> u64 {
+    u64::try_from(value).unwrap_or_else(|_| hash_bytes(&value.to_le_bytes()))
+}
+
+/// One step of SplitMix64.
+#[inline]
+const fn mix(value: u64) -> u64 {
+    let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ value >> 31
 }
 
 /// The bits of a NaN differ between processors.
-const fn float_bits(value: f64) -> u64 {
+#[inline]
+pub(crate) const fn float_bits(value: f64) -> u64 {
     if value.is_nan() { u64::MAX } else { value.to_bits() }
 }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use raft_core::error::DecodeError;
 use raft_core::machine::{CommandNeeds, LogTime, Position, SnapshotReader};
 use raft_core::{LogIndex, StateMachine};
-use raft_typed::decode;
 use raft_typed::session::{DIRECT_PREFIX, OperationId};
+use raft_typed::{decode, reply_hash};
 use serde::de::DeserializeOwned;
 
 /// Applies each write once, when the first server applies it. This is the order of the log.
@@ -25,6 +25,8 @@ pub(super) struct Model {
 
 /// A database stores this instead of a position in a log.
 const POSITION: &[u8] = b"model";
+
+const WRITES_WITH_DIGEST: usize = 256;
 
 impl Model {
     /// `M` has sessions, commands of the type `C`, and replies of the type `R`.
@@ -77,7 +79,10 @@ impl Model {
         }
         let (direct, [original, restored]) = ([DIRECT_PREFIX, command].concat(), &mut self.instances);
         let (reply, other) = (original.apply(at, &direct), restored.apply(at, &direct));
-        if original.digest() != restored.digest() {
+        // A digest reads the whole state. After the first writes, it is only compared before each restore.
+        let writes = self.replies.len() + 1;
+        let compares_states = writes < WRITES_WITH_DIGEST || writes.is_power_of_two();
+        if reply_hash(&reply) != reply_hash(&other) || (compares_states && original.digest() != restored.digest()) {
             let (command, [reply, other]) = ((self.show_command)(command), [&reply[..], &other].map(self.show_reply));
             return Err(format!(
                 "two instances differ after {command}, with the replies {reply} and {other}: \
@@ -101,7 +106,7 @@ impl Model {
     pub(super) fn check(&self, request: OperationId, reply: &[u8]) -> Result<(), String> {
         let expected =
             self.replies.get(&request).ok_or_else(|| format!("{request} has a reply, but was not applied"))?;
-        if expected == reply {
+        if reply_hash(expected) == reply_hash(reply) {
             return Ok(());
         }
         let [reply, expected] = [reply, expected].map(self.show_reply);

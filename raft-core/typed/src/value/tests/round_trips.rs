@@ -52,7 +52,7 @@ fn assert_comes_back<T: Clone + Debug + PartialEq + Serialize + DeserializeOwned
     assert_eq!(crate::decode(&encode(&value).unwrap()).as_ref(), Ok(&value));
     let mut stored = Vec::new();
     state::write(&value, &mut stored).unwrap();
-    state::check_copy::<Plain<T>>(&mut &stored[..], 1, 0).unwrap();
+    state::check_copy::<Plain<T>>(&mut &stored[..]).unwrap();
     assert_eq!(state::read::<Plain<T>>(&mut &stored[..]).unwrap(), value);
 }
 
@@ -139,7 +139,7 @@ fn the_format_and_its_hash_are_fixed() {
     let value = Plain { value: (7, 256, -2, true, Some(()), vec![9_u8], 0.0_f32) };
     let encoded = b"\xc8\x85value\xc7\x07\xe1\x00\x01\xf0\x01\xc3\xc6\xc0\xd8\x01\x09\xc4\0\0\0\0\xc9\xc9";
     assert_eq!(encode(&value).unwrap(), encoded);
-    assert_eq!(reply_hash(encoded), 14_817_144_267_696_662_305);
+    assert_eq!(reply_hash(encoded), 3_680_384_870_317_396_342);
     assert!(state::read::<Plain<()>>(&mut &[1, 0, 0, 0, 0xc0][..]).unwrap_err().to_string().contains("another format"));
 }
 
