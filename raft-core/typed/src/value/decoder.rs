@@ -8,7 +8,7 @@ use serde::de::{
     MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-use super::token::{END, MAP, NULL, SOME, Token, UNUSED};
+use super::token::{END, MAP, NULL, SEQUENCE, SOME, Token, UNUSED, read_short_text};
 use super::{DEPTH_MAX, Result, ValueError, catch_panic};
 
 pub(crate) struct Decoder<'de> {
@@ -54,6 +54,7 @@ impl<'de> Decoder<'de> {
     }
 
     /// Decodes all of the input.
+    #[inline]
     pub(crate) fn decode<T: DeserializeOwned>(&mut self) -> Result<T> {
         let value = catch_panic(|| T::deserialize(&mut *self))?;
         if self.position == self.chunk.len() { Ok(value) } else { Err(ValueError::Malformed) }
@@ -87,12 +88,17 @@ impl<'de> Decoder<'de> {
     }
 
     /// Whether the next token is a text, but none of these.
+    #[inline]
     fn is_unknown_name(&mut self, names: Names) -> Result<bool> {
         self.peek_tag()?;
-        let token = Token::read(&self.chunk, &mut { self.position })?;
+        let token = match read_short_text(&self.chunk, &mut { self.position }) {
+            Some(text) => Token::Text(text),
+            None => Token::read(&self.chunk, &mut { self.position })?,
+        };
         Ok(matches!(token, Token::Text(text) if names.iter().all(|name| name.as_bytes() != text)))
     }
 
+    #[inline]
     fn nested<T>(&mut self, decode: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let Some(levels) = self.levels.checked_sub(1) else { return Err(ValueError::TooDeep) };
         self.levels = levels;
@@ -101,12 +107,14 @@ impl<'de> Decoder<'de> {
         value
     }
 
+    #[inline]
     fn container<T>(&mut self, decode: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let value = self.nested(decode)?;
         if self.take(END)? { Ok(value) } else { Err(ValueError::custom("it has more elements than its type")) }
     }
 
     /// Unless the type `wants_bytes`, a byte string is a sequence: serde cannot read a `Vec<u8>` from a buffered byte string.
+    #[inline(never)]
     fn visit<V: Visitor<'de>>(&mut self, visitor: V, wants_bytes: bool) -> Result<V::Value> {
         self.peek_tag()?;
         let token = match &self.chunk {
@@ -155,8 +163,38 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
-        deserialize_str() deserialize_string() deserialize_identifier() deserialize_unit() deserialize_unit_struct(&str)
-        deserialize_seq() deserialize_map() deserialize_tuple(usize) deserialize_tuple_struct(&str, usize)
+        deserialize_unit_struct(&str) deserialize_seq() deserialize_map() deserialize_tuple_struct(&str, usize)
+    }
+
+    // The most frequent types try their usual token first, which is faster than `visit`.
+
+    #[inline]
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        if let Cow::Borrowed(input) = self.chunk
+            && let Some(text) = read_short_text(input, &mut self.position)
+        {
+            return visitor.visit_borrowed_str(utf8(text)?);
+        }
+        self.visit(visitor, false)
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        if self.take(NULL)? { visitor.visit_unit() } else { self.visit(visitor, false) }
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value> {
+        if self.take(SEQUENCE)? {
+            return self.container(|decoder| visitor.visit_seq(decoder));
+        }
+        self.visit(visitor, false)
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -186,7 +224,8 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_struct<V: Visitor<'de>>(self, _: &str, fields: Names, visitor: V) -> Result<V::Value> {
-        if self.hides_unknown_fields && self.take(MAP)? {
+        if self.take(MAP)? {
+            let fields = if self.hides_unknown_fields { fields } else { &[] };
             return self.container(|decoder| visitor.visit_map(Entries(decoder, fields)));
         }
         self.visit(visitor, false)
@@ -208,6 +247,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 impl<'de> SeqAccess<'de> for Decoder<'de> {
     type Error = ValueError;
 
+    #[inline]
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         if self.peek_tag()? == END { Ok(None) } else { seed.deserialize(self).map(Some) }
     }

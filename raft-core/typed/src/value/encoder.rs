@@ -1,5 +1,6 @@
 //! Converts a value to tokens.
 
+use std::any::type_name;
 use std::mem;
 use std::ops::Range;
 
@@ -20,8 +21,8 @@ pub(crate) struct Encoder<'a> {
     types: Types,
     /// The number of `Some`s around the next token.
     options: usize,
-    /// The elements of the current slice, as long as all are a `u8`. Nothing of that slice is written yet.
-    bytes: Option<Vec<u8>>,
+    /// Receives a `u8` in place of `out`.
+    byte: Option<u8>,
 }
 
 /// A hash of the names of all types in a value. They are not encoded, but often distinguish the variants of an untagged enum.
@@ -68,16 +69,16 @@ pub(super) fn with_fields(value: &impl Serialize) -> Result<(Vec<u8>, Vec<Field>
 impl<'a> Encoder<'a> {
     #[inline]
     const fn new(out: &'a mut Vec<u8>) -> Self {
-        Self { out, sink: None, fields: None, path: 0, types: 0, options: 0, bytes: None }
+        Self { out, sink: None, fields: None, path: 0, types: 0, options: 0, byte: None }
     }
 
     fn run<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Types> {
         value.serialize(&mut self).map(|()| self.types)
     }
 
-    #[inline]
+    #[inline(always)]
     fn write(&mut self, token: Token<'_>) -> Result {
-        if self.bytes.is_some() || self.out.len() >= CHUNK_BYTES {
+        if self.out.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         let options = mem::take(&mut self.options);
@@ -88,14 +89,9 @@ impl<'a> Encoder<'a> {
         Ok(())
     }
 
+    #[cold]
     fn flush(&mut self) -> Result {
-        if let Some(bytes) = self.bytes.take() {
-            Token::Sequence.write(self.out);
-            bytes.into_iter().for_each(|byte| Token::Unsigned(byte.into()).write(self.out));
-        }
-        if let Some(sink) = &mut self.sink
-            && self.out.len() >= CHUNK_BYTES
-        {
+        if let Some(sink) = &mut self.sink {
             sink(self.out)?;
             self.out.clear();
         }
@@ -111,7 +107,7 @@ impl<'a> Encoder<'a> {
         self.types = self.types.wrapping_add(hash);
     }
 
-    #[inline]
+    #[inline(always)]
     fn open(&mut self, token: Token<'_>, name: &str) -> Result<Container<'_, 'a>> {
         self.note_type(name);
         self.write(token)?;
@@ -122,7 +118,7 @@ impl<'a> Encoder<'a> {
         Ok(Container { encoder: self, outer_path, is_variant: false, has_fields: true, key_start: 0 })
     }
 
-    #[inline]
+    #[inline(always)]
     fn open_variant(&mut self, token: Token<'_>, name: &str, variant: &str) -> Result<Container<'_, 'a>> {
         self.note_type(name);
         self.write(Token::Map)?;
@@ -173,10 +169,10 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
         serialize_bytes(&[u8]) => Token::Bytes;
     }
 
-    #[inline]
+    #[inline(always)]
     fn serialize_u8(self, value: u8) -> Result {
-        match &mut self.bytes {
-            Some(bytes) => bytes.push(value),
+        match &mut self.byte {
+            Some(byte) => *byte = value,
             None => self.write(Token::Unsigned(value.into()))?,
         }
         Ok(())
@@ -186,7 +182,7 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
         self.serialize_newtype_struct("char", value.encode_utf8(&mut [0; 4]))
     }
 
-    #[inline]
+    #[inline(always)]
     fn serialize_str(self, value: &str) -> Result {
         self.write(Token::Text(value.as_bytes()))
     }
@@ -219,10 +215,6 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> Result {
         self.note_type(name);
-        // A slice of options or newtypes is not a byte string.
-        if self.bytes.is_some() {
-            self.flush()?;
-        }
         value.serialize(self)
     }
 
@@ -238,20 +230,13 @@ impl<'e, 'a> Serializer for &'e mut Encoder<'a> {
     /// the iterator distinguishes them.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result {
         let mut elements = elements.into_iter();
-        if size_of_val(&elements) == size_of::<std::slice::Iter<'_, u8>>() {
-            self.flush()?;
-            self.options = 0;
-            self.bytes = Some(Vec::new());
-        } else {
-            self.write(Token::Sequence)?;
+        let is_slice = size_of_val(&elements) == size_of::<std::slice::Iter<'_, u8>>();
+        if is_slice && type_name::<I::Item>() == type_name::<&u8>() && elements.size_hint().0 > 0 {
+            return self.write(Token::Bytes(&Vec::from_iter(elements.map(to_byte))));
         }
-        elements.next().map_or(Ok(()), |first| first.serialize(&mut *self))?;
-        if let Some(bytes) = &mut self.bytes {
-            bytes.reserve(elements.size_hint().0);
-        }
+        self.write(Token::Sequence)?;
         elements.try_for_each(|element| element.serialize(&mut *self))?;
-        let bytes = self.bytes.take_if(|bytes| !bytes.is_empty());
-        self.write(bytes.as_deref().map_or(Token::End, Token::Bytes))
+        self.write(Token::End)
     }
 
     #[inline]
@@ -365,6 +350,14 @@ containers! {
     SerializeTupleVariant::serialize_field(self, value) => self.unnamed_field(value);
     SerializeStruct::serialize_field(self, value, name) => ser::SerializeMap::serialize_entry(self, name, value);
     SerializeStructVariant::serialize_field(self, value, name) => ser::SerializeMap::serialize_entry(self, name, value);
+}
+
+/// `element` is a `u8`. The compiler reduces this to a copy.
+#[inline]
+fn to_byte(element: impl Serialize) -> u8 {
+    let mut unused = Vec::new();
+    let mut encoder = Encoder { byte: Some(0), ..Encoder::new(&mut unused) };
+    element.serialize(&mut encoder).ok().and(encoder.byte).unwrap_or(0)
 }
 
 #[inline]

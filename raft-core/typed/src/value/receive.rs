@@ -42,8 +42,13 @@ pub(crate) fn decode_known_fields<T: DeserializeOwned>(bytes: &[u8]) -> Result<T
 }
 
 /// A type must not see such a field: it could refuse it, or collect it in a flattened map.
+#[inline]
 fn drop_unknown_unused_fields<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
-    let [UNUSED, bytes @ ..] = bytes else { return Ok(bytes.into()) };
+    if let [UNUSED, marked @ ..] = bytes { drop_from_marked::<T>(marked) } else { Ok(bytes.into()) }
+}
+
+#[cold]
+fn drop_from_marked<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
     let without = |fields: &[UnusedField<'_>]| replace(bytes, fields.iter().map(|field| field.range.clone()), &[]);
     let mut dropped = Outline::of(bytes)?.unused;
     // Begin with the fields that this release requires.

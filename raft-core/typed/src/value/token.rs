@@ -32,7 +32,8 @@ pub(super) enum Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    #[inline]
+    /// Most callers pass a fixed variant, so only its branch remains.
+    #[inline(always)]
     pub(super) fn write(self, out: &mut Vec<u8>) {
         match self {
             Self::Null => out.push(NULL),
@@ -86,6 +87,15 @@ impl<'a> Token<'a> {
             _ => return None,
         })
     }
+}
+
+/// Like [`Token::read`], but faster. Returns `None`, and keeps `position`, unless the token is a short text.
+#[inline]
+pub(super) fn read_short_text<'a>(bytes: &'a [u8], position: &mut usize) -> Option<&'a [u8]> {
+    let [tag @ SHORT_TEXT..NULL, rest @ ..] = bytes.get(*position..)? else { return None };
+    let text = rest.get(..usize::from(tag - SHORT_TEXT))?;
+    *position += 1 + text.len();
+    Some(text)
 }
 
 /// Returns `bytes` with `replacement` in place of each range. A range within another one has no effect.
@@ -159,7 +169,7 @@ const TRUE: u8 = 0xc3;
 const F32: u8 = 0xc4;
 const F64: u8 = 0xc5;
 pub(super) const SOME: u8 = 0xc6;
-const SEQUENCE: u8 = 0xc7;
+pub(super) const SEQUENCE: u8 = 0xc7;
 pub(super) const MAP: u8 = 0xc8;
 pub(super) const END: u8 = 0xc9;
 pub(super) const UNUSED: u8 = 0xca;
