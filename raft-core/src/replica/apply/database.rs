@@ -178,4 +178,4 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;

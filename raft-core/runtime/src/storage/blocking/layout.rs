@@ -258,4 +258,4 @@ const FIRST_PAGE: Key = Key::Page(LogIndex(0), 0);
 
 const LAST_PAGE: Key = Key::Page(LogIndex(u64::MAX), u64::MAX);
 
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
