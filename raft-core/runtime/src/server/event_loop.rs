@@ -178,6 +178,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.replica.cancel(|_| true);
         self.send_replies(Some(&error));
         self.callers.fail_all(&error);
+        self.machine.end_waiting(error);
         *applied = self.replica.node().last_applied().max(*applied);
         finished.err().unwrap_or(end)
     }

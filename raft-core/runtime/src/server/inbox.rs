@@ -448,3 +448,8 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Far more than correct servers send before they wait for a response.
 const MESSAGES_MAX: usize = 1 << 16;
+
+/// Without a timeout of its own, a request fails after this time in which no write was applied.
+///
+/// So a burst or a narrow link makes requests slow, but does not fail them.
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(5);

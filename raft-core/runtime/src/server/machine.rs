@@ -8,10 +8,11 @@
 
 use std::any::Any;
 use std::cell::Cell;
+use std::mem::replace;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::{spawn_blocking, yield_now};
 
 use crate::error::{Error, Rejection, ServerError};
+use crate::server::inbox::STALL_MAX;
 use crate::server::workers::Serve;
 
 pub(crate) trait AnyMachine: StateMachine + Any + Send + Sync {}
@@ -39,6 +41,8 @@ pub(crate) struct MachineLock<M: ?Sized = dyn AnyMachine> {
     is_doubtful: AtomicBool,
     /// Set when the state is wrong, or when the run has ended and its database is closed.
     is_closed: AtomicBool,
+    /// The error for readers that would have to wait after the run has ended.
+    end: OnceLock<Error>,
     /// The number of applied commands, which shows the progress within a slow batch.
     pub(crate) applied: AtomicU64,
     has_fast_queries: bool,
@@ -54,28 +58,43 @@ pub(crate) struct SharedMachine<M> {
 }
 
 impl<M: ?Sized> MachineLock<M> {
-    /// The event loop wakes the waiting readers at each tick, so the timeout needs no timer.
+    /// The event loop wakes the waiting readers at each tick, so the timeout needs no timer. Without a timeout, the read fails after
+    /// [`STALL_MAX`] in which no command was applied.
     pub(crate) async fn read<R>(&self, timeout: Option<Duration>, read: impl FnOnce(&M) -> R) -> Result<R, Error> {
         let mut read = match self.try_read(read) {
             Ok(result) => return result,
             Err(unused) => unused,
         };
         let start = Instant::now();
+        let mut last_progress = start;
+        let mut applied = self.applied.load(Relaxed);
         loop {
+            if replace(&mut applied, self.applied.load(Relaxed)) != applied && timeout.is_none() {
+                last_progress = Instant::now();
+            }
             let unlocked = self.unlocked.notified();
             match self.try_read(read) {
                 Ok(result) => {
                     self.is_starving.store(false, Relaxed);
                     return result;
                 }
-                Err(_) if timeout.is_some_and(|timeout| start.elapsed() >= timeout) => {
+                Err(_) if last_progress.elapsed() >= timeout.unwrap_or(STALL_MAX) => {
                     return Err(Rejection::Timeout.into());
                 }
                 Err(unused) => read = unused,
             }
+            if let Some(error) = self.end.get() {
+                return Err(error.clone());
+            }
             self.is_starving.fetch_or(start.elapsed() > WAIT_MAX, Relaxed);
             unlocked.await;
         }
+    }
+
+    /// No further tick wakes the waiting readers, and the state machine may hang (fault A8).
+    pub(crate) fn end_waiting(&self, error: Error) {
+        self.end.get_or_init(|| error);
+        self.unlocked.notify_waiters();
     }
 
     /// Runs a task of the state machine, and wakes the readers afterwards.
@@ -142,6 +161,8 @@ impl MachineLock {
             TURN.set((turn, spent.saturating_add(start.elapsed())));
             Ok(result)
         };
+        // A remote watcher must outlast the restore of a large snapshot.
+        let timeout = timeout.or(Some(Duration::MAX));
         loop {
             let turn = match self.read(timeout, read_if_in_time).await? {
                 Ok(result) => return Ok(result),
@@ -190,6 +211,7 @@ impl<M: StateMachine> SharedMachine<M> {
             is_starving: false.into(),
             is_doubtful: false.into(),
             is_closed: false.into(),
+            end: OnceLock::new(),
             applied: 0.into(),
             has_fast_queries: machine.has_fast_queries(),
             query_threads: Semaphore::new(QUERY_THREADS_MAX).into(),

@@ -1,6 +1,6 @@
-//! Callers that keep a result, or do not return (fault A6).
+//! Callers that keep a result, or do not return (faults A6, A8).
 
-use raft_runtime::TestCluster;
+use raft_runtime::{Error, Rejection, ServerError, TestCluster};
 use tokio::time::timeout;
 
 use crate::support::{Command, HangingRead, Journal, PATIENCE, next, status, wait_until};
@@ -25,4 +25,21 @@ async fn a6_a_read_that_hangs_on_the_leader_moves_the_leadership() {
     follower.write(Command::Push(1)).await.unwrap();
     wait_until("another server leads", async || status(&follower).leader.is_some_and(|id| id != leader.id())).await;
     assert_eq!(follower.write(Command::Push(2)).await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn a8_a_read_ends_although_a_command_hangs() {
+    let cluster = TestCluster::start(1, Journal::default).await;
+    let raft = cluster.server(1);
+    let patient = raft.with_timeout(PATIENCE);
+    patient.write(Command::Push(1)).await.unwrap();
+    let write = patient.write(Command::Sleep(10 * PATIENCE));
+    wait_until("a read times out", async || {
+        let read = timeout(PATIENCE, raft.read_local(|_| ())).await.unwrap();
+        matches!(read, Err(Error::NotApplied(Rejection::Timeout)))
+    })
+    .await;
+    drop(write);
+    let (read, ()) = tokio::join!(biased; timeout(PATIENCE, patient.read_local(|_| ())), cluster.stop(1));
+    assert!(matches!(read, Ok(Err(Error::Stopped(ServerError::ShutDown)))), "{read:?}");
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::mem::take;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use raft_core::machine::Position;
 use raft_core::replica::RequestId;
@@ -10,7 +10,7 @@ use raft_core::{Bytes, LogIndex};
 use slab::Slab;
 
 use crate::error::{Error, Rejection};
-use crate::server::inbox::{ConfirmedState, Queues, Waiting};
+use crate::server::inbox::{ConfirmedState, Queues, STALL_MAX, Waiting};
 
 pub(super) struct Callers {
     /// By [`RequestId`]. An id can be reused, because the replica replies exactly once.
@@ -190,8 +190,3 @@ impl TimeLimits {
 fn expire<T>(caller: Waiting<T>) {
     caller.finish(Err(Rejection::Timeout.into()));
 }
-
-/// Without a timeout of its own, a request fails after this time in which no write was applied.
-///
-/// So a burst or a narrow link makes requests slow, but does not fail them.
-pub(super) const STALL_MAX: Duration = Duration::from_secs(5);

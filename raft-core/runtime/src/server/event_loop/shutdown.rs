@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use raft_core::Storage;
 
 use super::EventLoop;
-use super::callers::STALL_MAX;
 use crate::Replicated;
 use crate::error::ServerError;
+use crate::server::inbox::STALL_MAX;
 
 impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     /// Completes the accepted writes, and waits until the log has a digest of their result (fault A1).
