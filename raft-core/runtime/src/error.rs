@@ -98,6 +98,11 @@ pub enum ServerError {
     /// The storage or the state machine has panicked (fault P5). A panic while an entry is applied is a [`Fault::Panicked`] instead.
     #[error("the server cannot run: the state machine or the storage has panicked")]
     Panicked,
+    /// A shutdown has given up. The server keeps its storage and its database open, so that no second instance uses them.
+    #[error(
+        "the database cannot be closed, because a command or a read does not return: wait for `closed`, or end the process"
+    )]
+    DatabaseBusy,
     /// The server is no longer a member.
     #[error("removed from the cluster. To use this server again, delete its files, and let it join the cluster")]
     Removed,

@@ -179,8 +179,8 @@ impl<A: Replicated> TestCluster<A> {
     /// can read its state; that from [`server`](Self::server) still sends the commands of `A`.
     pub async fn restart_as<B: Replicated>(&mut self, id: impl Into<NodeId>, initial: B) -> Raft<B> {
         let id = id.into();
-        // It may have stopped before, for any reason.
-        drop(self.server(id).shutdown().await);
+        self.server(id).inbox.shared.stop();
+        self.server(id).closed().await;
         self.start_server(id, false, self.find(id).1.clone(), initial).await
     }
 

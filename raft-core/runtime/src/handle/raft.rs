@@ -200,10 +200,10 @@ impl<A> Raft<A> {
     /// The writes fail after 5 s without progress, or after three election timeouts if there is no leader. The digest has the same limits.
     ///
     /// # Errors
-    /// The server had stopped before, for this reason.
+    /// The server had stopped before, for this reason. Or its database is still [busy](ServerError::DatabaseBusy) after 30 election timeouts.
     pub async fn shutdown(&self) -> Result<(), ServerError> {
         self.inbox.shared.stop();
-        match self.closed().await {
+        match self.ended(|halt| matches!(halt, ServerError::DatabaseBusy)).await {
             ServerError::ShutDown => Ok(()),
             error => Err(error),
         }
@@ -222,7 +222,15 @@ impl<A> Raft<A> {
     /// Waits until the server has stopped or halted, and returns the cause. A halted server keeps its storage and its transport
     /// open, and reports its status, until it is shut down or dropped. After a panic in `apply`, [`skip`](Self::skip) lets it continue.
     pub async fn stopped(&self) -> ServerError {
-        let has_ended = |state: &ServerState| matches!(state, ServerState::Halted(_) | ServerState::Stopped(_));
+        self.ended(|_| true).await
+    }
+
+    /// Waits until the server has stopped, or has halted with a cause that `is_awaited`.
+    async fn ended(&self, is_awaited: fn(&ServerError) -> bool) -> ServerError {
+        let has_ended = |state: &ServerState| match state {
+            ServerState::Halted(cause) => is_awaited(cause),
+            state => matches!(state, ServerState::Stopped(_)),
+        };
         match self.inbox.shared.state.subscribe().wait_for(has_ended).await.as_deref() {
             Ok(ServerState::Halted(cause) | ServerState::Stopped(cause)) => cause.clone(),
             _ => ServerError::Panicked,

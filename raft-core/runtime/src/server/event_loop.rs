@@ -131,16 +131,6 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.replica.status()
     }
 
-    /// Waits until the database of the state machine is closed, if it has one. A state in memory is dropped by its last user.
-    pub(crate) fn close(self, initial: &A) {
-        if self.has_database {
-            self.snapshot_thread.join();
-            self.machine_thread.join();
-            self.readable.close(initial.machine());
-            self.machine.close(initial.machine());
-        }
-    }
-
     /// Runs until the server is stopped or removed, `check` returns a fault, or `policy` has a remedy for a fault. Then it transfers
     /// its leadership, and finishes its writes. `applied` is the last entry that any run has applied: callers must not read an older
     /// state.

@@ -252,3 +252,16 @@ async fn a5_a_database_rolls_back_and_applies_the_other_commands_once() {
         wait_until("the status has the step", async || status(&server).skipped.steps == [step]).await;
     }
 }
+
+#[tokio::test]
+async fn a8_a_shutdown_reports_a_database_that_stays_busy() {
+    let file = Arc::new(Mutex::new(File { has_reader: true, ..File::default() }));
+    let configure = |options: &mut RaftOptions| options.election_timeout /= 10;
+    let cluster = TestCluster::start_with(1, move |_| Table::on_disk(file.clone()), configure).await;
+    let raft = cluster.server(1);
+    let read = HangingRead::begin(&raft).await;
+    let result = tokio::time::timeout(PATIENCE, raft.shutdown()).await;
+    assert!(matches!(result, Ok(Err(ServerError::DatabaseBusy))), "{result:?}");
+    drop(read);
+    assert!(matches!(raft.closed().await, ServerError::ShutDown));
+}

@@ -1,5 +1,8 @@
 //! The end of a run.
 
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_core::Storage;
@@ -7,7 +10,7 @@ use raft_core::Storage;
 use super::EventLoop;
 use crate::Replicated;
 use crate::error::ServerError;
-use crate::server::inbox::STALL_MAX;
+use crate::server::inbox::{STALL_MAX, ServerState, Shared};
 
 impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     /// Completes the accepted writes, and waits until the log has a digest of their result (fault A1).
@@ -45,7 +48,40 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.replica.seal();
         Ok(())
     }
+
+    /// Waits until the database of the state machine is closed, if it has one. A state in memory is dropped by its last user.
+    pub(crate) fn close(self, initial: &A) {
+        if self.has_database {
+            let _closing = report_slow_close(self.shared.clone());
+            self.snapshot_thread.join();
+            self.machine_thread.join();
+            self.readable.close(initial.machine());
+            self.machine.close(initial.machine());
+        }
+    }
 }
+
+/// Ends a waiting shutdown with an error, unless the result is dropped in time (fault A8).
+fn report_slow_close(shared: Arc<Shared>) -> Sender<()> {
+    let (closing, closed) = channel();
+    let limit = shared.options.election_timeout.saturating_mul(CLOSE_TIMEOUTS);
+    // Without this thread, the shutdown only has no limit.
+    drop(thread::Builder::new().spawn(move || {
+        while closed.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            if shared.queues().is_stopping {
+                return shared.state.send_modify(|state| {
+                    if !matches!(state, ServerState::Stopped(_)) {
+                        *state = ServerState::Halted(ServerError::DatabaseBusy);
+                    }
+                });
+            }
+        }
+    }));
+    closing
+}
+
+/// A shutdown waits for a database for this number of election timeouts.
+const CLOSE_TIMEOUTS: u32 = 30;
 
 /// Writes wait for a leader for this number of election timeouts. A failover usually takes at most two.
 const LEADERLESS_TIMEOUTS: u32 = 3;
