@@ -86,7 +86,7 @@ impl<A: Replicated> Leadership<A> {
     /// Waits until this server knows that it no longer leads in this term. A leader that is cut off from the majority knows it
     /// within two election timeouts.
     pub async fn lost(&self) {
-        // `raft` keeps the sender alive, so this does not fail.
+        // A stopped server has no status, so this does not fail.
         drop(self.raft.status().wait_for(|status| led_term(status.as_ref()) != Some(self.term)).await);
     }
 }

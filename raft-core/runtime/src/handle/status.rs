@@ -3,6 +3,7 @@
 //! A receiver of Tokio's `watch` lends its value under a lock, for which the event loop would wait. So callers get a shared
 //! copy instead, and none of their code runs under that lock (fault A6).
 
+use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -10,10 +11,14 @@ use raft_core::status::Status;
 use tokio::sync::watch::Receiver;
 
 use crate::error::ServerError;
+use crate::server::inbox::ServerState;
 
 /// The latest status of a server. From [`Raft::status`](crate::Raft::status); it does not keep the server running.
-#[derive(Clone, Debug)]
-pub struct StatusWatch(pub(crate) Receiver<Arc<Option<Status>>>);
+#[derive(Clone)]
+pub struct StatusWatch {
+    pub(crate) status: Receiver<Arc<Option<Status>>>,
+    pub(crate) state: Receiver<ServerState>,
+}
 
 /// The status at one moment, which dereferences to an `Option<Status>`. It holds no lock, so you may keep it.
 #[derive(Debug)]
@@ -23,12 +28,12 @@ impl StatusWatch {
     /// The current status.
     #[must_use]
     pub fn borrow(&self) -> StatusRef {
-        StatusRef(self.0.borrow().clone())
+        StatusRef(self.status.borrow().clone())
     }
 
     /// Like [`borrow`](Self::borrow), but [`changed`](Self::changed) then waits for a later status.
     pub fn borrow_and_update(&mut self) -> StatusRef {
-        StatusRef(self.0.borrow_and_update().clone())
+        StatusRef(self.status.borrow_and_update().clone())
     }
 
     /// Waits until the status has changed since the last call.
@@ -36,24 +41,42 @@ impl StatusWatch {
     /// # Errors
     /// The server has stopped, and all its handles were dropped.
     pub async fn changed(&mut self) -> Result<(), ServerError> {
-        self.0.changed().await.map_err(|_| ServerError::ShutDown)
+        self.status.changed().await.map_err(|_| ServerError::ShutDown)
     }
 
     /// Waits until the status meets a condition, which the current one may already do.
     ///
     /// # Errors
-    /// As for [`changed`](Self::changed).
+    /// The server has stopped, for this reason.
     pub async fn wait_for(
         &mut self,
         mut condition: impl FnMut(&Option<Status>) -> bool,
     ) -> Result<StatusRef, ServerError> {
         loop {
+            // A server publishes its last status before it stops.
+            let cause = match &*self.state.borrow_and_update() {
+                ServerState::Stopped(cause) => Some(cause.clone()),
+                _ => None,
+            };
             let status = self.borrow_and_update();
             if condition(&status) {
                 return Ok(status);
             }
-            self.changed().await?;
+            if let Some(cause) = cause {
+                return Err(cause);
+            }
+            // The senders are only dropped after the server has stopped.
+            tokio::select! {
+                _ = self.status.changed() => {}
+                _ = self.state.changed() => {}
+            }
         }
+    }
+}
+
+impl fmt::Debug for StatusWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("StatusWatch").field(&*self.borrow()).finish()
     }
 }
 

@@ -169,7 +169,7 @@ impl Inbox {
     /// See [`Raft::status`](crate::Raft::status).
     #[must_use]
     pub fn status(&self) -> StatusWatch {
-        StatusWatch(self.shared.status.subscribe())
+        StatusWatch { status: self.shared.status.subscribe(), state: self.shared.state.subscribe() }
     }
 }
 

@@ -43,3 +43,12 @@ async fn a8_a_read_ends_although_a_command_hangs() {
     let (read, ()) = tokio::join!(biased; timeout(PATIENCE, patient.read_local(|_| ())), cluster.stop(1));
     assert!(matches!(read, Ok(Err(Error::Stopped(ServerError::ShutDown)))), "{read:?}");
 }
+
+#[tokio::test]
+async fn a8_a_wait_for_a_status_ends_with_its_server() {
+    let cluster = TestCluster::start(1, Journal::default).await;
+    let mut status = cluster.server(1).status();
+    let (result, ()) = tokio::join!(timeout(PATIENCE, status.wait_for(|_| false)), cluster.stop(1));
+    assert!(matches!(result, Ok(Err(ServerError::ShutDown))), "{result:?}");
+    assert!(status.wait_for(Option::is_none).await.is_ok());
+}

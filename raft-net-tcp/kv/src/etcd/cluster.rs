@@ -122,7 +122,8 @@ impl ClusterView {
         if !self.was_ready.get() {
             let is_ready =
                 |it: &Option<raft_core::status::Status>| it.as_ref().is_some_and(|it| it.readiness == Readiness::Ready);
-            let wait = async { timeout(CATCH_UP_WAIT, self.status.clone().wait_for(is_ready)).await.is_ok() };
+            let wait =
+                async { matches!(timeout(CATCH_UP_WAIT, self.status.clone().wait_for(is_ready)).await, Ok(Ok(_))) };
             Box::pin(wait).await.then(|| self.was_ready.set(true)).ok_or_else(error::no_leader)?;
         }
         Ok(())
@@ -155,9 +156,11 @@ impl ClusterView {
 async fn follow_leader(mut status: StatusWatch, grace_period: Duration, is_leaderless: watch::Sender<bool>) {
     let has_leader = |status: &Option<raft_core::status::Status>| status.as_ref().is_some_and(|it| it.leader.is_some());
     while status.wait_for(|status| !has_leader(status)).await.is_ok() {
-        if timeout(grace_period, status.wait_for(has_leader)).await.is_err() {
+        if !matches!(timeout(grace_period, status.wait_for(has_leader)).await, Ok(Ok(_))) {
             is_leaderless.send_replace(true);
-            drop(status.wait_for(has_leader).await);
+            if status.wait_for(has_leader).await.is_err() {
+                return;
+            }
             is_leaderless.send_replace(false);
         }
     }
