@@ -211,11 +211,12 @@ impl Inbox {
         Ok(machine.read_in_turn(self.timeout, |machine| machine.downcast().map(&read)).await??)
     }
 
-    /// Changes after entries were applied, or a snapshot was restored. With [`read_local`](Self::read_local), this gives what
-    /// [`Raft::watch`](crate::Raft::watch) does. Keep it only while you wait for changes, because each one wakes the receiver.
-    #[must_use]
-    pub fn applied(&self) -> watch::Receiver<()> {
-        self.shared.applied.subscribe()
+    /// Completes once entries were applied, or a snapshot was restored, after this call. With [`read_local`](Self::read_local), this
+    /// gives what [`Raft::watch`](crate::Raft::watch) does. Keep it only while you wait: the server applies smaller batches meanwhile.
+    pub fn applied(&self) -> impl Future<Output = ()> + Send + '_ {
+        let mut applied = self.shared.applied.subscribe();
+        // `self` keeps the sender alive, so this does not fail.
+        async move { applied.changed().await.unwrap_or_default() }
     }
 
     /// Changes the members, the leader or the version, and waits for at most `timeout` until that is complete. The request always

@@ -10,8 +10,10 @@ async fn a6_a_kept_status_does_not_block_the_server() {
     let cluster = TestCluster::start(1, Journal::default).await;
     let leader = cluster.leader().await;
     let mut status = leader.status();
+    let applied = leader.inbox().applied();
     let kept = [status.wait_for(Option::is_some).await.unwrap(), status.borrow()];
     timeout(PATIENCE, leader.write(Command::Push(1))).await.unwrap().unwrap();
+    timeout(PATIENCE, applied).await.unwrap();
     let later = status.wait_for(|now| kept.iter().all(|before| **before != *now));
     timeout(PATIENCE, later).await.unwrap().unwrap();
 }

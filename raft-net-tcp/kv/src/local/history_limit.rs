@@ -18,11 +18,11 @@ use crate::local::{Consistency, LocalError, LocalStore};
 pub(crate) async fn limit_history(store: LocalStore) {
     let quota = store.inbox.options().limits.max_state_bytes.unwrap_or(u64::MAX);
     loop {
-        let mut applied = store.inbox.applied();
+        let applied = store.inbox.applied();
         match store.inbox.inspect(|server| (server.status().version, disk_capacity(server))).await {
             // A new cluster has no version, and no history, until its first write.
             Ok((0, _)) => {
-                drop(timeout(CHECK_INTERVAL, applied.changed()).await);
+                drop(timeout(CHECK_INTERVAL, applied).await);
                 continue;
             }
             // After an error, the next check tries again.

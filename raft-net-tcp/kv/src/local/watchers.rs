@@ -104,9 +104,9 @@ impl LocalStore {
     }
 
     async fn dispatch(self, registry: Arc<Mutex<Registry>>) {
-        let (mut applied, mut status) = (self.inbox.applied(), self.inbox.status());
+        let mut status = self.inbox.status();
         loop {
-            applied.mark_unchanged();
+            let applied = self.inbox.applied();
             let from = lock(&registry).dispatched.saturating_add(1);
             match self.changed_keys(from).await {
                 Ok(page) => {
@@ -125,9 +125,8 @@ impl LocalStore {
             }
             // The status also changes when the server halts or stops.
             tokio::select! {
-                Ok(()) = applied.changed() => {}
+                () = applied => {}
                 Ok(()) = status.changed() => {}
-                else => return,
             }
         }
     }
