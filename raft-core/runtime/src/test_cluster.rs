@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use raft_core::status::RoleName;
 use raft_core::{Bytes, Message, NodeId, Transport};
+use raft_typed::codec;
+use raft_typed::session::SessionCommand;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::Replicated;
@@ -127,8 +129,13 @@ impl<A: Replicated> TestCluster<A> {
     /// fired on the leader. Elections and the timeouts of requests are not affected.
     pub async fn advance(&self, time: Duration) {
         // Log time passes only while there is a leader.
-        self.leader().await;
+        let leader = self.leader().await.with_timeout(ELECTION_MAX);
         lock(&self.network.0).skip(time);
+        if A::HAS_SESSIONS {
+            // The time reaches the state and the next leader only in an entry. The application does not see this command.
+            let command = codec::encode(&SessionCommand::<()>::OpenSession { client: 0, nonce: 0 });
+            drop(leader.inbox.write(command.to_vec()).await);
+        }
         // The lag grows until an entry has the new time.
         let mut previous = time;
         while let Ok(Some(lag)) = self.leader().await.inbox.inspect(|server| server.timer_lag()).await

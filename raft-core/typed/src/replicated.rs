@@ -21,6 +21,9 @@ pub trait Replicated: Send + 'static {
     /// Applies the encoded commands.
     type Machine: StateMachine + Send + Sync + 'static;
 
+    /// Whether the commands of the state machine are [`SessionCommand`](crate::session::SessionCommand)s.
+    const HAS_SESSIONS: bool = true;
+
     /// Returns the state machine before the first command.
     fn machine(&self) -> Self::Machine;
 
@@ -151,6 +154,8 @@ impl<M: StateMachine + Clone + Send + Sync + 'static> Replicated for Raw<M> {
     type Reply = Bytes;
     type State = M;
     type Machine = M;
+
+    const HAS_SESSIONS: bool = false;
 
     fn machine(&self) -> M {
         self.0.clone()

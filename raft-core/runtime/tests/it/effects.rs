@@ -136,4 +136,15 @@ async fn a_test_advances_the_time_also_across_a_restart() {
     }
 }
 
+#[tokio::test]
+async fn the_advanced_time_reaches_a_state_without_a_timer_and_outlasts_the_leader() {
+    let mut cluster = TestCluster::start(1, Alarm::default).await;
+    let hour = Duration::from_secs(3600);
+    for hours in 1..=2 {
+        cluster.advance(hour).await;
+        let raft = cluster.restart(1).await.with_timeout(PATIENCE);
+        assert!(raft.read(|alarm| alarm.now).await.unwrap() >= hours * hour);
+    }
+}
+
 const ENTRIES_BEYOND_THE_TAIL: u64 = crate::support::TAIL_ENTRIES + 10;
