@@ -333,10 +333,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
-        SessionTable::check_command(command, |operation| {
-            let command = receive::decode_checked(operation)?;
-            Ok(CommandNeeds { may_grow: D::may_grow(&command), ..CommandNeeds::of_version(D::version_of(&command)) })
-        })
+        SessionTable::check_command(command, |operation| Ok(receive::needs_of(operation, D::version_of, D::may_grow)?))
     }
 
     fn size(&self) -> Option<u64> {

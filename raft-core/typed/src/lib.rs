@@ -307,10 +307,7 @@ impl<A: Application> StateMachine for Typed<A> {
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
         let needs = match command {
             [INITIAL_STATE, state @ ..] => state::read::<A>(&mut &*state).map(|_| CommandNeeds::of_version(1)),
-            _ => receive::decode_checked(command).map(|command| CommandNeeds {
-                may_grow: A::may_grow(&command),
-                ..CommandNeeds::of_version(A::version_of(&command))
-            }),
+            _ => receive::needs_of(command, A::version_of, A::may_grow),
         };
         Ok(needs?)
     }

@@ -34,7 +34,7 @@ pub(crate) enum ValueError {
     Ignored,
     #[error("it would be decoded to another value: check the serde attributes of its types")]
     Changed,
-    #[error("the type has panicked while it was decoded")]
+    #[error("the application has panicked while decoding or checking it")]
     Panicked,
     #[error("{0}")]
     Other(String),

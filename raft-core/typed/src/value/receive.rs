@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use raft_core::machine::CommandNeeds;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -24,6 +25,16 @@ pub(crate) fn decode_checked<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> R
         catch_panic(|| check_nothing_is_ignored(&value, &bytes))?;
     }
     Ok(value)
+}
+
+/// Checks a command. A panic in the application's functions refuses it, because its client would try every server (fault A5).
+pub(crate) fn needs_of<C: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    version_of: impl FnOnce(&C) -> u32,
+    may_grow: impl FnOnce(&C) -> bool,
+) -> Result<CommandNeeds> {
+    let command = decode_checked(bytes)?;
+    catch_panic(|| Ok(CommandNeeds { may_grow: may_grow(&command), ..CommandNeeds::of_version(version_of(&command)) }))
 }
 
 /// Decodes a value that has passed [`decode_checked`].

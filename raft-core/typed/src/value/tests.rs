@@ -120,3 +120,9 @@ fn v1_a_client_cannot_overflow_the_stack_or_cause_a_panic() {
     }
     assert!(decode::<Panics>(&[7]).unwrap_err().contains("panicked"));
 }
+
+#[test]
+fn a5_a_panic_in_version_of_or_may_grow_only_refuses_the_command() {
+    assert!(receive::needs_of::<u8>(&[7], |_| panic!("a bug"), |_| true).is_err());
+    assert!(receive::needs_of::<u8>(&[7], |_| 1, |_| panic!("a bug")).is_err());
+}
