@@ -11,6 +11,7 @@ use raft_kv::log::{ClusterId, FileDisk, LogOptions};
 use raft_kv::store::KvCommand;
 use raft_kv::{BlockLog, KvMachine};
 use raft_typed::session::Sessions;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::{Cluster, run_program, wait_for, wait_until};
@@ -258,10 +259,12 @@ fn alter_state(cluster: &Cluster, id: u16) {
 #[test]
 fn i12_a_server_with_a_wrong_state_rebuilds_it_and_is_then_reset() {
     let mut cluster = cluster_with_writes();
-    cluster.kill(3);
+    // The shutdown records the state. A record that the server receives later would show a changed replay, and halt it.
+    cluster.server(3).signal(Signal::TERM);
+    assert!(cluster.wait_for_exit(3).success());
     alter_state(&cluster, 3);
     cluster.start_server(3);
-    // States are compared every 1,024 entries. A comparison may be skipped when the leader changes.
+    cluster.converged();
     let script: String = (0..1_100).map(|n| format!("put 'more' {n}\n")).collect();
     let remarks = || {
         cluster.script(1, &["--timeout=60s"], &script).code(0);

@@ -9,6 +9,8 @@ use crate::cluster::{Cluster, key, value, wait_for};
 async fn a_server_provides_uncommitted_blocks_and_reports_compacted_ones() {
     let mut cluster = Cluster::tuned(3, |options| {
         options.raft.limits.snapshot_every_bytes = Some(4 << 10);
+        // A recorded digest would show that the entries before it are committed.
+        options.raft.limits.state_digest_every = None;
     });
     let mut client = cluster.client(7001);
     for _ in 0..4 {

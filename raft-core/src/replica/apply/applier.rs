@@ -148,8 +148,8 @@ impl<M: StateMachine> Applier<M> {
             catch_panic(index, MachineCall::Advance, || self.machine.advance(index, batch.time))?;
         }
         if let Some(digests) = &mut self.digests {
-            // An entry that only advances the time needs no comparison.
-            let has_fired_timer = may_fire_timer && !is_timer_due(&self.machine);
+            // An entry that only advances the time needs no comparison. A database updates its deadline only at the commit.
+            let has_fired_timer = may_fire_timer && (self.facts.is_durable || !is_timer_due(&self.machine));
             digests.applied_batch(index, has_commands || has_fired_timer || batch.is_upgrade());
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::mem::take;
 use std::time::Instant;
 
+use raft_core::error::Refusal;
 use raft_core::machine::Position;
 use raft_core::replica::RequestId;
 use raft_core::{Bytes, LogIndex};
@@ -85,8 +86,12 @@ impl Callers {
             Caller::Change(caller) => caller.finish(Err(error)),
             // A read can be repeated without harm. Remote clients repeat it at another server.
             Caller::Reads(callers) => {
+                let is_final = matches!(
+                    error,
+                    Error::Stopped(_) | Error::NotApplied(Rejection::Refused(Refusal::StatesDiffer { .. }))
+                );
                 for caller in callers {
-                    if caller.needs_leader || matches!(error, Error::Stopped(_)) {
+                    if caller.needs_leader || is_final {
                         caller.finish(Err(error.clone()));
                     } else {
                         self.refused.push(caller);

@@ -247,7 +247,8 @@ fn i12_a_state_machine_makes_a_mistake() {
 #[test]
 fn i12_a_server_with_a_different_state_continues() {
     let (mut group, _, follower) = settled();
-    let index = LogIndex((group.oracle.committed().0 / 16 + 1) * 16);
+    // Each server submits one command, and a comparison follows.
+    let index = LogIndex(group.oracle.committed().0 + 3);
     let digest = StateDigest { index, state: Digest([9; 32]) };
     let event = Event::StateDigested(StateReport { digest, source: StateSource::Live, is_disputed: false });
     group.input(follower, |server| server.storage_mut().step_begins(&event));
@@ -327,7 +328,8 @@ fn i19_an_acknowledged_write_is_removed_after_its_lineage_has_ended() {
     group.crash(follower, 0);
     group.start(follower);
     group.oracle.excluded(NodeId(follower));
-    let op = WriteOp::Truncate(group.oracle.committed());
+    // The last entry is the digest after the write.
+    let op = WriteOp::Truncate(group.oracle.committed().prev());
     assert_eq!(forge(&mut group, follower, op), "acknowledged writes stay");
 }
 
