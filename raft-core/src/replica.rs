@@ -189,7 +189,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if limits.compares_states() {
             let digests =
                 applier.digests.insert(OwnDigests::new(stored.index, node.log().last().index, records.disputed));
-            if let Some(record) = records.last_digest {
+            for record in records.last_whole_digest.into_iter().chain(records.last_digest) {
                 digests.expect(record);
                 recorded_at_start = (record.index, node.storage().term(record.index)?);
             }

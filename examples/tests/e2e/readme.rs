@@ -10,15 +10,14 @@ fn the_program_in_the_readme_is_an_example() {
 }
 
 #[test]
-fn the_list_of_faults_names_tests_that_exist() {
+fn the_lists_of_faults_and_mistakes_name_tests_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let faults = std::fs::read_to_string(root.join("docs/FAULTS.md")).unwrap();
+    let guide = std::fs::read_to_string(root.join("docs/GUIDE.md")).unwrap();
+    let mistakes = guide.split("\n## ").find(|section| section.starts_with("Mistakes")).unwrap();
+    let faults = std::fs::read_to_string(root.join("docs/FAULTS.md")).unwrap() + mistakes;
     let mut sources = String::new();
-    for folder in
-        ["raft-core", "raft-core/runtime", "raft-core/sim", "raft-kv", "raft-kv/sim", "raft-net-tcp", "examples"]
-    {
-        gather(&root.join(folder).join("src"), &mut sources);
-        gather(&root.join(folder).join("tests"), &mut sources);
+    for folder in ["raft-core", "raft-kv", "raft-net-tcp", "examples"] {
+        gather(&root.join(folder), &mut sources);
     }
     let rows = faults.lines().filter_map(|line| line.strip_suffix("` |")?.rsplit_once('`'));
     let names: Vec<&str> = rows.map(|(_, name)| name).collect();

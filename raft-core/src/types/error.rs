@@ -474,7 +474,7 @@ pub enum Fault {
     #[error(
         "applying the log up to entry {index} gives another state or other replies than it gave before. Probably this \
          release has changed `apply` without a new VERSION, or `apply` is not deterministic. This server stops, and keeps \
-         its files: start the previous release"
+         its files: start the previous release. To change `apply`, raise VERSION, and keep the old behaviour until `migrate`"
     )]
     ReplayDiffers {
         /// The entry.

@@ -8,7 +8,8 @@
 //! * the log has passed a multiple of [`state_digest_every`](crate::replica::Limits::state_digest_every).
 //!
 //! A digest may read the whole state. It is therefore a task of its own, after which the leader pauses [`PAUSE_FACTOR`] times as
-//! long. Only a server that *needs* a record ends that pause: it stops, or has replayed unrecorded commands, or has a dispute.
+//! long. Only a server that *needs* a record ends that pause: it stops, has a dispute, or has an unconfirmed state from a replay,
+//! a database or another server.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -92,7 +93,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(crate) fn begin_comparison_if_due(&mut self) {
         let Comparisons { progress, pause_end, first_change, last_change, round, .. } = self.comparisons;
-        let covered = round.map_or(progress.recorded, |(index, _)| index.max(progress.recorded));
+        let covered = round
+            .filter(|_| !self.is_round_outdated())
+            .map_or(progress.recorded, |(index, _)| index.max(progress.recorded));
         if progress.changed.max(progress.loaded) <= covered || self.node.now() < pause_end {
             return;
         }
@@ -107,11 +110,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// A member needs a record that covers the entry at `index`.
     pub(crate) fn on_ask_record(&mut self, index: LogIndex) {
-        let Comparisons { progress, round, .. } = self.comparisons;
+        let Comparisons { progress, round, pause_end, .. } = self.comparisons;
         let last = self.node.log().last().index;
-        // A restarted server may have passed the entry of the round that has led to a dispute.
-        let is_outdated = |asked| asked < last && progress.disputed.is_some() && self.has_round_ended();
-        let is_needed = round.is_none_or(|(asked, _)| asked < index || is_outdated(asked));
+        let may_repeat = self.is_round_outdated() && (progress.disputed.is_some() || self.node.now() >= pause_end);
+        let is_needed = may_repeat || round.is_none_or(|(asked, _)| asked < index);
         if is_needed && index > self.last_recorded() && index <= last {
             self.begin_comparison();
         }
@@ -196,11 +198,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     fn needed_record(&self) -> Option<LogIndex> {
-        let DigestProgress { changed, replayed, recorded, disputed, .. } = self.comparisons.progress;
+        let DigestProgress { loaded, restored, changed, replayed, recorded, disputed } = self.comparisons.progress;
         if let Some(disputed) = disputed {
             return Some(disputed.max(recorded.next()));
         }
-        let needed = replayed.max(changed.min(self.comparisons.stops_after));
+        // A database may have changed while the server was down. A server's own snapshot has a digest.
+        let unconfirmed = if self.facts.is_durable { loaded } else { restored };
+        let needed = replayed.max(unconfirmed).max(changed.min(self.comparisons.stops_after));
         (needed > recorded).then_some(needed)
     }
 
@@ -233,6 +237,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn open_round(&self) -> Option<(LogIndex, u64)> {
         self.comparisons.round.filter(|(index, _)| *index > self.last_recorded())
+    }
+
+    /// Whether the round has no result, and may never get one: a server may have passed its entry.
+    fn is_round_outdated(&self) -> bool {
+        self.open_round().is_some_and(|(index, _)| index < self.node.log().last().index) && self.has_round_ended()
     }
 
     /// The pause is only known after the leader's own digest.

@@ -30,6 +30,8 @@ pub(crate) fn check_configurations<M: StateMachine>(
 /// The results of comparisons in a log, committed or not.
 pub(crate) struct LogRecords {
     pub(crate) last_digest: Option<StateDigest>,
+    /// The last digest with [both halves](crate::Digest::comparable).
+    pub(crate) last_whole_digest: Option<StateDigest>,
     pub(crate) disputed: Option<LogIndex>,
 }
 
@@ -42,6 +44,7 @@ pub(crate) fn check_log<M: StateMachine>(
     mut visit: impl FnMut(&Entry),
 ) -> Result<LogRecords, StartError> {
     let mut last_digest = None;
+    let mut last_whole_digest = None;
     let (mut next, last) = (applied.next(), storage.last_index());
     while next <= last {
         let entries = storage.entries(next, last, READ_BYTES)?;
@@ -53,11 +56,13 @@ pub(crate) fn check_log<M: StateMachine>(
             let is_usable =
                 |record: &StateDigest| !record.is_dispute() && (applied..entry.index).contains(&record.index);
             last_digest = StateDigest::of_entry(entry).filter(is_usable).or(last_digest);
+            last_whole_digest =
+                last_digest.filter(|record| record.state != record.state.history()).or(last_whole_digest);
             visit(entry);
         }
         next = entries.last().ok_or(StorageError::OutOfRange { index: next, last })?.index.next();
     }
-    Ok(LogRecords { last_digest, disputed: state.disputed })
+    Ok(LogRecords { last_digest, last_whole_digest, disputed: state.disputed })
 }
 
 /// `version` is active at the entry `index`. It is 0 before the first batch.

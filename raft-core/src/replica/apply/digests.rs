@@ -23,7 +23,6 @@ pub(crate) struct OwnDigests {
     confirmed: Option<LogIndex>,
     /// The end of the log at the start. Another release may have applied the entries up to it.
     inherited: LogIndex,
-    is_restored: bool,
 }
 
 /// Each field is the last entry of its kind, or 0.
@@ -31,6 +30,8 @@ pub(crate) struct OwnDigests {
 pub(crate) struct DigestProgress {
     /// Its state came from a snapshot or a database.
     pub(crate) loaded: LogIndex,
+    /// Its state came from another server's snapshot.
+    pub(crate) restored: LogIndex,
     /// It had commands, or caused a migration, or fired a timer.
     pub(crate) changed: LogIndex,
     /// The same among the entries that the log had at the start.
@@ -53,7 +54,8 @@ impl OwnDigests {
 
     /// The state now comes from another server's snapshot.
     pub(crate) fn restored(&mut self, index: LogIndex, disputed: Option<LogIndex>) {
-        *self = Self { is_restored: true, ..Self::new(index, LogIndex(0), disputed) };
+        *self = Self::new(index, LogIndex(0), disputed);
+        self.progress.restored = index;
     }
 
     /// Whether a later batch has replaced the state after this entry.
@@ -126,7 +128,7 @@ impl OwnDigests {
 
     fn source(&self) -> StateSource {
         match self.confirmed {
-            None if self.is_restored => StateSource::Restored,
+            None if self.progress.restored > LogIndex(0) => StateSource::Restored,
             // The server has passed a recorded state before it received the record.
             None if self.progress.recorded > self.progress.loaded => StateSource::Replayed,
             confirmed if self.progress.replayed > confirmed.unwrap_or_default() => StateSource::Replayed,

@@ -101,7 +101,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 && self.node.now() >= self.compaction.retry_at
                 && self.may_begin_snapshot();
         }
-        self.needs_compaction() && self.may_compact() && self.may_begin_snapshot()
+        // Only the log can correct a doubtful state (fault A1).
+        let is_doubtful = || self.dispute().is_some() || self.is_recording_state();
+        self.needs_compaction() && self.may_compact() && self.may_begin_snapshot() && !is_doubtful()
     }
 
     /// Whether a snapshot may delay writes. Otherwise the log could grow faster than its snapshot is written.

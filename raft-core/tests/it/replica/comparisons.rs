@@ -131,6 +131,17 @@ fn a1_a_changed_replay_of_unrecorded_writes_never_becomes_ready() {
 }
 
 #[test]
+fn a1_a_changed_replay_of_unrecorded_writes_replaces_no_log() {
+    let mut servers = Servers::plain(3);
+    servers.increment(1, 3);
+    servers.run(10);
+    servers.configure = Box::new(|_, limits| limits.snapshot_every_bytes = Some(1));
+    restart_changed(&mut servers, 3);
+    servers.run_until(|servers| replay_differs(&servers[3]));
+    assert_eq!(servers[3].status().snapshot_index, LogIndex(0));
+}
+
+#[test]
 fn a1_two_replayed_servers_do_not_outvote_the_one_that_has_the_past() {
     let mut servers = Servers::plain(3);
     servers.increment(1, 1);

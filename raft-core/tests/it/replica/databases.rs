@@ -226,9 +226,10 @@ fn a2_an_error_of_a_checksum_is_no_difference() {
 fn a2_a_database_with_other_data_but_the_same_replies_halts() {
     let mut databases = Databases::new(None);
     databases.insert(2);
+    databases.servers.run(150);
     databases.disks[3].lock().unflushed.last_mut().unwrap().data.rows.reverse();
     databases.servers.restart(3);
-    databases.insert_until_halt_of(3);
+    databases.servers.run_until(|servers| servers[3].is_halted());
     assert_eq!(databases.servers[1].status().fault, None);
 }
 
