@@ -81,7 +81,7 @@ fn s6_a_snapshot_replaces_the_state_of_a_lagging_server() {
     servers.run(10);
     assert_eq!(servers[3].machine().unwrap().sum, 45, "the state is replaced, not merged");
     let status = servers[3].status();
-    assert!(status.snapshot_index > LogIndex(6) && status.last_applied == LogIndex(46), "{status:?}");
+    assert!(status.snapshot_index > LogIndex(6) && status.last_applied == servers[1].status().last_index, "{status:?}");
     // The server counts towards a quorum again.
     servers.cut = Some(2);
     assert_eq!(servers.increment(1, 1), 46);
