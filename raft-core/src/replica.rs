@@ -177,7 +177,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         decoding::check_configurations::<M>(&storage, versions)?;
         let node = Node::new(node_config(config, &limits, &storage, &machine), storage)?;
-        let mut applier = Applier::new(machine);
+        let mut applier = Applier::new(machine, node.config().skippable);
         let (stored, snapshot_bytes) = database::load_state(&node, &mut applier)?;
         let mut panics = Panics::new(node.config().panic.clone());
         let records =

@@ -46,6 +46,7 @@ pub struct RaftOptions {
     pub announce_commits: bool,
     /// If exactly this step panics, the server requests to [skip](crate::Raft::skip) it, and its start waits for the decision. Default:
     /// the environment variable `RAFT_SKIP`, so that an operator can also continue a program that exits after a halt.
+    /// It also skips a step in which a [`Database`](crate::Database) returns an error on all servers.
     pub skip: Option<ApplyStep>,
 }
 
@@ -114,6 +115,7 @@ impl RaftOptions {
             lease: self.lease_drift.map(lease),
             addresses: self.members.iter().cloned().chain(own).collect(),
             moved: self.moved.clone(),
+            skippable: self.skip,
             ..Config::new(self.id)
         };
         let settings = &mut config.shared_settings;

@@ -5,7 +5,7 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 
-use crate::types::entry::skip::MachinePanic;
+use crate::types::entry::skip::{ApplyStep, MachinePanic};
 use crate::types::error::ConfigError;
 use crate::types::settings::SharedSettings;
 use crate::types::{LineageId, NodeId};
@@ -70,6 +70,8 @@ pub struct Config {
     /// The [panic](crate::error::Fault::Panicked) that has ended the previous run. A [`Replica`](crate::Replica) stops before its entry,
     /// and awaits the [decision](crate::replica::ClusterRequest::Skip) of an operator.
     pub panic: Option<MachinePanic>,
+    /// An error of the database in this step counts as a panic, so that an operator can skip the step.
+    pub skippable: Option<ApplyStep>,
     /// The addresses of the initial members and of this server, in the transport's format. Addresses in the replicated
     /// configuration take precedence. See [`Replica::peers`](crate::Replica::peers).
     pub addresses: BTreeMap<NodeId, String>,
@@ -136,6 +138,7 @@ impl Config {
             is_initial_member: true,
             rejoin: None,
             panic: None,
+            skippable: None,
             addresses: BTreeMap::new(),
             moved: BTreeMap::new(),
             waits_for_all_members: false,

@@ -47,7 +47,7 @@ pub type Record = (u32, Vec<u8>);
 /// 2. They change the database only within the transaction. A crash keeps all of a transaction or none of it. Dropping the
 ///    database, as after a panic, rolls an open transaction back.
 /// 3. A failure that is the same on every server, such as a violated constraint, is a reply. Any other one, such as a full
-///    disk, is an `Err`.
+///    disk, is an `Err`. That halts the server, and names the step, which `RAFT_SKIP` can skip if it fails everywhere.
 /// 4. A new database has the same content on every server, in the schema of version 1.
 ///
 /// A read may run between `begin` and `commit`, so give reads a connection of their own. Commands wait for a read, unless

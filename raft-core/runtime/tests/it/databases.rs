@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
 
 use raft_core::error::{Fault, Refusal};
+use raft_core::machine::ApplyStep;
 use raft_core::{MemStorage, NodeId};
 use raft_runtime::{
     Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, Rejection, ServerError, StorageContext,
@@ -30,6 +31,9 @@ const DELETE: u64 = u64::MAX;
 
 /// The command that panics after it has changed the transaction.
 const PANIC: u64 = u64::MAX - 1;
+
+/// The command that fails after it has changed the transaction.
+const INVALID: u64 = u64::MAX - 2;
 
 type SharedFile = Arc<Mutex<File>>;
 
@@ -68,6 +72,9 @@ impl Database for Table {
     fn apply(&mut self, row: u64) -> Result<(), Cause> {
         self.uncommitted.push(row);
         assert_ne!(row, PANIC);
+        if row == INVALID {
+            return Err("a constraint is violated".into());
+        }
         let mut file = self.file.lock().unwrap();
         file.applied += 1;
         if file.is_full { Err("the disk is full".into()) } else { Ok(()) }
@@ -264,4 +271,22 @@ async fn a8_a_shutdown_reports_a_database_that_stays_busy() {
     assert!(matches!(result, Ok(Err(ServerError::DatabaseBusy))), "{result:?}");
     drop(read);
     assert!(matches!(raft.closed().await, ServerError::ShutDown));
+}
+
+#[tokio::test]
+async fn a5_an_error_of_a_database_names_its_step_which_an_option_skips() {
+    let fail = async |skip| {
+        let file = SharedFile::default();
+        let cluster = TestCluster::start_with(1, move |_| Table::on_disk(file.clone()), |it| it.skip = skip).await;
+        let raft = cluster.leader().await.with_timeout(PATIENCE);
+        raft.write(INVALID).await.unwrap_err();
+        cluster
+    };
+    let advice = fail(None).await.server(1).stopped().await.to_string();
+    let step = advice.split(' ').find_map(|word| ApplyStep::parse(word.strip_prefix("RAFT_SKIP=")?)).unwrap();
+    let cluster = fail(Some(step)).await;
+    let raft = cluster.server(1).with_timeout(PATIENCE);
+    wait_until("the server continues", async || raft.read(Table::rows).await.is_ok()).await;
+    raft.write(2).await.unwrap();
+    assert_eq!(raft.read(Table::rows).await.unwrap(), [2]);
 }

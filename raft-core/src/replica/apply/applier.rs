@@ -1,6 +1,7 @@
 //! The state machine, and the digests of its recent states.
 
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -15,8 +16,8 @@ use crate::traits::snapshot_stream::SnapshotReader;
 use crate::traits::state_machine::{Position, StateMachine};
 use crate::types::entry::apply_state::AdmittedBatch;
 use crate::types::entry::batch::Commands;
-use crate::types::entry::skip::MachineCall;
-use crate::types::error::{Fault, Refusal, RestoreError, StorageError};
+use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic};
+use crate::types::error::{DatabaseError, Fault, Refusal, RestoreError, StorageError};
 use crate::types::event::Event;
 use crate::types::message::{SnapshotMeta, StateDigest};
 use crate::types::version::Versions;
@@ -32,6 +33,8 @@ pub(crate) struct Applier<M> {
     pub(crate) facts: MachineFacts,
     /// The work of the entries that the interval between snapshots does not include yet.
     pub(crate) work: usize,
+    /// See [`Config::skippable`](crate::Config::skippable).
+    skippable: Option<ApplyStep>,
 }
 
 /// The replica keeps a copy of these values, because it also needs them while a task has the state machine.
@@ -77,10 +80,10 @@ pub(crate) enum RestoreFault {
 }
 
 impl<M: StateMachine> Applier<M> {
-    pub(crate) fn new(mut machine: M) -> Self {
+    pub(crate) fn new(mut machine: M, skippable: Option<ApplyStep>) -> Self {
         let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
         let facts = MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0 };
-        Self { machine, digests: None, version: 0, facts, work: 0 }
+        Self { machine, digests: None, version: 0, facts, work: 0, skippable }
     }
 
     /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.
@@ -111,7 +114,7 @@ impl<M: StateMachine> Applier<M> {
                     Outcome::Refused(Refusal::Skipped)
                 } else {
                     self.facts.commands = self.facts.commands.saturating_add(1);
-                    match catch_panic(entry.index, call, || self.machine.apply(&position, command)) {
+                    match self.run_step(entry.index, call, |machine| machine.apply(&position, command)) {
                         Ok(reply) => Outcome::Applied { position, reply },
                         Err(fault) => {
                             replies
@@ -139,13 +142,13 @@ impl<M: StateMachine> Applier<M> {
     ) -> Result<(), Fault> {
         for previous in batch.previous_version.max(1)..batch.version {
             mark!(Migrated);
-            catch_panic(index, MachineCall::Migrate, || self.machine.migrate(previous.saturating_add(1)))?;
+            self.run_step(index, MachineCall::Migrate, |machine| machine.migrate(previous.saturating_add(1)))?;
         }
         self.version = batch.version;
         let is_timer_due = |machine: &M| machine.next_deadline().is_some_and(|deadline| deadline <= batch.time.now);
         let may_fire_timer = !has_commands && is_timer_due(&self.machine);
         if !skipped.contains(&MachineCall::Advance) {
-            catch_panic(index, MachineCall::Advance, || self.machine.advance(index, batch.time))?;
+            self.run_step(index, MachineCall::Advance, |machine| machine.advance(index, batch.time))?;
         }
         if let Some(digests) = &mut self.digests {
             // An entry that only advances the time needs no comparison. A database updates its deadline only at the commit.
@@ -153,6 +156,23 @@ impl<M: StateMachine> Applier<M> {
             digests.applied_batch(index, has_commands || has_fired_timer || batch.is_upgrade());
         }
         Ok(())
+    }
+
+    /// A panic or an error of the database names the step. Only an operator can tell whether the step or the disk has caused an error.
+    #[inline]
+    fn run_step<R>(&mut self, index: LogIndex, call: MachineCall, run: impl FnOnce(&mut M) -> R) -> Result<R, Fault> {
+        let result = catch_panic(index, call, || run(&mut self.machine))?;
+        let Some(error) = self.machine.durable().and_then(|database| database.failure()) else { return Ok(result) };
+        let step = ApplyStep { index, call };
+        let advice = match call {
+            MachineCall::Migrate => "start a corrected release".into(),
+            _ if self.skippable == Some(step) => {
+                return Err(Fault::Panicked(MachinePanic { step, message: error.what }));
+            }
+            _ => format!("restart all servers with RAFT_SKIP={step} to skip it"),
+        };
+        let what = format!("{} (in step {step}; if the step itself is the cause, {advice})", error.what);
+        Err(Fault::Database(DatabaseError { what }))
     }
 
     /// Call this before these entries are applied.

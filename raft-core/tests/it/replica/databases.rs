@@ -200,7 +200,9 @@ fn s12_an_io_error_halts_only_that_server_and_is_never_a_reply() {
     databases.insert(2);
     databases.disks[1].lock().is_full = true;
     assert_eq!(databases.servers.write(1, &insertion(2)), Outcome::Unknown);
-    let error = DatabaseError { what: "the disk is full".into() };
+    let step = format!("{}.0", databases.servers[1].node().last_applied().next());
+    let advice = format!("if the step itself is the cause, restart all servers with RAFT_SKIP={step} to skip it");
+    let error = DatabaseError { what: format!("the disk is full (in step {step}; {advice})") };
     assert_eq!(databases.servers[1].status().fault, Some(Fault::Database(error)));
     assert!(matches!(databases.servers.write(2, &insertion(3)), Outcome::Applied { .. }));
     assert_eq!(databases.disks[1].committed().data.rows, [0, 1]);
