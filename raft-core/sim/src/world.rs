@@ -411,9 +411,10 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
                         NodeFault::Database(_) => process.has_failing_database,
                         NodeFault::Version(_) => self.upgrade_if_too_old(id),
                         NodeFault::Unreadable(_) | NodeFault::SnapshotDigest { .. } => false,
-                        NodeFault::Panicked(_) | NodeFault::PanickedOnApplied(_) | NodeFault::SkipMissed { .. } => {
-                            false
-                        }
+                        NodeFault::Panicked(_)
+                        | NodeFault::PanickedOnApplied(_)
+                        | NodeFault::SkipMissed { .. }
+                        | NodeFault::InspectionPanicked { .. } => false,
                     };
                     if !is_expected {
                         let what = format!("server {id} halts: {fault}");

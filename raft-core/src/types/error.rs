@@ -293,6 +293,14 @@ pub enum StartError {
         /// The server.
         id: NodeId,
     },
+    /// See [`Fault::InspectionPanicked`].
+    #[error("after entry {index}, {what}. Start a corrected release")]
+    InspectionPanicked {
+        /// The last entry that the state includes.
+        index: LogIndex,
+        /// The call, and the message of the panic.
+        what: String,
+    },
 }
 
 /// An intact entry that this program cannot decode (fault V1).
@@ -523,6 +531,14 @@ pub enum Fault {
         step: ApplyStep,
         /// Whether its snapshot or its database has the effect of the step.
         is_stored: bool,
+    },
+    /// The state machine has panicked while it computed its size or its digest (fault A5).
+    #[error("after entry {index}, {what}. Start a corrected release")]
+    InspectionPanicked {
+        /// The last entry that the state includes.
+        index: LogIndex,
+        /// The call, and the message of the panic.
+        what: String,
     },
 }
 

@@ -135,7 +135,7 @@ pub trait Database: Sized + Send + Sync + 'static {
     }
 
     /// See [`Application::next_deadline`](super::Application::next_deadline). Called outside of a transaction: at the start, and
-    /// after each `commit` and `restore`.
+    /// after each `commit` and `restore`, unless the timers are suspended. A panic counts as a timer that is due.
     fn next_deadline(&self) -> Result<Option<Duration>, Cause> {
         Ok(None)
     }
@@ -161,8 +161,6 @@ pub struct OnDisk<D> {
     command_digest: CommandDigest,
     sessions: SessionTable,
     stored_sessions: SessionRecords,
-    next_deadline: Option<Duration>,
-    size: Option<u64>,
 }
 
 enum Connection<D> {
@@ -171,7 +169,7 @@ enum Connection<D> {
         database: D,
         is_in_transaction: bool,
         /// The next call closes the database with this error.
-        checksum_error: OnceLock<DatabaseError>,
+        read_error: OnceLock<DatabaseError>,
     },
     /// The database was dropped, which rolls its transaction back.
     Failed(DatabaseError),
@@ -206,15 +204,7 @@ impl<D: Database> OnDisk<D> {
     fn closed(open: Arc<dyn Fn() -> Result<D, Cause> + Send + Sync>) -> Self {
         let (command_digest, sessions) = (CommandDigest::new(), SessionTable::new(SessionLimits::default()));
         let stored_sessions = SessionRecords::default();
-        Self {
-            open,
-            connection: Connection::Closed,
-            command_digest,
-            sessions,
-            stored_sessions,
-            next_deadline: None,
-            size: None,
-        }
+        Self { open, connection: Connection::Closed, command_digest, sessions, stored_sessions }
     }
 
     /// Reads the records, and returns the position in them.
@@ -223,14 +213,7 @@ impl<D: Database> OnDisk<D> {
         let (head, sessions, stored_sessions) = loaded;
         (self.sessions, self.stored_sessions) = (sessions, stored_sessions);
         self.command_digest.hash = head.as_ref().map_or(0, |head| head.command_digest);
-        self.read_deadline_and_size()?;
         Ok(head.map(|head| head.position))
-    }
-
-    fn read_deadline_and_size(&mut self) -> Result<(), DatabaseError> {
-        self.next_deadline = self.connection.call(|database| database.next_deadline())?;
-        self.size = self.connection.call(|database| database.size())?;
-        Ok(())
     }
 
     /// The records that have changed.
@@ -243,22 +226,26 @@ impl<D: Database> OnDisk<D> {
 
 impl<D: Database> Connection<D> {
     const fn new(database: D) -> Self {
-        Self::Open { database, is_in_transaction: false, checksum_error: OnceLock::new() }
+        Self::Open { database, is_in_transaction: false, read_error: OnceLock::new() }
     }
 
     fn failure(&self) -> Option<DatabaseError> {
         match self {
             Self::Closed => None,
-            Self::Open { checksum_error, .. } => checksum_error.get().cloned(),
+            Self::Open { read_error, .. } => read_error.get().cloned(),
             Self::Failed(error) => Some(error.clone()),
         }
     }
 
-    /// After a [failure](Self::failure), all bits are set, which means "unknown" in a digest.
+    /// Returns `None` if the database is closed, or after a [failure](Self::failure).
+    fn read<R>(&self, read: impl FnOnce(&D) -> Result<R, Cause>) -> Option<R> {
+        let Self::Open { database, read_error, .. } = self else { return None };
+        read(database).map_err(|cause| read_error.set(DatabaseError { what: cause.to_string() })).ok()
+    }
+
+    /// After a failure, all bits are set, which means "unknown" in a digest.
     fn checksum(&self) -> u128 {
-        let Self::Open { database, checksum_error, .. } = self else { return u128::MAX };
-        let keep = |cause: Cause| checksum_error.set(DatabaseError { what: cause.to_string() });
-        database.checksum().map_err(keep).map_or(u128::MAX, u128::from)
+        self.read(D::checksum).map_or(u128::MAX, u128::from)
     }
 
     /// The first error closes the database for good.
@@ -323,7 +310,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
         (self.sessions, self.stored_sessions) = (sessions, SessionRecords::default());
         let records = self.changed_records(snapshot.position());
         let restored = self.connection.call(|database| database.restore(snapshot, records));
-        restored.and_then(|()| self.read_deadline_and_size()).map_err(|DatabaseError { what }| RestoreError { what })
+        restored.map_err(|DatabaseError { what }| RestoreError { what })
     }
 
     fn digest(&self) -> Digest {
@@ -337,7 +324,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn size(&self) -> Option<u64> {
-        self.size
+        self.connection.read(D::size)?
     }
 
     fn versions(&self) -> Versions {
@@ -353,7 +340,7 @@ impl<D: Database> StateMachine for OnDisk<D> {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.next_deadline
+        self.connection.read(D::next_deadline)?
     }
 
     fn durable(&mut self) -> Option<&mut dyn DurableState> {
@@ -375,7 +362,7 @@ impl<D: Database> DurableState for OnDisk<D> {
         let records = self.changed_records(position);
         self.connection.change(|database| database.commit(records))?;
         self.connection.set_in_transaction(false);
-        self.read_deadline_and_size()
+        Ok(())
     }
 
     fn flush(&mut self) -> Result<(), DatabaseError> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use raft_core::error::{Fault, Refusal};
 use raft_core::machine::ApplyStep;
@@ -34,6 +35,9 @@ const PANIC: u64 = u64::MAX - 1;
 
 /// The command that fails after it has changed the transaction.
 const INVALID: u64 = u64::MAX - 2;
+
+/// The row for which `next_deadline` panics.
+const ENDLESS: u64 = u64::MAX - 3;
 
 type SharedFile = Arc<Mutex<File>>;
 
@@ -108,6 +112,11 @@ impl Database for Table {
     fn reader(&self) -> Result<Option<Self>, Cause> {
         let has_reader = self.file.lock().unwrap().has_reader;
         Ok(has_reader.then(|| Self { file: self.file.clone(), uncommitted: Vec::new() }))
+    }
+
+    fn next_deadline(&self) -> Result<Option<Duration>, Cause> {
+        assert!(!self.rows().contains(&ENDLESS));
+        Ok(None)
     }
 
     fn size(&self) -> Result<Option<u64>, Cause> {
@@ -289,4 +298,13 @@ async fn a5_an_error_of_a_database_names_its_step_which_an_option_skips() {
     wait_until("the server continues", async || raft.read(Table::rows).await.is_ok()).await;
     raft.write(2).await.unwrap();
     assert_eq!(raft.read(Table::rows).await.unwrap(), [2]);
+}
+
+#[tokio::test]
+async fn a5_a_database_whose_deadline_panics_continues() {
+    let (mut cluster, _) = start(1).await;
+    cluster.server(1).with_timeout(PATIENCE).write(ENDLESS).await.unwrap();
+    let raft = cluster.restart(1).await.with_timeout(PATIENCE);
+    raft.write(DELETE).await.unwrap();
+    assert_eq!(raft.read(Table::rows).await.unwrap(), []);
 }

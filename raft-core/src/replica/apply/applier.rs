@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use super::decoding::{check_version, needs_of_entry};
 use super::digests::OwnDigests;
-use super::panics::catch_panic;
+use super::panics::{catch_inspection, catch_panic};
 use crate::replica::request::{Outcome, Reply};
 use crate::replica::writes::own::Requests;
 use crate::traits::snapshot_stream::SnapshotReader;
 use crate::traits::state_machine::{Position, StateMachine};
-use crate::types::entry::apply_state::AdmittedBatch;
+use crate::types::entry::apply_state::{AdmittedBatch, ApplyState};
 use crate::types::entry::batch::Commands;
 use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic};
 use crate::types::error::{DatabaseError, Fault, Refusal, RestoreError, StorageError};
@@ -35,6 +35,7 @@ pub(crate) struct Applier<M> {
     pub(crate) work: usize,
     /// See [`Config::skippable`](crate::Config::skippable).
     skippable: Option<ApplyStep>,
+    are_timers_suspended: bool,
 }
 
 /// The replica keeps a copy of these values, because it also needs them while a task has the state machine.
@@ -83,7 +84,7 @@ impl<M: StateMachine> Applier<M> {
     pub(crate) fn new(mut machine: M, skippable: Option<ApplyStep>) -> Self {
         let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
         let facts = MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0 };
-        Self { machine, digests: None, version: 0, facts, work: 0, skippable }
+        Self { machine, digests: None, version: 0, facts, work: 0, skippable, are_timers_suspended: false }
     }
 
     /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.
@@ -97,12 +98,13 @@ impl<M: StateMachine> Applier<M> {
             work = needs_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?.work;
         }
         self.work = self.work.saturating_add(work);
+        self.are_timers_suspended = skipped.contains(&MachineCall::Advance);
         self.check_replay(entry.index.prev())?;
         if let Some((digests, record)) = self.digests.as_mut().zip(StateDigest::of_entry(entry)) {
             digests.apply_record(&record)?;
         }
         if let (Payload::Command(payload), Some(batch)) = (&entry.payload, batch) {
-            self.begin_batch(&batch, entry.index, Commands::of(payload).next().is_some(), skipped)?;
+            self.begin_batch(&batch, entry.index, Commands::of(payload).next().is_some())?;
             let mut requests = requests.drain(..);
             for ((condition, command), number) in Commands::of(payload).with_conditions().zip(0..) {
                 let position = Position { index: entry.index, term: entry.term, number, digest };
@@ -133,29 +135,34 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Prepares the state machine for the commands of the entry at `index`.
-    fn begin_batch(
-        &mut self,
-        batch: &AdmittedBatch,
-        index: LogIndex,
-        has_commands: bool,
-        skipped: &[MachineCall],
-    ) -> Result<(), Fault> {
+    fn begin_batch(&mut self, batch: &AdmittedBatch, index: LogIndex, has_commands: bool) -> Result<(), Fault> {
         for previous in batch.previous_version.max(1)..batch.version {
             mark!(Migrated);
             self.run_step(index, MachineCall::Migrate, |machine| machine.migrate(previous.saturating_add(1)))?;
         }
         self.version = batch.version;
-        let is_timer_due = |machine: &M| machine.next_deadline().is_some_and(|deadline| deadline <= batch.time.now);
-        let may_fire_timer = !has_commands && is_timer_due(&self.machine);
-        if !skipped.contains(&MachineCall::Advance) {
+        let mut has_fired_timer = false;
+        if !self.are_timers_suspended {
+            let was_due = self.is_timer_due(index, batch.time.now)?;
             self.run_step(index, MachineCall::Advance, |machine| machine.advance(index, batch.time))?;
+            has_fired_timer =
+                was_due && !has_commands && (self.facts.is_durable || !self.is_timer_due(index, batch.time.now)?);
         }
         if let Some(digests) = &mut self.digests {
-            // An entry that only advances the time needs no comparison. A database updates its deadline only at the commit.
-            let has_fired_timer = may_fire_timer && (self.facts.is_durable || !is_timer_due(&self.machine));
+            // An entry that only advances the time needs no comparison.
             digests.applied_batch(index, has_commands || has_fired_timer || batch.is_upgrade());
         }
         Ok(())
+    }
+
+    /// Called for each batch, so that a panic has the same step on all servers. A database reports its deadline only after a commit.
+    fn is_timer_due(&self, index: LogIndex, now: Duration) -> Result<bool, Fault> {
+        let deadline = if self.facts.is_durable {
+            self.facts.next_deadline
+        } else {
+            catch_panic(index, MachineCall::Advance, || self.machine.next_deadline())?
+        };
+        Ok(deadline.is_some_and(|deadline| deadline <= now))
     }
 
     /// A panic or an error of the database names the step. Only an operator can tell whether the step or the disk has caused an error.
@@ -186,14 +193,15 @@ impl<M: StateMachine> Applier<M> {
     /// Compares the state, which is that after `applied`, with the record that is expected for it (fault A1).
     fn check_replay(&mut self, applied: LogIndex) -> Result<(), Fault> {
         while let Some(record) = self.digests.as_mut().and_then(|digests| digests.take_expected(applied)) {
-            let own = self.digest()?;
+            let own = self.digest(applied)?;
             self.digests.as_mut().map_or(Ok(()), |digests| digests.check_replay(&record, own))?;
         }
         Ok(())
     }
 
-    pub(crate) fn digest(&mut self) -> Result<Digest, Fault> {
-        let digest = self.machine.digest().comparable(self.facts.versions, self.version);
+    pub(crate) fn digest(&mut self, applied: LogIndex) -> Result<Digest, Fault> {
+        let digest = catch_inspection(applied, "the digest", || self.machine.digest())?;
+        let digest = digest.comparable(self.facts.versions, self.version);
         self.check_database().map(|()| digest)
     }
 
@@ -204,11 +212,9 @@ impl<M: StateMachine> Applier<M> {
 
     /// Ends a run of [`apply`](Self::apply) that had this `result`, and produced these `replies`. Returns the event for the node.
     pub(crate) fn commit(&mut self, result: Result<Commit, Fault>, replies: &mut VecDeque<Reply>) -> Event {
-        match result.and_then(|commit| self.commit_database(&commit).map(|()| commit.last)) {
-            Ok(last) => {
-                self.update_facts();
-                Event::Applied(last)
-            }
+        let committed = result.and_then(|commit| self.commit_database(&commit).map(|()| commit.last));
+        match committed.and_then(|last| self.update_facts(last).map(|()| last)) {
+            Ok(last) => Event::Applied(last),
             Err(fault) => {
                 // The database lacks these commands, and an I/O error may have changed their replies.
                 for reply in replies.iter_mut().filter(|_| self.facts.is_durable) {
@@ -219,8 +225,19 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    fn update_facts(&mut self) {
-        (self.facts.next_deadline, self.facts.size) = (self.machine.next_deadline(), self.machine.size());
+    /// Call this when the state machine has loaded the state after the entry `applied`.
+    pub(super) fn state_loaded(&mut self, applied: LogIndex, state: &ApplyState) -> Result<(), Fault> {
+        self.version = state.version();
+        self.are_timers_suspended = state.skipped.are_timers_suspended;
+        self.update_facts(applied)
+    }
+
+    fn update_facts(&mut self, applied: LogIndex) -> Result<(), Fault> {
+        let deadline = || if self.are_timers_suspended { None } else { self.machine.next_deadline() };
+        // The servers get here after different entries, so they could not agree on a step. A panic counts as a due timer instead.
+        self.facts.next_deadline = catch_panic(applied, MachineCall::Advance, deadline).unwrap_or(Some(Duration::ZERO));
+        self.facts.size = catch_inspection(applied, "`size`", || self.machine.size())?;
+        self.check_database()
     }
 
     fn commit_database(&mut self, commit: &Commit) -> Result<(), Fault> {
@@ -263,8 +280,7 @@ impl<M: StateMachine> Applier<M> {
             .map_err(|error| RestoreFault::Fatal(error.into()))?;
         self.check_database().map_err(RestoreFault::Fatal)?;
         restored.map_err(RestoreFault::Rejected)?;
-        self.version = version;
-        self.update_facts();
+        self.state_loaded(index, &meta.apply_state).map_err(RestoreFault::Fatal)?;
         // The storage has verified its checksums, so a difference is no damage. Either the snapshot has the wrong index (fault
         // S5), or this release computes other digests (fault V3).
         if meta.state.is_some_and(|state| self.has_digest(state, version)) {

@@ -87,6 +87,13 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
     let index = meta.last_included_index;
     let wrong_digest =
         || StartError::Snapshot { index, error: RestoreError { what: "the restored state has another digest".into() } };
+    let start_error = |fault| match fault {
+        Fault::Storage(error) => error.into(),
+        Fault::Version(error) => error.into(),
+        Fault::Database(error) => error.into(),
+        Fault::InspectionPanicked { index, what } => StartError::InspectionPanicked { index, what },
+        _ => wrong_digest(),
+    };
     if stored.index >= index {
         check_version(stored.index, stored.apply_state.version(), applier.facts.versions)?;
         // A database keeps a restore whose digest was refused at the previous start (fault S5).
@@ -95,9 +102,7 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
         {
             return Err(wrong_digest());
         }
-        applier.version = stored.apply_state.version();
-        applier.facts.next_deadline = applier.machine.next_deadline();
-        applier.facts.size = applier.machine.size();
+        applier.state_loaded(stored.index, &stored.apply_state).map_err(start_error)?;
         return Ok((stored, 0));
     }
     if meta.state.is_none() {
@@ -111,10 +116,7 @@ pub(crate) fn load_state<S: Storage, M: StateMachine>(
     };
     applier.restore(&meta, &position.to_bytes(), &mut read).map_err(|fault| match fault {
         RestoreFault::Rejected(error) => StartError::Snapshot { index, error },
-        RestoreFault::Fatal(Fault::Storage(error)) => error.into(),
-        RestoreFault::Fatal(Fault::Version(error)) => error.into(),
-        RestoreFault::Fatal(Fault::Database(error)) => error.into(),
-        RestoreFault::Fatal(_) => wrong_digest(),
+        RestoreFault::Fatal(fault) => start_error(fault),
     })?;
     Ok((position, bytes))
 }

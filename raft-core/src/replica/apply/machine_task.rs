@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use super::applier::{Applier, Commit, CommittedEntry};
 use super::digests::OwnDigests;
+use super::panics::catch_inspection;
 use crate::replica::Replica;
 use crate::replica::request::{Outcome, Reply};
 use crate::replica::snapshot::Phase;
@@ -69,9 +70,12 @@ impl<M: StateMachine> MachineTask<M> {
     /// its result.
     #[must_use]
     pub fn run(mut self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
-        if self.snapshot.is_some() {
+        if let Some((index, _)) = self.snapshot {
             let Applier { machine, facts, version, .. } = &self.applier;
-            self.frozen = Some((machine.digest().comparable(facts.versions, *version), machine.snapshot()));
+            match catch_inspection(index, "the digest", || machine.digest().comparable(facts.versions, *version)) {
+                Ok(digest) => self.frozen = Some((digest, machine.snapshot())),
+                Err(fault) => self.events.push_back(fault.into()),
+            }
         }
         match core::mem::replace(&mut self.work, TaskWork::None) {
             TaskWork::None | TaskWork::Applied(_) | TaskWork::Digested(_) => {}
@@ -104,7 +108,7 @@ impl<M: StateMachine> MachineTask<M> {
     }
 
     fn digest(&mut self, index: LogIndex) -> TaskWork {
-        match (self.applier.digest(), &mut self.applier.digests) {
+        match (self.applier.digest(index), &mut self.applier.digests) {
             (Ok(state), Some(digests)) => TaskWork::Digested(digests.report(StateDigest { index, state })),
             (Ok(_), None) => TaskWork::None,
             (Err(fault), _) => TaskWork::Applied(fault.into()),

@@ -12,6 +12,8 @@
 //! reaches the decision, and so before any read that began after the decision is confirmed.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::machine_task::WaitingWork;
@@ -145,24 +147,31 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 }
 
+/// Runs a call that only reads the state after the entry at `index`, and so has no step to skip.
+pub(super) fn catch_inspection<R>(index: LogIndex, name: &str, run: impl FnOnce() -> R) -> Result<R, Fault> {
+    catch(run).map_err(|message| Fault::InspectionPanicked { index, what: format!("{name} has panicked: {message}") })
+}
+
 /// Runs a call of the state machine. Its panic halts the server, so the half changed state is never used.
-#[cfg(feature = "std")]
 #[inline]
 pub(super) fn catch_panic<R>(index: LogIndex, call: MachineCall, run: impl FnOnce() -> R) -> Result<R, Fault> {
-    use alloc::string::String;
+    catch(run).map_err(|message| Fault::Panicked(MachinePanic { step: ApplyStep { index, call }, message }))
+}
 
+#[cfg(feature = "std")]
+#[inline]
+fn catch<R>(run: impl FnOnce() -> R) -> Result<R, String> {
     /// The message is a part of each status.
     const CHARS_MAX: usize = 1000;
     std::panic::catch_unwind(core::panic::AssertUnwindSafe(run)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-        let message = text.unwrap_or("no message").chars().take(CHARS_MAX).collect();
-        Fault::Panicked(MachinePanic { step: ApplyStep { index, call }, message })
+        text.unwrap_or("no message").chars().take(CHARS_MAX).collect()
     })
 }
 
 /// Only `std` can catch a panic.
 #[cfg(not(feature = "std"))]
 #[allow(clippy::unnecessary_wraps, reason = "the same signature as with `std`")]
-pub(super) fn catch_panic<R>(_: LogIndex, _: MachineCall, run: impl FnOnce() -> R) -> Result<R, Fault> {
+fn catch<R>(run: impl FnOnce() -> R) -> Result<R, String> {
     Ok(run())
 }

@@ -1,5 +1,7 @@
 //! An operator skips a step that has panicked (fault A5).
 
+use std::time::Duration;
+
 use raft_core::error::{Fault, Refusal, RestoreError};
 use raft_core::machine::{ApplyStep, FrozenState, LogTime, MachineCall, Position, SnapshotReader};
 use raft_core::message::Body;
@@ -10,6 +12,7 @@ use crate::support::cluster::digest;
 use crate::support::servers::Servers;
 
 /// Appends its commands. With the bug, `!` panics after its change, and a timer panics while the text ends with `t`.
+/// So do the deadline with `d`, and the size with `s`.
 struct Text {
     text: String,
     has_bug: bool,
@@ -23,6 +26,14 @@ impl StateMachine for Text {
     }
     fn advance(&mut self, _: LogIndex, _: LogTime) {
         assert!(!self.has_bug || !self.text.ends_with('t'));
+    }
+    fn next_deadline(&self) -> Option<Duration> {
+        assert!(!self.has_bug || !self.text.ends_with('d'));
+        None
+    }
+    fn size(&self) -> Option<u64> {
+        assert!(!self.has_bug || !self.text.ends_with('s'));
+        None
     }
     fn query(&self, _: &[u8]) -> Bytes {
         Bytes::new()
@@ -188,4 +199,24 @@ fn a5_timers_that_panic_are_suspended_until_an_operator_resumes_them() {
         assert_text(&mut servers, text);
         servers.write(1, b"t");
     }
+}
+
+#[test]
+fn a5_a_panic_of_the_deadline_is_a_step_of_the_timers() {
+    let mut servers = after("d", &[1, 2, 3]);
+    let step = panicked_step(&servers);
+    assert_eq!(step.call, MachineCall::Advance);
+    assert_eq!(skip(&mut servers, step), Outcome::Done);
+    servers.restart(3);
+    assert_text(&mut servers, "d");
+    servers.write(1, b"a");
+    assert_eq!(servers.call(2, ClusterRequest::ResumeTimers), Outcome::Done);
+    assert_text(&mut servers, "da");
+}
+
+#[test]
+fn a5_a_panic_of_the_size_names_the_entry() {
+    let servers = after("s", &[3]);
+    let Some(Fault::InspectionPanicked { index, .. }) = servers[3].status().fault else { panic!() };
+    assert_eq!(index, servers[3].node().last_applied().next());
 }
