@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use raft_core::error::{Fault, Refusal};
+use raft_core::machine::ApplyStep;
 use raft_core::{MemStorage, NodeId};
 use raft_runtime::{
     Cause, Database, Error, OnDisk, OpenStorage, Raft, RaftOptions, Record, Rejection, ServerError, StorageContext,
@@ -30,6 +32,12 @@ const DELETE: u64 = u64::MAX;
 
 /// The command that panics after it has changed the transaction.
 const PANIC: u64 = u64::MAX - 1;
+
+/// The command that fails after it has changed the transaction.
+const INVALID: u64 = u64::MAX - 2;
+
+/// The row for which `next_deadline` panics.
+const ENDLESS: u64 = u64::MAX - 3;
 
 type SharedFile = Arc<Mutex<File>>;
 
@@ -68,6 +76,9 @@ impl Database for Table {
     fn apply(&mut self, row: u64) -> Result<(), Cause> {
         self.uncommitted.push(row);
         assert_ne!(row, PANIC);
+        if row == INVALID {
+            return Err("a constraint is violated".into());
+        }
         let mut file = self.file.lock().unwrap();
         file.applied += 1;
         if file.is_full { Err("the disk is full".into()) } else { Ok(()) }
@@ -101,6 +112,11 @@ impl Database for Table {
     fn reader(&self) -> Result<Option<Self>, Cause> {
         let has_reader = self.file.lock().unwrap().has_reader;
         Ok(has_reader.then(|| Self { file: self.file.clone(), uncommitted: Vec::new() }))
+    }
+
+    fn next_deadline(&self) -> Result<Option<Duration>, Cause> {
+        assert!(!self.rows().contains(&ENDLESS));
+        Ok(None)
     }
 
     fn size(&self) -> Result<Option<u64>, Cause> {
@@ -264,4 +280,31 @@ async fn a8_a_shutdown_reports_a_database_that_stays_busy() {
     assert!(matches!(result, Ok(Err(ServerError::DatabaseBusy))), "{result:?}");
     drop(read);
     assert!(matches!(raft.closed().await, ServerError::ShutDown));
+}
+
+#[tokio::test]
+async fn a5_an_error_of_a_database_names_its_step_which_an_option_skips() {
+    let fail = async |skip| {
+        let file = SharedFile::default();
+        let cluster = TestCluster::start_with(1, move |_| Table::on_disk(file.clone()), |it| it.skip = skip).await;
+        let raft = cluster.leader().await.with_timeout(PATIENCE);
+        raft.write(INVALID).await.unwrap_err();
+        cluster
+    };
+    let advice = fail(None).await.server(1).stopped().await.to_string();
+    let step = advice.split(' ').find_map(|word| ApplyStep::parse(word.strip_prefix("RAFT_SKIP=")?)).unwrap();
+    let cluster = fail(Some(step)).await;
+    let raft = cluster.server(1).with_timeout(PATIENCE);
+    wait_until("the server continues", async || raft.read(Table::rows).await.is_ok()).await;
+    raft.write(2).await.unwrap();
+    assert_eq!(raft.read(Table::rows).await.unwrap(), [2]);
+}
+
+#[tokio::test]
+async fn a5_a_database_whose_deadline_panics_continues() {
+    let (mut cluster, _) = start(1).await;
+    cluster.server(1).with_timeout(PATIENCE).write(ENDLESS).await.unwrap();
+    let raft = cluster.restart(1).await.with_timeout(PATIENCE);
+    raft.write(DELETE).await.unwrap();
+    assert_eq!(raft.read(Table::rows).await.unwrap(), []);
 }
