@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use raft_core::replica::ApplyState;
+use raft_core::replica::{ApplyState, SkipDecision};
 use raft_core::storage::SnapshotMeta;
 use raft_core::{Entry, LogIndex, Payload, StateMachine as _};
 use raft_kv::KvMachine;
@@ -174,7 +174,8 @@ fn skipped_blocks(snapshot: Option<&SnapshotMeta>, blocks: impl Iterator<Item = 
         }
         if index == next {
             next = index.next();
-            if kind == 1 && !apply_state.admit(&Entry { index, term, payload: Payload::Command(payload) }) {
+            let has_commands = kind == 1 && SkipDecision::from_payload(&payload).is_none();
+            if has_commands && !apply_state.admit(&Entry { index, term, payload: Payload::Command(payload) }) {
                 skipped.insert(index);
             }
         }

@@ -293,7 +293,9 @@ fn explain(args: &ServerArgs, error: &ServerError) -> String {
             no_member(args)
         }
         ServerError::Storage(cause) if matches!(cause.downcast_ref(), Some(OpenError::OtherGenesis { .. })) => {
-            format!("{error} (give --servers, --peers and --cluster as at the first start, or another --data-dir)")
+            format!(
+                "{error} (give --servers, --peers and --cluster as at the first start; another --data-dir begins an empty cluster)"
+            )
         }
         ServerError::ZeroId if args.shared.peers.is_empty() => no_member(args),
         _ => error.to_string(),

@@ -28,6 +28,7 @@ mod writes;
 
 pub use crate::types::entry::apply_state::ApplyState;
 pub use crate::types::entry::batch::{Batch, Commands};
+pub use crate::types::entry::skip::SkipDecision;
 pub use crate::types::message::cluster_request::ClusterRequest;
 use apply::applier::{Applier, MachineFacts};
 use apply::comparison::Comparisons;

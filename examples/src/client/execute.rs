@@ -263,7 +263,7 @@ async fn status(client: &mut KvClient) -> CommandOutput {
         let leader = servers.iter().flat_map(|(_, status)| status).find_map(|status| status.leader);
         output.note = Some(match leader {
             Some(leader) => format!("status: the leader, server {leader}, does not respond to this client"),
-            None => "status: there is no leader. An election needs a majority of the servers".into(),
+            None => "status: there is no leader. An election needs a majority of the servers, and the first one with --peers needs all".into(),
         });
         output.exit = Exit::Unreachable;
     } else if is_split {

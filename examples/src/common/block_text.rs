@@ -1,7 +1,7 @@
 //! The text form of blocks, requests and keys.
 
 use raft_core::message::StateDigest;
-use raft_core::replica::Commands;
+use raft_core::replica::{Commands, SkipDecision};
 use raft_core::{Configuration, Digest, Entry, LogIndex};
 use raft_kv::literal::Literal;
 use raft_kv::log::{GENESIS_KIND, Genesis};
@@ -25,11 +25,18 @@ pub(crate) fn content(kind: u8, payload: &[u8]) -> String {
     fn shown(decoded: Option<impl ToString>) -> String {
         decoded.map_or_else(|| "unreadable".into(), |decoded| decoded.to_string())
     }
-    let digest = |StateDigest { index, state }| format!("{state} after block {index}");
+    let digest = |record: StateDigest| {
+        let state = if record.is_dispute() { "disputed".into() } else { record.state.to_string() };
+        format!("{state} after block {}", record.index)
+    };
     match kind {
         // A leader begins its term with an empty block (§8).
         0 => "\n  (no requests: first block of a new leader)".into(),
-        1 => Commands::of(payload).map(|command| format!("\n  {}", request(command))).collect(),
+        1 => match SkipDecision::from_payload(payload) {
+            Some(SkipDecision::Skip(step)) => format!("\n  (no requests: an operator has skipped step {step})"),
+            Some(SkipDecision::ResumeTimers) => "\n  (no requests: an operator has resumed the timers)".into(),
+            None => Commands::of(payload).map(|command| format!("\n  {}", request(command))).collect(),
+        },
         2 => format!("\n  (no requests: members {})", shown(Configuration::from_bytes(payload))),
         3 => format!("\n  (no requests: state digest {})", shown(StateDigest::from_bytes(payload).map(digest))),
         GENESIS_KIND => format!("\n  {}", shown(Genesis::from_bytes(payload))),

@@ -65,7 +65,7 @@ impl RaftOptions {
             lease_drift: None,
             limits: Limits { snapshot_every_bytes: Some(64 << 20), ..Limits::default() },
             announce_commits: false,
-            skip: std::env::var("RAFT_SKIP").ok().and_then(|text| ApplyStep::parse(&text)),
+            skip: step_from_environment(),
         }
     }
 
@@ -132,6 +132,15 @@ impl RaftOptions {
     pub(crate) fn ticks(&self, time: Duration) -> u32 {
         u32::try_from(time.as_nanos().div_ceil(self.tick().as_nanos().max(1))).unwrap_or(u32::MAX)
     }
+}
+
+fn step_from_environment() -> Option<ApplyStep> {
+    let text = std::env::var("RAFT_SKIP").ok().filter(|text| !text.is_empty())?;
+    let step = ApplyStep::parse(&text);
+    if step.is_none() {
+        tracing::error!("RAFT_SKIP={text} is ignored: copy the step from the error, for example 17.0 or 17.timers");
+    }
+    step
 }
 
 pub(crate) const ELECTION_TICKS: u32 = 15;

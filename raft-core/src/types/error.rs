@@ -181,7 +181,7 @@ pub enum Refusal {
     Skipped,
     /// The step was applied, has not panicked, or is a migration.
     #[error(
-        "this step cannot be skipped: a server has applied it, or it is not the command or timer in the leader's status"
+        "this step cannot be skipped: a server has applied it, or it is no command or timer at which the leader has panicked"
     )]
     NotSkippable,
     /// A member may have applied the step that is to be skipped.

@@ -21,7 +21,7 @@ pub enum ClientError {
     /// Servers responded, but none of them leads a quorum.
     #[error(
         "there is no leader, nothing was done: a majority of the servers must run, be connected, and have their disks; \
-         status shows which of them run, and members which have lost their disks"
+         status shows which of them run, and members which have lost their disks. A new cluster may wait for all its servers"
     )]
     NoLeader,
     /// The deadline has passed.

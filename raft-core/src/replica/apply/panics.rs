@@ -3,7 +3,7 @@
 //! 1. The panic halts the server, because its state is half changed.
 //! 2. The next run rebuilds the state, but stops before that entry ([`Config::panic`](crate::Config::panic)). The server is *blocked*: it
 //!    refuses reads and writes, but still votes and replicates.
-//! 3. An operator requests to skip the step. The leader checks that no server has applied it, and appends a [`Decision`]
+//! 3. An operator requests to skip the step. The leader checks that no server has applied it, and appends a [`SkipDecision`]
 //!    (`members/skips.rs`).
 //! 4. Once that is committed, each server applies the entry without the step.
 //!
@@ -22,7 +22,7 @@ use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::action::WriteOp;
-use crate::types::entry::skip::{ApplyStep, Decision, MachineCall, MachinePanic, Skipped};
+use crate::types::entry::skip::{ApplyStep, MachineCall, MachinePanic, SkipDecision, Skipped};
 use crate::types::error::{Fault, Refusal};
 use crate::types::message::StateDigest;
 use crate::types::notice::Notice;
@@ -34,7 +34,7 @@ pub(crate) struct Panics {
     pub(crate) blocking: Option<MachinePanic>,
     is_announced: bool,
     /// The decisions that follow the state with which this run has started, by the index of their own entries.
-    pub(crate) decisions: BTreeMap<LogIndex, Decision>,
+    pub(crate) decisions: BTreeMap<LogIndex, SkipDecision>,
     /// A state digest in the log proves that a server has applied all entries up to this one.
     pub(crate) applied_elsewhere: LogIndex,
 }
@@ -54,7 +54,7 @@ impl Panics {
     }
 
     pub(crate) fn record(&mut self, entry: &Entry) {
-        if let Some(decision) = Decision::of(entry) {
+        if let Some(decision) = SkipDecision::of(entry) {
             self.decisions.insert(entry.index, decision);
         } else if let Some(digest) = StateDigest::of_entry(entry) {
             self.applied_elsewhere = self.applied_elsewhere.max(digest.index);
@@ -69,9 +69,9 @@ impl Panics {
     /// Returns the calls to skip in the next entry, and records them. Fails if the entry is the decision about a step that was applied.
     pub(super) fn admit(&self, entry: &Entry, skipped: &mut Skipped) -> Result<Vec<MachineCall>, ApplyStep> {
         match self.decisions.get(&entry.index) {
-            Some(Decision::Skip(step)) if !skipped.steps.contains(step) => return Err(*step),
-            Some(Decision::ResumeTimers) => skipped.are_timers_suspended = false,
-            Some(Decision::Skip(_)) | None => {}
+            Some(SkipDecision::Skip(step)) if !skipped.steps.contains(step) => return Err(*step),
+            Some(SkipDecision::ResumeTimers) => skipped.are_timers_suspended = false,
+            Some(SkipDecision::Skip(_)) | None => {}
         }
         let mut calls = Vec::from_iter(skipped.are_timers_suspended.then_some(MachineCall::Advance));
         for (_, step) in self.skips().filter(|(_, step)| step.index == entry.index) {
@@ -84,8 +84,8 @@ impl Panics {
 
     fn skips(&self) -> impl Iterator<Item = (LogIndex, ApplyStep)> {
         self.decisions.iter().filter_map(|(index, decision)| match decision {
-            Decision::Skip(step) => Some((*index, *step)),
-            Decision::ResumeTimers => None,
+            SkipDecision::Skip(step) => Some((*index, *step)),
+            SkipDecision::ResumeTimers => None,
         })
     }
 }

@@ -15,7 +15,7 @@ use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
 use crate::types::action::RoleName;
-use crate::types::entry::skip::Decision;
+use crate::types::entry::skip::SkipDecision;
 use crate::types::error::{Refusal, StorageError};
 use crate::types::event::{Event, MembershipChange};
 use crate::types::message::cluster_request::{Attempt, ClusterRequest, Response, Verdict, Version};
@@ -25,7 +25,7 @@ enum Plan {
     Change { change: MembershipChange, deferred: Option<MembershipChange> },
     Transfer(NodeId),
     Activate(u32),
-    Decide(Decision),
+    Decide(SkipDecision),
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -98,8 +98,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             _ if !self.node.has_committed_in_term() => Err(Refusal::NoCommitInTerm),
             _ if !self.is_settled() => Err(Refusal::ChangeInProgress),
             ClusterRequest::Activate { version } => self.check_activation(version).map(|()| Plan::Activate(version)),
-            ClusterRequest::Skip(step) => self.check_decision(Decision::Skip(step)).map(Plan::Decide),
-            ClusterRequest::ResumeTimers => self.check_decision(Decision::ResumeTimers).map(Plan::Decide),
+            ClusterRequest::Skip(step) => self.check_decision(SkipDecision::Skip(step)).map(Plan::Decide),
+            ClusterRequest::ResumeTimers => self.check_decision(SkipDecision::ResumeTimers).map(Plan::Decide),
             ClusterRequest::Remove { id } | ClusterRequest::Promote { id } if self.member_role(id).is_none() => {
                 Err(Refusal::NoMember { id })
             }

@@ -14,7 +14,7 @@ use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::entry::batch::{Batch, BatchHeader};
-use crate::types::entry::skip::{ApplyStep, Decision, MachineCall};
+use crate::types::entry::skip::{ApplyStep, MachineCall, SkipDecision};
 use crate::types::error::Refusal;
 use crate::types::message::cluster_request::Content;
 use crate::types::{Entry, LogIndex, NodeId};
@@ -47,10 +47,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// Checks on the leader that it may append this decision.
-    pub(super) fn check_decision(&self, decision: Decision) -> Result<Decision, Refusal> {
+    pub(super) fn check_decision(&self, decision: SkipDecision) -> Result<SkipDecision, Refusal> {
         match decision {
-            Decision::Skip(step) => self.check_skip(step)?,
-            Decision::ResumeTimers => self.check_resumption()?,
+            SkipDecision::Skip(step) => self.check_skip(step)?,
+            SkipDecision::ResumeTimers => self.check_resumption()?,
         }
         if !self.has_free_space() {
             return Err(Refusal::DiskFull);

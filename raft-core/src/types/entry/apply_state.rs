@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::entry::batch::{BatchHeader, Condition, Stamp};
 use crate::types::entry::origins::Origins;
-use crate::types::entry::skip::{Decision, Skipped};
+use crate::types::entry::skip::{SkipDecision, Skipped};
 use crate::types::error::Refusal;
 use crate::types::log_time::LogTime;
 use crate::types::message::StateDigest;
@@ -89,7 +89,7 @@ impl ApplyState {
             self.disputed = record.dispute_after(self.disputed);
         }
         let Payload::Command(payload) = &entry.payload else { return None };
-        if Decision::of(entry).is_some()
+        if SkipDecision::of(entry).is_some()
             || BatchHeader::of(payload).is_some_and(|batch| !self.origins.admit(entry.index, &batch))
         {
             return None;

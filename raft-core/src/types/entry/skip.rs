@@ -56,8 +56,10 @@ pub struct Skipped {
 /// An entry with the decision of an operator. It is a batch without an origin and without commands, whose header begins with the kind
 /// of the decision (4 bytes) and the step (12 bytes). The leader accepts only numbered batches from others, so no client can forge one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub enum SkipDecision {
+    /// No server applies this step.
     Skip(ApplyStep),
+    /// The suspended timers run again.
     ResumeTimers,
 }
 
@@ -130,10 +132,17 @@ impl fmt::Display for Skipped {
     }
 }
 
-impl Decision {
+impl SkipDecision {
     #[inline]
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         let Payload::Command(payload) = &entry.payload else { return None };
+        Self::from_payload(payload)
+    }
+
+    /// Decodes the bytes of a [`Payload::Command`]. Returns `None` for a batch of commands.
+    #[inline]
+    #[must_use]
+    pub fn from_payload(payload: &[u8]) -> Option<Self> {
         let mut fields = (payload.len() == Batch::HEADER_LEN).then_some(payload)?.strip_suffix(&PADDING)?;
         match fields.try_get_u32_le().ok()? {
             SKIP => ApplyStep::decode(&mut fields).map(Self::Skip),
