@@ -91,7 +91,9 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .replace(
                 "Body::PreVoteResponse(_, response) => response.vote_granted,",
                 "Body::PreVoteResponse(..) => true,",
-            ),
+            )
+            // The third server must stay down, right after its election. Fewer than one seed in a thousand has that.
+            .noticed_by("scenarios::processes::e4_a_long_log_with_a_low_term_wins_against_a_short_log_with_a_high_term"),
         SeededBug::new("LongerLogWins", "E5")
             .effect("Servers vote for the longer log, whatever its last term: a leader without some committed entries.")
             .in_file("raft-core/src/node/paper/election.rs")

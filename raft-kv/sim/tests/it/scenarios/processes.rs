@@ -36,6 +36,19 @@ fn p1_a_paused_leader_serves_no_stale_reads_when_it_continues() {
 }
 
 #[test]
+fn e4_a_long_log_with_a_low_term_wins_against_a_short_log_with_a_high_term() {
+    let long = run(world(3)).leader_at(Time::secs(2));
+    let short = long.0 % 3 + 1;
+    let isolate = |id| InjectedFault::Isolate { target: server(id), lasts: Time::secs(2) };
+    let plan = world(3).with(Time::secs(2), isolate(short)).with(Time::secs(4), isolate(long.0));
+    // The third server raises the term of the short log, and crashes before it can extend that log.
+    let crashed = run(plan.clone()).succeeded(long, Time::secs(4)) + Time::micros(1);
+    let observed = run(plan.with(crashed, InjectedFault::Crash { target: FaultTarget::Leader, down: Time::secs(5) }));
+    assert_ne!(observed.leader_at(Time::secs(6)), long);
+    assert_eq!(observed.leader_at(Time::secs(9)), long);
+}
+
+#[test]
 fn p2_a_server_recovers_from_a_crash_at_any_write() {
     let mut plan = world(3);
     for round in 0..40 {
