@@ -376,8 +376,10 @@ impl ProgramOutput {
     }
 }
 
+/// The variable `PROGRAMS` names another folder, by its absolute path. A test can then use release programs without a build of its own.
 pub fn built_programs() -> PathBuf {
-    Path::new(env!("CARGO_BIN_EXE_server")).parent().unwrap().into()
+    let own = || Path::new(env!("CARGO_BIN_EXE_server")).parent().unwrap().into();
+    std::env::var_os("PROGRAMS").map_or_else(own, PathBuf::from)
 }
 
 pub fn program(name: &str) -> Command {
