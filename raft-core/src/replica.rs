@@ -154,6 +154,8 @@ pub struct Replica<S, T, M> {
     growth: Growth,
     compaction: Compaction,
     snapshot: Option<NewSnapshot>,
+    /// They free the states of cancelled snapshots, which takes long (fault P9).
+    discard_tasks: Vec<SnapshotTask>,
     snapshot_attempts: u64,
     /// A snapshot was requested while it could not begin.
     is_snapshot_requested: bool,
@@ -226,6 +228,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             is_dropping_data: false,
             growth: Growth::default(),
             snapshot: None,
+            discard_tasks: Vec::new(),
             snapshot_attempts: 0,
             restored_bytes: 0,
             is_snapshot_requested: false,

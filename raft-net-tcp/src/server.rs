@@ -1,6 +1,6 @@
 //! The TCP side of a server: a [`Transport`] to the other servers, and the service for remote clients. Both share one port.
 //!
-//! All tasks run on the thread of the server:
+//! The connections to servers run on the thread of the event loop. Those of clients move to the client thread after their handshake:
 //!
 //! ```text
 //!   listener.rs ── handshake ──┬── a server ──> peers.rs:   one task reads ──> Inbox::receive
@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -85,6 +87,8 @@ struct TcpState {
     buffers: Arc<BufferBudget>,
     address: OnceLock<SocketAddr>,
     peers: Mutex<Peers>,
+    /// Until this is set, requests do not need the lock of `peers`, which the event loop uses.
+    has_cut_a_link: AtomicBool,
     clients: Mutex<OpenClients>,
     extension: OnceLock<Extension>,
 }
@@ -114,6 +118,7 @@ impl Tcp {
             buffers: BufferBudget::new(options.connections.client_buffers_bytes_max),
             address: OnceLock::new(),
             peers: Mutex::new(Peers::new(options.connections)),
+            has_cut_a_link: false.into(),
             clients: Mutex::default(),
             extension: OnceLock::new(),
             options,
@@ -156,7 +161,7 @@ impl Tcp {
     /// Opens a further port, for another protocol. It has the certificate and the budgets of this server, and closes when
     /// the server stops. Call it in [`Builder::transport`](crate::Builder::transport).
     ///
-    /// `start` runs once, on the thread of the server. It returns a function that authenticates a connection, and then spawns
+    /// `start` runs once, on the [client thread](Inbox::spawn). It returns a function that authenticates a connection, and then spawns
     /// a task to serve it. Until that function returns, the connection is [anonymous](AnonymousConnections), and has the
     /// [deadline of a handshake](ConnectionLimits::handshake_deadline).
     ///
@@ -182,7 +187,7 @@ impl Tcp {
     }
 
     /// Lets `respond` answer [requests to this one server](crate::Client::ask), which any client may send. It runs on the
-    /// thread of the server, and must change nothing. Only the first call has an effect; before it, each response is empty.
+    /// [client thread](Inbox::spawn), and must change nothing. Only the first call has an effect; before it, each response is empty.
     pub fn extend<F>(&self, respond: impl Fn(&[u8]) -> F + Send + Sync + 'static)
     where
         F: Future<Output = Result<Vec<u8>, Error>> + 'static,
@@ -193,6 +198,7 @@ impl Tcp {
     /// Cuts a link, as a network that loses all packets does. For demonstrations and tests. Returns `false` if it was cut
     /// already.
     pub fn cut(&self, link: Link) -> bool {
+        self.0.has_cut_a_link.store(true, Relaxed);
         lock(&self.0.peers).cut(link)
     }
 
@@ -322,7 +328,9 @@ impl Drop for TcpTransport {
     fn drop(&mut self) {
         self.accepting.abort();
         self.dialing.values().flat_map(|(_, tasks)| tasks).for_each(JoinHandle::abort);
-        lock(&self.endpoint.tcp.clients).close_all();
+        // The client thread first receives the last replies.
+        let tcp = self.endpoint.tcp.clone();
+        self.endpoint.inbox.spawn(async move || lock(&tcp.clients).close_all());
         lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
         self.flush();
     }

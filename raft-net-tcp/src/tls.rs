@@ -16,6 +16,8 @@
 //! The cryptography is from `ring`. `aws-lc-rs` has a post-quantum key exchange, but its C code makes the first build
 //! much longer.
 
+use std::any::Any;
+use std::os::fd::AsFd as _;
 use std::{fmt, io};
 
 use raft_core::NodeId;
@@ -41,9 +43,9 @@ pub enum Tls {}
 
 pub(crate) type Socket = Box<dyn Stream>;
 
-pub(crate) trait Stream: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {}
+pub(crate) trait Stream: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Stream for T {}
+impl<T: Any + AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Stream for T {}
 
 /// The owner of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +69,23 @@ pub(crate) async fn accept(
         None => Ok((Box::new(socket), None)),
         Some(tls) => tls.accept(socket, protocols).await.map(|(socket, owner)| (socket, Some(owner))),
     }
+}
+
+/// Lets the runtime of this thread wait for a socket that another thread has opened. If the process has no file descriptor left for that,
+/// the other thread continues to report when the socket is ready.
+pub(crate) fn move_to_this_thread(socket: &mut Socket) {
+    let Some(stream) = tcp_stream(&mut **socket) else { return };
+    if let Ok(moved) = stream.as_fd().try_clone_to_owned().and_then(|copy| TcpStream::from_std(copy.into())) {
+        *stream = moved;
+    }
+}
+
+fn tcp_stream(socket: &mut dyn Any) -> Option<&mut TcpStream> {
+    #[cfg(feature = "tls")]
+    if !socket.is::<TcpStream>() {
+        return socket.downcast_mut::<tokio_rustls::server::TlsStream<TcpStream>>().map(|stream| stream.get_mut().0);
+    }
+    socket.downcast_mut()
 }
 
 pub(crate) async fn connect(

@@ -9,8 +9,7 @@ use rustix::process::{Resource, getrlimit};
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// The allocator returns free memory only while it is used, so an idle server has to ask for it. Run this on the thread of the server,
-/// which frees the values.
+/// The allocator returns free memory only while it is used, so an idle server has to ask for it.
 pub(super) async fn return_free_memory() {
     loop {
         tokio::time::sleep(Duration::from_millis(500)).await;

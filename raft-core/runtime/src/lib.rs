@@ -47,7 +47,7 @@
 //! ```
 //!
 //! To follow a write, read `raft.rs`, `inbox.rs` and `event_loop.rs`. `supervisor.rs` owns the server's thread, and
-//! starts the event loop again after a repair.
+//! starts the event loop again after a repair. The callers for remote clients share another thread (`client_thread.rs`).
 //!
 //! The server logs with `tracing`, and records the histogram `raft_server_commit_duration_seconds` with `metrics`.
 //! `docs/FAULTS.md` in the repository explains ids such as "fault P4".

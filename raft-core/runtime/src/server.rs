@@ -1,8 +1,11 @@
 //! The threads of a server. Begin with `supervisor.rs`, which opens the storage and runs `event_loop.rs`.
 
+pub(crate) mod availability;
+pub(crate) mod client_thread;
 pub(crate) mod event_loop;
 pub(crate) mod inbox;
 pub(crate) mod machine;
+pub(crate) mod open_batch;
 pub(crate) mod recovery;
 pub(crate) mod server_view;
 pub(crate) mod supervisor;

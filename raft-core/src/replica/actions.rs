@@ -96,7 +96,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match &notice {
             Notice::RoleChanged { .. } => self.on_leader_changed(),
             Notice::Halted(_) => {
-                self.snapshot = None;
+                self.end_snapshot(true);
                 self.transport.discard_data();
                 self.own_writes.halt(&mut self.replies);
                 self.revoke_reads(Refusal::Halted);

@@ -95,8 +95,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     /// The state machine has captured the state with this digest.
-    pub(super) fn snapshot_frozen(&mut self, state: Digest, frozen: FrozenState) {
-        let Some(snapshot) = &mut self.snapshot else { return };
+    pub(super) fn snapshot_frozen(&mut self, id: SnapshotId, state: Digest, frozen: FrozenState) {
+        let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == id) else {
+            // The snapshot was cancelled meanwhile.
+            return self.discard_tasks.push(SnapshotTask::discard(id, frozen));
+        };
         snapshot.meta.state = Some(state);
         snapshot.phase = Phase::Producing;
         snapshot.verify = Some(frozen.verify);
@@ -107,7 +110,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub fn finish_snapshot_task(&mut self, task: SnapshotTask) {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == task.snapshot) else { return };
         match task.step {
-            SnapshotStep::Write(_) | SnapshotStep::Verify(..) => snapshot.task = Some(task),
+            SnapshotStep::Write(_) | SnapshotStep::Verify(..) | SnapshotStep::Discard(_) => snapshot.task = Some(task),
             SnapshotStep::Failed(event) => self.handle(event),
             SnapshotStep::Done if snapshot.phase == Phase::Producing => snapshot.phase = Phase::Writing,
             SnapshotStep::Done => {
@@ -175,8 +178,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// The snapshot is installed, or has failed.
     pub(super) fn end_snapshot(&mut self, has_failed: bool) {
-        if self.snapshot.take().is_none() {
-            return;
+        let Some(NewSnapshot { id, task, verify, .. }) = self.snapshot.take() else { return };
+        if task.is_some() || verify.is_some() {
+            self.discard_tasks.push(SnapshotTask::discard(id, (task, verify)));
         }
         if has_failed {
             self.compaction.retry_at = self.node.now().saturating_add(self.election_timeouts(RETRY_TIMEOUTS));

@@ -71,7 +71,7 @@ pub trait StateMachine {
     /// Answers the encoded query of a remote client from the current state.
     fn query(&self, query: &[u8]) -> Bytes;
 
-    /// Whether every [`query`](Self::query) ends within a few milliseconds. Queries then run on the thread that sends heartbeats,
+    /// Whether every [`query`](Self::query) ends within a few milliseconds. Queries then run on the thread that all remote clients share,
     /// which saves two thread switches. Default: `false`, so they run on other threads (fault A6).
     fn has_fast_queries(&self) -> bool {
         false
@@ -129,8 +129,8 @@ pub trait StateMachine {
         None
     }
 
-    /// Frees a part of the memory that only a finished snapshot has needed. It is called once per tick, on the event loop, so it must
-    /// be fast. It must not change replies, digests or snapshots. Default: does nothing.
+    /// Frees a part of the memory that only a finished snapshot has needed. It is called once per tick, and commands and reads
+    /// wait for it. It must not change replies, digests or snapshots. Default: does nothing.
     fn release_memory(&mut self) {}
 
     /// Replaces [`apply`](Self::apply) for a command that has panicked, and that an operator has

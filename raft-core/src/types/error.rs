@@ -6,6 +6,7 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::types::entry::skip::{ApplyStep, MachinePanic};
+use crate::types::readiness::Readiness;
 use crate::types::version::Versions;
 use crate::types::{LineageId, LogIndex, NodeId};
 
@@ -193,6 +194,9 @@ pub enum Refusal {
         /// The first such member.
         id: NodeId,
     },
+    /// This server has not been ready for some seconds, and has applied nothing in that time (fault K3).
+    #[error("{0}: use another server")]
+    Unavailable(Readiness),
 }
 
 fn missing_hint(missing: Option<NodeId>) -> String {

@@ -7,7 +7,7 @@ impl Value {
     /// Adds to the number in `value`, or to `b'0'`. Returns the sum, and the new value with the type of the old one.
     pub(crate) fn plus(value: Option<&[u8]>, amount: i64) -> Option<(i64, Self)> {
         let literal = match value {
-            // Decoding a large literal would block the event loop.
+            // Decoding a large literal would take long.
             Some(value) if value.len() > NUMBER_BYTES_MAX => return None,
             Some(value) => Literal::decode(value).ok()?,
             None => Literal::Bytes(b"0".to_vec()),

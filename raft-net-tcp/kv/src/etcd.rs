@@ -6,7 +6,7 @@
 //! | calls | `call.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
 //! | services | `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs` | translation to operations and queries |
 //!
-//! This file routes a call to its service. Everything runs on the thread of the server, except the work on large responses.
+//! This file routes a call to its service. Everything runs on the client thread, except the work on large responses.
 //!
 //! Keys and values are bytes literals. `docs/ETCD.md` lists the differences from etcd.
 
@@ -100,10 +100,10 @@ impl Handler {
             "/etcdserverpb.KV/DeleteRange" => self.unary(call, Self::delete_range).await,
             "/etcdserverpb.KV/Txn" => self.unary(call, Self::txn).await,
             "/etcdserverpb.KV/Compact" => self.unary(call, Self::compact).await,
-            "/etcdserverpb.Watch/Watch" => self.watch(call).await,
+            "/etcdserverpb.Watch/Watch" => self.while_available(self.watch(call)).await,
             "/etcdserverpb.Lease/LeaseGrant" => self.unary(call, Self::grant).await,
             "/etcdserverpb.Lease/LeaseRevoke" => self.unary(call, Self::revoke).await,
-            "/etcdserverpb.Lease/LeaseKeepAlive" => self.keep_alive(call).await,
+            "/etcdserverpb.Lease/LeaseKeepAlive" => self.while_available(self.keep_alive(call)).await,
             "/etcdserverpb.Lease/LeaseTimeToLive" => self.unary(call, Self::time_to_live).await,
             "/etcdserverpb.Lease/LeaseLeases" => self.unary(call, Self::leases).await,
             "/etcdserverpb.Cluster/MemberList" => self.unary(call, Self::member_list).await,
@@ -114,9 +114,18 @@ impl Handler {
             "/v3electionpb.Election/Campaign" => self.unary(call, Self::campaign).await,
             "/v3electionpb.Election/Proclaim" => self.unary(call, Self::proclaim).await,
             "/v3electionpb.Election/Leader" => self.unary(call, Self::leader).await,
-            "/v3electionpb.Election/Observe" => self.observe(call).await,
+            "/v3electionpb.Election/Observe" => self.while_available(self.observe(call)).await,
             "/v3electionpb.Election/Resign" => self.unary(call, Self::resign).await,
             _ => Err(error::unimplemented(method)),
+        }
+    }
+
+    /// Ends a stream once this server is unavailable (fault K3). The text is none of etcd's, so clients resume it on another server.
+    async fn while_available(&self, stream: impl Future<Output = Result<(), Status>>) -> Result<(), Status> {
+        tokio::select! {
+            biased;
+            error = self.server.store.inbox.unavailable() => Err(Status::unavailable(error.to_string())),
+            result = stream => result,
         }
     }
 
@@ -140,7 +149,7 @@ impl Handler {
     }
 }
 
-/// Slow work runs on another thread, so that it delays no heartbeat (fault P4).
+/// Slow work runs on another thread, so that it delays no other client.
 async fn off_event_loop_if<R: Send + 'static>(
     is_slow: bool,
     work: impl FnOnce() -> R + Send + 'static,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use raft_core::error::Refusal;
+use raft_core::status::Readiness;
 use tokio::time::sleep;
 use tracing::info;
 
@@ -143,7 +144,11 @@ impl Client {
                 }
                 self.turn_from(server, search);
             }
-            Refusal::Halted => {
+            Refusal::Unavailable(Readiness::CatchingUp | Readiness::NoMember) => {
+                search.last_error = ClientError::Refused(refusal);
+                self.turn_from(server, search);
+            }
+            Refusal::Halted | Refusal::Unavailable(_) => {
                 search.last_error = ClientError::NoLeader;
                 self.turn_from(server, search);
             }

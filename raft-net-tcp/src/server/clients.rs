@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::future::{Future as _, poll_fn};
 use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -27,7 +28,7 @@ use super::requests::PendingResponse;
 use super::{Endpoint, Link, TcpState, discard, lock, malformed};
 use crate::buffer_budget::BufferShare;
 use crate::codec;
-use crate::tls::Socket;
+use crate::tls::{Socket, move_to_this_thread};
 use crate::wire::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind, FrameReader};
 use crate::wire::handshake::{ClientIdentity, HandshakeRefusal};
 use crate::wire::protocol::{ClientRequest, CloseReason, RequestBody, RequestProgress, Response, ResponseBody};
@@ -188,12 +189,13 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn serve_client(&self, client: ClientIdentity, socket: Socket, mut frames: FrameReader) {
+    pub(super) fn serve_client(&self, client: ClientIdentity, mut socket: Socket, mut frames: FrameReader) {
         let (now, usage) = (Instant::now(), Usage::new());
         let place = self.count_client(client, &usage);
         let endpoint = Self { inbox: self.inbox.failing_without_leader(), ..self.clone() };
         frames.set_cap(CLIENT_FRAME_BYTES_MAX);
         self.inbox.spawn(move || {
+            move_to_this_thread(&mut socket);
             let ((input, output), options) = (split(socket), &endpoint.tcp.options);
             let queue =
                 SendQueue::new(options.delay, CLIENT_FRAME_BYTES_MAX, options.connections.client_queue_bytes_max);
@@ -336,7 +338,8 @@ impl ClientTask {
     }
 
     fn is_cut(&self) -> bool {
-        lock(&self.endpoint.tcp.peers).cut_links.contains(&Link::Client(self.client.id))
+        let tcp = &self.endpoint.tcp;
+        tcp.has_cut_a_link.load(Relaxed) && lock(&tcp.peers).cut_links.contains(&Link::Client(self.client.id))
     }
 
     fn update_usage(&mut self, context: &Context<'_>, received: Option<Instant>) -> Result<(), Option<CloseReason>> {
@@ -380,7 +383,7 @@ impl ClientTask {
     }
 }
 
-/// More responses wait for the next turn of the task, so that they do not delay heartbeats (fault P4).
+/// More responses wait for the next turn of the task, so that they do not delay other clients.
 const RESPONSE_BYTES_PER_TURN: usize = 256 << 10;
 
 /// Only this number of connections is compared for a new one, so that many handshakes do not block the loop (fault P4).

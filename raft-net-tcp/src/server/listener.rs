@@ -21,7 +21,8 @@ use crate::wire::handshake::HandshakeError;
 #[derive(Debug)]
 pub(super) struct Listener {
     pub(super) address: SocketAddr,
-    socket: TcpListener,
+    /// The thread that accepts registers it with its own runtime.
+    socket: std::net::TcpListener,
     tls: Option<Tls>,
     /// For ALPN.
     pub(super) protocols: &'static [&'static str],
@@ -36,7 +37,7 @@ impl Listener {
             // Accepted sockets inherit this. It ends the connections of vanished clients that only wait, such as watchers.
             socket.set_keepalive(true)?;
             socket.bind(address)?;
-            let socket = socket.listen(BACKLOG)?;
+            let socket = socket.listen(BACKLOG)?.into_std()?;
             Ok(Self { address: socket.local_addr()?, socket, tls, protocols: &[], limits })
         };
         bind().map_err(|source: io::Error| match source.kind() {
@@ -51,7 +52,11 @@ impl Listener {
         self,
         handshake: impl Fn(Socket, Option<CertificateOwner>) -> H + 'static,
     ) {
-        let Self { socket: listener, tls, protocols, limits, .. } = self;
+        let Self { address, socket, tls, protocols, limits } = self;
+        let listener = match TcpListener::from_std(socket) {
+            Ok(listener) => listener,
+            Err(source) => return warn!("{}", TcpError::Listen { address, source }),
+        };
         let ConnectionLimits { handshakes_max, handshake_deadline, .. } = limits;
         let shared = Rc::new((tls, handshake, RefCell::new(LogLimit::default())));
         let mut handshakes = AnonymousConnections::new(handshakes_max);

@@ -19,7 +19,7 @@ use super::clients::Usage;
 use super::{Endpoint, Link, lock};
 use crate::address::connect_tcp;
 use crate::client::deadline_after;
-use crate::tls::Socket;
+use crate::tls::{Socket, move_to_this_thread};
 use crate::wire::frame::FrameKind;
 use crate::wire::handshake::{self, ClientIdentity, HandshakeError, HandshakeRefusal, Hello};
 
@@ -68,7 +68,9 @@ impl Endpoint {
     }
 
     /// Ends when one side closes, when the tunnel is idle for too long, or when it must make room.
-    async fn copy_both_ways(&self, near: Socket, far: Socket, usage: &Arc<Mutex<Usage>>) {
+    async fn copy_both_ways(&self, mut near: Socket, mut far: Socket, usage: &Arc<Mutex<Usage>>) {
+        move_to_this_thread(&mut near);
+        move_to_this_thread(&mut far);
         let ((mut near_input, mut near_output), (mut far_input, mut far_output)) = (split(near), split(far));
         let mut copying = pin!(async {
             tokio::select! {

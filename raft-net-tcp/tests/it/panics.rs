@@ -93,21 +93,21 @@ async fn a6_a_remote_query_that_hangs_blocks_neither_the_event_loop_nor_other_qu
 async fn p4_a_slow_query_on_the_event_loop_is_reported() {
     let log = Log::default();
     let (raft, _) = faulty_server(&log).await;
-    let inbox = raft.inbox().clone();
-    raft.inbox().spawn(async move || drop(inbox.read(|faulty: &Faulty| faulty.query(b"slow")).await));
+    raft.inbox().inspect(|_| Faulty.query(b"slow")).await.unwrap();
     log.wait_for("the event loop was busy").await;
 }
 
 #[tokio::test]
-async fn p4_the_event_loop_does_not_wait_for_all_ready_clients() {
+async fn p9_the_event_loop_does_not_wait_for_a_client() {
     let (raft, _) = faulty_server(&Log::default()).await;
-    let (inbox, (sender, finished_tasks)) = (raft.inbox().clone(), tokio::sync::oneshot::channel());
+    let (begin, begun) = tokio::sync::oneshot::channel();
+    let (_end, ended) = std::sync::mpsc::channel::<()>();
+    let inbox = raft.inbox().clone();
     raft.inbox().spawn(async move || {
-        let finished = std::sync::Arc::new(std::sync::atomic::AtomicU32::new(0));
-        for counter in vec![finished.clone(); 1000] {
-            tokio::task::spawn_local(async move { counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed) });
-        }
-        sender.send(inbox.inspect(move |_| finished.load(std::sync::atomic::Ordering::Relaxed)).await).unwrap();
+        let _write = inbox.write(b"of the client".into());
+        begin.send(()).unwrap();
+        ended.recv().unwrap_err();
     });
-    assert!(finished_tasks.await.unwrap().unwrap() < 200);
+    begun.await.unwrap();
+    tokio::time::timeout(PATIENCE, raft.with_timeout(PATIENCE).write(b"other".into())).await.unwrap().unwrap();
 }

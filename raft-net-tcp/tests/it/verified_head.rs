@@ -174,7 +174,7 @@ async fn a_head_covers_only_committed_blocks() {
     assert!(matches!(&refused, ProofResponse::NoProof(reason) if *reason == not_yet), "{refused:?}");
 }
 
-/// The server creates one proof per iteration of its event loop.
+/// The server creates one proof at a time.
 #[tokio::test]
 async fn proofs_do_not_block_other_requests() {
     let (_dir, cluster) = start();

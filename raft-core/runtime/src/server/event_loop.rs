@@ -27,6 +27,7 @@ use crate::backup::check_not_restoring;
 use crate::error::ServerError;
 use crate::server::inbox::{Job, Shared, Write};
 use crate::server::machine::{MachineLock, SharedMachine};
+use crate::server::open_batch::OpenBatch;
 use crate::server::supervisor::SharedTransport;
 use crate::server::workers::Worker;
 
@@ -34,7 +35,6 @@ mod callers;
 mod clock;
 mod commit_timer;
 mod notice_log;
-mod open_batch;
 mod outputs;
 mod shutdown;
 
@@ -42,7 +42,6 @@ use callers::{Caller, Callers};
 use clock::{BusyWarning, LeaseClock};
 use commit_timer::CommitTimer;
 use notice_log::NoticeLog;
-use open_batch::OpenBatch;
 
 pub(crate) struct EventLoop<A: Replicated, S> {
     shared: Arc<Shared>,
@@ -56,6 +55,8 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     /// `Some` while a task runs, with the number of applied commands at the last tick in that time.
     task_progress: Option<Option<u64>>,
     last_task: Instant,
+    /// The last applied entry and the number of applied commands, at the last report of the availability.
+    last_reported: (LogIndex, u64),
     start: Instant,
     clock_offset: Duration,
     /// The last entry that the watchers know of.
@@ -108,6 +109,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             snapshot_thread,
             task_progress: None,
             last_task: Instant::now(),
+            last_reported: (LogIndex(0), 0),
             start: Instant::now(),
             clock_offset: Duration::ZERO,
             announced: LogIndex(0),
@@ -201,6 +203,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
     }
 
     fn tick(&mut self) {
+        self.shared.queues().is_collecting = false;
         let receiving = take(&mut self.shared.queues().receiving);
         receiving.into_iter().for_each(|peer| self.replica.receiving(peer));
         if self.lease_clock.is_some() {
@@ -224,6 +227,11 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.machine.unlocked.notify_waiters();
         self.continue_snapshots();
         self.publish_status();
+        self.report_availability();
+        if self.task_progress.is_none() && self.initial_command.is_none() && !self.replica.is_halted() {
+            let machine = self.machine.clone();
+            self.machine_thread.run_detached(move || machine.release_memory());
+        }
     }
 
     /// Call this before all other events, so that a lease ends in time.
@@ -294,18 +302,24 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 
     fn take_inbox(&mut self) {
         let (mut messages, mut writes) = take(&mut self.buffers);
-        let jobs = {
+        let (jobs, inspection) = {
             let mut queues = self.shared.queues();
             swap(&mut queues.messages, &mut messages);
-            swap(&mut queues.writes, &mut writes);
-            self.callers.unconfirmed.append(&mut queues.reads);
+            if !queues.is_collecting {
+                swap(&mut queues.writes, &mut writes);
+                self.callers.unconfirmed.append(&mut queues.reads);
+            }
             self.clock_offset = queues.clock_offset;
-            take(&mut queues.jobs)
+            (take(&mut queues.jobs), queues.inspections.pop_front())
         };
         // After the reads have begun: they must not use a lease that ended before.
         self.count_lease_ticks();
         messages.drain(..).for_each(|message| self.replica.receive(message));
         jobs.into_iter().for_each(|job| self.run_job(job));
+        if let Some(look) = inspection {
+            look(&mut self.replica);
+            self.shared.woken.notify_one();
+        }
         if self.replica.blocking_panic().is_some() || self.has_initial_state(!writes.is_empty()) {
             self.submit(&mut writes);
             if let Some(request) = self.callers.begin_reads() {
@@ -360,7 +374,6 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             Job::CheckStoppable(server, caller) => {
                 self.replica.check_stoppable(self.callers.insert(Caller::Change(caller)), server);
             }
-            Job::Inspect(look) => look(&mut self.replica),
             Job::Snapshot(caller) => {
                 self.callers.snapshots.push((self.replica.node().last_applied(), caller));
                 self.continue_snapshots();

@@ -25,6 +25,8 @@ use tokio::task::spawn_local;
 use crate::error::{Error, Rejection, ServerError};
 use crate::handle::status::StatusWatch;
 use crate::options::RaftOptions;
+use crate::server::availability::Availability;
+use crate::server::client_thread::ClientThread;
 use crate::server::machine::MachineLock;
 use crate::server::server_view::ServerView;
 
@@ -44,6 +46,10 @@ pub(crate) struct Shared {
     pub(crate) address: OnceLock<String>,
     queues: Mutex<Queues>,
     pub(crate) woken: Notify,
+    /// Notified when [`Queues::is_collecting`] is set.
+    pub(crate) collecting: Notify,
+    /// Notified periodically while [`Queues::availability`] has a refusal.
+    pub(crate) refusing: Notify,
     pub(crate) state: watch::Sender<ServerState>,
     pub(crate) status: watch::Sender<Arc<Option<Status>>>,
     /// Changes whenever entries were applied, or a snapshot was restored.
@@ -76,6 +82,11 @@ pub(crate) struct Queues {
     pub(crate) writes: VecDeque<Write>,
     pub(crate) reads: Vec<Waiting<ConfirmedState>>,
     pub(crate) jobs: Vec<Job>,
+    /// The event loop runs one per iteration, so that their costs do not add up between two heartbeats (fault P9).
+    pub(crate) inspections: VecDeque<Inspection>,
+    /// The client thread still adds to `writes` and `reads`, so the event loop leaves them until its next tick.
+    pub(crate) is_collecting: bool,
+    pub(crate) availability: Availability,
     last_write: u64,
     pub(crate) is_stopping: bool,
     /// Whether the server stops without a record of its state, as in a crash.
@@ -100,7 +111,6 @@ pub(crate) enum Job {
     Change(ClusterRequest, Waiting<()>),
     CheckStoppable(NodeId, Waiting<()>),
     Snapshot(Waiting<()>),
-    Inspect(Inspection),
 }
 
 type Inspection = Box<dyn FnOnce(&mut dyn ServerView) + Send>;
@@ -112,6 +122,8 @@ pub(crate) struct Waiting<T> {
     /// `None`: the request fails only if the server makes no progress.
     pub(crate) timeout: Option<Duration>,
     pub(crate) needs_leader: bool,
+    /// Whether this is a write or a read from the client thread.
+    pub(crate) is_remote: bool,
 }
 
 /// A state that has all writes which were complete when a read began.
@@ -194,7 +206,7 @@ impl Inbox {
     /// The query runs on a blocking thread of the current Tokio runtime, unless it is [fast](raft_core::StateMachine::has_fast_queries).
     pub async fn query(&self, query: &[u8]) -> Result<(LogIndex, Option<Digest>, Bytes), Error> {
         let ConfirmedState { machine, index, digest } = self.confirm().await?;
-        Ok((index, digest, machine.query(self.timeout, query).await?))
+        Ok((index, digest, machine.query(self, query).await?))
     }
 
     /// Like [`query`](Self::query), but without an encoding: `read` gets the state machine, which must have the type `M`.
@@ -202,13 +214,13 @@ impl Inbox {
     /// `read` runs on the calling thread. After 2 ms of such reads, the other tasks of that thread run first (fault P6).
     pub async fn read<M: Any, R>(&self, read: impl Fn(&M) -> R) -> Result<R, Error> {
         let machine = self.confirm().await?.machine;
-        Ok(machine.read_in_turn(self.timeout, |machine| machine.downcast().map(&read)).await??)
+        Ok(machine.read_in_turn(self, |machine| machine.downcast().map(&read)).await??)
     }
 
     /// Like [`read`](Self::read), but with the guarantees of [`Raft::read_local`](crate::Raft::read_local).
     pub async fn read_local<M: Any, R>(&self, read: impl Fn(&M) -> R) -> Result<R, Error> {
         let machine = self.machine().await?;
-        Ok(machine.read_in_turn(self.timeout, |machine| machine.downcast().map(&read)).await??)
+        Ok(machine.read_in_turn(self, |machine| machine.downcast().map(&read)).await??)
     }
 
     /// Completes once entries were applied, or a snapshot was restored, after this call. With [`read_local`](Self::read_local), this
@@ -236,7 +248,12 @@ impl Inbox {
         look: impl FnOnce(&mut dyn ServerView) -> R + Send + 'static,
     ) -> Result<R, Error> {
         let (sender, result) = oneshot::channel();
-        self.push_job(Job::Inspect(Box::new(|server| drop(sender.send(look(server))))))?;
+        let inspection: Inspection = Box::new(|server| {
+            if !sender.is_closed() {
+                drop(sender.send(look(server)));
+            }
+        });
+        self.shared.push(|queues| queues.check_open().map(|()| queues.inspections.push_back(inspection)))?;
         result.await.map_err(|_| self.shared.queues().closed.clone().unwrap_or(Rejection::Recovering.into()))
     }
 
@@ -246,11 +263,12 @@ impl Inbox {
         lock(&self.shared.remarks).clone()
     }
 
-    /// Runs a task on the thread of the server until the server stops. Its requests then need no other thread. The task
-    /// must not block, and may call [`spawn_local`]. Such tasks have a run queue of their own, so that thousands of them
-    /// do not delay heartbeats (fault P4).
+    /// Runs a task on the *client thread* until the server stops. That thread serves all remote clients, and has a Tokio runtime of its
+    /// own. The task may call [`spawn_local`]. If it blocks, it delays the other clients, but no heartbeat (fault P9).
+    ///
+    /// The writes and reads of these tasks reach the server in batches, and fail while it is [unavailable](Self::check_available).
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
-        drop(self.shared.tasks.send(Box::new(|| drop(spawn_local(task())))));
+        self.shared.on_client_thread(|| drop(spawn_local(async { task().await })));
     }
 }
 
@@ -262,6 +280,8 @@ impl Inbox {
             address: OnceLock::new(),
             queues: Mutex::default(),
             woken: Notify::new(),
+            collecting: Notify::new(),
+            refusing: Notify::new(),
             state: watch::Sender::new(ServerState::Starting),
             status: watch::Sender::default(),
             applied: watch::Sender::new(()),
@@ -273,11 +293,11 @@ impl Inbox {
 
     pub(crate) fn write_in(&self, term: Option<Term>, command: Vec<u8>) -> WriteFuture {
         let (caller, result) = self.waiting(self.timeout);
-        let number = self.shared.push(|queues| {
+        let number = self.shared.push_request(caller.is_remote, |queues| {
             queues.last_write = queues.last_write.saturating_add(1);
-            match &queues.closed {
-                None => queues.writes.push_back(Write { number: queues.last_write, command, term, caller }),
-                Some(error) => caller.finish(Err(error.clone())),
+            match queues.admit(&caller) {
+                Ok(()) => queues.writes.push_back(Write { number: queues.last_write, command, term, caller }),
+                Err(error) => caller.finish(Err(error)),
             }
             queues.last_write
         });
@@ -291,29 +311,24 @@ impl Inbox {
 
     pub(crate) async fn confirm(&self) -> Result<ConfirmedState, Error> {
         let (caller, result) = self.waiting(self.timeout);
-        self.shared.push(|queues| queues.check_open().map(|()| queues.reads.push(caller)))?;
+        self.shared
+            .push_request(caller.is_remote, |queues| queues.admit(&caller).map(|()| queues.reads.push(caller)))?;
         result.await.unwrap_or(Err(ServerError::Panicked.into()))
     }
 
     pub(crate) async fn request(&self, timeout: Duration, job: impl FnOnce(Waiting<()>) -> Job) -> Result<(), Error> {
         let (caller, result) = self.waiting(Some(self.timeout.unwrap_or(timeout)));
-        self.push_job(job(caller))?;
+        // An operator may need this request to make the server available.
+        self.push_job(job(Waiting { is_remote: false, ..caller }))?;
         result.await.unwrap_or(Err(Error::OutcomeUnknown))
     }
 
     /// Waits while the server starts, but not while it recovers: that may need the other servers.
     pub(crate) async fn machine(&self) -> Result<Arc<MachineLock>, Error> {
-        let current = |state: &ServerState| match state {
-            ServerState::Running(machine) => Some(Ok(machine.clone())),
-            ServerState::Starting => None,
-            ServerState::Disputed(refusal) => Some(Err((*refusal).into())),
-            ServerState::Recovering => Some(Err(Rejection::Recovering.into())),
-            ServerState::Halted(error) | ServerState::Stopped(error) => Some(Err(error.clone().into())),
-        };
-        let mut found = current(&self.shared.state.borrow());
+        let mut found = self.shared.state.borrow().machine();
         if found.is_none() {
             let is_found = |state: &ServerState| {
-                found = current(state);
+                found = state.machine();
                 found.is_some()
             };
             drop(self.shared.state.subscribe().wait_for(is_found).await);
@@ -327,7 +342,8 @@ impl Inbox {
 
     fn waiting<T>(&self, timeout: Option<Duration>) -> (Waiting<T>, oneshot::Receiver<Result<T, Error>>) {
         let (sender, result) = oneshot::channel();
-        (Waiting { sender, since: Instant::now(), timeout, needs_leader: self.needs_leader }, result)
+        let is_remote = ClientThread::is_current(&self.shared);
+        (Waiting { sender, since: Instant::now(), timeout, needs_leader: self.needs_leader, is_remote }, result)
     }
 }
 
@@ -342,18 +358,35 @@ impl Shared {
         lock(&self.queues)
     }
 
-    /// Wakes the event loop, unless an earlier input has.
     fn push<R>(&self, push: impl FnOnce(&mut Queues) -> R) -> R {
+        let result = push(&mut self.queues());
+        self.woken.notify_one();
+        result
+    }
+
+    /// Adds a write or a read. The first one wakes the event loop, or on the client thread, begins to collect a batch.
+    fn push_request<R>(&self, is_remote: bool, push: impl FnOnce(&mut Queues) -> R) -> R {
         let mut queues = self.queues();
-        let was_empty = queues.messages.is_empty() && queues.writes.is_empty() && queues.reads.is_empty();
-        let (writes, result) = (queues.writes.len(), push(&mut queues));
-        // Writes stay here while the replica has no room, so only further writes can rely on them.
-        let is_awake = !was_empty && (writes == 0 || queues.writes.len() > writes);
+        let was_collecting = queues.is_collecting;
+        let is_collecting = is_remote && (was_collecting || queues.requests() == 0);
+        queues.is_collecting = is_collecting;
+        // Writes stay here while the replica has no room, so a read cannot rely on them.
+        let were_empty = (queues.writes.is_empty(), queues.reads.is_empty());
+        let result = push(&mut queues);
+        let is_first = were_empty != (queues.writes.is_empty(), queues.reads.is_empty());
         drop(queues);
-        if !is_awake {
+        if is_collecting && !was_collecting {
+            self.collecting.notify_one();
+        } else if !is_collecting && (is_first || was_collecting) {
             self.woken.notify_one();
         }
         result
+    }
+
+    /// The closures run in the order of the calls.
+    pub(crate) fn on_client_thread(&self, run: impl FnOnce() + Send + 'static) {
+        // Fails once the server has stopped.
+        drop(self.tasks.send(Box::new(run)));
     }
 
     pub(crate) fn waker(self: &Arc<Self>) -> Waker {
@@ -376,6 +409,7 @@ impl Shared {
         queues.closed = Some(error.clone());
         let Queues { writes, reads, jobs, .. } = &mut *queues;
         let (writes, reads, jobs) = (std::mem::take(writes), std::mem::take(reads), std::mem::take(jobs));
+        let _inspections = std::mem::take(&mut queues.inspections);
         drop(queues);
         writes.into_iter().for_each(|write| write.caller.finish(Err(error.clone())));
         reads.into_iter().for_each(|caller| caller.finish(Err(error.clone())));
@@ -405,7 +439,29 @@ impl Wake for Shared {
     }
 }
 
+impl ServerState {
+    /// The state machine, or why it cannot be read. `None` while the server starts.
+    pub(crate) fn machine(&self) -> Option<Result<Arc<MachineLock>, Error>> {
+        match self {
+            Self::Running(machine) => Some(Ok(machine.clone())),
+            Self::Starting => None,
+            Self::Disputed(refusal) => Some(Err((*refusal).into())),
+            Self::Recovering => Some(Err(Rejection::Recovering.into())),
+            Self::Halted(error) | Self::Stopped(error) => Some(Err(error.clone().into())),
+        }
+    }
+}
+
 impl Queues {
+    pub(crate) fn requests(&self) -> usize {
+        self.writes.len().saturating_add(self.reads.len())
+    }
+
+    fn admit<T>(&self, caller: &Waiting<T>) -> Result<(), Error> {
+        self.check_open()?;
+        self.availability.refusal().filter(|_| caller.is_remote).map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+
     fn check_open(&self) -> Result<(), Error> {
         self.closed.clone().map_or(Ok(()), Err)
     }

@@ -4,7 +4,7 @@
 //! harms nobody else. A caller never blocks on the lock: it waits asynchronously until a batch is applied. The
 //! next batch then leaves it a moment, so that slow commands do not starve it.
 //!
-//! The query of a remote client arrives on the thread of the event loop, so it moves to another one (fault A6).
+//! The query of a remote client arrives on the thread that all clients share. Unless it is fast, it moves to another one (fault A6).
 
 use std::any::Any;
 use std::cell::Cell;
@@ -25,7 +25,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::{spawn_blocking, yield_now};
 
 use crate::error::{Error, Rejection, ServerError};
-use crate::server::inbox::STALL_MAX;
+use crate::server::inbox::{Inbox, STALL_MAX};
 use crate::server::workers::Serve;
 
 pub(crate) trait AnyMachine: StateMachine + Any + Send + Sync {}
@@ -125,12 +125,13 @@ impl<M: ?Sized> MachineLock<M> {
 }
 
 impl MachineLock {
-    pub(crate) async fn query(self: Arc<Self>, timeout: Option<Duration>, query: &[u8]) -> Result<Bytes, Error> {
+    pub(crate) async fn query(self: Arc<Self>, inbox: &Inbox, query: &[u8]) -> Result<Bytes, Error> {
         if self.has_fast_queries {
-            return self.read_in_turn(timeout, |machine| machine.query(query)).await;
+            return self.read_in_turn(inbox, |machine| machine.query(query)).await;
         }
         let permit = self.query_threads.clone().acquire_owned().await;
         let query = query.to_vec();
+        let timeout = inbox.timeout;
         let answer = spawn_blocking(move || {
             let _permit = permit;
             Handle::current().block_on(self.read(timeout, |machine| machine.query(&query)))
@@ -139,13 +140,9 @@ impl MachineLock {
         answer.await.map_err(|_| ServerError::ShutDown)?
     }
 
-    /// Reads for a remote client. That usually happens on the thread of the event loop, and many reads can become ready at once. So they
-    /// share a time limit, after which the other tasks run first (fault P6).
-    pub(crate) async fn read_in_turn<R>(
-        &self,
-        timeout: Option<Duration>,
-        read: impl Fn(&dyn AnyMachine) -> R,
-    ) -> Result<R, Error> {
+    /// Reads for a remote client. Many reads can become ready at once. So they share a time limit, after which the other
+    /// clients on the thread run first (fault P6).
+    pub(crate) async fn read_in_turn<R>(&self, inbox: &Inbox, read: impl Fn(&dyn AnyMachine) -> R) -> Result<R, Error> {
         thread_local! {
             /// The number of the current turn, and the time that its reads have taken.
             static TURN: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
@@ -161,12 +158,17 @@ impl MachineLock {
             TURN.set((turn, spent.saturating_add(start.elapsed())));
             Ok(result)
         };
-        // A remote watcher must outlast the restore of a large snapshot.
-        let timeout = timeout.or(Some(Duration::MAX));
+        let timeout = inbox.timeout.or(Some(inbox.options().election_timeout));
         loop {
-            let turn = match self.read(timeout, read_if_in_time).await? {
-                Ok(result) => return Ok(result),
-                Err(turn) => turn,
+            let turn = match self.read(timeout, read_if_in_time).await {
+                Ok(Ok(result)) => return Ok(result),
+                Ok(Err(turn)) => turn,
+                // Without a timeout of its own, the read waits as long as the server is available.
+                Err(Error::NotApplied(Rejection::Timeout)) if inbox.timeout.is_none() => {
+                    inbox.check_available()?;
+                    continue;
+                }
+                Err(error) => return Err(error),
             };
             yield_now().await;
             if TURN.get().0 == turn {
@@ -191,6 +193,15 @@ impl<M: StateMachine> MachineLock<M> {
     ) -> Result<Arc<Self>, StartError> {
         let reader = open(&self.machine.read().unwrap_or_else(PoisonError::into_inner))?;
         Ok(reader.map_or_else(|| self.clone(), |reader| SharedMachine::new(reader).lock))
+    }
+
+    /// Does not wait for a reader, because a waiting writer keeps other readers out.
+    pub(crate) fn release_memory(&self) {
+        if let Ok(mut machine) = self.machine.try_write() {
+            machine.release_memory();
+            drop(machine);
+            self.unlocked.notify_waiters();
+        }
     }
 
     /// Drops the state machine, although readers may still have this lock. The next run can then open its database.
@@ -265,14 +276,8 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         self.read().size()
     }
 
-    /// The event loop must not wait for a reader.
-    fn release_memory(&mut self) {
-        if let Ok(mut machine) = self.lock.machine.try_write() {
-            machine.release_memory();
-            drop(machine);
-            self.lock.unlocked.notify_waiters();
-        }
-    }
+    /// The replica calls this on the event loop, which has [`MachineLock::release_memory`] run on another thread instead (fault P9).
+    fn release_memory(&mut self) {}
 
     fn has_fast_queries(&self) -> bool {
         self.lock.has_fast_queries

@@ -12,13 +12,15 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, Weak};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use raft_core::{LogIndex, Message, NodeId, Transport};
+use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
@@ -27,6 +29,7 @@ use tracing::{Dispatch, dispatcher, info_span};
 
 use crate::Replicated;
 use crate::error::{Cause, ServerError};
+use crate::server::client_thread::ClientThread;
 use crate::server::event_loop::EventLoop;
 use crate::server::inbox::{Inbox, ServerState, Shared, StartTask, lock};
 use crate::server::recovery::RecoveryDriver;
@@ -55,13 +58,10 @@ pub(crate) fn spawn<A: Replicated, S: OpenStorage>(
     tasks: UnboundedReceiver<StartTask>,
     parts: Parts<A, S>,
 ) -> Result<(), ServerError> {
-    let (shared, id) = (inbox.shared.clone(), inbox.options().id);
-    let subscriber = dispatcher::get_default(Dispatch::clone);
-    thread::Builder::new().name(format!("raft-{id}")).spawn(move || {
-        let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
-        let _span = info_span!("server", message = %id).entered();
-        let run = AssertUnwindSafe(|| run_tasks(supervise(inbox, parts), tasks));
-        let reason = catch_unwind(run).unwrap_or(ServerError::Panicked);
+    let shared = inbox.shared.clone();
+    spawn_thread(shared.options.id, "", move || {
+        let run = AssertUnwindSafe(|| run_tasks(&shared, supervise(inbox, parts), tasks));
+        let reason = catch_unwind(run).map_or(ServerError::Panicked, |ended| ended.unwrap_or_else(Into::into));
         shared.close(&reason.clone().into());
         shared.status.send_replace(Arc::new(None));
         shared.state.send_replace(ServerState::Stopped(reason));
@@ -69,32 +69,39 @@ pub(crate) fn spawn<A: Replicated, S: OpenStorage>(
     Ok(())
 }
 
-/// The tasks of clients have a run queue of their own. Tokio runs a few dozen tasks of each queue in turn, so the event loop
-/// and the transport never wait for thousands of clients.
+/// The thread logs to the subscriber of the caller.
+pub(crate) fn spawn_thread(
+    id: NodeId,
+    suffix: &str,
+    run: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    let subscriber = dispatcher::get_default(Dispatch::clone);
+    thread::Builder::new().name(format!("raft-{id}{suffix}")).spawn(move || {
+        let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(&subscriber));
+        info_span!("server", message = %id).in_scope(run);
+    })
+}
+
+pub(crate) fn new_runtime() -> io::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
+/// Runs the server and its transport on this thread, and the tasks of clients on another one.
 fn run_tasks(
+    shared: &Arc<Shared>,
     server: impl Future<Output = ServerError> + 'static,
-    mut tasks: UnboundedReceiver<StartTask>,
-) -> ServerError {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return error.into(),
-    };
+    tasks: UnboundedReceiver<StartTask>,
+) -> io::Result<ServerError> {
+    let runtime = new_runtime()?;
+    let clients = ClientThread::start(shared.clone(), tasks)?;
     let reason = runtime.block_on(async {
-        let (server_tasks, client_tasks) = (LocalSet::new(), LocalSet::new());
-        let mut server = server_tasks.spawn_local(server);
-        let clients = client_tasks.run_until(async {
-            loop {
-                tokio::select! {
-                    Some(start) = tasks.recv() => start(),
-                    reason = &mut server => return reason.unwrap_or(ServerError::Panicked),
-                }
-            }
-        });
-        server_tasks.run_until(clients).await
+        let server_tasks = LocalSet::new();
+        server_tasks.run_until(server_tasks.spawn_local(server)).await
     });
+    drop(clients);
     // Does not wait for a slow name lookup.
     runtime.shutdown_background();
-    reason
+    Ok(reason.unwrap_or(ServerError::Panicked))
 }
 
 async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, S>) -> ServerError {
@@ -186,4 +193,4 @@ impl Transport for SharedTransport {
     }
 }
 
-const LINGER: Duration = Duration::from_millis(5);
+pub(crate) const LINGER: Duration = Duration::from_millis(5);

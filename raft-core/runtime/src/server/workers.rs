@@ -18,12 +18,17 @@ use crate::error::ServerError;
 
 /// A thread that runs tasks in their order. It ends when this is dropped.
 pub(crate) struct Worker<T> {
-    tasks: Sender<T>,
+    tasks: Sender<Input<T>>,
     outputs: Receiver<Output<T>>,
     responses: Sender<Result<Bytes, StorageError>>,
     /// The request for which the thread waits.
     request: Option<SnapshotRequest>,
     thread: JoinHandle<()>,
+}
+
+enum Input<T> {
+    Task(T),
+    Detached(Box<dyn FnOnce() + Send>),
 }
 
 enum Output<T> {
@@ -48,7 +53,15 @@ impl<T: Send + 'static> Worker<T> {
                 let received = send(Output::Request(request)).and_then(|()| response.recv().ok());
                 received.unwrap_or_else(|| Err(StorageError::Io { what: "the server has stopped".into() }))
             };
-            let run_all = || waiting.iter().try_for_each(|task| send(Output::Finished(run(task, &mut serve))));
+            let run_all = || {
+                waiting.iter().try_for_each(|input| match input {
+                    Input::Task(task) => send(Output::Finished(run(task, &mut serve))),
+                    Input::Detached(work) => {
+                        work();
+                        Some(())
+                    }
+                })
+            };
             drop(catch_unwind(AssertUnwindSafe(run_all)));
             drop(output);
             waker.wake();
@@ -58,7 +71,12 @@ impl<T: Send + 'static> Worker<T> {
 
     pub(crate) fn run(&self, task: T) {
         // `finished` reports a thread that has ended.
-        drop(self.tasks.send(task));
+        drop(self.tasks.send(Input::Task(task)));
+    }
+
+    /// Runs work that has no result.
+    pub(crate) fn run_detached(&self, work: impl FnOnce() + Send + 'static) {
+        drop(self.tasks.send(Input::Detached(Box::new(work))));
     }
 
     pub(crate) fn finished(&mut self) -> Result<Option<T>, ServerError> {

@@ -1,6 +1,9 @@
-//! Callers that keep a result, or do not return (faults A6, A8).
+//! Callers that keep a result, or do not return (faults A6, A8, K3).
 
+use raft_core::error::Refusal;
+use raft_core::status::Readiness;
 use raft_runtime::{Error, Rejection, ServerError, TestCluster};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::support::{Command, HangingRead, Journal, PATIENCE, next, status, wait_until};
@@ -53,4 +56,27 @@ async fn a8_a_wait_for_a_status_ends_with_its_server() {
     let (result, ()) = tokio::join!(timeout(PATIENCE, status.wait_for(|_| false)), cluster.stop(1));
     assert!(matches!(result, Ok(Err(ServerError::ShutDown))), "{result:?}");
     assert!(status.wait_for(Option::is_none).await.is_ok());
+}
+
+#[tokio::test]
+async fn k3_a_server_whose_state_machine_hangs_refuses_remote_clients_until_it_continues() {
+    let cluster = TestCluster::start(3, Journal::default).await;
+    let leader = cluster.leader().await.with_timeout(PATIENCE);
+    let follower = cluster.server(next(leader.id())).with_timeout(PATIENCE);
+    let read = HangingRead::begin(&follower).await;
+    leader.write(Command::Push(1)).await.unwrap();
+    // After a change of the leader, a server is not ready until it has caught up.
+    leader.transfer_leadership(Some(next(follower.id()))).await.unwrap();
+    let inbox = follower.inbox().clone();
+    let (sender, errors) = oneshot::channel();
+    follower.inbox().spawn(async move || {
+        let (stream, waiting) = tokio::join!(inbox.unavailable(), inbox.query(b""));
+        sender.send([stream, waiting.unwrap_err(), inbox.write(Vec::new()).await.unwrap_err()]).unwrap();
+    });
+    let expected = Rejection::Refused(Refusal::Unavailable(Readiness::CatchingUp));
+    for error in timeout(PATIENCE, errors).await.unwrap().unwrap() {
+        assert!(matches!(&error, Error::NotApplied(rejection) if *rejection == expected), "{error:?}");
+    }
+    drop(read);
+    wait_until("the server is available", async || follower.inbox().check_available().is_ok()).await;
 }

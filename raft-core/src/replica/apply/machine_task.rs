@@ -201,9 +201,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             TaskWork::Digested(report) => self.finish_digest(report),
             TaskWork::None | TaskWork::Apply(..) | TaskWork::Restore(..) | TaskWork::Digest(_) => {}
         }
-        // The snapshot may have been cancelled meanwhile.
-        if let Some((state, frozen)) = frozen.filter(|_| self.snapshot.as_ref().map(|own| own.id) == snapshot) {
-            self.snapshot_frozen(state, frozen);
+        if let Some((id, (state, frozen))) = snapshot.zip(frozen) {
+            self.snapshot_frozen(id, state, frozen);
         }
         self.run();
     }

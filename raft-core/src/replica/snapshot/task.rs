@@ -3,6 +3,7 @@
 //! The storage belongs to the event loop. A task therefore passes each chunk to it, or asks it for one, by a
 //! [`SnapshotRequest`]. The task blocks until the response, which limits the memory to a few chunks.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
 use core::fmt;
@@ -20,7 +21,7 @@ use crate::types::LogIndex;
 use crate::types::error::{Fault, StorageError};
 use crate::types::event::Event;
 
-/// Writes or verifies a snapshot, while the state machine continues. From [`Replica::take_snapshot_task`]. Call
+/// Writes, verifies or discards a snapshot, while the state machine continues. From [`Replica::take_snapshot_task`]. Call
 /// [`run`](Self::run) on any thread, then [`Replica::finish_snapshot_task`].
 pub struct SnapshotTask {
     pub(crate) snapshot: SnapshotId,
@@ -34,6 +35,8 @@ pub(crate) enum SnapshotStep {
     Write(WriteState),
     /// With the number of bytes that were written.
     Verify(VerifyState, u64),
+    /// Drops the frozen state of a cancelled snapshot.
+    Discard(Box<dyn Send>),
     Done,
     /// With the event for the node.
     Failed(Event),
@@ -59,6 +62,10 @@ impl SnapshotRequest {
 }
 
 impl SnapshotTask {
+    pub(crate) fn discard(snapshot: SnapshotId, state: impl Send + 'static) -> Self {
+        Self { snapshot, step: SnapshotStep::Discard(Box::new(state)) }
+    }
+
     /// Does the work. `serve` passes a request to [`Replica::serve`], and returns its result.
     #[must_use]
     pub fn run(self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
@@ -66,6 +73,10 @@ impl SnapshotTask {
         let result = match step {
             SnapshotStep::Write(write) => write_state(snapshot, write, serve),
             SnapshotStep::Verify(verify, length) => verify_state(snapshot, verify, length, serve),
+            SnapshotStep::Discard(state) => {
+                drop(state);
+                Ok(())
+            }
             SnapshotStep::Done | SnapshotStep::Failed(_) => return Self { snapshot, step },
         };
         Self { snapshot, step: result.map_or_else(SnapshotStep::Failed, |()| SnapshotStep::Done) }
@@ -118,7 +129,7 @@ fn verify_state(
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The next work on a snapshot. Call it after [`poll`](Self::poll).
     pub fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
-        self.snapshot.as_mut()?.task.take()
+        self.discard_tasks.pop().or_else(|| self.snapshot.as_mut()?.task.take())
     }
 
     /// Whether a request should be served now. Otherwise let its task wait, and ask again after the next

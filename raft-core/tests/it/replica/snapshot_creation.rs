@@ -448,7 +448,25 @@ fn a_frozen_state_that_is_not_needed_is_released_and_its_task_has_no_effect() {
         (&b"xyz"[..], LogIndex(9))
     );
     assert_eq!((state.upgrade(), server.status().snapshot_progress), (None, None));
+    let discard = server.take_snapshot_task().unwrap().run(&mut |request| panic!("{request:?}"));
+    server.finish_snapshot_task(discard);
     assert!(server.take_snapshot_task().is_none() && !server.is_halted());
+}
+
+#[test]
+fn p9_a_task_drops_the_state_of_a_cancelled_snapshot() {
+    let mut server = server_with_state(b"abcdefg", 3);
+    add_server_2(&mut server);
+    server.create_snapshot();
+    poll_and_apply(&mut server);
+    let state = Arc::downgrade(&server.machine().unwrap().state);
+    receive(&mut server, install(&SnapshotMeta { state: Some(digest("xyz")), ..meta(9, 2) }, 0, "xyz", true));
+    server.poll();
+    let restore = server.take_task().unwrap().run(&mut |request| server.serve(request));
+    server.finish_task(restore);
+    assert!(state.upgrade().is_some());
+    let _finished = server.take_snapshot_task().unwrap().run(&mut |request| panic!("{request:?}"));
+    assert_eq!(state.upgrade(), None);
 }
 
 #[test]

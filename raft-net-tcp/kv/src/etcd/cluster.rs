@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
+use raft_core::error::Refusal;
 use raft_core::status::{MemberRole, MemberStatus, Readiness};
 use raft_net_tcp::{Client, ClientOptions, Error, Inbox, Rejection, StatusWatch};
 use tokio::sync::{Mutex, watch};
@@ -24,6 +25,7 @@ use crate::native::extension::ETCD_PORT;
 
 pub(super) struct ClusterView {
     id: NodeId,
+    inbox: Inbox,
     status: StatusWatch,
     /// Whether this server has had no leader for longer than an election usually takes.
     is_leaderless: watch::Receiver<bool>,
@@ -104,6 +106,7 @@ impl ClusterView {
         let ports = Mutex::new(MemberPorts { by_member: [(id, port)].into(), asked: None });
         Self {
             id,
+            inbox: inbox.clone(),
             status: inbox.status(),
             is_leaderless,
             was_ready: false.into(),
@@ -117,8 +120,12 @@ impl ClusterView {
         ResponseHeader { cluster_id, member_id: self.id.0.into(), revision: signed(revision), raft_term }
     }
 
-    /// Like etcd, a restarted server answers no local read from its old state.
+    /// Like etcd, a restarted server answers no local read from its old state. Nor does an unavailable one, unless it only lacks a leader.
     pub(super) async fn caught_up(&self) -> Result<(), Status> {
+        match self.inbox.check_available() {
+            Err(Error::NotApplied(Rejection::Refused(Refusal::Unavailable(Readiness::NoLeader)))) => {}
+            checked => checked.map_err(LocalError::Server)?,
+        }
         if !self.was_ready.get() {
             let is_ready =
                 |it: &Option<raft_core::status::Status>| it.as_ref().is_some_and(|it| it.readiness == Readiness::Ready);

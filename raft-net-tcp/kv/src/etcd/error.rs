@@ -1,6 +1,7 @@
 //! The errors of calls. Clients recognize those of etcd by their exact text.
 
 use raft_core::error::Refusal;
+use raft_core::status::Readiness;
 use raft_kv::store::StoreError;
 use raft_net_tcp::{Error, Rejection};
 use tonic::{Code, Status};
@@ -37,6 +38,7 @@ fn of_refusal(refusal: &Refusal) -> Status {
     match refusal {
         _ if lacks_space(refusal) => etcd(Code::ResourceExhausted, "mvcc: database space exceeded"),
         Refusal::Overloaded => etcd(Code::ResourceExhausted, "too many requests"),
+        Refusal::Unavailable(Readiness::NoLeader) => no_leader(),
         Refusal::TooLarge { .. } => too_large(),
         Refusal::TooMuchWork => Status::resource_exhausted(refusal.to_string()),
         Refusal::InactiveVersion { .. } => Status::failed_precondition(refusal.to_string()),

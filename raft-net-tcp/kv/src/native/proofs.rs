@@ -1,22 +1,27 @@
 //! Proofs about the block chain, for clients.
 //!
-//! The prover follows the applied blocks and keeps a Merkle tree of their hashes. Each iteration of the event loop does
-//! a bounded amount of this work (fault P4).
+//! The prover follows the applied blocks and keeps a Merkle tree of their hashes. It runs on a thread of its own (fault P9).
+//! The event loop owns the log, and only reads hashes and blocks for it.
 //!
 //! Applied blocks never change, so a client can rely on the head. The store keeps the height of the block that wrote
 //! each value, and a client asks for a proof of that block. A proof that no later block wrote the key would need a hash
 //! tree over all keys.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft_core::LogIndex;
+use raft_core::error::StorageError;
+use raft_core::{Digest, LogIndex};
 use raft_kv::BlockLog;
-use raft_kv::log::FileDisk;
+use raft_kv::log::{Block, FileDisk};
 use raft_kv::proof::{BlockProof, ChainHead, ChainSource, NoProof, PrefixProof, Prover};
-use raft_net_tcp::{Error, Inbox};
+use raft_net_tcp::{Error, Inbox, ServerError, ServerView};
 use raft_typed::codec;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 
 /// A request to the extension of a server.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -39,8 +44,15 @@ pub enum ProofResponse {
 #[derive(Clone)]
 pub(crate) struct Proofs {
     inbox: Inbox,
-    /// The lock admits one user per iteration of the event loop.
     prover: Arc<Mutex<Prover>>,
+}
+
+/// The chain of a server, for a thread that may block.
+struct ChainReader {
+    inbox: Inbox,
+    applied: LogIndex,
+    /// Read ahead, because each visit to the event loop costs two thread switches.
+    hashes: RefCell<BTreeMap<LogIndex, Digest>>,
 }
 
 impl ProofResponse {
@@ -91,14 +103,48 @@ impl Proofs {
         use_prover: impl FnOnce(&Prover, &dyn ChainSource, bool) -> Result<R, NoProof> + Send + 'static,
     ) -> Result<Result<R, NoProof>, Error> {
         let mut prover = self.prover.clone().lock_owned().await;
-        let used = self.inbox.inspect(move |server| {
-            let applied = server.status().last_applied;
-            let log = server.storage_mut().downcast_mut::<BlockLog<FileDisk>>().ok_or(NoProof::NotServed)?;
-            let is_behind = log.continue_search() | prover.follow(log, applied, BLOCKS_PER_ITERATION);
-            use_prover(&prover, log, is_behind)
+        let searched =
+            self.inbox.inspect(|server| Some((server.status().last_applied, block_log(server)?.continue_search())));
+        let Some((applied, is_searching)) = searched.await? else { return Ok(Err(NoProof::NotServed)) };
+        let chain = ChainReader { inbox: self.inbox.clone(), applied, hashes: RefCell::default() };
+        let used = spawn_blocking(move || {
+            let is_behind = prover.follow(&chain, applied, BLOCKS_PER_ITERATION) || is_searching;
+            use_prover(&prover, &chain, is_behind)
         });
-        used.await
+        Ok(used.await.map_err(|_| ServerError::ShutDown)?)
     }
+}
+
+impl ChainReader {
+    fn read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&dyn ChainSource) -> Result<R, StorageError> + Send + 'static,
+    ) -> Result<R, StorageError> {
+        let result = Handle::current().block_on(self.inbox.inspect(|server| block_log(server).map(|log| read(log))));
+        result.ok().flatten().unwrap_or_else(|| Err(StorageError::Io { what: "the log is closed".into() }))
+    }
+}
+
+impl ChainSource for ChainReader {
+    fn hash(&self, height: LogIndex) -> Result<Digest, StorageError> {
+        if let Some(hash) = self.hashes.borrow().get(&height) {
+            return Ok(*hash);
+        }
+        let later = (height.0..=self.applied.0).take(BLOCKS_PER_ITERATION).skip(1).map(LogIndex);
+        self.read(move |log| Ok((log.hash(height)?, later.map_while(|at| Some((at, log.hash(at).ok()?))).collect())))
+            .map(|(hash, later)| {
+                self.hashes.replace(later);
+                hash
+            })
+    }
+
+    fn block(&self, height: LogIndex) -> Result<Block, StorageError> {
+        self.read(move |log| log.block(height))
+    }
+}
+
+fn block_log(server: &mut dyn ServerView) -> Option<&mut BlockLog<FileDisk>> {
+    server.storage_mut().downcast_mut()
 }
 
 const BLOCKS_PER_ITERATION: usize = 256;

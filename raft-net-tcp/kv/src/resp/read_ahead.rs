@@ -1,7 +1,7 @@
 //! Input that arrives while a connection waits for its client to read replies.
 //!
 //! Many clients send a whole pipeline before they read. If the server stopped reading too, both sides would wait forever
-//! (fault C4). The parser later gets this input in small parts, so that it does not block the event loop (fault P4).
+//! (fault C4). The parser later gets this input in small parts, so that it does not delay other clients.
 
 use std::future::Future as _;
 use std::pin::pin;

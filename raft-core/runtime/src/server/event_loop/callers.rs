@@ -26,6 +26,8 @@ pub(super) struct Callers {
     has_submitted_initial_state: bool,
     /// When a write was last applied, or a large one was on its way. Reads do not count: they also succeed while no write can.
     pub(super) last_progress: Instant,
+    /// Ends the requests of remote clients while the server is unavailable.
+    pub(super) refusal: Option<Refusal>,
     /// The time and the situation at the last tick.
     now: Instant,
     has_leader: bool,
@@ -50,6 +52,7 @@ impl Callers {
             snapshots: Vec::new(),
             has_submitted_initial_state: false,
             last_progress: now,
+            refusal: None,
             now,
             has_leader: false,
         }
@@ -82,6 +85,9 @@ impl Callers {
 
     pub(super) fn fail(&mut self, caller: Caller, error: Error) {
         match caller {
+            Caller::Write(caller) if matches!(error, Error::NotApplied(Rejection::Timeout)) => {
+                self.limits().expire(caller)
+            }
             Caller::Write(caller) => caller.finish(Err(error)),
             Caller::Change(caller) => caller.finish(Err(error)),
             // A read can be repeated without harm. Remote clients repeat it at another server.
@@ -126,7 +132,7 @@ impl Callers {
             _ => None,
         });
         for reads in confirming.chain([&mut self.unconfirmed]) {
-            reads.extract_if(.., |caller| limits.are_exceeded(caller)).for_each(expire);
+            reads.extract_if(.., |caller| limits.are_exceeded(caller)).for_each(|caller| limits.expire(caller));
         }
         for (_, caller) in self.snapshots.extract_if(.., |(_, caller)| limits.are_exceeded(caller)) {
             caller.finish(Err(Error::OutcomeUnknown));
@@ -143,7 +149,7 @@ impl Callers {
             let (overdue, waiting): (VecDeque<_>, _) =
                 take(&mut queues.writes).into_iter().partition(|write| limits.are_exceeded(&write.caller));
             queues.writes = waiting;
-            overdue.into_iter().for_each(|write| expire(write.caller));
+            overdue.into_iter().for_each(|write| limits.expire(write.caller));
         }
     }
 
@@ -169,7 +175,12 @@ impl Callers {
     }
 
     const fn limits(&self) -> TimeLimits {
-        TimeLimits { now: self.now, last_progress: self.last_progress, has_leader: self.has_leader }
+        TimeLimits {
+            now: self.now,
+            last_progress: self.last_progress,
+            has_leader: self.has_leader,
+            refusal: self.refusal,
+        }
     }
 }
 
@@ -178,6 +189,7 @@ struct TimeLimits {
     now: Instant,
     last_progress: Instant,
     has_leader: bool,
+    refusal: Option<Refusal>,
 }
 
 impl TimeLimits {
@@ -188,10 +200,13 @@ impl TimeLimits {
         };
         self.now.saturating_duration_since(since) >= timeout
             || (caller.needs_leader && !self.has_leader)
+            || (caller.is_remote && self.refusal.is_some())
             || caller.sender.is_closed()
     }
-}
 
-fn expire<T>(caller: Waiting<T>) {
-    caller.finish(Err(Rejection::Timeout.into()));
+    /// For a request that has had no effect.
+    fn expire<T>(self, caller: Waiting<T>) {
+        let rejection = self.refusal.filter(|_| caller.is_remote).map_or(Rejection::Timeout, Rejection::Refused);
+        caller.finish(Err(rejection.into()));
+    }
 }

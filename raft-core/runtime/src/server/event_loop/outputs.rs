@@ -1,10 +1,12 @@
 //! Passes the replies, notices and status of the replica on to callers and operators.
 
+use std::mem::replace;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use raft_core::error::{Fault, MachinePanic, Refusal};
 use raft_core::replica::{ClusterRequest, Outcome, Reply};
-use raft_core::status::Notice;
+use raft_core::status::{Notice, SnapshotProgress};
 use raft_core::{Storage, Transport as _};
 use tracing::info;
 
@@ -12,6 +14,7 @@ use super::EventLoop;
 use super::callers::Caller;
 use crate::Replicated;
 use crate::error::{Error, Rejection, ServerError};
+use crate::server::client_thread::ReplyBatch;
 use crate::server::inbox::{ConfirmedState, ServerState};
 
 impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
@@ -39,6 +42,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         }
         if has_changed {
             self.publish_status();
+            self.report_availability();
         }
     }
 
@@ -93,19 +97,36 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         }
     }
 
+    /// Call this after the status was published.
+    pub(super) fn report_availability(&mut self) {
+        let published = self.shared.status.borrow().clone();
+        let Some(status) = &*published else { return };
+        let applied = (status.last_applied, self.machine.applied.load(Relaxed));
+        let has_applied = replace(&mut self.last_reported, applied) != applied;
+        let awaits_snapshot = matches!(status.snapshot_progress, Some(SnapshotProgress::Receiving { .. }));
+        let awaits_large_entry =
+            self.replica.node().is_transferring() && !awaits_snapshot && self.task_progress.is_none();
+        let availability = &mut self.shared.queues().availability;
+        availability.report(status.readiness, has_applied || awaits_large_entry);
+        self.callers.refusal = availability.refusal();
+    }
+
     /// `end` is the error for requests that were cancelled because the run ends.
     pub(super) fn send_replies(&mut self, end: Option<&Error>) {
         let (mut has_applied, mut has_confirmed) = (false, false);
+        let mut replies = ReplyBatch::default();
         while let Some(Reply { request, outcome }) = self.replica.next_reply() {
             let Some(caller) = self.callers.remove(request) else { continue };
             has_applied |= matches!(outcome, Outcome::Applied { .. } | Outcome::ReplyLost);
             has_confirmed |= matches!(outcome, Outcome::Readable { .. });
             match (caller, outcome) {
-                (Caller::Write(caller), Outcome::Applied { position, reply }) => caller.finish(Ok((position, reply))),
+                (Caller::Write(caller), Outcome::Applied { position, reply }) => {
+                    replies.writes.push(caller, (position, reply))
+                }
                 (Caller::Reads(callers), Outcome::Readable { index, .. }) => {
                     let digest = self.replica.node().digest(index).ok().flatten();
                     let state = ConfirmedState { machine: self.readable.clone(), index, digest };
-                    callers.into_iter().for_each(|caller| caller.finish(Ok(state.clone())));
+                    callers.into_iter().for_each(|caller| replies.reads.push(caller, state.clone()));
                 }
                 (Caller::Change(caller), Outcome::Done) => {
                     self.publish_status();
@@ -118,6 +139,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
                 }
             }
         }
+        replies.send(&self.shared);
         if has_applied {
             self.callers.last_progress = Instant::now();
         }

@@ -3,22 +3,24 @@
 //! Each batch costs every server a disk sync, so larger batches are cheaper. When the disk becomes idle, the event loop
 //! first sends its replies and reads the sockets again. It repeats this while more commands arrive, but it never sleeps
 //! with an open batch: a single client waits for one more iteration, not for a timer.
+//!
+//! The client thread collects its requests for the event loop by the same rule.
 
 use std::time::{Duration, Instant};
 
 #[derive(Debug, Default)]
-pub(super) struct OpenBatch {
+pub(crate) struct OpenBatch {
     /// Size of the batch in the previous iteration.
-    bytes: usize,
+    size: usize,
     since: Option<Instant>,
 }
 
 impl OpenBatch {
-    /// Whether a batch that now has `bytes` stays open for another iteration.
-    pub(super) fn stays_open(&mut self, bytes: usize, now: Instant) -> bool {
+    /// Whether a batch that now has this size stays open for another iteration.
+    pub(crate) fn stays_open(&mut self, size: usize, now: Instant) -> bool {
         let since = self.since.unwrap_or(now);
-        let stays_open = bytes > self.bytes && now.saturating_duration_since(since) < OPEN_MAX;
-        *self = if stays_open { Self { bytes, since: Some(since) } } else { Self::default() };
+        let stays_open = size > self.size && now.saturating_duration_since(since) < OPEN_MAX;
+        *self = if stays_open { Self { size, since: Some(since) } } else { Self::default() };
         stays_open
     }
 }
@@ -33,7 +35,7 @@ mod tests {
     #[test]
     fn a_batch_closes_when_it_stops_growing() {
         let (mut batch, now) = (OpenBatch::default(), Instant::now());
-        let stays_open = [0, 10, 20, 20, 5, 5].map(|bytes| batch.stays_open(bytes, now));
+        let stays_open = [0, 10, 20, 20, 5, 5].map(|size| batch.stays_open(size, now));
         assert_eq!(stays_open, [false, true, true, false, true, false]);
     }
 

@@ -1,0 +1,137 @@
+//! The thread that serves remote clients, so that their requests delay no heartbeat, whatever they cost (fault P9).
+//!
+//! A thread switch costs as much as a small request, so requests and replies change threads in batches:
+//!
+//! ```text
+//!   client thread   read sockets ── collect requests ──┐                  ┌──> wake the tasks ── write sockets
+//!   event loop                                         └──> replicate ────┘
+//!                                                 one wake-up        one wake-up
+//! ```
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Instant;
+use std::{io, ptr};
+
+use raft_core::Bytes;
+use raft_core::machine::Position;
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::oneshot;
+use tokio::task::{LocalSet, spawn_local, yield_now};
+use tokio::time::sleep;
+
+use crate::server::availability::check_periodically;
+use crate::server::inbox::{ConfirmedState, Shared, StartTask, Waiting};
+use crate::server::open_batch::OpenBatch;
+use crate::server::supervisor::{LINGER, new_runtime, spawn_thread};
+
+/// Dropping it ends the tasks, and waits until their sockets are closed.
+pub(crate) struct ClientThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+/// The successful replies of one iteration of the event loop.
+#[derive(Default)]
+pub(crate) struct ReplyBatch {
+    pub(crate) writes: Replies<(Position, Bytes)>,
+    pub(crate) reads: Replies<ConfirmedState>,
+}
+
+pub(crate) struct Replies<T>(Vec<(Waiting<T>, T)>);
+
+thread_local! {
+    /// Identifies the server whose clients this thread serves.
+    static SERVER: Cell<*const Shared> = const { Cell::new(ptr::null()) };
+}
+
+impl ClientThread {
+    pub(crate) fn start(shared: Arc<Shared>, tasks: UnboundedReceiver<StartTask>) -> io::Result<Self> {
+        let runtime = new_runtime()?;
+        let (stop, stopped) = oneshot::channel();
+        let thread = spawn_thread(shared.options.id, "-clients", move || run(runtime, &shared, tasks, stopped))?;
+        Ok(Self(Some((stop, thread))))
+    }
+
+    /// Whether the caller runs on the client thread of this server.
+    pub(crate) fn is_current(server: &Shared) -> bool {
+        ptr::eq(SERVER.get(), server)
+    }
+}
+
+impl Drop for ClientThread {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            drop(thread.join());
+        }
+    }
+}
+
+impl ReplyBatch {
+    pub(crate) fn send(self, shared: &Shared) {
+        if !(self.writes.0.is_empty() && self.reads.0.is_empty()) {
+            shared.on_client_thread(move || {
+                self.writes.finish();
+                self.reads.finish();
+            });
+        }
+    }
+}
+
+impl<T> Replies<T> {
+    /// A caller on any other thread gets its reply at once.
+    pub(crate) fn push(&mut self, caller: Waiting<T>, reply: T) {
+        if caller.is_remote { self.0.push((caller, reply)) } else { caller.finish(Ok(reply)) }
+    }
+
+    fn finish(self) {
+        self.0.into_iter().for_each(|(caller, reply)| caller.finish(Ok(reply)));
+    }
+}
+
+impl<T> Default for Replies<T> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+fn run(
+    runtime: Runtime,
+    shared: &Arc<Shared>,
+    mut tasks: UnboundedReceiver<StartTask>,
+    mut stopped: oneshot::Receiver<()>,
+) {
+    SERVER.set(Arc::as_ptr(shared));
+    runtime.block_on(async {
+        let serve = async {
+            spawn_local(collect_requests(shared.clone()));
+            spawn_local(check_periodically(shared.clone()));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(start) = tasks.recv() => start(),
+                    _ = &mut stopped => break,
+                }
+            }
+            // Lets the tasks send their last responses.
+            sleep(LINGER).await;
+        };
+        LocalSet::new().run_until(serve).await;
+    });
+    // Does not wait for a query that hangs.
+    runtime.shutdown_background();
+}
+
+/// Hands the requests to the event loop once a pass over the sockets has added none.
+async fn collect_requests(shared: Arc<Shared>) {
+    let mut batch = OpenBatch::default();
+    let requests = || shared.queues().requests();
+    loop {
+        shared.collecting.notified().await;
+        while batch.stays_open(requests(), Instant::now()) {
+            yield_now().await;
+        }
+        shared.queues().is_collecting = false;
+        shared.woken.notify_one();
+    }
+}
