@@ -72,7 +72,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             return;
         }
         self.compaction.begin_interval();
-        self.compaction.discards_tail = self.growth.begin_compaction(self.facts.size);
+        self.compaction.discards_tail = self.growth.begin_compaction(self.facts.total_size());
         if self.node.last_applied() <= self.node.log().snapshot_index() {
             return self.notice(Notice::SnapshotRefused(Refusal::Unchanged));
         }

@@ -129,6 +129,18 @@ pub trait StateMachine {
         None
     }
 
+    /// The bytes besides [`size`](Self::size) that the state machine gives up by itself as its size nears the quota, such as a history.
+    /// They need space in a snapshot, but the quota refuses no command because of them (fault K1). Default: 0.
+    fn reclaimable_size(&self) -> u64 {
+        0
+    }
+
+    /// A wrapping counter of the [work](CommandNeeds::work) that commands have really caused. A restart repeats the work since the last
+    /// snapshot, so much work causes an earlier snapshot (fault P9). Default: 0, so only the size of the log counts.
+    fn work_done(&self) -> u64 {
+        0
+    }
+
     /// Frees a part of the memory that only a finished snapshot has needed. It is called once per tick, and commands and reads
     /// wait for it. It must not change replies, digests or snapshots. Default: does nothing.
     fn release_memory(&mut self) {}

@@ -188,6 +188,11 @@ impl SessionTable {
         Self { limits, opened: 0, open: BTreeMap::new(), reply_bytes: 0 }
     }
 
+    /// Only a full table is searched, and then a session expires.
+    fn work_done(&self) -> u64 {
+        self.opened.saturating_sub(self.open.len() as u64).wrapping_mul(Self::OPEN_NEEDS.work as u64)
+    }
+
     /// Opens a session and returns the encoded [`SessionReply`]. The least recently used session may expire.
     pub(crate) fn open(&mut self, at: &Position, client: u64, nonce: u64) -> Bytes {
         while self.open.len() >= sessions_max(self.limits) {

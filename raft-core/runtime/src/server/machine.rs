@@ -276,6 +276,14 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         self.read().size()
     }
 
+    fn reclaimable_size(&self) -> u64 {
+        self.read().reclaimable_size()
+    }
+
+    fn work_done(&self) -> u64 {
+        self.read().work_done()
+    }
+
     /// The replica calls this on the event loop, which has [`MachineLock::release_memory`] run on another thread instead (fault P9).
     fn release_memory(&mut self) {}
 

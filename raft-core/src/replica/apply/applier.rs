@@ -31,8 +31,6 @@ pub(crate) struct Applier<M> {
     /// The active version.
     pub(crate) version: u32,
     pub(crate) facts: MachineFacts,
-    /// The work of the entries that the interval between snapshots does not include yet.
-    pub(crate) work: usize,
     /// See [`Config::skippable`](crate::Config::skippable).
     skippable: Option<ApplyStep>,
     are_timers_suspended: bool,
@@ -44,7 +42,10 @@ pub(crate) struct MachineFacts {
     pub(crate) versions: Versions,
     pub(crate) is_durable: bool,
     pub(crate) next_deadline: Option<Duration>,
+    /// The part of the state that the quota counts.
     pub(crate) size: Option<u64>,
+    reclaimable_size: u64,
+    pub(crate) work_done: u64,
     /// Number of commands applied since the start.
     pub(crate) commands: u64,
 }
@@ -57,8 +58,6 @@ pub(crate) struct CommittedEntry {
     pub(crate) batch: Option<AdmittedBatch>,
     /// Empty if no request on this server waits for the commands.
     pub(crate) requests: Requests,
-    /// The [work](crate::machine::CommandNeeds::work) of the commands. It is 0 for those of another origin.
-    pub(crate) work: usize,
     /// By the decision of an operator (`panics.rs`).
     pub(crate) skipped: Vec<MachineCall>,
 }
@@ -80,24 +79,38 @@ pub(crate) enum RestoreFault {
     Fatal(Fault),
 }
 
+impl MachineFacts {
+    /// The space that a snapshot needs.
+    pub(crate) fn total_size(&self) -> Option<u64> {
+        self.size.map(|size| size.saturating_add(self.reclaimable_size))
+    }
+}
+
 impl<M: StateMachine> Applier<M> {
     pub(crate) fn new(mut machine: M, skippable: Option<ApplyStep>) -> Self {
         let (versions, is_durable) = (machine.versions(), machine.durable().is_some());
-        let facts = MachineFacts { versions, is_durable, next_deadline: None, size: machine.size(), commands: 0 };
-        Self { machine, digests: None, version: 0, facts, work: 0, skippable, are_timers_suspended: false }
+        let facts = MachineFacts {
+            versions,
+            is_durable,
+            next_deadline: None,
+            size: machine.size(),
+            reclaimable_size: machine.reclaimable_size(),
+            work_done: machine.work_done(),
+            commands: 0,
+        };
+        Self { machine, digests: None, version: 0, facts, skippable, are_timers_suspended: false }
     }
 
     /// Applies a committed entry. Applies nothing if the entry cannot be decoded, or shows that a majority had another state.
     pub(crate) fn apply(&mut self, committed: &mut CommittedEntry, replies: &mut VecDeque<Reply>) -> Result<(), Fault> {
-        let CommittedEntry { ref entry, digest, batch, ref mut requests, mut work, ref skipped } = *committed;
+        let CommittedEntry { ref entry, digest, batch, ref mut requests, ref skipped } = *committed;
         if let Some(batch) = batch {
             check_version(entry.index, batch.version, self.facts.versions).map_err(Fault::Version)?;
         }
         // This server has checked its own commands when they were submitted.
         if requests.is_empty() {
-            work = needs_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?.work;
+            needs_of_entry::<M>(entry, self.facts.versions).map_err(Fault::Unreadable)?;
         }
-        self.work = self.work.saturating_add(work);
         self.are_timers_suspended = skipped.contains(&MachineCall::Advance);
         self.check_replay(entry.index.prev())?;
         if let Some((digests, record)) = self.digests.as_mut().zip(StateDigest::of_entry(entry)) {
@@ -236,7 +249,9 @@ impl<M: StateMachine> Applier<M> {
         let deadline = || if self.are_timers_suspended { None } else { self.machine.next_deadline() };
         // The servers get here after different entries, so they could not agree on a step. A panic counts as a due timer instead.
         self.facts.next_deadline = catch_panic(applied, MachineCall::Advance, deadline).unwrap_or(Some(Duration::ZERO));
-        self.facts.size = catch_inspection(applied, "`size`", || self.machine.size())?;
+        let measure = || (self.machine.size(), self.machine.reclaimable_size(), self.machine.work_done());
+        (self.facts.size, self.facts.reclaimable_size, self.facts.work_done) =
+            catch_inspection(applied, "`size`", measure)?;
         self.check_database()
     }
 

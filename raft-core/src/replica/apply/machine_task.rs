@@ -182,10 +182,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Takes back the state machine, and the results of its work. Call [`poll`](Self::poll) afterwards.
     pub fn finish_task(&mut self, task: MachineTask<M>) {
-        let MachineTask { mut applier, snapshot, frozen, work, marker, mut replies, mut events } = task;
-        // A restart repeats the work since the last snapshot (fault P6).
-        let work_bytes = core::mem::take(&mut applier.work) / WORK_PER_BYTE;
-        self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(work_bytes);
+        let MachineTask { applier, snapshot, frozen, work, marker, mut replies, mut events } = task;
+        let work_done = applier.facts.work_done.wrapping_sub(self.facts.work_done);
         self.facts = applier.facts;
         self.applier = Some(applier);
         self.replies.append(&mut replies);
@@ -193,6 +191,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.update_digest_progress();
         match work {
             TaskWork::Applied(applied @ Event::Applied(_)) => {
+                // A restart repeats the work since the last snapshot (faults P6, P9).
+                let work_bytes = usize::try_from(work_done / WORK_PER_BYTE).unwrap_or(usize::MAX);
+                self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(work_bytes);
                 self.events.push_back(applied);
                 self.compaction.flushed = marker.or(self.compaction.flushed.take());
             }
@@ -249,7 +250,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 // A snapshot follows an upgrade, so that a later release need not support the previous version.
                 let cost = if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.cost() };
                 self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(cost);
-                admitted.push(CommittedEntry { entry: entry.clone(), digest, batch, requests, work, skipped });
+                admitted.push(CommittedEntry { entry: entry.clone(), digest, batch, requests, skipped });
                 next = entry.index.next();
                 bytes = bytes.saturating_add(entry.cost());
                 own_work = own_work.saturating_add(work);
@@ -271,5 +272,5 @@ const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// Limits the work of a task for this server's own commands, and with it the memory for their replies.
 const OWN_WORK_MAX: usize = 8 * CommandNeeds::WORK_MAX;
 
-/// This much [work](CommandNeeds::work) counts as one byte towards the next snapshot. It is a worst case, which few commands reach.
-const WORK_PER_BYTE: usize = 256;
+/// This much [work](StateMachine::work_done) counts as one byte towards the next snapshot. 64 MiB then stand for about five seconds.
+const WORK_PER_BYTE: u64 = 64;

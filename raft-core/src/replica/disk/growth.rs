@@ -127,13 +127,13 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if let Some(applier) = &mut self.applier {
             applier.machine.release_memory();
         }
-        let Some(size) = self.facts.size else { return };
+        let Some(size) = self.facts.total_size() else { return };
         let (now, lifetime) = (self.node.now(), self.election_timeouts(REPORT_TIMEOUTS));
         self.growth.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         self.growth.size_max = self.growth.size_max.max(size);
         self.check_disk();
         self.growth.needs_compaction |= self.should_free_space(size);
-        self.send_growth_report(size);
+        self.send_growth_report();
         self.transfer_if_low();
         let refusal = self.growth_refusal(0);
         if core::mem::replace(&mut self.growth.noticed, refusal) != refusal {
@@ -143,7 +143,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     fn check_disk(&mut self) {
         self.growth.unchecked_bytes = 0;
-        let Some(size) = self.facts.size else { return };
+        let Some(size) = self.facts.total_size() else { return };
         let now = self.node.now();
         if let Some(snapshot) = &self.snapshot {
             self.growth.extra_snapshot = (snapshot.written_bytes, now.saturating_add(self.election_timeouts(1)));
@@ -175,11 +175,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         (has_shrunk || is_scarce) && storage.has_space_for_snapshot(size)
     }
 
-    fn send_growth_report(&mut self, size: u64) {
+    fn send_growth_report(&mut self) {
         let report = match self.node.as_leader() {
             Some(_) => self.leader_report(),
             None if self.growth.low_since.is_some() => Some(Refusal::DiskFull),
-            None => shortage(size, self.limits.max_state_bytes, false),
+            None => self.facts.size.and_then(|size| shortage(size, self.limits.max_state_bytes, false)),
         };
         let is_repeated = report.is_some() && self.node.now().is_multiple_of(self.election_timeouts(1));
         if core::mem::replace(&mut self.growth.reported, report) == report && !is_repeated {

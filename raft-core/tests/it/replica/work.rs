@@ -17,6 +17,18 @@ fn p6_a_command_with_too_much_work_does_not_enter_the_log() {
 }
 
 #[test]
+fn p9_work_that_was_only_estimated_causes_no_snapshot() {
+    let mut servers = Servers::plain_with(1, |_, limits| limits.snapshot_every_bytes = Some(50_000));
+    servers[1].machine().unwrap().overestimates.set(true);
+    for _ in 0..20 {
+        servers.submit(1, COSTLY);
+        servers.settle();
+    }
+    servers.run(9);
+    assert_eq!((servers[1].machine().unwrap().sum, servers[1].status().snapshot_index.0), (20, 0));
+}
+
+#[test]
 fn p6_costly_commands_cause_an_early_snapshot_so_that_a_restart_does_not_repeat_them() {
     let mut servers = Servers::plain_with(3, |_, limits| limits.snapshot_every_bytes = Some(50_000));
     for (command, has_snapshot) in [(&[1; COSTLY.len()][..], false), (COSTLY, true)] {

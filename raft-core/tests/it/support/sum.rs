@@ -22,6 +22,9 @@ pub struct Sum {
     pub omitted: Cell<u64>,
     /// Whether it reports its sum as its size.
     pub has_size: Cell<bool>,
+    /// Whether [`COSTLY`] causes none of the work that it may cause.
+    pub overestimates: Cell<bool>,
+    pub work_done: u64,
 }
 
 /// The only command that cannot grow a [`Sum`]. It sets the sum to 0.
@@ -39,6 +42,9 @@ pub const UNDECODABLE: &[u8] = b"of another version";
 impl StateMachine for Sum {
     fn apply(&mut self, _at: &Position, command: &[u8]) -> Bytes {
         self.sum += u64::from(command[0]) + u64::from(self.miscounts.get());
+        if command == COSTLY && !self.overestimates.get() {
+            self.work_done += CommandNeeds::WORK_MAX as u64;
+        }
         if command == DELETE {
             self.sum = 0;
         }
@@ -55,6 +61,9 @@ impl StateMachine for Sum {
     }
     fn size(&self) -> Option<u64> {
         self.has_size.get().then_some(self.sum)
+    }
+    fn work_done(&self) -> u64 {
+        self.work_done
     }
     fn query(&self, _query: &[u8]) -> Bytes {
         Bytes::from(self.sum.to_string())

@@ -98,6 +98,14 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.size()
     }
 
+    fn reclaimable_size(&self) -> u64 {
+        self.machine.reclaimable_size()
+    }
+
+    fn work_done(&self) -> u64 {
+        self.machine.work_done().wrapping_add(self.sessions.work_done())
+    }
+
     fn release_memory(&mut self) {
         self.machine.release_memory();
     }
