@@ -36,6 +36,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: Writes will soon be refused. Delete keys or raise the quota.}
+      - alert: HistoryTooShort
+        expr: increase(raft_store_history_lost_early_total[10m]) > 0
+        labels: {severity: warning}
+        annotations: {summary: Slow lists and watches may fail. Raise the quota.}
       - alert: DiskLost
         expr: max by (job) (raft_disks_lost) > 0
         labels: {severity: warning}

@@ -120,6 +120,14 @@ pub struct ServerArgs {
     /// running servers applies [default: 40 % of the memory of this machine or container]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) quota_mib: Option<u32>,
+    /// Keep each change in the history for this time, if it has the space. The highest value of all members applies [default: 600
+    /// with --etcd-port; otherwise only the size counts]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) history_seconds: Option<u64>,
+    /// Limit the history to this size, within a quarter of the quota. The highest value of all members applies [default: that quarter
+    /// with --etcd-port or --history-seconds, otherwise 8]
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) history_mib: Option<u32>,
     /// Move log files to the subdirectory archive instead of deleting them
     #[arg(long)]
     pub(crate) archive: bool,
@@ -227,8 +235,13 @@ async fn serve(args: &ServerArgs, options: Options) -> Result<(), String> {
     // Registered first, so that a signal during the start stops the server cleanly.
     let stop = stop_signal();
     let (cluster, tls) = (args.shared.cluster.clone(), options.tcp.tls.clone());
-    let front_ends =
-        FrontEnds { redis_port: args.resp_port, redis_password: args.resp_password.clone(), etcd_port: args.etcd_port };
+    let front_ends = FrontEnds {
+        redis_port: args.resp_port,
+        redis_password: args.resp_password.clone(),
+        etcd_port: args.etcd_port,
+        history_age: args.history_seconds.map(Duration::from_secs),
+        history_bytes: args.history_mib.map(|mib| u64::from(mib) << 20),
+    };
     let spawned = raft_net_kv::spawn(options, front_ends);
     let server = spawned.map(|(raft, tcp)| Server { raft, tcp }).map_err(|error| explain(args, &error))?;
     server.raft.inbox().spawn(memory::return_free_memory);

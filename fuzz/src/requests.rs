@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use raft_core::machine::{LogTime, Position};
-use raft_core::{Bytes, Digest, LogIndex, StateMachine as _, Term};
+use raft_core::{Bytes, Digest, LogIndex, NodeId, StateMachine as _, Term};
 use raft_kv::KvMachine;
 use raft_kv::literal::Literal;
 use raft_kv::store::{
-    Comparison, Condition, Edit, EventDetail, Expiry, Field, InlineList, Key, KeyRange, KvCommand, KvQuery, KvReply,
+    Comparison, Condition, Edit, EventDetail, Expiry, Field, HistoryLimits, InlineList, Key, KeyRange, KvCommand, KvQuery, KvReply,
     LeaseId, Operation, Operations, QueryReply, RangeQuery, SortBy, Value,
 };
 use raft_typed::codec;
@@ -129,7 +129,7 @@ pub(crate) fn seed_with_history() -> Vec<u8> {
     let conditions = [Field::ModRevision(9), Field::LastChange(9), Field::Text("2".into())]
         .map(|field| Condition::new(&key(1).canonical, Comparison::Less, field));
     let read = Operation::read(KvQuery::Range(RangeQuery::new(KeyRange::ALL).into()));
-    let delete = Operation::DeleteRange { keys: KeyRange::key(&key(1).canonical), may_be_partial: false };
+    let delete = Operation::DeleteRange { keys: KeyRange::key(&key(1).canonical) };
     let operations: [Operations; _] = [
         Operation::GrantLease { id: Some(id), ttl }.into(),
         Operation::GrantLease { id: None, ttl: ttl / 4 }.into(),
@@ -143,7 +143,7 @@ pub(crate) fn seed_with_history() -> Vec<u8> {
         Operation::RenewLease { id }.into(),
         Operation::RevokeLease { id: LeaseId(6) }.into(),
         Operation::Compact { revision: 3 }.into(),
-        Operation::LimitHistory { bytes: 3000 }.into(),
+        Operation::LimitHistory { server: NodeId(1), limits: Some(HistoryLimits::of_size(3000)) }.into(),
     ];
     let earlier = RangeQuery { revision: Some(4), sort_by: SortBy::Value, limit: 2, ..RangeQuery::new(KeyRange::ALL) };
     let queries = [

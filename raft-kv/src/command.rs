@@ -8,6 +8,7 @@ mod display;
 mod edit;
 mod error;
 mod float;
+mod history_limits;
 mod limits;
 mod list;
 mod number;
@@ -27,9 +28,10 @@ use crate::literal::Literal;
 pub use condition::{Comparison, Condition, Field};
 pub use edit::{Edit, EditError};
 pub use error::StoreError;
+pub use history_limits::HistoryLimits;
 pub use limits::{
-    HISTORY_BYTES_DEFAULT, HISTORY_BYTES_MAX, KEY_BYTES_MAX, LEASE_KEYS_MAX, PAGE_ITEMS_MAX, QUERIES_MAX,
-    READ_BYTES_MAX, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+    KEY_BYTES_MAX, PAGE_ITEMS_MAX, QUERIES_MAX, READ_BYTES_MAX, TEXT_BYTES_MAX, TRANSACTION_BYTES_MAX,
+    TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
 };
 pub use list::InlineList;
 pub use operation::{Operation, OperationOutcome, Operations, Outcomes};

@@ -9,21 +9,22 @@
 //! | `operations.rs` | operations, conditions and transactions |
 //! | `queries.rs`, `ranges.rs` | reads, also of earlier revisions and of events |
 //! | `pair_map.rs`, `history.rs`, `timers.rs` | the data structures |
+//! | `retention.rs` | the age and the size of the history |
 //! | `snapshot.rs` | the format of snapshots |
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::{DecodeError, RestoreError};
 use raft_core::machine::{CommandNeeds, FrozenState, LogTime, Position, SnapshotReader, Versions};
-use raft_core::{Digest, LogIndex, StateMachine};
+use raft_core::{Digest, LogIndex, NodeId, StateMachine};
 
-use crate::command::{OperationOutcome, Operations, Outcomes, Pair, StoreStatus};
+use crate::command::{HistoryLimits, OperationOutcome, Operations, Outcomes, Pair, StoreStatus};
 use raft_typed::codec;
 
 mod budget;
 mod canonical_key;
-mod chunk;
 mod hash_sum;
 mod history;
 mod operations;
@@ -31,6 +32,7 @@ mod pair_map;
 mod pair_sum;
 mod queries;
 mod ranges;
+mod retention;
 mod snapshot;
 mod store;
 mod stored;
@@ -81,6 +83,8 @@ use stored::StoredValue;
 #[derive(Clone, Debug, Default)]
 pub struct KvMachine {
     store: Store,
+    /// Not a part of the replicated state.
+    work_done: u64,
 }
 
 impl KvMachine {
@@ -107,6 +111,12 @@ impl KvMachine {
         self.store.get(canonical).map(StoredValue::value)
     }
 
+    /// The limits that each server has set for the history.
+    #[must_use]
+    pub const fn history_limits(&self) -> &BTreeMap<NodeId, HistoryLimits> {
+        &self.store.retention.servers
+    }
+
     /// The revision, the size of the history, and the time.
     #[must_use]
     pub fn status(&self) -> StoreStatus {
@@ -121,8 +131,10 @@ impl StateMachine for KvMachine {
         if let Some(what) = operations.size_error() {
             return malformed(what);
         }
-        let execution = Execution { store: &mut self.store, at, budget: Budget::of_command() };
-        codec::encode(&execution.run(&operations)).into()
+        let mut execution = Execution { store: &mut self.store, at, budget: Budget::of_command() };
+        let outcomes = execution.run(&operations);
+        self.work_done = self.work_done.wrapping_add(count(execution.budget.spent()));
+        codec::encode(&outcomes).into()
     }
 
     fn check_command(command: &[u8]) -> Result<CommandNeeds, DecodeError> {
@@ -130,7 +142,15 @@ impl StateMachine for KvMachine {
     }
 
     fn size(&self) -> Option<u64> {
-        Some(count(self.store.size()))
+        Some(self.store.size())
+    }
+
+    fn reclaimable_size(&self) -> u64 {
+        count(self.store.history.bytes())
+    }
+
+    fn work_done(&self) -> u64 {
+        self.work_done
     }
 
     fn release_memory(&mut self) {

@@ -112,7 +112,9 @@ fn operation_json(operation: &Operation) -> Json {
         Operation::RenewLease { id } => described("renew_lease", json!({ "lease": id.to_string() })),
         Operation::RevokeLease { id } => described("revoke_lease", json!({ "lease": id.to_string() })),
         Operation::Compact { revision } => described("compact", json!({ "revision": revision })),
-        Operation::LimitHistory { bytes } => described("limit_history", json!({ "bytes": bytes })),
+        Operation::LimitHistory { server, limits } => {
+            described("limit_history", json!({ "server": server.0, "limits": limits }))
+        }
     }
 }
 

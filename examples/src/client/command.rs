@@ -57,8 +57,6 @@ pub enum ClientCommand {
     },
     /// `history [key]`
     History(Option<Literal>),
-    /// `history --limit-mib <n>`, in bytes
-    LimitHistory(u64),
     /// `compact <revision>`
     Compact(u64),
     /// `txn if <conditions> then <commands> else <commands>`
@@ -174,7 +172,6 @@ watch [key]                 print each change of a key, or of all keys, until Ct
   --limit <number>          end after this number of changes
 history <key>               list the earlier values of a key, with their revisions
 history                     show the oldest and the newest revision, and the size of the history
-  --limit-mib <number>      set the size above which the history loses its oldest revisions
 compact <revision>          remove the history before this revision
 lease grant <time>          create a lease, which deletes its keys unless it is renewed in this time
 lease renew|revoke|show <id>, lease list
@@ -286,7 +283,7 @@ impl ClientCommand {
             Self::Scan { .. } => "scan",
             Self::Transaction { .. } => "txn",
             Self::Watch { .. } => "watch",
-            Self::History(_) | Self::LimitHistory(_) => "history",
+            Self::History(_) => "history",
             Self::Compact(_) => "compact",
             Self::Lease(_) => "lease",
             Self::Lock(_) => "lock",
@@ -442,7 +439,6 @@ mod tests {
             ("get 1 --atom 5", "--atom is not possible here"),
             ("del 1 --prefix", "a prefix must be"),
             ("watch --prefix", "--prefix is not possible here"),
-            ("history --limit-mib 1025", "the history can have at most 1024 MiB"),
             ("txn if 1 < 2 then get 1", "values and leases have no order"),
             ("txn if exists 1 get 1", "expected `and` or `then`"),
             ("txn get 1 else get 2", "usage: txn"),

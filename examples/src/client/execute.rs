@@ -153,7 +153,6 @@ async fn try_execute(client: &mut KvClient, command: &ClientCommand) -> CommandR
         }
         ClientCommand::History(Some(key)) => revisions::key_history(client, key).await?,
         ClientCommand::History(None) => revisions::summary(client).await?,
-        ClientCommand::LimitHistory(bytes) => revisions::limit(client, *bytes).await?,
         ClientCommand::Compact(revision) => revisions::compact(client, *revision).await?,
         ClientCommand::Lease(command) => leases::lease(client, *command).await?,
         ClientCommand::Verify => verified_head::verify(client).await?,

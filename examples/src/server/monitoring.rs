@@ -131,9 +131,11 @@ fn metrics(status: &ServerStatus, raft: Option<&Status>, store: Option<StoreStat
         let is_refused = one(growth_refusal.is_some().into());
         add("raft_growth_is_refused", "gauge", "1 if writes that add data are refused.", is_refused);
     }
-    if let Some(StoreStatus { revision, history_bytes, .. }) = store {
+    if let Some(StoreStatus { revision, history_bytes, revisions_lost_early, .. }) = store {
         add("raft_store_revision", "counter", "The revision of the last change.", one(revision));
-        add("raft_store_history_bytes", "gauge", "The part of the state that is its history.", one(history_bytes));
+        add("raft_store_history_bytes", "gauge", "The memory of the history.", one(history_bytes));
+        let lost = one(revisions_lost_early);
+        add("raft_store_history_lost_early_total", "counter", "Revisions that were removed for lack of space.", lost);
     }
     add("raft_log_last_index", "counter", "The last block in the log.", one(status.last_index.0));
     add("raft_log_durable_index", "counter", "The last durable block.", one(status.persisted_index.0));

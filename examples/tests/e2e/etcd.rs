@@ -9,6 +9,7 @@ use crate::support::{Cluster, free_ports};
 
 mod differential;
 mod gateway;
+mod history;
 mod keys;
 mod leases;
 mod programs;

@@ -73,7 +73,7 @@ fn exec_notices_a_watched_key_that_was_created_and_deleted_again() {
 }
 
 #[test]
-fn p6_keys_and_flushdb_work_on_more_keys_than_one_command_may_touch() {
+fn p9_keys_and_flushdb_work_on_any_number_of_keys() {
     let (cluster, mut redis) = single_server();
     cluster.client(1, &["put", "'a str'", "1"]).ok();
     let names: Vec<String> = (0..36_000).map(|number| format!("k{number:05}")).collect();
@@ -84,12 +84,13 @@ fn p6_keys_and_flushdb_work_on_more_keys_than_one_command_may_touch() {
     assert_eq!(cmd("KEYS").arg("k*999").query::<Vec<String>>(&mut redis).unwrap().len(), 36);
     let picked: BTreeSet<String> = (0..20).map(|_| cmd("RANDOMKEY").query(&mut redis).unwrap()).collect();
     assert!(picked.len() == 20 && picked.iter().all(|name| names.contains(name)), "{picked:?}");
-    for (command, expected) in [(cmd("KEYS").arg("*"), "outside of MULTI"), (&mut cmd("FLUSHDB"), "25,000 keys")] {
-        let error = error_of_exec(pipe().add_command(command.clone()), &mut redis);
-        assert!(error.contains(expected), "{error}");
-    }
+    let error = error_of_exec(pipe().cmd("KEYS").arg("*"), &mut redis);
+    assert!(error.contains("outside of MULTI"), "{error}");
     assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(36_001));
+    let revision = || cluster.client(1, &["history"]).ok()["revision"].as_u64().unwrap();
+    let before = revision();
     cmd("FLUSHALL").exec(&mut redis).unwrap();
+    assert_eq!(revision(), before + 1);
     assert_eq!(cmd("DBSIZE").query(&mut redis), Ok(1), "only the key that is not bytes");
 }
 

@@ -61,8 +61,7 @@ fn d17_the_quota_refuses_each_write_that_adds_data_and_no_delete() {
     let (mut cluster, port) = (Cluster::new(1), free_ports(1));
     cluster.options = vec!["--quota-mib=2", format!("--http=127.0.0.1:{port}").leak()];
     let (cluster, mut redis) = start(cluster);
-    // For a second, the history also counts the last value.
-    (0..5).for_each(|key| wait_until("a write", || set(&mut redis, key, 500_000).is_ok()));
+    (0..5).for_each(|key| set(&mut redis, key, 500_000).unwrap());
     let (keys, error) = fill(&mut redis);
     assert!(keys == 0 && error.contains("OOM") && error.contains("delete data"), "{keys}: {error}");
     cluster.client(1, &["put", "1", "1"]).code(1).prints("quota of 2097152 bytes");

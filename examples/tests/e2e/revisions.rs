@@ -50,13 +50,11 @@ fn earlier_values_can_be_read_until_they_are_compacted() {
         revision 3: put 'a' 3
         revision 4: del 'a'
         > history 'b'
-        revision 2: put 'b' [2]
-        > history --limit-mib 2
-        success";
+        revision 2: put 'b' [2]";
     let ran = replay(&cluster, transcript).code(1).logs("the newest one is 4").logs("compacted: the oldest one is 4");
     ran.logs("the watch has fallen behind the history").logs("the changes before revision 4 have been compacted");
     let summary = cluster.client(1, &["history"]).ok();
-    assert_eq!([&summary["oldest"], &summary["revision"], &summary["limit"]], [4, 4, 2 << 20]);
+    assert_eq!([&summary["oldest"], &summary["revision"], &summary["limit"]], [4, 4, 8 << 20]);
     cluster.server(1).send("print blockchain");
     wait_until("the blocks", || cluster.server(1).output().iter().any(|line| line.ends_with(") compact 4")));
 }
@@ -152,14 +150,14 @@ fn the_largest_value_can_be_written_read_and_watched() {
 }
 
 #[test]
-fn d17_a_server_lowers_the_limit_of_the_history_to_a_part_of_its_quota() {
+fn k1_d17_the_longest_history_applies_within_the_lowest_quota_of_the_members() {
     let mut cluster = Cluster::new(3);
-    cluster.own_options = [(1, 32), (2, 64)].map(|(id, mib)| (id, vec![format!("--quota-mib={mib}")])).into();
+    let options = [(1, "--history-mib=20"), (3, "--quota-mib=48")];
+    cluster.own_options = options.map(|(id, option)| (id, vec![option.into()])).into();
     cluster.start_all();
+    cluster.client(1, &["put", "1", "1"]).ok();
     let limit = || cluster.client(1, &["history"]).ok()["limit"].clone();
-    for mib in ["8", "100"] {
-        cluster.client(1, &["history", "--limit-mib", mib]).ok();
-        wait_until("the limit of server 1", || limit() == 2 << 20);
-    }
-    cluster.server(1).wait_for_log("lowered the limit of the history to 2097152 bytes");
+    wait_until("the limit of server 3", || limit() == 12 << 20);
+    cluster.client(1, &["--timeout=30s", "remove", "3"]).ok();
+    wait_until("the limit of server 1", || limit() == 20 << 20);
 }

@@ -1,9 +1,9 @@
 use raft_core::machine::Position;
-use raft_core::{LogIndex, StateMachine as _, Term};
+use raft_core::{LogIndex, NodeId, StateMachine as _, Term};
 use raft_core_sim::plan::RunPlan;
 use raft_core_sim::{Report, Simulation, StorageConfig};
 use raft_kv::log::{ClusterId, LogOptions};
-use raft_kv::store::{KvCommand, Operation};
+use raft_kv::store::{HistoryLimits, KvCommand, Operation};
 use raft_kv::{BlockLog, KvMachine};
 use raft_typed::session::{SessionLimits, Sessions};
 
@@ -73,7 +73,8 @@ pub fn open_block_log(disk: SimDisk, config: &StorageConfig) -> Result<BlockLog<
 /// would be too large for the simulated links.
 #[must_use]
 pub fn with_short_history(mut machine: Sessions<KvMachine>) -> Sessions<KvMachine> {
-    let limit = KvCommand::Direct { operation: Operation::LimitHistory { bytes: HISTORY_BYTES }.into() };
+    let limits = Some(HistoryLimits::of_size(HISTORY_BYTES));
+    let limit = KvCommand::Direct { operation: Operation::LimitHistory { server: NodeId(1), limits }.into() };
     machine.apply(&Position { index: LogIndex(0), term: Term(0), number: 0, digest: None }, &limit.encode());
     machine
 }

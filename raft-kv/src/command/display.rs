@@ -35,9 +35,7 @@ impl fmt::Display for OperationOutcome {
             Self::Applied { revision } => return write!(f, "success: revision {revision}"),
             Self::Edited { length } => return write!(f, "edited: {length} bytes"),
             Self::NotEdited(error) => return write!(f, "not changed: {error}"),
-            Self::DeletedRange { count, more, .. } => {
-                return write!(f, "deleted {count} keys{}", if *more { ", and more remain" } else { "" });
-            }
+            Self::DeletedRange { count, .. } => return write!(f, "deleted {count} keys"),
             Self::Lease { lease, .. } => return write!(f, "lease {} for {:?}", lease.id, lease.ttl),
             Self::Malformed { what } => return write!(f, "malformed: {what}"),
             Self::Failed(error) => return write!(f, "nothing changed: {error}"),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LEASE_KEYS_MAX, LeaseId};
+use super::LeaseId;
 
 /// Why an operation or a query has failed. Nothing was changed, also by the rest of its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -28,12 +28,9 @@ pub enum StoreError {
     /// Another lease has the requested id.
     #[error("lease {0} exists already: choose another id")]
     LeaseExists(LeaseId),
-    /// The lease has [`LEASE_KEYS_MAX`] keys.
-    #[error("lease {0} is full: the limit is {LEASE_KEYS_MAX} keys, or fewer long ones; use another lease")]
-    LeaseFull(LeaseId),
-    /// The command has visited, copied or deleted too much (fault P6).
+    /// The command has visited or copied too much, or has deleted too much before an operation that may fail (fault P6).
     #[error(
-        "the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it into smaller ranges"
+        "the command touches too much data: the limit is about 25,000 keys, or 2.5 MiB of results; split it; a delete at its end has no limit"
     )]
     TooMuchWork,
 }

@@ -28,15 +28,6 @@ pub const PAGE_ITEMS_MAX: u32 = 4096;
 /// The maximum size of the values in the replies to several queries: 1 MiB.
 pub const READ_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum number of keys of a lease, which are all deleted by one entry. A key counts once more for each 256 bytes.
-pub const LEASE_KEYS_MAX: usize = 25_000;
-
-/// The initial limit of the history: 8 MiB. Each snapshot contains the history.
-pub const HISTORY_BYTES_DEFAULT: u64 = 8 << 20;
-
-/// The highest limit of the history: 1 GiB.
-pub const HISTORY_BYTES_MAX: u64 = 1 << 30;
-
 impl<B: AsRef<[u8]>> Operations<B> {
     /// Returns an error message if the command is too large.
     #[must_use]
@@ -93,7 +84,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
                     query.bytes().saturating_add(expected.as_deref().map_or(0, QueryReply::bytes))
                 }
                 Self::If { conditions, .. } => conditions.iter().map(Condition::bytes).sum(),
-                Self::DeleteRange { keys, .. } => keys.bytes(),
+                Self::DeleteRange { keys } => keys.bytes(),
                 _ => 0,
             };
         };

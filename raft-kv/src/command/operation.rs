@@ -4,11 +4,12 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_core::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Condition, Edit, EditError, Expiry, InlineList, Key, KeyRange, KvQuery, Lease, LeaseId, QueryReply, StoreError,
-    Value,
+    Condition, Edit, EditError, Expiry, HistoryLimits, InlineList, Key, KeyRange, KvQuery, Lease, LeaseId, QueryReply,
+    StoreError, Value,
 };
 use raft_typed::codec::ByteField;
 
@@ -90,12 +91,11 @@ pub enum Operation<B = Bytes> {
         /// The canonical key that is read.
         source: Bytes,
     },
-    /// Removes the keys in a range: [`OperationOutcome::DeletedRange`].
+    /// Removes the keys in a range: [`OperationOutcome::DeletedRange`]. Their number is [limited](StoreError::TooMuchWork) only if a later
+    /// operation of the transaction may abort it.
     DeleteRange {
         /// The keys.
         keys: KeyRange,
-        /// Whether it removes only the first keys of a range that is [too large](StoreError::TooMuchWork), instead of failing.
-        may_be_partial: bool,
     },
     /// Creates a lease: [`OperationOutcome::Lease`]. This and the following operations must be alone in their command.
     GrantLease {
@@ -119,10 +119,12 @@ pub enum Operation<B = Bytes> {
         /// This revision can still be read, and its events remain.
         revision: u64,
     },
-    /// Sets the size above which the oldest revisions are removed from the history: [`OperationOutcome::Applied`].
+    /// Records the options of a server for the history: [`OperationOutcome::Applied`]. The servers send this themselves.
     LimitHistory {
-        /// At most [`HISTORY_BYTES_MAX`](super::HISTORY_BYTES_MAX).
-        bytes: u64,
+        /// The server.
+        server: NodeId,
+        /// `None` if it has left the cluster.
+        limits: Option<HistoryLimits>,
     },
 }
 
@@ -176,8 +178,6 @@ pub enum OperationOutcome {
     DeletedRange {
         /// Their number.
         count: u64,
-        /// Whether keys remain in the range.
-        more: bool,
         /// The revision of the store afterwards.
         revision: u64,
     },

@@ -34,7 +34,7 @@ pub enum KvQuery {
         keys: KeyRange,
         /// The first revision, which may be in the future.
         from: u64,
-        /// The number of events of that revision to omit: [`EventPage::skip`], or 0.
+        /// The number of changes of that revision to omit: [`EventPage::skip`], or 0.
         skip: u32,
         /// The contents of the events.
         detail: EventDetail,

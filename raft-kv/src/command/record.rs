@@ -113,7 +113,7 @@ pub struct EventPage {
     /// The revision at which the next query continues. The page is the last one so far if this is above `revision`.
     pub next: u64,
     /// 0 if the page ends with a whole revision. Otherwise the revision `next` is too large for one page, and this is the number of
-    /// its events so far. The pages of such a revision contain no other.
+    /// its changes so far, of any key. The pages of such a revision contain no other.
     pub skip: u32,
     /// The revision of the store.
     pub revision: u64,
@@ -141,9 +141,12 @@ pub struct StoreStatus {
     pub compact_revision: u64,
     /// The size of the history: its events with their previous records.
     pub history_bytes: u64,
-    /// The limit of `history_bytes`. So that watchers can read a burst of changes, it is exceeded for one second: by up to three
+    /// The current limit of `history_bytes`. So that watchers can read a burst of changes, it is exceeded for a moment: by up to three
     /// times this size, or by the size of one revision.
     pub history_bytes_max: u64,
+    /// The number of revisions that the history has lost for lack of space: before their [age](super::HistoryLimits::age), or to make
+    /// room for keys and values.
+    pub revisions_lost_early: u64,
     /// The [log time](LogTime::now) of the last entry.
     pub now: Duration,
     /// The leader's wall clock at that entry, since 1970.

@@ -8,6 +8,8 @@
 //!
 //! The worst case of most operations is far above their usual work. So the store counts their work while it applies them
 //! (`machine/budget.rs`), and undoes a command that exceeds the limit.
+//!
+//! Only the removal of keys and of their history can exceed the bound. It happens once per write, and costs about as much.
 
 use raft_core::machine::CommandNeeds;
 
@@ -73,7 +75,7 @@ impl Estimate {
             Op::Write { key, value: None, .. } | Op::Edit { key, .. } | Op::Copy { key, .. } => {
                 (key_work(key), VALUE_BYTES_MAX)
             }
-            Op::DeleteRange { keys, .. } => (0, if keys.single().is_some() { ITEM_WORK } else { usize::MAX }),
+            Op::DeleteRange { keys } => (0, if keys.single().is_some() { ITEM_WORK } else { usize::MAX }),
             Op::RevokeLease { .. } | Op::Compact { .. } | Op::LimitHistory { .. } => (0, usize::MAX),
         };
         self.work = self.work.saturating_add(work);

@@ -25,9 +25,17 @@ impl Budget {
         self.spent = self.spent.saturating_add(work);
     }
 
-    /// A key or a change is looked at.
-    pub(super) const fn visit(&mut self) {
-        self.spend(VISIT_WORK);
+    pub(super) const fn spent(&self) -> usize {
+        self.spent
+    }
+
+    pub(super) const fn lift_limit(&mut self) {
+        self.limit = usize::MAX;
+    }
+
+    /// A key or a change is looked at. Its key is compared with a few others, which is faster than copying it.
+    pub(super) const fn visit(&mut self, compared: &[u8]) {
+        self.spend(VISIT_WORK + compared.len() / 2);
     }
 
     /// An item of this size becomes part of a reply. It is copied, encoded and sent.
@@ -37,10 +45,6 @@ impl Budget {
 
     pub(super) const fn is_exceeded(&self) -> bool {
         self.spent > self.limit
-    }
-
-    pub(super) const fn has_room_for(&self, work: usize) -> bool {
-        self.spent.saturating_add(work) <= self.limit
     }
 
     pub(super) const fn check(&self) -> Result<(), StoreError> {

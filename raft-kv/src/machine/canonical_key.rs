@@ -3,15 +3,16 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::ops::Deref;
+use std::sync::Arc;
 
 /// Keys of up to [`SHORT_BYTES_MAX`] are stored inline, in the nodes of the store's tree, so that a lookup follows no
-/// pointer.
+/// pointer. The pairs, the history and the timers share the bytes of a longer key.
 ///
 /// Invariant: `Long` has more than [`SHORT_BYTES_MAX`]. In `Short`, the bytes after the first `len` are zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CanonicalKey {
     Short { len: u8, bytes: [u8; SHORT_BYTES_MAX] },
-    Long(Box<[u8]>),
+    Long(Arc<[u8]>),
 }
 
 /// Three words that have the same order as the bytes. The last two overlap.

@@ -1,6 +1,6 @@
 //! The recent changes of the store, in order. They are its events, its earlier revisions, and the undo log of a transaction.
 //!
-//! Changes are numbered from 1. These numbers are local to a server. Each change links to the previous one of its key:
+//! Changes are numbered from 1. Each change links to the previous one of its key:
 //!
 //! ```text
 //!   number      7          8          9          10            pairs    a -> 10
@@ -9,17 +9,19 @@
 //!               └────────────────────────────────┘
 //! ```
 //!
-//! So a write only appends, and a read of an earlier revision follows the links of its keys.
+//! So a write only appends, and a read of an earlier revision follows the links of its keys. A change shares its records with the pairs and
+//! with other changes, so each value is in memory once.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::iter;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
-use super::chunk::{Change, Chunk, KeptRecord};
+use super::count;
 use super::hash_sum::HashSum;
-use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredRef, StoredValue};
+use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
 
 #[derive(Clone, Debug)]
 pub(super) struct History {
@@ -38,13 +40,36 @@ pub(super) struct History {
     sum: HashSum,
 }
 
+pub(super) type Chunk = VecDeque<Change>;
+
+/// Invariant: `before` or `after` exists.
+#[derive(Clone, Debug)]
+pub(super) struct Change {
+    pub(super) canonical: CanonicalKey,
+    pub(super) revision: u64,
+    pub(super) before: Option<Arc<StoredValue>>,
+    pub(super) after: Option<Arc<StoredValue>>,
+    /// The number of the previous change of this key, or 0.
+    previous: u64,
+    /// The same for its last change in an earlier [span](SPAN_LEN). A read skips most changes of a busy key this way.
+    shortcut: u64,
+}
+
 impl Default for History {
     fn default() -> Self {
-        Self { chunks: VecDeque::new(), first: 1, end: 1, deleted: BTreeMap::new(), bytes: 0, sum: HashSum::default() }
+        Self::starting_at(1)
     }
 }
 
 impl History {
+    pub(super) fn starting_at(first: u64) -> Self {
+        Self { chunks: VecDeque::new(), first, end: first, deleted: BTreeMap::new(), bytes: 0, sum: HashSum::default() }
+    }
+
+    pub(super) const fn first(&self) -> u64 {
+        self.first
+    }
+
     pub(super) const fn end(&self) -> u64 {
         self.end
     }
@@ -62,50 +87,40 @@ impl History {
         self.sum.to_bytes()
     }
 
-    /// Saves the state of a key for the next call of [`push`](Self::push), with the number of its last change.
-    pub(super) fn keep(&mut self, before: Option<&Slot>) -> Option<(KeptRecord, u64)> {
-        let Slot { stored, last_change } = before?;
-        Some((self.newest_chunk()?.keep(stored), *last_change))
-    }
-
     pub(super) fn push(
         &mut self,
         canonical: CanonicalKey,
         revision: u64,
-        before: Option<(KeptRecord, u64)>,
-        after: Option<&Arc<StoredValue>>,
+        before: Option<Slot>,
+        after: Option<Arc<StoredValue>>,
     ) {
-        let (before, previous) = before.unzip();
+        let (before, previous) = before.map(|slot| (slot.stored, slot.last_change)).unzip();
         let previous = previous.or_else(|| self.deleted.remove(&canonical)).unwrap_or(0);
+        let in_same_span = (previous / SPAN_LEN == self.end / SPAN_LEN).then(|| self.get(previous)).flatten();
+        let shortcut = in_same_span.map_or(previous, |change| change.shortcut);
         if after.is_none() {
             self.deleted.insert(canonical.clone(), self.end);
         }
-        let hash = hash_change(&mut self.sum, &canonical, revision, before.as_ref().map_or(0, KeptRecord::hash));
-        let Some(chunk) = self.newest_chunk() else { return };
-        let change = Change { canonical, revision, before, after: after.map(|it| chunk.keep(it)), previous, hash };
-        let bytes = size_of_change(&change);
-        chunk.changes.push_back(change);
+        let change = Change { canonical, revision, before, after, previous, shortcut };
+        let hash = change.hash(&mut self.sum, |before| before.hash);
         self.sum.add(hash);
-        (self.bytes, self.end) = (self.bytes.saturating_add(bytes), self.end.saturating_add(1));
-    }
-
-    /// The chunk for the next change.
-    fn newest_chunk(&mut self) -> Option<&mut Chunk> {
+        self.bytes = self.bytes.saturating_add(change.size());
         if self.chunks.len() <= self.chunk_position(self.end) {
-            self.chunks.push_back(self.chunks.back().map(|full| full.successor()).unwrap_or_default().into());
+            self.chunks.push_back(Chunk::with_capacity(position(CHUNK_LEN)).into());
         }
-        self.chunks.back_mut().map(Arc::make_mut)
+        if let Some(chunk) = self.chunks.back_mut() {
+            Arc::make_mut(chunk).push_back(change);
+        }
+        self.end = self.end.saturating_add(1);
     }
 
     /// Undoes [`push`](Self::push). Returns the key, and its previous state.
     pub(super) fn pop_newest(&mut self) -> Option<(CanonicalKey, Option<Slot>)> {
-        let change = Arc::make_mut(self.chunks.back_mut()?).changes.pop_back()?;
+        let change = Arc::make_mut(self.chunks.back_mut()?).pop_back()?;
+        self.chunks.pop_back_if(|chunk| chunk.is_empty());
         self.end = self.end.saturating_sub(1);
         self.forget(&change, self.end);
-        let (Change { canonical, before, after, previous, .. }, chunk) =
-            (change, Arc::make_mut(self.chunks.back_mut()?));
-        let [_, before] = [after, before].map(|kept| kept.map(|kept| chunk.take_back(kept)));
-        self.chunks.pop_back_if(|chunk| chunk.changes.is_empty());
+        let Change { canonical, before, previous, .. } = change;
         if before.is_none() && previous >= self.first {
             self.deleted.insert(canonical.clone(), previous);
         }
@@ -113,21 +128,24 @@ impl History {
     }
 
     pub(super) fn oldest_revision(&self) -> Option<u64> {
-        Some(self.chunks.front()?.changes.front()?.revision)
+        Some(self.chunks.front()?.front()?.revision)
     }
 
-    /// Returns the revision of the removed change.
-    pub(super) fn pop_oldest(&mut self) -> Option<u64> {
-        let change = Arc::make_mut(self.chunks.front_mut()?).changes.pop_front()?;
-        self.chunks.pop_front_if(|chunk| chunk.changes.is_empty());
-        self.forget(&change, self.first);
-        self.first = self.first.saturating_add(1);
-        Some(change.revision)
+    /// Removes the changes with this revision and earlier ones.
+    pub(super) fn remove_through(&mut self, revision: u64) {
+        while self.oldest_revision().is_some_and(|oldest| oldest <= revision)
+            && let Some(change) = self.chunks.front_mut().and_then(|chunk| Arc::make_mut(chunk).pop_front())
+        {
+            self.chunks.pop_front_if(|chunk| chunk.is_empty());
+            self.forget(&change, self.first);
+            self.first = self.first.saturating_add(1);
+        }
     }
 
     fn forget(&mut self, change: &Change, number: u64) {
-        self.sum.remove(change.hash);
-        self.bytes = self.bytes.saturating_sub(size_of_change(change));
+        let hash = change.hash(&mut self.sum, |before| before.hash);
+        self.sum.remove(hash);
+        self.bytes = self.bytes.saturating_sub(change.size());
         if change.after.is_none() && self.deleted.get(&change.canonical) == Some(&number) {
             self.deleted.remove(&change.canonical);
         }
@@ -137,33 +155,42 @@ impl History {
         position(number / CHUNK_LEN - self.first / CHUNK_LEN)
     }
 
-    fn get(&self, number: u64) -> Option<(&Chunk, &Change)> {
+    fn get(&self, number: u64) -> Option<&Change> {
         let offset = number.checked_sub(self.first)?.min(number % CHUNK_LEN);
-        let chunk = self.chunks.get(self.chunk_position(number))?;
-        Some((chunk, chunk.changes.get(position(offset))?))
+        self.chunks.get(self.chunk_position(number))?.get(position(offset))
     }
 
-    /// The changes with this revision and later ones.
-    pub(super) fn since(&self, revision: u64) -> impl Iterator<Item = (&Chunk, &Change)> {
-        let is_older = move |change: &Change| change.revision < revision;
-        let older = self.chunks.partition_point(|chunk| chunk.changes.back().is_some_and(is_older));
-        self.chunks.range(older..).flat_map(move |chunk| {
-            chunk.changes.range(chunk.changes.partition_point(is_older)..).map(move |change| (&**chunk, change))
-        })
+    /// The changes with this revision, without the first `skip` of them, and all later ones.
+    pub(super) fn since(&self, revision: u64, skip: u32) -> impl Iterator<Item = &Change> {
+        let mut start = self.first_since(revision);
+        if skip > 0 {
+            start = start.saturating_add(skip.into()).min(self.first_since(revision.saturating_add(1)));
+        }
+        (start..self.end).map_while(|number| self.get(number))
+    }
+
+    /// The number of the first change with this revision or a later one.
+    fn first_since(&self, revision: u64) -> u64 {
+        let is_older = |change: &Change| change.revision < revision;
+        let older = self.chunks.partition_point(|chunk| chunk.back().is_some_and(is_older));
+        let Some(chunk) = self.chunks.get(older) else { return self.end };
+        let chunk_start = ((self.first / CHUNK_LEN + count(older)) * CHUNK_LEN).max(self.first);
+        chunk_start + count(chunk.partition_point(is_older))
     }
 
     /// The record of a key at an earlier revision. `current` and `last_change` are its state now.
     pub(super) fn record_at<'a>(
         &'a self,
         revision: u64,
-        mut current: Option<StoredRef<'a>>,
-        mut last_change: u64,
+        mut current: Option<&'a StoredValue>,
+        last_change: u64,
         budget: &mut Budget,
-    ) -> Option<StoredRef<'a>> {
-        while let Some((chunk, change)) = self.get(last_change).filter(|(_, change)| change.revision > revision) {
-            (current, last_change) = (chunk.record(change.before.as_ref()), change.previous);
+    ) -> Option<&'a StoredValue> {
+        let later = |number| self.get(number).filter(|change| change.revision > revision);
+        for change in iter::successors(later(last_change), |it| later(it.shortcut).or_else(|| later(it.previous))) {
+            current = change.before.as_deref();
             raft_core::mark!(EarlierRecordRead);
-            budget.visit();
+            budget.visit(&[]);
         }
         current
     }
@@ -174,7 +201,7 @@ impl History {
     }
 
     pub(super) fn deletion_revision(&self, canonical: &[u8]) -> Option<u64> {
-        Some(self.get(*self.deleted.get(canonical)?)?.1.revision)
+        Some(self.get(*self.deleted.get(canonical)?)?.revision)
     }
 
     /// Returns the changes without copying them, for another thread.
@@ -183,19 +210,22 @@ impl History {
     }
 }
 
-/// Counting a shared new record too keeps the size constant once it has reached its limit. So a delete always frees quota.
-fn size_of_change(Change { canonical, before, after, .. }: &Change) -> usize {
-    let records = before.iter().chain(after).map(|kept| kept.len() + STORED_OVERHEAD_BYTES / 2);
-    records.fold(canonical.len() + CHANGE_OVERHEAD_BYTES, usize::saturating_add)
-}
+impl Change {
+    /// Omits the new record: it is a current pair, or the old record of a later change.
+    fn size(&self) -> usize {
+        let before = self.before.as_ref().map_or(0, |stored| stored.bytes.len() + STORED_OVERHEAD_BYTES);
+        let deletion = if self.after.is_none() { DELETION_BYTES } else { 0 };
+        CHANGE_BYTES + self.canonical.len() + before + deletion
+    }
 
-/// The new record needs no hash here: it is a current pair, or the old record of a later change.
-pub(super) fn hash_change(sum: &mut HashSum, canonical: &[u8], revision: u64, before_hash: u128) -> u128 {
-    sum.hash(|out| {
-        out.extend_from_slice(&revision.to_le_bytes());
-        out.extend_from_slice(&before_hash.to_le_bytes());
-        out.extend_from_slice(canonical);
-    })
+    /// Omits the new record too.
+    pub(super) fn hash(&self, sum: &mut HashSum, hash_record: impl FnOnce(&StoredValue) -> u128) -> u128 {
+        sum.hash(|out| {
+            out.extend_from_slice(&self.revision.to_le_bytes());
+            out.extend_from_slice(&self.before.as_deref().map_or(0, hash_record).to_le_bytes());
+            out.extend_from_slice(&self.canonical);
+        })
+    }
 }
 
 fn position(number: u64) -> usize {
@@ -205,5 +235,12 @@ fn position(number: u64) -> usize {
 /// A write copies at most two chunks that a snapshot shares.
 const CHUNK_LEN: u64 = 256;
 
-/// The memory of a change, and of its entry among the deleted keys.
-const CHANGE_OVERHEAD_BYTES: usize = 160;
+/// The change with number N is in span `N / SPAN_LEN`. A read visits one change per span, and all changes of its key in one span.
+const SPAN_LEN: u64 = 16 * CHUNK_LEN;
+
+/// The memory of a change. It decides what the history keeps, so it must not depend on the platform.
+const CHANGE_BYTES: usize = 64;
+const _: () = assert!(size_of::<Change>() <= CHANGE_BYTES);
+
+/// The memory of an entry among the deleted keys, in a node that may be only half full.
+const DELETION_BYTES: usize = 64;

@@ -8,10 +8,9 @@ use std::time::Duration;
 use raft_core::machine::Position;
 
 use super::budget::Budget;
-use super::canonical_key::CanonicalKey;
 use super::count;
-use super::store::{Store, TRIMMED_PER_ENTRY};
-use super::stored::{StoredRef, StoredValue};
+use super::store::Store;
+use super::stored::StoredValue;
 use crate::command::{
     Condition, Edit, EditError, Expiry, Field, ITEM_WORK, Key, KeyRange, KvQuery, LeaseId, Lifetime, Operation,
     OperationOutcome, Operations, Outcomes, QueryReply, StoreError, Value,
@@ -24,16 +23,17 @@ pub(super) struct Execution<'a> {
     pub(super) budget: Budget,
 }
 
+/// Whether no later operation of the command can abort it.
+type WillCommit<'a> = &'a dyn Fn(&Store) -> bool;
+
 impl Execution<'_> {
-    pub(super) fn run(mut self, operations: &Operations<&[u8]>) -> Outcomes {
+    pub(super) fn run(&mut self, operations: &Operations<&[u8]>) -> Outcomes {
         self.expire_keys_of(operations);
-        // Otherwise each command of a batch would remove a part of a large excess.
-        let trimmed = if self.store.has_excess_history() { 0 } else { TRIMMED_PER_ENTRY };
         let outcomes = self.apply_all(operations);
         if !outcomes.is_committed() {
             self.store.roll_back();
         }
-        self.store.commit(trimmed);
+        self.store.commit();
         outcomes
     }
 
@@ -49,22 +49,26 @@ impl Execution<'_> {
                 self.store.remove(key.canonical.into());
             }
         }
-        self.store.commit(0);
+        self.store.commit();
     }
 
     fn apply_all(&mut self, operations: &[Operation<&[u8]>]) -> Outcomes {
         if let [single] = operations {
-            return self.apply(single).unwrap_or_else(OperationOutcome::Failed).into();
+            return self.apply(single, &|_| true).unwrap_or_else(OperationOutcome::Failed).into();
         }
         let mut outcomes = Vec::with_capacity(operations.len());
         // The branches that were not selected, and have not ended yet.
         let mut skipped: Vec<Range<u64>> = Vec::new();
         for (index, operation) in (0_u64..).zip(operations) {
             skipped.retain(|branch| branch.end > index);
-            let outcome = if skipped.iter().any(|branch| branch.contains(&index)) {
+            let is_skipped = |index| skipped.iter().any(|branch| branch.contains(&index));
+            let will_commit = |store: &Store| {
+                (0..).zip(operations).all(|(at, later)| at <= index || store.cannot_fail(later) || is_skipped(at))
+            };
+            let outcome = if is_skipped(index) {
                 OperationOutcome::Skipped
             } else {
-                self.apply(operation).unwrap_or_else(OperationOutcome::Failed)
+                self.apply(operation, &will_commit).unwrap_or_else(OperationOutcome::Failed)
             };
             if let (Operation::If { then, otherwise, .. }, OperationOutcome::Checked { holds }) = (operation, &outcome)
             {
@@ -80,7 +84,11 @@ impl Execution<'_> {
         outcomes.into()
     }
 
-    fn apply(&mut self, operation: &Operation<&[u8]>) -> Result<OperationOutcome, StoreError> {
+    fn apply(
+        &mut self,
+        operation: &Operation<&[u8]>,
+        will_commit: WillCommit<'_>,
+    ) -> Result<OperationOutcome, StoreError> {
         let outcome = match operation {
             Operation::Write { key, value, expiry } => {
                 self.write(key, value.as_ref(), *expiry).map(|()| self.applied())?
@@ -94,7 +102,7 @@ impl Execution<'_> {
                 .edit(key, edit)
                 .map_or_else(OperationOutcome::NotEdited, |length| OperationOutcome::Edited { length }),
             Operation::Copy { key, source } => self.copy(key, source).map(|()| self.applied())?,
-            Operation::DeleteRange { keys, may_be_partial } => self.delete_range(keys, *may_be_partial)?,
+            Operation::DeleteRange { keys } => self.delete_range(keys, will_commit)?,
             &Operation::GrantLease { id, ttl } => {
                 let id = id.filter(|id| id.0 != 0).unwrap_or_else(|| self.unused_lease_id());
                 self.store.timers.lease(id).map_or(Ok(()), |_| Err(StoreError::LeaseExists(id)))?;
@@ -106,8 +114,8 @@ impl Execution<'_> {
             }
             &Operation::RevokeLease { id } => self.store.revoke_lease(id).map(|_| self.applied())?,
             &Operation::Compact { revision } => self.store.compact(revision).map(|()| self.applied())?,
-            &Operation::LimitHistory { bytes } => {
-                self.store.limit_history(bytes);
+            &Operation::LimitHistory { server, limits } => {
+                self.store.retention.set_limits(server, limits);
                 self.applied()
             }
         };
@@ -169,9 +177,6 @@ impl Execution<'_> {
             }
             Some(Lifetime::Lease(id)) => {
                 self.store.timers.lease(id).ok_or(StoreError::LeaseNotFound(id))?;
-                if !self.store.timers.has_room_for(id, &key.canonical.into()) {
-                    return Err(StoreError::LeaseFull(id));
-                }
             }
             _ => {}
         }
@@ -189,21 +194,21 @@ impl Execution<'_> {
         Ok(count(edited.len()))
     }
 
-    fn delete_range(&mut self, keys: &KeyRange, may_be_partial: bool) -> Result<OperationOutcome, StoreError> {
-        let work = |canonical: &CanonicalKey| canonical.len().saturating_add(ITEM_WORK);
-        let all = self.store.pairs.range(keys.start_bound()).map(|(canonical, _)| canonical);
-        let mut all = all.take_while(|canonical| keys.ends_after(canonical)).peekable();
+    /// A key is deleted only once, so the writes have paid for a delete of any size (fault P9). A delete that may be undone stays within the
+    /// budget: a client could repeat it at no cost.
+    fn delete_range(&mut self, keys: &KeyRange, will_commit: WillCommit<'_>) -> Result<OperationOutcome, StoreError> {
         let mut selected = Vec::new();
-        while let Some(canonical) = all.next_if(|canonical| self.budget.has_room_for(work(canonical))) {
-            self.budget.spend(work(canonical));
+        for (canonical, _) in self.store.pairs.range(keys.start_bound()).take_while(|(key, _)| keys.ends_after(key)) {
+            self.budget.spend(canonical.len().saturating_add(ITEM_WORK));
+            if self.budget.is_exceeded() && will_commit(self.store) {
+                self.budget.lift_limit();
+            }
+            self.budget.check()?;
             selected.push(canonical.clone());
         }
-        let (count, more) = (count(selected.len()), { all }.next().is_some());
-        if more && !may_be_partial {
-            return Err(StoreError::TooMuchWork);
-        }
+        let count = count(selected.len());
         selected.into_iter().for_each(|canonical| _ = self.store.remove(canonical));
-        Ok(OperationOutcome::DeletedRange { count, more, revision: self.store.revision() })
+        Ok(OperationOutcome::DeletedRange { count, revision: self.store.revision() })
     }
 
     fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome {
@@ -246,6 +251,17 @@ impl Execution<'_> {
 }
 
 impl Store {
+    /// Whether the operation needs no budget and aborts no transaction, whatever precedes it there.
+    fn cannot_fail(&self, operation: &Operation<&[u8]>) -> bool {
+        match operation {
+            Operation::Write { value: Some(_), expiry: Expiry::Lease(id), .. } => self.timers.lease(*id).is_some(),
+            Operation::Write { value, .. } => value.is_some(),
+            Operation::Read { query, expected: None } => **query == KvQuery::Status,
+            Operation::Delete { .. } | Operation::DeleteRange { .. } | Operation::Add { .. } => true,
+            _ => false,
+        }
+    }
+
     fn holds(&self, condition: &Condition, budget: &mut Budget) -> Result<bool, StoreError> {
         let Condition { keys, comparison, field, ignores_own_writes } = condition;
         let revision = if *ignores_own_writes { self.revisions.committed } else { self.revision() };
@@ -262,7 +278,7 @@ impl Store {
             is_missing = false;
             budget.spend(work);
             budget.check()?;
-            if !comparison.holds(self.compare(&stored, field)) {
+            if !comparison.holds(self.compare(stored, field)) {
                 return Ok(false);
             }
         }
@@ -270,7 +286,7 @@ impl Store {
         Ok(!is_missing || self.compare_missing(keys, field).is_some_and(|order| comparison.holds(Some(order))))
     }
 
-    fn compare(&self, stored: &StoredRef<'_>, field: &Field) -> Option<Ordering> {
+    fn compare(&self, stored: &StoredValue, field: &Field) -> Option<Ordering> {
         let meta = stored.meta;
         let date = |lifetime| if let Lifetime::Until { unix, .. } = lifetime { unix.as_millis() } else { u128::MAX };
         match field {

@@ -78,13 +78,7 @@ impl PairMap {
 
     /// Returns the previous slot.
     pub(super) fn insert(&mut self, canonical: CanonicalKey, slot: Slot) -> Option<Slot> {
-        match self.entry(canonical) {
-            Entry::Occupied(mut entry) => Some(entry.insert(slot)),
-            Entry::Vacant(entry) => {
-                entry.insert(slot);
-                None
-            }
-        }
+        fill(self.entry(canonical), slot)
     }
 
     pub(super) fn remove(&mut self, canonical: &CanonicalKey) -> Option<Slot> {
@@ -189,6 +183,17 @@ impl PairMap {
         let first = before.filter(|(_, last)| Some(*last) == previous).map_or(canonical, |(first, _)| first).clone();
         let last = next.and_then(|(next, _)| self.removed.remove(next)).unwrap_or_else(|| canonical.clone());
         self.removed.insert(first, last);
+    }
+}
+
+/// Returns the previous slot.
+pub(super) fn fill(entry: Entry<'_, CanonicalKey, Slot>, slot: Slot) -> Option<Slot> {
+    match entry {
+        Entry::Occupied(mut entry) => Some(entry.insert(slot)),
+        Entry::Vacant(entry) => {
+            entry.insert(slot);
+            None
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::command::{Lifetime, RecordMeta};
 pub(super) struct PairSum(HashSum);
 
 impl PairSum {
-    pub(super) fn hash(&mut self, canonical: &[u8], stored: &StoredValue<impl AsRef<[u8]>>) -> u128 {
+    pub(super) fn hash(&mut self, canonical: &[u8], stored: &StoredValue) -> u128 {
         self.0.hash(|out| write_pair(canonical, stored, out))
     }
 
@@ -17,7 +17,7 @@ impl PairSum {
     }
 
     /// Hashes the pair again, so that damaged memory is detected.
-    pub(super) fn add_again(&mut self, canonical: &[u8], stored: &StoredValue<impl AsRef<[u8]>>) {
+    pub(super) fn add_again(&mut self, canonical: &[u8], stored: &StoredValue) {
         let hash = self.hash(canonical, stored);
         self.0.add(hash);
     }
@@ -31,14 +31,14 @@ impl PairSum {
     }
 }
 
-fn write_pair(canonical: &[u8], stored: &StoredValue<impl AsRef<[u8]>>, out: &mut Vec<u8>) {
+fn write_pair(canonical: &[u8], stored: &StoredValue, out: &mut Vec<u8>) {
     let literal = stored.literal();
     let mut literal_header = [u8::from(literal.is_some()); 9];
     literal_header[1..].copy_from_slice(&super::count(literal.unwrap_or_default().len()).to_le_bytes());
     out.extend_from_slice([stored.written.0, super::count(canonical.len())].map(u64::to_le_bytes).as_flattened());
     out.extend_from_slice(canonical);
     out.extend_from_slice(&literal_header);
-    out.extend_from_slice(stored.bytes.as_ref());
+    out.extend_from_slice(&stored.bytes);
     let RecordMeta { create_revision, mod_revision, version, lifetime } = stored.meta;
     out.extend_from_slice([create_revision, mod_revision, version].map(u64::to_le_bytes).as_flattened());
     if lifetime != Lifetime::Permanent {

@@ -7,9 +7,9 @@ use raft_core::mark;
 
 use super::budget::Budget;
 use super::canonical_key::CanonicalKey;
-use super::chunk::{Change, Chunk};
+use super::history::Change;
 use super::store::Store;
-use super::stored::{StoredRef, StoredValue};
+use super::stored::StoredValue;
 use crate::command::{EventDetail, EventPage, KeyEvent, KeyRange, RangePage, RangeQuery, StoreError};
 
 /// A key that exists, or whose deletion is in the history.
@@ -40,7 +40,7 @@ impl Store {
                 page.more = true;
                 if query.counts_all { continue } else { break }
             }
-            count_record(key.canonical, &stored, query.returns_values(), budget);
+            count_record(key.canonical, stored, query.returns_values(), budget);
             selected.push((key.canonical, stored));
         }
         if !query.is_in_key_order() {
@@ -84,13 +84,13 @@ impl Store {
         key: KnownKey<'a>,
         revision: u64,
         budget: &mut Budget,
-    ) -> Option<StoredRef<'a>> {
-        budget.visit();
-        let current = key.current.map(StoredValue::borrowed);
+    ) -> Option<&'a StoredValue> {
+        let KnownKey { canonical, current, last_change } = key;
+        budget.visit(canonical);
         if current.is_some_and(|stored| stored.meta.mod_revision <= revision) {
             return current;
         }
-        self.history.record_at(revision, current, key.last_change, budget)
+        self.history.record_at(revision, current, last_change, budget)
     }
 
     /// Ends the page once the budget is exceeded. Only the revision `from` can be split.
@@ -110,36 +110,31 @@ impl Store {
             return Ok(EventPage { events: Vec::new(), next: from, skip, revision });
         }
         let mut page = EventPage { events: Vec::new(), next: revision.saturating_add(1), skip: 0, revision };
-        // The events of the revision `from` so far, including the omitted ones.
-        let mut found = 0_u32;
-        for (chunk, change) in self.history.since(from).take_while(|(_, change)| change.revision <= revision) {
+        let changes = self.history.since(from, skip).take_while(|change| change.revision <= revision);
+        for (change, position) in changes.zip(u64::from(skip)..) {
             let is_later = change.revision > from;
-            if budget.is_exceeded() && (is_later || found > skip) || is_later && skip > 0 {
+            if budget.is_exceeded() && (is_later || !page.events.is_empty()) || is_later && skip > 0 {
                 mark!(EventsPaged);
                 page.next = change.revision;
                 if is_later {
                     page.events.retain(|event| event.revision < change.revision);
                 } else {
-                    page.skip = found;
+                    page.skip = u32::try_from(position).unwrap_or(u32::MAX);
                 }
                 break;
             }
-            let is_watched = keys.contains(&change.canonical);
-            found = found.saturating_add((is_watched && !is_later).into());
-            if is_later || found > skip {
-                budget.visit();
-                page.events.extend(is_watched.then(|| event(chunk, change, detail, budget)).flatten());
-            }
+            budget.visit(&change.canonical);
+            page.events.extend(keys.contains(&change.canonical).then(|| event(change, detail, budget)).flatten());
         }
         Ok(page)
     }
 }
 
-fn event(chunk: &Chunk, change: &Change, detail: EventDetail, budget: &mut Budget) -> Option<KeyEvent> {
+fn event(change: &Change, detail: EventDetail, budget: &mut Budget) -> Option<KeyEvent> {
     let Change { canonical, revision, before, after, .. } = change;
-    let (before, after) = (chunk.record(before.as_ref()), chunk.record(after.as_ref()));
-    let mut record = |stored: StoredRef<'_>| {
-        count_record(canonical, &stored, detail != EventDetail::Keys, budget);
+    let (before, after) = (before.as_deref(), after.as_deref());
+    let mut record = |stored: &StoredValue| {
+        count_record(canonical, stored, detail != EventDetail::Keys, budget);
         stored.record(canonical, detail != EventDetail::Keys)
     };
     let (new, previous) =
@@ -149,6 +144,6 @@ fn event(chunk: &Chunk, change: &Change, detail: EventDetail, budget: &mut Budge
     Some(KeyEvent { revision: *revision, key, new, previous })
 }
 
-fn count_record(canonical: &[u8], stored: &StoredRef<'_>, with_value: bool, budget: &mut Budget) {
+fn count_record(canonical: &[u8], stored: &StoredValue, with_value: bool, budget: &mut Budget) {
     budget.reply_with(stored.pair_bytes(canonical).saturating_sub(if with_value { 0 } else { stored.value().len() }));
 }

@@ -7,15 +7,16 @@ use proptest::prelude::*;
 use raft_core::Term;
 
 use super::pair_sum::PairSum;
-use super::tests::SnapshotBytes as _;
+use super::tests::{SnapshotBytes as _, limit_history, total_size};
 use super::*;
 use crate::command::{
-    Comparison, Condition, Edit, EditError, Expiry, Field, Key, KeyEvent, KeyRange, KeyRecord, KvQuery, LEASE_KEYS_MAX,
-    Lease, LeaseId, Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, RangePage, RangeQuery, RecordMeta,
-    SortBy, StoreError, TEXT_BYTES_MAX, Value,
+    Comparison, Condition, Edit, EditError, Expiry, Field, Key, KeyEvent, KeyRange, KeyRecord, KvQuery, Lease, LeaseId,
+    Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, RangePage, RangeQuery, RecordMeta, SortBy, StoreError,
+    TEXT_BYTES_MAX, Value,
 };
 use crate::literal::Literal;
 
+mod pressure;
 mod sessions;
 
 type Records = BTreeMap<Bytes, KeyRecord>;
@@ -52,7 +53,7 @@ struct Run {
 impl Run {
     fn new() -> Self {
         let mut machine = KvMachine::default();
-        machine.store.limit_history(32 << 20);
+        machine.store.retention.set_limits(NodeId(1), Some(HistoryLimits::of_size(32 << 20)));
         Self { machine, index: 0, time: LogTime::default() }
     }
 
@@ -275,9 +276,9 @@ impl Model {
                 let source = self.current.get(source).ok_or(StoreError::KeyNotFound)?.clone();
                 self.set(key, Some((source.value, source.meta.lifetime)));
             }
-            Operation::DeleteRange { keys, .. } => {
+            Operation::DeleteRange { keys } => {
                 let count = self.remove_all(|it| keys.contains(&it.key.canonical));
-                return Ok(OperationOutcome::DeletedRange { count, more: false, revision: self.revision() });
+                return Ok(OperationOutcome::DeletedRange { count, revision: self.revision() });
             }
             Operation::GrantLease { id: Some(id), .. } if self.leases.contains_key(id) => {
                 return Err(StoreError::LeaseExists(*id));
@@ -409,7 +410,7 @@ fn single() -> impl Strategy<Value = Operation> {
             .prop_map(|(key, expected)| Operation::Read { query: KvQuery::Written { key: key.canonical }.into(), expected }),
         1 => key().prop_map(|key| Operation::read(KvQuery::Get { key: key.canonical })),
         1 => key().prop_map(|key| Operation::Delete { key }),
-        2 => keys().prop_map(|keys| Operation::DeleteRange { keys, may_be_partial: false }),
+        2 => keys().prop_map(|keys| Operation::DeleteRange { keys }),
     ].boxed()
 }
 
@@ -451,7 +452,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => lease().prop_map(|id| Operation::RenewLease { id }),
         1 => lease().prop_map(|id| Operation::RevokeLease { id }),
         1 => (0..20_u64).prop_map(|revision| Operation::Compact { revision }),
-        1 => (0..20_000_u64).prop_map(|bytes| Operation::LimitHistory { bytes }),
+        1 => (0..20_000_u64).prop_map(limit_history),
     ];
     let command = prop_oneof![16 => change(), 7 => operation.prop_map(Operations::from)];
     prop_oneof![20 => command.prop_map(Step::Apply), 3 => (0..4_u64).prop_map(Step::Wait), 1 => Just(Step::Restore), 1 => Just(Step::Freeze)]
@@ -467,7 +468,7 @@ proptest! {
         // The steps then cross the end of a chunk.
         for run in [&mut run, &mut never_restored] {
             let padding = vec![write(b"a", b"", Expiry::Never); 240];
-            let delete = Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false };
+            let delete = Operation::DeleteRange { keys: KeyRange::ALL };
             let operation: Operations = padding.into_iter().chain([delete]).collect();
             run.apply(operation.clone());
             if model.events.is_empty() {
@@ -491,7 +492,7 @@ proptest! {
                 Step::Restore => run.machine.restore_from(&run.machine.encoded()).unwrap(),
                 Step::Freeze => frozen.push((run.machine.snapshot(), never_restored.machine.encoded())),
             }
-            prop_assert_eq!((run.machine.digest(), run.machine.size()), (never_restored.machine.digest(), never_restored.machine.size()));
+            prop_assert_eq!((run.machine.digest(), total_size(&run.machine)), (never_restored.machine.digest(), total_size(&never_restored.machine)));
         }
         // An expiry can begin another grace period.
         while run.machine.status().history_bytes > run.machine.status().history_bytes_max && run.time.now.as_secs() < 999 {
@@ -567,7 +568,7 @@ fn p6_a_large_range_is_read_in_slices_from_one_revision() {
     let mut slices = 0;
     let page = run.range(RangeQuery { limit: 11_000, ..all }, |run| {
         slices += 1;
-        run.apply(Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false });
+        run.apply(Operation::DeleteRange { keys: KeyRange::ALL });
         run.fill(11_000..13_000, Expiry::Never);
     });
     let page = page.unwrap();
@@ -581,34 +582,29 @@ fn p6_a_command_that_touches_too_much_is_undone() {
     run.fill(0..40_000, Expiry::Never);
     let digest = run.machine.digest();
     let read = Operation::read(KvQuery::Range(RangeQuery::new(KeyRange::ALL).into()));
-    let delete = |may_be_partial| Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial };
+    let delete = Operation::DeleteRange { keys: KeyRange::ALL };
     let large = write(b"large", &[7; TEXT_BYTES_MAX], Expiry::Never);
     let touch = Operation::Write { key: Key::of_bytes(b"large"), value: None, expiry: Expiry::Keep };
-    for costly in [vec![read], vec![delete(false)], vec![touch; 6]] {
+    for costly in [vec![read], vec![delete, write(b"k", b"", Expiry::Lease(LeaseId(8)))], vec![touch; 6]] {
         let operations = [vec![large.clone()], costly].concat();
         assert_eq!(run.apply(operations).error(), Some(StoreError::TooMuchWork));
         assert_eq!(run.machine.digest(), digest);
     }
-    for is_more in [true, false] {
-        assert!(matches!(run.apply(delete(true))[0], OperationOutcome::DeletedRange { more, .. } if more == is_more));
-    }
-    assert!(run.machine.is_empty());
 }
 
 #[test]
 fn p6_many_keys_expire_in_several_entries_but_those_of_a_lease_in_one_revision() {
     let (mut run, id, ttl) = (Run::new(), LeaseId(7), Duration::from_secs(5));
-    let keys = u32::try_from(LEASE_KEYS_MAX).unwrap();
+    let keys = 35_000;
     run.apply(Operation::GrantLease { id: Some(id), ttl });
     run.fill(0..keys, Expiry::Lease(id));
-    assert_eq!(run.apply(write(b"k", b"", Expiry::Lease(id))).error(), Some(StoreError::LeaseFull(id)));
     run.fill(keys..keys + 5000, Expiry::After(ttl));
     let revision = run.machine.status().revision;
     let left = [4, 1, 0, 0].map(|seconds| {
         run.wait(seconds);
         (run.machine.len(), run.machine.status().revision - revision, run.machine.next_deadline())
     });
-    assert_eq!(left, [(30_000, 0, Some(ttl)), (5000, 1, Some(ttl)), (904, 2, Some(ttl)), (0, 3, None)]);
+    assert_eq!(left, [(40_000, 0, Some(ttl)), (5000, 1, Some(ttl)), (904, 2, Some(ttl)), (0, 3, None)]);
 }
 
 #[test]
@@ -623,43 +619,24 @@ fn a_write_does_not_revive_a_key_whose_expiry_waits_for_a_later_entry() {
 }
 
 #[test]
-fn p6_long_keys_count_several_times_in_a_lease_and_in_an_expiry() {
-    let (mut run, id, ttl) = (Run::new(), LeaseId(7), Duration::from_secs(5));
-    let long = |number: u8, expiry| write(&vec![number; 255 * 256], b"", expiry);
-    run.apply(Operation::GrantLease { id: Some(id), ttl: ttl * 2 });
-    let attached = (1..=120).filter(|number| run.apply(long(*number, Expiry::Lease(id))).error().is_none()).count();
-    assert_eq!(attached, LEASE_KEYS_MAX / 256);
-    (1..=20).for_each(|number| _ = run.apply(long(number, Expiry::After(ttl))));
-    assert_eq!(run.apply(long(120, Expiry::Lease(id))).error(), None);
+fn p6_long_keys_count_several_times_in_an_expiry() {
+    let (mut run, expiry) = (Run::new(), Expiry::After(Duration::from_secs(5)));
+    (1..=20).for_each(|number| _ = run.apply(write(&vec![number; 255 * 256], b"", expiry)));
     run.wait(5);
-    assert_eq!(run.machine.len(), attached + 1 - 4096 / 256);
+    assert_eq!(run.machine.len(), 20 - 4096 / 256);
 }
 
 #[test]
-fn p6_a_long_history_is_removed_in_several_entries_also_after_a_restore() {
-    let mut filled = Run::new();
-    filled.fill(0..40_000, Expiry::Never);
-    for (operation, has_grace_period) in
-        [(Operation::Compact { revision: 41 }, true), (Operation::LimitHistory { bytes: 300_000 }, false)]
-    {
-        let mut run = Run { machine: filled.machine.clone(), ..filled };
-        let step = count(store::TRIMMED_PER_ENTRY);
+fn a_compaction_and_a_lower_limit_shorten_the_history_also_after_a_restore() {
+    for operation in [Operation::Compact { revision: 5 }, limit_history(100_000)] {
+        let mut run = Run::new();
+        run.fill(0..4000, Expiry::Never);
         run.apply(operation);
-        if has_grace_period {
-            run.wait(1);
-        }
-        run.apply(Operation::Delete { key: Key::of_bytes(b"missing") });
-        assert_eq!(run.machine.store.history.len(), 40_000 - step);
-        assert!(matches!(run.events(&KeyRange::ALL, 18), Err(StoreError::Compacted { .. })));
-        let digest = run.machine.digest();
         run.machine.restore_from(&run.machine.encoded()).unwrap();
-        assert_eq!(run.machine.digest(), digest);
-        let left = [(); 2].map(|()| {
-            run.wait(0);
-            (run.machine.store.history.len(), run.machine.next_deadline())
-        });
-        assert_eq!(left, [(40_000 - 2 * step, Some(Duration::ZERO)), (1000, None)]);
-        assert_eq!(run.events(&KeyRange::ALL, 41).unwrap().len(), 1000);
+        run.wait(1);
+        assert_eq!((run.machine.store.history.len(), run.machine.next_deadline()), (1000, None));
+        assert_eq!(run.events(&KeyRange::ALL, 4), Err(StoreError::Compacted { oldest: 5 }));
+        assert_eq!(run.events(&KeyRange::ALL, 5).unwrap().len(), 1000);
     }
 }
 
@@ -680,27 +657,27 @@ fn a_new_cluster_can_be_watched_before_its_first_entry() {
 #[test]
 fn d17_the_history_stays_within_its_limit_and_a_delete_frees_space() {
     let mut run = Run::new();
-    run.apply(Operation::LimitHistory { bytes: 100_000 });
-    (0..100_u8).for_each(|key| _ = run.apply(write(&[key], &[7; 10_000], Expiry::Never)));
+    run.apply(limit_history(100_000));
+    (0..100_u8).for_each(|key| _ = run.apply(write(&[key % 20], &[7; 10_000], Expiry::Never)));
     assert!((390_000..=400_000).contains(&run.machine.status().history_bytes), "a burst has an allowance");
     run.wait(1);
-    let (full, status) = (run.machine.size().unwrap(), run.machine.status());
+    let (full, status) = (total_size(&run.machine), run.machine.status());
     assert!((90_000..=100_000).contains(&status.history_bytes) && status.compact_revision == 92, "{status:?}");
     assert_eq!(run.events(&KeyRange::ALL, 92), Err(StoreError::Compacted { oldest: 93 }));
     run.apply(Operation::Delete { key: Key::of_bytes(&[0]) });
-    assert!(run.machine.size().unwrap() < full - 10_000);
-    assert!(run.machine.size().unwrap() >= count(run.machine.encoded().len()));
-    run.apply(Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false });
+    assert!(total_size(&run.machine) < full - 10_000);
+    assert!(total_size(&run.machine) >= count(run.machine.encoded().len()));
+    run.apply(Operation::DeleteRange { keys: KeyRange::ALL });
     run.wait(1);
-    assert_eq!(run.machine.size(), Some(0));
+    assert_eq!(total_size(&run.machine), 0);
 }
 
 #[test]
 fn p6_a_revision_above_the_limit_of_the_history_can_be_read_in_pages_for_a_second() {
     let mut run = Run::new();
-    run.apply(Operation::LimitHistory { bytes: 100_000 });
+    run.apply(limit_history(100_000));
     (0..200_u8).for_each(|key| _ = run.apply(write(&[key], &[7; 10_000], Expiry::Never)));
-    run.apply(Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false });
+    run.apply(Operation::DeleteRange { keys: KeyRange::ALL });
     run.apply(write(b"later", b"", Expiry::Never));
     run.machine.restore_from(&run.machine.encoded()).unwrap();
     let keys = |events: Vec<KeyEvent>| events.into_iter().map(|event| event.key).collect::<Vec<_>>();
@@ -734,7 +711,7 @@ fn n5_the_replies_of_a_transaction_fit_into_a_frame() {
 fn a_compaction_keeps_the_reads_and_the_deletions_at_its_revision() {
     let mut run = Run::new();
     run.fill(0..1, Expiry::Never);
-    run.apply(Operation::DeleteRange { keys: KeyRange::ALL, may_be_partial: false });
+    run.apply(Operation::DeleteRange { keys: KeyRange::ALL });
     let errors = [4, 3, 3].map(|revision| run.apply(Operation::Compact { revision }).error());
     assert_eq!(
         errors,
@@ -762,6 +739,6 @@ fn the_last_change_of_a_missing_key_is_its_deletion_or_the_end_of_the_lost_histo
     run.apply(write(b"k", b"", Expiry::Never));
     run.apply(Operation::Delete { key: key.clone() });
     assert_eq!([2, 3].map(|since| is_unchanged(&mut run, since)), [false, true]);
-    run.apply(Operation::LimitHistory { bytes: 0 });
+    run.apply(limit_history(0));
     assert_eq!([2, 3].map(|since| is_unchanged(&mut run, since)), [false, true]);
 }

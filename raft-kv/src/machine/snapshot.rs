@@ -22,10 +22,10 @@ use serde_bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::canonical_key::CanonicalKey;
-use super::chunk::Change;
 use super::hash_sum::HashSum;
-use super::history::hash_change;
+use super::history::{Change, History};
 use super::pair_sum::PairSum;
+use super::retention::Retention;
 use super::store::{Revisions, Store};
 use super::stored::{Slot, StoredValue};
 use super::timers::hash_lease;
@@ -33,14 +33,16 @@ use super::{KvMachine, count};
 use crate::command::{Lease, RecordMeta};
 use raft_typed::codec::{self, CodecError};
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StateHeader {
     pub(super) pairs: u64,
     revisions: Revisions,
+    retention: Retention,
     now: Duration,
     unix: Duration,
     leases: u64,
     changes: u64,
+    first_change: u64,
 }
 
 /// The literal of a key, the value, the height of the block that wrote the value, and the revisions.
@@ -56,7 +58,16 @@ impl StateHeader {
     pub(super) fn of(store: &Store) -> Self {
         let (LogTime { now, unix }, leases, changes) =
             (store.time, count(store.timers.lease_count()), store.history.len());
-        Self { pairs: count(store.pairs.len()), revisions: store.revisions, now, unix, leases, changes }
+        Self {
+            pairs: count(store.pairs.len()),
+            revisions: store.revisions,
+            retention: store.retention.clone(),
+            now,
+            unix,
+            leases,
+            changes,
+            first_change: store.history.first(),
+        }
     }
 
     /// Does not cover the format of snapshots, so that programs with different formats agree on the digest. The sums are those of
@@ -82,7 +93,7 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
             encode(&mut record);
             out.append(&record)
         };
-        write(&mut |out| _ = codec::encode_into(&(FORMAT, header), out))?;
+        write(&mut |out| _ = codec::encode_into(&(FORMAT, &header), out))?;
         for lease in leases {
             let hash = hash_lease(&mut lease_sum, &lease);
             lease_sum.add(hash);
@@ -92,21 +103,22 @@ pub(super) fn freeze(machine: &KvMachine) -> FrozenState {
             pair_sum.add_again(canonical, stored);
             write(&mut |out| _ = codec::encode_into(&(Bytes::new(canonical), value_record(stored)), out))?;
         }
-        let changes = history.iter().flat_map(|chunk| chunk.changes.iter().map(move |change| (chunk, change)));
-        for (chunk, Change { canonical, revision, before, .. }) in changes.rev() {
-            let before = chunk.record(before.as_ref());
-            let before_hash = before.as_ref().map_or(0, |stored| pair_sum.hash(canonical, stored));
-            let hash = hash_change(&mut change_sum, canonical, *revision, before_hash);
-            change_sum.add(hash);
-            let change: ChangeRecord<'_> = (Bytes::new(canonical), *revision, before.as_ref().map(value_record));
-            write(&mut |out| _ = codec::encode_into(&change, out))?;
+        // Each part is released once it is written, because the store may no longer need it.
+        drop(pairs);
+        for chunk in history.into_iter().rev() {
+            for change @ Change { canonical, revision, before, .. } in chunk.iter().rev() {
+                let hash = change.hash(&mut change_sum, |before| pair_sum.hash(canonical, before));
+                change_sum.add(hash);
+                let change: ChangeRecord<'_> = (Bytes::new(canonical), *revision, before.as_deref().map(value_record));
+                write(&mut |out| _ = codec::encode_into(&change, out))?;
+            }
         }
         let sums = [pair_sum.to_bytes(), lease_sum.to_bytes(), change_sum.to_bytes()];
         if header.digest(sums) == digest { Ok(()) } else { Err(SnapshotError::Corrupted) }
     })
 }
 
-fn value_record(stored: &StoredValue<impl AsRef<[u8]>>) -> ValueRecord<'_> {
+fn value_record(stored: &StoredValue) -> ValueRecord<'_> {
     (stored.literal().map(Bytes::new), Bytes::new(stored.value()), stored.written, stored.meta)
 }
 
@@ -116,9 +128,12 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Store, RestoreEr
     if format != FORMAT {
         return Err(RestoreError { what: format_error(format) });
     }
-    let StateHeader { pairs, revisions, now, unix, leases, changes } =
+    let StateHeader { pairs, revisions, retention, now, unix, leases, changes, first_change } =
         snapshot.record(|bytes| codec::decode_next(bytes))?;
     let mut store = Store::default();
+    require((1..u64::MAX / 2).contains(&first_change), "invalid number of the first change")?;
+    store.history = History::starting_at(first_change);
+    store.retention = retention;
     store.revisions = revisions;
     store.time = LogTime { now, unix };
     require(
@@ -161,8 +176,7 @@ fn read_history(snapshot: &mut SnapshotReader<'_>, changes: u64, store: &mut Sto
         raft_core::mark!(ChangeRestored);
         let last_change = store.history.end();
         let before = store.set(&canonical, after.clone().map(|stored| Slot { stored, last_change }));
-        let before = store.history.keep(before.as_ref());
-        store.history.push(canonical, revision, before, after.as_ref());
+        store.history.push(canonical, revision, before, after);
     }
     Ok(())
 }

@@ -2,9 +2,6 @@
 //!
 //! This file has the changes of single keys, and keeps all parts consistent. A command makes any number of them, and then ends with
 //! [`commit`](Store::commit) or [`roll_back`](Store::roll_back). `operations.rs` has the commands, and `queries.rs` the reads.
-//!
-//! Watchers read the history after a batch of commands is applied. So a compaction and a burst of changes each get a grace period, in which
-//! the history keeps its changes. Otherwise they would end all watches, also those that are up to date.
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -17,11 +14,12 @@ use serde::{Deserialize, Serialize};
 use super::canonical_key::CanonicalKey;
 use super::count;
 use super::history::History;
-use super::pair_map::PairMap;
+use super::pair_map::{PairMap, fill};
 use super::pair_sum::PairSum;
+use super::retention::{GRACE_PERIOD, NewRevision, Retention};
 use super::stored::{STORED_OVERHEAD_BYTES, Slot, StoredValue};
 use super::timers::{Timers, weight};
-use crate::command::{HISTORY_BYTES_DEFAULT, HISTORY_BYTES_MAX, Key, Lease, LeaseId, Lifetime, RecordMeta, StoreError};
+use crate::command::{Key, Lease, LeaseId, Lifetime, RecordMeta, StoreError};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Store {
@@ -31,6 +29,7 @@ pub(super) struct Store {
     /// Invariant: the sum of the sizes of all `pairs`.
     bytes: usize,
     pub(super) history: History,
+    pub(super) retention: Retention,
     /// The number of changes that the current command has made.
     uncommitted: usize,
     /// The size of the history before these changes.
@@ -47,15 +46,10 @@ pub(super) struct Revisions {
     pub(super) committed: u64,
     /// The oldest revision that may be read.
     pub(super) compacted: u64,
-    /// The history has all changes after this revision. Earlier ones are removed in steps, and are not read meanwhile.
+    /// The history has all changes after this revision.
     pub(super) removed: u64,
-    pub(super) history_bytes_max: u64,
-    /// The size of the changes in the current [`BURST_INTERVAL`], and the log time at which that ends.
-    burst: (u64, Duration),
-    /// The size of a recent large burst, and the log time until which the history may exceed its limit by that.
-    allowance: Option<(u64, Duration)>,
-    /// The log time at which the removal of the compacted changes begins.
-    removal_at: Option<Duration>,
+    /// A log time, and the compacted revision whose earlier changes are removed then. Until then, watchers can still read them.
+    removal: Option<(Duration, u64)>,
 }
 
 /// The part of a pair in the sum, the size and the timers of the store.
@@ -68,48 +62,29 @@ struct Share {
 
 impl Default for Revisions {
     fn default() -> Self {
-        Self {
-            committed: 1,
-            compacted: 0,
-            removed: 0,
-            history_bytes_max: HISTORY_BYTES_DEFAULT,
-            burst: (0, Duration::ZERO),
-            allowance: None,
-            removal_at: None,
-        }
+        Self { committed: 1, compacted: 0, removed: 0, removal: None }
     }
 }
 
 impl Revisions {
-    fn allowed_bytes(&self) -> u64 {
-        self.allowance.map_or(0, |(bytes, _)| bytes)
+    fn schedule_removal(&mut self, now: Duration) {
+        self.removal.get_or_insert((now.saturating_add(GRACE_PERIOD), self.compacted));
     }
 
-    /// `bytes` is the size of a revision. It is allowed in any case: its records were in memory before.
-    fn add_to_burst(&mut self, bytes: u64, now: Duration) {
-        if self.burst.1 <= now {
-            self.burst = (0, now.saturating_add(BURST_INTERVAL));
-        }
-        self.burst.0 = self.burst.0.saturating_add(bytes);
-        let needed = self.burst.0.min(self.history_bytes_max.saturating_mul(BURST_LIMITS_MAX)).max(bytes);
-        if needed > self.history_bytes_max / 2 && needed >= self.allowed_bytes() {
-            self.allowance = Some((needed, now.saturating_add(GRACE_PERIOD)));
-        }
-    }
-
-    fn end_grace_periods(&mut self, now: Duration) {
-        self.allowance.take_if(|(_, until)| *until <= now);
-        if self.removal_at.take_if(|at| *at <= now).is_some() {
-            self.removed = self.removed.max(self.compacted.saturating_sub(1));
+    fn end_grace_period(&mut self, now: Duration) {
+        let Some((_, compacted)) = self.removal.take_if(|(at, _)| *at <= now) else { return };
+        self.removed = self.removed.max(compacted.min(self.compacted).saturating_sub(1));
+        if self.removed < self.compacted.saturating_sub(1) {
+            self.schedule_removal(now);
         }
     }
 }
 
 impl Store {
-    /// An estimate of the memory, which is also more than a snapshot needs.
-    pub(super) fn size(&self) -> usize {
+    /// An estimate of the memory without the history, which is also more than a snapshot needs.
+    pub(super) fn size(&self) -> u64 {
         let leases = self.timers.lease_count().saturating_mul(TIMER_BYTES * 2);
-        self.bytes.saturating_add(self.history.bytes()).saturating_add(leases)
+        count(self.bytes.saturating_add(leases))
     }
 
     /// Includes the changes of the current command.
@@ -123,9 +98,9 @@ impl Store {
 
     /// `lifetime` is `None` to keep that of the key.
     pub(super) fn put(&mut self, key: &Key<&[u8]>, value: &[u8], lifetime: Option<Lifetime>, at: LogIndex) {
-        let (canonical, revision, last_change) =
-            (CanonicalKey::from(key.canonical), self.open_revision(), self.history.end());
-        let entry = self.pairs.entry(canonical.clone());
+        let revision = self.open_revision();
+        let entry = self.pairs.entry(key.canonical.into());
+        let canonical = entry.key().clone();
         let before = if let Entry::Occupied(entry) = &entry { Some(entry.get()) } else { None };
         let old = before.map(|slot| slot.stored.meta);
         let meta = RecordMeta {
@@ -134,25 +109,22 @@ impl Store {
             version: old.map_or(1, |old| old.version.saturating_add(1)),
             lifetime: lifetime.or(old.map(|old| old.lifetime)).unwrap_or(Lifetime::Permanent),
         };
-        let (removed, before) = (before.map(|slot| Share::of(&canonical, slot)), self.history.keep(before));
-        let slot = entry
-            .and_modify(|slot| {
-                StoredValue::overwrite(&mut slot.stored, value, at, meta);
-                slot.last_change = last_change;
-            })
-            .or_insert_with(|| Slot { stored: StoredValue::new(key.literal, value, at, meta).into(), last_change });
-        let stored = Arc::make_mut(&mut slot.stored);
-        stored.hash = self.sum.hash(key.canonical, stored);
-        let added = Share::of(&canonical, slot);
-        self.history.push(canonical.clone(), revision, before, Some(&slot.stored));
-        self.account(&canonical, removed, Some(added));
+        let literal = before.map_or(key.literal, |slot| slot.stored.literal());
+        let mut stored = StoredValue::new(literal, value, at, meta);
+        stored.hash = self.sum.hash(key.canonical, &stored);
+        let stored = Arc::new(stored);
+        let slot = Slot { stored: stored.clone(), last_change: self.history.end() };
+        let added = Share::of(&canonical, &slot);
+        let before = fill(entry, slot);
+        self.account(&canonical, before.as_ref().map(|slot| Share::of(&canonical, slot)), Some(added));
+        self.history.push(canonical, revision, before, Some(stored));
     }
 
     /// Returns whether the key existed.
     pub(super) fn remove(&mut self, canonical: CanonicalKey) -> bool {
         let Some(before) = self.set(&canonical, None) else { return false };
-        let (revision, before) = (self.open_revision(), self.history.keep(Some(&before)));
-        self.history.push(canonical, revision, before, None);
+        let revision = self.open_revision();
+        self.history.push(canonical, revision, Some(before), None);
         true
     }
 
@@ -189,36 +161,36 @@ impl Store {
         self.revision()
     }
 
-    /// Removes at most as many excess changes as the command has made, and `extra` more. The next entries continue (fault P6).
-    pub(super) fn commit(&mut self, extra: usize) {
-        if self.revision() > self.revisions.committed {
-            self.revisions.committed = self.revision();
+    pub(super) fn commit(&mut self) {
+        let revision = self.revision();
+        let changes = count(std::mem::take(&mut self.uncommitted));
+        if changes > 0 {
+            self.revisions.committed = revision;
             let bytes = count(self.history.bytes().saturating_sub(self.committed_history_bytes));
-            self.revisions.add_to_burst(bytes, self.time.now);
+            self.retention.add(NewRevision { revision, changes, bytes }, self.size(), self.time.now);
         }
-        for _ in 0..std::mem::take(&mut self.uncommitted).saturating_add(extra) {
-            let Some(oldest) = self.has_excess_history().then(|| self.history.pop_oldest()).flatten() else { return };
-            if oldest > self.revisions.removed {
-                mark!(HistoryTrimmed);
-                self.revisions.removed = oldest;
-                self.revisions.compacted = self.revisions.compacted.max(oldest);
-            }
-        }
+        self.trim_history();
     }
 
-    /// Whether the oldest change is compacted, or exceeds the limit.
-    pub(super) fn has_excess_history(&self) -> bool {
-        let bytes_max = self.revisions.history_bytes_max.saturating_add(self.revisions.allowed_bytes());
-        self.history
-            .oldest_revision()
-            .is_some_and(|oldest| oldest <= self.revisions.removed || count(self.history.bytes()) > bytes_max)
+    /// Removing a change is faster than making one, so this work needs no limit.
+    fn trim_history(&mut self) {
+        let data_bytes = self.size();
+        self.history.remove_through(self.revisions.removed);
+        while let Some(oldest) = self.history.oldest_revision()
+            && count(self.history.bytes()) > self.retention.bytes_kept(oldest, data_bytes)
+        {
+            mark!(HistoryTrimmed);
+            self.history.remove_through(oldest);
+            self.retention.count_loss(oldest, data_bytes);
+            self.revisions.removed = oldest;
+            self.revisions.compacted = self.revisions.compacted.max(oldest);
+        }
     }
 
     /// The log time at which [`advance`](Self::advance) has work.
     pub(super) fn next_deadline(&self) -> Option<Duration> {
-        let Revisions { allowance, removal_at, .. } = self.revisions;
-        let excess = self.has_excess_history().then_some(Duration::ZERO);
-        [excess, allowance.map(|(_, until)| until), removal_at, self.timers.next_deadline()].into_iter().flatten().min()
+        let retention = self.retention.next_deadline(count(self.history.bytes()));
+        [retention, self.revisions.removal.map(|(at, _)| at), self.timers.next_deadline()].into_iter().flatten().min()
     }
 
     pub(super) fn roll_back(&mut self) {
@@ -238,12 +210,8 @@ impl Store {
             return Err(StoreError::FutureRevision { newest: committed });
         }
         self.revisions.compacted = revision;
-        self.revisions.removal_at = Some(self.time.now.saturating_add(GRACE_PERIOD));
+        self.revisions.schedule_removal(self.time.now);
         Ok(())
-    }
-
-    pub(super) fn limit_history(&mut self, bytes: u64) {
-        self.revisions.history_bytes_max = bytes.min(HISTORY_BYTES_MAX);
     }
 
     pub(super) fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> Lease {
@@ -255,7 +223,7 @@ impl Store {
     /// Returns the [`weight`] of the deleted keys.
     pub(super) fn revoke_lease(&mut self, id: LeaseId) -> Result<usize, StoreError> {
         self.timers.remove_lease(id).ok_or(StoreError::LeaseNotFound(id))?;
-        let keys = self.timers.keys_of(id).cloned().unwrap_or_default();
+        let keys = self.timers.detach_keys(id);
         let deleted = keys.iter().map(weight).sum();
         keys.into_iter().for_each(|canonical| _ = self.remove(canonical));
         Ok(deleted)
@@ -265,14 +233,15 @@ impl Store {
     /// many, the next entries continue (fault P6).
     pub(super) fn advance(&mut self, time: LogTime) {
         self.time = time;
-        self.revisions.end_grace_periods(time.now);
+        self.revisions.end_grace_period(time.now);
+        self.retention.advance(time.now);
         let mut expired = 0_usize;
         while expired < EXPIRED_PER_ENTRY
             && let Some(id) = self.timers.due_lease(time.now)
         {
             mark!(LeaseExpired);
             expired = expired.saturating_add(self.revoke_lease(id).unwrap_or(0).max(1));
-            self.commit(0);
+            self.commit();
         }
         while expired < EXPIRED_PER_ENTRY
             && let Some(canonical) = self.timers.due_key(time.now)
@@ -281,7 +250,7 @@ impl Store {
             expired = expired.saturating_add(weight(&canonical));
             self.remove(canonical);
         }
-        self.commit(TRIMMED_PER_ENTRY);
+        self.commit();
     }
 }
 
@@ -294,12 +263,6 @@ impl Share {
     }
 }
 
-const GRACE_PERIOD: Duration = Duration::from_secs(1);
-const BURST_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The allowance for a burst is at most this multiple of the limit.
-const BURST_LIMITS_MAX: u64 = 3;
-
 /// The memory of a key in a node of the tree, which may be only half full.
 const SLOT_BYTES: usize = 80;
 
@@ -308,6 +271,3 @@ const TIMER_BYTES: usize = 80;
 
 /// The [`weight`] of the keys. Takes about two milliseconds.
 const EXPIRED_PER_ENTRY: usize = 4096;
-
-/// Freeing a change is faster than making one.
-pub(super) const TRIMMED_PER_ENTRY: usize = 4 * EXPIRED_PER_ENTRY;

@@ -1,4 +1,4 @@
-//! The form in which the store holds a record. Snapshots and the history may share it, and then it never changes.
+//! The form in which the store holds a record. The pairs, the history and snapshots share it, so it never changes.
 
 use std::sync::Arc;
 
@@ -7,18 +7,16 @@ use raft_core::LogIndex;
 
 use crate::command::{Key, KeyRecord, Pair, RecordMeta, Value};
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct StoredValue<B = Box<[u8]>> {
+#[derive(Clone, Debug)]
+pub(super) struct StoredValue {
     /// The literal, if any, followed by the value: one allocation for both.
-    pub(super) bytes: B,
+    pub(super) bytes: Box<[u8]>,
     literal_bytes: Option<u32>,
     pub(super) written: LogIndex,
     pub(super) meta: RecordMeta,
     /// The hash in the store's sum, so that removing the pair needs no hashing. 0 until it is in the store.
     pub(super) hash: u128,
 }
-
-pub(super) type StoredRef<'a> = StoredValue<&'a [u8]>;
 
 /// The current state of an existing key.
 #[derive(Clone, Debug)]
@@ -34,31 +32,6 @@ impl StoredValue {
         let bytes = [literal.unwrap_or_default(), value].concat().into();
         let literal_bytes = literal.map(|literal| u32::try_from(literal.len()).unwrap_or(u32::MAX));
         Self { bytes, literal_bytes, written, meta, hash: 0 }
-    }
-
-    /// Keeps the literal, and if possible also the memory. The caller must set the hash.
-    pub(super) fn overwrite(stored: &mut Arc<Self>, value: &[u8], written: LogIndex, meta: RecordMeta) {
-        let Some(own) = Arc::get_mut(stored).filter(|own| own.value().len() == value.len()) else {
-            *stored = Arc::new(Self::new(stored.literal(), value, written, meta));
-            return;
-        };
-        let start = own.bytes.len().saturating_sub(value.len());
-        own.bytes.split_at_mut(start).1.copy_from_slice(value);
-        (own.written, own.meta) = (written, meta);
-    }
-}
-
-impl<B> StoredValue<B> {
-    /// The same record, with another reference to its bytes.
-    pub(super) const fn with_bytes<C>(&self, bytes: C) -> StoredValue<C> {
-        let Self { literal_bytes, written, meta, hash, .. } = *self;
-        StoredValue { bytes, literal_bytes, written, meta, hash }
-    }
-}
-
-impl<B: AsRef<[u8]>> StoredValue<B> {
-    pub(super) fn borrowed(&self) -> StoredRef<'_> {
-        self.with_bytes(self.bytes.as_ref())
     }
 
     pub(super) fn literal(&self) -> Option<&[u8]> {
@@ -92,12 +65,12 @@ impl<B: AsRef<[u8]>> StoredValue<B> {
 
     /// The length of the canonical key, the literal and the value.
     pub(super) fn pair_bytes(&self, canonical: &[u8]) -> usize {
-        canonical.len().saturating_add(self.bytes.as_ref().len())
+        canonical.len().saturating_add(self.bytes.len())
     }
 
     fn parts(&self) -> (&[u8], &[u8]) {
         let literal_bytes = self.literal_bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(0);
-        self.bytes.as_ref().split_at_checked(literal_bytes).unwrap_or_default()
+        self.bytes.split_at_checked(literal_bytes).unwrap_or_default()
     }
 }
 

@@ -113,6 +113,14 @@ impl Run {
     }
 }
 
+pub(super) fn limit_history(bytes: u64) -> Operation {
+    Operation::LimitHistory { server: NodeId(1), limits: Some(HistoryLimits::of_size(bytes)) }
+}
+
+pub(super) fn total_size(machine: &impl StateMachine) -> u64 {
+    machine.size().unwrap() + machine.reclaimable_size()
+}
+
 fn at(index: u64) -> Position {
     let digest = Digest([u8::try_from(index % 251).unwrap(); 32]);
     Position { index: LogIndex(index), term: Term(1), number: 0, digest: Some(digest) }
@@ -499,7 +507,7 @@ fn s6_equal_states_have_equal_digests_whatever_their_past() {
     }
     assert_ne!(one.machine.digest(), other.machine.digest(), "the events are part of the state");
     for run in [&mut one, &mut other] {
-        run.outcome(session, 4, Operation::LimitHistory { bytes: 0 });
+        run.outcome(session, 4, limit_history(0));
     }
     assert_eq!(one.machine.digest(), other.machine.digest());
     // The literal of a key is part of the state.
@@ -520,8 +528,9 @@ fn i12_writing_a_snapshot_detects_damaged_memory() {
     let set = |machine: &mut KvMachine, value: &str| {
         let canonical = key_of("'b'").canonical[..].into();
         let Slot { stored, last_change } = machine.store.pairs.get(&key_of("'b'").canonical).unwrap().clone();
-        let damaged = StoredValue::new(stored.literal(), &value_of(value).0, stored.written, stored.meta);
-        machine.store.pairs.insert(canonical, Slot { stored: stored.with_bytes(damaged.bytes).into(), last_change });
+        let mut damaged = StoredValue::new(stored.literal(), &value_of(value).0, stored.written, stored.meta);
+        damaged.hash = stored.hash;
+        machine.store.pairs.insert(canonical, Slot { stored: damaged.into(), last_change });
     };
     set(&mut machine, "3");
     assert_eq!(machine.digest(), intact, "the incremental digest does not notice");
@@ -796,12 +805,12 @@ fn d17_the_size_follows_every_change_and_covers_a_snapshot() {
         run.outcomes(session, number, operation);
         let mut restored = Sessions::<KvMachine>::default();
         restored.restore_from(&run.machine.encoded()).unwrap();
-        assert_eq!(run.machine.size(), restored.size());
+        assert_eq!(total_size(&run.machine), total_size(&restored));
     }
-    assert!(run.machine.size() >= Some(count(run.machine.encoded().len())));
+    assert!(total_size(&run.machine) >= count(run.machine.encoded().len()));
     run.outcomes(session, 7, transaction([delete("1"), delete(&long)]));
-    run.outcome(session, 8, Operation::LimitHistory { bytes: 0 });
-    assert_eq!(run.machine.size(), Some(0));
+    run.outcome(session, 8, limit_history(0));
+    assert_eq!(total_size(&run.machine), 0);
 }
 
 #[test]

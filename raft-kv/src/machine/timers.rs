@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::canonical_key::CanonicalKey;
 use super::hash_sum::HashSum;
-use crate::command::{ITEM_WORK, LEASE_KEYS_MAX, Lease, LeaseId, Lifetime};
+use crate::command::{ITEM_WORK, Lease, LeaseId, Lifetime};
 use raft_typed::codec;
 
 #[derive(Clone, Debug, Default)]
@@ -19,15 +19,8 @@ pub(super) struct Timers {
     sum: HashSum,
     lease_deadlines: BTreeSet<(Duration, LeaseId)>,
     /// Invariant: no set is empty.
-    attached: BTreeMap<LeaseId, AttachedKeys>,
+    attached: BTreeMap<LeaseId, BTreeSet<CanonicalKey>>,
     key_deadlines: BTreeSet<(Duration, CanonicalKey)>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct AttachedKeys {
-    keys: BTreeSet<CanonicalKey>,
-    /// Invariant: the sum of the weights of all `keys`.
-    weight: usize,
 }
 
 impl Timers {
@@ -66,23 +59,17 @@ impl Timers {
     }
 
     pub(super) fn keys_of(&self, id: LeaseId) -> Option<&BTreeSet<CanonicalKey>> {
-        self.attached.get(&id).map(|attached| &attached.keys)
+        self.attached.get(&id)
     }
 
-    pub(super) fn has_room_for(&self, id: LeaseId, canonical: &CanonicalKey) -> bool {
-        self.attached.get(&id).is_none_or(|attached| {
-            attached.weight.saturating_add(weight(canonical)) <= LEASE_KEYS_MAX || attached.keys.contains(canonical)
-        })
+    pub(super) fn detach_keys(&mut self, id: LeaseId) -> BTreeSet<CanonicalKey> {
+        self.attached.remove(&id).unwrap_or_default()
     }
 
     pub(super) fn add_key(&mut self, canonical: &CanonicalKey, lifetime: Lifetime) {
         match lifetime {
             Lifetime::Permanent => {}
-            Lifetime::Lease(id) => {
-                let attached = self.attached.entry(id).or_default();
-                attached.keys.insert(canonical.clone());
-                attached.weight = attached.weight.saturating_add(weight(canonical));
-            }
+            Lifetime::Lease(id) => _ = self.attached.entry(id).or_default().insert(canonical.clone()),
             Lifetime::Until { deadline, .. } => _ = self.key_deadlines.insert((deadline, canonical.clone())),
         }
     }
@@ -92,9 +79,8 @@ impl Timers {
             Lifetime::Permanent => {}
             Lifetime::Lease(id) => {
                 let Some(attached) = self.attached.get_mut(&id) else { return };
-                attached.keys.remove(canonical);
-                attached.weight = attached.weight.saturating_sub(weight(canonical));
-                if attached.keys.is_empty() {
+                attached.remove(canonical);
+                if attached.is_empty() {
                     self.attached.remove(&id);
                 }
             }

@@ -1,7 +1,7 @@
 //! The commands that read, write and watch keys.
 
 use raft_kv::literal::Literal;
-use raft_kv::store::{Expiry, HISTORY_BYTES_MAX, KeyRange, RangeQuery, SortBy};
+use raft_kv::store::{Expiry, KeyRange, RangeQuery, SortBy};
 
 use super::arguments::Arguments;
 use super::{ClientCommand, UsageError};
@@ -116,10 +116,5 @@ pub(super) fn watch(arguments: &mut Arguments<'_>) -> Parsed {
 }
 
 pub(super) fn history(arguments: &mut Arguments<'_>) -> Parsed {
-    const MIB_MAX: u64 = HISTORY_BYTES_MAX >> 20;
-    match arguments.option("--limit-mib", Arguments::positive)? {
-        Some(mib @ ..=MIB_MAX) => Ok(ClientCommand::LimitHistory(mib << 20)),
-        Some(_) => Err(UsageError(format!("the history can have at most {MIB_MAX} MiB"))),
-        None => Ok(ClientCommand::History(arguments.has_argument().then(|| arguments.literal()).transpose()?)),
-    }
+    Ok(ClientCommand::History(arguments.has_argument().then(|| arguments.literal()).transpose()?))
 }

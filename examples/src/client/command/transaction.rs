@@ -50,7 +50,7 @@ fn operation(arguments: &mut Arguments<'_>) -> Result<Operation, UsageError> {
     } else if arguments.eat("del") {
         let key = arguments.literal()?;
         Ok(match keys::range_from(&key, arguments)? {
-            Some(keys) => Operation::DeleteRange { keys, may_be_partial: false },
+            Some(keys) => Operation::DeleteRange { keys },
             None => Operation::Delete { key: (&key).into() },
         })
     } else {

@@ -88,10 +88,6 @@ pub(super) async fn summary(client: &mut KvClient) -> CommandResult {
     Ok(CommandOutput::ok("history", text, fields).with_origin(&answer))
 }
 
-pub(super) async fn limit(client: &mut KvClient, bytes: u64) -> CommandResult {
-    Ok(acknowledged("history", "success", &client.limit_history(bytes).await?, json!({})))
-}
-
 pub(super) async fn compact(client: &mut KvClient, revision: u64) -> CommandResult {
     match client.compact(revision).await {
         Err(KvError::Store(StoreError::Compacted { .. })) => {

@@ -39,13 +39,13 @@ pub(crate) fn operation_text(operation: &Operation) -> String {
             format!("add {} {}", key_text(key), amount.escape_ascii())
         }
         Operation::Copy { key, source } => format!("copy {} to {}", canonical_text(source), key_text(key)),
-        Operation::DeleteRange { keys, .. } => format!("del {}", range_text(keys)),
+        Operation::DeleteRange { keys } => format!("del {}", range_text(keys)),
         Operation::GrantLease { id: None, ttl } => format!("lease grant {}", format_duration(*ttl)),
         Operation::GrantLease { id: Some(id), ttl } => format!("lease grant {} with id {id}", format_duration(*ttl)),
         Operation::RenewLease { id } => format!("lease renew {id}"),
         Operation::RevokeLease { id } => format!("lease revoke {id}"),
         Operation::Compact { revision } => format!("compact {revision}"),
-        Operation::LimitHistory { bytes } => format!("limit the history to {bytes} bytes"),
+        Operation::LimitHistory { server, .. } => format!("update the history limits of server {server}"),
     }
 }
 

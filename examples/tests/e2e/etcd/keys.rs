@@ -43,7 +43,7 @@ async fn p6_a_transaction_that_only_reads_does_not_enter_the_log() {
 }
 
 #[tokio::test]
-async fn p6_a_large_range_can_be_read_but_not_deleted_at_once() {
+async fn p9_a_large_range_can_be_read_and_deleted_at_once() {
     let cluster = EtcdCluster::start(1, &[]);
     let etcd = cluster.connect(1).await;
     for batch in 0..250 {
@@ -58,13 +58,11 @@ async fn p6_a_large_range_can_be_read_but_not_deleted_at_once() {
     let page = etcd.range(RangeRequest { limit: 10_000, revision: 201, ..prefix("k") }).await;
     assert_eq!((page.kvs.len(), page.count, page.more, page.header.unwrap().revision), (10_000, 25_600, true, 251));
 
-    let delete = async |keys| {
-        let RangeRequest { key, range_end, .. } = prefix(keys);
-        etcd.0.call::<DeleteRangeResponse>(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: false }).await
-    };
-    assert!(failure(delete("k").await).starts_with("ResourceExhausted: the command touches too much data"));
-    assert_eq!(delete("k0").await.unwrap().deleted, 12_800);
-    assert_eq!(delete("k").await.unwrap().deleted, 19_200);
+    let RangeRequest { key, range_end, .. } = prefix("k");
+    let response: DeleteRangeResponse =
+        etcd.0.call(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: true }).await.unwrap();
+    assert_eq!((response.deleted, response.header.unwrap().revision), (32_000, 252));
+    assert!(response.prev_kvs.iter().eq(all.kvs.iter().rev()));
 }
 
 #[tokio::test]
@@ -79,9 +77,8 @@ async fn requests_have_the_size_limits_of_etcd_and_the_quota_raises_an_alarm() {
     put_bytes((3 << 19) - 100).await.unwrap();
     assert_eq!(etcd.range(prefix("k")).await.kvs[0].value.len(), (3 << 19) - 100);
     let put_key = async |key| etcd.0.call::<()>(PUT, &put(key, &"v".repeat(1 << 20))).await;
-    // For a second, the history also counts the last values.
     for key in ["a", "b", "c"] {
-        in_time(async { while put_key(key).await.is_err() {} }).await;
+        put_key(key).await.unwrap();
     }
     assert_eq!(failure(put_key("d").await), "ResourceExhausted: etcdserver: mvcc: database space exceeded");
     in_time(async { while alarms().await != [AlarmMember { member_id: 1, alarm: AlarmType::NoSpace as i32 }] {} })

@@ -1,11 +1,12 @@
 //! Unmodified programs against three of our servers. `examples/tests/etcd-clients` does the same for Traefik and Patroni.
 
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::EtcdCluster;
+use super::{EtcdCluster, PUT, prefix, put};
 use crate::support::{Process, free_ports, run, run_program, wait_for, wait_until, wait_within};
 
 fn endpoints(cluster: &EtcdCluster) -> String {
@@ -79,7 +80,7 @@ impl Kubernetes {
         let server = Process::start(Command::new("kube-apiserver").current_dir(dir).args(options.split(' ')));
         let kubernetes = Self { port, _server: server };
         let is_ready = || run_program(&mut kubernetes.curl("/readyz"), "").status.success().then_some(());
-        wait_within(std::time::Duration::from_secs(180), "kube-apiserver to start", is_ready);
+        wait_within(Duration::from_secs(180), "kube-apiserver to start", is_ready);
         kubernetes
     }
 
@@ -150,4 +151,49 @@ fn kubernetes_loses_no_update_and_no_event_when_the_leader_is_killed() {
         let mut data = object["data"].as_object().into_iter().flatten();
         assert!(data.all(|(key, value)| stored["data"][key] == *value), "a lost update: {object}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs kube-apiserver, and release programs"]
+async fn k1_an_api_server_becomes_ready_on_many_secrets_under_other_updates() {
+    let megabytes: usize = std::env::var("SECRETS_MB").map_or(300, |megabytes| megabytes.parse().unwrap());
+    let cluster = EtcdCluster::start(3, &[]);
+    let etcd = cluster.connect(cluster.servers.leader()).await;
+    // More than the 10,000 objects of a page. The API server also reads objects that are stored as JSON.
+    let (secrets, data) = (megabytes * 50, "A".repeat(20_000));
+    let mut writers = tokio::task::JoinSet::new();
+    for first in 0..16 {
+        let (etcd, data) = (etcd.clone(), data.clone());
+        writers.spawn(async move {
+            for n in (first..secrets).step_by(16) {
+                let metadata = json!({"name": format!("s{n}"), "namespace": "default", "uid": n.to_string()});
+                let secret =
+                    format!(r#"{{"kind":"Secret","apiVersion":"v1","metadata":{metadata},"data":{{"d":"{data}"}}}}"#);
+                etcd.put(&format!("/registry/secrets/default/s{n}"), &secret).await;
+            }
+        });
+    }
+    writers.join_all().await;
+
+    let (started, updater) = (Instant::now(), etcd.clone());
+    let updates = tokio::spawn(async move {
+        let mut ticks = tokio::time::interval(Duration::from_millis(100));
+        loop {
+            ticks.tick().await;
+            let etcd = updater.0.clone();
+            // A slow or failed update must not lower the rate.
+            tokio::spawn(async move { etcd.call::<()>(PUT, &put("other", &"v".repeat(300_000))).await });
+        }
+    });
+    let kubernetes = Kubernetes::start(&cluster);
+    let seconds = started.elapsed().as_secs_f64();
+    updates.abort();
+    let rate = etcd.range(prefix("other")).await.kvs[0].version as f64 * 0.3 / seconds;
+    let history = cluster.servers.client(1, &["history"]).ok();
+    println!(
+        "ready after {seconds:.1} s, on {secrets} Secrets of 20 kB, under {rate:.1} MB/s of updates; history: {history}"
+    );
+    let last = format!("/api/v1/namespaces/default/secrets/s{}?resourceVersion=0", secrets - 1);
+    run_program(&mut kubernetes.curl(&last), "").code(0).prints(&data);
+    assert!(rate > 2.5 && history["oldest"] == 1);
 }

@@ -62,7 +62,6 @@ async fn watches_on_followers_do_not_wait_for_heartbeats() {
 #[tokio::test]
 async fn a_watch_continues_after_its_server_has_installed_a_snapshot() {
     let cluster = EtcdCluster::start(3, &["--snapshot-mib=1"]);
-    cluster.servers.client(1, &["history --limit-mib 32"]).ok();
     let [leader, follower, _] = cluster.roles();
     let (writer, mut watch) = (cluster.connect(leader).await, cluster.connect(follower).await.watch("k", 0).await);
     let mut expected = vec![writer.put("k", "v").await];
@@ -121,12 +120,11 @@ async fn a_compaction_keeps_the_events_of_its_revision() {
 
 #[tokio::test]
 async fn a_revision_above_the_limit_of_the_history_and_a_compaction_end_no_watch() {
-    let cluster = EtcdCluster::start(1, &[]);
+    let cluster = EtcdCluster::start(1, &["--history-mib=1"]);
     let etcd = cluster.connect(1).await;
     for key in 0..16 {
         etcd.put(&format!("k{key}"), &"v".repeat(100_000)).await;
     }
-    cluster.servers.client(1, &["history --limit-mib 1"]).ok();
     let (mut busy, mut quiet) = (etcd.watch("k", 0).await, etcd.watch("quiet", 0).await);
     let RangeRequest { key, range_end, .. } = prefix("k");
     etcd.0.call::<()>(DELETE, &DeleteRangeRequest { key, range_end, prev_kv: false }).await.unwrap();

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use raft_core::NodeId;
 use raft_core_sim::{Rng, chance};
 use raft_kv::store::{
-    Comparison, Condition, EventDetail, Expiry, Field, Key, KeyRange, KvQuery, LeaseId, Operation, RangeQuery, SortBy,
-    Value,
+    Comparison, Condition, EventDetail, Expiry, Field, HistoryLimits, Key, KeyRange, KvQuery, LeaseId, Operation,
+    RangeQuery, SortBy, Value,
 };
 use rand::RngExt;
 
@@ -81,7 +82,7 @@ impl Draw<'_> {
     pub(super) fn write(&mut self) -> Operation {
         let expiry = match self.rng.random_range(0..12) {
             0..3 => return self.plain_write(),
-            3 => return Operation::DeleteRange { keys: self.keys(), may_be_partial: false },
+            3 => return Operation::DeleteRange { keys: self.keys() },
             4 => Expiry::Never,
             5 => Expiry::Keep,
             6..9 => Expiry::After(Duration::from_millis(1 << self.rng.random_range(0..12))),
@@ -114,7 +115,9 @@ impl Draw<'_> {
         if chance(self.rng, 500) {
             return Operation::Compact { revision: self.revision() };
         }
-        Operation::LimitHistory { bytes: self.pick([0, 2_000, 8_000, 8_000, 20_000]) }
+        let age = self.pick([None, Some(Duration::from_secs(1))]);
+        let limits = HistoryLimits { age, ..HistoryLimits::of_size(self.pick([0, 2_000, 8_000, 8_000, 20_000])) };
+        Operation::LimitHistory { server: NodeId(1), limits: Some(limits) }
     }
 
     /// A lease lives for several elections.

@@ -43,9 +43,9 @@ impl ReferenceStore {
         let events = self.events.iter().skip(self.events.partition_point(|event| event.revision < *from));
         let expected: Vec<KeyEvent> = events
             .take_while(|event| event.revision < page.next + u64::from(page.skip > 0))
-            .filter(|event| contains(keys, &event.key.canonical))
             .take(if page.skip > 0 { page.skip as usize } else { usize::MAX })
             .skip(*skip as usize)
+            .filter(|event| contains(keys, &event.key.canonical))
             .map(|event| KeyEvent {
                 new: event.new.as_ref().map(|new| returned(new, *detail == EventDetail::Keys)),
                 previous: event.previous.clone().filter(|_| *detail == EventDetail::PreviousValues),

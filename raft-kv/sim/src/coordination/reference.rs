@@ -148,9 +148,9 @@ impl ReferenceStore {
                 Ok(OperationOutcome::Swapped)
             }
             Operation::Write { key, value, expiry } => self.write(key, value.as_ref(), *expiry),
-            Operation::DeleteRange { keys, .. } => {
+            Operation::DeleteRange { keys } => {
                 let count = self.remove_all(|record| contains(keys, &record.key.canonical));
-                Ok(OperationOutcome::DeletedRange { count, more: false, revision: self.open_revision() })
+                Ok(OperationOutcome::DeletedRange { count, revision: self.open_revision() })
             }
             Operation::Read { query, .. } => {
                 let KvQuery::Range(range) = &**query else { return Ok(OperationOutcome::Skipped) };
@@ -169,8 +169,8 @@ impl ReferenceStore {
                 Ok(self.applied())
             }
             Operation::Compact { revision } => self.compact(*revision, actual),
-            Operation::LimitHistory { bytes } => {
-                self.history_bytes_max = *bytes;
+            Operation::LimitHistory { limits, .. } => {
+                self.history_bytes_max = limits.unwrap_or_default().bytes;
                 Ok(self.applied())
             }
             // The clients do not use the others.

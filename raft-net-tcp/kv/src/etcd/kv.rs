@@ -8,7 +8,7 @@ use prost::Message;
 use raft_kv::literal::Literal;
 use raft_kv::store::{
     Expiry, Key, KeyRange, KeyRecord, KvQuery, LeaseId, Operation, OperationOutcome, Operations, Outcomes, QueryReply,
-    RangePage, RangeQuery, SortBy, TEXT_BYTES_MAX, Value,
+    RangePage, RangeQuery, SortBy, StoreError, TEXT_BYTES_MAX, Value,
 };
 use tokio::task::yield_now;
 use tonic::Status;
@@ -42,6 +42,30 @@ impl Handler {
     }
 
     pub(super) async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
+        match self.delete_in_txn(request.clone()).await {
+            Err(status) if status.message() == StoreError::TooMuchWork.to_string() => {
+                Box::pin(self.delete_and_read_history(request)).await
+            }
+            result => result,
+        }
+    }
+
+    /// For previous pairs that do not fit into the reply to a command.
+    async fn delete_and_read_history(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
+        let range =
+            RangeRequest { key: request.key.clone(), range_end: request.range_end.clone(), ..RangeRequest::default() };
+        let mut response = self.delete_in_txn(DeleteRangeRequest { prev_kv: false, ..request }).await?;
+        if let Some(header) = response.header.as_ref().filter(|_| response.deleted > 0) {
+            let previous = self.range(RangeRequest { revision: header.revision - 1, ..range }).await;
+            let lost = |status: Status| {
+                Status::data_loss(format!("the keys are deleted, but prev_kv has failed: {}", status.message()))
+            };
+            response.prev_kvs = previous.map_err(lost)?.kvs;
+        }
+        Ok(response)
+    }
+
+    async fn delete_in_txn(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
         let response =
             self.apply_one(RequestOp { request_delete_range: Some(request), ..RequestOp::default() }).await?;
         Ok(response.response_delete_range.unwrap_or_default())

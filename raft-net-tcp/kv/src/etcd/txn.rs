@@ -222,7 +222,7 @@ fn append(request: &RequestOp, count_max: usize, operations: &mut Vec<Operation>
     } else if let Some(delete) = &request.request_delete_range {
         let keys = checked_range(&delete.key, &delete.range_end)?;
         operations.extend(delete.prev_kv.then(|| previous(&keys)));
-        operations.push(Operation::DeleteRange { keys, may_be_partial: false });
+        operations.push(Operation::DeleteRange { keys });
     } else if let Some(nested) = &request.request_txn {
         operations.extend(translate(nested, count_max)?);
     } else {

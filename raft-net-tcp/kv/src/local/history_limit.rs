@@ -1,57 +1,135 @@
-//! Keeps the history small on a server with a small quota or disk (fault D17).
+//! Records this server's limits for the history in the store, and reports if the history is too short (faults K1, D17).
 //!
-//! The history counts towards the size of the state, and keeps deleted values. If it could fill a quota or a disk by itself, deletes
-//! would not be the way back.
+//! Each server writes only its own [`HistoryLimits`], and the store combines them. So servers with different options do not overwrite each
+//! other.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_kv::BlockLog;
+use raft_core::{NodeId, StateMachine as _, Storage as _};
 use raft_kv::log::{Disk as _, FileDisk};
-use raft_kv::store::Operation;
+use raft_kv::store::{HistoryLimits, Operation, StoreStatus};
+use raft_kv::{BlockLog, KvMachine};
 use raft_net_tcp::ServerView;
-use tokio::time::{sleep, timeout};
-use tracing::info;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
 
+use crate::FrontEnds;
 use crate::local::{Consistency, LocalError, LocalStore};
 
-/// Lowers the replicated limit of the history whenever it is too high for this server.
-pub(crate) async fn limit_history(store: LocalStore) {
-    let quota = store.inbox.options().limits.max_state_bytes.unwrap_or(u64::MAX);
+struct LocalServer {
+    id: NodeId,
+    is_leader: bool,
+    members: BTreeSet<NodeId>,
+    limits: HistoryLimits,
+    /// Whether the disk will soon refuse writes.
+    is_disk_scarce: bool,
+}
+
+/// Warns at most once per [`WARNING_INTERVAL`].
+#[derive(Default)]
+struct LossWarning {
+    lost: u64,
+    warned_at: Option<Instant>,
+}
+
+/// The limits that follow from the options of a server.
+pub(crate) fn requested_limits(front_ends: &FrontEnds, quota: Option<u64>) -> HistoryLimits {
+    let age = front_ends.history_age.or(front_ends.etcd_port.map(|_| ETCD_AGE));
+    let default_bytes = if age.is_some() { quota.unwrap_or(BYTES_WITHOUT_QUOTA) } else { HistoryLimits::DEFAULT.bytes };
+    let quota = quota.unwrap_or(u64::MAX);
+    HistoryLimits { bytes: front_ends.history_bytes.unwrap_or(default_bytes), age, bytes_max: quota / 4, quota }
+}
+
+pub(crate) async fn limit_history(store: LocalStore, requested: HistoryLimits) {
+    let mut warning = LossWarning::default();
     loop {
         let applied = store.inbox.applied();
-        match store.inbox.inspect(|server| (server.status().version, disk_capacity(server))).await {
-            // A new cluster has no version, and no history, until its first write.
-            Ok((0, _)) => {
-                drop(timeout(CHECK_INTERVAL, applied).await);
-                continue;
-            }
-            // After an error, the next check tries again.
-            Ok((_, capacity)) => drop(lower(&store, quota.min(capacity) / SHARES).await),
-            Err(_) => {}
+        // A new cluster has no version, and no history, until its first write.
+        if matches!(store.inbox.inspect(|server| server.status().version).await, Ok(0)) {
+            drop(timeout(CHECK_INTERVAL, applied).await);
+            continue;
         }
         drop(applied);
+        // After an error, the next check tries again.
+        drop(check(&store, requested, &mut warning).await);
         sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn lower(store: &LocalStore, bytes: u64) -> Result<(), LocalError> {
-    // The local state may be old, and a lower limit must not be raised.
-    for consistency in [Consistency::Local, Consistency::Linearizable] {
-        if store.status(consistency).await?.history_bytes_max <= bytes {
-            return Ok(());
-        }
+async fn check(store: &LocalStore, requested: HistoryLimits, warning: &mut LossWarning) -> Result<(), LocalError> {
+    let status = store.status(Consistency::Local).await?;
+    warning.update(&status);
+    let server = store.inbox.inspect(move |server| LocalServer::of(server, requested, status.history_bytes)).await?;
+    let update = |machine: &KvMachine| server.next_update(machine);
+    // The local state may be old.
+    if store.read(Consistency::Local, update).await?.is_some()
+        && let Some(operation) = store.read(Consistency::Linearizable, update).await?
+    {
+        store.write((&operation).into()).await?;
     }
-    let operation = Operation::LimitHistory { bytes };
-    store.write((&operation).into()).await?;
-    info!("lowered the limit of the history to {bytes} bytes, a sixteenth of this server's quota or disk");
+    let revision = status.compact_revision.midpoint(status.revision);
+    if server.is_disk_scarce
+        && status.history_bytes > HistoryLimits::DEFAULT.bytes
+        && revision > status.compact_revision
+    {
+        store.write((&Operation::Compact { revision }).into()).await?;
+        warn!("the history gives way: the disk is nearly full, so the revisions before {revision} are compacted");
+    }
     Ok(())
 }
 
-fn disk_capacity(server: &mut dyn ServerView) -> u64 {
-    server.storage_mut().downcast_ref::<BlockLog<FileDisk>>().map_or(u64::MAX, |log| log.disk().capacity())
+impl LocalServer {
+    fn of(server: &mut dyn ServerView, requested: HistoryLimits, history_bytes: u64) -> Self {
+        let status = server.status();
+        let log = server.storage_mut().downcast_ref::<BlockLog<FileDisk>>();
+        let disk_share = log.map_or(u64::MAX, |log| log.disk().capacity() / DISK_SHARES);
+        // Writes are refused once a snapshot would not fit. Counting the history twice leaves time to remove it.
+        let needed = status.state_bytes.unwrap_or(0).saturating_add(history_bytes.saturating_mul(2));
+        Self {
+            id: status.id,
+            is_leader: status.leader == Some(status.id),
+            members: status.members.iter().map(|member| member.id).collect(),
+            // Some file systems report a capacity that varies a little, which must not cause a write each time.
+            limits: HistoryLimits { bytes_max: requested.bytes_max.min(1 << disk_share.max(1).ilog2()), ..requested },
+            is_disk_scarce: log.is_some_and(|log| !log.has_space_for_growth(needed)),
+        }
+    }
+
+    fn next_update(&self, machine: &KvMachine) -> Option<Operation> {
+        let recorded = machine.history_limits();
+        if let Some(former) = recorded.keys().find(|id| self.is_leader && !self.members.contains(id)) {
+            return Some(Operation::LimitHistory { server: *former, limits: None });
+        }
+        // A small store with the default options needs no block for this.
+        let HistoryLimits { bytes, age, bytes_max, .. } = self.limits;
+        let is_small = machine.size().unwrap_or(0).saturating_add(bytes) < bytes_max / 2;
+        let is_implied = recorded.is_empty() && age.is_none() && bytes == HistoryLimits::DEFAULT.bytes && is_small;
+        let is_due = !is_implied && self.members.contains(&self.id) && recorded.get(&self.id) != Some(&self.limits);
+        is_due.then_some(Operation::LimitHistory { server: self.id, limits: Some(self.limits) })
+    }
 }
 
-/// The history may use one of this many parts of the quota, and of the disk.
-const SHARES: u64 = 16;
+impl LossWarning {
+    fn update(&mut self, status: &StoreStatus) {
+        let StoreStatus { revisions_lost_early: lost, history_bytes_max, .. } = *status;
+        if lost > self.lost && self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *self = Self { lost, warned_at: Some(Instant::now()) };
+            warn!(
+                "the history gives way: it has room for {history_bytes_max} bytes, and has lost {lost} revisions early so far. Slow lists \
+                 and watches may fail: raise the quota or the size of the history"
+            );
+        }
+    }
+}
+
+/// Every five minutes, Kubernetes compacts at the revision of five minutes before.
+const ETCD_AGE: Duration = Duration::from_secs(600);
+
+const BYTES_WITHOUT_QUOTA: u64 = 1 << 30;
+
+/// The history may use at most one of this many parts of the disk. It is in two snapshots, and lengthens the log.
+const DISK_SHARES: u64 = 8;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);

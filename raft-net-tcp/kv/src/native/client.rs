@@ -96,31 +96,17 @@ impl KvClient {
         self.write(Operation::Delete { key }).await
     }
 
-    /// Deletes all keys in a range, and returns their number. About 25,000 keys are deleted per revision. After an error, the first ones
-    /// may be gone.
+    /// Deletes all keys in a range in one revision, and returns their number.
     pub async fn delete_range(&mut self, keys: KeyRange) -> Result<ClientResponse<u64>, KvError> {
-        let mut total = 0_u64;
-        loop {
-            let response = self.write(Operation::DeleteRange { keys: keys.clone(), may_be_partial: true }).await?;
-            let OperationOutcome::DeletedRange { count, more, .. } = response.value else {
-                return Err(ClientError::UnexpectedReply.into());
-            };
-            total = total.saturating_add(count);
-            if !more {
-                return select(response, |_| Some(total));
-            }
-        }
+        select(self.write(Operation::DeleteRange { keys }).await?, |outcome| match outcome {
+            OperationOutcome::DeletedRange { count, .. } => Some(count),
+            _ => None,
+        })
     }
 
     /// Removes the history before `revision`. Returns the revision of the store.
     pub async fn compact(&mut self, revision: u64) -> Result<ClientResponse<u64>, KvError> {
         self.apply(Operation::Compact { revision }).await
-    }
-
-    /// Sets the size above which the history loses its oldest revisions. Returns the revision of the store. A server lowers a limit that
-    /// is above a sixteenth of its quota or disk.
-    pub async fn limit_history(&mut self, bytes: u64) -> Result<ClientResponse<u64>, KvError> {
-        self.apply(Operation::LimitHistory { bytes }).await
     }
 
     /// Applies an operation.

@@ -240,10 +240,6 @@ impl RedisConnection {
             Ok(RedisCommand::Transaction(command)) => Box::pin(self.control_transaction(command)).await,
             Ok(command) if self.transaction.is_open() && !is_quit => self.transaction.queue(command, &mut self.replies),
             Ok(RedisCommand::Read(first)) => self.read(first).await?,
-            Ok(RedisCommand::Write(write)) if write.is_flush() => match Box::pin(self.server.delete_all()).await {
-                Ok(()) => self.replies.simple("OK"),
-                Err(error) => self.replies.error(&error),
-            },
             Ok(RedisCommand::Write(first)) => self.write(first).await,
             Ok(RedisCommand::Server(spec, words)) => {
                 Box::pin(self.execute_on_server(spec, &words)).await;

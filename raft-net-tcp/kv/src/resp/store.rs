@@ -3,12 +3,12 @@
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
 use raft_kv::store::{
-    InlineList, KeyRange, KvQuery, Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, StoreError, StoreStatus,
+    InlineList, KeyRange, KvQuery, Lifetime, Operation, Outcomes, QueryReply, StoreError, StoreStatus,
 };
 use raft_net_tcp::{Error, Rejection, ServerError};
 
-use super::command::expiry::wall_clock;
 use super::command::{OneOrMore, keys};
+use super::command::expiry::wall_clock;
 use super::server_commands::ServerInfo;
 use super::{RedisServer, transaction};
 use crate::local::{Consistency, LocalError};
@@ -18,20 +18,6 @@ impl RedisServer {
         let status = self.store.inbox.inspect(|server| server.status()).await?;
         let keys = self.store.status(Consistency::Local).await.map_or(0, |status| status.keys);
         Ok(ServerInfo { status, keys, clients: self.open.len() })
-    }
-
-    /// Deletes the keys with as many commands as the limit on their work requires (fault P6). Returns the reply to an error.
-    pub(super) async fn delete_all(&self) -> Result<(), String> {
-        let operation = Operation::DeleteRange { keys: keys::all(), may_be_partial: true };
-        let mut has_deleted = false;
-        loop {
-            match self.store.write((&operation).into()).await.map(|mut outcomes| outcomes.pop()) {
-                Ok(Some(OperationOutcome::DeletedRange { more: true, .. })) => has_deleted = true,
-                Ok(_) => return Ok(()),
-                Err(error) if has_deleted => return Err(format!("UNKNOWN only some keys were deleted, then: {error}")),
-                Err(error) => return Err(error_reply(&error)),
-            }
-        }
     }
 
     /// A transaction that only reads is a query, so that it does not enter the log (fault P6).

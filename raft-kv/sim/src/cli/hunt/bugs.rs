@@ -617,7 +617,7 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
         SeededBug::new("RevisionPerChange", "I14")
             .effect("Each deleted key has a revision of its own: the keys of a lease do not disappear together.")
             .in_file("raft-kv/src/machine/store.rs")
-            .replace("for_each(|canonical| _ = self.remove(canonical));", "for_each(|canonical| { self.remove(canonical); self.commit(0); });"),
+            .replace("for_each(|canonical| _ = self.remove(canonical));", "for_each(|canonical| { self.remove(canonical); self.commit(); });"),
         SeededBug::new("WatcherSkipsLostEvents", "I14")
             .effect("A watcher that is just behind the history gets no error: it misses the events of one revision.")
             .in_file("raft-kv/src/machine/ranges.rs")

@@ -76,7 +76,7 @@ pub(in crate::resp) fn flush(call: &Call<'_>) -> Translation {
         [mode] if matches!(&option(mode)[..], b"sync" | b"async") => {}
         _ => return Err(SYNTAX.into()),
     }
-    write(WriteReplyForm::Flush, [Operation::DeleteRange { keys: all(), may_be_partial: false }])
+    write(WriteReplyForm::Flush, [Operation::DeleteRange { keys: all() }])
 }
 
 pub(in crate::resp) fn keys(call: &Call<'_>) -> Translation {

@@ -67,10 +67,6 @@ impl WriteCommand {
         !matches!(self.form, Swap | OldValue | NewValue | Flush)
     }
 
-    pub(in crate::resp) fn is_flush(&self) -> bool {
-        self.form == WriteReplyForm::Flush
-    }
-
     pub(in crate::resp) fn may_grow(&self) -> bool {
         self.operations.iter().any(Operation::may_grow)
     }

@@ -1,0 +1,52 @@
+//! The bounds of the history (fault K1).
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The history that one server asks for, and the space that it has for it.
+///
+/// All servers have the same history. So the highest request applies, within the least space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryLimits {
+    /// The requested size.
+    pub bytes: u64,
+    /// The requested time. The history keeps older changes only while it is below its default size. With `None`, only sizes count.
+    pub age: Option<Duration>,
+    /// The space: the history has at most this size, whatever another server requests.
+    pub bytes_max: u64,
+    /// The history gives way to the keys and values, so that both together stay within this size. It keeps a sixteenth of it in any case.
+    pub quota: u64,
+}
+
+impl HistoryLimits {
+    /// The limits of a store until a server sets others: 8 MiB.
+    pub const DEFAULT: Self = Self::of_size(8 << 20);
+
+    /// Limits only the size.
+    #[must_use]
+    pub const fn of_size(bytes: u64) -> Self {
+        Self { bytes, age: None, bytes_max: u64::MAX, quota: u64::MAX }
+    }
+
+    /// The limits of a cluster with both servers.
+    pub(crate) fn combine(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.max(other.bytes),
+            age: self.age.max(other.age),
+            bytes_max: self.bytes_max.min(other.bytes_max),
+            quota: self.quota.min(other.quota),
+        }
+    }
+
+    /// The size of a full history beside keys and values of this size. The sixteenth lets watches continue in a full store.
+    pub(crate) fn bytes_beside(&self, data_bytes: u64) -> u64 {
+        self.quota.saturating_sub(data_bytes).max(self.quota / 16).min(self.bytes).min(self.bytes_max)
+    }
+}
+
+impl Default for HistoryLimits {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}
