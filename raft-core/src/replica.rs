@@ -173,7 +173,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// The configuration is invalid or has no [`boot_id`](Config::boot_id), the storage cannot be read, the database does not
     /// fit the log, or this program cannot apply the snapshot or an entry after it.
     pub fn new(config: Config, limits: Limits, storage: S, transport: T, machine: M) -> Result<Self, StartError> {
-        let own_writes = OwnWrites::new(config.id, config.boot_id.ok_or(ConfigError::NoBootId)?);
+        let own_writes = OwnWrites::new(config.id, config.boot_id.ok_or(ConfigError::NoBootId)?, &limits);
         let versions = machine.versions();
         if !(1..=versions.newest).contains(&versions.oldest) {
             return Err(ConfigError::Versions.into());

@@ -8,6 +8,7 @@ mod display;
 mod edit;
 mod error;
 mod float;
+mod growth;
 mod history_limits;
 mod limits;
 mod list;

@@ -1,4 +1,5 @@
-//! The memory that all clients of a server share for incomplete requests and unread replies (fault N5).
+//! The memory that all clients of a server share for requests and unread replies (faults N5, P8). A request counts in its decoded form,
+//! until it is answered or dropped.
 //!
 //! While the total is within the budget, every buffer may grow. Beyond it, a buffer may have only an equal share, so clients
 //! with small requests are still served. Connections between servers have budgets of their own.

@@ -3,10 +3,12 @@
 pub(crate) mod availability;
 pub(crate) mod client_thread;
 pub(crate) mod event_loop;
+pub(crate) mod fair_queue;
 pub(crate) mod inbox;
 pub(crate) mod machine;
 pub(crate) mod open_batch;
 pub(crate) mod recovery;
 pub(crate) mod server_view;
 pub(crate) mod supervisor;
+pub(crate) mod unread_reply;
 pub(crate) mod workers;

@@ -19,7 +19,7 @@
 //! | 11 | durable responses | A response to a client names a committed entry that is on disk. |
 //! | 12 | equal states | Servers have equal state digests at every 64th entry and in snapshots, and equal states at the end. A server whose state differs from the majority's, or whose replay differs from a recorded digest, stops. No server answers during a dispute. |
 //! | 13, 14 | exactly once, linearizable | The workload checks these ([`take_applied`](Oracle::take_applied)). |
-//! | 15 | budgets | Queues and uncommitted entries stay within their limits. A server without free space appends no commands. |
+//! | 15 | budgets | Queues and uncommitted entries stay within their limits. A server without free space appends no commands. The state exceeds its quota by at most a 32nd per start of a server (`world/quota.rs`). |
 //! | 16 | nothing is sent too early | Terms, votes, acknowledgements and responses leave a server only when they are durable. |
 //! | 17 | recovery | When all faults have ended, the servers become equal and idle ([`settled`](Oracle::settled)). |
 //! | 18 | one lineage | A message from another lineage changes no server with data. An empty server that has reached one with data creates no cluster. |

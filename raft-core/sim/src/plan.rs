@@ -72,6 +72,9 @@ pub struct ClusterShape {
     pub clients: u32,
     /// The average pause of a client between two operations.
     pub think: Time,
+    /// The commands whose client hangs up at once, in thousandths. Their server cancels them at its next tick.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hang_ups: Option<u32>,
     /// With this, the run also checks that there is no election, and that every transfer ends. Its faults must leave a majority
     /// healthy; those of the leader are skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -152,6 +155,9 @@ pub struct ServerLimits {
     pub tail_entries: u64,
     /// [`raft_core::replica::Limits::max_batch_bytes`].
     pub max_batch_bytes: usize,
+    /// [`raft_core::replica::Limits::max_state_bytes`]. The run checks it, and its clients must accept refusals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_state_bytes: Option<u64>,
     /// [`raft_core::replica::Limits::snapshot_every_bytes`].
     pub snapshot_every_bytes: Option<usize>,
     /// [`raft_core::replica::Limits::state_digest_every`].

@@ -42,6 +42,7 @@ mod maintenance;
 mod operator;
 mod process;
 mod queue;
+mod quota;
 mod recovery;
 mod releases;
 mod requests;
@@ -319,6 +320,7 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             *process.replica.transport_mut().messages_mut() = outbox;
         }
         self.check_leases()?;
+        self.check_quota(id)?;
         self.record_membership(id);
         self.send_replies(id)?;
         self.handle_notices(id)?;

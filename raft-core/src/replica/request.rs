@@ -18,7 +18,8 @@ pub struct Limits {
     /// queues as many bytes of forwarded commands.
     pub max_queued_bytes: usize,
     /// The quota of the state: from this [size](crate::StateMachine::size) on, the cluster refuses the commands that may grow it.
-    /// The lowest quota of the running members applies. `None`: no quota.
+    /// The lowest quota of the running members applies. The commands that each server has accepted before may add a 64th of its quota, and
+    /// one command. `None`: no quota.
     pub max_state_bytes: Option<u64>,
     /// Size of the applied entries after which a snapshot is created. The first one may come after half of this, so that the
     /// servers take turns. `None`: only on request.

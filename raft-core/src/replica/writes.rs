@@ -27,8 +27,10 @@ use crate::types::event::Event;
 use crate::types::notice::Notice;
 use crate::types::{Entry, NodeId, ReadId, Term};
 use forwarded::ForwardedWrites;
+use own::Cost;
 
 pub(crate) mod forwarded;
+mod load;
 pub(crate) mod own;
 pub(crate) mod send_window;
 pub(crate) mod timers;
@@ -52,33 +54,45 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Submits a command, on any server. A later [`poll`](Self::poll) proposes it, or forwards it to the leader. It waits
     /// while there is no leader, until it is [cancelled](Self::cancel).
     pub fn submit(&mut self, request: RequestId, command: &[u8]) {
-        self.submit_with(request, command, None);
+        self.submit_checked(request, command, M::check_command(command).ok(), None);
     }
 
     /// Like [`submit`](Self::submit), but the command applies only in an entry of `term`, which this server must lead. Otherwise
     /// it is refused as [`LeadershipLost`](Refusal::LeadershipLost). So it never applies after a write through a later leader
     /// (fencing).
     pub fn submit_as_leader(&mut self, request: RequestId, command: &[u8], term: Term) {
-        if self.is_halted() || (self.node.role(), self.node.current_term()) == (RoleName::Leader, term) {
-            self.submit_with(request, command, Some(term));
-        } else {
-            self.reply(request, Outcome::Refused(Refusal::LeadershipLost));
-        }
+        self.submit_checked(request, command, M::check_command(command).ok(), Some(term));
     }
 
-    fn submit_with(&mut self, request: RequestId, command: &[u8], term: Option<Term>) {
-        match self.check_submission(command) {
-            Ok(CommandNeeds { version, work, .. }) => {
+    /// Like [`submit`](Self::submit), or with a `term` like [`submit_as_leader`](Self::submit_as_leader), but does not decode the command.
+    /// `needs` must be the result of [`check_command`](StateMachine::check_command), which may have run on another thread.
+    pub fn submit_checked(
+        &mut self,
+        request: RequestId,
+        command: &[u8],
+        needs: Option<CommandNeeds>,
+        term: Option<Term>,
+    ) {
+        let leads = |term| (self.node.role(), self.node.current_term()) == (RoleName::Leader, term);
+        if !term.is_none_or(leads) && !self.is_halted() {
+            return self.reply(request, Outcome::Refused(Refusal::LeadershipLost));
+        }
+        match self.check_submission(command, needs) {
+            Ok(needs) if !self.has_room(command.len(), &needs) => {
+                self.reply(request, Outcome::Refused(Refusal::Overloaded));
+            }
+            Ok(needs @ CommandNeeds { version, work, .. }) => {
                 // This server may not have applied an activation yet. So the log decides, in the order of the calls.
                 let is_conditional = version > self.active_version() || term.is_some();
                 let condition = is_conditional.then_some(Condition { version, term });
-                self.own_writes.push(request, condition, command, work, self.limits.max_batch_bytes);
+                let cost = Cost { work, load: self.load_of(command.len(), &needs) };
+                self.own_writes.push(request, condition, command, cost, self.limits.max_batch_bytes);
             }
             Err(refusal) => self.reply(request, Outcome::Refused(refusal)),
         }
     }
 
-    fn check_submission(&mut self, command: &[u8]) -> Result<CommandNeeds, Refusal> {
+    fn check_submission(&mut self, command: &[u8], needs: Option<CommandNeeds>) -> Result<CommandNeeds, Refusal> {
         self.check_not_blocked()?;
         let largest = length_of(self.limits.max_command_bytes).min(Batch::COMMAND_BYTES_MAX.into());
         if self.is_halted() {
@@ -89,26 +103,14 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Err(Refusal::TooLarge { limit: largest })
         } else if !self.has_free_space() {
             Err(Refusal::DiskFull)
-        } else if !self.has_room(command.len()) {
-            Err(Refusal::Overloaded)
         } else {
-            let needs = M::check_command(command).ok().filter(|it| it.version <= self.facts.versions.newest);
+            let needs = needs.filter(|it| it.version <= self.facts.versions.newest);
             match needs.ok_or(Refusal::Undecodable)? {
                 needs if needs.work > CommandNeeds::WORK_MAX => Err(Refusal::TooMuchWork),
                 needs if needs.may_grow => self.check_growth(command.len()).map(|()| needs),
                 needs => Ok(needs),
             }
         }
-    }
-
-    /// Whether a command of this size fits into [`Limits::max_queued_bytes`](crate::replica::Limits::max_queued_bytes). Otherwise
-    /// [`submit`](Self::submit) refuses it as [`Overloaded`](Refusal::Overloaded). Always `true` if no command waits. Near the quota,
-    /// the work of the waiting commands is limited too.
-    #[must_use]
-    pub fn has_room(&self, bytes: usize) -> bool {
-        let waiting = self.own_writes.bytes();
-        let fits = waiting.saturating_add(Batch::cost(&[])).saturating_add(bytes) <= self.limits.max_queued_bytes;
-        waiting == 0 || fits && !self.may_outgrow_quota()
     }
 
     /// Ends the waiting requests for which `is_cancelled` returns `true`, for example after a timeout. It visits all
@@ -145,7 +147,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.node.role() != RoleName::Leader || self.blocked_at().is_some() {
             return 0;
         }
-        let sizes = self.own_writes.due_sizes().chain(self.forwarded_writes.sizes());
+        let sizes = self.own_writes.due_sizes().chain(self.forwarded_writes.sizes().take_while(|_| !self.is_behind()));
         match sizes.map(|size| size.saturating_add(Entry::cost_of(&[]))).sum() {
             0 if self.is_timer_due() => Entry::cost_of(&[0; Batch::HEADER_LEN]),
             bytes => bytes,
@@ -157,7 +159,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let commit_index = self.node.commit_index();
         if self.node.role() == RoleName::Leader {
             let stamp = self.stamp();
-            let (forwarded, responses) = self.forwarded_writes.take();
+            let (forwarded, responses) =
+                if self.is_behind() { Default::default() } else { self.forwarded_writes.take() };
             let mut payloads: Vec<Bytes> = forwarded.into_iter().map(|payload| stamp.put_on(payload)).collect();
             payloads.extend(core::iter::from_fn(|| self.own_writes.next_payload(commit_index, &stamp)));
             if payloads.is_empty() {

@@ -190,6 +190,10 @@ pub struct CommandNeeds {
     pub work: usize,
     /// Whether the command can increase the [size](StateMachine::size) of the state. A delete cannot.
     pub may_grow: bool,
+    /// The most bytes that it adds to that size, besides as many as it has itself (fault P8).
+    pub growth: usize,
+    /// Whether it may overtake the commands that wait for [room](crate::Replica::has_room), as the renewal of a lease does.
+    pub is_urgent: bool,
 }
 
 impl CommandNeeds {
@@ -199,7 +203,7 @@ impl CommandNeeds {
     /// The needs of an ordinary write: it causes no further work, and may grow the state.
     #[must_use]
     pub const fn of_version(version: u32) -> Self {
-        Self { version, work: 0, may_grow: true }
+        Self { version, work: 0, may_grow: true, growth: 0, is_urgent: false }
     }
 }
 

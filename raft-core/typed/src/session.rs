@@ -181,7 +181,7 @@ impl Session {
 impl SessionTable {
     /// The needs of [`open`](Self::open), which may search all sessions for the oldest one. Their memory has its own limits, and a
     /// client needs a session to delete data. So opening one does not count as growth.
-    const OPEN_NEEDS: CommandNeeds = CommandNeeds { version: 1, work: 64 << 10, may_grow: false };
+    const OPEN_NEEDS: CommandNeeds = CommandNeeds { work: 64 << 10, may_grow: false, ..CommandNeeds::of_version(1) };
 
     /// Creates a table without sessions.
     pub(crate) fn new(limits: SessionLimits) -> Self {

@@ -35,6 +35,7 @@
 
 mod coordination;
 mod disk;
+mod flood;
 mod jobs;
 mod kv_workload;
 pub mod model;

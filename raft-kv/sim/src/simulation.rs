@@ -8,6 +8,7 @@ use raft_kv::{BlockLog, KvMachine};
 use raft_typed::session::{SessionLimits, Sessions};
 
 use crate::coordination::CoordinationWorkload;
+use crate::flood::{self, FloodWorkload};
 use crate::{KvWorkload, SimDisk, jobs};
 
 /// A simulation of the key-value machine on its block log.
@@ -34,6 +35,7 @@ pub fn kv_simulation() -> KvSimulation {
 /// |---|---|
 /// | 2, 3, 7 | the key-value store, with clients that use transactions, ranges, watches, leases and locks |
 /// | 4, 9 | a job queue with timers and a rolling upgrade: the former in memory, the latter on disk |
+/// | 8, in 48 and 98 | the key-value store with a quota, and clients that flood it and hang up |
 /// | others | the key-value store, with the sessions of [`KvWorkload`] |
 #[must_use]
 pub fn draw_plan(seed: u64) -> RunPlan {
@@ -41,6 +43,7 @@ pub fn draw_plan(seed: u64) -> RunPlan {
         2 | 3 | 7 => (RunPlan::draw(seed), COORDINATION),
         4 => (jobs::in_memory().plan(seed), JOBS_IN_MEMORY),
         9 => (jobs::on_disk().plan(seed), JOBS_ON_DISK),
+        8 if seed % 50 == 48 => (flood::plan(seed), FLOOD),
         _ => return RunPlan::draw(seed),
     };
     plan.shape.application = Some(application.into());
@@ -52,6 +55,7 @@ pub fn draw_plan(seed: u64) -> RunPlan {
 pub fn run_plan(plan: RunPlan, with_trace: bool) -> Report {
     match plan.shape.application.as_deref() {
         Some(COORDINATION) => coordination().run_plan(plan, with_trace),
+        Some(FLOOD) => kv_simulation().workload(|_| FloodWorkload::default()).run_plan(plan, with_trace),
         Some(JOBS_IN_MEMORY) => jobs::in_memory().storage(open_block_log).run_plan(plan, with_trace),
         Some(JOBS_ON_DISK) => jobs::on_disk().storage(open_block_log).run_plan(plan, with_trace),
         _ => kv_simulation().run_plan(plan, with_trace),
@@ -86,6 +90,8 @@ fn coordination() -> Simulation<Sessions<KvMachine>, BlockLog<SimDisk>, Coordina
 pub(crate) const HISTORY_BYTES: u64 = 2_000;
 
 const COORDINATION: &str = "coordination";
+
+const FLOOD: &str = "flood";
 
 const JOBS_IN_MEMORY: &str = "jobs in memory";
 

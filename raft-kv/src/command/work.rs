@@ -35,7 +35,9 @@ impl Operations<&[u8]> {
         let replies = usize::from(returns_values) * READ_BYTES_MAX + usize::from(may_return_actual) * VALUE_BYTES_MAX;
         let work = work.saturating_add(replies);
         let work = work.max(work.saturating_add(counted_work).min(CommandNeeds::WORK_MAX));
-        CommandNeeds { version: 1, work, may_grow }
+        let growth = self.iter().map(Operation::growth).fold(0, usize::saturating_add);
+        let is_urgent = matches!(self[..], [Operation::RenewLease { .. }]);
+        CommandNeeds { version: 1, work, may_grow, growth, is_urgent }
     }
 }
 

@@ -629,7 +629,10 @@ fn n2_random_bytes_get_a_reply_and_change_nothing() {
 #[test]
 fn v1_only_a_complete_command_passes_the_check() {
     let command = write(1, 1, 0, put("1", "2")).encode();
-    assert_eq!(Sessions::<KvMachine>::check_command(&command), Ok(CommandNeeds::of_version(1)));
+    assert_eq!(
+        Sessions::<KvMachine>::check_command(&command).map(|needs| CommandNeeds { growth: 0, ..needs }),
+        Ok(CommandNeeds::of_version(1))
+    );
     assert!(Sessions::<KvMachine>::check_command(&command[..command.len() - 1]).is_err());
     assert!(Sessions::<KvMachine>::check_command(&[&command[..], &[0]].concat()).is_err());
 }

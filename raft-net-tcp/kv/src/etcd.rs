@@ -52,7 +52,7 @@ struct EtcdServer {
 /// The context in which the services handle one call.
 struct Handler {
     server: Rc<EtcdServer>,
-    /// The results that are not encoded yet.
+    /// The decoded request, and the results that are not encoded yet.
     memory: Reservation,
 }
 
@@ -135,7 +135,7 @@ impl Handler {
         Call { input, output }: &mut Call,
         respond: impl AsyncFnOnce(&Self, Q) -> Result<A, Status>,
     ) -> Result<(), Status> {
-        let request = input.only().await?;
+        let request = input.only(&self.memory).await?;
         let response = tokio::select! {
             biased;
             response = respond(self, request) => response?,

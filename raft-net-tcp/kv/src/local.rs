@@ -45,17 +45,29 @@ impl LocalStore {
         Self { inbox, dispatcher: Arc::default() }
     }
 
-    /// Applies the operations as one command, exactly once.
+    /// For a caller that has one write at a time, such as a Redis connection.
     pub(crate) async fn write(&self, operations: InlineList<&Operation>) -> Result<Outcomes, LocalError> {
+        self.write_for(rand::random(), operations).await
+    }
+
+    /// Applies the operations as one command, exactly once. `client` is that of [`Inbox::write_for`].
+    pub(crate) fn write_for(
+        &self,
+        client: u64,
+        operations: InlineList<&Operation>,
+    ) -> impl Future<Output = Result<Outcomes, LocalError>> + use<> {
         let bytes = operations.iter().map(|operation| operation.bytes().saturating_add(OPERATION_BYTES)).sum();
         let mut command = Vec::with_capacity(bytes);
         command.extend_from_slice(DIRECT_PREFIX);
         codec::encode_into(&operations, &mut command);
-        let (_, reply) = self.inbox.write(command).await?;
-        let outcomes: Outcomes = codec::decode(&reply).map_err(|_| Error::ReplyLost)?;
-        match outcomes.last() {
-            Some(OperationOutcome::Malformed { what }) => Err(invalid(what)),
-            _ => outcomes.error().map_or(Ok(outcomes), |error| Err(error.into())),
+        let written = self.inbox.write_for(client, command);
+        async move {
+            let (_, reply) = written.await?;
+            let outcomes: Outcomes = codec::decode(&reply).map_err(|_| Error::ReplyLost)?;
+            match outcomes.last() {
+                Some(OperationOutcome::Malformed { what }) => Err(invalid(what)),
+                _ => outcomes.error().map_or(Ok(outcomes), |error| Err(error.into())),
+            }
         }
     }
 

@@ -4,13 +4,14 @@
 //! asks it to forward the write, because the client then saves a round trip for each later one.
 
 use std::collections::BTreeMap;
-use std::future::{Future as _, poll_fn};
+use std::future::{Future as _, Ready, poll_fn, ready};
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use futures_util::future::{Join, join};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use metrics::gauge;
@@ -70,8 +71,13 @@ struct ClientTask {
     input: ReadHalf<Socket>,
     frames: FrameReader,
     output: OpenConnection,
-    pending: FuturesUnordered<PendingResponse>,
-    /// The incomplete request, and the responses that the socket has not accepted.
+    /// The `client` of its writes. Without a certificate, a connection may claim any id.
+    writer: u64,
+    /// Each with the memory of its request.
+    pending: FuturesUnordered<Join<PendingResponse, Ready<usize>>>,
+    /// Invariant: the sum of that memory.
+    pending_bytes: usize,
+    /// The incomplete and the pending requests, and the responses that the socket has not accepted.
     buffers: BufferShare,
     /// Since this time, the client has received nothing about its incomplete or slow request.
     silent_since: Option<Instant>,
@@ -208,7 +214,9 @@ impl Endpoint {
                 input,
                 frames,
                 output: OpenConnection::new(output, queue, now),
+                writer: if client.is_certified { client.id } else { rand::random() },
                 pending: FuturesUnordered::new(),
+                pending_bytes: 0,
                 silent_since: None,
                 has_slow_request: false,
                 is_closing: false,
@@ -236,11 +244,15 @@ impl ClientTask {
     /// The error ends the connection. It has a reason if that is not logged yet.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<(), Option<CloseReason>> {
         let now = Instant::now();
-        let has_received = !self.is_closing && self.receive(context)?;
+        // Backpressure: further requests stay in the socket.
+        let is_full = self.pending_bytes > self.endpoint.tcp.options.connections.client_queue_bytes_max;
+        let has_received = !self.is_closing && !is_full && self.receive(context)?;
         let is_cut = self.is_cut();
         let (start, mut has_more) = (self.output.queued_bytes(), has_received);
         // Tokio's budget would postpone ready responses again and again. The bytes per turn limit the work instead.
-        while let Poll::Ready(Some(response)) = unconstrained(self.pending.next()).poll_unpin(context) {
+        while let Poll::Ready(Some((response, bytes))) = unconstrained(self.pending.next()).poll_unpin(context) {
+            self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
+            has_more |= is_full;
             self.respond(response).map_err(Some)?;
             if self.output.queued_bytes() > start.saturating_add(RESPONSE_BYTES_PER_TURN) {
                 has_more = true;
@@ -284,7 +296,7 @@ impl ClientTask {
         }
         self.start_requests();
         let bytes = self.frames.read_buffer().len().saturating_add(self.output.queued_bytes());
-        if !self.buffers.resize(bytes) {
+        if !self.buffers.resize(bytes.saturating_add(self.pending_bytes)) {
             self.close(&CloseReason::Closed { what: "the server has no memory for this request: retry later".into() });
         }
         Ok(true)
@@ -311,7 +323,9 @@ impl ClientTask {
                 return Err(CloseReason::NotAllowed);
             }
             if self.pending.len() < self.endpoint.tcp.options.connections.requests_max {
-                self.pending.push(self.endpoint.start_request(number, body));
+                let bytes = frame.body.len().saturating_add(REQUEST_BYTES);
+                self.pending_bytes = self.pending_bytes.saturating_add(bytes);
+                self.pending.push(join(self.endpoint.start_request(self.writer, number, body), ready(bytes)));
             } else {
                 self.respond(Response { number, body: ResponseBody::Refused(Refusal::Overloaded) })?;
             }
@@ -365,7 +379,8 @@ impl ClientTask {
             AfterFlush::Continue(due) => due.unwrap_or(now + STALL_CHECK_INTERVAL),
             AfterFlush::Remove(_) => return Err(None),
         };
-        if !self.buffers.resize(self.frames.unread_bytes().saturating_add(self.output.queued_bytes())) {
+        let bytes = self.frames.unread_bytes().saturating_add(self.output.queued_bytes());
+        if !self.buffers.resize(bytes.saturating_add(self.pending_bytes)) && !self.is_closing {
             return Err(Some(CloseReason::TooSlow));
         }
         // A client that still receives responses is not idle.
@@ -385,6 +400,9 @@ impl ClientTask {
 
 /// More responses wait for the next turn of the task, so that they do not delay other clients.
 const RESPONSE_BYTES_PER_TURN: usize = 256 << 10;
+
+/// The memory of a pending request besides its bytes: its future, and its place in the inbox.
+const REQUEST_BYTES: usize = 1 << 10;
 
 /// Only this number of connections is compared for a new one, so that many handshakes do not block the loop (fault P4).
 const SAMPLE_MAX: usize = 256;

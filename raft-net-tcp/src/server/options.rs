@@ -52,9 +52,9 @@ pub struct ConnectionLimits {
     /// Pending requests per connection.
     pub requests_max: usize,
     /// Size of the send queue per client, in bytes. A query whose response does not fit is refused. For other
-    /// responses, the connection is closed (fault N5).
+    /// responses, the connection is closed (fault N5). It also reads no further requests while the pending ones have this size.
     pub client_queue_bytes_max: usize,
-    /// Size of the incomplete requests and unread responses of all clients together, in bytes. Beyond it, a connection that
+    /// Memory of the requests and the unread responses of all clients together, in bytes. Beyond it, a connection that
     /// grows above an equal share is closed.
     pub client_buffers_bytes_max: usize,
     /// An accepted connection is closed unless it is authenticated within this time.

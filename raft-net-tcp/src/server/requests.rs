@@ -35,11 +35,12 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn start_request(&self, number: u64, body: RequestBody<'_>) -> PendingResponse {
+    /// `client` is that of [`Inbox::write_for`].
+    pub(super) fn start_request(&self, client: u64, number: u64, body: RequestBody<'_>) -> PendingResponse {
         match body {
             RequestBody::Submit(command) | RequestBody::Forward(command) => match self.redirection(&body) {
                 Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
-                None => pending(number, self.write(command)),
+                None => pending(number, self.write(client, command)),
             },
             RequestBody::Query(query) => {
                 let (inbox, query) = (self.inbox.clone(), query.to_vec());
@@ -81,8 +82,8 @@ impl Endpoint {
         (!accepts).then_some(Refusal::NotLeader { leader })
     }
 
-    fn write(&self, command: &[u8]) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
-        self.inbox.write(command.to_vec()).map(|applied| {
+    fn write(&self, client: u64, command: &[u8]) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
+        self.inbox.write_for(client, command.to_vec()).map(|applied| {
             let (at, reply) = applied?;
             Ok(ResponseBody::Applied { index: at.index, term: at.term, hash: at.digest, reply })
         })

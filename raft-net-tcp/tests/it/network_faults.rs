@@ -147,6 +147,16 @@ async fn n5_incomplete_requests_and_unread_responses_share_a_budget() {
 }
 
 #[tokio::test]
+async fn p8_small_requests_count_with_their_memory_while_they_are_pending() {
+    let cluster = Cluster::tuned(1, |options| options.tcp.connections.client_buffers_bytes_max = 20_000);
+    cluster.leader().await;
+    let mut connection = cluster.connect(NodeId(1), 7002).await;
+    send(&mut connection, &vec![RequestBody::Query(b""); 100]).await;
+    cluster.log.wait_for("client 7002: connection closed: the server has no memory").await;
+    cluster.client(7001).put(key("k"), value("v")).await.unwrap();
+}
+
+#[tokio::test]
 async fn n5_requests_beyond_the_limit_of_a_connection_are_refused() {
     let cluster = Cluster::tuned(1, |options| options.tcp.connections.requests_max = 0);
     cluster.leader().await;

@@ -54,3 +54,31 @@ fn the_gateway_speaks_the_json_of_etcd() {
     assert_eq!(post("kv/put", json!({"key": "?"})).1["message"], "key: expected a string in base64");
     assert_eq!(post("auth/authenticate", json!({})).0, 501);
 }
+
+/// Each Txn deletes all keys, and is then undone.
+#[test]
+fn p8_abandoned_writes_neither_block_the_cluster_nor_delay_a_renewal() {
+    let cluster = EtcdCluster::start(1, &["--quota-mib=64"]);
+    let post = |path: &str, body: Value| request(&cluster, &format!("POST /v3/{path}"), &body).1.next().unwrap();
+    post("lease/grant", json!({"TTL": 600, "ID": "7"}));
+    for first in (0..9600).step_by(120) {
+        let put = |number| json!({"request_put": {"key": format!("jobs{number:04}")}});
+        assert_eq!(
+            post("kv/txn", json!({"success": (first..first + 120).map(put).collect::<Vec<_>>()}))["succeeded"],
+            true
+        );
+    }
+    let entries = || post("maintenance/status", json!({}))["raftIndex"].as_str().unwrap().parse::<u64>().unwrap();
+    let before = entries();
+    let txn = json!({"success": [
+        {"request_delete_range": {"key": "jobs", "range_end": "jobt"}},
+        {"request_put": {"key": "aw==", "lease": 8}},
+    ]});
+    let send = |_| http(cluster.port(1), "POST /v3/kv/txn", "null", &txn.to_string()).unwrap();
+    let flood: Vec<_> = (0..400).map(send).collect();
+    assert_eq!(post("lease/keepalive", json!({"ID": "7"}))["result"]["TTL"], "600");
+    drop(flood);
+    assert_eq!(post("kv/txn", txn)["code"], 5);
+    let appended = entries() - before;
+    assert!(appended < 200, "an entry has at most two of the 400 Txns, and {appended} were appended");
+}

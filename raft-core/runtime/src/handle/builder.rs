@@ -71,7 +71,7 @@ where
         let Self { options, storage, transport, .. } = self;
         options.check()?;
         let initial_command = initial.initial_command().map_err(|error| ServerError::InitialState(Arc::new(error)))?;
-        let (inbox, tasks) = Inbox::new(options);
+        let (inbox, tasks) = Inbox::new(options, <A::Machine as raft_core::StateMachine>::check_command);
         let transport = Box::new(|inbox| Ok(Box::new(transport(inbox)?) as Box<dyn Transport>));
         supervisor::spawn(inbox.clone(), tasks, Parts { initial, initial_command, storage, transport })?;
         Ok(Raft::new(inbox))

@@ -37,6 +37,7 @@ mod commit_timer;
 mod notice_log;
 mod outputs;
 mod shutdown;
+mod writes;
 
 use callers::{Caller, Callers};
 use clock::{BusyWarning, LeaseClock};
@@ -72,6 +73,8 @@ pub(crate) struct EventLoop<A: Replicated, S> {
     policy: RecoveryPolicy,
     /// Empty between iterations. They are swapped with the queues of the inbox, to reuse their memory.
     buffers: (Vec<Message>, VecDeque<Write>),
+    /// Whether writes have waited for room in the last iteration.
+    has_deferred: bool,
     batch: OpenBatch,
     lease_clock: Option<LeaseClock>,
     commit_timer: CommitTimer,
@@ -119,6 +122,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             fault: None,
             policy: RecoveryPolicy::default(),
             buffers: Default::default(),
+            has_deferred: false,
             batch: OpenBatch::default(),
             commit_timer: CommitTimer::default(),
             notices: NoticeLog::default(),
@@ -283,6 +287,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
 
     fn start_tasks(&mut self) {
         let is_awaited = !self.callers.is_empty()
+            || self.has_deferred
             || self.ready_at.is_some()
             || !self.shared.applied.is_closed()
             || self.replica.is_recording_state();
@@ -332,21 +337,6 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             swap(&mut queues.writes, &mut writes);
         }
         self.buffers = (messages, writes);
-    }
-
-    /// Leaves the writes for which the replica has no room.
-    fn submit(&mut self, writes: &mut VecDeque<Write>) {
-        while let Some(Write { command, term, caller, .. }) =
-            writes.pop_front_if(|it| self.replica.has_room(it.command.len()))
-        {
-            if !caller.sender.is_closed() {
-                let request = self.callers.insert(Caller::Write(caller));
-                match term {
-                    None => self.replica.submit(request, &command),
-                    Some(term) => self.replica.submit_as_leader(request, &command, term),
-                }
-            }
-        }
     }
 
     /// Submits the initial state if it is missing and a request needs it.

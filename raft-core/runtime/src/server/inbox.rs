@@ -3,19 +3,20 @@
 //! One lock protects all queues, and the event loop takes them as a whole. So all writes that wait become one batch, and all
 //! reads share one confirmation. A request costs no task and no timer: the event loop checks the deadlines once per tick.
 //!
-//! A write stays here until the replica has room for it (backpressure). Until then its bytes belong to its caller, who takes
+//! A write stays here until the replica has room for it (backpressure, `fair_queue.rs`). Until then its bytes belong to its caller, who takes
 //! them back when it gives up.
 
 use std::any::Any;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::Pin;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use raft_core::error::Refusal;
-use raft_core::machine::Position;
+use raft_core::error::{DecodeError, Refusal};
+use raft_core::machine::{CommandNeeds, Position};
 use raft_core::replica::ClusterRequest;
 use raft_core::status::Status;
 use raft_core::{Bytes, Digest, LogIndex, Message, NodeId, Term};
@@ -27,6 +28,7 @@ use crate::handle::status::StatusWatch;
 use crate::options::RaftOptions;
 use crate::server::availability::Availability;
 use crate::server::client_thread::ClientThread;
+use crate::server::fair_queue::{FairQueue, Lane};
 use crate::server::machine::MachineLock;
 use crate::server::server_view::ServerView;
 
@@ -55,6 +57,9 @@ pub(crate) struct Shared {
     /// Changes whenever entries were applied, or a snapshot was restored.
     pub(crate) applied: watch::Sender<()>,
     pub(crate) remarks: Mutex<Vec<String>>,
+    /// See `unread_reply.rs`.
+    pub(crate) unread_reply_bytes: AtomicUsize,
+    check_command: CheckCommand,
     tasks: mpsc::UnboundedSender<StartTask>,
 }
 
@@ -80,6 +85,8 @@ pub(crate) struct Queues {
     pub(crate) receiving: BTreeSet<NodeId>,
     /// Ordered by number.
     pub(crate) writes: VecDeque<Write>,
+    /// The earlier writes, for which the replica has had no room.
+    pub(crate) deferred: FairQueue<Write>,
     pub(crate) reads: Vec<Waiting<ConfirmedState>>,
     pub(crate) jobs: Vec<Job>,
     /// The event loop runs one per iteration, so that their costs do not add up between two heartbeats (fault P9).
@@ -99,7 +106,10 @@ pub(crate) struct Queues {
 
 pub(crate) struct Write {
     number: u64,
+    pub(crate) lane: Lane,
     pub(crate) command: Vec<u8>,
+    /// `None` if the command cannot be decoded.
+    pub(crate) needs: Option<CommandNeeds>,
     /// The only term in which the command may apply.
     pub(crate) term: Option<Term>,
     pub(crate) caller: Waiting<(Position, Bytes)>,
@@ -134,6 +144,9 @@ pub(crate) struct ConfirmedState {
     pub(crate) digest: Option<Digest>,
 }
 
+/// [`StateMachine::check_command`](raft_core::StateMachine::check_command). It runs on the thread of the caller.
+type CheckCommand = fn(&[u8]) -> Result<CommandNeeds, DecodeError>;
+
 pub(crate) type StartTask = Box<dyn FnOnce() + Send>;
 
 /// Takes its command back if it is dropped.
@@ -141,6 +154,7 @@ pub(crate) struct WriteFuture {
     /// `None` once the write is complete.
     shared: Option<Arc<Shared>>,
     number: u64,
+    lane: Lane,
     result: oneshot::Receiver<Result<(Position, Bytes), Error>>,
 }
 
@@ -197,7 +211,19 @@ impl Inbox {
     /// Like [`Raft::write`](crate::Raft::write), for a command of the [`StateMachine`](raft_core::StateMachine). Returns
     /// its position in the log, and its reply.
     pub fn write(&self, command: Vec<u8>) -> impl Future<Output = Result<(Position, Bytes), Error>> + Unpin + use<> {
-        self.write_in(None, command)
+        self.write_in(None, None, command)
+    }
+
+    /// Like [`write`](Self::write), for the remote client with this number. Under overload, the clients take turns (fault P8). The
+    /// writes of one client keep their order, except the [urgent](CommandNeeds::is_urgent) ones.
+    ///
+    /// On the [client thread](Self::spawn), drop a large reply soon: all writes wait while such replies have more than 8 MiB.
+    pub fn write_for(
+        &self,
+        client: u64,
+        command: Vec<u8>,
+    ) -> impl Future<Output = Result<(Position, Bytes), Error>> + Unpin + use<> {
+        self.write_in(Some(client), None, command)
     }
 
     /// Like [`Raft::read`](crate::Raft::read), for a query of the [`StateMachine`](raft_core::StateMachine). Returns an
@@ -273,7 +299,7 @@ impl Inbox {
 }
 
 impl Inbox {
-    pub(crate) fn new(options: RaftOptions) -> (Self, mpsc::UnboundedReceiver<StartTask>) {
+    pub(crate) fn new(options: RaftOptions, check_command: CheckCommand) -> (Self, mpsc::UnboundedReceiver<StartTask>) {
         let (tasks, started) = mpsc::unbounded_channel();
         let shared = Shared {
             options,
@@ -286,22 +312,28 @@ impl Inbox {
             status: watch::Sender::default(),
             applied: watch::Sender::new(()),
             remarks: Mutex::default(),
+            unread_reply_bytes: 0.into(),
+            check_command,
             tasks,
         };
         (Self { shared: Arc::new(shared), timeout: None, needs_leader: false }, started)
     }
 
-    pub(crate) fn write_in(&self, term: Option<Term>, command: Vec<u8>) -> WriteFuture {
+    pub(crate) fn write_in(&self, client: Option<u64>, term: Option<Term>, command: Vec<u8>) -> WriteFuture {
+        let needs = (self.shared.check_command)(&command).ok();
+        let lane = Lane { client, is_urgent: client.is_some() && needs.is_some_and(|needs| needs.is_urgent) };
         let (caller, result) = self.waiting(self.timeout);
         let number = self.shared.push_request(caller.is_remote, |queues| {
             queues.last_write = queues.last_write.saturating_add(1);
             match queues.admit(&caller) {
-                Ok(()) => queues.writes.push_back(Write { number: queues.last_write, command, term, caller }),
+                Ok(()) => {
+                    queues.writes.push_back(Write { number: queues.last_write, lane, command, needs, term, caller })
+                }
                 Err(error) => caller.finish(Err(error)),
             }
             queues.last_write
         });
-        WriteFuture { shared: Some(self.shared.clone()), number, result }
+        WriteFuture { shared: Some(self.shared.clone()), number, lane, result }
     }
 
     /// The active version in the last published status, or 0.
@@ -407,11 +439,12 @@ impl Shared {
     pub(crate) fn close(&self, error: &Error) {
         let mut queues = self.queues();
         queues.closed = Some(error.clone());
+        let deferred = queues.deferred.remove_if(|_| true);
         let Queues { writes, reads, jobs, .. } = &mut *queues;
         let (writes, reads, jobs) = (std::mem::take(writes), std::mem::take(reads), std::mem::take(jobs));
         let _inspections = std::mem::take(&mut queues.inspections);
         drop(queues);
-        writes.into_iter().for_each(|write| write.caller.finish(Err(error.clone())));
+        deferred.into_iter().chain(writes).for_each(|write| write.caller.finish(Err(error.clone())));
         reads.into_iter().for_each(|caller| caller.finish(Err(error.clone())));
         for job in jobs {
             if let Job::Change(_, caller) | Job::CheckStoppable(_, caller) | Job::Snapshot(caller) = job {
@@ -462,6 +495,10 @@ impl Queues {
         self.availability.refusal().filter(|_| caller.is_remote).map_or(Ok(()), |refusal| Err(refusal.into()))
     }
 
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.writes.is_empty() || !self.deferred.is_empty()
+    }
+
     fn check_open(&self) -> Result<(), Error> {
         self.closed.clone().map_or(Ok(()), Err)
     }
@@ -490,9 +527,10 @@ impl Drop for WriteFuture {
         let Some(shared) = &self.shared else { return };
         // The event loop skips the empty command, because its channel is closed.
         self.result.close();
-        let writes = &mut shared.queues().writes;
+        let Queues { writes, deferred, .. } = &mut *shared.queues();
         let found = writes.binary_search_by_key(&self.number, |write| write.number);
-        if let Some(write) = found.ok().and_then(|at| writes.get_mut(at)) {
+        let found = found.ok().and_then(|at| writes.get_mut(at));
+        if let Some(write) = found.or_else(|| deferred.find_mut(self.lane, self.number, |write| write.number)) {
             write.command = Vec::new();
         }
     }

@@ -50,6 +50,7 @@ impl RunPlan {
             limits: ServerLimits::default(),
             clients: 4,
             think: Time::millis(20),
+            hang_ups: None,
             steady: None,
         };
         Self { seed, shape, faults: Vec::new() }
@@ -78,6 +79,7 @@ impl Default for ServerLimits {
             max_batch_bytes: limits.max_batch_bytes,
             snapshot_every_bytes: limits.snapshot_every_bytes,
             state_digest_every: limits.state_digest_every,
+            max_state_bytes: None,
             lease_drift: None,
             segment_bytes: 16 << 10,
         }
@@ -100,7 +102,7 @@ impl ServerLimits {
     }
 
     pub(crate) fn replica_limits(&self) -> Limits {
-        let Self { max_batch_bytes, snapshot_every_bytes, state_digest_every, .. } = *self;
-        Limits { max_batch_bytes, snapshot_every_bytes, state_digest_every, ..Limits::default() }
+        let Self { max_batch_bytes, max_state_bytes, snapshot_every_bytes, state_digest_every, .. } = *self;
+        Limits { max_batch_bytes, max_state_bytes, snapshot_every_bytes, state_digest_every, ..Limits::default() }
     }
 }

@@ -169,6 +169,7 @@ fn shape(rng: &mut Rng) -> ClusterShape {
         limits: limits(rng),
         clients: rng.random_range(1..=6),
         think: Time::millis(pick(rng, &[20, 100, 100, 400])),
+        hang_ups: None,
         steady: None,
     }
 }
@@ -200,6 +201,7 @@ fn limits(rng: &mut Rng) -> ServerLimits {
         cache_bytes: pick(rng, &[0, 500, 4 << 20]),
         max_chunk_bytes: pick(rng, &[150, 500, 256 << 10]),
         tail_entries: pick(rng, &[0, 3, 50, 4096]),
+        max_state_bytes: None,
         max_batch_bytes: pick(rng, &[100, 1_000, 1 << 20]),
         snapshot_every_bytes: chance(rng, 600).then(|| pick(rng, &[2_000, 10_000, 50_000])),
         state_digest_every: pick(rng, &[Some(1), Some(4), Some(16), Some(64), None]),

@@ -224,12 +224,13 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
         let fence = matches!(call, Call::FencedCommand(_)).then(|| process.replica.node().current_term());
         match call {
             Call::Command(command) | Call::FencedCommand(command) => {
+                let needs = M::check_command(&command).ok();
                 let (tag, mut command) = self.submissions.submit((id, *boot_id), self.fastest_clock, fence, &command);
                 command.resize(command.len().saturating_add(padding), 0);
                 let timeout = command_timeout(&mut self.timeout_rng, &self.plan.shape);
                 process.commands.insert(request, (tag, self.now + timeout));
                 match fence {
-                    Some(term) => process.replica.submit_as_leader(request, &command, term),
+                    Some(_) => process.replica.submit_checked(request, &command, needs, fence),
                     None => process.replica.submit(request, &command),
                 }
             }
@@ -295,6 +296,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
 
 /// Most callers wait for several elections. Some give up so early that their commands are still on the way.
 fn command_timeout(rng: &mut Rng, shape: &ClusterShape) -> Time {
+    if shape.hang_ups.is_some_and(|thousandths| chance(rng, thousandths)) {
+        return Time::ZERO;
+    }
     let election = shape.tick.times(u64::from(shape.election_ticks));
     if chance(rng, 200) { between(rng, Time::ZERO, election) } else { between(rng, election, election.times(6)) }
 }

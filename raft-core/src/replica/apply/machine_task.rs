@@ -185,6 +185,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let MachineTask { applier, snapshot, frozen, work, marker, mut replies, mut events } = task;
         let work_done = applier.facts.work_done.wrapping_sub(self.facts.work_done);
         self.facts = applier.facts;
+        self.own_writes.load.finish_applying();
         self.applier = Some(applier);
         self.replies.append(&mut replies);
         self.events.append(&mut events);

@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 
 use super::free_space::length_of;
 use crate::replica::Replica;
-use crate::traits::state_machine::{CommandNeeds, StateMachine};
+use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
@@ -96,13 +96,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         });
         let is_low = self.growth.low_since.is_some() || self.lacks_quorum_with_space();
         shortage(size, reported.chain(self.limits.max_state_bytes).min(), is_low)
-    }
-
-    /// A short command can create much data, but no more than its work. Other servers also accept commands meanwhile.
-    pub(crate) fn may_outgrow_quota(&self) -> bool {
-        let Some((quota, size)) = self.limits.max_state_bytes.zip(self.facts.size) else { return false };
-        let share = quota.saturating_sub(size) / HEADROOM_SHARES;
-        length_of(self.own_writes.work()) > share.max(length_of(CommandNeeds::WORK_MAX))
     }
 
     pub(crate) fn on_growth_report(&mut self, from: NodeId, shortage: Option<Refusal>) {
@@ -254,9 +247,6 @@ fn shortage(size: u64, quota: Option<u64>, is_low: bool) -> Option<Refusal> {
 
 /// Checking the disk is a system call. It is done once per tick, and after commands of this size.
 const UNCHECKED_BYTES_MAX: usize = 1 << 20;
-
-/// The waiting commands of one server may use one of this many parts of the space below the quota.
-const HEADROOM_SHARES: u64 = 4;
 
 /// A snapshot is only worth its cost if this part of the state's size was logged or deleted since the previous one.
 const OBSOLETE_DIVISOR: u64 = 32;

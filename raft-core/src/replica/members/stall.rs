@@ -47,6 +47,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         hangs || self.blocked_at().is_some()
     }
 
+    /// Whether a task has run for an election timeout. A state machine that hangs does not count: its followers continue without it.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_machine_away() && self.members.task.ticks >= self.election_timeouts(1) && !self.is_stalled()
+    }
+
     pub(super) fn tick_stall(&mut self) {
         let is_leader = self.node.as_leader().is_some();
         let task = &mut self.members.task;

@@ -12,8 +12,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::load::PendingLoad;
 use super::send_window::SendWindow;
-use crate::replica::request::{Outcome, Reply, RequestId};
+use crate::replica::request::{Limits, Outcome, Reply, RequestId};
 use crate::traits::state_machine::CommandNeeds;
 use crate::types::entry::apply_state::{AdmittedBatch, ApplyState};
 use crate::types::entry::batch::{Batch, BatchHeader, Commands, Condition, Stamp};
@@ -31,31 +32,34 @@ pub(crate) struct OwnWrites {
     boot_id: u64,
     /// See [`BatchHeader::since`]. `None` until the first batch is sent.
     since: Option<LogIndex>,
-    /// Oldest first. None is empty, and only the last one accepts more commands. Each has the [work](CommandNeeds::work) of its
-    /// commands.
-    unsent: VecDeque<(Batch, Requests, usize)>,
+    /// Oldest first. None is empty, and only the last one accepts more commands.
+    unsent: VecDeque<(Batch, Requests, Cost)>,
     /// The payloads of the batches with the numbers from `floor` on.
-    sent: VecDeque<(Bytes, Requests, usize)>,
+    sent: VecDeque<(Bytes, Requests, Cost)>,
     floor: u64,
     /// Size of the commands in `unsent` and `sent`.
     bytes: usize,
     pub(crate) window: SendWindow,
+    pub(crate) load: PendingLoad,
+}
+
+/// Of a command or a batch.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Cost {
+    /// See [`CommandNeeds::work`].
+    pub(crate) work: usize,
+    /// See `load.rs`.
+    pub(crate) load: u64,
 }
 
 impl OwnWrites {
-    pub(crate) fn new(id: NodeId, boot_id: u64) -> Self {
+    pub(crate) fn new(id: NodeId, boot_id: u64, limits: &Limits) -> Self {
         let (unsent, sent, window) = (VecDeque::new(), VecDeque::new(), SendWindow::starting_at(1));
-        Self { id, boot_id, since: None, unsent, sent, floor: 1, bytes: 0, window }
+        Self { id, boot_id, since: None, unsent, sent, floor: 1, bytes: 0, window, load: PendingLoad::new(limits) }
     }
 
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    /// The [work](CommandNeeds::work) of all waiting commands.
-    pub(crate) fn work(&self) -> usize {
-        let unsent = self.unsent.iter().map(|(.., work)| *work);
-        unsent.chain(self.sent.iter().map(|(.., work)| *work)).fold(0, usize::saturating_add)
     }
 
     pub(crate) fn unsent_commands(&self) -> impl Iterator<Item = &[u8]> {
@@ -67,18 +71,19 @@ impl OwnWrites {
         request: RequestId,
         condition: Option<Condition>,
         command: &[u8],
-        work: usize,
+        Cost { work, load }: Cost,
         max_batch_bytes: usize,
     ) {
         let cost = Batch::cost(command);
-        let has_room = |(batch, _, batch_work): &(Batch, Requests, usize)| {
-            batch.len().saturating_add(cost) <= max_batch_bytes && batch_work.saturating_add(work) <= BATCH_WORK_MAX
+        let has_room = |(batch, _, sum): &(Batch, Requests, Cost)| {
+            batch.len().saturating_add(cost) <= max_batch_bytes && sum.work.saturating_add(work) <= BATCH_WORK_MAX
         };
         if !self.unsent.back().is_some_and(has_room) {
-            self.unsent.push_back((Batch::default(), Vec::new(), 0));
+            self.unsent.push_back((Batch::default(), Vec::new(), Cost::default()));
         }
-        if let Some((batch, requests, batch_work)) = self.unsent.back_mut() {
-            *batch_work = batch_work.saturating_add(work);
+        if let Some((batch, requests, sum)) = self.unsent.back_mut() {
+            *sum = Cost { work: sum.work.saturating_add(work), load: sum.load.saturating_add(load) };
+            self.load.add(load);
             let before = batch.len();
             batch.push_with(condition, command);
             requests.push(Some(request));
@@ -120,9 +125,9 @@ impl OwnWrites {
             header.replace_in(payload, stamp);
             payload.clone()
         } else {
-            let (batch, requests, work) = self.unsent.pop_front()?;
+            let (batch, requests, cost) = self.unsent.pop_front()?;
             let payload = batch.into_numbered_payload(&header, stamp);
-            self.sent.push_back((payload.clone(), requests, work));
+            self.sent.push_back((payload.clone(), requests, cost));
             payload
         };
         self.since = Some(since);
@@ -158,8 +163,12 @@ impl OwnWrites {
         if let Some(batch) = BatchHeader::of_entry(entry).filter(|batch| admitted.is_some() && batch.origin == self.id)
         {
             if (batch.boot_id, batch.number) == (self.boot_id, self.floor) {
-                let (_, requests, work) = self.pop_sent().unwrap_or_default();
-                return (admitted, requests, work);
+                let (_, requests, cost) = self.pop_sent().unwrap_or_default();
+                self.load.begin_applying(batch.number, cost.load);
+                return (admitted, requests, cost.work);
+            }
+            if batch.boot_id == self.boot_id {
+                self.load.begin_applying(batch.number, 0);
             }
             if self.supersede_other_start(&state.origins) {
                 self.send_all_again();
@@ -200,7 +209,10 @@ impl OwnWrites {
                 replies.push_back(Reply { request, outcome: Outcome::Unknown });
             }
         }
-        while self.sent.front().is_some_and(|(_, requests, _)| requests.iter().all(Option::is_none)) {
+        while let Some((_, requests, cost)) = self.sent.front()
+            && requests.iter().all(Option::is_none)
+            && self.load.try_abandon(self.floor, cost.load)
+        {
             self.pop_sent();
         }
         self.refuse_unsent(is_cancelled, Refusal::Cancelled, replies);
@@ -213,7 +225,7 @@ impl OwnWrites {
         refusal: Refusal,
         replies: &mut VecDeque<Reply>,
     ) {
-        for (batch, requests, _) in &mut self.unsent {
+        for (batch, requests, cost) in &mut self.unsent {
             let refused = requests.iter_mut().filter_map(|request| request.take_if(|request| is_refused(*request)));
             replies.extend(refused.map(|request| Reply { request, outcome: Outcome::Refused(refusal) }));
             if requests.contains(&None) {
@@ -228,6 +240,10 @@ impl OwnWrites {
                 *batch = kept;
                 requests.retain(Option::is_some);
             }
+            // The load of a single command is not stored, so it counts as long as its batch.
+            if batch.is_empty() {
+                self.load.remove(cost.load);
+            }
         }
         self.unsent.retain(|(batch, ..)| !batch.is_empty());
     }
@@ -241,8 +257,9 @@ impl OwnWrites {
     /// Replies to the requests of the sent batches up to the number `last`.
     fn end_sent(&mut self, last: u64, outcome: &Outcome, replies: &mut VecDeque<Reply>) {
         while self.floor <= last
-            && let Some((payload, requests, _)) = self.pop_sent()
+            && let Some((payload, requests, cost)) = self.pop_sent()
         {
+            self.load.remove(cost.load);
             for (request, (condition, _)) in requests.into_iter().zip(Commands::of(&payload).with_conditions()) {
                 // A batch may apply without a command that has a condition.
                 let outcome = if condition.is_some() { Outcome::Unknown } else { outcome.clone() };
@@ -251,12 +268,12 @@ impl OwnWrites {
         }
     }
 
-    fn pop_sent(&mut self) -> Option<(Bytes, Requests, usize)> {
+    fn pop_sent(&mut self) -> Option<(Bytes, Requests, Cost)> {
         self.window.confirm(self.floor, self.last_number());
-        let (payload, requests, work) = self.sent.pop_front()?;
+        let (payload, requests, cost) = self.sent.pop_front()?;
         self.floor = self.floor.saturating_add(1);
         self.bytes = self.bytes.saturating_sub(payload.len().saturating_sub(Batch::HEADER_LEN));
-        Some((payload, requests, work))
+        Some((payload, requests, cost))
     }
 
     fn last_number(&self) -> u64 {
@@ -279,8 +296,8 @@ mod tests {
 
     /// Request `n` has the command `[n]`, and a batch has two commands.
     fn writes(boot_id: u64, requests: u8) -> OwnWrites {
-        let mut writes = OwnWrites::new(NodeId(1), boot_id);
-        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), None, &[n], 0, 10));
+        let mut writes = OwnWrites::new(NodeId(1), boot_id, &Limits::default());
+        (1..=requests).for_each(|n| writes.push(RequestId(n.into()), None, &[n], Cost::default(), 10));
         writes
     }
 

@@ -157,11 +157,12 @@ fn writes_wait_for_a_leader_within_the_budget() {
     servers.cut = Some(2);
     servers.run_only(&[2], 40);
     assert_eq!(servers[2].status().role, RoleName::PreCandidate);
-    assert!(servers[2].has_room(usize::MAX), "nothing waits");
+    let needs = &raft_core::machine::CommandNeeds::of_version(1);
+    assert!(servers[2].has_room(usize::MAX, needs), "nothing waits");
     let requests = [(); 4].map(|()| servers.submit(2, &[1; 100]));
     servers.settle();
     let server = &servers[2];
-    assert_eq!((server.is_idle(), server.has_room(80), server.has_room(81)), (true, true, false));
+    assert_eq!((server.is_idle(), server.has_room(80, needs), server.has_room(81, needs)), (true, true, false));
     servers.cut = None;
     assert_eq!((servers.sums(), servers.reply(requests[3])), (vec![4; 3], "4".into()));
 }

@@ -7,6 +7,7 @@ mod databases;
 mod fencing;
 mod forwarding;
 mod growth;
+mod load;
 mod machine_tasks;
 mod panics;
 mod readiness;

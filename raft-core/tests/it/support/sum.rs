@@ -57,7 +57,8 @@ impl StateMachine for Sum {
             TOO_COSTLY => CommandNeeds::WORK_MAX + 1,
             _ => 0,
         };
-        Ok(CommandNeeds { version: 1, work, may_grow: command != DELETE })
+        let growth = command.first().copied().map_or(0, usize::from);
+        Ok(CommandNeeds { work, may_grow: command != DELETE, growth, ..CommandNeeds::of_version(1) })
     }
     fn size(&self) -> Option<u64> {
         self.has_size.get().then_some(self.sum)

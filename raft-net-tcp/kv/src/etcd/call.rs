@@ -35,17 +35,20 @@ impl Input {
     /// Returns `None` after the last request. Dropping the future loses nothing.
     pub(super) async fn next<Q: Wire>(&mut self) -> Result<Option<Q>, Status> {
         match self {
-            Self::Grpc(input) => input.next().await?.map(decode).transpose(),
+            Self::Grpc(input) => Ok(input.next().await?.map(decode).transpose()?.map(|(request, _)| request)),
             Self::Json(input) => input.next(),
         }
     }
 
-    /// The request of a call that has only one. Its memory stays reserved until the call ends.
-    pub(super) async fn only<Q: Wire>(&mut self) -> Result<Q, Status> {
-        match (self.next().await?, self) {
-            (Some(request), _) => Ok(request),
-            (None, Self::Json(_)) => Ok(Q::default()),
-            (None, Self::Grpc(_)) => Err(Status::invalid_argument("the call has no request")),
+    /// The request of a call that has only one. Its bytes stay reserved until the call ends, and its decoded fields count in `memory`.
+    pub(super) async fn only<Q: Wire>(&mut self, memory: &Reservation) -> Result<Q, Status> {
+        match self {
+            Self::Grpc(input) => {
+                let bytes = input.next().await?.ok_or_else(|| Status::invalid_argument("the call has no request"))?;
+                let (request, fields) = decode(bytes)?;
+                memory.grow(fields * FIELD_BYTES).map(|()| request)
+            }
+            Self::Json(input) => Ok(input.next()?.unwrap_or_default()),
         }
     }
 }
@@ -117,13 +120,16 @@ pub(super) fn reserve_call(connection: &Rc<Connection>) -> Result<Reservation, S
     memory.grow(CALL_BYTES).map(|()| memory)
 }
 
-fn decode<Q: Wire>(bytes: bytes::Bytes) -> Result<Q, Status> {
+/// Also returns an upper bound of the number of fields.
+fn decode<Q: Wire>(bytes: bytes::Bytes) -> Result<(Q, usize), Status> {
     let mut input = LimitedInput { bytes, steps: 0 };
     let request = Q::decode(&mut input);
     if input.steps > 2 * FIELDS_MAX {
         return Err(error::too_many_operations());
     }
-    request.map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
+    request
+        .map(|request| (request, input.steps / 2))
+        .map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
 }
 
 /// Ends early after too many fields, because two bytes can decode to hundreds (fault N5). A field takes two steps or more.
@@ -158,6 +164,9 @@ impl Buf for LimitedInput {
 /// More than the largest valid transaction has.
 pub(super) const FIELDS_MAX: usize = 16 << 10;
 
+/// The most memory of a decoded field, without its bytes (fault P8).
+pub(super) const FIELD_BYTES: usize = size_of::<super::messages::RequestOp>();
+
 const VARINT_BYTES_MAX: usize = 10;
 
 const CALL_BYTES: usize = 4 << 10;
@@ -177,11 +186,17 @@ mod tests {
 
     #[test]
     fn n5_a_request_with_very_many_fields_is_not_decoded() {
-        assert_eq!(decode::<TxnRequest>(EMPTY_OPERATION.repeat(1000).into()).unwrap().success.len(), 1000);
+        assert_eq!(decode::<TxnRequest>(EMPTY_OPERATION.repeat(1000).into()).unwrap().0.success.len(), 1000);
         let mut input = LimitedInput { bytes: EMPTY_OPERATION.repeat(1 << 20).into(), steps: 0 };
         assert!(TxnRequest::decode(&mut input).is_err() && input.steps < 3 * FIELDS_MAX);
         let error = decode::<TxnRequest>(EMPTY_OPERATION.repeat(1 << 20).into()).unwrap_err();
         assert_eq!(error.message(), "etcdserver: too many operations in txn request");
+    }
+
+    #[test]
+    fn p8_a_request_counts_with_the_memory_of_its_decoded_fields() {
+        let (request, fields) = decode::<TxnRequest>(EMPTY_OPERATION.repeat(1000).into()).unwrap();
+        assert!(fields * FIELD_BYTES >= size_of_val(&request.success[..]));
     }
 
     proptest! {

@@ -20,6 +20,8 @@ use crate::local::open_connections::ConnectionUsage;
 
 pub(super) struct Connection {
     pub(super) server: Rc<EtcdServer>,
+    /// A random number.
+    pub(super) id: u64,
     socket: RefCell<AcceptedSocket>,
     usage: Rc<ConnectionUsage>,
     /// Invariant: the sum of all reservations.
@@ -60,7 +62,7 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     usage.idle_since.set(Some(Instant::now()));
     let (reserved_bytes, unsent_bytes, has_sent) = Default::default();
     let connection =
-        Connection { server: server.clone(), socket: socket.into(), usage, reserved_bytes, unsent_bytes, has_sent };
+        Connection { server: server.clone(), id, socket: socket.into(), usage, reserved_bytes, unsent_bytes, has_sent };
     let task = spawn_local(async move {
         let connection = Rc::new(connection);
         let is_grpc = head.starts_with(b"PRI * HTTP/2.0");

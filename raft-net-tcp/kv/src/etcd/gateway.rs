@@ -19,7 +19,7 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::call::{Call, FIELDS_MAX, Input, Output, Wire, reserve_call};
+use super::call::{Call, FIELD_BYTES, FIELDS_MAX, Input, Output, Wire, reserve_call};
 use super::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
 use super::error;
@@ -137,6 +137,8 @@ impl JsonInput {
             memory.grow(data.len())?;
             all.extend_from_slice(&data);
         }
+        // The decoded request.
+        memory.grow(all.len() / 4 * 3 + fields * FIELD_BYTES)?;
         Ok(Self { body: all.into(), _memory: memory })
     }
 

@@ -84,6 +84,9 @@ impl Handler {
     ) -> Result<RangePage, Status> {
         let (mut all, is_sorted) = (RangePage::default(), query.sort_by != SortBy::Key || query.is_descending);
         let mut all_bytes = 0;
+        // The query, and its copy for a slice.
+        let bounds = self.memory.connection.reservation();
+        bounds.grow(2 * (query.keys.start.len() + query.keys.end.as_ref().map_or(0, Bytes::len)))?;
         loop {
             let slice = self.read_slice(&query, consistency).await?;
             let bytes: usize = slice.records.iter().map(record_bytes).sum();
@@ -126,7 +129,11 @@ impl Handler {
         if let Some(what) = operations.size_error() {
             return Err(Status::invalid_argument(what));
         }
-        Ok(self.server.store.write(operations.iter().collect()).await?)
+        let command = self.memory.connection.reservation();
+        command.grow(operations.iter().map(|operation| operation.bytes() + size_of::<Operation>()).sum())?;
+        let written = self.server.store.write_for(command.connection.id, operations.iter().collect());
+        drop(operations);
+        Ok(written.await?)
     }
 
     /// For an operation whose outcome is only the revision.

@@ -60,7 +60,7 @@ impl Handler {
         let (store, memory) = (&self.server.store, self.memory.connection.reservation());
         memory.grow(RENEWAL_BYTES)?;
         let operation = Operation::RenewLease { id: lease_id(id) };
-        match store.write((&operation).into()).await {
+        match store.write_for(memory.connection.id, (&operation).into()).await {
             Err(LocalError::Store(StoreError::LeaseNotFound(_))) => {
                 Ok(LeaseResponse { header: self.header(store.status(Consistency::Local).await?.revision), id, ttl: 0 })
             }

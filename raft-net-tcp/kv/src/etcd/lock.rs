@@ -87,7 +87,7 @@ impl Handler {
 
     /// Sends each new leader and each proclamation, in order.
     pub(super) async fn observe(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
-        let keys = candidates(&input.only::<LeaderRequest>().await?.name);
+        let keys = candidates(&input.only::<LeaderRequest>(&self.memory).await?.name);
         output.begin_stream()?;
         let store = &self.server.store;
         let start = store.status(Consistency::Linearizable).await?.revision;

@@ -3,6 +3,7 @@
 //! Consecutive writes, or consecutive reads, are executed as one batch. A batch starts only after the previous one is
 //! complete, so a client reads its own writes.
 
+use std::cell::Cell;
 use std::future::{Future as _, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -10,7 +11,9 @@ use std::task::Poll;
 use std::time::Instant;
 
 use bytes::Bytes;
-use raft_net_tcp::{AcceptedSocket, ConnectionLimits};
+use raft_core::error::Refusal;
+use raft_kv::store::Operation;
+use raft_net_tcp::{AcceptedSocket, ConnectionLimits, Error};
 use tokio::io::AsyncReadExt as _;
 use tokio::task::coop::consume_budget;
 use tokio::task::{spawn_local, yield_now};
@@ -25,6 +28,7 @@ use super::reply_buffer::ReplyBuffer;
 use super::server_commands::ServerCommands;
 use super::store::error_reply;
 use super::transaction::RedisTransaction;
+use crate::local::LocalError;
 use crate::local::open_connections::ConnectionUsage;
 
 mod batches;
@@ -38,6 +42,9 @@ pub(super) struct RedisConnection {
     read_ahead: ReadAhead,
     parser: RespParser,
     next_command: Option<RedisCommand>,
+    /// The memory of the last parsed command, and that of the earlier ones in the current batch (fault P8).
+    next_bytes: usize,
+    batch_bytes: usize,
     replies: ReplyBuffer,
     transaction: RedisTransaction,
     server_commands: ServerCommands,
@@ -62,6 +69,8 @@ impl RedisConnection {
             read_ahead: ReadAhead::default(),
             parser: RespParser::default(),
             next_command: None,
+            next_bytes: 0,
+            batch_bytes: 0,
             replies: ReplyBuffer::default(),
             transaction: RedisTransaction::default(),
             server_commands: ServerCommands::new(id, password),
@@ -114,8 +123,10 @@ impl RedisConnection {
         loop {
             while let Some(command) = self.next_command().transpose() {
                 self.execute(command).await?;
+                self.batch_bytes = 0;
                 self.flush().await?;
             }
+            self.batch_bytes = 0;
             self.check_memory().await?;
             if !self.read_ahead.pop_into(&mut self.parser) {
                 self.receive().await?;
@@ -195,8 +206,19 @@ impl RedisConnection {
     fn buffered_bytes(&self) -> usize {
         self.read_ahead.len()
             + self.parser.unparsed_bytes()
+            + self.next_bytes
+            + self.batch_bytes
             + self.transaction.memory_bytes()
             + self.replies.unwritten().len()
+    }
+
+    /// Call this before a batch waits for the store. A refused batch frees its memory at once, so the connection can stay open.
+    fn reserve_batch(&mut self) -> Result<(), LocalError> {
+        if self.socket.count_buffers(self.buffered_bytes()) {
+            Ok(())
+        } else {
+            Err(Error::from(Refusal::Overloaded).into())
+        }
     }
 
     async fn check_memory(&mut self) -> Result<(), ConnectionClosed> {
@@ -208,6 +230,7 @@ impl RedisConnection {
         self.write_now().await?;
         // Without the buffers, the connection can wait until the client has read the error.
         (self.read_ahead, self.parser, self.replies, self.transaction) = Default::default();
+        self.next_command = None;
         let _ = self.socket.count_buffers(0);
         self.socket.close().await;
         Err(ConnectionClosed)
@@ -224,9 +247,15 @@ impl RedisConnection {
         if self.next_command.is_some() {
             return Ok(self.next_command.take());
         }
+        self.batch_bytes += std::mem::take(&mut self.next_bytes);
+        let bytes = Cell::from_mut(&mut self.next_bytes);
         self.parser.next(|words| {
             self.server_commands.permit(match words {
-                Ok(words) => RedisCommand::parse(words, &self.server.cursors.borrow()),
+                Ok(words) => {
+                    // The parser, the operations and the encoded command each have a copy.
+                    bytes.set(words.iter().map(|word| 3 * word.len() + size_of::<Operation>()).sum());
+                    RedisCommand::parse(words, &self.server.cursors.borrow())
+                }
                 Err(skipped) => RedisCommand::skipped(skipped),
             })
         })

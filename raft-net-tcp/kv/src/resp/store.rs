@@ -7,8 +7,8 @@ use raft_kv::store::{
 };
 use raft_net_tcp::{Error, Rejection, ServerError};
 
-use super::command::{OneOrMore, keys};
 use super::command::expiry::wall_clock;
+use super::command::{OneOrMore, keys};
 use super::server_commands::ServerInfo;
 use super::{RedisServer, transaction};
 use crate::local::{Consistency, LocalError};

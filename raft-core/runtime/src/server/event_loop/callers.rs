@@ -145,6 +145,9 @@ impl Callers {
     /// Ends the overdue writes that the replica has not got yet.
     pub(super) fn expire_queued(&self, queues: &mut Queues) {
         let limits = self.limits();
+        for write in queues.deferred.remove_if(|write| limits.are_exceeded(&write.caller)) {
+            limits.expire(write.caller);
+        }
         if queues.writes.iter().any(|write| limits.are_exceeded(&write.caller)) {
             let (overdue, waiting): (VecDeque<_>, _) =
                 take(&mut queues.writes).into_iter().partition(|write| limits.are_exceeded(&write.caller));

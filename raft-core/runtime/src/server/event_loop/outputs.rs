@@ -121,6 +121,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             has_confirmed |= matches!(outcome, Outcome::Readable { .. });
             match (caller, outcome) {
                 (Caller::Write(caller), Outcome::Applied { position, reply }) => {
+                    let reply = if caller.is_remote { self.shared.count_reply(reply) } else { reply };
                     replies.writes.push(caller, (position, reply))
                 }
                 (Caller::Reads(callers), Outcome::Readable { index, .. }) => {
@@ -144,8 +145,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
             self.callers.last_progress = Instant::now();
         }
         // The replica may have room again.
-        if (has_applied || has_confirmed)
-            && (!self.shared.queues().writes.is_empty() || !self.callers.unconfirmed.is_empty())
+        if (has_applied || has_confirmed) && (self.shared.queues().has_writes() || !self.callers.unconfirmed.is_empty())
         {
             self.shared.woken.notify_one();
         }

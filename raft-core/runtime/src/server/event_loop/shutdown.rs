@@ -30,7 +30,7 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         let start = Instant::now();
         let election_max = self.shared.options.election_timeout.saturating_mul(LEADERLESS_TIMEOUTS).min(STALL_MAX);
         self.run_until(|this| {
-            let is_complete = this.shared.queues().writes.is_empty() && !this.callers.has_writes();
+            let is_complete = !this.shared.queues().has_writes() && !this.callers.has_writes();
             let limit = if this.replica.node().leader().is_some() { STALL_MAX } else { election_max };
             (is_complete || start.max(this.callers.last_progress).elapsed() > limit).then_some(())
         })

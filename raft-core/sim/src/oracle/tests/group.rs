@@ -81,6 +81,7 @@ pub(super) fn limits() -> ServerLimits {
         max_batch_bytes: 64,
         snapshot_every_bytes: Some(3_000),
         state_digest_every: Some(16),
+        max_state_bytes: None,
         lease_drift: None,
         segment_bytes: 2_000,
     }

@@ -669,6 +669,10 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A leader appends no entry for a timer: in an idle cluster it never fires.")
             .in_file("raft-core/src/replica/writes.rs")
             .replace("0 if self.is_timer_due() =>", "0 if self.is_timer_due() && false =>"),
+        SeededBug::new("AbandonedWritesNotCounted", "P8")
+            .effect("A write stops counting when its client hangs up: the state grows far beyond its quota.")
+            .in_file("raft-core/src/replica/writes/load.rs")
+            .replace("let abandoned = self.abandoned.saturating_add(load);", "self.remove(load);\n        let abandoned = 0;"),
         SeededBug::new("StalledLeaderStays", "A6")
             .effect("A leader whose state machine hangs keeps its leadership: no timer fires, and its clients wait.")
             .in_file("raft-core/src/replica/members/stall.rs")

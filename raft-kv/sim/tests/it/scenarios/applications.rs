@@ -38,3 +38,17 @@ fn s12_an_io_error_halts_one_server_which_then_continues_from_its_database() {
     assert_eq!([1, 2, 3].map(|id| observed.when(halted(NodeId(id))).len()), [0, 1, 0]);
     assert!(observed.commits_between(NodeId(2), Time::secs(5), Time::secs(9)) > 0);
 }
+
+#[test]
+fn p8_clients_that_hang_up_reach_the_quota_and_do_not_pass_it() {
+    let mut plan = world(3);
+    let shape = &mut plan.shape;
+    shape.limits.max_state_bytes = Some(400_000);
+    shape.hang_ups = Some(950);
+    shape.machine_task = Time::millis(20);
+    shape.think = Time::millis(10);
+    shape.duration = Time::secs(7);
+    let hang = |id| InjectedFault::HungMachine { target: server(id), lasts: Time::secs(3) };
+    let observed = run_application("flood", (1..=3).fold(plan, |plan, id| plan.with(Time::secs(1), hang(id))));
+    assert!(!observed.notices(NodeId(1), "GrowthRefused").is_empty());
+}

@@ -17,8 +17,12 @@ impl RedisConnection {
     pub(super) async fn read(&mut self, first: ReadCommand) -> Result<(), ConnectionClosed> {
         let mut reads = self.group_reads(first);
         while let Some(first) = reads.front() {
-            let queries = reads.iter().flat_map(|read| &read.queries).take(QUERIES_MAX).collect();
-            let replies = match self.server.read(queries).await {
+            let queries = reads.iter().flat_map(|read| &read.queries).take(QUERIES_MAX);
+            let replies = match self.reserve_batch() {
+                Ok(()) => self.server.read(queries.collect()).await,
+                Err(error) => Err(error),
+            };
+            let replies = match replies {
                 Ok(replies) => replies,
                 Err(error) => {
                     reads.iter().for_each(|_| self.replies.error(&error_reply(&error)));
@@ -163,6 +167,7 @@ impl RedisConnection {
     }
 
     async fn apply_writes(&mut self, writes: &[WriteCommand]) -> Result<(), LocalError> {
+        self.reserve_batch()?;
         let outcomes = self.server.store.write(writes.iter().flat_map(|write| &write.operations).collect()).await?;
         let mut rest = &outcomes[..];
         for write in writes {

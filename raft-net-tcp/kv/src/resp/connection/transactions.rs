@@ -55,6 +55,7 @@ impl RedisConnection {
     /// client receives the reply.
     async fn watch(&mut self, queries: Vec<KvQuery>) -> Result<(), String> {
         self.transaction.check_room(queries.len(), 0)?;
+        self.reserve_batch().map_err(|error| error_reply(&error))?;
         let replies = self.server.read(queries.iter().collect()).await.map_err(|error| error_reply(&error))?;
         let status = self.server.store.status(Consistency::Local).await.map_err(|error| error_reply(&error))?;
         Ok(self.transaction.watch(queries, replies, &status)?)
@@ -62,6 +63,9 @@ impl RedisConnection {
 
     async fn execute_transaction(&mut self) -> Result<(), String> {
         let mut transaction = core::mem::take(&mut self.transaction);
+        // The operations, and the encoded command.
+        self.batch_bytes += 2 * transaction.memory_bytes();
+        self.reserve_batch().map_err(|error| error_reply(&error))?;
         let outcome = self.server.execute(transaction.operations()?).await;
         let Some(results) = transaction.results(outcome.map_err(|error| error_reply(&error))?) else {
             self.replies.null_array();

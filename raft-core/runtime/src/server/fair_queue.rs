@@ -1,0 +1,142 @@
+//! The order of the writes for which the replica has no room yet (fault P8).
+//!
+//! A *lane* has the writes of one client, in their order. It belongs to the *class* of its first write: the loads in a class differ by at
+//! most a factor of four. All classes get the same share of the load (start-time fair queueing), and the lanes of a class take turns.
+//!
+//! So a client gains nothing from a long pipeline. With many connections it gains only within a class: a cheap write never waits for
+//! more than a few costly ones. [Urgent](raft_core::machine::CommandNeeds::is_urgent) writes have lanes and a class of their own.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
+
+/// Invariant: no lane is empty, and each is in the `turns` of one class.
+pub(crate) struct FairQueue<T> {
+    /// Each write with its load.
+    lanes: BTreeMap<Lane, VecDeque<(u64, T)>>,
+    /// Ordered by load. `None` is the urgent class.
+    classes: BTreeMap<Option<u32>, Class>,
+    /// The `start` of the last write that has left.
+    virtual_time: u128,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Lane {
+    /// `None` for the callers in this process.
+    pub(crate) client: Option<u64>,
+    pub(crate) is_urgent: bool,
+}
+
+#[derive(Default)]
+struct Class {
+    /// The virtual time of its next write. Each write adds its load.
+    start: u128,
+    turns: VecDeque<Lane>,
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        Self { lanes: BTreeMap::new(), classes: BTreeMap::new(), virtual_time: 0 }
+    }
+}
+
+impl<T> FairQueue<T> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+
+    pub(crate) fn push(&mut self, lane: Lane, load: u64, write: T) {
+        let writes = self.lanes.entry(lane).or_default();
+        writes.push_back((load, write));
+        if writes.len() == 1 {
+            self.schedule(lane);
+        }
+    }
+
+    /// Removes the next write, if it `fits`. No other one overtakes it: cheap writes would starve a costly one.
+    pub(crate) fn pop_if(&mut self, fits: impl FnOnce(&T) -> bool) -> Option<T> {
+        let class =
+            self.classes.values_mut().filter(|class| !class.turns.is_empty()).min_by_key(|class| class.start)?;
+        let lane = *class.turns.front()?;
+        let (load, write) = self.lanes.get_mut(&lane)?.pop_front_if(|(_, write)| fits(write))?;
+        class.turns.pop_front();
+        self.virtual_time = class.start;
+        class.start = class.start.saturating_add(load.into());
+        self.schedule(lane);
+        Some(write)
+    }
+
+    /// The numbers must ascend within a lane.
+    pub(crate) fn find_mut(&mut self, lane: Lane, number: u64, number_of: impl Fn(&T) -> u64) -> Option<&mut T> {
+        let writes = self.lanes.get_mut(&lane)?;
+        let position = writes.binary_search_by_key(&number, |(_, write)| number_of(write)).ok()?;
+        writes.get_mut(position).map(|(_, write)| write)
+    }
+
+    /// The remaining lanes keep their order.
+    pub(crate) fn remove_if(&mut self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut removed = Vec::new();
+        for writes in self.lanes.values_mut().filter(|writes| writes.iter().any(|(_, write)| is_removed(write))) {
+            for (load, write) in take(writes) {
+                if is_removed(&write) { removed.push(write) } else { writes.push_back((load, write)) }
+            }
+        }
+        if !removed.is_empty() {
+            let lanes: Vec<Lane> = self.classes.values_mut().flat_map(|class| take(&mut class.turns)).collect();
+            lanes.into_iter().for_each(|lane| self.schedule(lane));
+        }
+        removed
+    }
+
+    /// Gives a lane its next turn, or removes it if it is empty.
+    fn schedule(&mut self, lane: Lane) {
+        let Some((load, _)) = self.lanes.get(&lane).and_then(VecDeque::front) else {
+            self.lanes.remove(&lane);
+            return;
+        };
+        let class = self.classes.entry(load.checked_ilog(4).filter(|_| !lane.is_urgent)).or_default();
+        // An idle class saves no credit.
+        class.start = class.start.max(self.virtual_time);
+        class.turns.push_back(lane);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn lane(client: u64) -> Lane {
+        Lane { client: Some(client), is_urgent: false }
+    }
+
+    fn pop(queue: &mut FairQueue<char>, count: usize) -> String {
+        std::iter::from_fn(|| queue.pop_if(|_| true)).take(count).collect()
+    }
+
+    #[test]
+    fn p8_clients_take_turns_and_keep_their_order() {
+        let mut queue = FairQueue::default();
+        "abcde".chars().for_each(|write| queue.push(lane(1), 1, write));
+        "XY".chars().for_each(|write| queue.push(lane(2), 1, write));
+        queue.push(lane(3), 1, '-');
+        assert_eq!(queue.remove_if(|write| "a-".contains(*write)), ['a', '-']);
+        assert_eq!(pop(&mut queue, 9), "bXcYde");
+        assert!(queue.is_empty());
+    }
+
+    #[test]
+    fn p8_cheap_and_costly_writes_share_the_load_with_any_number_of_connections() {
+        let mut queue = FairQueue::default();
+        (1..1000).for_each(|client| queue.push(lane(client), 4, 'C'));
+        pop(&mut queue, 700);
+        (0..1000).for_each(|_| queue.push(lane(0), 1, '.'));
+        assert_eq!(pop(&mut queue, 16), ".....C....C....C");
+    }
+
+    #[test]
+    fn p8_a_renewal_overtakes_a_flood_also_of_its_own_client() {
+        let mut queue = FairQueue::default();
+        (0..1000).for_each(|number| queue.push(lane(number % 100), 1, '.'));
+        queue.push(Lane { is_urgent: true, ..lane(7) }, 1, 'R');
+        assert_eq!(pop(&mut queue, 3), "R..");
+    }
+}

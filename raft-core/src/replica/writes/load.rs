@@ -1,0 +1,116 @@
+//! Bounds the work and the growth that the log holds unapplied (fault P8).
+//!
+//! Each command has a *load*: one number for its work, its size and its growth. It counts at the origin of the command, from the
+//! submission until that server has applied the command, or a later one. Neither a caller that leaves nor a new leader changes this.
+//! An origin accepts commands only up to its *capacity*. So the log holds at most one capacity per server, and the other writes wait
+//! outside of it, where they can be reordered and taken back.
+//!
+//! A command must leave as much of the capacity free as it takes. So costly commands never use up the room for cheap ones.
+//!
+//! A whole capacity stands for the growth by one of [`QUOTA_SHARES`] parts of the quota. A server refuses growth once it has applied the
+//! entry that reaches the quota. So the state exceeds the quota by at most that part and one command, for each start of a server.
+//!
+//! An origin may apply faster than the leader. So a leader that [falls behind](Replica::is_behind) appends no forwarded batches.
+
+use crate::replica::Replica;
+use crate::replica::disk::free_space::length_of;
+use crate::replica::request::Limits;
+use crate::traits::state_machine::{CommandNeeds, StateMachine};
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::entry::batch::Batch;
+
+/// The load of the commands that this server has accepted, and that it may still have to apply.
+#[derive(Debug, Default)]
+pub(crate) struct PendingLoad {
+    capacity: u64,
+    /// The load for a byte of a command, or of its growth, if the state has a size.
+    per_byte: u64,
+    /// Invariant: the load of the unsent and sent batches, plus `abandoned` and `applying`.
+    total: u64,
+    /// The batches that are not sent again, but may be in a log, and the number of the last one.
+    abandoned: u64,
+    last_abandoned: u64,
+    /// The batches up to those in the running task of the state machine.
+    applying: u64,
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Whether this server can accept a command with this size and these needs. Otherwise [`submit`](Self::submit) refuses it as
+    /// [`Overloaded`](crate::error::Refusal::Overloaded). Always `true` once the submitted commands are applied.
+    ///
+    /// This limits the [size](Limits::max_queued_bytes) of the unapplied commands, and their [load](Self::load_of).
+    #[must_use]
+    pub fn has_room(&self, bytes: usize, needs: &CommandNeeds) -> bool {
+        let waiting = self.own_writes.bytes();
+        let fits = waiting.saturating_add(Batch::cost(&[])).saturating_add(bytes) <= self.limits.max_queued_bytes;
+        (waiting == 0 || fits) && self.own_writes.load.has_room(self.load_of(bytes, needs))
+    }
+
+    /// One number for the work, the size and the growth of a command, in the units of [`CommandNeeds::work`]. It counts until the command
+    /// is applied, also after it was [cancelled](Self::cancel).
+    #[must_use]
+    pub fn load_of(&self, bytes: usize, needs: &CommandNeeds) -> u64 {
+        let pending = &self.own_writes.load;
+        let per_byte = if self.facts.size.is_some() { pending.per_byte } else { 1 };
+        let memory = length_of(bytes.saturating_add(needs.growth)).saturating_mul(per_byte);
+        let load = length_of(needs.work).saturating_add(COMMAND_WORK).saturating_add(memory);
+        load.min(pending.command_max())
+    }
+}
+
+impl PendingLoad {
+    /// The work of a command includes its reply, which needs memory. So a small quota lowers the capacity.
+    pub(crate) fn new(limits: &Limits) -> Self {
+        let quota = limits.max_state_bytes.unwrap_or(u64::MAX);
+        let capacity = (quota / 8).clamp(CAPACITY_MAX / 3, CAPACITY_MAX);
+        Self { capacity, per_byte: capacity.div_ceil((quota / QUOTA_SHARES).max(1)), ..Self::default() }
+    }
+
+    pub(super) const fn add(&mut self, load: u64) {
+        self.total = self.total.saturating_add(load);
+    }
+
+    pub(super) const fn remove(&mut self, load: u64) {
+        self.total = self.total.saturating_sub(load);
+    }
+
+    /// Returns `false` if the batch must be sent until it applies. Only a later batch shows that an abandoned one will not apply, so
+    /// there must remain room for any command.
+    pub(super) fn try_abandon(&mut self, number: u64, load: u64) -> bool {
+        let abandoned = self.abandoned.saturating_add(load);
+        if abandoned > self.command_max() / 2 {
+            return false;
+        }
+        self.abandoned = abandoned;
+        self.last_abandoned = number;
+        true
+    }
+
+    /// The batch with this number is passed to the state machine. `load` is 0 if it was abandoned.
+    pub(super) fn begin_applying(&mut self, number: u64, load: u64) {
+        let abandoned = if number >= self.last_abandoned { core::mem::take(&mut self.abandoned) } else { 0 };
+        self.applying = self.applying.saturating_add(load).saturating_add(abandoned);
+    }
+
+    pub(crate) fn finish_applying(&mut self) {
+        self.total = self.total.saturating_sub(core::mem::take(&mut self.applying));
+    }
+
+    const fn has_room(&self, load: u64) -> bool {
+        self.total.saturating_add(load.saturating_mul(2)) <= self.capacity
+    }
+
+    /// A command counts with at most this load. Only one such command fits at a time.
+    const fn command_max(&self) -> u64 {
+        self.capacity / 5 * 2
+    }
+}
+
+/// Takes about a quarter of a second.
+const CAPACITY_MAX: u64 = 24 * CommandNeeds::WORK_MAX as u64;
+
+const QUOTA_SHARES: u64 = 64;
+
+/// The least work of a command: about a microsecond.
+const COMMAND_WORK: u64 = 1024;

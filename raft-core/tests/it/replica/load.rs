@@ -1,0 +1,86 @@
+//! The work and the growth that the log holds unapplied (fault P8).
+
+use raft_core::replica::ClusterRequest;
+use raft_core::{Config, NodeId, Replica};
+
+use crate::support::servers::Servers;
+use crate::support::sum::COSTLY;
+
+/// Submits a command 100 times, and cancels it each time after it was sent.
+fn hang_up(servers: &mut Servers, id: u32, command: &[u8]) {
+    for _ in 0..100 {
+        servers.submit(id, command);
+        servers.settle();
+        servers[id].cancel(|_| true);
+    }
+}
+
+/// Each server has applied a write of its own. Their state machines then stand still.
+fn paused_cluster(quota: Option<u64>) -> Servers {
+    let mut servers = Servers::plain_with(3, move |_, limits| limits.max_state_bytes = quota);
+    servers.running.values().for_each(|server| server.machine().unwrap().has_size.set(true));
+    for id in 1..=3 {
+        servers.submit(id, &[0]);
+        servers.run(3);
+    }
+    servers.run_tasks = |_| ();
+    servers
+}
+
+/// Returns the sum after all accepted commands.
+fn resume(servers: &mut Servers) -> u64 {
+    servers.run_tasks = Replica::run_tasks;
+    servers.run(20);
+    servers[1].machine().unwrap().sum
+}
+
+#[test]
+fn p8_abandoned_work_counts_until_it_is_applied_and_leaves_room_for_cheap_commands() {
+    for origin in [1, 2] {
+        let mut servers = paused_cluster(None);
+        hang_up(&mut servers, origin, COSTLY);
+        let cheap = servers.submit(origin, &[0]);
+        let sum = resume(&mut servers);
+        assert!((1..24).contains(&sum), "{sum}");
+        assert_eq!(servers.reply(cheap), sum.to_string());
+        let requests = [(); 22].map(|()| servers.submit(origin, COSTLY));
+        servers.run(9);
+        assert_eq!(servers.reply(requests[21]), (sum + 22).to_string(), "the whole capacity is free again");
+    }
+}
+
+#[test]
+fn p8_a_new_term_makes_no_room() {
+    let mut servers = paused_cluster(None);
+    hang_up(&mut servers, 1, COSTLY);
+    for target in [2, 1] {
+        servers.request(3 - target, ClusterRequest::TransferLeadership { target: Some(NodeId(target)) });
+        servers.run(6);
+        assert_eq!(servers[3].status().leader, Some(NodeId(target)));
+        hang_up(&mut servers, 1, COSTLY);
+    }
+    assert!(resume(&mut servers) < 24);
+}
+
+#[test]
+fn p8_the_unapplied_growth_of_a_server_is_a_small_part_of_the_quota() {
+    let mut servers = paused_cluster(Some(64 * 2000));
+    (1..=3).for_each(|id| hang_up(&mut servers, id, &[200]));
+    assert!((200..=3 * 2000).contains(&resume(&mut servers)));
+}
+
+#[test]
+fn p8_a_leader_that_is_behind_appends_no_forwarded_writes() {
+    let mut servers = paused_cluster(None);
+    servers.submit(1, &[1]);
+    servers.settle();
+    let task = servers[1].take_task().unwrap();
+    servers.run_tasks = Replica::run_tasks;
+    servers.run(Config::new(NodeId(1)).election_timeout_ticks);
+    let request = servers.submit(2, &[1]);
+    servers.run(3);
+    assert_eq!(servers.outcomes.get(&request), None);
+    servers[1].finish_task(task.run(&mut |_| panic!("no snapshot is restored")));
+    servers.run(3);
+    assert_eq!(servers.reply(request), "2");
+}

@@ -1,0 +1,61 @@
+//! The most that an operation can add to the size of the store, in any state (fault P8).
+//!
+//! The history does not count, because it has a limit of its own.
+
+use super::{Edit, Operation, VALUE_BYTES_MAX};
+
+impl Operation<&[u8]> {
+    /// See [`CommandNeeds::growth`](raft_core::machine::CommandNeeds::growth).
+    pub(super) fn growth(&self) -> usize {
+        let created = match self {
+            Self::Copy { .. } => VALUE_BYTES_MAX,
+            Self::Edit { edit: Edit::Overwrite { offset, .. }, .. } => {
+                usize::try_from(*offset).unwrap_or(usize::MAX).min(VALUE_BYTES_MAX)
+            }
+            // The digits of a number.
+            Self::Edit { .. } => ITEM_BYTES,
+            _ if self.may_grow() => 0,
+            _ => return 0,
+        };
+        // A timer has a copy of the key.
+        self.key().map_or(0, |key| key.canonical.len()).saturating_add(created + ITEM_BYTES)
+    }
+}
+
+/// More than a lease needs, or a key with its timer besides their bytes.
+const ITEM_BYTES: usize = 400;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use raft_core::machine::Position;
+    use raft_core::{LogIndex, StateMachine as _, Term};
+    use raft_typed::codec;
+
+    use super::*;
+    use crate::KvMachine;
+    use crate::store::{Expiry, Key, LeaseId, Operations, Value};
+
+    #[test]
+    fn p8_no_operation_adds_more_than_its_bytes_and_its_growth() {
+        let key = |byte| Key::of_bytes(&[byte; 1000]);
+        let operations = [
+            Operation::GrantLease { id: Some(LeaseId(7)), ttl: Duration::from_secs(9) },
+            Operation::Write { key: key(1), value: Some(Value::of_bytes(b"")), expiry: Expiry::Lease(LeaseId(7)) },
+            Operation::Edit { key: key(2), edit: Edit::Overwrite { offset: 1 << 20, bytes: "x".into() } },
+            Operation::Edit { key: key(2), edit: Edit::Append("x".into()) },
+            Operation::Edit { key: key(3), edit: Edit::AddFloat("1e390".into()) },
+            Operation::Copy { key: key(4), source: key(2).canonical },
+            Operation::Add { key: key(5), amount: i64::MIN },
+        ];
+        let mut machine = KvMachine::default();
+        let size = |machine: &KvMachine| machine.size().unwrap();
+        for (number, operation) in (0..).zip(operations) {
+            let command = codec::encode(&Operations::from(operation));
+            let most = size(&machine) + (command.len() + KvMachine::check_command(&command).unwrap().growth) as u64;
+            machine.apply(&Position { index: LogIndex(1), term: Term(1), number, digest: None }, &command);
+            assert!(size(&machine) <= most, "operation {number}");
+        }
+    }
+}
