@@ -46,7 +46,7 @@ pub(crate) fn final_state(input: &[u8]) -> Sessions<KvMachine> {
             (QUERY, bytes) => assert_eq!(query(&one, bytes), query(&restored, bytes)),
             (WAIT, bytes) => {
                 let passed = Duration::from_millis(FuzzInput(bytes).number(4));
-                time = LogTime { now: time.now + passed, unix: time.unix + passed };
+                time = LogTime { now: time.now + passed, unix: time.unix + passed, gap: None };
                 for machine in [&mut one, &mut restored] {
                     machine.advance(LogIndex(index), time);
                 }

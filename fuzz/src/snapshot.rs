@@ -75,7 +75,7 @@ fn restore(bytes: &[u8]) {
         skip: 0,
         detail: EventDetail::PreviousValues,
     }]);
-    machine.advance(LogIndex(10), LogTime { now: Duration::MAX, unix: Duration::MAX });
+    machine.advance(LogIndex(10), LogTime { now: Duration::MAX, unix: Duration::MAX, gap: None });
     encode(&machine);
 }
 

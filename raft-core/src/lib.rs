@@ -195,7 +195,7 @@ pub mod machine {
     pub use crate::traits::snapshot_stream::{FrozenState, SnapshotReader, SnapshotWriter};
     pub use crate::traits::state_machine::{CommandNeeds, DurableState, Position};
     pub use crate::types::entry::skip::{ApplyStep, MachineCall};
-    pub use crate::types::log_time::LogTime;
+    pub use crate::types::log_time::{LogTime, TimeGap};
     pub use crate::types::version::Versions;
 }
 

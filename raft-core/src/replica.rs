@@ -131,6 +131,8 @@ pub struct Replica<S, T, M> {
     stored: (LogIndex, Term),
     /// The last entry whose digest the log had at the start, with its term.
     recorded_at_start: (LogIndex, Term),
+    /// The entry of the last restore or forced recovery that the state lacked at the start, or 0.
+    last_recovery: LogIndex,
     comparisons: Comparisons,
     clock: LeaderClock,
     own_writes: OwnWrites,
@@ -199,6 +201,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         }
         let mut replica = Self {
             recorded_at_start,
+            last_recovery: records.last_recovery,
             comparisons: Comparisons::default(),
             stored: (stored.index, stored.term),
             apply_state: stored.apply_state,
@@ -320,6 +323,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// if it is due. Call it after other inputs, and whenever the storage has completed a write.
     pub fn poll(&mut self) {
         self.check_overdue_timer();
+        self.release_held_reads();
         while self.check_writes() {
             self.poll_panic();
             self.start_catch_up();

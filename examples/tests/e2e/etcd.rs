@@ -13,6 +13,7 @@ mod history;
 mod keys;
 mod leases;
 mod programs;
+mod recoveries;
 mod watches;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";

@@ -44,8 +44,29 @@ fn a_key_never_expires_early_and_is_not_read_after_its_deadline() {
         }
         assert!(sent.elapsed() >= ttl, "{:?}", sent.elapsed());
     }
-    // An election would delay the deadline. Otherwise there are no late reads.
-    assert!(late_reads < 12, "{late_reads}");
+    assert_eq!(late_reads, 0);
+}
+
+#[test]
+fn k4_keys_expire_during_downtime_and_in_a_backup() {
+    let (mut cluster, mut connection) = single_server();
+    let backup = cluster.data_dir().join("backup").display().to_string();
+    cmd("SET").arg("k").arg(1).arg("EX").arg(1).exec(&mut connection).unwrap();
+    let acknowledged = Instant::now();
+    cluster.client(1, &["backup", &backup]).code(0);
+    cluster.kill(1);
+    wait_until("the date", || acknowledged.elapsed() > Duration::from_secs(1));
+    cluster.start_server(1);
+    let exists = || cmd("EXISTS").arg("k").query::<bool>(&mut connect(cluster.redis_port(1)).ok()?).ok();
+    assert!(!wait_for("the first read", exists));
+    cluster.kill(1);
+    cluster.delete_files(1);
+    run_program(cluster.server_command(1).args(["--restore", &backup]), "").code(0);
+    cluster.start_server(1);
+    assert_eq!(
+        cluster.client(1, &["get", "b'k'"]).lines()[0]["result"],
+        cluster.client(1, &["get", "0"]).lines()[0]["result"]
+    );
 }
 
 #[test]

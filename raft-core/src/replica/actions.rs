@@ -70,9 +70,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             Action::Halt(fault) => self.notice(Notice::Halted(fault)),
             Action::ReadReady { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Done,
             Action::ReadFailed { read: CATCH_UP_READ, .. } => self.catch_up = CatchUp::Failed,
-            Action::ReadReady { read, kind, .. } => {
-                self.end_read(read, Outcome::Readable { index: self.node.last_applied(), kind });
-            }
+            Action::ReadReady { read, kind, .. } => self.on_read_ready(read, kind),
             Action::ReadFailed { read, reason } => self.end_read(read, Outcome::Refused(reason)),
             Action::Forwarded { from, payload } => self.on_forwarded(from, payload),
             Action::ForwardConfirmed(response) => self.own_writes.confirm(&response),
@@ -99,6 +97,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 self.end_snapshot(true);
                 self.transport.discard_data();
                 self.own_writes.halt(&mut self.replies);
+                self.release_held_reads();
                 self.revoke_reads(Refusal::Halted);
                 self.abort_cluster_requests();
             }

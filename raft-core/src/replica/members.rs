@@ -320,5 +320,5 @@ const REQUESTS_MAX: usize = 256;
 /// For this number of election timeouts, a completed request waits until the origin's own status shows the change.
 const OWN_STATUS_TIMEOUTS: u64 = 4;
 
-/// No cluster holds this many elections, but a higher term would leave too few for later ones.
-const TERM_JUMP_MAX: u64 = 1 << 32;
+/// More than the date in milliseconds, to which a recovery raises the term. A much higher term would leave too few for later elections.
+const TERM_JUMP_MAX: u64 = 1 << 48;

@@ -180,7 +180,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     pub(super) fn propose(&mut self, stamped: Vec<Bytes>) {
         self.handle(Event::Propose(stamped));
-        (self.clock.last_entry, self.clock.has_ticked) = (self.node.log().last().index, false);
+        self.clock.record_entry(self.node.log().last().index);
     }
 
     /// A follower with writes checks that it is not far behind.

@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 
+use crate::types::Term;
+
 /// The time of an entry, the same on every server.
 ///
 /// # Bounds
@@ -17,4 +19,16 @@ pub struct LogTime {
     pub now: Duration,
     /// The leader's wall clock, since 1970. It may be wrong, and may go back. Use it only for dates.
     pub unix: Duration,
+    /// The event that has stopped `now` since the previous entry.
+    pub gap: Option<TimeGap>,
+}
+
+/// An interruption of [log time](LogTime).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeGap {
+    /// The entry is the first one of its leader. Clients may need some time to find that server.
+    Election,
+    /// A restore or a [forced recovery](crate::recovery::force_new_cluster) has begun this term. Acknowledged writes may be lost, so a counter
+    /// in the state may have gone back. The term is the date in milliseconds: continue from a multiple of it.
+    Recovery(Term),
 }

@@ -256,7 +256,7 @@ impl<A: Application> Typed<A> {
     /// Replicates this state. It must be the same on every server and at every start, as in a test. If the log begins
     /// with an [initial state](encode_initial_state), that one replaces it.
     pub const fn new(application: A) -> Self {
-        let time = LogTime { now: Duration::ZERO, unix: Duration::ZERO };
+        let time = LogTime { now: Duration::ZERO, unix: Duration::ZERO, gap: None };
         Self { application, command_digest: CommandDigest::new(), needs_initial_state: false, version: 1, time }
     }
 

@@ -6,8 +6,8 @@
 //! |---|---|
 //! | `reference.rs` | A naive store applies the log too. Each command has its reply there. So revisions grow by one, transactions are atomic, and all keys of a lease go in one revision. |
 //! | `reads.rs` | A range equals the state that the events give for its revision. A watcher receives exactly the events of its keys. A revision is reported as compacted only if it may be. |
-//! | `promises.rs` | No lease or key expires before its time has passed since the request was sent. Fencing tokens increase, and lock holders do not overlap. |
-//! | `client.rs` | Revisions agree with the order in real time. A counter loses no increment. At the end, all leases and keys expire without further commands, and each watcher catches up. |
+//! | `promises.rs` | No lease expires before its time has passed since the request was sent, nor does a key while the wall clock is steady. Fencing tokens increase, and lock holders do not overlap. |
+//! | `client.rs` | Revisions agree with the order in real time, also across a restore or a forced recovery. A counter loses no increment. At the end, all leases and keys expire without further commands, and each watcher catches up. |
 //!
 //! The simulator itself checks that time without a leader does not count, so that a failover revokes no lease (invariant 21).
 
@@ -140,11 +140,13 @@ impl Workload for CoordinationWorkload {
         Ok(())
     }
 
-    /// Revisions may go back, so the clients begin again.
+    /// Leases and locks may be lost, so the clients begin again. Each later reply must have a revision that the old cluster never had
+    /// (fault K2).
     fn recovered(&mut self, _: Time, snapshot: LogIndex, _: &impl StateMachine) {
         self.shared.error = self.check().err();
-        (self.shared.store, self.shared.promises, self.shared.revision) =
-            (ReferenceStore::new(), Promises::default(), 1);
+        self.shared.revision = self.shared.revision.max(self.shared.store.revision + 1);
+        self.shared.store = ReferenceStore::new();
+        self.shared.promises = Promises::default();
         self.clients.fill_with(Coordinator::new);
         self.last_command = Some((snapshot, u32::MAX));
         for (index, input) in std::mem::take(&mut self.log).into_iter().take_while(|(index, _)| *index <= snapshot) {

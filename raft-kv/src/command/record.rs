@@ -1,6 +1,7 @@
 //! The state of a key, and its changes.
 //!
 //! The store has a *revision*, which begins at 1. Each command that changes keys increases it by one, and so does each expiry.
+//! After a restore or a forced recovery, it jumps above all revisions of the old cluster.
 
 use std::fmt;
 use std::time::Duration;
@@ -42,13 +43,8 @@ pub enum Lifetime {
     Permanent,
     /// When this lease expires or is revoked.
     Lease(LeaseId),
-    /// At a deadline.
-    Until {
-        /// In [log time](LogTime::now).
-        deadline: Duration,
-        /// The date that was meant, since 1970. Time without a leader delays the deadline beyond it.
-        unix: Duration,
-    },
+    /// At this date since 1970, by the [wall clock of the leader](LogTime::unix). So time without a leader counts.
+    Until(Duration),
 }
 
 /// The [`Lifetime`] that a write gives to its key. If that has already ended, the write deletes the key.
@@ -62,7 +58,7 @@ pub enum Expiry {
     Lease(LeaseId),
     /// The key expires after this time.
     After(Duration),
-    /// The key expires at this time since 1970, by the clock of the leader that receives the write.
+    /// The key expires at this time since 1970.
     At(Duration),
 }
 
@@ -79,6 +75,8 @@ pub struct Lease {
     pub ttl: Duration,
     /// In [log time](LogTime::now).
     pub deadline: Duration,
+    /// Whether a new leader has postponed the deadline since the last renewal. That happens at most once.
+    pub is_extended: bool,
 }
 
 /// A change of one key.
@@ -151,8 +149,8 @@ pub struct StoreStatus {
     pub now: Duration,
     /// The leader's wall clock at that entry, since 1970.
     pub unix: Duration,
-    /// The earliest deadline of a key or a lease, in log time.
-    pub next_deadline: Option<Duration>,
+    /// The earliest [date](Lifetime::Until) of a key.
+    pub next_expiry: Option<Duration>,
 }
 
 impl Lifetime {
@@ -165,19 +163,18 @@ impl Lifetime {
 
 impl Expiry {
     pub(crate) fn resolve(self, before: Lifetime, time: LogTime) -> Lifetime {
-        let until = |ttl, unix| Lifetime::Until { deadline: time.now.saturating_add(ttl), unix };
         match self {
             Self::Never => Lifetime::Permanent,
             Self::Keep => before,
             Self::Lease(id) => Lifetime::Lease(id),
-            Self::After(ttl) => until(ttl, time.unix.saturating_add(ttl)),
-            Self::At(unix) => until(unix.saturating_sub(time.unix), unix),
+            Self::After(ttl) => Lifetime::Until(time.unix.saturating_add(ttl)),
+            Self::At(unix) => Lifetime::Until(unix),
         }
     }
 }
 
 impl StoreStatus {
-    /// Estimates the time until a deadline. Log time advances only with entries, so this also needs the caller's wall clock, since
+    /// Estimates the time until the deadline of a lease. Log time advances only with entries, so this also needs the caller's wall clock, since
     /// 1970. Use the result only for display.
     #[must_use]
     pub const fn remaining(&self, deadline: Duration, wall_clock: Duration) -> Duration {

@@ -28,28 +28,12 @@ type WillCommit<'a> = &'a dyn Fn(&Store) -> bool;
 
 impl Execution<'_> {
     pub(super) fn run(&mut self, operations: &Operations<&[u8]>) -> Outcomes {
-        self.expire_keys_of(operations);
         let outcomes = self.apply_all(operations);
         if !outcomes.is_committed() {
             self.store.roll_back();
         }
         self.store.commit();
         outcomes
-    }
-
-    /// If many keys are due at once, they expire in several entries. A write must not find or revive one of them meanwhile.
-    fn expire_keys_of(&mut self, operations: &Operations<&[u8]>) {
-        let now = self.store.time.now;
-        if self.store.timers.due_key(now).is_none() {
-            return;
-        }
-        for key in operations.keys() {
-            let lifetime = self.store.get(key.canonical).map(|stored| stored.meta.lifetime);
-            if matches!(lifetime, Some(Lifetime::Until { deadline, .. }) if deadline <= now) {
-                self.store.remove(key.canonical.into());
-            }
-        }
-        self.store.commit();
     }
 
     fn apply_all(&mut self, operations: &[Operation<&[u8]>]) -> Outcomes {
@@ -171,7 +155,7 @@ impl Execution<'_> {
 
     fn store_with(&mut self, key: &Key<&[u8]>, value: &[u8], lifetime: Option<Lifetime>) -> Result<(), StoreError> {
         match lifetime {
-            Some(Lifetime::Until { deadline, .. }) if deadline <= self.store.time.now => {
+            Some(Lifetime::Until(date)) if date <= self.store.time.unix => {
                 self.store.remove(key.canonical.into());
                 return Ok(());
             }
@@ -215,10 +199,9 @@ impl Execution<'_> {
         OperationOutcome::Lease { lease: self.store.start_lease(id, ttl), revision: self.store.revision() }
     }
 
-    /// Depends on the wall clock, so that a cluster that was restored from a backup does not give out the ids of lost leases (fault C6).
+    /// Depends on the term, which a recovery never repeats. So the ids of lost leases are not given out again (fault C6).
     fn unused_lease_id(&self) -> LeaseId {
-        let seed =
-            (self.at.index.0 << 20 | u64::from(self.at.number)) ^ self.store.time.unix.as_secs().rotate_right(24);
+        let seed = (self.at.index.0 << 20 | u64::from(self.at.number)) ^ self.at.term.0.reverse_bits() >> 1;
         let candidates =
             (0_u64..).map(|attempt| LeaseId(seed.wrapping_add(attempt).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1));
         { candidates }.find(|id| id.0 != 0 && self.store.timers.lease(*id).is_none()).unwrap_or(LeaseId(1))
@@ -288,7 +271,7 @@ impl Store {
 
     fn compare(&self, stored: &StoredValue, field: &Field) -> Option<Ordering> {
         let meta = stored.meta;
-        let date = |lifetime| if let Lifetime::Until { unix, .. } = lifetime { unix.as_millis() } else { u128::MAX };
+        let date = |lifetime| if let Lifetime::Until(unix) = lifetime { unix.as_millis() } else { u128::MAX };
         match field {
             Field::Version(version) => Some(meta.version.cmp(version)),
             Field::CreateRevision(revision) => Some(meta.create_revision.cmp(revision)),

@@ -113,7 +113,7 @@ impl Store {
             revisions_lost_early: self.retention.lost_early,
             now: self.time.now,
             unix: self.time.unix,
-            next_deadline: self.timers.next_deadline(),
+            next_expiry: self.timers.next_date(),
         }
     }
 

@@ -16,6 +16,7 @@ use crate::command::{
 };
 use crate::literal::Literal;
 
+mod gaps;
 mod pressure;
 mod sessions;
 
@@ -166,9 +167,9 @@ impl Model {
             self.apply(&[Operation::RevokeLease { id: lease.id }]);
         }
         let deadline = |it: &KeyRecord| {
-            if let Lifetime::Until { deadline, .. } = it.meta.lifetime { deadline } else { Duration::MAX }
+            if let Lifetime::Until(deadline) = it.meta.lifetime { deadline } else { Duration::MAX }
         };
-        while let Some(due) = self.current.values().filter(|it| deadline(it) <= time.now).min_by_key(|it| deadline(it))
+        while let Some(due) = self.current.values().filter(|it| deadline(it) <= time.unix).min_by_key(|it| deadline(it))
         {
             self.set(&due.key.clone(), None);
         }
@@ -243,7 +244,7 @@ impl Model {
                 let value = value.clone().or(old.map(|old| old.value)).ok_or(StoreError::KeyNotFound)?;
                 match expiry.resolve(lifetime, self.time) {
                     Lifetime::Lease(id) if !self.leases.contains_key(&id) => return Err(StoreError::LeaseNotFound(id)),
-                    Lifetime::Until { deadline, .. } if deadline <= self.time.now => self.set(key, None),
+                    Lifetime::Until(deadline) if deadline <= self.time.unix => self.set(key, None),
                     lifetime => self.set(key, Some((value, lifetime))),
                 }
             }
@@ -331,7 +332,7 @@ impl Model {
     }
 
     fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome {
-        let lease = Lease { id, ttl, deadline: self.time.now + ttl };
+        let lease = Lease { id, ttl, deadline: self.time.now + ttl, is_extended: false };
         self.leases.insert(id, lease);
         OperationOutcome::Lease { lease, revision: self.revision() }
     }
@@ -593,35 +594,38 @@ fn p6_a_command_that_touches_too_much_is_undone() {
 }
 
 #[test]
-fn p6_many_keys_expire_in_several_entries_but_those_of_a_lease_in_one_revision() {
+fn k4_all_due_keys_expire_in_one_entry_and_those_of_a_lease_in_one_revision() {
     let (mut run, id, ttl) = (Run::new(), LeaseId(7), Duration::from_secs(5));
     let keys = 35_000;
     run.apply(Operation::GrantLease { id: Some(id), ttl });
     run.fill(0..keys, Expiry::Lease(id));
     run.fill(keys..keys + 5000, Expiry::After(ttl));
     let revision = run.machine.status().revision;
-    let left = [4, 1, 0, 0].map(|seconds| {
+    let left = [4, 1].map(|seconds| {
         run.wait(seconds);
         (run.machine.len(), run.machine.status().revision - revision, run.machine.next_deadline())
     });
-    assert_eq!(left, [(40_000, 0, Some(ttl)), (5000, 1, Some(ttl)), (904, 2, Some(ttl)), (0, 3, None)]);
+    assert_eq!(left, [(40_000, 0, Some(ttl)), (0, 2, None)]);
 }
 
 #[test]
-fn a_write_does_not_revive_a_key_whose_expiry_waits_for_a_later_entry() {
+fn a_write_does_not_revive_one_of_many_expired_keys() {
     let mut run = Run::new();
     run.fill(0..5000, Expiry::After(Duration::from_secs(1)));
     run.wait(1);
     let key = Key::of_bytes(&4999_u32.to_be_bytes());
-    assert!(run.machine.value(&key.canonical).is_some());
     let persist = Operation::Write { key, value: None, expiry: Expiry::Never };
     assert_eq!(run.apply(persist).error(), Some(StoreError::KeyNotFound));
 }
 
 #[test]
 fn p6_long_keys_count_several_times_in_an_expiry() {
-    let (mut run, expiry) = (Run::new(), Expiry::After(Duration::from_secs(5)));
-    (1..=20).for_each(|number| _ = run.apply(write(&vec![number; 255 * 256], b"", expiry)));
+    let mut run = Run::new();
+    for number in 1..=20_u8 {
+        let id = LeaseId(number.into());
+        run.apply(Operation::GrantLease { id: Some(id), ttl: Duration::from_secs(5) });
+        run.apply(write(&vec![number; 255 * 256], b"", Expiry::Lease(id)));
+    }
     run.wait(5);
     assert_eq!(run.machine.len(), 20 - 4096 / 256);
 }

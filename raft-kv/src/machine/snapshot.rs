@@ -56,7 +56,7 @@ pub(super) const FORMAT: u64 = u64::from_le_bytes(*b"kvstate\x05");
 
 impl StateHeader {
     pub(super) fn of(store: &Store) -> Self {
-        let (LogTime { now, unix }, leases, changes) =
+        let (LogTime { now, unix, .. }, leases, changes) =
             (store.time, count(store.timers.lease_count()), store.history.len());
         Self {
             pairs: count(store.pairs.len()),
@@ -135,7 +135,7 @@ pub(super) fn read(snapshot: &mut SnapshotReader<'_>) -> Result<Store, RestoreEr
     store.history = History::starting_at(first_change);
     store.retention = retention;
     store.revisions = revisions;
-    store.time = LogTime { now, unix };
+    store.time = LogTime { now, unix, gap: None };
     require(
         revisions.removed <= revisions.compacted && revisions.compacted <= revisions.committed,
         "invalid revisions",

@@ -7,8 +7,8 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::machine::LogTime;
-use raft_core::{LogIndex, mark};
+use raft_core::machine::{LogTime, TimeGap};
+use raft_core::{LogIndex, Term, mark};
 use serde::{Deserialize, Serialize};
 
 use super::canonical_key::CanonicalKey;
@@ -67,6 +67,13 @@ impl Default for Revisions {
 }
 
 impl Revisions {
+    /// Continues above the revisions that a recovery may have lost, and compacts there, which ends all older watches (fault K2).
+    fn skip_lost(&mut self, term: Term) {
+        self.removed = self.committed.saturating_add(1).max(term.0.saturating_mul(REVISIONS_PER_MILLISECOND));
+        self.committed = self.removed.saturating_add(1);
+        self.compacted = self.committed;
+    }
+
     fn schedule_removal(&mut self, now: Duration) {
         self.removal.get_or_insert((now.saturating_add(GRACE_PERIOD), self.compacted));
     }
@@ -190,7 +197,10 @@ impl Store {
     /// The log time at which [`advance`](Self::advance) has work.
     pub(super) fn next_deadline(&self) -> Option<Duration> {
         let retention = self.retention.next_deadline(count(self.history.bytes()));
-        [retention, self.revisions.removal.map(|(at, _)| at), self.timers.next_deadline()].into_iter().flatten().min()
+        [retention, self.revisions.removal.map(|(at, _)| at), self.timers.next_deadline(self.time)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(super) fn roll_back(&mut self) {
@@ -215,7 +225,7 @@ impl Store {
     }
 
     pub(super) fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> Lease {
-        let lease = Lease { id, ttl, deadline: self.time.now.saturating_add(ttl) };
+        let lease = Lease { id, ttl, deadline: self.time.now.saturating_add(ttl), is_extended: false };
         self.timers.set_lease(lease);
         lease
     }
@@ -229,10 +239,15 @@ impl Store {
         Ok(deleted)
     }
 
-    /// Fires the timers that are due. Each lease has a revision of its own, and the keys with deadlines share one. If there are too
-    /// many, the next entries continue (fault P6).
+    /// Fires the timers that are due. Each lease has a revision of its own, and the keys with dates share one. If there are too many
+    /// leases, the next entries continue (fault P6). Keys never wait, so that no request finds one after its date (fault K4).
     pub(super) fn advance(&mut self, time: LogTime) {
         self.time = time;
+        match time.gap {
+            Some(TimeGap::Election) => self.timers.extend_leases(),
+            Some(TimeGap::Recovery(term)) => self.revisions.skip_lost(term),
+            None => {}
+        }
         self.revisions.end_grace_period(time.now);
         self.retention.advance(time.now);
         let mut expired = 0_usize;
@@ -243,11 +258,8 @@ impl Store {
             expired = expired.saturating_add(self.revoke_lease(id).unwrap_or(0).max(1));
             self.commit();
         }
-        while expired < EXPIRED_PER_ENTRY
-            && let Some(canonical) = self.timers.due_key(time.now)
-        {
+        while let Some(canonical) = self.timers.due_key(time.unix) {
             mark!(KeyExpired);
-            expired = expired.saturating_add(weight(&canonical));
             self.remove(canonical);
         }
         self.commit();
@@ -262,6 +274,9 @@ impl Share {
         Self { hash: stored.hash, bytes: bytes.saturating_add(timer), lifetime }
     }
 }
+
+/// More than a store averages between two recoveries. Revisions stay below 2^53 until the year 2112.
+const REVISIONS_PER_MILLISECOND: u64 = 2000;
 
 /// The memory of a key in a node of the tree, which may be only half full.
 const SLOT_BYTES: usize = 80;

@@ -1,11 +1,15 @@
 //! The leases, and the keys that expire. Only the leases are state of their own: the rest is derived from the pairs.
 //!
-//! Unlike in etcd, a renewal is a log entry, and a new leader does not restart the TTL. So a deposed leader cannot
+//! Keys expire at a date, as in Redis. Leases follow log time, because a lock must not depend on a wall clock (fault K4).
+//!
+//! Unlike in etcd, a renewal is a log entry, and elections extend a lease only once per renewal. So a deposed leader cannot
 //! renew a lease, and repeated elections cannot keep the lease of a failed holder alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
+
+use raft_core::machine::LogTime;
 
 use super::canonical_key::CanonicalKey;
 use super::hash_sum::HashSum;
@@ -20,7 +24,7 @@ pub(super) struct Timers {
     lease_deadlines: BTreeSet<(Duration, LeaseId)>,
     /// Invariant: no set is empty.
     attached: BTreeMap<LeaseId, BTreeSet<CanonicalKey>>,
-    key_deadlines: BTreeSet<(Duration, CanonicalKey)>,
+    key_dates: BTreeSet<(Duration, CanonicalKey)>,
 }
 
 impl Timers {
@@ -49,6 +53,15 @@ impl Timers {
         self.sum.add(hash);
     }
 
+    /// Gives the holders time to find a new leader. A renewal may wait for the old one until it times out.
+    pub(super) fn extend_leases(&mut self) {
+        let renewed: Vec<Lease> = self.leases.values().filter(|lease| !lease.is_extended).copied().collect();
+        for lease in renewed {
+            let deadline = lease.deadline.saturating_add(lease.ttl.min(EXTENSION_MAX));
+            self.set_lease(Lease { deadline, is_extended: true, ..lease });
+        }
+    }
+
     /// Its keys stay attached until they are deleted.
     pub(super) fn remove_lease(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = self.leases.remove(&id)?;
@@ -70,7 +83,7 @@ impl Timers {
         match lifetime {
             Lifetime::Permanent => {}
             Lifetime::Lease(id) => _ = self.attached.entry(id).or_default().insert(canonical.clone()),
-            Lifetime::Until { deadline, .. } => _ = self.key_deadlines.insert((deadline, canonical.clone())),
+            Lifetime::Until(date) => _ = self.key_dates.insert((date, canonical.clone())),
         }
     }
 
@@ -84,12 +97,18 @@ impl Timers {
                     self.attached.remove(&id);
                 }
             }
-            Lifetime::Until { deadline, .. } => _ = self.key_deadlines.remove(&(deadline, canonical.clone())),
+            Lifetime::Until(date) => _ = self.key_dates.remove(&(date, canonical.clone())),
         }
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Duration> {
-        let (lease, key) = (self.lease_deadlines.first().map(|it| it.0), self.key_deadlines.first().map(|it| it.0));
+    pub(super) fn next_date(&self) -> Option<Duration> {
+        self.key_dates.first().map(|(date, _)| *date)
+    }
+
+    /// In log time, if the wall clock continues evenly from `time`.
+    pub(super) fn next_deadline(&self, time: LogTime) -> Option<Duration> {
+        let lease = self.lease_deadlines.first().map(|(deadline, _)| *deadline);
+        let key = self.next_date().map(|date| time.now.saturating_add(date.saturating_sub(time.unix)));
         lease.into_iter().chain(key).min()
     }
 
@@ -97,8 +116,8 @@ impl Timers {
         self.lease_deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }
 
-    pub(super) fn due_key(&self, now: Duration) -> Option<CanonicalKey> {
-        self.key_deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, canonical)| canonical.clone())
+    pub(super) fn due_key(&self, unix: Duration) -> Option<CanonicalKey> {
+        self.key_dates.first().filter(|(date, _)| *date <= unix).map(|(_, canonical)| canonical.clone())
     }
 }
 
@@ -110,3 +129,6 @@ pub(super) fn weight(canonical: &CanonicalKey) -> usize {
 pub(super) fn hash_lease(sum: &mut HashSum, lease: &Lease) -> u128 {
     sum.hash(|out| _ = codec::encode_into(lease, out))
 }
+
+/// Longer than the timeouts after which clients turn to another server.
+const EXTENSION_MAX: Duration = Duration::from_secs(60);

@@ -79,18 +79,6 @@ impl LocalStore {
         }
     }
 
-    /// Answers the first queries from one state, and at least one of them. Also returns the status of that state. The read is linearizable.
-    #[cfg(feature = "redis")]
-    pub(crate) async fn several(&self, queries: &[&KvQuery]) -> Result<(Vec<QueryReply>, StoreStatus), LocalError> {
-        let (replies, status) =
-            self.read(Consistency::Linearizable, |store| (store.read(queries), store.status())).await?;
-        match &replies[..] {
-            [] => Err(unexpected_reply()),
-            [QueryReply::Malformed { what }] => Err(invalid(what)),
-            _ => Ok((replies.into(), status)),
-        }
-    }
-
     pub(crate) async fn status(&self, consistency: Consistency) -> Result<StoreStatus, LocalError> {
         Ok(self.read(consistency, KvMachine::status).await?)
     }
@@ -108,7 +96,7 @@ pub(crate) fn unexpected_reply() -> LocalError {
     invalid("unexpected reply of the store")
 }
 
-fn invalid(what: &str) -> LocalError {
+pub(crate) fn invalid(what: &str) -> LocalError {
     Error::from(Rejection::Invalid { what: what.into() }).into()
 }
 

@@ -198,7 +198,7 @@ fn meta_text(RecordMeta { create_revision, mod_revision, version, lifetime }: &R
     let lifetime = match lifetime {
         Lifetime::Permanent => String::new(),
         Lifetime::Lease(id) => format!(", lease {id}"),
-        Lifetime::Until { unix, .. } => format!(", expires {}", date_text(*unix)),
+        Lifetime::Until(unix) => format!(", expires {}", date_text(*unix)),
     };
     format!("  (created {create_revision}, modified {mod_revision}, version {version}{lifetime})")
 }
@@ -207,7 +207,7 @@ pub(super) fn meta_json(RecordMeta { create_revision, mod_revision, version, lif
     let lifetime = match lifetime {
         Lifetime::Permanent => json!({}),
         Lifetime::Lease(id) => json!({"lease": id.to_string()}),
-        Lifetime::Until { unix, .. } => json!({"expires": date_text(*unix)}),
+        Lifetime::Until(unix) => json!({"expires": date_text(*unix)}),
     };
     merged(json!({"created": create_revision, "modified": mod_revision, "version": version}), lifetime)
 }

@@ -36,7 +36,7 @@ pub(super) async fn lease(client: &mut KvClient, command: LeaseCommand) -> Comma
     })
 }
 
-fn describe(Lease { id, ttl, deadline }: Lease, status: &StoreStatus) -> (String, Json) {
+fn describe(Lease { id, ttl, deadline, .. }: Lease, status: &StoreStatus) -> (String, Json) {
     let remaining = status.remaining(deadline, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
     let seconds = format_duration(Duration::from_secs(remaining.as_secs()));
     let fields = json!({"lease": id.to_string(), "ttl": ttl.as_secs_f64(), "remaining": remaining.as_secs_f64()});

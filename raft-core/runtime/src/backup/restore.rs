@@ -8,7 +8,7 @@ use std::io::Seek as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use raft_core::error::{RestoreError, StorageError};
 use raft_core::recovery::force_new_cluster;
@@ -199,7 +199,7 @@ fn write_entries(storage: &mut impl Storage, mut entries: Vec<Entry>, is_same_ch
     write(storage, WriteOp::Append { entries: entries.into(), digests })
 }
 
-/// Appends the new configuration first, so that the single write of the new lineage completes the restore.
+/// Appends a configuration with the address of this server. The write of the new lineage then completes the restore.
 fn finish(storage: &mut impl Storage, options: &RaftOptions) -> Result<(), StorageError> {
     let (id, last) = (options.id, storage.last_index());
     let mut alone = Configuration::new([id]).with_incarnation(id, storage.incarnation());
@@ -214,9 +214,9 @@ fn finish(storage: &mut impl Storage, options: &RaftOptions) -> Result<(), Stora
 
 fn begin_lineage(storage: &mut impl Storage, options: &RaftOptions) -> Result<Option<LogIndex>, StorageError> {
     let first = storage.persisted()?.next();
-    let last = force_new_cluster(storage, options.id, options.own_address().unwrap_or_default(), rand::random())?;
-    // It writes the hard state, and an entry unless the server is already alone.
-    wait_until_durable(storage, if last.is_some() { first.next() } else { first })?;
+    let unix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let last = force_new_cluster(storage, options.id, options.own_address().unwrap_or_default(), rand::random(), unix)?;
+    wait_until_durable(storage, first.next())?;
     Ok(last)
 }
 

@@ -75,7 +75,7 @@ mod tests {
     fn a_time_that_differs_goes_back_or_is_early_is_found() {
         let secs = Duration::from_secs;
         let batch = |index, now| {
-            let time = LogTime { now: secs(now), unix: Duration::ZERO };
+            let time = LogTime { now: secs(now), ..LogTime::default() };
             AppliedBatch { index: LogIndex(index), time, migrated_to: None }
         };
         let results = [(1, 5), (1, 6), (2, 4), (2, 8), (2, 9)].map(|(index, now)| {

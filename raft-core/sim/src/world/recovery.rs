@@ -11,6 +11,7 @@
 //! The clients keep running, and all their calls go to the survivor.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::error::StorageError;
@@ -121,7 +122,9 @@ impl<M: StateMachine, S: Storage, W: Workload> World<'_, M, S, W> {
             }
             self.sync(id);
         }
-        force_new_cluster(&mut storage, id, "", self.fault_rng.random()).map_err(|error| error.to_string())?;
+        // Unlike the other wall clocks, that of a recovery must be right.
+        let unix = START_DATE + Duration::from_micros(self.now.0);
+        force_new_cluster(&mut storage, id, "", self.fault_rng.random(), unix).map_err(|error| error.to_string())?;
         self.sync(id);
         self.oracle.recovered(id, &storage).map_err(|error| error.to_string())?;
         let machine = backup
@@ -209,3 +212,5 @@ impl Backup {
         Ok(machine)
     }
 }
+
+const START_DATE: Duration = Duration::from_secs(1_800_000_000);

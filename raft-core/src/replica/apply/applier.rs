@@ -21,7 +21,7 @@ use crate::types::error::{DatabaseError, Fault, Refusal, RestoreError, StorageEr
 use crate::types::event::Event;
 use crate::types::message::{SnapshotMeta, StateDigest};
 use crate::types::version::Versions;
-use crate::types::{Digest, Entry, LogIndex, Payload};
+use crate::types::{Digest, Entry, LogIndex, Payload, Term};
 
 #[derive(Debug)]
 pub(crate) struct Applier<M> {
@@ -42,6 +42,8 @@ pub(crate) struct MachineFacts {
     pub(crate) versions: Versions,
     pub(crate) is_durable: bool,
     pub(crate) next_deadline: Option<Duration>,
+    /// The term of the entry from which the state has its time.
+    pub(crate) time_term: Term,
     /// The part of the state that the quota counts.
     pub(crate) size: Option<u64>,
     reclaimable_size: u64,
@@ -93,6 +95,7 @@ impl<M: StateMachine> Applier<M> {
             versions,
             is_durable,
             next_deadline: None,
+            time_term: Term(0),
             size: machine.size(),
             reclaimable_size: machine.reclaimable_size(),
             work_done: machine.work_done(),
@@ -118,6 +121,7 @@ impl<M: StateMachine> Applier<M> {
         }
         if let (Payload::Command(payload), Some(batch)) = (&entry.payload, batch) {
             self.begin_batch(&batch, entry.index, Commands::of(payload).next().is_some())?;
+            self.facts.time_term = entry.term;
             let mut requests = requests.drain(..);
             for ((condition, command), number) in Commands::of(payload).with_conditions().zip(0..) {
                 let position = Position { index: entry.index, term: entry.term, number, digest };
@@ -155,7 +159,8 @@ impl<M: StateMachine> Applier<M> {
         }
         self.version = batch.version;
         let mut has_fired_timer = false;
-        if !self.are_timers_suspended {
+        // A recovery may precede the first batch, which migrates the initial state to a supported version.
+        if !self.are_timers_suspended && self.facts.versions.contains(batch.version.max(1)) {
             let was_due = self.is_timer_due(index, batch.time.now)?;
             self.run_step(index, MachineCall::Advance, |machine| machine.advance(index, batch.time))?;
             has_fired_timer =
@@ -241,6 +246,7 @@ impl<M: StateMachine> Applier<M> {
     /// Call this when the state machine has loaded the state after the entry `applied`.
     pub(super) fn state_loaded(&mut self, applied: LogIndex, state: &ApplyState) -> Result<(), Fault> {
         self.version = state.version();
+        self.facts.time_term = state.term;
         self.are_timers_suspended = state.skipped.are_timers_suspended;
         self.update_facts(applied)
     }

@@ -72,11 +72,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.comparisons.progress.disputed.map(|index| Refusal::StatesDiffer { index })
     }
 
-    /// The last entry whose digest the log had at the start, or 0. The caller must not read the state machine before that entry is
-    /// applied, because the replay is not checked yet (fault A1).
+    /// The caller must not read the state machine before this entry is applied. Until then, the replay is not checked against the last
+    /// digest in the log (fault A1), or has not reached the last restore or forced recovery (fault K2).
     #[must_use]
-    pub const fn replay_end(&self) -> LogIndex {
-        self.recorded_at_start.0
+    pub fn replay_end(&self) -> LogIndex {
+        self.recorded_at_start.0.max(self.last_recovery)
     }
 
     pub(crate) fn tick_comparisons(&mut self) {

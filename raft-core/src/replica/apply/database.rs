@@ -163,7 +163,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether a database is ahead of the last applied entry, or the replay is not checked yet. Neither allows a snapshot.
     pub(crate) fn is_starting(&self) -> bool {
-        self.node.last_applied() < self.stored.0.max(self.replay_end())
+        self.node.last_applied() < self.stored.0.max(self.recorded_at_start.0)
     }
 
     /// Returns the first of the committed entries from `first` to `last` that the database lacks; `None` if it has all.

@@ -12,6 +12,7 @@ use crate::traits::storage::Storage;
 use crate::types::entry::apply_state::ApplyState;
 use crate::types::entry::batch::Commands;
 use crate::types::error::{StartError, StorageError, UnreadableEntry, UnsupportedVersion};
+use crate::types::log_time::TimeGap;
 use crate::types::message::StateDigest;
 use crate::types::quorum::Configuration;
 use crate::types::version::Versions;
@@ -27,12 +28,14 @@ pub(crate) fn check_configurations<M: StateMachine>(
     check_log::<M>(storage, meta.last_included_index, meta.apply_state, versions, |_| ()).and(Err(error.into()))
 }
 
-/// The results of comparisons in a log, committed or not.
+/// The results of comparisons and the recoveries in a log, committed or not.
 pub(crate) struct LogRecords {
     pub(crate) last_digest: Option<StateDigest>,
     /// The last digest with [both halves](crate::Digest::comparable).
     pub(crate) last_whole_digest: Option<StateDigest>,
     pub(crate) disputed: Option<LogIndex>,
+    /// 0 if there is none.
+    pub(crate) last_recovery: LogIndex,
 }
 
 /// Checks the entries after the one at `applied`, before the server votes, leads or writes anything.
@@ -43,14 +46,18 @@ pub(crate) fn check_log<M: StateMachine>(
     versions: Versions,
     mut visit: impl FnMut(&Entry),
 ) -> Result<LogRecords, StartError> {
+    let mut last_recovery = LogIndex(0);
     let mut last_digest = None;
     let mut last_whole_digest = None;
     let (mut next, last) = (applied.next(), storage.last_index());
     while next <= last {
         let entries = storage.entries(next, last, READ_BYTES)?;
         for entry in &entries {
-            if state.admit(entry) {
+            if let Some(batch) = state.admit_batch(entry) {
                 check_version(entry.index, state.version(), versions)?;
+                if matches!(batch.time.gap, Some(TimeGap::Recovery(_))) {
+                    last_recovery = entry.index;
+                }
             }
             check_entry::<M>(entry, versions)?;
             let is_usable =
@@ -62,7 +69,7 @@ pub(crate) fn check_log<M: StateMachine>(
         }
         next = entries.last().ok_or(StorageError::OutOfRange { index: next, last })?.index.next();
     }
-    Ok(LogRecords { last_digest, last_whole_digest, disputed: state.disputed })
+    Ok(LogRecords { last_digest, last_whole_digest, disputed: state.disputed, last_recovery })
 }
 
 /// `version` is active at the entry `index`. It is 0 before the first batch.

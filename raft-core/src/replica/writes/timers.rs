@@ -6,6 +6,9 @@
 //! A failover loses the time since the last entry. While a timer is pending, the leader therefore also appends entries before
 //! its deadline. Otherwise a long timer would never fire in an idle cluster whose leaders change often.
 //!
+//! A state machine may derive a deadline from a date. So there is also an entry after an election, and after the wall clock has jumped
+//! ahead (fault K4).
+//!
 //! A timer may stay due after its entry. The state machine may be spreading its work over several entries, so the leader appends one per
 //! tick. If they show no progress, it warns and continues with exponential backoff.
 
@@ -28,6 +31,8 @@ pub(crate) struct LeaderClock {
     unix: Duration,
     /// The last entry that this leader has stamped.
     pub(crate) last_entry: LogIndex,
+    /// The date of the election, by the wall clock at that entry. It changes only if that clock is adjusted.
+    election_date: Duration,
     /// Whether a tick has passed since. Timers cause at most one entry per tick.
     pub(crate) has_ticked: bool,
     /// The timer that stays due, and the number of entries that were appended for it in this state.
@@ -40,6 +45,18 @@ struct OverdueTimer {
     /// `None` if it equals the log time: a deadline that only follows the time is no progress.
     deadline: Option<Duration>,
     state_bytes: Option<u64>,
+}
+
+impl LeaderClock {
+    pub(crate) const fn record_entry(&mut self, index: LogIndex) {
+        self.last_entry = index;
+        self.election_date = self.unix.saturating_sub(self.since_election);
+        self.has_ticked = false;
+    }
+
+    fn has_jumped_ahead(&self) -> bool {
+        self.unix.saturating_sub(self.since_election).saturating_sub(self.election_date) > INTERVAL_MIN
+    }
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -66,12 +83,21 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     pub(crate) fn stamp(&self) -> Stamp {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let (since_election, unix) = (nanos(self.clock.since_election), nanos(self.clock.unix));
-        Stamp { since_election, unix, version: self.version_for_stamp(), activates: false }
+        Stamp { since_election, unix, version: self.version_for_stamp(), ..Stamp::default() }
     }
 
     /// Whether this leader must append an entry, even without commands.
     pub(crate) fn is_timer_due(&self) -> bool {
-        self.clock.has_ticked && self.timer_lag().is_some() && self.has_applied_as_leader(self.clock.last_entry)
+        self.clock.has_ticked
+            && (self.timer_lag().is_some()
+                || self.has_time_of_earlier_term()
+                || self.facts.next_deadline.is_some() && self.clock.has_jumped_ahead())
+            && self.has_applied_as_leader(self.clock.last_entry)
+    }
+
+    /// Whether a timer is pending, and the state has not received the time of the current leader yet.
+    pub(crate) fn has_time_of_earlier_term(&self) -> bool {
+        self.facts.next_deadline.is_some() && self.facts.time_term < self.node.current_term()
     }
 
     /// How far the log time is behind the clock of this leader, if a timer needs a new entry.

@@ -27,7 +27,7 @@ use crate::types::entry::batch::{BatchHeader, Condition, Stamp};
 use crate::types::entry::origins::Origins;
 use crate::types::entry::skip::{SkipDecision, Skipped};
 use crate::types::error::Refusal;
-use crate::types::log_time::LogTime;
+use crate::types::log_time::{LogTime, TimeGap};
 use crate::types::message::StateDigest;
 use crate::types::{Entry, LogIndex, Payload, Term};
 
@@ -39,7 +39,7 @@ use crate::types::{Entry, LogIndex, Payload, Term};
 pub struct ApplyState {
     version: u32,
     /// The term of the last stamp.
-    term: Term,
+    pub(crate) term: Term,
     /// The log time before the first stamp of that term, in nanoseconds.
     term_start: u64,
     /// The log time of the last stamp, in nanoseconds.
@@ -95,12 +95,17 @@ impl ApplyState {
             return None;
         }
         let (stamp, previous_version) = (Stamp::of(payload), self.version);
-        if stamp.activates || self.version == 0 {
+        if stamp.activates || self.version == 0 && !stamp.recovers {
             self.version = self.version.max(stamp.version).max(1);
         }
+        let gap = if stamp.recovers {
+            Some(TimeGap::Recovery(entry.term))
+        } else {
+            (entry.term != self.term).then_some(TimeGap::Election)
+        };
         (self.term, self.term_start) = (entry.term, self.start_of(entry.term));
         self.now = self.now.max(self.term_start.saturating_add(stamp.since_election));
-        let time = LogTime { now: Duration::from_nanos(self.now), unix: Duration::from_nanos(stamp.unix) };
+        let time = LogTime { now: Duration::from_nanos(self.now), unix: Duration::from_nanos(stamp.unix), gap };
         Some(AdmittedBatch { previous_version, version: self.version, time })
     }
 
@@ -210,9 +215,20 @@ mod tests {
     }
 
     #[test]
+    fn k2_a_recovery_sets_no_version_and_each_gap_is_reported_once() {
+        let mut state = ApplyState::new();
+        let recovery = admit(&mut state, 7, Stamp { recovers: true, ..Stamp::default() });
+        assert_eq!((recovery.version, recovery.time.gap), (0, Some(TimeGap::Recovery(Term(7)))));
+        assert_eq!(
+            [8, 8].map(|term| admit(&mut state, term, Stamp::default()).time.gap),
+            [Some(TimeGap::Election), None]
+        );
+    }
+
+    #[test]
     fn batches_without_a_number_always_apply() {
         let mut state = ApplyState::new();
-        assert_eq!(admit(&mut state, 1, Stamp::default()).time, admit(&mut state, 1, Stamp::default()).time);
+        assert_eq!(admit(&mut state, 1, Stamp::default()).time.now, admit(&mut state, 1, Stamp::default()).time.now);
         assert_eq!(state.origins, Origins::new());
     }
 

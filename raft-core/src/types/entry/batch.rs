@@ -46,6 +46,8 @@ pub(crate) struct Stamp {
     /// Becomes the active version if this is the first batch of the cluster, or if the batch `activates` it.
     pub(crate) version: u32,
     pub(crate) activates: bool,
+    /// The batch marks a restore or a forced recovery. It has no commands, and sets no version.
+    pub(crate) recovers: bool,
 }
 
 /// Every server skips a command whose condition does not hold at its entry, without decoding it.
@@ -165,7 +167,9 @@ impl Stamp {
     pub(crate) fn of(payload: &[u8]) -> Self {
         let Some(mut stamp) = payload.get(BatchHeader::LEN..Batch::HEADER_LEN) else { return Self::default() };
         let (since_election, unix) = (stamp.get_u64_le(), stamp.get_u64_le());
-        Self { since_election, unix, version: stamp.get_u32_le(), activates: stamp.get_u8() != 0 }
+        let version = stamp.get_u32_le();
+        let flags = stamp.get_u8();
+        Self { since_election, unix, version, activates: flags & 1 != 0, recovers: flags & 2 != 0 }
     }
 
     /// Copies the payload only if it is shared.
@@ -180,7 +184,7 @@ impl Stamp {
         stamp.put_u64_le(self.since_election);
         stamp.put_u64_le(self.unix);
         stamp.put_u32_le(self.version);
-        stamp.put_u8(self.activates.into());
+        stamp.put_u8(u8::from(self.activates) | u8::from(self.recovers) << 1);
     }
 }
 
@@ -264,7 +268,7 @@ mod tests {
         let commands = [(conditions[0], &b"one"[..]), (None, b"two"), (conditions[1], b"")];
         let mut batch = Batch::default();
         assert!(commands.iter().all(|(condition, command)| batch.push_with(*condition, command)));
-        let stamp = Stamp { since_election: 1, unix: 2, version: 3, activates: true };
+        let stamp = Stamp { since_election: 1, unix: 2, version: 3, activates: true, recovers: true };
         let payload = stamp.put_on(batch.into_payload());
         assert!(Commands::of(&payload).with_conditions().eq(commands));
         assert_eq!(Stamp::of(&payload), stamp);

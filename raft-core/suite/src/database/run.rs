@@ -127,7 +127,9 @@ impl<H: DatabaseHarness> Run<H> {
         }
         countdown.step();
         let now = BATCH_INTERVAL.saturating_mul(self.batch.into());
-        self.call("advance", |database| database.advance(LogTime { now, unix: UNIX_START.saturating_add(now) }))?;
+        self.call("advance", |database| {
+            database.advance(LogTime { now, unix: UNIX_START.saturating_add(now), gap: None })
+        })?;
         let mut replies = Vec::new();
         for number in first..first.saturating_add(BATCH_COMMANDS) {
             countdown.step();

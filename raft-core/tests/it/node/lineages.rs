@@ -46,8 +46,13 @@ fn wipe(cluster: &mut Cluster, id: u32, incarnation: u64) {
 
 fn force(cluster: &mut Cluster, id: u32) {
     let mut storage = cluster.node(id).storage().clone().crash(0);
-    force_new_cluster(&mut storage, NodeId(id), "", 77).unwrap();
+    force_new_cluster(&mut storage, NodeId(id), "", 77, std::time::Duration::ZERO).unwrap();
     cluster.restart(id, storage.crash(usize::MAX));
+}
+
+/// The empty batch that marks a recovery: only its flag is set.
+fn recovery() -> String {
+    format!("{}\x02", "\0".repeat(56))
 }
 
 fn refused(cluster: &Cluster, id: u32) -> Vec<u32> {
@@ -209,7 +214,7 @@ fn m13_a_survivor_refuses_the_old_servers_and_all_keep_their_writes() {
     cluster.cut.clear();
     cluster.crash(1, 0);
     cluster.run(DISCOVERY_TICKS);
-    assert_eq!(cluster.applied, [["x", "precious"], ["x", "old"], ["x", "old"]]);
+    assert_eq!(cluster.applied, [vec!["x", &recovery(), "precious"], vec!["x", "old"], vec!["x", "old"]]);
     let mismatch = Mismatch::Lineage { own: LineageId(77), other: cluster.node(2).lineage() };
     let notice = (1, Action::Notice(Notice::PeerRefused { peer: NodeId(2), mismatch: mismatch.into() }));
     assert_eq!(cluster.notices.iter().filter(|other| **other == notice).count(), 1);
@@ -229,7 +234,7 @@ fn m13_an_empty_server_joins_the_new_lineage_although_it_has_met_the_old_one() {
     let change = MembershipChange { voters, learners: Vec::new(), catch_up: true, addresses: Vec::new() };
     cluster.step(1, Event::ChangeMembership(change));
     cluster.run(20);
-    assert_eq!(cluster.applied, [["x"]; 3]);
+    assert_eq!(cluster.applied, [["x", &recovery()]; 3]);
     assert_eq!(cluster.node(2).configuration().voters().len(), 3);
     assert_eq!(cluster.node(2).lineage(), LineageId(77));
 }

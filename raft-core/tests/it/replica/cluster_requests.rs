@@ -283,7 +283,7 @@ fn n6_a_non_member_and_an_impossible_term_do_not_depose_the_leader() {
     let mut servers = Servers::new();
     let leader = &mut servers[1];
     let (lineage, settings) = (leader.node().lineage(), leader.node().settings_digest());
-    for (from, term) in [(9, 100), (2, 1 << 40)] {
+    for (from, term) in [(9, 100), (2, 1 << 56)] {
         leader.receive(Message {
             lineage,
             settings,

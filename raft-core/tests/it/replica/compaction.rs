@@ -56,10 +56,14 @@ fn the_survivor_of_a_lost_majority_can_continue_alone() {
     servers.run(5);
     let mut storage = servers[2].storage_mut().inner.clone().reopen();
     let last = storage.last_index();
-    assert_eq!(force_new_cluster(&mut storage, NodeId(2), "db2:1", 7), Ok(Some(last)));
+    assert_eq!(force_new_cluster(&mut storage, NodeId(2), "db2:1", 7, std::time::Duration::ZERO), Ok(Some(last)));
     storage.persisted().unwrap();
     let mut storage = storage.reopen();
-    assert_eq!(force_new_cluster(&mut storage, NodeId(2), "db2:1", 8), Ok(None), "it is already alone");
+    assert_eq!(
+        force_new_cluster(&mut storage, NodeId(2), "db2:1", 8, std::time::Duration::ZERO),
+        Ok(None),
+        "it is already alone"
+    );
     let mut alone = replica(Config::new(NodeId(2)), Limits::default(), storage.reopen()).unwrap();
     alone.campaign();
     poll_and_run(&mut alone);

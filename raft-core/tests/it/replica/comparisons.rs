@@ -185,7 +185,7 @@ fn a2_a_dispute_survives_snapshots_and_restarts_and_ends_with_a_forced_recovery(
     assert_none_serves(&mut servers);
     servers.stop(2);
     let mut storage = servers.stop(1);
-    force_new_cluster(&mut storage, NodeId(1), "", 7).unwrap();
+    force_new_cluster(&mut storage, NodeId(1), "", 7, std::time::Duration::ZERO).unwrap();
     servers.start(1, Some(storage.reopen()), |_| ());
     assert_all_serve(&mut servers, "1");
 }

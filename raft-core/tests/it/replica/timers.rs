@@ -134,6 +134,30 @@ fn a_timer_survives_a_restart_of_all_servers_and_does_not_fire_again_on_replay()
 }
 
 #[test]
+fn k4_the_first_read_after_downtime_sees_the_new_date() {
+    for reader in 1..=3 {
+        let mut servers = alarms();
+        set(&mut servers, 3600 * SECOND);
+        servers.now += 60 * SECOND;
+        let restarted = servers.now;
+        (1..=3).for_each(|id| servers.restart(id));
+        servers.run_until(|servers| servers[reader].node().leader().is_some());
+        let read = servers.query(reader);
+        assert!(matches!(servers.outcome(read), Outcome::Readable { .. }));
+        assert!(servers[reader].machine().unwrap().application().unix >= restarted);
+    }
+}
+
+#[test]
+fn k4_a_wall_clock_that_jumps_ahead_causes_an_entry() {
+    let mut servers = alarms();
+    set(&mut servers, 3600 * SECOND);
+    servers.wall_clock = |_, now| now + 600 * SECOND;
+    servers.run(2);
+    assert!(servers[1].machine().unwrap().application().unix > 600 * SECOND);
+}
+
+#[test]
 fn p3_wall_clocks_have_no_effect_on_timers() {
     const YEAR: Duration = Duration::from_secs(365 * 86_400);
     let mut servers = alarms();

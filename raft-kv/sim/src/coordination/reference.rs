@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::LogIndex;
-use raft_core::machine::LogTime;
+use raft_core::machine::{LogTime, TimeGap};
 use raft_kv::store::{
     Comparison, Condition, Expiry, Field, Key, KeyEvent, KeyRange, KeyRecord, KvCommand, KvQuery, Lease, LeaseId,
     Lifetime, Operation, OperationOutcome, Outcomes, QueryReply, RecordMeta, StoreError, Value,
@@ -26,6 +26,8 @@ pub(super) struct ReferenceStore {
     pub(super) events: Vec<KeyEvent>,
     leases: BTreeMap<LeaseId, Lease>,
     time: LogTime,
+    /// The wall clock has kept step with log time since this revision. Only later keys have a promise about real time.
+    steady_since: u64,
     history_bytes_max: u64,
     /// The highest revision of a successful compaction.
     pub(super) compacted: u64,
@@ -41,6 +43,8 @@ type Step = Result<OperationOutcome, OperationOutcome>;
 /// More than the real store counts for a change of the workload's short keys and values.
 const EVENT_BYTES_MAX: u64 = 400;
 
+const KEY_TTL_MAX: Duration = Duration::from_millis(2048);
+
 impl ReferenceStore {
     pub(super) fn new() -> Self {
         Self {
@@ -49,6 +53,7 @@ impl ReferenceStore {
             events: Vec::new(),
             leases: BTreeMap::new(),
             time: LogTime::default(),
+            steady_since: 0,
             history_bytes_max: HISTORY_BYTES,
             compacted: 0,
             trimmed: 0,
@@ -58,7 +63,23 @@ impl ReferenceStore {
 
     /// Each lease has a revision of its own, and the keys with deadlines share one.
     pub(super) fn advance(&mut self, index: LogIndex, time: LogTime) {
+        if self.time.unix + time.now != time.unix + self.time.now {
+            self.steady_since = self.revision;
+        }
         self.time = time;
+        match time.gap {
+            Some(TimeGap::Election) => {
+                for lease in self.leases.values_mut().filter(|lease| !lease.is_extended) {
+                    lease.deadline += lease.ttl;
+                    lease.is_extended = true;
+                }
+            }
+            Some(TimeGap::Recovery(term)) => {
+                self.revision = term.0 * 2000 + 1;
+                self.compacted = self.revision;
+            }
+            None => {}
+        }
         let mut leases: Vec<Lease> = self.leases.values().filter(|it| it.deadline <= time.now).copied().collect();
         leases.sort_by_key(|lease| lease.deadline);
         for Lease { id, .. } in leases {
@@ -66,12 +87,14 @@ impl ReferenceStore {
             self.commit();
             self.expiries.push((Timer::Lease(id), index));
         }
-        let is_due = |record: &&KeyRecord| deadline(record).is_some_and(|deadline| deadline <= time.now);
+        let is_due = |record: &&KeyRecord| deadline(record).is_some_and(|date| date <= time.unix);
         let mut records: Vec<KeyRecord> = self.records.values().filter(is_due).cloned().collect();
         records.sort_by_key(deadline);
         for KeyRecord { key, meta, .. } in records {
             self.set(&key, None);
-            self.expiries.push((Timer::Key { mod_revision: meta.mod_revision }, index));
+            if meta.mod_revision > self.steady_since {
+                self.expiries.push((Timer::Key { mod_revision: meta.mod_revision }, index));
+            }
         }
         self.commit();
     }
@@ -103,8 +126,10 @@ impl ReferenceStore {
         Err(format!("{operation:?} has the outcomes {actual:?} (undone: {is_undone}) instead of {expected:?}"))
     }
 
+    /// Omits the keys that remain for long, because the wall clock has gone back.
     pub(super) fn has_timers(&self) -> bool {
-        !self.leases.is_empty() || self.records.values().any(|record| deadline(record).is_some())
+        !self.leases.is_empty()
+            || self.records.values().filter_map(deadline).any(|date| date <= self.time.unix + KEY_TTL_MAX)
     }
 
     /// `before` is the state before the transaction.
@@ -184,7 +209,7 @@ impl ReferenceStore {
         let lifetime = match expiry {
             Expiry::Keep => old.map_or(Lifetime::Permanent, |old| old.meta.lifetime),
             Expiry::Lease(id) => Lifetime::Lease(self.lease(id)?.id),
-            Expiry::After(ttl) => Lifetime::Until { deadline: self.time.now + ttl, unix: self.time.unix + ttl },
+            Expiry::After(ttl) => Lifetime::Until(self.time.unix + ttl),
             // The simulated wall clocks are too wrong for dates.
             Expiry::Never | Expiry::At(_) => Lifetime::Permanent,
         };
@@ -215,7 +240,7 @@ impl ReferenceStore {
     }
 
     fn start_lease(&mut self, id: LeaseId, ttl: Duration) -> OperationOutcome {
-        let lease = Lease { id, ttl, deadline: self.time.now + ttl };
+        let lease = Lease { id, ttl, deadline: self.time.now + ttl, is_extended: false };
         self.leases.insert(id, lease);
         OperationOutcome::Lease { lease, revision: self.revision }
     }
@@ -251,7 +276,7 @@ impl ReferenceStore {
 
     /// Includes the changes of the current command.
     fn open_revision(&self) -> u64 {
-        self.events.last().map_or(1, |event| event.revision)
+        self.events.last().map_or(1, |event| event.revision).max(self.revision)
     }
 
     fn commit(&mut self) {
@@ -262,7 +287,7 @@ impl ReferenceStore {
 }
 
 const fn deadline(record: &KeyRecord) -> Option<Duration> {
-    if let Lifetime::Until { deadline, .. } = record.meta.lifetime { Some(deadline) } else { None }
+    if let Lifetime::Until(deadline) = record.meta.lifetime { Some(deadline) } else { None }
 }
 
 /// A range without keys counts as one key whose numbers are 0.

@@ -2,16 +2,14 @@
 
 use raft_core::error::Refusal;
 use raft_kv::KvMachine;
-use raft_kv::store::{
-    InlineList, KeyRange, KvQuery, Lifetime, Operation, Outcomes, QueryReply, StoreError, StoreStatus,
-};
+use raft_kv::store::{InlineList, KeyRange, KvQuery, Lifetime, Operation, Outcomes, QueryReply, StoreError};
 use raft_net_tcp::{Error, Rejection, ServerError};
 
 use super::command::expiry::wall_clock;
 use super::command::{OneOrMore, keys};
 use super::server_commands::ServerInfo;
 use super::{RedisServer, transaction};
-use crate::local::{Consistency, LocalError};
+use crate::local::{Consistency, LocalError, invalid, unexpected_reply};
 
 impl RedisServer {
     pub(super) async fn info(&self) -> Result<ServerInfo, LocalError> {
@@ -31,35 +29,27 @@ impl RedisServer {
 
     /// Returns at least one reply, and as many more as fit into a response. All are from the same state.
     ///
-    /// A key expires with the first entry after its deadline, which may be a tick away. If the wall clock shows that a key is overdue,
+    /// A key expires with the first entry after its date, which may be a tick away. If the wall clock shows that a key is overdue,
     /// an empty write makes the leader check that at once. So the clock of this server never decides that a key has expired.
     pub(super) async fn read(&self, queries: OneOrMore<&KvQuery>) -> Result<Vec<QueryReply>, LocalError> {
-        let (replies, status) = self.store.several(&queries).await?;
-        if !status.next_deadline.is_some_and(|deadline| is_overdue(deadline, &status)) {
-            return Ok(replies);
+        let read = |store: &KvMachine| {
+            let replies = store.read(&queries);
+            (replies, store.status().next_expiry.is_some_and(is_overdue) && may_read_overdue_key(store, &queries))
+        };
+        let (mut replies, may_be_overdue) = self.store.read(Consistency::Linearizable, read).await?;
+        if may_be_overdue {
+            Box::pin(self.store.write(InlineList::default())).await?;
+            replies = self.store.read(Consistency::Local, |store| store.read(&queries)).await?;
         }
-        let answered = queries.get(..replies.len()).unwrap_or_default();
-        Ok(Box::pin(self.read_after_expiry(answered, &status)).await.unwrap_or(replies))
-    }
-
-    /// Returns `None` if the queries concern no overdue key. After an error, the first replies are still linearizable.
-    async fn read_after_expiry(&self, queries: &[&KvQuery], status: &StoreStatus) -> Option<Vec<QueryReply>> {
-        if !self.store.read(Consistency::Local, |store| may_read_overdue_key(store, queries, status)).await.ok()? {
-            return None;
+        match &replies[..] {
+            [] => Err(unexpected_reply()),
+            [QueryReply::Malformed { what }] => Err(invalid(what)),
+            _ => Ok(replies.into()),
         }
-        // An entry expires a limited number of keys.
-        loop {
-            self.store.write(InlineList::default()).await.ok()?;
-            let later = self.store.status(Consistency::Local).await.ok()?;
-            if later.next_deadline.is_none_or(|deadline| deadline > later.now) {
-                break;
-            }
-        }
-        Some(self.store.several(queries).await.ok()?.0)
     }
 }
 
-fn may_read_overdue_key(store: &KvMachine, mut queries: &[&KvQuery], status: &StoreStatus) -> bool {
+fn may_read_overdue_key(store: &KvMachine, mut queries: &[&KvQuery]) -> bool {
     loop {
         let keys;
         (keys, queries) = match queries {
@@ -73,16 +63,16 @@ fn may_read_overdue_key(store: &KvMachine, mut queries: &[&KvQuery], status: &St
             _ => return true,
         };
         if let Some(QueryReply::Range(page)) = store.read(&[keys::names_in(keys, 1)]).pop()
-            && let Some(Lifetime::Until { deadline, .. }) = page.records.first().map(|record| record.meta.lifetime)
-            && is_overdue(deadline, status)
+            && let Some(Lifetime::Until(date)) = page.records.first().map(|record| record.meta.lifetime)
+            && is_overdue(date)
         {
             return true;
         }
     }
 }
 
-fn is_overdue(deadline: std::time::Duration, status: &StoreStatus) -> bool {
-    status.remaining(deadline, wall_clock()).is_zero()
+fn is_overdue(date: std::time::Duration) -> bool {
+    date <= wall_clock()
 }
 
 /// The first word is a code that clients act on, see `docs/REDIS.md`.

@@ -3,8 +3,6 @@
 //! Between `MULTI` and `EXEC`, commands are only queued. `EXEC` submits them as one transaction of the state machine,
 //! which first checks that no watched key has been written since `WATCH`. If a `WATCH` has failed, `EXEC` fails too, because a
 //! client may not look at the reply to `WATCH` (fault C7).
-//!
-//! The check of an existing key compares its block and its checksum. A revision would not do: after a restore, it is used again (fault C6).
 
 use bytes::Bytes;
 use raft_kv::store::{

@@ -657,6 +657,14 @@ pub(crate) static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
             .effect("A lease expires 100 ms before its deadline: two clients may hold the same lock.")
             .in_file("raft-kv/src/machine/store.rs")
             .replace("due_lease(time.now)", "due_lease(time.now + std::time::Duration::from_millis(100))"),
+        SeededBug::new("RevisionsRepeat", "K2")
+            .effect("The store continues with the revision of its backup: watches miss events, and fencing tokens fall.")
+            .in_file("raft-core/src/recovery/new_cluster.rs")
+            .replace("recovers: true", "recovers: false"),
+        SeededBug::new("LeaseExtendedAgain", "K4")
+            .effect("Each election extends a lease: that of a failed holder may never expire.")
+            .in_file("raft-kv/src/machine/timers.rs")
+            .replace("is_extended: true", "is_extended: false"),
         SeededBug::new("OldDeadlineStays", "I21")
             .effect("A key keeps its old timer when it is overwritten: a permanent value expires.")
             .in_file("raft-kv/src/machine/store.rs")

@@ -44,10 +44,16 @@ fn watchers_and_lock_holders_continue_on_servers_that_start_from_snapshots() {
 }
 
 #[test]
-fn the_clients_begin_again_after_a_restore_that_loses_revisions() {
-    let isolation = InjectedFault::Isolate { target: server(3), lasts: Time::secs(2) };
-    let restore = InjectedFault::Restore { target: server(3), down: Time::millis(200) };
-    let plan = compacting(world(3)).with(Time::secs(3), isolation).with(Time::millis(4_500), restore);
-    let observed = run_application("coordination", plan);
-    assert_eq!(observed.report.faults.get("restore"), Some(&1), "{:?}", observed.report.faults);
+fn k2_revisions_do_not_repeat_after_a_restore_or_a_forced_recovery_that_loses_some() {
+    let (target, down) = (server(3), Time::millis(200));
+    let isolation = InjectedFault::Isolate { target, lasts: Time::secs(2) };
+    for (name, fault) in [
+        ("restore", InjectedFault::Restore { target, down }),
+        ("forced recovery", InjectedFault::ForcedRecovery { target, down }),
+    ] {
+        let plan = compacting(world(3)).with(Time::secs(3), isolation.clone()).with(Time::millis(4_500), fault);
+        let observed = run_application("coordination", plan);
+        assert_eq!(observed.report.faults.get(name), Some(&1), "{:?}", observed.report.faults);
+        assert!(observed.client_events("before revision 36000000") > 0);
+    }
 }

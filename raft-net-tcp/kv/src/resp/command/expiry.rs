@@ -82,8 +82,8 @@ impl TimeFormat {
 
     /// Returns -1 for a key without an expiry of its own.
     pub(super) fn show(self, lifetime: Lifetime, status: &StoreStatus) -> i64 {
-        let Lifetime::Until { deadline, unix } = lifetime else { return -1 };
-        let time = millis(if self.is_date() { unix } else { status.remaining(deadline, wall_clock()) });
+        let Lifetime::Until(date) = lifetime else { return -1 };
+        let time = millis(if self.is_date() { date } else { date.saturating_sub(wall_clock().max(status.unix)) });
         time.saturating_add(self.unit_ms() / 2) / self.unit_ms()
     }
 
