@@ -292,6 +292,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         if self.node.leader() == Some(peer) {
             self.own_writes.window.messages_lost();
         }
+        self.forget_older_release(peer);
         self.handle(Event::Unreachable(peer));
     }
 
@@ -327,6 +328,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         while self.check_writes() {
             self.poll_panic();
             self.start_catch_up();
+            self.poll_trial();
             if self.due_bytes() > 0 {
                 self.send_batches();
             } else if self.may_continue_snapshot() {

@@ -49,6 +49,7 @@ mod removal;
 mod skips;
 mod stall;
 mod stop_check;
+mod trials;
 mod versions;
 
 use addresses::Contacts;
@@ -58,6 +59,7 @@ use removal::Removal;
 use skips::PanicReports;
 use stall::TaskTimer;
 use stop_check::StopCheck;
+use trials::Trial;
 use versions::VersionReports;
 
 #[derive(Debug)]
@@ -68,6 +70,7 @@ pub(super) struct Members {
     last_token: Token,
     contacts: Contacts,
     versions: VersionReports,
+    trial: Option<Trial>,
     panics: PanicReports,
     /// Leader only: a change to repeat as soon as the current one is committed, and the term in which it was deferred.
     deferred: Option<(Term, MembershipChange)>,
@@ -90,6 +93,7 @@ impl Members {
             last_token: Token { boot_id: boot_id.unwrap_or_default(), sequence: 0 },
             contacts: Contacts::default(),
             versions: VersionReports::default(),
+            trial: None,
             panics: PanicReports::default(),
             deferred: None,
             changes: 0,
@@ -202,6 +206,8 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         match &body.content {
             Content::Address => {}
             Content::AskVersions => self.send_cluster_message(from, None, Content::Address),
+            Content::Trial(token, payload) => self.on_trial(from, *token, payload),
+            Content::Tried(token, failed) => self.on_tried(from, *token, failed),
             // The node responds with a greeting.
             _ if !agrees => self.handle(Event::Message(message)),
             _ if self.is_halted() => {}

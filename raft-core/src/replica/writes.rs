@@ -209,7 +209,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         self.catch_up = CatchUp::Unknown;
         self.lag.reset();
         self.restart_clock();
-        self.forget_activation();
+        self.renew_version_reports();
         self.forget_rounds();
         self.growth.forget_reports();
         self.is_dropping_data = false;

@@ -15,7 +15,7 @@ use crate::types::message::recovery::RecoveryMessage;
 use crate::types::quorum::Configuration;
 use crate::types::settings::SharedSettings;
 use crate::types::{Digest, Entries, EntryMeta, Incarnation, LineageId, LogIndex, NodeId, Term};
-use cluster_request::ClusterMessage;
+use cluster_request::{ClusterMessage, Content};
 
 pub(crate) mod cluster_request;
 mod display;
@@ -128,6 +128,7 @@ impl Body {
     #[must_use]
     pub const fn carries_data(&self) -> bool {
         matches!(self, Self::AppendEntries(_) | Self::InstallSnapshot(_) | Self::Forward(_) | Self::Recovery(_))
+            || matches!(self, Self::Cluster(message) if matches!(message.content, Content::Trial(..)))
     }
 
     /// Whether only a leader sends this message.

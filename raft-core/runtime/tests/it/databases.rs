@@ -25,6 +25,8 @@ struct File {
     is_full: bool,
     has_reader: bool,
     applied: u64,
+    /// A changed release adds this to each new row.
+    bonus: u64,
 }
 
 /// The command that deletes all earlier rows.
@@ -74,7 +76,7 @@ impl Database for Table {
     }
 
     fn apply(&mut self, row: u64) -> Result<(), Cause> {
-        self.uncommitted.push(row);
+        self.uncommitted.push(row + self.file.lock().unwrap().bonus);
         assert_ne!(row, PANIC);
         if row == INVALID {
             return Err("a constraint is violated".into());
@@ -117,6 +119,11 @@ impl Database for Table {
     fn next_deadline(&self) -> Result<Option<Duration>, Cause> {
         assert!(!self.rows().contains(&ENDLESS));
         Ok(None)
+    }
+
+    fn checksum(&self) -> Result<u64, Cause> {
+        let rows = [self.rows(), self.uncommitted.clone()].concat();
+        Ok(rows.into_iter().fold(0, |sum, row| if row == DELETE { 0 } else { sum.wrapping_add(row) }))
     }
 
     fn size(&self) -> Result<Option<u64>, Cause> {
@@ -189,6 +196,20 @@ async fn s12_a_restart_applies_nothing_again_and_a_new_server_gets_a_snapshot() 
     let new = cluster.add_server().await.with_timeout(PATIENCE);
     assert_eq!(new.read(Table::rows).await.unwrap(), rows);
     assert_eq!([1, 2].map(|id| file(NodeId(id)).lock().unwrap().applied), [rows.len() as u64, 0]);
+}
+
+#[tokio::test]
+async fn a1_a_database_that_replays_lost_transactions_differently_serves_nothing() {
+    let (mut cluster, file) = start(1).await;
+    let file = file(NodeId(1));
+    cluster.server(1).with_timeout(PATIENCE).write(100).await.unwrap();
+    cluster.server(1).shutdown().await.unwrap();
+    *file.lock().unwrap() = File { bonus: 1, ..File::default() };
+    let changed = cluster.restart(1).await;
+    assert!(changed.read_local(Table::rows).await.is_err());
+    assert!(matches!(changed.stopped().await, ServerError::Halted(Fault::ReplayDiffers { .. })));
+    file.lock().unwrap().bonus = 0;
+    assert_eq!(cluster.restart(1).await.with_timeout(PATIENCE).read(Table::rows).await.unwrap(), [100]);
 }
 
 #[tokio::test]

@@ -20,6 +20,8 @@ enum NewCommand {
     /// In the previous release, this command only sleeps.
     Sleep(Duration),
     Pop,
+    /// `version_of` forgets this command.
+    Clear,
 }
 
 impl Application for SortedJournal {
@@ -33,6 +35,7 @@ impl Application for SortedJournal {
             NewCommand::Push(number) | NewCommand::PushPadded(number, ..) => self.0.push(number),
             NewCommand::Sleep(_) => self.0.push(0),
             NewCommand::Pop => drop(self.0.pop()),
+            NewCommand::Clear => self.0.clear(),
         }
         self.0.len()
     }
@@ -90,6 +93,26 @@ async fn a3_an_unused_field_halts_no_old_server_and_allows_a_rollback() {
     let rolled_back = cluster.restart(follower.id()).await.with_timeout(PATIENCE);
     for old in [leader, rolled_back] {
         assert_eq!(old.read(|journal| journal.0.clone()).await.unwrap(), [7]);
+    }
+}
+
+#[tokio::test]
+async fn a3_a_command_that_version_of_forgets_halts_no_old_server() {
+    let (mut cluster, leader, follower) = three().await;
+    leader.write(Command::Push(1)).await.unwrap();
+    let new = cluster.restart_as(follower.id(), SortedJournal::default()).await.with_timeout(PATIENCE);
+    for leader in [leader.id(), new.id()] {
+        wait_until("it leads", async || {
+            status(&new).leader == Some(leader) || new.transfer_leadership(Some(leader)).await.is_ok()
+        })
+        .await;
+        let push = |number| new.write(NewCommand::Push(number));
+        let (first, cleared, second) = tokio::join!(push(2), new.write(NewCommand::Clear), push(3));
+        assert_eq!(first.unwrap() + 1, second.unwrap());
+        assert!(matches!(cleared, Err(Error::NotApplied(Rejection::Refused(Refusal::InactiveVersion { version: 2 })))));
+    }
+    for old in [leader, cluster.restart(follower.id()).await.with_timeout(PATIENCE)] {
+        assert_eq!(old.read(|journal| journal.0.clone()).await.unwrap(), [1, 2, 3, 2, 3]);
     }
 }
 

@@ -6,6 +6,7 @@
 //! A report cannot prevent an operator from starting an old release a moment later. That server then stops, and keeps its files.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use crate::replica::Replica;
 use crate::traits::state_machine::StateMachine;
@@ -26,6 +27,8 @@ pub(super) struct VersionReports {
     asked: BTreeMap<NodeId, u64>,
     /// The last activation that this server has appended in its current term as the leader.
     activation: LogIndex,
+    /// The tick of the last change of the leader.
+    leader_changed: u64,
 }
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
@@ -54,8 +57,39 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         })
     }
 
-    pub(in crate::replica) fn forget_activation(&mut self) {
+    pub(in crate::replica) fn renew_version_reports(&mut self) {
         self.members.versions.activation = LogIndex(0);
+        self.members.versions.leader_changed = self.node.now();
+        if self.awaits_versions() {
+            self.ask_for_versions();
+        }
+    }
+
+    /// Writes must not wait for an older release that has stopped.
+    pub(in crate::replica) fn forget_older_release(&mut self, peer: NodeId) {
+        let own = self.facts.versions;
+        self.members.versions.reports.retain(|id, (versions, _)| *id != peer || versions.newest >= own.newest);
+    }
+
+    /// Empty unless a member that responds has an older release than this server, which supports the active version.
+    pub(super) fn members_with_oldest_release(&self) -> Vec<NodeId> {
+        if !self.may_activate() {
+            return Vec::new();
+        }
+        let older_versions = self.active_version()..self.facts.versions.newest;
+        let older = (self.members.versions.reports.iter())
+            .map(|(id, (versions, _))| (*id, versions.newest))
+            .filter(|(id, newest)| older_versions.contains(newest) && self.node.configuration().is_member(*id));
+        let oldest = older.clone().map(|(_, newest)| newest).min();
+        older.filter(|(_, newest)| Some(*newest) == oldest).map(|(id, _)| id).collect()
+    }
+
+    /// After a start or a partition, this server lacks reports. It waits for them for an election timeout, once it has a leader.
+    pub(super) fn awaits_versions(&self) -> bool {
+        let VersionReports { reports, leader_changed, .. } = &self.members.versions;
+        self.may_activate()
+            && self.node.now().saturating_sub(*leader_changed) < self.election_timeouts(1)
+            && self.node.configuration().members().iter().any(|id| *id != self.node.id() && !reports.contains_key(id))
     }
 
     pub(super) fn record_versions(&mut self, from: NodeId, versions: Versions) {
@@ -67,13 +101,20 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     }
 
     pub(super) fn tick_versions(&mut self) {
-        let (id, now, lifetime) = (self.node.id(), self.node.now(), self.election_timeouts(REPORT_TIMEOUTS));
+        let now = self.node.now();
+        let lifetime = self.election_timeouts(REPORT_TIMEOUTS);
         self.members.versions.reports.retain(|_, (_, received)| now.saturating_sub(*received) < lifetime);
         self.members.versions.asked.retain(|_, asked| now.saturating_sub(*asked) < lifetime);
-        if self.may_activate() && now.saturating_sub(1).is_multiple_of(self.election_timeouts(1)) {
-            for to in self.node.configuration().members().into_iter().filter(|to| *to != id) {
-                self.send_cluster_message(to, self.contact(id), Content::AskVersions);
-            }
+        let is_due = self.may_activate() && now.saturating_sub(1).is_multiple_of(self.election_timeouts(1));
+        if is_due || (self.awaits_versions() && self.is_heartbeat_due()) {
+            self.ask_for_versions();
+        }
+    }
+
+    fn ask_for_versions(&mut self) {
+        let id = self.node.id();
+        for to in self.node.configuration().members().into_iter().filter(|to| *to != id) {
+            self.send_cluster_message(to, self.contact(id), Content::AskVersions);
         }
     }
 

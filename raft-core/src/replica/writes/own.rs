@@ -37,6 +37,12 @@ pub(crate) struct OwnWrites {
     /// The payloads of the batches with the numbers from `floor` on.
     sent: VecDeque<(Bytes, Requests, Cost)>,
     floor: u64,
+    /// Whether an unsent batch must pass a trial (`members/trials.rs`).
+    pub(crate) needs_trials: bool,
+    /// The number of batches at the front of `unsent` whose trial has begun. They accept no more commands.
+    trials_begun: usize,
+    /// The number of those whose trial has ended.
+    trials_ended: usize,
     /// Size of the commands in `unsent` and `sent`.
     bytes: usize,
     pub(crate) window: SendWindow,
@@ -55,7 +61,20 @@ pub(crate) struct Cost {
 impl OwnWrites {
     pub(crate) fn new(id: NodeId, boot_id: u64, limits: &Limits) -> Self {
         let (unsent, sent, window) = (VecDeque::new(), VecDeque::new(), SendWindow::starting_at(1));
-        Self { id, boot_id, since: None, unsent, sent, floor: 1, bytes: 0, window, load: PendingLoad::new(limits) }
+        Self {
+            id,
+            boot_id,
+            since: None,
+            unsent,
+            sent,
+            floor: 1,
+            needs_trials: false,
+            trials_begun: 0,
+            trials_ended: 0,
+            bytes: 0,
+            window,
+            load: PendingLoad::new(limits),
+        }
     }
 
     pub(crate) const fn bytes(&self) -> usize {
@@ -78,7 +97,7 @@ impl OwnWrites {
         let has_room = |(batch, _, sum): &(Batch, Requests, Cost)| {
             batch.len().saturating_add(cost) <= max_batch_bytes && sum.work.saturating_add(work) <= BATCH_WORK_MAX
         };
-        if !self.unsent.back().is_some_and(has_room) {
+        if self.unsent.len() == self.trials_begun || !self.unsent.back().is_some_and(has_room) {
             self.unsent.push_back((Batch::default(), Vec::new(), Cost::default()));
         }
         if let Some((batch, requests, sum)) = self.unsent.back_mut() {
@@ -91,11 +110,31 @@ impl OwnWrites {
         }
     }
 
+    /// Returns the payload and the requests of the first batch that has not passed a trial.
+    pub(crate) fn begin_trial(&mut self) -> Option<(Bytes, Requests)> {
+        let (batch, requests, ..) = self.unsent.get(self.trials_ended)?;
+        self.trials_begun = self.trials_ended.saturating_add(1);
+        Some((batch.clone().into_payload(), requests.clone()))
+    }
+
+    pub(crate) const fn end_trial(&mut self) {
+        self.trials_ended = self.trials_begun;
+    }
+
+    /// The number of unsent batches that wait for no trial.
+    fn sendable(&self) -> usize {
+        if self.needs_trials { self.trials_ended } else { self.unsent.len() }
+    }
+
     /// The sizes of the payloads that [`next_payload`](Self::next_payload) would return.
     pub(crate) fn due_sizes(&self) -> impl Iterator<Item = usize> {
         let position = self.window.next().map(|number| self.position(number));
         position.into_iter().flat_map(|position| {
-            let unsent = self.unsent.iter().map(|(batch, ..)| batch.len().saturating_add(Batch::HEADER_LEN));
+            let unsent = self
+                .unsent
+                .iter()
+                .take(self.sendable())
+                .map(|(batch, ..)| batch.len().saturating_add(Batch::HEADER_LEN));
             self.sent.iter().skip(position).map(|(payload, ..)| payload.len()).chain(unsent)
         })
     }
@@ -108,7 +147,7 @@ impl OwnWrites {
         if self.position(number) < self.sent.len() {
             return true;
         }
-        match self.unsent.len() {
+        match self.sendable() {
             0 => false,
             1 if self.sent.len() >= PARTIAL_BATCHES_MAX => false,
             _ => self.sent.iter().map(|(payload, ..)| payload.len()).sum::<usize>() < max_inflight_bytes,
@@ -124,8 +163,12 @@ impl OwnWrites {
             mark!(BatchResent);
             header.replace_in(payload, stamp);
             payload.clone()
+        } else if self.sendable() == 0 {
+            return None;
         } else {
             let (batch, requests, cost) = self.unsent.pop_front()?;
+            self.trials_begun = self.trials_begun.saturating_sub(1);
+            self.trials_ended = self.trials_ended.saturating_sub(1);
             let payload = batch.into_numbered_payload(&header, stamp);
             self.sent.push_back((payload.clone(), requests, cost));
             payload
@@ -245,6 +288,9 @@ impl OwnWrites {
                 self.load.remove(cost.load);
             }
         }
+        for count in [&mut self.trials_begun, &mut self.trials_ended] {
+            *count = self.unsent.iter().take(*count).filter(|(batch, ..)| !batch.is_empty()).count();
+        }
         self.unsent.retain(|(batch, ..)| !batch.is_empty());
     }
 
@@ -327,6 +373,19 @@ mod tests {
         assert!(Commands::of(entry.payload.bytes()).eq([[4]]));
         assert_eq!(admit(&mut writes, &mut ApplyState::new(), &entry), Some([Some(RequestId(4))].into()));
         assert_eq!(writes.bytes(), 0);
+    }
+
+    #[test]
+    fn a3_a_trial_releases_only_its_own_commands() {
+        let mut writes = OwnWrites { needs_trials: true, ..writes(7, 5) };
+        writes.begin_trial().unwrap();
+        writes.cancel(|request| request.0 <= 2, &mut VecDeque::new());
+        writes.end_trial();
+        assert_eq!(writes.due_sizes().count(), 0);
+        writes.begin_trial().unwrap();
+        writes.end_trial();
+        assert!(Commands::of(next_entry(&mut writes, 1).payload.bytes()).eq([[3], [4]]));
+        assert_eq!(writes.next_payload(LogIndex(0), &Stamp::default()), None);
     }
 
     #[test]

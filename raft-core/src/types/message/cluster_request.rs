@@ -1,8 +1,10 @@
 //! Requests that change the members or the leader, and their messages. `replica/members.rs` explains the protocol.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::types::entry::skip::ApplyStep;
@@ -97,6 +99,10 @@ pub(crate) enum Content {
     AskRecord(LogIndex),
     /// The sender awaits a decision about this step (`replica/members/skips.rs`).
     Blocked(ApplyStep),
+    /// Asks an older release to decode the payload of a batch (`replica/members/trials.rs`).
+    Trial(Token, Bytes),
+    /// The response: the positions of the commands that have failed.
+    Tried(Token, Vec<usize>),
 }
 
 /// The state of a server, for the check whether another one may be stopped (`replica/members/stop_check.rs`), and for a
@@ -225,6 +231,8 @@ impl fmt::Display for ClusterMessage {
                 write!(f, "request {}: {}{change}", token.sequence, if version.is_some() { "" } else { "check " })
             }
             Content::Blocked(step) => write!(f, "blocked at {step}"),
+            Content::Trial(token, _) => write!(f, "trial {}?", token.sequence),
+            Content::Tried(token, failed) => write!(f, "trial {}: {} failed", token.sequence, failed.len()),
             Content::Shortage(shortage) => write!(f, "shortage: {shortage:?}"),
             Content::Response(response) => write!(f, "response {}: {:?}", response.token.sequence, response.verdict),
         }

@@ -3,6 +3,7 @@
 use raft_core::config::MembershipChange;
 use raft_core::error::{DecodeError, Fault, Refusal, RestoreError, StartError, UnsupportedVersion};
 use raft_core::machine::{CommandNeeds, FrozenState, Position, SnapshotReader, Versions};
+use raft_core::message::Body;
 use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::status::PendingUpgrade;
 use raft_core::{Bytes, Digest, LogIndex, MemStorage, NodeId, StateMachine};
@@ -115,6 +116,20 @@ fn v2_a_command_is_refused_until_its_version_is_active() {
     assert_eq!(servers.call(3, ACTIVATE), Outcome::Done);
     assert!(is_applied(&servers.write(2, &[2])));
     assert_events(&mut servers, 2, &["command 1", "command 1", "command 1", "migration 2", "command 2"]);
+}
+
+#[test]
+fn a3_a_write_waits_for_its_trial_but_not_for_an_old_server_that_is_down() {
+    let mut servers = upgraded(&[1, 2]);
+    servers.is_lost = |message| matches!(message.body, Body::Cluster(_)) && message.body.carries_data();
+    servers.restart(2);
+    let request = servers.submit(2, &[1]);
+    servers.run(100);
+    assert!(!servers.outcomes.contains_key(&request));
+    servers.is_lost = |_| false;
+    assert!(is_applied(&servers.outcome(request)));
+    servers.stop(3);
+    assert!(is_applied(&servers.write(2, &[1])));
 }
 
 #[test]

@@ -1,0 +1,71 @@
+//! Keeps commands that an older release cannot decode out of the log, even if they declare too low a version (fault A3).
+//!
+//! Only the older release has the older types. So while a member runs it, the origin of a batch first sends the batch there. That
+//! *trial* has no effect: the member decodes the commands, and returns the positions of those that fail. The origin refuses these, and
+//! releases the others. This costs one round trip per batch, and only during an upgrade.
+//!
+//! A member that is down cannot be asked, and must not stop the writes. If it returns with the old release and fails on an entry, it
+//! halts and keeps its files (`apply/decoding.rs`).
+
+use alloc::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::replica::Replica;
+use crate::replica::writes::own::Requests;
+use crate::traits::state_machine::StateMachine;
+use crate::traits::storage::Storage;
+use crate::traits::transport::Transport;
+use crate::types::NodeId;
+use crate::types::entry::batch::Commands;
+use crate::types::error::Refusal;
+use crate::types::message::cluster_request::{Content, Token};
+
+/// A batch that awaits the response of an older release.
+#[derive(Debug)]
+pub(super) struct Trial {
+    token: Token,
+    payload: Bytes,
+    requests: Requests,
+    /// The tick at which the batch is sent, or sent again.
+    due: u64,
+}
+
+impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
+    /// Decides whether batches need a trial, and sends the one that is due.
+    pub(in crate::replica) fn poll_trial(&mut self) {
+        let receivers = self.members_with_oldest_release();
+        self.own_writes.needs_trials = !receivers.is_empty() || self.awaits_versions();
+        if receivers.is_empty() {
+            self.members.trial = None;
+        } else if self.members.trial.is_none()
+            && let Some((payload, requests)) = self.own_writes.begin_trial()
+        {
+            self.members.trial = Some(Trial { token: self.members.next_token(), payload, requests, due: 0 });
+        }
+        let Some(trial) = self.members.trial.as_mut().filter(|trial| trial.due <= self.node.now()) else { return };
+        trial.due = self.node.now().saturating_add(self.node.config().retry_ticks(trial.payload.len()).into());
+        let content = Content::Trial(trial.token, trial.payload.clone());
+        receivers.iter().for_each(|to| self.send_cluster_message(*to, None, content.clone()));
+    }
+
+    pub(super) fn on_trial(&mut self, from: NodeId, token: Token, payload: &[u8]) {
+        let mut commands = Commands::of(payload);
+        // The log decides about a command that declares a later version, because the activation may precede it.
+        let failed = commands.with_conditions().enumerate().filter(|(_, (condition, command))| {
+            condition.is_none_or(|it| it.version <= self.facts.versions.newest) && M::check_command(command).is_err()
+        });
+        let positions = failed.map(|(position, _)| position).collect();
+        self.send_cluster_message(from, None, Content::Tried(token, positions));
+    }
+
+    pub(super) fn on_tried(&mut self, from: NodeId, token: Token, failed: &[usize]) {
+        // The sender may have been upgraded in the meantime.
+        let is_oldest = self.members_with_oldest_release().contains(&from);
+        let Some(trial) = self.members.trial.take_if(|trial| is_oldest && trial.token == token) else { return };
+        let refused: BTreeSet<_> = failed.iter().filter_map(|position| *trial.requests.get(*position)?).collect();
+        let refusal = Refusal::InactiveVersion { version: self.facts.versions.newest };
+        self.own_writes.refuse_unsent(|request| refused.contains(&request), refusal, &mut self.replies);
+        self.own_writes.end_trial();
+    }
+}
