@@ -55,8 +55,9 @@ enum ChainCommand {
     Prove(prove::ProveArgs),
     /// Check a proof, without the chain
     Check(prove::CheckArgs),
-    /// Print one line of JSON per block: height, term, kind, hash, prev_hash, and its transactions or other content. If
-    /// old blocks were deleted, the keys and values of the snapshot replace them, one per line: snapshot, key, value
+    /// Print one line of JSON per block: height, term, kind, hash, prev_hash, its transactions or other content, and committed,
+    /// which is false if the cluster may have replaced the block. If old blocks were deleted, the keys and values of the snapshot replace
+    /// them, one per line: snapshot, key, value
     Export {
         /// Directory of a stopped server, or a copy of it
         dir: PathBuf,
@@ -136,13 +137,7 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
             is_complete &= print_gap(&inspection, next, block.height.prev(), output, &mut print)?;
         }
         next = block.height.next();
-        let is_skipped = skipped.contains(&block.height);
-        print(match output {
-            ChainOutputFormat::Text if is_skipped => format!("{}\n  {SKIPPED}", text::block(&block)),
-            ChainOutputFormat::Text => text::block(&block),
-            ChainOutputFormat::Json if is_skipped => merged(text::json(&block), json!({ "skipped": true })).to_string(),
-            ChainOutputFormat::Json => text::json(&block).to_string(),
-        })?;
+        print(marked(&block, inspection.is_committed(block.height), skipped.contains(&block.height), output))?;
     }
     let snapshot = inspection.snapshot().map_or(LogIndex(0), |meta| meta.last_included_index);
     if next <= snapshot.min(to) {
@@ -162,6 +157,19 @@ fn show(dir: &Path, range: HeightRange, output: ChainOutputFormat) -> Result<(),
             "{} is damaged, and blocks may be missing. For details: chain verify",
             dir.display()
         ))),
+    }
+}
+
+fn marked(block: &FoundBlock, is_committed: bool, is_skipped: bool, output: ChainOutputFormat) -> String {
+    match output {
+        ChainOutputFormat::Text => {
+            let marks = [(!is_committed).then_some(UNCONFIRMED), is_skipped.then_some(SKIPPED)];
+            marks.into_iter().flatten().fold(text::block(block), |text, mark| text + "\n  " + mark)
+        }
+        ChainOutputFormat::Json => {
+            let json = merged(text::json(block), json!({ "committed": is_committed }));
+            if is_skipped { merged(json, json!({ "skipped": true })) } else { json }.to_string()
+        }
     }
 }
 
@@ -232,6 +240,8 @@ fn missing_blocks(inspection: &Inspection, first: LogIndex, last: LogIndex) -> S
 fn print_note(text: &str) {
     print_error(&format!("chain: {text}"));
 }
+
+const UNCONFIRMED: &str = "not known to be committed: the cluster may have replaced this block";
 
 const SKIPPED: &str = "skipped: these requests are a copy, or their server had abandoned them";
 

@@ -17,8 +17,7 @@ pub(super) struct ProveArgs {
     /// Height of the block to prove
     #[arg(required_unless_present = "since")]
     height: Option<u64>,
-    /// Prove for the chain that ends with this block. Choose a committed one: the last blocks of a log may still be
-    /// replaced [default: the last block]
+    /// Prove for the chain that ends with this block [default: the last committed block]
     #[arg(long, value_name = "HEIGHT")]
     at: Option<u64>,
     /// Prove that the chain continues an older one: a file with the head of that chain, or with a proof for it
@@ -115,7 +114,7 @@ fn tree(args: &ProveArgs, inspection: &Inspection) -> Result<Tree, ChainError> {
         )));
     }
     let last = last_block(inspection);
-    let end = args.at.map_or(last, LogIndex);
+    let end = args.at.map_or(inspection.last_committed().max(LogIndex(args.height.unwrap_or(0))), LogIndex);
     if end > last {
         return Err(no_block(end, last));
     }
@@ -128,6 +127,11 @@ fn tree(args: &ProveArgs, inspection: &Inspection) -> Result<Tree, ChainError> {
         return Err(ChainError::Invalid(format!(
             "a proof needs every block from 0, but {}. Use the directory of a server that was always started with --archive",
             missing_blocks(inspection, first, last)
+        )));
+    }
+    if !inspection.is_committed(end) {
+        return Err(ChainError::Invalid(format!(
+            "block {end} is not known to be committed. Let this server catch up, or use the directory of another one"
         )));
     }
     let bar = progress_bar("{wide_bar} {pos}/{len} blocks, {eta} left", 0);

@@ -20,6 +20,11 @@ fn text(path: &Path) -> &str {
 
 /// A log of 40 blocks in small segments, with a snapshot of block 30.
 fn log_directory(archive: bool) -> tempfile::TempDir {
+    log_with(archive, None, 40)
+}
+
+/// With `received`, the snapshot is that of another chain, at this height.
+fn log_with(archive: bool, received: Option<u64>, committed: u64) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let disk = FileDisk::open(dir.path(), || ()).unwrap();
     let (members, options) = (Configuration::new([NodeId(1)]), LogOptions { segment_bytes: 2000, archive });
@@ -38,8 +43,8 @@ fn log_directory(archive: bool) -> tempfile::TempDir {
         let entry = Entry { index: LogIndex(height), term: Term(1), payload };
         write(&mut log, WriteOp::Append { entries: [entry].into(), digests: None });
     }
-    let (index, term, state) = (LogIndex(30), Term(1), Some(Digest([5; 32])));
-    let digest = log.digest(index).unwrap();
+    let (index, term, state) = (LogIndex(received.unwrap_or(30)), Term(1), Some(Digest([5; 32])));
+    let digest = received.map_or_else(|| log.digest(index).unwrap(), |_| Some(Digest([6; 32])));
     let configuration = members.clone();
     let meta = SnapshotMeta {
         last_included_index: index,
@@ -51,7 +56,8 @@ fn log_directory(archive: bool) -> tempfile::TempDir {
     };
     let chunk = SnapshotChunk { meta, offset: 0, data: b"the state".as_slice().into(), done: true };
     write(&mut log, WriteOp::SnapshotChunk(chunk.into()));
-    write(&mut log, WriteOp::InstallSnapshot { index, keep_from: Some(LogIndex(31)) });
+    write(&mut log, WriteOp::InstallSnapshot { index, keep_from: received.is_none().then_some(LogIndex(31)) });
+    log.seal(LogIndex(committed));
     log.into_disk().shutdown().unwrap();
     // Opening the log deletes the segments that the snapshot covers.
     let disk = FileDisk::open(dir.path(), || ()).unwrap();
@@ -104,6 +110,20 @@ fn the_chain_of_a_killed_server_is_verified_shown_and_exported() {
     assert!(!ran.stdout.contains("block 2 "), "{}", ran.stdout);
     let ran = chain(&["show", text(&dir), "--from", "99999"]);
     assert!(ran.status.success() && ran.stdout.is_empty() && ran.stderr.contains("the last block is "));
+}
+
+#[test]
+fn c9_a_block_that_may_be_replaced_is_marked_and_not_proved() {
+    for (received, committed, first_marked) in [(None, 33, 34), (None, 0, 31), (Some(50), 50, 1), (Some(38), 38, 1)] {
+        let dir = log_with(true, received, committed);
+        let dir = text(dir.path());
+        chain(&["verify", dir]).code(0);
+        for block in chain(&["export", dir]).lines() {
+            assert_eq!(block["committed"], block["height"].as_u64().unwrap() < first_marked, "{received:?}: {block}");
+        }
+        chain(&["show", dir, "--from=35", "--to=35"]).prints("not known to be committed");
+        chain(&["prove", dir, "35"]).code(1).logs("not known to be committed");
+    }
 }
 
 #[test]

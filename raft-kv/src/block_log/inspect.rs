@@ -192,6 +192,19 @@ impl Inspection {
         self.map.ranges()
     }
 
+    /// Whether the files prove that the block at this height is committed: with the seal, a snapshot or a state digest. The cluster may
+    /// have committed any other block too, or may have replaced it (fault C9).
+    #[must_use]
+    pub fn is_committed(&self, height: LogIndex) -> bool {
+        height == LogIndex(0) || self.map.committed().any(|heights| heights.contains(&height))
+    }
+
+    /// The last block that [is committed](Self::is_committed).
+    #[must_use]
+    pub fn last_committed(&self) -> LogIndex {
+        self.map.committed().last().map_or(LogIndex(0), |heights| *heights.end())
+    }
+
     /// Returns the block at this height if it was found.
     ///
     /// # Errors

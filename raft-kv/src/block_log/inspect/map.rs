@@ -1,5 +1,7 @@
 //! Positions of blocks in a chain with gaps: 8 bytes per block.
 
+use std::ops::RangeInclusive;
+
 use raft_core::{Digest, LogIndex};
 
 /// Runs are not empty and are in ascending order. Two runs are adjacent only if the hash between them is unknown.
@@ -13,6 +15,8 @@ struct BlockRun {
     first: u64,
     before: Option<Digest>,
     positions: Vec<u64>,
+    /// The blocks up to this height are committed. That proves nothing about an earlier run, which may end with overruled blocks.
+    committed: LogIndex,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +32,9 @@ impl BlockMap {
         self.truncate(height);
         match self.runs.last_mut() {
             Some(run) if run.end() == height.0 && before.is_some() => run.positions.push(position),
-            _ => self.runs.push(BlockRun { first: height.0, before, positions: vec![position] }),
+            _ => {
+                self.runs.push(BlockRun { first: height.0, before, positions: vec![position], committed: LogIndex(0) })
+            }
         }
     }
 
@@ -36,11 +42,23 @@ impl BlockMap {
         while let Some(run) = self.runs.last_mut() {
             let kept = usize::try_from(from.0.saturating_sub(run.first)).unwrap_or(usize::MAX);
             run.positions.truncate(kept);
+            run.committed = run.committed.min(from.prev());
             if !run.positions.is_empty() {
                 return;
             }
             self.runs.pop();
         }
+    }
+
+    /// Records that the block which is now at this height is committed.
+    pub(super) fn commit(&mut self, height: LogIndex) {
+        if let Some(run) = self.runs.iter_mut().rfind(|run| (run.first..run.end()).contains(&height.0)) {
+            run.committed = run.committed.max(height);
+        }
+    }
+
+    pub(super) fn committed(&self) -> impl Iterator<Item = RangeInclusive<LogIndex>> + '_ {
+        self.runs.iter().map(|run| LogIndex(run.first)..=run.committed).filter(|heights| !heights.is_empty())
     }
 
     pub(super) fn locate(&self, height: LogIndex) -> Option<(u64, PrevBlock)> {

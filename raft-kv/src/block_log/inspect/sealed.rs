@@ -40,6 +40,8 @@ impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
             let what = "the seal records that the log ends in this segment, but it is missing";
             self.report(FindingSeverity::Damage, &segment_name(seal.end.segment), None, what.into());
             self.lose_replay();
+        } else {
+            self.map.commit(seal.commit_index);
         }
     }
 

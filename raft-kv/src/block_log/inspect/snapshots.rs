@@ -5,6 +5,7 @@ use raft_core::storage::SnapshotMeta;
 use raft_core::{Digest, LogIndex};
 
 use super::super::block_reader::BlockReader;
+use super::super::frame::BlockRef;
 use super::super::segments::{RECEIVING, find_segment, is_snapshot, snapshot_name};
 use super::FindingSeverity;
 use super::walk::SegmentWalk;
@@ -37,6 +38,18 @@ fn invalid_checksum(chunk: &StoredChunk) -> String {
 }
 
 impl<P: FnMut(u64, u64)> SegmentWalk<'_, P> {
+    pub(super) fn install(&mut self, meta: SnapshotMeta, keep_from: Option<LogIndex>) {
+        let index = meta.last_included_index;
+        if keep_from.is_none() {
+            // The log discarded all blocks. If they were another chain, a gap must separate them from the later ones (fault C9).
+            let is_same_chain = self.hash_of(index) == meta.digest;
+            self.map.truncate(if is_same_chain { index.next() } else { index });
+            self.last = Some(BlockRef::last_in(&meta));
+        }
+        self.map.commit(index);
+        self.installed = Some(meta);
+    }
+
     pub(super) fn snapshots(&mut self) {
         let files = self.disk.files();
         let installed = self.installed.clone();

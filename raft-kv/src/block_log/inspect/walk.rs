@@ -1,8 +1,9 @@
 //! Inspection of segments, which continues behind damage.
 
-use raft_core::LogIndex;
 use raft_core::error::StorageError;
+use raft_core::message::StateDigest;
 use raft_core::storage::{HardState, Incarnation, SnapshotMeta};
+use raft_core::{LogIndex, Payload};
 
 use super::super::OpenError;
 use super::super::frame::{
@@ -361,17 +362,12 @@ impl<'a, P: FnMut(u64, u64)> SegmentWalk<'a, P> {
                 }
             }
             self.map.append(entry.index, position, self.last.map(|last| last.hash));
+            if let Payload::StateDigest(record) = &entry.payload {
+                // Only a committed block is applied.
+                StateDigest::from_bytes(record).inspect(|record| self.map.commit(record.index));
+            }
             self.last = Some(BlockRef { height: entry.index, term: entry.term, hash });
         }
-    }
-
-    fn install(&mut self, meta: SnapshotMeta, keep_from: Option<LogIndex>) {
-        if keep_from.is_none() {
-            // The log discarded all blocks. Up to the snapshot, they may have been another chain.
-            self.map.truncate(meta.last_included_index.next());
-            self.last = Some(BlockRef::last_in(&meta));
-        }
-        self.installed = Some(meta);
     }
 
     pub(super) fn lose_replay(&mut self) {
