@@ -30,7 +30,7 @@ use tokio::time::sleep;
 use tracing::info;
 
 use crate::buffer_budget::BufferBudget;
-use crate::tls::{CertificateOwner, Socket};
+use crate::tls::{PeerCertificate, Socket};
 use crate::wire::frame::{FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 use crate::wire::handshake::{
     self, HandshakeError, HandshakePolicy, HandshakeRefusal, Hello, Lane, PeerIdentity, Role, ServerConnection,
@@ -137,7 +137,7 @@ impl Tcp {
         let endpoint = Endpoint { tcp: self.0.clone(), status: inbox.status(), inbox, policy };
         spawn_local(endpoint.clone().maintain_peers());
         let accepted = endpoint.clone();
-        let accepting = listener.accept(move |socket, owner| accepted.clone().identify(socket, owner));
+        let accepting = listener.accept(move |socket, certificate| accepted.clone().identify(socket, certificate));
         // The task first runs after the storage is open, so a start that fails logs only its error.
         let accepting = spawn_local(async move {
             info!("listens on {address}");
@@ -220,10 +220,10 @@ impl Tcp {
 
 impl Endpoint {
     /// Receives the hello of a new connection, and starts the task that serves it.
-    async fn identify(self, mut socket: Socket, owner: Option<CertificateOwner>) -> Result<(), HandshakeError> {
+    async fn identify(self, mut socket: Socket, certificate: Option<PeerCertificate>) -> Result<(), HandshakeError> {
         let mut frames = FrameReader::new(HANDSHAKE_FRAME_BYTES_MAX);
         let hello = handshake::receive_hello(&mut socket, &mut frames).await?;
-        let peer = match self.admit(&hello, owner) {
+        let peer = match self.admit(&hello, certificate) {
             Ok(peer) => peer,
             Err(refusal) => return handshake::refuse(&mut socket, refusal).await,
         };
@@ -241,8 +241,8 @@ impl Endpoint {
         Ok(())
     }
 
-    fn admit(&self, hello: &Hello, owner: Option<CertificateOwner>) -> Result<PeerIdentity, HandshakeRefusal> {
-        let peer = self.policy.admit(hello, owner)?;
+    fn admit(&self, hello: &Hello, certificate: Option<PeerCertificate>) -> Result<PeerIdentity, HandshakeRefusal> {
+        let peer = self.policy.admit(hello, certificate)?;
         match peer {
             PeerIdentity::Server(server, lane) if lock(&self.tcp.peers).has_room_for(server, lane) => Ok(peer),
             PeerIdentity::Server(..) => Err(HandshakeRefusal::TooManyConnections),

@@ -58,16 +58,24 @@ pub enum CertificateOwner {
     Client(u64),
 }
 
-/// With TLS, also returns the owner of the other side's certificate.
+/// The verified certificate of the other side.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerCertificate {
+    pub(crate) owner: CertificateOwner,
+    /// A checksum. It covers the signature, so only the authority can choose it.
+    pub(crate) fingerprint: u32,
+}
+
+/// With TLS, also returns the other side's certificate.
 pub(crate) async fn accept(
     tls: Option<&Tls>,
     socket: TcpStream,
     protocols: &[&str],
-) -> io::Result<(Socket, Option<CertificateOwner>)> {
+) -> io::Result<(Socket, Option<PeerCertificate>)> {
     socket.set_nodelay(true)?;
     match tls {
         None => Ok((Box::new(socket), None)),
-        Some(tls) => tls.accept(socket, protocols).await.map(|(socket, owner)| (socket, Some(owner))),
+        Some(tls) => tls.accept(socket, protocols).await.map(|(socket, peer)| (socket, Some(peer))),
     }
 }
 
@@ -138,7 +146,7 @@ impl Tls {
         match *self {}
     }
 
-    async fn accept(&self, _: TcpStream, _: &[&str]) -> io::Result<(Socket, CertificateOwner)> {
+    async fn accept(&self, _: TcpStream, _: &[&str]) -> io::Result<(Socket, PeerCertificate)> {
         match *self {}
     }
 

@@ -6,6 +6,7 @@ use raft_core::{Configuration, LogIndex};
 use raft_kv::log::inspect::FoundBlock;
 use raft_kv::log::{GENESIS_KIND, Genesis};
 use raft_kv::store::{Expiry, KvCommand, Operation, Pair};
+use raft_typed::session::client_id;
 use serde_json::{Value as Json, json};
 
 use crate::client::execute::merged;
@@ -67,9 +68,9 @@ fn transactions(payload: &[u8]) -> Option<Vec<Json>> {
 
 fn transaction(command: &KvCommand) -> Json {
     match command {
-        KvCommand::OpenSession { client, .. } => json!({ "client": client, "operation": "open" }),
+        KvCommand::OpenSession { client, .. } => json!({ "client": client_id(*client), "operation": "open" }),
         KvCommand::Write { request, operation, .. } => merged(
-            json!({ "client": request.client, "session": request.session, "number": request.number }),
+            json!({ "client": client_id(request.client), "session": request.session, "number": request.number }),
             command_json(operation),
         ),
         KvCommand::Direct { operation } => command_json(operation),

@@ -6,6 +6,7 @@ use raft_core::{Configuration, Digest, Entry, LogIndex};
 use raft_kv::literal::Literal;
 use raft_kv::log::{GENESIS_KIND, Genesis};
 use raft_kv::store::{Key, KvCommand, Pair};
+use raft_typed::session::client_id;
 
 mod operations;
 
@@ -48,9 +49,9 @@ pub(crate) fn content(kind: u8, payload: &[u8]) -> String {
 #[must_use]
 pub fn request(command: &[u8]) -> String {
     match KvCommand::decode(command) {
-        Ok(KvCommand::OpenSession { client, .. }) => format!("({client}, 0) open a session"),
+        Ok(KvCommand::OpenSession { client, .. }) => format!("({}, 0) open a session", client_id(client)),
         Ok(KvCommand::Write { request, operation, .. }) => {
-            format!("({}, {}) {}", request.client, request.number, command_text(&operation))
+            format!("({}, {}) {}", client_id(request.client), request.number, command_text(&operation))
         }
         Ok(KvCommand::Direct { operation }) => format!("(server) {}", command_text(&operation)),
         Err(error) => format!("(unreadable request: {error})"),

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use raft_core::{LogIndex, NodeId};
 use raft_kv::log::ClusterId;
-use raft_kv::store::{Key, KvCommand, Operation};
+use raft_kv::store::{Key, KvCommand, Operation, Outcomes};
 use raft_net_tcp::internals::handshake::Role;
 use raft_net_tcp::internals::{ClientConnection, Identity};
 use raft_net_tcp::{Client, ClientError, ClientOptions, Tls};
-use raft_typed::session::OperationId;
+use raft_typed::session::{OperationId, SessionReply};
 
 use crate::support::{Cluster, program, run_program};
 
@@ -85,6 +85,28 @@ fn n9_a_certificate_decides_who_may_do_what() {
     let output = cluster.client(1, &["--timeout=2s", &stranger, "get", "'k'"]);
     assert!(!output.status.success() && output.stdout.contains("same authority"), "{}", output.stdout);
     assert_eq!(cluster.client(1, &["get", "'k'"]).ok()["result"], "1");
+}
+
+#[tokio::test]
+async fn c6_a_session_belongs_to_the_certificate_that_opened_it() {
+    let mut cluster = Cluster::new(1);
+    cluster.create_certificates(1);
+    cluster.start_all();
+    let submit = async |owner, command: KvCommand| {
+        let tls = Some(tls(&cluster, owner));
+        let options = ClientOptions { cluster: "example".into(), id: Some(1), tls, ..ClientOptions::default() };
+        let reply = Client::new([(1, address(&cluster))], options).submit(&command.encode()).await.unwrap();
+        SessionReply::<Outcomes>::decode(&reply.value).unwrap()
+    };
+    for (owner, other) in [("operator", "client-1"), ("client-1", "operator"), ("operator", "server-1")] {
+        let opened = submit(owner, KvCommand::OpenSession { client: 1, nonce: 0 }).await;
+        let SessionReply::SessionOpened { session } = opened else { panic!("{opened:?}") };
+        let operation = Operation::Delete { key: Key::of_bytes(b"k") }.into();
+        let write =
+            KvCommand::Write { request: OperationId { client: 1, session, number: 1 }, acknowledged: 0, operation };
+        assert_eq!(submit(other, write.clone()).await, SessionReply::SessionExpired);
+        assert!(matches!(submit(owner, write).await, SessionReply::Done { .. }));
+    }
 }
 
 #[test]

@@ -50,7 +50,9 @@ mod record;
 mod stored_reply;
 mod writer;
 
-pub use command::{DIRECT_PREFIX, OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, session_client};
+pub use command::{
+    DIRECT_PREFIX, OUTSTANDING_MAX, OperationId, SessionCommand, SessionReply, claim_session, client_id,
+};
 pub use machine::Sessions;
 use record::SessionRecord;
 use stored_reply::StoredReply;

@@ -214,7 +214,7 @@ impl Endpoint {
                 input,
                 frames,
                 output: OpenConnection::new(output, queue, now),
-                writer: if client.is_certified { client.id } else { rand::random() },
+                writer: client.fingerprint.map_or_else(rand::random, u64::from),
                 pending: FuturesUnordered::new(),
                 pending_bytes: 0,
                 silent_since: None,
@@ -319,13 +319,11 @@ impl ClientTask {
                 _ => return Err(CloseReason::NotAllowed),
             };
             self.has_slow_request |= matches!(body, RequestBody::Change { .. });
-            if !self.endpoint.permits(self.client, &body) {
-                return Err(CloseReason::NotAllowed);
-            }
             if self.pending.len() < self.endpoint.tcp.options.connections.requests_max {
                 let bytes = frame.body.len().saturating_add(REQUEST_BYTES);
                 self.pending_bytes = self.pending_bytes.saturating_add(bytes);
-                self.pending.push(join(self.endpoint.start_request(self.writer, number, body), ready(bytes)));
+                let response = self.endpoint.start_request(self.client, self.writer, number, body);
+                self.pending.push(join(response.ok_or(CloseReason::NotAllowed)?, ready(bytes)));
             } else {
                 self.respond(Response { number, body: ResponseBody::Refused(Refusal::Overloaded) })?;
             }

@@ -15,7 +15,7 @@ use tracing::warn;
 
 use super::log_limit::LogLimit;
 use super::{AnonymousConnections, ConnectionLimits, TcpError};
-use crate::tls::{self, CertificateOwner, Socket, Tls};
+use crate::tls::{self, PeerCertificate, Socket, Tls};
 use crate::wire::handshake::HandshakeError;
 
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Listener {
     /// deadline, or to make room for a new one.
     pub(super) async fn accept<H: Future<Output = Result<(), HandshakeError>>>(
         self,
-        handshake: impl Fn(Socket, Option<CertificateOwner>) -> H + 'static,
+        handshake: impl Fn(Socket, Option<PeerCertificate>) -> H + 'static,
     ) {
         let Self { address, socket, tls, protocols, limits } = self;
         let listener = match TcpListener::from_std(socket) {
@@ -75,8 +75,8 @@ impl Listener {
             let task = spawn_local(async move {
                 let (tls, handshake, log_limit) = &*shared;
                 let identified = timeout(handshake_deadline, async {
-                    let (socket, owner) = tls::accept(tls.as_ref(), socket, protocols).await?;
-                    handshake(socket, owner).await
+                    let (socket, certificate) = tls::accept(tls.as_ref(), socket, protocols).await?;
+                    handshake(socket, certificate).await
                 });
                 match identified.await.unwrap_or(Err(HandshakeError::Deadline)) {
                     Ok(()) => {}

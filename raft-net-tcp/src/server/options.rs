@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use raft_runtime::RaftOptions;
-use raft_typed::session::session_client;
+use raft_typed::session::claim_session;
 use rustix::process::{Resource, getrlimit};
 
 use super::TcpError;
@@ -24,9 +24,9 @@ pub struct TcpOptions {
     /// Accept connections from other machines without [`tls`](Self::tls). Everybody who reaches the port can then read and
     /// erase all data.
     pub insecure: bool,
-    /// Returns the client to which a command belongs. A client with a certificate may submit only its own commands. The
-    /// default reads the client of a session: replace it if the state machine has no sessions.
-    pub command_owner: fn(&[u8]) -> Option<u64>,
+    /// With [`tls`](Self::tls), decides whether a client may submit a command, and may add the fingerprint of its certificate to it. The
+    /// default is [`claim_session`]: replace it if the state machine has no sessions.
+    pub claim_command: fn(command: &mut [u8], client: u64, fingerprint: u32) -> bool,
     /// Artificial latency of every message and response.
     pub delay: Duration,
     /// Budgets and deadlines of connections.
@@ -114,7 +114,7 @@ impl Default for TcpOptions {
             listen: None,
             tls: None,
             insecure: false,
-            command_owner: session_client,
+            claim_command: claim_session,
             delay: Duration::ZERO,
             connections: ConnectionLimits::default(),
         }

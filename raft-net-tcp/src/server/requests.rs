@@ -25,22 +25,19 @@ pub(super) struct Extension(pub(super) Box<Respond>);
 type Respond = dyn Fn(&[u8]) -> LocalBoxFuture<'static, Result<Vec<u8>, Error>> + Send + Sync;
 
 impl Endpoint {
-    pub(super) fn permits(&self, client: ClientIdentity, body: &RequestBody<'_>) -> bool {
-        match body {
-            _ if client.is_admin => true,
-            RequestBody::Submit(command) | RequestBody::Forward(command) if client.is_certified => {
-                (self.tcp.options.command_owner)(command) == Some(client.id)
-            }
-            _ => body.is_for_clients(),
-        }
-    }
-
-    /// `client` is that of [`Inbox::write_for`].
-    pub(super) fn start_request(&self, client: u64, number: u64, body: RequestBody<'_>) -> PendingResponse {
-        match body {
+    /// Returns `None` if the client may not send this request. `writer` is the client of [`Inbox::write_for`].
+    pub(super) fn start_request(
+        &self,
+        client: ClientIdentity,
+        writer: u64,
+        number: u64,
+        body: RequestBody<'_>,
+    ) -> Option<PendingResponse> {
+        Some(match body {
+            _ if !client.is_admin && !body.is_for_clients() => return None,
             RequestBody::Submit(command) | RequestBody::Forward(command) => match self.redirection(&body) {
                 Some(refusal) => pending(number, ready(Ok(ResponseBody::Refused(refusal)))),
-                None => pending(number, self.write(client, command)),
+                None => pending(number, self.write(writer, self.claim(client, command)?)),
             },
             RequestBody::Query(query) => {
                 let (inbox, query) = (self.inbox.clone(), query.to_vec());
@@ -71,7 +68,13 @@ impl Endpoint {
                 let inbox = self.inbox.clone();
                 pending(number, async move { inbox.check_stoppable(id).await.map(|()| ResponseBody::Done) })
             }
-        }
+        })
+    }
+
+    fn claim(&self, client: ClientIdentity, command: &[u8]) -> Option<Vec<u8>> {
+        let mut command = command.to_vec();
+        let claim = |fingerprint| (self.tcp.options.claim_command)(&mut command, client.id, fingerprint);
+        client.fingerprint.is_none_or(claim).then_some(command)
     }
 
     /// A client that can reach the leader saves a round trip there.
@@ -82,8 +85,8 @@ impl Endpoint {
         (!accepts).then_some(Refusal::NotLeader { leader })
     }
 
-    fn write(&self, client: u64, command: &[u8]) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
-        self.inbox.write_for(client, command.to_vec()).map(|applied| {
+    fn write(&self, writer: u64, command: Vec<u8>) -> impl Future<Output = Result<ResponseBody, Error>> + use<> {
+        self.inbox.write_for(writer, command).map(|applied| {
             let (at, reply) = applied?;
             Ok(ResponseBody::Applied { index: at.index, term: at.term, hash: at.digest, reply })
         })

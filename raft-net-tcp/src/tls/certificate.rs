@@ -20,7 +20,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::verifier::AnyServerVerifier;
-use super::{CertificateOwner, Socket, Stream};
+use super::{CertificateOwner, PeerCertificate, Socket, Stream};
 use crate::server::TcpError;
 
 pub(super) struct Credentials {
@@ -88,16 +88,17 @@ impl Credentials {
         Ok(Self { owner, rejection, expiry, authority_expiry, acceptor, connector })
     }
 
-    pub(super) async fn accept(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<(Socket, CertificateOwner)> {
+    pub(super) async fn accept(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<(Socket, PeerCertificate)> {
         let mut config = rustls::ServerConfig::clone(self.acceptor.config());
         config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().into()).collect();
         let socket = TlsAcceptor::from(Arc::new(config))
             .accept_with(socket, |tls| tls.set_buffer_limit(BUFFER_BYTES_MAX))
             .await?;
         let certificate = socket.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let owner = certificate.and_then(owner);
-        let owner = owner.ok_or_else(|| io::Error::other("the certificate names no server, operator or client"))?;
-        Ok((Box::new(socket), owner))
+        let peer = certificate
+            .and_then(|it| Some(PeerCertificate { owner: owner(it)?, fingerprint: crc_fast::crc32_iscsi(it) }));
+        let peer = peer.ok_or_else(|| io::Error::other("the certificate names no server, operator or client"))?;
+        Ok((Box::new(socket), peer))
     }
 
     /// Without an id, the certificate may be that of any server.

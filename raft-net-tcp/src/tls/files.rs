@@ -15,7 +15,7 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher, info, warn};
 
 use super::certificate::{Credentials, PemFile, invalid};
-use super::{CertificateOwner, Socket, Stream};
+use super::{CertificateOwner, PeerCertificate, Socket, Stream};
 use crate::server::{TcpError, lock};
 
 /// The certificate of a server or client, and the authorities that it accepts.
@@ -111,7 +111,7 @@ impl Tls {
         lock(&self.0.credentials).clone()
     }
 
-    pub(super) async fn accept(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<(Socket, CertificateOwner)> {
+    pub(super) async fn accept(&self, socket: TcpStream, protocols: &[&str]) -> io::Result<(Socket, PeerCertificate)> {
         self.credentials().accept(socket, protocols).await
     }
 

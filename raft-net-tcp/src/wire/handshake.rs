@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use crate::address::connect_tcp;
 use crate::codec;
-use crate::tls::{self, CertificateOwner, Socket, Stream, Tls};
+use crate::tls::{self, PeerCertificate, Socket, Stream, Tls};
 use crate::wire::frame::{self, CLIENT_FRAME_BYTES_MAX, FrameError, FrameKind, FrameReader, HANDSHAKE_FRAME_BYTES_MAX};
 
 /// The version of the wire format. Every version of [`Hello`] begins with this field.
@@ -169,18 +169,18 @@ pub(crate) enum Lane {
 pub(crate) struct ClientIdentity {
     pub(crate) id: u64,
     pub(crate) is_admin: bool,
-    /// Its certificate names this client, so it may only use its own sessions.
-    pub(crate) is_certified: bool,
+    /// That of its certificate, to which its sessions belong.
+    pub(crate) fingerprint: Option<u32>,
 }
 
 impl HandshakePolicy {
     pub(crate) fn admit(
         self,
         hello: &Hello,
-        owner: Option<CertificateOwner>,
+        certificate: Option<PeerCertificate>,
     ) -> Result<PeerIdentity, HandshakeRefusal> {
         let this = u64::from(self.this.0);
-        if owner.is_some_and(|owner| !owner.permits(hello)) {
+        if certificate.is_some_and(|it| !it.owner.permits(hello)) {
             return Err(HandshakeRefusal::NotCertified);
         }
         if hello.cluster != self.cluster {
@@ -197,7 +197,7 @@ impl HandshakePolicy {
             Role::Client | Role::Admin | Role::Tunnel(_) => Ok(PeerIdentity::Client(ClientIdentity {
                 id: hello.sender,
                 is_admin: hello.role == Role::Admin,
-                is_certified: matches!(owner, Some(CertificateOwner::Client(_))),
+                fingerprint: certificate.map(|it| it.fingerprint),
             })),
             Role::Server | Role::Control => u32::try_from(hello.sender)
                 .ok()
@@ -378,7 +378,7 @@ mod tests {
 
     #[test]
     fn a_valid_hello_is_accepted() {
-        let client = |id, is_admin| PeerIdentity::Client(ClientIdentity { id, is_admin, is_certified: false });
+        let client = |id, is_admin| PeerIdentity::Client(ClientIdentity { id, is_admin, fingerprint: None });
         assert_eq!(admit(&hello(Role::Server)), Ok(PeerIdentity::Server(NodeId(2), Lane::Main)));
         assert_eq!(admit(&hello(Role::Control)), Ok(PeerIdentity::Server(NodeId(2), Lane::Control)));
         assert_eq!(admit(&Hello { sender: 7001, ..hello(Role::Client) }), Ok(client(7001, false)));

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 
 use raft_core::Digest;
 use serde::de::DeserializeOwned;
@@ -95,15 +96,30 @@ pub const OUTSTANDING_MAX: u64 = 256;
 /// The first bytes of a [`SessionCommand::Direct`]: the number of the variant.
 pub const DIRECT_PREFIX: &[u8] = &[2, 0, 0, 0];
 
-/// Returns the client of an encoded [`SessionCommand`]. A direct command has none.
+/// Binds an encoded [`SessionCommand`] to the certificate of its sender. Returns `false` unless it is a command of `client`.
+///
+/// The `fingerprint` of the certificate replaces the upper half of the command's client. A session accepts only the client that has opened
+/// it, so another certificate with the same id cannot use up its numbers (fault C6).
 #[must_use]
-pub fn session_client(mut command: &[u8]) -> Option<u64> {
-    match codec::decode_next::<SessionCommand<()>>(&mut command).ok()? {
-        SessionCommand::OpenSession { client, .. } => Some(client),
-        SessionCommand::Write { request, .. } => Some(request.client),
-        SessionCommand::Direct { .. } => None,
-    }
+pub fn claim_session(command: &mut [u8], client: u64, fingerprint: u32) -> bool {
+    let named = match codec::decode_next::<SessionCommand<()>>(&mut &*command) {
+        Ok(SessionCommand::OpenSession { client, .. }) => client,
+        Ok(SessionCommand::Write { request, .. }) => request.client,
+        Ok(SessionCommand::Direct { .. }) | Err(_) => return false,
+    };
+    let Some(upper_half) = command.get_mut(FINGERPRINT_BYTES).filter(|_| named == client) else { return false };
+    upper_half.copy_from_slice(&fingerprint.to_le_bytes());
+    true
 }
+
+/// The client of a command in the log, without the [fingerprint](claim_session) of its certificate.
+#[must_use]
+pub const fn client_id(client: u64) -> u64 {
+    client & 0xffff_ffff
+}
+
+/// In both variants, the client follows the number of the variant.
+const FINGERPRINT_BYTES: Range<usize> = 8..12;
 
 impl<O: Serialize + DeserializeOwned> SessionCommand<O> {
     /// Encodes this command.
@@ -144,7 +160,7 @@ impl<R: fmt::Display> fmt::Display for SessionReply<R> {
             Self::Done { outcome, height, hash: Some(hash) } => write!(f, "{outcome} (block {height}, {hash:.8})"),
             Self::Done { outcome, height, hash: None } => write!(f, "{outcome} (block {height})"),
             Self::SessionExpired => f.write_str("the session has expired: open another one"),
-            Self::Stale => f.write_str("not applied: the write is acknowledged, or its reply was discarded"),
+            Self::Stale => f.write_str("the outcome is unknown: the write is acknowledged, or its reply was discarded"),
             Self::Malformed { what } => write!(f, "malformed: {what}"),
             Self::Skipped => f.write_str("not applied: an operator has skipped the write"),
         }
@@ -163,8 +179,16 @@ mod tests {
     #[test]
     fn n11_a_direct_command_has_no_client() {
         let (request, operation) = (OperationId { client: 7, session: 1, number: 1 }, [7_u64; 9]);
-        assert_eq!(session_client(&SessionCommand::<()>::OpenSession { client: 7, nonce: 0 }.encode()), Some(7));
-        assert_eq!(session_client(&SessionCommand::Write { request, acknowledged: 0, operation }.encode()), Some(7));
-        assert_eq!(session_client(&SessionCommand::Direct { operation }.encode()), None);
+        let claimed = |command: SessionCommand<[u64; 9]>, client| {
+            let mut bytes = command.encode();
+            claim_session(&mut bytes, client, 5).then(|| SessionCommand::decode(&bytes).unwrap())
+        };
+        let open = |client| SessionCommand::OpenSession { client, nonce: 0 };
+        let write =
+            |client| SessionCommand::Write { request: OperationId { client, ..request }, acknowledged: 0, operation };
+        assert_eq!(claimed(open(7), 7), Some(open(0x5_0000_0007)));
+        assert_eq!(claimed(write(7), 7), Some(write(0x5_0000_0007)));
+        assert_eq!(claimed(write(7), 8), None);
+        assert_eq!(claimed(SessionCommand::Direct { operation }, 7), None);
     }
 }
