@@ -159,7 +159,7 @@ impl Tcp {
     }
 
     /// Opens a further port, for another protocol. It has the certificate and the budgets of this server, and closes when
-    /// the server stops. Call it in [`Builder::transport`](crate::Builder::transport).
+    /// the server is asked to stop. Call it in [`Builder::transport`](crate::Builder::transport).
     ///
     /// `start` runs once, on the [client thread](Inbox::spawn). It returns a function that authenticates a connection, and then spawns
     /// a task to serve it. Until that function returns, the connection is [anonymous](AnonymousConnections), and has the
@@ -179,9 +179,15 @@ impl Tcp {
         let (mut listener, buffers) = (self.bind(address)?, self.0.buffers.clone());
         listener.protocols = protocols;
         listener.limits.handshakes_max = listener.limits.handshakes_max.saturating_mul(options::FURTHER_PORT_SHARES);
-        inbox.spawn(move || {
+        let mut stop = inbox.stop_guard();
+        inbox.spawn(async move || {
             let authenticate = start();
-            listener.accept(move |socket, _| authenticate(AcceptedSocket { socket, buffers: buffers.share() }).map(Ok))
+            let accepting = listener
+                .accept(move |socket, _| authenticate(AcceptedSocket { socket, buffers: buffers.share() }).map(Ok));
+            tokio::select! {
+                () = accepting => {}
+                () = stop.requested() => {}
+            }
         });
         Ok(())
     }
@@ -329,8 +335,8 @@ impl Drop for TcpTransport {
         self.accepting.abort();
         self.dialing.values().flat_map(|(_, tasks)| tasks).for_each(JoinHandle::abort);
         // The client thread first receives the last replies.
-        let tcp = self.endpoint.tcp.clone();
-        self.endpoint.inbox.spawn(async move || lock(&tcp.clients).close_all());
+        let (tcp, stop) = (self.endpoint.tcp.clone(), self.endpoint.inbox.stop_guard());
+        self.endpoint.inbox.spawn(async move || lock(&tcp.clients).close_all(&stop));
         lock(&self.endpoint.tcp.peers).close(&CloseReason::ShuttingDown);
         self.flush();
     }

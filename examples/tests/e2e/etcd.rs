@@ -9,11 +9,13 @@ use crate::support::{Cluster, free_ports};
 
 mod differential;
 mod gateway;
+mod grpc;
 mod history;
 mod keys;
 mod leases;
 mod programs;
 mod recoveries;
+mod stops;
 mod watches;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";

@@ -348,3 +348,13 @@ fn memory_kib(cluster: &Cluster) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim_end_matches("kB").trim().parse().unwrap()
 }
+
+#[test]
+fn c9_a_write_whose_reply_has_no_text_is_not_reported_as_refused() {
+    let mut cluster = Cluster::new(1);
+    cluster.redis = true;
+    cluster.start_all();
+    cluster.client(1, &["put", "b'k'", "[1]"]).ok();
+    let error = redis::cmd("GETDEL").arg("k").exec(&mut connect(cluster.redis_port(1)).unwrap()).unwrap_err();
+    assert_eq!(error.code(), Some("UNKNOWN"));
+}

@@ -72,6 +72,7 @@ pub use raft_core::machine::LogTime;
 pub use raft_typed::{Application, Cause, Database, OnDisk, Queries, Query, Raw, Record, Replicated};
 pub use server::inbox::Inbox;
 pub use server::server_view::ServerView;
+pub use server::stop_guard::StopGuard;
 pub use storage::blocking::{BackendChange, BlockingBackend, BlockingStorage};
 pub use storage::{OpenStorage, StorageContext};
 pub use test_cluster::TestCluster;

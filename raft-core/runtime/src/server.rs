@@ -9,6 +9,7 @@ pub(crate) mod machine;
 pub(crate) mod open_batch;
 pub(crate) mod recovery;
 pub(crate) mod server_view;
+pub(crate) mod stop_guard;
 pub(crate) mod supervisor;
 pub(crate) mod unread_reply;
 pub(crate) mod workers;

@@ -3,13 +3,14 @@
 //! | layer | files | contents |
 //! |---|---|---|
 //! | connections | `connection.rs`, `grpc.rs`, `authority.rs`, `gateway.rs` | admission, the memory budget, HTTP/2 and HTTP/1.1 |
-//! | calls | `call.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
-//! | services | `kv.rs`, `txn.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs` | translation to operations and queries |
+//! | calls | `call.rs`, `call_options.rs`, `messages.rs`, `json.rs`, `error.rs` | the messages of a call, in either format |
+//! | services | `kv.rs`, `txn.rs`, `large_results.rs`, `watch.rs`, `lease.rs`, `lock.rs`, `cluster.rs` | translation to operations and queries |
 //!
 //! This file routes a call to its service. Everything runs on the client thread, except the work on large responses.
 //!
 //! Keys and values are bytes literals. `docs/ETCD.md` lists the differences from etcd.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
@@ -21,6 +22,7 @@ use tracing::info;
 
 mod authority;
 mod call;
+mod call_options;
 mod cluster;
 mod connection;
 mod error;
@@ -28,6 +30,7 @@ mod gateway;
 pub(crate) mod grpc;
 mod json;
 mod kv;
+mod large_results;
 mod lease;
 mod lock;
 #[allow(missing_docs, reason = "etcd's rpc.proto documents them, and they are private without the feature `internals`")]
@@ -36,6 +39,7 @@ mod txn;
 mod watch;
 
 use call::Call;
+use call_options::CallOptions;
 use cluster::ClusterView;
 use connection::Reservation;
 
@@ -54,6 +58,8 @@ struct Handler {
     server: Rc<EtcdServer>,
     /// The decoded request, and the results that are not encoded yet.
     memory: Reservation,
+    /// Whether a write of this call is applied, or may still be.
+    may_have_written: Cell<bool>,
 }
 
 /// Serves etcd's clients on `address`. `peers` are the options with which this server asks the other members for their ports.
@@ -76,14 +82,25 @@ pub(crate) fn serve_etcd(
 }
 
 impl Handler {
-    /// `method` is the path of gRPC. With `needs_leader`, the call fails once this server has had no leader for a while.
-    async fn handle(&self, method: &str, needs_leader: bool, mut call: Call) {
+    /// `method` is the path of gRPC.
+    async fn handle(&self, method: &str, options: CallOptions, mut call: Call) {
         let result = tokio::select! {
             biased;
-            () = self.server.cluster.leader_lost(), if needs_leader => Err(error::no_leader()),
+            () = self.server.cluster.leader_lost(), if options.needs_leader => Err(error::no_leader()),
             result = self.route(method, &mut call) => result,
+            expired = options.expired() => Err(expired),
         };
-        call.output.finish(result).await;
+        call.output.finish(if self.may_have_written.get() { result.map_err(error::after_write) } else { result }).await;
+    }
+
+    /// For a wait that has no end of its own. The client continues it on another server (fault K3).
+    async fn until_stop<T>(&self, wait: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let mut stop = self.server.store.inbox.stop_guard();
+        tokio::select! {
+            biased;
+            () = stop.requested() => Err(error::stopped()),
+            result = wait => result,
+        }
     }
 
     /// The state of the rarer calls is boxed, because the task of each call has room for the largest one.
@@ -100,7 +117,7 @@ impl Handler {
             "/etcdserverpb.KV/DeleteRange" => self.unary(call, Self::delete_range).await,
             "/etcdserverpb.KV/Txn" => self.unary(call, Self::txn).await,
             "/etcdserverpb.KV/Compact" => self.unary(call, Self::compact).await,
-            "/etcdserverpb.Watch/Watch" => self.while_available(self.watch(call)).await,
+            "/etcdserverpb.Watch/Watch" => self.while_available(self.until_stop(self.watch(call))).await,
             "/etcdserverpb.Lease/LeaseGrant" => self.unary(call, Self::grant).await,
             "/etcdserverpb.Lease/LeaseRevoke" => self.unary(call, Self::revoke).await,
             "/etcdserverpb.Lease/LeaseKeepAlive" => self.while_available(self.keep_alive(call)).await,
@@ -114,7 +131,7 @@ impl Handler {
             "/v3electionpb.Election/Campaign" => self.unary(call, Self::campaign).await,
             "/v3electionpb.Election/Proclaim" => self.unary(call, Self::proclaim).await,
             "/v3electionpb.Election/Leader" => self.unary(call, Self::leader).await,
-            "/v3electionpb.Election/Observe" => self.while_available(self.observe(call)).await,
+            "/v3electionpb.Election/Observe" => self.while_available(self.until_stop(self.observe(call))).await,
             "/v3electionpb.Election/Resign" => self.unary(call, Self::resign).await,
             _ => Err(error::unimplemented(method)),
         }

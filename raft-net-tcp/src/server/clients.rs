@@ -16,6 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use metrics::gauge;
 use raft_core::error::Refusal;
+use raft_runtime::StopGuard;
 use tokio::io::{AsyncReadExt as _, ReadHalf, split};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep};
@@ -57,10 +58,10 @@ pub(super) struct Usage {
     waker: Waker,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum Order {
     MakeRoom,
-    ShutDown,
+    ShutDown(StopGuard),
 }
 
 struct ClientTask {
@@ -85,6 +86,8 @@ struct ClientTask {
     has_slow_request: bool,
     /// After this is set, input is ignored.
     is_closing: bool,
+    /// `Some` while a server that has stopped waits until its last responses are sent (fault K3).
+    stop: Option<StopGuard>,
     /// Expires at or before the next deadline. To change it for each request would cost more.
     timer: Pin<Box<Sleep>>,
 }
@@ -122,8 +125,8 @@ impl OpenClients {
         Ok(())
     }
 
-    pub(super) fn close_all(&mut self) {
-        self.connections.values().for_each(|(_, usage)| lock(usage).give(Order::ShutDown));
+    pub(super) fn close_all(&mut self, stop: &StopGuard) {
+        self.connections.values().for_each(|(_, usage)| lock(usage).give(Order::ShutDown(stop.clone())));
     }
 
     fn insert(&mut self, client: ClientIdentity, usage: Arc<Mutex<Usage>>) -> u64 {
@@ -220,6 +223,7 @@ impl Endpoint {
                 silent_since: None,
                 has_slow_request: false,
                 is_closing: false,
+                stop: None,
                 timer: Box::pin(sleep(Duration::ZERO)),
             };
             task.run()
@@ -265,6 +269,8 @@ impl ClientTask {
         }
         if has_more {
             context.waker().wake_by_ref();
+        } else if self.stop.is_some() {
+            self.close(&CloseReason::ShuttingDown);
         }
         self.update_usage(context, has_received.then_some(now))?;
         self.flush(context, now)
@@ -363,7 +369,10 @@ impl ClientTask {
         };
         match order {
             Some(Order::MakeRoom) => return Err(None),
-            Some(Order::ShutDown) => self.close(&CloseReason::ShuttingDown),
+            Some(Order::ShutDown(stop)) => {
+                self.stop = Some(stop);
+                context.waker().wake_by_ref();
+            }
             None => {}
         }
         Ok(())

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::{spawn_local, yield_now};
@@ -35,7 +36,8 @@ impl Listener {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             socket.set_reuseaddr(true)?;
             // Accepted sockets inherit this. It ends the connections of vanished clients that only wait, such as watchers.
-            socket.set_keepalive(true)?;
+            SockRef::from(&socket)
+                .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
             socket.bind(address)?;
             let socket = socket.listen(BACKLOG)?.into_std()?;
             Ok(Self { address: socket.local_addr()?, socket, tls, protocols: &[], limits })
@@ -106,9 +108,26 @@ pub(super) async fn discard(mut socket: impl AsyncRead + Unpin) {
     drop(timeout(LINGER, async { while socket.read(&mut scratch).await.is_ok_and(|count| count > 0) {} }).await);
 }
 
+/// As in etcd. The default of two hours is longer than routers keep a quiet connection (fault N16).
+const KEEPALIVE: Duration = Duration::from_secs(30);
+
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 
 /// Connections that wait to be accepted. Clients beyond this number retry after a second, and the default is only 128.
 const BACKLOG: u32 = 4096;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn n16_a_quiet_connection_is_probed() {
+        let listener = Listener::bind(([127, 0, 0, 1], 0).into(), None, ConnectionLimits::default()).unwrap();
+        let _client = std::net::TcpStream::connect(listener.address).unwrap();
+        let (socket, _) = TcpListener::from_std(listener.socket).unwrap().accept().await.unwrap();
+        assert!(SockRef::from(&socket).keepalive().unwrap());
+        assert_eq!(SockRef::from(&socket).tcp_keepalive_time().unwrap(), KEEPALIVE);
+    }
+}

@@ -194,8 +194,10 @@ impl<A> Raft<A> {
         self.inbox.check_stoppable(self.id()).await
     }
 
-    /// Refuses new requests, completes the writes that have begun, has a digest of the state recorded, transfers the leadership
+    /// Refuses new requests, completes those that have begun, has a digest of the state recorded, transfers the leadership
     /// if this server leads, and waits until its storage and its transport are closed.
+    ///
+    /// Before that, it waits for each [`StopGuard`](crate::StopGuard).
     ///
     /// The writes fail after 5 s without progress, or after three election timeouts if there is no leader. The digest has the same limits.
     ///

@@ -56,6 +56,8 @@ pub(crate) struct Shared {
     pub(crate) status: watch::Sender<Arc<Option<Status>>>,
     /// Changes whenever entries were applied, or a snapshot was restored.
     pub(crate) applied: watch::Sender<()>,
+    /// Whether the server is asked to stop. Each receiver is a [`StopGuard`](crate::StopGuard).
+    pub(crate) draining: watch::Sender<bool>,
     pub(crate) remarks: Mutex<Vec<String>>,
     /// See `unread_reply.rs`.
     pub(crate) unread_reply_bytes: AtomicUsize,
@@ -311,6 +313,7 @@ impl Inbox {
             state: watch::Sender::new(ServerState::Starting),
             status: watch::Sender::default(),
             applied: watch::Sender::new(()),
+            draining: watch::Sender::new(false),
             remarks: Mutex::default(),
             unread_reply_bytes: 0.into(),
             check_command,

@@ -23,7 +23,7 @@ use raft_core::{LogIndex, Message, NodeId, Transport};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::LocalSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher, info_span};
 
@@ -144,7 +144,9 @@ async fn supervise<A: Replicated, S: OpenStorage>(inbox: Inbox, parts: Parts<A, 
     shared.close(&reason.clone().into());
     drop((recovery, transport));
     // Lets the tasks of the transport send their last responses.
+    shared.draining.send_replace(true);
     sleep(LINGER).await;
+    drop(timeout(shared.options.election_timeout, shared.draining.closed()).await);
     reason
 }
 

@@ -40,11 +40,19 @@ impl Input {
         }
     }
 
+    /// Announces that any number of requests follow.
+    pub(super) fn read_ahead(&mut self) {
+        if let Self::Grpc(input) = self {
+            input.read_ahead();
+        }
+    }
+
     /// The request of a call that has only one. Its bytes stay reserved until the call ends, and its decoded fields count in `memory`.
     pub(super) async fn only<Q: Wire>(&mut self, memory: &Reservation) -> Result<Q, Status> {
         match self {
             Self::Grpc(input) => {
                 let bytes = input.next().await?.ok_or_else(|| Status::invalid_argument("the call has no request"))?;
+                input.discard_rest();
                 let (request, fields) = decode(bytes)?;
                 memory.grow(fields * FIELD_BYTES).map(|()| request)
             }

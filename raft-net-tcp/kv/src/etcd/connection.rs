@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use raft_net_tcp::AcceptedSocket;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf, copy, sink};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tonic::Status;
@@ -30,6 +30,8 @@ pub(super) struct Connection {
     unsent_bytes: Cell<usize>,
     /// Whether a part of a payload was sent since the last check.
     has_sent: Cell<bool>,
+    /// The input pauses at 0. The protocol must then raise this number, and read again.
+    pub(super) readable_bytes: Cell<usize>,
 }
 
 /// Memory that counts towards the budget until this value is dropped. A connection without reservations is idle.
@@ -61,14 +63,27 @@ pub(super) async fn admit(server: Rc<EtcdServer>, mut socket: AcceptedSocket) {
     let usage = server.open.insert(id);
     usage.idle_since.set(Some(Instant::now()));
     let (reserved_bytes, unsent_bytes, has_sent) = Default::default();
-    let connection =
-        Connection { server: server.clone(), id, socket: socket.into(), usage, reserved_bytes, unsent_bytes, has_sent };
+    let connection = Connection {
+        server: server.clone(),
+        id,
+        socket: socket.into(),
+        usage,
+        reserved_bytes,
+        unsent_bytes,
+        has_sent,
+        readable_bytes: usize::MAX.into(),
+    };
+    let mut stop = server.store.inbox.stop_guard();
     let task = spawn_local(async move {
         let connection = Rc::new(connection);
         let is_grpc = head.starts_with(b"PRI * HTTP/2.0");
         let socket = SharedSocket { connection: connection.clone(), head, repair: AuthorityRepair::new(is_grpc) };
         let serve = async {
-            if is_grpc { grpc::serve(&connection, socket).await } else { gateway::serve(&connection, socket).await }
+            if is_grpc {
+                grpc::serve(&connection, socket, &mut stop).await
+            } else {
+                gateway::serve(&connection, socket, &mut stop).await
+            }
         };
         tokio::select! {
             () = serve => {}
@@ -96,7 +111,15 @@ impl Connection {
     }
 
     pub(super) fn handler(self: &Rc<Self>) -> Handler {
-        Handler { server: self.server.clone(), memory: self.reservation() }
+        Handler { server: self.server.clone(), memory: self.reservation(), may_have_written: Cell::new(false) }
+    }
+
+    /// Ends when the client has closed the connection.
+    pub(super) async fn discard_input(self: &Rc<Self>) {
+        self.readable_bytes.set(usize::MAX);
+        let mut socket =
+            SharedSocket { connection: self.clone(), head: Bytes::new(), repair: AuthorityRepair::new(false) };
+        drop(copy(&mut socket, &mut sink()).await);
     }
 
     /// Ends when the client has stopped reading large responses. A slow watcher has only a small one, so it stays connected.
@@ -195,12 +218,15 @@ impl AsyncRead for SharedSocket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
-        if self.head.is_empty() {
+        if self.connection.readable_bytes.get() == 0 {
+            return Poll::Pending;
+        } else if self.head.is_empty() {
             ready!(Pin::new(&mut *self.connection.socket.borrow_mut()).poll_read(context, buffer))?;
         } else {
             let count = self.head.len().min(buffer.remaining());
             buffer.put_slice(&self.head.split_to(count));
         }
+        self.connection.readable_bytes.update(|bytes| bytes.saturating_sub(buffer.filled().len() - start));
         self.repair.apply(buffer.filled_mut().get_mut(start..).unwrap_or_default());
         Poll::Ready(Ok(()))
     }

@@ -12,9 +12,7 @@ impl From<LocalError> for Status {
     fn from(error: LocalError) -> Self {
         match error {
             LocalError::Store(error) => of_store(error),
-            LocalError::Server(Error::OutcomeUnknown | Error::ReplyLost) => {
-                etcd(Code::Unavailable, "request timed out")
-            }
+            LocalError::Server(Error::OutcomeUnknown | Error::ReplyLost) => timed_out(),
             LocalError::Server(Error::NotApplied(Rejection::Timeout)) => no_leader(),
             LocalError::Server(Error::NotApplied(Rejection::Refused(refusal))) => of_refusal(&refusal),
             LocalError::Server(Error::NotApplied(Rejection::Invalid { what })) => Self::invalid_argument(what),
@@ -48,6 +46,24 @@ fn of_refusal(refusal: &Refusal) -> Status {
 
 pub(super) const fn lacks_space(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::DiskFull | Refusal::QuotaExceeded { .. })
+}
+
+/// Clients take most errors to mean that nothing was done (fault C9). The code Unknown reports the result of a lock or an election.
+pub(super) fn after_write(error: Status) -> Status {
+    if matches!(error.code(), Code::Unknown | Code::DeadlineExceeded | Code::DataLoss) { error } else { timed_out() }
+}
+
+pub(super) fn results_lost(cause: &Status) -> Status {
+    Status::data_loss(format!("the write was applied, but its results cannot be read: {}", cause.message()))
+}
+
+/// The error of etcd for a write that may be applied.
+pub(super) fn timed_out() -> Status {
+    etcd(Code::Unavailable, "request timed out")
+}
+
+pub(super) fn stopped() -> Status {
+    etcd(Code::Unavailable, "server stopped")
 }
 
 pub(super) fn no_leader() -> Status {

@@ -2,17 +2,18 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, Bytes};
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use raft_net_tcp::StopGuard;
 use serde_json::{Deserializer, Value, json};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
@@ -20,6 +21,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::call::{Call, FIELD_BYTES, FIELDS_MAX, Input, Output, Wire, reserve_call};
+use super::call_options::CallOptions;
 use super::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
 use super::error;
@@ -43,11 +45,19 @@ struct Lines {
     rest: mpsc::Receiver<(StatusCode, Payload)>,
 }
 
-pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket) {
+pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, stop: &mut StopGuard) {
     let service = service_fn(|request| respond(connection.clone(), request));
     // Without `writev`, the library would copy each response into a buffer that the budget does not count.
     let served =
         http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).writev(true).serve_connection(TokioIo::new(socket), service);
+    let mut served = pin!(served);
+    tokio::select! {
+        biased;
+        _ = &mut served => return,
+        () = stop.requested() => {}
+    }
+    // This completes the current request, and closes an idle connection at once (fault K3).
+    served.as_mut().graceful_shutdown();
     drop(served.await);
 }
 
@@ -67,13 +77,13 @@ async fn handle(request: Request<Incoming>, output: JsonOutput) {
         let version = json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION});
         return output.send_last(StatusCode::OK, &version).await;
     }
-    let needs_leader = head.headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
+    let options = CallOptions::new(&head.headers, const { HeaderName::from_static("grpc-metadata-hasleader") });
     let method = grpc_method(head.uri.path()).filter(|_| head.method == Method::POST);
     let method = method.ok_or_else(|| error::unimplemented(&format!("{} {}", head.method, head.uri.path())));
     match JsonInput::read(&connection, body).await.and_then(|input| Ok((method?, input))) {
         Ok((method, input)) => {
             let call = Call { input: Input::Json(input), output: Output::Json(output) };
-            connection.handler().handle(method, needs_leader, call).await;
+            connection.handler().handle(method, options, call).await;
         }
         Err(error) => output.fail(&error).await,
     }

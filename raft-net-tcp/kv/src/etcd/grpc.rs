@@ -4,23 +4,31 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Context;
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use h2::server::{Builder, SendResponse};
-use h2::{RecvStream, SendStream};
+use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use raft_net_tcp::StopGuard;
 use tokio::task::coop::consume_budget;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::call::{Call, Input, Output, reserve_call};
+use super::call_options::CallOptions;
 use super::connection::{Connection, HEAD_BYTES_MAX, Payload, Reservation, SharedSocket};
 use super::error;
 
+mod source;
+
+use source::Source;
+
 pub(super) struct GrpcInput {
-    stream: RecvStream,
+    source: Source,
     /// The received bytes that were not returned yet.
     buffer: BytesMut,
     memory: Reservation,
@@ -34,18 +42,48 @@ pub(super) struct GrpcOutput {
     stream: Option<SendStream<Payload>>,
 }
 
-pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket) {
+type Calls = h2::server::Connection<SharedSocket, Payload>;
+
+pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket, stop: &mut StopGuard) {
     let handshake = Builder::new()
         .max_concurrent_streams(CALLS_MAX)
-        .max_pending_accept_reset_streams(connection.server.limits.requests_max)
-        .data_frame_budget(SMALL_FRAMES_BUDGET)
+        // The input per turn limits both. A client may cancel all its calls, or renew all its leases, at once (fault N16).
+        .max_pending_accept_reset_streams(usize::MAX)
+        .data_frame_budget(WINDOW_BYTES as usize)
         .max_header_list_size(HEAD_BYTES_MAX as u32)
-        .initial_connection_window_size(2 * WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
         .initial_window_size(WINDOW_BYTES)
         .max_send_buffer_size(SEND_BUFFER_BYTES)
         .handshake(socket);
+    connection.readable_bytes.set(INPUT_BYTES_PER_TURN);
     let Ok(mut calls) = handshake.await else { return };
-    while let Some(Ok((request, respond))) = calls.accept().await {
+    tokio::select! {
+        () = accept_all(connection, &mut calls) => return,
+        () = stop.requested() => {}
+    }
+    // This sends GOAWAY, and accepts calls until the client has confirmed it (fault K3). An idle client may not read its socket.
+    calls.graceful_shutdown();
+    while timeout(ROUND_TRIP_MAX, accept_all(connection, &mut calls)).await.is_err() {
+        if !calls.has_streams() {
+            calls.abrupt_shutdown(Reason::NO_ERROR);
+            return accept_all(connection, &mut calls).await;
+        }
+    }
+    // Input to a closed socket would reset the connection, and discard the last responses.
+    drop(timeout(ROUND_TRIP_MAX, connection.discard_input()).await);
+}
+
+/// Returns when the connection has ended. Dropping the future loses nothing.
+async fn accept_all(connection: &Rc<Connection>, calls: &mut Calls) {
+    // `h2` reads all input before it returns a call. So the input pauses until the calls are accepted, and their tasks have run.
+    let mut poll_accept = |context: &mut Context<'_>| {
+        let accepted = calls.poll_accept(context);
+        if accepted.is_pending() && connection.readable_bytes.replace(INPUT_BYTES_PER_TURN) == 0 {
+            context.waker().wake_by_ref();
+        }
+        accepted
+    };
+    while let Some(Ok((request, respond))) = poll_fn(&mut poll_accept).await {
         let output = GrpcOutput { respond, stream: None };
         match reserve_call(connection) {
             Ok(memory) => drop(spawn_local(handle(request, output, memory))),
@@ -57,13 +95,11 @@ pub(super) async fn serve(connection: &Rc<Connection>, socket: SharedSocket) {
 
 async fn handle(request: Request<RecvStream>, output: GrpcOutput, memory: Reservation) {
     let (head, stream) = request.into_parts();
-    let needs_leader = head.headers.get(HAS_LEADER).is_some_and(|value| value == "true");
+    let options = CallOptions::new(&head.headers, HAS_LEADER);
     drop(head.headers);
     let handler = memory.connection.handler();
-    let input = GrpcInput { stream, buffer: BytesMut::new(), memory, returned_bytes: 0 };
-    handler
-        .handle(head.uri.path(), needs_leader, Call { input: Input::Grpc(input), output: Output::Grpc(output) })
-        .await;
+    let input = GrpcInput { source: Source::Stream(stream), buffer: BytesMut::new(), memory, returned_bytes: 0 };
+    handler.handle(head.uri.path(), options, Call { input: Input::Grpc(input), output: Output::Grpc(output) }).await;
 }
 
 pub(crate) fn frame<A: prost::Message>(message: &A, out: &mut Vec<u8>) {
@@ -82,18 +118,24 @@ impl GrpcInput {
             }
             let stall_max = self.memory.connection.server.limits.client_stall_max;
             let received = if self.buffer.is_empty() {
-                self.stream.data().await
+                self.source.next().await
             } else {
-                timeout(stall_max, self.stream.data()).await.map_err(|_| incomplete())?
+                timeout(stall_max, self.source.next()).await.map_err(|_| incomplete())?
             };
-            let Some(data) = received.transpose().map_err(|_| error::cancelled())? else {
+            let Some(data) = received.transpose()? else {
                 return if self.buffer.is_empty() { Ok(None) } else { Err(incomplete()) };
             };
             self.memory.grow(data.len())?;
-            self.stream.flow_control().release_capacity(data.len()).map_err(|_| error::cancelled())?;
             self.buffer.extend_from_slice(&data);
-            consume_budget().await;
         }
+    }
+
+    pub(super) fn read_ahead(&mut self) {
+        self.source.read_ahead(&self.memory);
+    }
+
+    pub(super) fn discard_rest(&mut self) {
+        self.source = Source::Discarded;
     }
 
     fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
@@ -192,11 +234,13 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// A client waits without an error at this limit, so the memory budget should end first.
 const CALLS_MAX: u32 = 1 << 17;
 
-/// `h2` closes a connection whose unread small frames exceed this, at up to 256 each. A client renews all its leases at once.
-const SMALL_FRAMES_BUDGET: usize = 4 << 20;
+/// The input that a client may send per round trip. The window of etcd grows to the same size.
+const WINDOW_BYTES: u32 = 16 << 20;
 
-/// The input that a client may send before its call reads it. The budget does not count it.
-const WINDOW_BYTES: u32 = 128 << 10;
+/// `h2` holds about this much input of a connection, which the budget does not count.
+const INPUT_BYTES_PER_TURN: usize = 64 << 10;
+
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 /// A stream takes no further response while this much of it is unsent.
 const SEND_BUFFER_BYTES: usize = 64 << 10;

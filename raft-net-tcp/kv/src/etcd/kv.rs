@@ -5,11 +5,13 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use prost::Message;
+use raft_core::error::Refusal;
 use raft_kv::literal::Literal;
 use raft_kv::store::{
     Expiry, Key, KeyRange, KeyRecord, KvQuery, LeaseId, Operation, OperationOutcome, Operations, Outcomes, QueryReply,
-    RangePage, RangeQuery, SortBy, StoreError, TEXT_BYTES_MAX, Value,
+    RangePage, RangeQuery, SortBy, TEXT_BYTES_MAX, Value,
 };
+use raft_net_tcp::Error;
 use tokio::task::yield_now;
 use tonic::Status;
 
@@ -18,7 +20,7 @@ use super::messages::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, SortOrder, SortTarget,
 };
 use super::{Handler, error, off_event_loop_if};
-use crate::local::{Consistency, unexpected_reply};
+use crate::local::{Consistency, LocalError, invalid, unexpected_reply};
 
 impl Handler {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
@@ -42,30 +44,6 @@ impl Handler {
     }
 
     pub(super) async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
-        match self.delete_in_txn(request.clone()).await {
-            Err(status) if status.message() == StoreError::TooMuchWork.to_string() => {
-                Box::pin(self.delete_and_read_history(request)).await
-            }
-            result => result,
-        }
-    }
-
-    /// For previous pairs that do not fit into the reply to a command.
-    async fn delete_and_read_history(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
-        let range =
-            RangeRequest { key: request.key.clone(), range_end: request.range_end.clone(), ..RangeRequest::default() };
-        let mut response = self.delete_in_txn(DeleteRangeRequest { prev_kv: false, ..request }).await?;
-        if let Some(header) = response.header.as_ref().filter(|_| response.deleted > 0) {
-            let previous = self.range(RangeRequest { revision: header.revision - 1, ..range }).await;
-            let lost = |status: Status| {
-                Status::data_loss(format!("the keys are deleted, but prev_kv has failed: {}", status.message()))
-            };
-            response.prev_kvs = previous.map_err(lost)?.kvs;
-        }
-        Ok(response)
-    }
-
-    async fn delete_in_txn(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
         let response =
             self.apply_one(RequestOp { request_delete_range: Some(request), ..RequestOp::default() }).await?;
         Ok(response.response_delete_range.unwrap_or_default())
@@ -125,15 +103,21 @@ impl Handler {
         off_event_loop_if(is_large, move || range_response(header, page, keys_only, count_only)).await
     }
 
-    pub(super) async fn write(&self, operations: Operations) -> Result<Outcomes, Status> {
+    pub(super) async fn write(&self, operations: Operations) -> Result<Outcomes, LocalError> {
         if let Some(what) = operations.size_error() {
-            return Err(Status::invalid_argument(what));
+            return Err(invalid(what));
         }
         let command = self.memory.connection.reservation();
-        command.grow(operations.iter().map(|operation| operation.bytes() + size_of::<Operation>()).sum())?;
+        let bytes = operations.iter().map(|operation| operation.bytes() + size_of::<Operation>()).sum();
+        command.grow(bytes).map_err(|_| Error::from(Refusal::Overloaded))?;
         let written = self.server.store.write_for(command.connection.id, operations.iter().collect());
         drop(operations);
-        Ok(written.await?)
+        let had_written = self.may_have_written.replace(true);
+        let result = written.await;
+        if let Err(LocalError::Store(_) | LocalError::Server(Error::NotApplied(_) | Error::Stopped(_))) = result {
+            self.may_have_written.set(had_written);
+        }
+        result
     }
 
     /// For an operation whose outcome is only the revision.

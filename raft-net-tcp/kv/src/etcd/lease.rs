@@ -40,6 +40,9 @@ impl Handler {
     /// A client renews all its leases on one stream, so the renewals must not wait for each other.
     pub(super) async fn keep_alive(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
         output.begin_stream()?;
+        input.read_ahead();
+        let mut stop = self.server.store.inbox.stop_guard();
+        let mut result = Ok(());
         let (mut renewals, mut has_requests) = (FuturesOrdered::new(), true);
         while has_requests || !renewals.is_empty() {
             tokio::select! {
@@ -49,11 +52,12 @@ impl Handler {
                 },
                 Some(response) = renewals.next() => output.send([response?], &self.memory).await?,
                 // The client must turn to another server before its leases expire there.
-                () = self.server.cluster.leader_lost(), if !renewals.is_empty() => return Err(error::no_leader()),
+                () = self.server.cluster.leader_lost(), if !renewals.is_empty() => return Err(error::timed_out()),
+                () = stop.requested(), if has_requests => (has_requests, result) = (false, Err(error::stopped())),
                 cancelled = output.cancelled() => return Err(cancelled),
             }
         }
-        Ok(())
+        result
     }
 
     async fn renew(&self, id: i64) -> Result<LeaseResponse, Status> {

@@ -130,7 +130,8 @@ impl Handler {
             self.memory.release();
             let Some(record) = page.records.pop() else { break };
             let (keys, from) = (KeyRange::key(&record.key.canonical), page.revision.saturating_add(1));
-            match store.watch(keys, Some(from), EventDetail::Keys).await?.0.next().await {
+            let (mut watcher, _) = store.watch(keys, Some(from), EventDetail::Keys).await?;
+            match self.until_stop(async { Ok(watcher.next().await) }).await? {
                 Ok(_) | Err(LocalError::Store(StoreError::Compacted { .. })) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -153,8 +154,12 @@ impl Drop for Candidacy {
         let is_unchanged = Condition::new(&key.canonical, Comparison::Equal, Field::ModRevision(meta.mod_revision));
         let operations = Operation::branch(vec![is_unchanged], vec![Operation::Delete { key }], Vec::new());
         let store = self.store.clone();
+        let stop = store.inbox.stop_guard();
         // If this fails, the key remains until its lease ends.
-        self.store.inbox.spawn(move || async move { drop(store.write(operations.iter().collect()).await) });
+        self.store.inbox.spawn(move || async move {
+            drop(store.write(operations.iter().collect()).await);
+            drop(stop);
+        });
     }
 }
 

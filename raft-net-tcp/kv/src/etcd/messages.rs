@@ -179,6 +179,7 @@ messages! {
         5 filters: Vec<i32> = (int32, repeated) in WatchFilter,
         6 prev_kv: bool = (bool),
         7 watch_id: i64 = (int64),
+        8 fragment: bool = (bool),
     }
     WatchCancelRequest {
         1 watch_id: i64 = (int64),
@@ -190,6 +191,7 @@ messages! {
         4 canceled: bool = (bool),
         5 compact_revision: i64 = (int64),
         6 cancel_reason: String = (string),
+        7 fragment: bool = (bool),
         11 events: Vec<Event> = (message, repeated),
     }
     Event {

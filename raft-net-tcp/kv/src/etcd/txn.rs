@@ -21,7 +21,7 @@ use super::messages::{
     ResponseOp, TxnRequest, TxnResponse,
 };
 use super::{Handler, error};
-use crate::local::{Consistency, unexpected_reply};
+use crate::local::{Consistency, LocalError, unexpected_reply};
 
 impl Handler {
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
@@ -36,7 +36,12 @@ impl Handler {
         }
         check_size(&request)?;
         operations.push(Operation::read(KvQuery::Status));
-        let mut outcomes = Vec::from(self.write(operations.into()).await?);
+        let mut outcomes = match self.write(operations.into()).await {
+            Err(LocalError::Store(StoreError::TooMuchWork)) => {
+                self.write_then_read(translate(&request, OPERATIONS_MAX)?).await?
+            }
+            outcomes => Vec::from(outcomes?),
+        };
         let Some(OperationOutcome::Read { reply: QueryReply::Status(status), .. }) = outcomes.pop() else {
             return Err(unexpected_reply().into());
         };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::{FutureExt as _, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message as _;
-use raft_kv::store::{EventDetail, EventPage, KeyEvent, StoreError};
+use raft_kv::store::{EventDetail, EventPage, KeyEvent, StoreError, TEXT_BYTES_MAX};
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -45,6 +45,8 @@ struct Watch {
     sends_puts: bool,
     sends_deletes: bool,
     notifies_progress: bool,
+    /// The events of a revision are split into responses of this size.
+    fragment_bytes: usize,
     /// The revision of the last events. Older Go clients would receive them twice after a notification with that revision.
     last_sent: Option<u64>,
     /// Whether it has sent events since the last periodic notification.
@@ -54,6 +56,7 @@ struct Watch {
 
 impl Handler {
     pub(super) async fn watch(&self, Call { input, output }: &mut Call) -> Result<(), Status> {
+        input.read_ahead();
         self.server.cluster.caught_up().await?;
         output.begin_stream()?;
         let (watches, changed, unsent) = Default::default();
@@ -124,6 +127,7 @@ impl WatchStream<'_> {
             sends_puts: sends(WatchFilter::NoPut),
             sends_deletes: sends(WatchFilter::NoDelete),
             notifies_progress: request.progress_notify,
+            fragment_bytes: if request.fragment { TEXT_BYTES_MAX } else { usize::MAX },
             last_sent: None,
             has_sent: false,
             _memory: memory,
@@ -178,7 +182,9 @@ impl WatchStream<'_> {
         if !events.is_empty() {
             let revision = page.revision.min(last).min(page.next.saturating_sub(1));
             (watch.has_sent, watch.resumes_at, watch.last_sent) = (true, revision.saturating_add(1), Some(revision));
-            self.send(revision, WatchResponse { watch_id: id, events, ..Default::default() }).await?;
+            for response in fragments(events, watch.fragment_bytes) {
+                self.send(revision, WatchResponse { watch_id: id, ..response }).await?;
+            }
         }
         self.handler.memory.release();
         if page.next <= page.revision {
@@ -239,7 +245,10 @@ impl WatchStream<'_> {
         if self.unsent.is_empty() {
             return Ok(());
         }
-        self.output.send(std::mem::take(&mut self.unsent), &self.handler.memory).await
+        // The handler still counts the later fragments of a revision.
+        let own = self.handler.memory.connection.reservation();
+        let memory = if self.unsent.last().is_some_and(|last| last.fragment) { &own } else { &self.handler.memory };
+        self.output.send(std::mem::take(&mut self.unsent), memory).await
     }
 }
 
@@ -262,6 +271,22 @@ async fn whole_revisions(
         memory.grow(page.events.iter().flat_map(|it| it.new.iter().chain(&it.previous)).map(record_bytes).sum())?;
         events.append(&mut page.events);
     }
+}
+
+/// Each response has at least one event.
+fn fragments(events: Vec<Event>, bytes_max: usize) -> impl Iterator<Item = WatchResponse> {
+    let mut rest = events.into_iter();
+    std::iter::from_fn(move || {
+        let mut bytes = rest.as_slice().first()?.encoded_len();
+        let fitting = rest.as_slice().iter().skip(1).take_while(|event| {
+            bytes += event.encoded_len();
+            bytes <= bytes_max
+        });
+        let count = 1 + fitting.count();
+        let fragment = count < rest.len();
+        let events = if fragment { rest.by_ref().take(count).collect() } else { std::mem::take(&mut rest).collect() };
+        Some(WatchResponse { events, fragment, ..Default::default() })
+    })
 }
 
 fn event(KeyEvent { revision, key, new, previous }: KeyEvent) -> Event {

@@ -149,7 +149,7 @@ const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 const WRONG_TYPE: &str =
     "WRONGTYPE the value is a Python literal other than bytes, str or a small int: read it with client get";
 pub(super) const UNEXPECTED_REPLY: &str =
-    "ERR unexpected reply of the state machine: check that all servers have the same version";
+    "UNKNOWN unexpected reply of the state machine: check that all servers have the same version";
 
 #[cfg(test)]
 mod tests {

@@ -13,7 +13,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use raft_core::error::Refusal;
 use raft_kv::store::Operation;
-use raft_net_tcp::{AcceptedSocket, ConnectionLimits, Error};
+use raft_net_tcp::{AcceptedSocket, ConnectionLimits, Error, StopGuard};
 use tokio::io::AsyncReadExt as _;
 use tokio::task::coop::consume_budget;
 use tokio::task::{spawn_local, yield_now};
@@ -52,6 +52,7 @@ pub(super) struct RedisConnection {
     /// Expires at or before the deadline of the connection, and is then extended. To change it for each command would cost
     /// more.
     timer: Pin<Box<Sleep>>,
+    stop: StopGuard,
 }
 
 #[derive(Debug)]
@@ -62,6 +63,7 @@ impl RedisConnection {
         let limits = server.limits;
         let password = server.password.clone();
         Self {
+            stop: server.store.inbox.stop_guard(),
             server,
             id,
             usage: Rc::default(),
@@ -150,7 +152,7 @@ impl RedisConnection {
             self.timer.as_mut().reset(deadline.into());
         }
         loop {
-            let Self { socket, replies, parser, timer, usage, .. } = self;
+            let Self { socket, replies, parser, timer, usage, stop, .. } = self;
             let progress = poll_fn(|context| {
                 if let written @ Poll::Ready(_) = replies.poll_write_to(socket, context) {
                     return written;
@@ -167,6 +169,8 @@ impl RedisConnection {
             tokio::select! {
                 // A client that has closed only its sending side still waits for the replies.
                 result = progress => return if result.is_ok() { result } else { self.close().await },
+                // All received commands are executed, so the client gets exactly their replies (fault K3).
+                () = stop.requested() => return self.close().await,
                 () = timer => {
                     if Instant::now() >= deadline {
                         return Err(ConnectionClosed);

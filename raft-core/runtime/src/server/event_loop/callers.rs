@@ -62,8 +62,8 @@ impl Callers {
         self.requests.is_empty()
     }
 
-    pub(super) fn has_writes(&self) -> bool {
-        self.requests.iter().any(|(_, caller)| matches!(caller, Caller::Write(_)))
+    pub(super) fn has_reads_or_writes(&self) -> bool {
+        self.requests.iter().any(|(_, caller)| matches!(caller, Caller::Write(_) | Caller::Reads(_)))
     }
 
     pub(super) fn insert(&mut self, caller: Caller) -> RequestId {

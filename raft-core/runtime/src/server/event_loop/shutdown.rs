@@ -13,9 +13,10 @@ use crate::error::ServerError;
 use crate::server::inbox::{STALL_MAX, ServerState, Shared};
 
 impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
-    /// Completes the accepted writes, and waits until the log has a digest of their result (fault A1).
+    /// Completes the accepted requests, and waits until the log has a digest of their result (fault A1).
     pub(super) async fn prepare_shutdown(&mut self) -> Result<(), ServerError> {
-        self.complete_writes().await?;
+        self.drain_connections().await?;
+        self.complete_requests().await?;
         if self.shared.queues().skips_record {
             return Ok(());
         }
@@ -24,17 +25,33 @@ impl<A: Replicated, S: Storage + 'static> EventLoop<A, S> {
         self.run_until(|this| (!this.replica.is_recording_state() || start.elapsed() > STALL_MAX).then_some(())).await
     }
 
-    /// Refuses new requests, and runs until the accepted writes have their replies, or make no progress (fault A8).
-    async fn complete_writes(&mut self) -> Result<(), ServerError> {
+    /// Runs until all [guards](crate::StopGuard) are dropped. A call of a remote client may need further requests (fault K3).
+    async fn drain_connections(&mut self) -> Result<(), ServerError> {
+        let start = Instant::now();
+        if !self.shared.draining.is_closed() {
+            self.shared.draining.send_replace(true);
+            self.run_until(|this| {
+                (this.shared.draining.is_closed() || start.elapsed() > this.wait_max()).then_some(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses new requests, and runs until the accepted reads and writes have their replies, or make no progress (fault A8).
+    async fn complete_requests(&mut self) -> Result<(), ServerError> {
         self.shared.queues().closed = Some(ServerError::ShutDown.into());
         let start = Instant::now();
-        let election_max = self.shared.options.election_timeout.saturating_mul(LEADERLESS_TIMEOUTS).min(STALL_MAX);
         self.run_until(|this| {
-            let is_complete = !this.shared.queues().has_writes() && !this.callers.has_writes();
-            let limit = if this.replica.node().leader().is_some() { STALL_MAX } else { election_max };
-            (is_complete || start.max(this.callers.last_progress).elapsed() > limit).then_some(())
+            let is_complete = !this.shared.queues().has_writes() && !this.callers.has_reads_or_writes();
+            (is_complete || start.max(this.callers.last_progress).elapsed() > this.wait_max()).then_some(())
         })
         .await
+    }
+
+    fn wait_max(&self) -> Duration {
+        let election_max = self.shared.options.election_timeout.saturating_mul(LEADERLESS_TIMEOUTS).min(STALL_MAX);
+        if self.replica.node().leader().is_some() { STALL_MAX } else { election_max }
     }
 
     /// Transfers the leadership, waits for the disk, and seals the log.

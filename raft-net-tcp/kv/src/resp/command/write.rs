@@ -4,7 +4,8 @@
 //! checks this.
 
 use raft_kv::store::{
-    Condition, EditError, Operation, OperationOutcome, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+    Condition, EditError, Operation, OperationOutcome, QueryReply, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+    Value,
 };
 
 use super::read::value_or_null;
@@ -86,6 +87,12 @@ impl WriteCommand {
             (Form::Rename | Form::RenameIfMissing, [Checked { holds: false }, ..]) => out.error("ERR no such key"),
             (Form::Flag, [Checked { holds }, ..]) | (Form::RenameIfMissing, [_, Checked { holds }, ..]) => {
                 out.integer(u8::from(*holds))
+            }
+            // `WRONGTYPE` would mean that nothing was changed (fault C9).
+            (Form::OldValue, [Read { reply: QueryReply::Value { value: Some(old) }, .. }, ..])
+                if Value::text(&old.0).is_none() =>
+            {
+                out.error("UNKNOWN the command was executed, but the old value is a Python literal that has no text");
             }
             (Form::OldValue, [Read { reply, .. }, ..]) | (Form::NewValue, [Edited { .. }, Read { reply, .. }]) => {
                 value_or_null(reply, out);

@@ -1,0 +1,25 @@
+//! Lets the connections of remote clients end before their server does (fault K3).
+
+use tokio::sync::watch;
+
+use crate::server::inbox::Inbox;
+
+/// Delays a [shutdown](crate::Raft::shutdown) until it is dropped, for at most 5 s. The server serves requests meanwhile, so a connection
+/// can complete those that it has accepted.
+#[derive(Clone, Debug)]
+pub struct StopGuard(watch::Receiver<bool>);
+
+impl Inbox {
+    /// Returns a guard for one connection or task.
+    #[must_use]
+    pub fn stop_guard(&self) -> StopGuard {
+        StopGuard(self.shared.draining.subscribe())
+    }
+}
+
+impl StopGuard {
+    /// Completes once the server is asked to stop.
+    pub async fn requested(&mut self) {
+        drop(self.0.wait_for(|is_draining| *is_draining).await);
+    }
+}

@@ -1,0 +1,48 @@
+//! The headers with which a client limits the duration of a call.
+
+use std::future::pending;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName};
+use tokio::time::sleep;
+use tonic::Status;
+
+#[derive(Clone, Copy)]
+pub(super) struct CallOptions {
+    /// The call fails once this server has had no leader for a while.
+    pub(super) needs_leader: bool,
+    timeout: Option<Duration>,
+}
+
+impl CallOptions {
+    /// The name of the header `hasleader` differs between gRPC and the gateway.
+    pub(super) fn new(headers: &HeaderMap, has_leader: HeaderName) -> Self {
+        Self {
+            needs_leader: headers.get(has_leader).is_some_and(|value| value == "true"),
+            timeout: headers.get(GRPC_TIMEOUT).and_then(|value| parse_timeout(value.as_bytes())),
+        }
+    }
+
+    /// A client cancels its call at the deadline, unless it is cut off. It must not get a lock long after that (fault N16).
+    pub(super) async fn expired(self) -> Status {
+        let Some(timeout) = self.timeout else { return pending().await };
+        sleep(timeout).await;
+        Status::deadline_exceeded("context deadline exceeded")
+    }
+}
+
+fn parse_timeout(text: &[u8]) -> Option<Duration> {
+    let (unit, count) = text.split_last()?;
+    let unit = match unit {
+        b'H' => Duration::from_hours(1),
+        b'M' => Duration::from_mins(1),
+        b'S' => Duration::from_secs(1),
+        b'm' => Duration::from_millis(1),
+        b'u' => Duration::from_micros(1),
+        b'n' => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(str::from_utf8(count).ok()?.parse().ok()?)
+}
+
+const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
