@@ -123,7 +123,7 @@ fn inject_fault(cluster: &mut Cluster, disks: &[SmallDisk], counts: &mut [u64; 5
 #[test]
 #[ignore = "takes half an hour, see the comment at the beginning of this file"]
 fn reads_are_linearizable_under_faults() {
-    let minutes = minutes_to_run();
+    let minutes = minutes_to_run(30);
     let mut cluster = Cluster::new(SERVERS);
     cluster.options.push("--snapshot-mib=1");
     let disks: Vec<SmallDisk> = (1..=SERVERS).map(|id| SmallDisk::new(cluster.server_dir(id))).collect();

@@ -13,6 +13,7 @@ mod grpc;
 mod history;
 mod keys;
 mod leases;
+mod pressure;
 mod programs;
 mod recoveries;
 mod stops;

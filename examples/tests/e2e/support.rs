@@ -414,8 +414,8 @@ pub fn http(port: u16, request: &str, origin: &str, body: &str) -> std::io::Resu
 }
 
 /// The duration of a long test.
-pub fn minutes_to_run() -> u64 {
-    std::env::var("MINUTES").map_or(30, |minutes| minutes.parse().unwrap())
+pub fn minutes_to_run(default: u64) -> u64 {
+    std::env::var("MINUTES").map_or(default, |minutes| minutes.parse().unwrap())
 }
 
 pub fn random_below(end: u64) -> u64 {

@@ -59,7 +59,7 @@ fn n12_s14_a_slow_network_causes_no_election_and_no_violation() {
         ("replacement of a server", WideArea::replace_follower),
         ("backup", WideArea::back_up),
     ];
-    let part = Duration::from_secs(minutes_to_run() * 60) / 5;
+    let part = Duration::from_secs(minutes_to_run(30) * 60) / 5;
     for ((name, task), number) in tasks.into_iter().zip(1..) {
         test.watch_until(part * number, &clients);
         let began = Instant::now();
