@@ -145,6 +145,10 @@ impl StateMachine for KvMachine {
         Some(self.store.size())
     }
 
+    fn retained_size(&self) -> u64 {
+        count(self.store.pairs.retained_bytes)
+    }
+
     fn reclaimable_size(&self) -> u64 {
         count(self.store.history.bytes())
     }

@@ -107,7 +107,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             let needs = needs.filter(|it| it.version <= self.facts.versions.newest);
             match needs.ok_or(Refusal::Undecodable)? {
                 needs if needs.work > CommandNeeds::WORK_MAX => Err(Refusal::TooMuchWork),
-                needs if needs.may_grow => self.check_growth(command.len()).map(|()| needs),
+                needs if needs.may_grow => self.check_growth(command.len(), &needs).map(|()| needs),
                 needs => Ok(needs),
             }
         }

@@ -135,6 +135,12 @@ pub trait StateMachine {
         0
     }
 
+    /// The bytes that have left the state, but that a running [snapshot](Self::snapshot) still holds. If they and the state exceed the
+    /// quota, the snapshot is written at full speed. Beyond a further quarter, large commands are refused (fault P8). Default: 0.
+    fn retained_size(&self) -> u64 {
+        0
+    }
+
     /// A wrapping counter of the [work](CommandNeeds::work) that commands have really caused. A restart repeats the work since the last
     /// snapshot, so much work causes an earlier snapshot (fault P9). Default: 0, so only the size of the log counts.
     fn work_done(&self) -> u64 {

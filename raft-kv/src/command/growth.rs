@@ -38,6 +38,21 @@ mod tests {
     use crate::store::{Expiry, Key, LeaseId, Operations, Value};
 
     #[test]
+    fn p8_each_old_value_counts_once_while_a_snapshot_holds_it() {
+        let at = Position { index: LogIndex(1), term: Term(1), number: 0, digest: None };
+        let put = |key| Operation::put(Key::of_bytes(&[key]), Value::of_bytes(&[7; 1000]));
+        let delete = |key| Operation::Delete { key: Key::of_bytes(&[key]) };
+        let mut machine = KvMachine::default();
+        machine.apply(&at, &codec::encode(&Operations::from(vec![put(1), put(2), put(3)])));
+        let snapshot = machine.snapshot();
+        machine.apply(&at, &codec::encode(&Operations::from(vec![put(1), put(1), delete(1), delete(2), put(4)])));
+        assert_eq!(machine.retained_size() / 1000, 2);
+        drop(snapshot);
+        machine.release_memory();
+        assert_eq!(machine.retained_size(), 0);
+    }
+
+    #[test]
     fn p8_no_operation_adds_more_than_its_bytes_and_its_growth() {
         let key = |byte| Key::of_bytes(&[byte; 1000]);
         let operations = [

@@ -22,7 +22,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::canonical_key::CanonicalKey;
-use super::stored::Slot;
+use super::stored::{STORED_OVERHEAD_BYTES, Slot};
 
 #[derive(Debug, Default)]
 pub(super) struct PairMap {
@@ -32,6 +32,8 @@ pub(super) struct PairMap {
     /// The first and the last key of each run of removed keys. Invariant: both are in `base`, and so is a key between any two runs.
     removed: BTreeMap<CanonicalKey, CanonicalKey>,
     len: usize,
+    /// The size of the pairs that were replaced or removed since a view began to share the base.
+    pub(super) retained_bytes: usize,
 }
 
 type Pairs = BTreeMap<CanonicalKey, Slot>;
@@ -46,7 +48,13 @@ impl Clone for PairMap {
 impl PairMap {
     /// Returns a view that shares the base.
     pub(super) fn freeze(&self) -> Self {
-        Self { base: self.base.clone(), changes: self.changes.clone(), removed: self.removed.clone(), len: self.len }
+        Self {
+            base: self.base.clone(),
+            changes: self.changes.clone(),
+            removed: self.removed.clone(),
+            len: self.len,
+            retained_bytes: 0,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -68,7 +76,10 @@ impl PairMap {
         } else {
             let in_base = self.find_in_base(&canonical).cloned();
             match (self.changes.entry(canonical), in_base) {
-                (Entry::Vacant(entry), Some(slot)) => Entry::Occupied(entry.insert_entry(slot)),
+                (Entry::Vacant(entry), Some(slot)) => {
+                    self.retained_bytes = self.retained_bytes.saturating_add(pair_size(entry.key(), &slot));
+                    Entry::Occupied(entry.insert_entry(slot))
+                }
                 (entry, _) => entry,
             }
         };
@@ -89,7 +100,9 @@ impl PairMap {
             if before.is_some() {
                 self.add_to_runs(canonical);
             }
-            self.changes.remove(canonical).or(before)
+            let retain =
+                |slot: &Slot| self.retained_bytes = self.retained_bytes.saturating_add(pair_size(canonical, slot));
+            self.changes.remove(canonical).or_else(|| before.inspect(retain))
         };
         self.len = self.len.saturating_sub(removed.is_some().into());
         removed
@@ -124,6 +137,7 @@ impl PairMap {
             return;
         }
         let Some(base) = Arc::get_mut(&mut self.base) else { return };
+        self.retained_bytes = 0;
         for _ in 0..count {
             if let Some((first, last)) = self.removed.pop_first() {
                 base.remove(&first);
@@ -184,6 +198,10 @@ impl PairMap {
         let last = next.and_then(|(next, _)| self.removed.remove(next)).unwrap_or_else(|| canonical.clone());
         self.removed.insert(first, last);
     }
+}
+
+fn pair_size(canonical: &CanonicalKey, slot: &Slot) -> usize {
+    slot.stored.pair_bytes(canonical).saturating_add(STORED_OVERHEAD_BYTES)
 }
 
 /// Returns the previous slot.

@@ -276,6 +276,10 @@ impl<M: StateMachine> StateMachine for SharedMachine<M> {
         self.read().size()
     }
 
+    fn retained_size(&self) -> u64 {
+        self.read().retained_size()
+    }
+
     fn reclaimable_size(&self) -> u64 {
         self.read().reclaimable_size()
     }

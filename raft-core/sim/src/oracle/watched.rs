@@ -113,6 +113,7 @@ impl<M: StateMachine> StateMachine for WatchedMachine<M> {
         to self.inner {
             fn query(&self, query: &[u8]) -> Bytes;
             fn work_done(&self) -> u64;
+            fn retained_size(&self) -> u64;
             fn reclaimable_size(&self) -> u64;
             fn size(&self) -> Option<u64>;
             fn has_fast_queries(&self) -> bool;

@@ -127,6 +127,7 @@ impl<M: StateMachine> StateMachine for SimMachine<M> {
             fn query(&self, query: &[u8]) -> Bytes;
             fn digest(&self) -> Digest;
             fn work_done(&self) -> u64;
+            fn retained_size(&self) -> u64;
             fn reclaimable_size(&self) -> u64;
             fn size(&self) -> Option<u64>;
             fn has_fast_queries(&self) -> bool;

@@ -47,6 +47,7 @@ pub(crate) struct MachineFacts {
     /// The part of the state that the quota counts.
     pub(crate) size: Option<u64>,
     reclaimable_size: u64,
+    pub(crate) retained_size: u64,
     pub(crate) work_done: u64,
     /// Number of commands applied since the start.
     pub(crate) commands: u64,
@@ -98,6 +99,7 @@ impl<M: StateMachine> Applier<M> {
             time_term: Term(0),
             size: machine.size(),
             reclaimable_size: machine.reclaimable_size(),
+            retained_size: 0,
             work_done: machine.work_done(),
             commands: 0,
         };
@@ -258,6 +260,7 @@ impl<M: StateMachine> Applier<M> {
         let measure = || (self.machine.size(), self.machine.reclaimable_size(), self.machine.work_done());
         (self.facts.size, self.facts.reclaimable_size, self.facts.work_done) =
             catch_inspection(applied, "`size`", measure)?;
+        self.facts.retained_size = catch_inspection(applied, "`size`", || self.machine.retained_size())?;
         self.check_database()
     }
 

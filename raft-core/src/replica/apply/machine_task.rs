@@ -71,6 +71,7 @@ impl<M: StateMachine> MachineTask<M> {
     #[must_use]
     pub fn run(mut self, serve: &mut dyn FnMut(SnapshotRequest) -> Result<Bytes, StorageError>) -> Self {
         if let Some((index, _)) = self.snapshot {
+            self.applier.facts.retained_size = 0;
             let Applier { machine, facts, version, .. } = &self.applier;
             match catch_inspection(index, "the digest", || machine.digest().comparable(facts.versions, *version)) {
                 Ok(digest) => self.frozen = Some((digest, machine.snapshot())),

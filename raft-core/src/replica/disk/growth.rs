@@ -1,11 +1,12 @@
 //! Stops the growth of the state in time, so that there is a way back from a full disk or memory (fault D17).
 //!
-//! The origin of a command that [may grow](crate::machine::CommandNeeds::may_grow) the state refuses it in three cases. Queries, deletes and
+//! The origin of a command that [may grow](crate::machine::CommandNeeds::may_grow) the state refuses it in four cases. Queries, deletes and
 //! compaction continue.
 //!
 //! 1. The state has reached the quota of any member. Every member holds all of the state.
 //! 2. The origin's disk is *low*: after more growth, a snapshot and further deletes might not fit.
 //! 3. The voters that respond and whose disks are not low are no quorum. Deletes would wait behind entries that do not fit.
+//! 4. The command is large, and the running snapshot of any member holds too much memory (fault P8). This ends with that snapshot.
 //!
 //! While the others are such a quorum, a low follower drops entries that may grow the state. It falls behind, but keeps the space for
 //! a snapshot, with which it catches up after deletes. If the quorum needs it, it accepts entries until it is full (`free_space.rs`).
@@ -20,7 +21,7 @@ use alloc::vec::Vec;
 
 use super::free_space::length_of;
 use crate::replica::Replica;
-use crate::traits::state_machine::StateMachine;
+use crate::traits::state_machine::{CommandNeeds, StateMachine};
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::NodeId;
@@ -78,11 +79,13 @@ impl Growth {
 
 impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
     /// Decides on a command of this size that may grow the state.
-    pub(crate) fn check_growth(&mut self, bytes: usize) -> Result<(), Refusal> {
+    pub(crate) fn check_growth(&mut self, bytes: usize, needs: &CommandNeeds) -> Result<(), Refusal> {
         if self.growth.unchecked_bytes >= UNCHECKED_BYTES_MAX {
             self.check_disk();
         }
-        self.growth_refusal(self.own_writes.bytes()).map_or(Ok(()), Err)?;
+        let is_large = bytes.saturating_add(needs.growth).saturating_add(needs.work) > SMALL_COMMAND_BYTES_MAX;
+        let refusal = self.growth_refusal(self.own_writes.bytes());
+        refusal.filter(|refusal| is_large || *refusal != Refusal::Overloaded).map_or(Ok(()), Err)?;
         self.growth.unchecked_bytes = self.growth.unchecked_bytes.saturating_add(bytes);
         Ok(())
     }
@@ -95,7 +98,23 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
             _ => None,
         });
         let is_low = self.growth.low_since.is_some() || self.lacks_quorum_with_space();
+        let overload =
+            self.growth.reports.values().map(|(shortage, _)| *shortage).find(|it| *it == Refusal::Overloaded);
         shortage(size, reported.chain(self.limits.max_state_bytes).min(), is_low)
+            .or(overload)
+            .or(self.memory_shortage())
+    }
+
+    /// By how many bytes the state, and the old values that a running snapshot holds, exceed the quota.
+    pub(crate) fn snapshot_excess(&self) -> u64 {
+        let quota = self.limits.max_state_bytes.filter(|_| self.snapshot.is_some()).unwrap_or(u64::MAX);
+        self.facts.size.unwrap_or(0).saturating_add(self.facts.retained_size).saturating_sub(quota)
+    }
+
+    /// A server with a small quota still has the memory for its queue.
+    fn memory_shortage(&self) -> Option<Refusal> {
+        let excess_max = (self.limits.max_state_bytes? / 4).max(length_of(self.limits.max_queued_bytes));
+        (self.snapshot_excess() > excess_max).then_some(Refusal::Overloaded)
     }
 
     pub(crate) fn on_growth_report(&mut self, from: NodeId, shortage: Option<Refusal>) {
@@ -172,7 +191,11 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let report = match self.node.as_leader() {
             Some(_) => self.leader_report(),
             None if self.growth.low_since.is_some() => Some(Refusal::DiskFull),
-            None => self.facts.size.and_then(|size| shortage(size, self.limits.max_state_bytes, false)),
+            None => self
+                .facts
+                .size
+                .and_then(|size| shortage(size, self.limits.max_state_bytes, false))
+                .or(self.memory_shortage()),
         };
         let is_repeated = report.is_some() && self.node.now().is_multiple_of(self.election_timeouts(1));
         if core::mem::replace(&mut self.growth.reported, report) == report && !is_repeated {
@@ -247,6 +270,9 @@ fn shortage(size: u64, quota: Option<u64>, is_low: bool) -> Option<Refusal> {
 
 /// Checking the disk is a system call. It is done once per tick, and after commands of this size.
 const UNCHECKED_BYTES_MAX: usize = 1 << 20;
+
+/// Includes the growth and the work. Such commands fill the memory more slowly than a snapshot is written.
+const SMALL_COMMAND_BYTES_MAX: usize = 4 << 10;
 
 /// A snapshot is only worth its cost if this part of the state's size was logged or deleted since the previous one.
 const OBSOLETE_DIVISOR: u64 = 32;

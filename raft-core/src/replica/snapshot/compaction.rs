@@ -108,7 +108,10 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
     /// Whether a snapshot may delay writes. Otherwise the log could grow faster than its snapshot is written.
     pub(crate) fn is_snapshot_urgent(&self) -> bool {
-        self.needs_compaction() || self.is_snapshot_awaited() || self.compaction.discards_tail
+        self.needs_compaction()
+            || self.is_snapshot_awaited()
+            || self.compaction.discards_tail
+            || self.snapshot_excess() > 0
     }
 
     /// The marker to install once the database has flushed the entries that are applied next, if one is due.

@@ -1,6 +1,7 @@
 //! The work and the growth that the log holds unapplied (fault P8).
 
-use raft_core::replica::ClusterRequest;
+use raft_core::error::Refusal;
+use raft_core::replica::{ClusterRequest, Outcome};
 use raft_core::{Config, NodeId, Replica};
 
 use crate::support::servers::Servers;
@@ -83,4 +84,24 @@ fn p8_a_leader_that_is_behind_appends_no_forwarded_writes() {
     servers[1].finish_task(task.run(&mut |_| panic!("no snapshot is restored")));
     servers.run(3);
     assert_eq!(servers.reply(request), "2");
+}
+
+#[test]
+fn p8_large_commands_are_refused_while_any_snapshot_holds_too_much_memory() {
+    let mut servers = paused_cluster(Some(10_000));
+    servers.run_tasks = |server| {
+        while let Some(task) = server.take_task() {
+            server.finish_task(task.run(&mut |_| panic!("no snapshot is restored")));
+        }
+    };
+    servers[3].create_snapshot();
+    servers[3].machine().unwrap().retained.set(13_000);
+    servers.submit(1, &[1]);
+    servers.run(9);
+    let [large, small] = [COSTLY, &[1]].map(|command| servers.submit(2, command));
+    resume(&mut servers);
+    assert_eq!((&servers.outcomes[&large], servers.reply(small)), (&Outcome::Refused(Refusal::Overloaded), "2".into()));
+    let large = servers.submit(2, COSTLY);
+    servers.run(3);
+    assert_eq!(servers.reply(large), "3");
 }

@@ -22,6 +22,8 @@ pub struct Sum {
     pub omitted: Cell<u64>,
     /// Whether it reports its sum as its size.
     pub has_size: Cell<bool>,
+    /// The memory that it reports for a running snapshot.
+    pub retained: Cell<u64>,
     /// Whether [`COSTLY`] causes none of the work that it may cause.
     pub overestimates: Cell<bool>,
     pub work_done: u64,
@@ -65,6 +67,9 @@ impl StateMachine for Sum {
     }
     fn work_done(&self) -> u64 {
         self.work_done
+    }
+    fn retained_size(&self) -> u64 {
+        self.retained.get()
     }
     fn query(&self, _query: &[u8]) -> Bytes {
         Bytes::from(self.sum.to_string())

@@ -98,6 +98,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.machine.size()
     }
 
+    fn retained_size(&self) -> u64 {
+        self.machine.retained_size()
+    }
+
     fn reclaimable_size(&self) -> u64 {
         self.machine.reclaimable_size()
     }

@@ -265,5 +265,5 @@ const RECORDS_ON_LOOP_MAX: usize = 4096;
 /// A range with a limit ends after this size.
 const PAGE_BYTES_MAX: usize = 64 << 20;
 
-/// A record counts with about its size in a response.
-const RECORD_BYTES: usize = 64;
+/// The memory of a record besides its key and its value (fault P8).
+const RECORD_BYTES: usize = size_of::<KeyRecord>();
