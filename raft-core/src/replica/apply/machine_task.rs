@@ -22,7 +22,7 @@ use crate::replica::request::{Outcome, Reply};
 use crate::replica::snapshot::Phase;
 use crate::replica::snapshot::task::{SnapshotId, SnapshotRequest};
 use crate::traits::snapshot_stream::FrozenState;
-use crate::traits::state_machine::{CommandNeeds, StateMachine};
+use crate::traits::state_machine::StateMachine;
 use crate::traits::storage::Storage;
 use crate::traits::transport::Transport;
 use crate::types::error::{Fault, StorageError};
@@ -240,7 +240,7 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         next_digest: Option<LogIndex>,
         admitted: &mut Vec<CommittedEntry>,
     ) -> Result<(LogIndex, Term), Fault> {
-        let (mut next, mut bytes, mut own_work) = (first, 0_usize, 0_usize);
+        let (mut next, mut bytes) = (first, 0_usize);
         loop {
             let entries = self.node.entries(next, last)?;
             entries.first().ok_or(StorageError::OutOfRange { index: next, last: next.prev() })?;
@@ -248,18 +248,17 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
                 let digest = self.node.digest(entry.index)?;
                 let skipped =
                     self.panics.admit(entry, &mut self.apply_state.skipped).map_err(|step| self.skip_missed(step))?;
-                let (batch, requests, work) = self.own_writes.admit(&mut self.apply_state, entry);
+                let (batch, requests) = self.own_writes.admit(&mut self.apply_state, entry);
                 // A snapshot follows an upgrade, so that a later release need not support the previous version.
                 let cost = if batch.is_some_and(|batch| batch.is_upgrade()) { usize::MAX } else { entry.cost() };
                 self.compaction.applied_bytes = self.compaction.applied_bytes.saturating_add(cost);
                 admitted.push(CommittedEntry { entry: entry.clone(), digest, batch, requests, skipped });
                 next = entry.index.next();
                 bytes = bytes.saturating_add(entry.cost());
-                own_work = own_work.saturating_add(work);
                 if next > last {
                     return Ok((entry.index, entry.term));
                 }
-                if bytes >= ENTRY_BYTES_MAX || own_work >= OWN_WORK_MAX || next_digest == Some(entry.index) {
+                if bytes >= ENTRY_BYTES_MAX || next_digest == Some(entry.index) {
                     self.waiting_work.push_front(WaitingWork::Apply { first: next, last });
                     return Ok((entry.index, entry.term));
                 }
@@ -270,9 +269,6 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
 
 /// Limits the memory for the entries of a task. A single larger entry is still applied.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
-
-/// Limits the work of a task for this server's own commands, and with it the memory for their replies.
-const OWN_WORK_MAX: usize = 8 * CommandNeeds::WORK_MAX;
 
 /// This much [work](StateMachine::work_done) counts as one byte towards the next snapshot. 64 MiB then stand for about five seconds.
 const WORK_PER_BYTE: u64 = 64;

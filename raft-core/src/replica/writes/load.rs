@@ -55,7 +55,9 @@ impl<S: Storage, T: Transport, M: StateMachine> Replica<S, T, M> {
         let per_byte = if self.facts.size.is_some() { pending.per_byte } else { 1 };
         let memory = length_of(bytes.saturating_add(needs.growth)).saturating_mul(per_byte);
         let load = length_of(needs.work).saturating_add(COMMAND_WORK).saturating_add(memory);
-        load.min(pending.command_max())
+        // Most commands stay far below their estimate, but a scan of many keys reaches the limit. Only a few of those fit.
+        let least = if needs.work >= CommandNeeds::WORK_MAX { pending.capacity / 8 } else { 0 };
+        load.max(least).min(pending.command_max())
     }
 }
 

@@ -200,15 +200,15 @@ impl OwnWrites {
     }
 
     /// Records a committed entry in `state`. Returns its batch if that applies. For a batch of this server, it also returns the
-    /// requests that wait for its commands, and their work.
-    pub(crate) fn admit(&mut self, state: &mut ApplyState, entry: &Entry) -> (Option<AdmittedBatch>, Requests, usize) {
+    /// requests that wait for its commands.
+    pub(crate) fn admit(&mut self, state: &mut ApplyState, entry: &Entry) -> (Option<AdmittedBatch>, Requests) {
         let admitted = state.admit_batch(entry);
         if let Some(batch) = BatchHeader::of_entry(entry).filter(|batch| admitted.is_some() && batch.origin == self.id)
         {
             if (batch.boot_id, batch.number) == (self.boot_id, self.floor) {
                 let (_, requests, cost) = self.pop_sent().unwrap_or_default();
                 self.load.begin_applying(batch.number, cost.load);
-                return (admitted, requests, cost.work);
+                return (admitted, requests);
             }
             if batch.boot_id == self.boot_id {
                 self.load.begin_applying(batch.number, 0);
@@ -217,7 +217,7 @@ impl OwnWrites {
                 self.send_all_again();
             }
         }
-        (admitted, Vec::new(), 0)
+        (admitted, Vec::new())
     }
 
     /// A snapshot with these origins has replaced entries that this server has not applied.
@@ -354,7 +354,7 @@ mod tests {
 
     /// `None` if the batch is skipped.
     fn admit(writes: &mut OwnWrites, state: &mut ApplyState, entry: &Entry) -> Option<Requests> {
-        let (batch, requests, _) = writes.admit(state, entry);
+        let (batch, requests) = writes.admit(state, entry);
         batch.map(|_| requests)
     }
 

@@ -42,11 +42,11 @@ fn p8_abandoned_work_counts_until_it_is_applied_and_leaves_room_for_cheap_comman
         hang_up(&mut servers, origin, COSTLY);
         let cheap = servers.submit(origin, &[0]);
         let sum = resume(&mut servers);
-        assert!((1..24).contains(&sum), "{sum}");
+        assert!((1..8).contains(&sum), "{sum}");
         assert_eq!(servers.reply(cheap), sum.to_string());
-        let requests = [(); 22].map(|()| servers.submit(origin, COSTLY));
+        let requests = [(); 7].map(|()| servers.submit(origin, COSTLY));
         servers.run(9);
-        assert_eq!(servers.reply(requests[21]), (sum + 22).to_string(), "the whole capacity is free again");
+        assert_eq!(servers.reply(requests[6]), (sum + 7).to_string(), "the whole capacity is free again");
     }
 }
 
@@ -60,7 +60,7 @@ fn p8_a_new_term_makes_no_room() {
         assert_eq!(servers[3].status().leader, Some(NodeId(target)));
         hang_up(&mut servers, 1, COSTLY);
     }
-    assert!(resume(&mut servers) < 24);
+    assert!(resume(&mut servers) < 8);
 }
 
 #[test]

@@ -47,10 +47,12 @@ fn p6_many_costly_commands_get_several_entries_and_leave_the_event_loop() {
     servers.converge();
     servers.run_tasks = |_| ();
     let last = servers[1].status().last_index.0;
-    let requests = [(); 20].map(|()| servers.submit(1, COSTLY));
+    let requests = [(); 7].map(|()| servers.submit(1, COSTLY));
+    let excess = servers.submit(1, COSTLY);
     servers.settle();
     servers.run(3);
-    assert_eq!(servers[1].status().last_index.0, last + 10);
+    assert_eq!(servers[1].status().last_index.0, last + 4);
+    assert_eq!(servers.outcomes[&excess], Outcome::Refused(Refusal::Overloaded));
     let sums = servers.running.values_mut().map(|server| {
         let mut sums = vec![server.machine().unwrap().sum];
         while let Some(task) = server.take_task() {
@@ -59,8 +61,7 @@ fn p6_many_costly_commands_get_several_entries_and_leave_the_event_loop() {
         }
         sums
     });
-    // Only the origin keeps the replies, so only its tasks are limited.
-    assert_eq!(sums.collect::<Vec<_>>(), [vec![0, 8, 16, 20], vec![0, 20], vec![0, 20]]);
+    assert_eq!(sums.collect::<Vec<_>>(), [[0, 7]; 3]);
     servers.settle();
     assert_eq!(requests.map(|request| servers.reply(request)), std::array::from_fn(|at| (at + 1).to_string()));
 }
